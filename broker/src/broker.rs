@@ -10,12 +10,14 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
-use waybill_net::remoting::client::RemoteTransport;
 use waybill_net::remoting::server::Peer;
+use waybill_net::remoting::{SigningTransport, Transport};
 use waybill_net::tls::Acceptor;
+use waybill_ops::access::Access;
+use waybill_ops::access::remoting::Credentials;
 use waybill_ops::address::with_port;
 use waybill_ops::clock::Clock;
-use waybill_ops::config::{Invalid, Live, Validate};
+use waybill_ops::config::{ConfigError, Invalid, Live, Validate};
 use waybill_protocol::remoting::VouchBody;
 
 use crate::clients::liveness::{ExpiredClients, Liveness, Location};
@@ -41,7 +43,11 @@ pub struct Broker {
     /// One permit per pull in progress.
     pub(crate) pulls: Semaphore,
     /// Connections to `clusterBrokers`.
-    pub(crate) cluster: RemoteTransport,
+    pub(crate) cluster: Arc<dyn Transport>,
+    /// The keys with which `cluster` signs.
+    pub(crate) credentials: Option<Arc<Live<Credentials>>>,
+    /// Guards the remoting port, but not [`Broker::handle`].
+    pub(crate) access: Access,
     /// `None` disables the early release of leases.
     liveness: Option<Mutex<Liveness>>,
     /// Closes the connections over which sidecars have vouched, by their number.
@@ -71,14 +77,19 @@ impl Broker {
         let tls = crate::config::tls_acceptor(&config).map_err(|error| {
             BrokerError::InvalidParameter(format!("tlsServerCertPath: {error}"))
         })?;
-        let cluster = crate::config::cluster_transport(&config).map_err(|error| {
-            BrokerError::InvalidParameter(format!("tlsClientTrustCertPath: {error}"))
-        })?;
         let config = Arc::new(config);
         let metrics = Arc::new(Metrics::default());
         let mut store_options = store_options(&config);
         adjust(&mut store_options);
         let effective_config: EffectiveConfig = Arc::new(ArcSwap::new(Arc::clone(&config)));
+        let cluster =
+            crate::config::cluster_transport(Arc::clone(&effective_config)).map_err(|error| {
+                BrokerError::InvalidParameter(format!("tlsClientTrustCertPath: {error}"))
+            })?;
+        let unusable = |error: ConfigError| BrokerError::InvalidParameter(error.to_string());
+        let credentials = crate::config::credentials(&config).map_err(unusable)?;
+        let access = crate::config::access(Arc::clone(&effective_config)).map_err(unusable)?;
+        access.register(&mut metrics.registry().lock());
         let core = Core::open(
             Arc::clone(&effective_config),
             Arc::clone(&clock),
@@ -99,7 +110,9 @@ impl Broker {
             core: ArcSwap::from_pointee(core),
             clients: Mutex::default(),
             pulls: Semaphore::new(crate::limits::PULLS_MAX),
-            cluster,
+            cluster: SigningTransport::optional(cluster, credentials.clone()),
+            credentials,
+            access,
             liveness,
             sidecar_connections: Mutex::default(),
             retention,
@@ -155,6 +168,7 @@ impl Broker {
             "config": *self.effective_config(),
             "needsRestart": self.config().needs_restart(&file.get()),
             "file": file.status(),
+            "users": self.access.status(),
         })
     }
 

@@ -23,7 +23,7 @@ pub const BATCH_BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Messages in one SEND_BATCH_MESSAGE.
 pub const SEND_BATCH_MAX: usize = 1024;
 /// Concurrent connections on the remoting port.
-pub const CONNECTIONS_MAX: usize = 10_000;
+pub const CONNECTIONS_MAX: usize = 20_000;
 /// Concurrent TLS handshakes; further connections wait.
 pub const HANDSHAKES_MAX: usize = 256;
 /// Concurrent requests per connection. Reading pauses at the limit.

@@ -84,6 +84,10 @@ fn main() -> ExitCode {
         error!("{reason}; see tlsServerCertPath and tlsServerKeyPath");
         return ExitCode::from(BAD_CONFIG);
     }
+    if let Err(reason) = waybill_broker::config::check_access_files(&file.get()) {
+        error!("{reason}; see docs/access-control.md");
+        return ExitCode::from(BAD_CONFIG);
+    }
     let runtime = match waybill_ops::runtime::build() {
         Ok(runtime) => runtime,
         Err(error) => {

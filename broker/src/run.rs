@@ -89,6 +89,10 @@ impl Broker {
         if let Some(tls) = self.tls().cloned() {
             tokio::spawn(tls.watch(CERTIFICATE_INTERVAL, stop.clone()));
         }
+        tokio::spawn(self.access.clone().watch(stop.clone()));
+        if let Some(credentials) = self.credentials.clone() {
+            tokio::spawn(credentials.watch(stop.clone()));
+        }
         let accepting = CancellationToken::new();
         let grace = Duration::from_secs(self.config().shutdown_grace_seconds);
         let serving =

@@ -153,7 +153,14 @@ impl App {
                 let (config, stop) = (Arc::clone(&config), calls_stop.clone());
                 Some((
                     listener,
-                    RemotingPort::new(config, access.clone(), messages.routes(), stop)?,
+                    RemotingPort::new(
+                        config,
+                        access.clone(),
+                        messages.clone(),
+                        receipts.clone(),
+                        draining.clone(),
+                        stop,
+                    )?,
                 ))
             }
             None => None,

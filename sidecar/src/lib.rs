@@ -2,7 +2,6 @@
 
 #![forbid(unsafe_code)]
 
-pub mod access;
 mod app;
 pub mod backend;
 pub mod batching;
@@ -18,4 +17,5 @@ pub mod session;
 
 pub use self::app::{App, BuildError, Listeners, ShutdownOutcome};
 
+pub use waybill_ops::access;
 pub use waybill_ops::config::sidecar as config;

@@ -125,6 +125,10 @@ pub const REMOTING_REQUESTS: usize = 8_192;
 /// Unwritten response bytes per remoting connection.
 pub const REMOTING_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 /// Bytes of a remoting request's body, unless it carries messages.
-pub const REMOTING_BODY_BYTES: usize = 1024 * 1024;
+pub const REMOTING_BODY_BYTES: usize = waybill_ops::access::remoting::BODY_BYTES_MAX;
+/// Consumer groups whose leases are renewed, per remoting connection.
+pub const REMOTING_GROUPS: usize = 1_024;
 /// Transaction checks whose broker is remembered, per remoting connection.
 pub const REMOTING_CHECKS: usize = 1_024;
+/// Bytes of a group name that a remoting connection remembers. Brokers accept no longer names.
+pub const REMOTING_GROUP_BYTES: usize = 255;

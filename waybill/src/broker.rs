@@ -11,6 +11,7 @@ use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME, JsonBody};
 
 use crate::address;
+use crate::credentials::signed;
 use crate::failure::{Failure, Protocol};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,7 +74,7 @@ impl TlsOptions {
         };
         let transport = RemoteTransport::new(options).with_tls(self.tls());
         let uses_tls = self.uses_tls();
-        Broker { transport: Arc::new(transport), address: address.to_owned(), uses_tls }
+        Broker { transport: signed(transport), address: address.to_owned(), uses_tls }
     }
 
     fn uses_tls(&self) -> bool {
@@ -131,6 +132,10 @@ impl Broker {
             response::SUBSCRIPTION_GROUP_NOT_EXIST => failure.hint("waybill group list"),
             response::REQUEST_CODE_NOT_SUPPORTED => {
                 failure.hint("a newer broker: this one does not support the request")
+            }
+            // Brokers use the same code for a topic that is read-only.
+            response::NO_PERMISSION if remark.contains("access key") || remark.contains("user") => {
+                failure.hint("a super user's keys in WAYBILL_ACCESS_KEY and WAYBILL_SECRET_KEY")
             }
             _other => failure,
         }

@@ -11,6 +11,7 @@ mod cli;
 mod client;
 mod commands;
 mod console;
+mod credentials;
 mod failure;
 mod monitor;
 mod names;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use waybill_net::remoting::server::{Channel, Peer};
+use waybill_ops::access::remoting::{PRINCIPAL, Principal};
 use waybill_protocol::remoting::{
     Command, ConsumerData, HeartbeatData, Language, SubscriptionData,
 };
@@ -14,6 +15,9 @@ use waybill_protocol::remoting::{
 use super::locks::QueueLocks;
 use crate::error::BrokerError;
 use crate::limits;
+
+/// Ends the id that broadcasting consumers on one host share, whatever their users.
+const SHARED_ID_SUFFIX: &str = "@DEFAULT";
 
 /// Client id and connection.
 type ClientKey = (String, u64);
@@ -29,9 +33,12 @@ pub(crate) struct Client {
     pub(crate) version: i32,
     pub(crate) channel: Channel,
     pub(crate) last_heartbeat_ms: i64,
+    /// `None` without access control.
+    principal: Option<Principal>,
     connection: u64,
     bytes: usize,
-    consumer_groups: BTreeMap<String, ConsumerData>,
+    /// Boxed, because a map reserves space for eleven values and most clients have one.
+    consumer_groups: BTreeMap<String, Box<ConsumerData>>,
     producer_groups: BTreeSet<String>,
 }
 
@@ -46,10 +53,15 @@ impl Client {
             channel: peer.channel.clone(),
             last_heartbeat_ms: 0,
             connection: peer.connection,
-            bytes: heartbeat.body.len(),
-            consumer_groups: consumers.map(|one| (one.group_name.clone(), one)).collect(),
+            principal: Principal::of(heartbeat),
+            bytes: heartbeat.body.len() + heartbeat.ext.get(PRINCIPAL).map_or(0, str::len),
+            consumer_groups: consumers.map(|one| (one.group_name.clone(), Box::new(one))).collect(),
             producer_groups: data.producer_data_set.into_iter().map(|one| one.group_name).collect(),
         }
+    }
+
+    fn user(&self) -> Option<&str> {
+        self.principal.as_ref().map(|principal| principal.user.as_str())
     }
 
     fn topics(&self, group: &str) -> Option<BTreeSet<&str>> {
@@ -79,12 +91,23 @@ impl Clients {
     /// Records a heartbeat. Its groups replace the client's previous groups.
     ///
     /// # Errors
-    /// The client id is empty, or there are too many clients or groups.
+    /// The client id is empty or in use by another user, or there are too many clients or groups.
     pub(crate) fn heartbeat(&mut self, now_ms: i64, client: Client) -> Result<(), BrokerError> {
         let key = (client.id.clone(), client.connection);
         self.check_limits(&key, &client)?;
+        let is_foreign = |old: &Client| old.user() != client.user();
+        if !client.id.ends_with(SHARED_ID_SUFFIX)
+            && self.with_id(&client.id).any(|old| is_foreign(old) && old.connection != key.1)
+        {
+            return Err(BrokerError::NoPermission(format!(
+                "another user's client has the id {}; choose another instanceName",
+                client.id
+            )));
+        }
         // A producer that reconnects must get no transaction check on its old connection.
-        let replaced = self.with_id(&client.id).filter(|old| old.consumer_groups.is_empty());
+        let replaced = self
+            .with_id(&client.id)
+            .filter(|old| old.consumer_groups.is_empty() && !is_foreign(old));
         for connection in replaced.map(|old| old.connection).collect::<Vec<_>>() {
             self.remove(&(client.id.clone(), connection));
         }
@@ -130,11 +153,13 @@ impl Clients {
     pub(crate) fn unregister(
         &mut self,
         connection: u64,
+        user: Option<&str>,
         client_id: &str,
         consumer_group: Option<&str>,
         producer_group: Option<&str>,
     ) {
-        let mut connections: Vec<u64> = self.with_id(client_id).map(|one| one.connection).collect();
+        let owned = self.with_id(client_id).filter(|one| one.user() == user);
+        let mut connections: Vec<u64> = owned.map(|one| one.connection).collect();
         if connections.contains(&connection) {
             connections = vec![connection];
         }
@@ -174,13 +199,16 @@ impl Clients {
         group: &'a str,
     ) -> impl Iterator<Item = (&'a Client, &'a ConsumerData)> {
         let clients = self.consumers.get(group).into_iter().flatten().filter_map(|at| self.get(at));
-        clients.filter_map(move |client| Some((client, client.consumer_groups.get(group)?)))
+        clients.filter_map(move |client| Some((client, &**client.consumer_groups.get(group)?)))
     }
 
     /// Returns the settings of the member on this connection.
     pub(crate) fn member(&self, group: &str, connection: u64) -> Option<&ConsumerData> {
         let first = self.consumers.get(group)?.range((connection, String::new())..).next();
-        self.get(first.filter(|(at, _)| *at == connection)?)?.consumer_groups.get(group)
+        self.get(first.filter(|(at, _)| *at == connection)?)?
+            .consumer_groups
+            .get(group)
+            .map(Box::as_ref)
     }
 
     /// Returns the subscription of the member on this connection, or else the group's newest.
@@ -201,9 +229,10 @@ impl Clients {
         })
     }
 
-    /// Returns the channels to try for one transaction check.
-    pub(crate) fn producers(&self, group: &str) -> Vec<Channel> {
-        let tried = self.producer_clients(group).take(limits::PRODUCERS_TRIED);
+    /// Returns the channels to try for one transaction check, among the users that `may` get it.
+    pub(crate) fn producers(&self, group: &str, may: impl Fn(&Principal) -> bool) -> Vec<Channel> {
+        let permitted = |client: &&Client| client.principal.as_ref().is_none_or(&may);
+        let tried = self.producer_clients(group).filter(permitted).take(limits::PRODUCERS_TRIED);
         tried.map(|client| client.channel.clone()).collect()
     }
 
@@ -302,15 +331,15 @@ mod tests {
         clients.heartbeat(1, beat(1, "c", &["b"], &["p"])).expect("taken");
         assert!(clients.consumers("a").is_empty());
         assert_eq!(clients.consumers("b"), ["c"]);
-        clients.unregister(1, "c", Some("b"), None);
+        clients.unregister(1, None, "c", Some("b"), None);
         assert!(clients.consumers("b").is_empty());
         assert_eq!(
-            (clients.clients.len(), clients.producers("p").len()),
+            (clients.clients.len(), clients.producers("p", |_| true).len()),
             (1, 1),
             "it still produces"
         );
-        clients.unregister(1, "c", None, Some("p"));
-        assert!(clients.clients.is_empty() && clients.producers("p").is_empty());
+        clients.unregister(1, None, "c", None, Some("p"));
+        assert!(clients.clients.is_empty() && clients.producers("p", |_| true).is_empty());
     }
 
     #[test]
@@ -331,7 +360,9 @@ mod tests {
         let mut clients = Clients::default();
         clients.heartbeat(0, beat(1, "c", &[], &["p", "q"])).expect("taken");
         clients.heartbeat(0, beat(2, "d", &[], &["q"])).expect("taken");
-        let found = |clients: &Clients| ["p", "q", "r"].map(|group| clients.producers(group).len());
+        let found = |clients: &Clients| {
+            ["p", "q", "r"].map(|group| clients.producers(group, |_| true).len())
+        };
         assert_eq!(found(&clients), [1, 2, 0]);
         clients.heartbeat(1, beat(1, "c", &[], &["r"])).expect("taken");
         assert_eq!(found(&clients), [0, 1, 1]);

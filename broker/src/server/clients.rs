@@ -1,5 +1,6 @@
 //! HEART_BEAT, UNREGISTER_CLIENT, GET_CONSUMER_LIST_BY_GROUP and VOUCH_FOR_CLIENTS.
 
+use waybill_ops::access::remoting::Principal;
 use waybill_protocol::names::retry_topic_of_group;
 use waybill_protocol::remoting::{
     Command, ConsumerList, GetConsumerListByGroupRequestHeader, HeartbeatData, SILENT,
@@ -43,6 +44,7 @@ pub(super) fn unregister(broker: &Broker, peer: &Peer, command: &Command) -> Han
     let header: UnregisterClientRequestHeader = command.header()?;
     broker.clients().unregister(
         peer.connection,
+        Principal::of(command).map(|principal| principal.user).as_deref(),
         &header.client_id,
         header.consumer_group.as_deref(),
         header.producer_group.as_deref(),

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::Either;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -38,7 +39,12 @@ impl Handler for Broker {
         peer: &Peer,
         request: Command,
     ) -> impl Future<Output = Option<Command>> + Send {
-        Broker::handle(self, peer, request)
+        if self.access.is_enabled() {
+            // Boxed, so that access control does not enlarge every request's future when it is off.
+            Either::Left(Box::pin(super::access::handle(self, peer, request)))
+        } else {
+            Either::Right(Broker::handle(self, peer, request))
+        }
     }
 
     fn is_ordered(&self, request: &Command) -> bool {
@@ -80,7 +86,9 @@ pub(crate) async fn serve(
     let spawn = |NewConnection { socket, peer, permit }| {
         let (broker, admission, stop) = (Arc::clone(&broker), Arc::clone(&admission), stop.clone());
         tasks.spawn(async move {
-            let admitted = stop.run_until_cancelled(admission.admit(&broker, socket, peer)).await;
+            // Boxed, or the connection would keep the memory of a TLS handshake.
+            let admitting = Box::pin(admission.admit(&broker, socket, peer));
+            let admitted = stop.run_until_cancelled(admitting).await;
             if let Some(stream) = admitted.flatten() {
                 server::serve(stream, peer, broker, CONNECTION_LIMITS, stop).await;
             }

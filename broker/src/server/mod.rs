@@ -1,5 +1,6 @@
 //! Dispatches remoting requests, with one file per family. Only the listener touches sockets.
 
+mod access;
 mod ack;
 mod clients;
 mod connections;

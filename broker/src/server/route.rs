@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use waybill_net::remoting::Transport;
 use waybill_net::remoting::cluster::{THIS_BROKER_ONLY, merge};
 use waybill_ops::config::sidecar::addresses;
 use waybill_protocol::remoting::{
@@ -43,8 +42,8 @@ pub(super) async fn call_cluster(broker: &Broker, command: &Command) -> Vec<Comm
     others.retain(|address| *address != broker.announced_address());
     let mut request = Command { flag: 0, ..command.clone() };
     request.ext.set(THIS_BROKER_ONLY, "true");
-    // One field too many would make the other broker close the connection.
-    if request.ext.len() > MAX_EXT_FIELDS {
+    // One field too many would make the other broker close the connection. Signing adds two.
+    if request.ext.len() + 2 > MAX_EXT_FIELDS {
         return Vec::new();
     }
     let limit = limits::CLUSTER_CALL_TIMEOUT;

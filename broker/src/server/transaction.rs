@@ -107,7 +107,10 @@ impl Broker {
 
     /// Sends a transaction check to one producer. Returns `false` if none is reachable.
     fn send_check(&self, check: &TransactionCheck) -> bool {
-        let producers = self.clients().producers(&check.producer_group);
+        // Any user can name any producer group, so the topic decides.
+        let producers = self.clients().producers(&check.producer_group, |principal| {
+            principal.may_send(&check.message.topic, &self.access)
+        });
         let Some(request) = check_request(self, check).filter(|_| !producers.is_empty()) else {
             return false;
         };

@@ -5,9 +5,11 @@ pub mod client;
 pub mod cluster;
 mod incoming;
 pub mod server;
+mod signing;
 mod transport;
 
 pub use self::{
     incoming::{IncomingRequests, OnRequest},
+    signing::SigningTransport,
     transport::{Transport, TransportError},
 };

@@ -1,6 +1,9 @@
-//! Users, permissions and signatures. Pure: the caller reads the files and counts rejections.
+//! Users, permissions and signatures. [`Access`] joins them with the users file; the rest is pure.
 
+mod control;
 mod error;
+mod metrics;
+pub mod remoting;
 mod rules;
 mod secret;
 mod signature;
@@ -9,6 +12,7 @@ mod tests;
 mod users;
 
 pub use self::{
+    control::{Access, CallerIdentity},
     error::AccessError,
     rules::{Action, Decision, Need, Permission, Resource},
     secret::SecretKey,

@@ -3,11 +3,11 @@
 //! The most specific matching permission wins: an exact name, then the longest prefix, then `*`. In
 //! a tie, DENY wins. Without a match, access is denied.
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX};
 
 /// An operation on a topic or a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Action {
     /// Send to a topic.
@@ -43,8 +43,13 @@ pub struct Need<'a> {
     pub any_of: &'static [Action],
 }
 
+impl Need<'_> {
+    /// Administration. No permission grants an empty list of actions, so only a super user passes.
+    pub const SUPER_USER: Self = Self { resource: Resource::Topic(""), any_of: &[] };
+}
+
 /// The effect of a permission.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Decision {
     /// Allows the actions.
@@ -55,7 +60,7 @@ pub enum Decision {
 }
 
 /// A permission on either topics or groups.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Permission {
     /// A topic name, a prefix followed by `*`, or `*`.

@@ -16,15 +16,15 @@ use super::signature::{ACCESS_KEY_BYTES, CallSignature};
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct User {
     access_key: String,
-    secret_key: SecretKey,
+    pub(super) secret_key: SecretKey,
     /// A super user may do everything.
     #[serde(default)]
-    super_user: bool,
+    pub(super) super_user: bool,
     /// A disabled user cannot authenticate.
     #[serde(default = "enabled")]
-    enabled: bool,
+    pub(super) enabled: bool,
     #[serde(default)]
-    permissions: Vec<Permission>,
+    pub(super) permissions: Vec<Permission>,
 }
 
 fn enabled() -> bool {

@@ -30,13 +30,12 @@ mod replaced_handles;
 pub mod routes;
 mod send;
 mod service;
-mod signing;
 mod transactions;
 mod types;
 mod vouch;
 
 pub use waybill_net::remoting::{
-    IncomingRequests, OnRequest, Transport, TransportError,
+    IncomingRequests, OnRequest, SigningTransport, Transport, TransportError,
     client::{RemoteOptions, RemoteTransport},
 };
 
@@ -46,7 +45,6 @@ pub use self::{
     metrics::BackendMetrics,
     remote::{remote_options, tls_provider},
     service::MessageService,
-    signing::SigningTransport,
     transactions::{Announcer, EndTransaction},
     types::*,
     vouch::Voucher,

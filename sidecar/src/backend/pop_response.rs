@@ -15,6 +15,7 @@ use waybill_protocol::{
 use super::{
     error::{BackendError, unreadable},
     metrics::BackendMetrics,
+    service::MessageService,
     types::{PopResult, PopStatus, PoppedMessage},
 };
 
@@ -35,6 +36,19 @@ struct Deliveries {
     counts: HashMap<(Queue, i64), i32>,
     /// Earlier deliveries of a queue's remaining messages.
     queue_counts: HashMap<Queue, i32>,
+}
+
+impl MessageService {
+    /// Returns the messages in the response to a remoting client's own pop.
+    pub(crate) fn relayed_messages(
+        &self,
+        answer: Command,
+        broker: &str,
+        topic: &str,
+    ) -> Vec<PoppedMessage> {
+        let result = read_answer(answer, broker, topic, &self.inner.metrics).and_then(Result::ok);
+        result.map(|result| result.messages).unwrap_or_default()
+    }
 }
 
 /// Decodes a response. Returns `None` if it has an error code.

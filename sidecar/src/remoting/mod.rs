@@ -1,11 +1,10 @@
 //! The port for RocketMQ's remoting clients, which is their name server and all their brokers.
 //!
-//! The sidecar keeps no state of these clients. Each client connection gets its own connections to
-//! the brokers, so brokers see every member of a group, whichever sidecar it uses.
+//! The sidecar tracks only the leases of these clients. Each client connection gets its own
+//! connections to the brokers, so brokers see every member of a group, whichever sidecar it uses.
 
 mod relay;
-mod requests;
-mod signature;
+mod renewal;
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,9 +26,12 @@ use waybill_protocol::remoting::DEFAULT_MAX_FRAME;
 use self::relay::Relay;
 use crate::access::Access;
 use crate::backend::routes::Routes;
-use crate::backend::{RemoteTransport, SigningTransport, Transport, remote_options, tls_provider};
+use crate::backend::{
+    MessageService, RemoteTransport, SigningTransport, Transport, remote_options, tls_provider,
+};
 use crate::config::Config;
 use crate::limits;
+use crate::receipts::Receipts;
 use crate::serve::{Limits, Tls};
 
 const CONNECTION_LIMITS: server::Limits = server::Limits {
@@ -55,6 +57,10 @@ pub(crate) struct RemotingPort {
     config: Arc<Live<Config>>,
     access: Access,
     routes: Routes,
+    messages: MessageService,
+    receipts: Receipts,
+    /// Stops new pops.
+    draining: CancellationToken,
     broker_tls: TlsProvider,
     signing: Option<SigningTransport>,
     stop: CancellationToken,
@@ -68,11 +74,23 @@ impl RemotingPort {
     pub(crate) fn new(
         config: Arc<Live<Config>>,
         access: Access,
-        routes: Routes,
+        messages: MessageService,
+        receipts: Receipts,
+        draining: CancellationToken,
         stop: CancellationToken,
     ) -> Result<Self, ConfigError> {
         let (now, broker_tls) = (config.get(), tls_provider(Arc::clone(&config)));
-        let mut port = Self { config, access, routes, broker_tls, signing: None, stop };
+        let mut port = Self {
+            config,
+            access,
+            routes: messages.routes(),
+            messages,
+            receipts,
+            draining,
+            broker_tls,
+            signing: None,
+            stop,
+        };
         if !now.broker_credentials_path.is_empty() {
             let (file, stop) = (&now.broker_credentials_path, port.stop.clone());
             port.signing = Some(SigningTransport::new(port.new_transport(), file, stop)?);

@@ -15,9 +15,10 @@ use waybill_protocol::message::StoredMessage;
 use waybill_protocol::remoting::codes::{canonical, request, response};
 use waybill_protocol::remoting::{Command, MAX_EXT_FIELDS, TopicRouteData};
 
-use super::requests::{Destination, RequestPlan};
-use super::{RemotingPort, signature};
-use crate::access::{AccessError, Action, CallerIdentity, Need, Resource};
+use super::RemotingPort;
+use super::renewal::Renewal;
+use crate::access::remoting::{Destination, Port, RequestError};
+use crate::access::{Action, CallerIdentity, Need, Resource};
 use crate::backend::{BackendError, Transport};
 use crate::config::addresses;
 use crate::limits;
@@ -36,6 +37,7 @@ pub(super) struct Relay {
     client: Mutex<Option<(Channel, Arc<CallerIdentity>)>>,
     /// Recent transaction checks with their broker's address. Go's decisions name no broker.
     checks: Mutex<VecDeque<(String, String)>>,
+    renewal: Renewal,
 }
 
 /// Identifies the half message in a transaction check and in the decision that follows it.
@@ -54,6 +56,13 @@ impl Handler for Relay {
         Some(answer.reply_to(&request))
     }
 
+    fn on_close(&self, _peer: &Peer, _by_peer: bool) {
+        // When the sidecar stops, `shutdownPolicy` decides.
+        if !self.port.stop.is_cancelled() {
+            self.renewal.release_all(&self.port.receipts);
+        }
+    }
+
     fn is_ordered(&self, request: &Command) -> bool {
         // A query must see the one-way commit before it, and a lock the one-way unlock.
         request.is_oneway()
@@ -70,6 +79,7 @@ impl Relay {
             brokers,
             client: Mutex::default(),
             checks: Mutex::default(),
+            renewal: Renewal::default(),
         });
         let weak: Weak<Self> = Arc::downgrade(&relay);
         relay.brokers.on_request(Arc::new(move |broker, request| {
@@ -82,55 +92,49 @@ impl Relay {
 
     async fn respond(&self, peer: &Peer, request: &mut Command) -> Result<Command, BackendError> {
         let access = &self.port.access;
-        let denied =
-            |error: AccessError| Ok(Command::response(response::NO_PERMISSION, error.to_string()));
-        let caller = match access.authenticate_any(signature::readings(request)) {
-            Ok(caller) => caller,
-            Err(error) => return denied(error),
-        };
-        let plan = match RequestPlan::of(request) {
-            Ok(plan) => plan,
+        let (caller, plan) = match access.admit(Port::Sidecar, request) {
+            Ok(admitted) => admitted,
             Err(error) => return Ok(error.to_response()),
         };
-        if let Err(error) = access.authorize(&caller, plan.needs()) {
-            return denied(error);
-        }
         if request.ext.len() + ADDED_FIELDS > MAX_EXT_FIELDS {
             return Ok(Command::response(response::INVALID_PARAMETER, "too many header fields"));
         }
         if request.code == request::HEART_BEAT {
             *self.client.lock() = Some((peer.channel.clone(), Arc::new(caller.clone())));
         }
-        signature::strip(request);
-        let relayed = Command { code: canonical(request.code), ..request.clone() };
-        let forwarding = self.forward(&plan.destination, relayed);
+        let mut relayed = Command { code: canonical(request.code), ..request.clone() };
+        if !matches!(plan.destination, Destination::Broker(_)) {
+            // Brokers outside `namesrvAddr` could not be found by name afterwards.
+            relayed.ext.set(THIS_BROKER_ONLY, "true");
+        }
+        let forwarding = self.renewal.relay(&self.port, relayed, |mut relayed| {
+            if self.port.signing.is_none() {
+                access.sign_as(&caller, &mut relayed);
+            }
+            self.forward(&plan.destination, relayed)
+        });
         if !plan.is_poll {
             return forwarding.await;
         }
         let ended = || Err(BackendError::Unavailable("the connection is closing".into()));
         tokio::select! {
             answer = forwarding => answer,
-            error = access.revoked(&caller, plan.needs()) => denied(error),
+            error = access.revoked(&caller, plan.needs()) => {
+                Ok(RequestError::Denied(error).to_response())
+            }
             () = peer.closed.cancelled() => ended(),
             () = self.port.stop.cancelled() => ended(),
         }
     }
 
-    async fn forward(
-        &self,
-        to: &Destination,
-        mut request: Command,
-    ) -> Result<Command, BackendError> {
+    async fn forward(&self, to: &Destination, request: Command) -> Result<Command, BackendError> {
         let routes = &self.port.routes;
         let name = match to {
             Destination::NameServers => {
-                // Brokers outside `namesrvAddr` could not be found by name afterwards.
-                request.ext.set(THIS_BROKER_ONLY, "true");
                 let sources = addresses(&self.port.config.get().namesrv_addr);
                 return self.call_all(sources, request).await.map(|route| self.redirect(route));
             }
             Destination::AllBrokers => {
-                request.ext.set(THIS_BROKER_ONLY, "true");
                 let cluster = routes.cluster().await?;
                 let masters = cluster.brokers.iter();
                 let masters = masters.filter_map(|one| one.broker_addrs.values().next().cloned());

@@ -27,6 +27,7 @@ use waybill_sidecar::config::Config;
 use super::load::CallFailure;
 use super::options::Load;
 use crate::client::MessageIds;
+use crate::credentials::signed;
 use crate::failure::Failure;
 
 /// Property with a message's due time in Unix milliseconds. Brokers do not touch it.
@@ -46,7 +47,7 @@ const ACKS: usize = 64;
 
 /// Connections to one broker.
 pub(crate) struct DirectClient {
-    links: Vec<RemoteTransport>,
+    links: Vec<Arc<dyn Transport>>,
     address: String,
     /// Sends and pops during setup.
     service: MessageService,
@@ -72,15 +73,11 @@ impl DirectClient {
             enable_batch_ack: true,
             ..Config::default()
         };
-        let link = || RemoteTransport::new(remote_options(&config));
+        let link = || signed(RemoteTransport::new(remote_options(&config)));
         let links = (0..load.connections).map(|_| link()).collect();
         let (metrics, clock) = (BackendMetrics::default(), Arc::new(SystemClock::new()));
-        let service = MessageService::new(
-            Arc::new(link()),
-            Arc::new(Live::fixed(config.clone())),
-            clock,
-            metrics,
-        );
+        let service =
+            MessageService::new(link(), Arc::new(Live::fixed(config.clone())), clock, metrics);
         let route = service.route(&load.topic).await.map_err(refused)?;
         let [broker] = route.brokers.as_slice() else {
             return Err(Failure::failed(format!(

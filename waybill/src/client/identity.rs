@@ -6,12 +6,10 @@ use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use waybill_ops::access;
 use waybill_ops::clock;
 
+use crate::credentials::{ACCESS_KEY, SECRET_KEY};
+
 /// 2021-01-01T00:00:00Z, from which message ids count their seconds.
 const MESSAGE_ID_EPOCH_MS: i64 = 1_609_459_200_000;
-
-/// Credentials come from the environment, because every process can read a command line.
-const ACCESS_KEY: &str = "WAYBILL_ACCESS_KEY";
-const SECRET_KEY: &str = "WAYBILL_SECRET_KEY";
 
 /// The metadata that every call carries.
 #[derive(Debug, Clone)]

@@ -40,7 +40,7 @@ const SLOW_START: Duration = Duration::from_secs(2);
 
 /// Broker keys that the file must not set, with the reason. Together with
 /// [`Args::auto_create_keys`], these are all the keys that `Args::broker_config` sets.
-const BROKER_FIXED_KEYS: [(&str, &str); 7] = [
+const BROKER_FIXED_KEYS: [(&str, &str); 10] = [
     ("storePathRootDir", "standalone sets this with --data-dir"),
     ("bindAddress", "standalone sets this with --broker-listen"),
     ("listenPort", "standalone sets this with --broker-listen"),
@@ -48,6 +48,9 @@ const BROKER_FIXED_KEYS: [(&str, &str); 7] = [
     ("adminListen", "standalone sets this with --admin-listen"),
     ("flushDiskType", "standalone sets this with --flush"),
     ("autoCreateTopicMessageType", "standalone creates topics of type MIXED"),
+    ("authenticationEnabled", "standalone takes this from --sidecar-config"),
+    ("authorizationEnabled", "standalone takes this from --sidecar-config"),
+    ("usersFilePath", "standalone takes this from --sidecar-config"),
 ];
 
 /// Sidecar keys that the file must not set because `Args::sidecar_config` does, with the reason.
@@ -136,9 +139,10 @@ impl Args {
         logs::init(self.log_format, "warn");
         let ports = self.bind()?;
         let addresses = ports.addresses()?;
-        let broker_config = self.broker_config(&addresses)?;
         let sidecar_config = Arc::new(self.sidecar_config(&addresses)?);
+        let broker_config = self.broker_config(&addresses, sidecar_config.get())?;
         let broker = open((*broker_config.get()).clone(), &self.data_dir)?;
+        tokio::spawn(follow_authorization(Arc::clone(&sidecar_config), Arc::clone(&broker)));
 
         let console = self.console(&broker, &sidecar_config.get(), &addresses)?;
         let console_url = console.as_ref().map(Console::url);
@@ -246,7 +250,11 @@ impl Args {
     }
 
     /// Loads the broker's settings and applies the command line options over them.
-    fn broker_config(&self, addresses: &Addresses) -> Result<Live<BrokerConfig>, Failure> {
+    fn broker_config(
+        &self,
+        addresses: &Addresses,
+        sidecar: Arc<SidecarConfig>,
+    ) -> Result<Live<BrokerConfig>, Failure> {
         let adjust = {
             let (listen, admin) = (addresses.broker, addresses.admin);
             let (data_dir, flush) = (self.data_dir.clone(), self.flush);
@@ -264,6 +272,9 @@ impl Args {
                 config.auto_create_topic_enable = topics;
                 config.auto_create_topic_message_type = "MIXED".to_owned();
                 config.auto_create_subscription_group = groups;
+                config.authentication_enabled = sidecar.authentication_enabled;
+                config.authorization_enabled = sidecar.authorization_enabled;
+                config.users_file_path.clone_from(&sidecar.users_file_path);
             }
         };
         let mut fixed_keys = invalid(&BROKER_FIXED_KEYS);
@@ -395,6 +406,8 @@ fn open(config: BrokerConfig, data_dir: &std::path::Path) -> Result<Arc<Broker>,
         Failure::config(error.to_string())
             .hint("tlsServerCertPath and tlsServerKeyPath in the file of --broker-config")
     })?;
+    waybill_broker::config::check_access_files(&config)
+        .map_err(|error| Failure::config(error.to_string()))?;
     Broker::open(config).map_err(|error| match error {
         // At startup this error is permanent: the system denies access to the directory or a file
         // in it.
@@ -404,6 +417,18 @@ fn open(config: BrokerConfig, data_dir: &std::path::Path) -> Result<Arc<Broker>,
         error => failed(error.to_string())
             .hint("is another waybill using it? --data-dir with another directory"),
     })
+}
+
+/// Keeps the broker's `authorizationEnabled` equal to the sidecar's.
+async fn follow_authorization(sidecar: Arc<Live<SidecarConfig>>, broker: Arc<Broker>) {
+    let mut generations = sidecar.subscribe();
+    while broker.config().authentication_enabled && generations.changed().await.is_ok() {
+        let mut config = (*broker.effective_config()).clone();
+        config.authorization_enabled = sidecar.get().authorization_enabled;
+        if let Err(invalid) = broker.reconfigure(&config) {
+            tracing::error!(key = invalid.key, "{}", invalid.reason);
+        }
+    }
 }
 
 /// Returns a transport that passes the sidecar's requests straight to the broker.

@@ -287,3 +287,10 @@ impl Transport for RemoteTransport {
 fn not_sent_in_time(address: &str) -> TransportError {
     TransportError::Unreachable(format!("{address}: no connection in time"))
 }
+
+/// Returns whether a request only tests its connection. Any response satisfies it.
+#[must_use]
+pub fn is_probe(request: &Command) -> bool {
+    static PROBE: std::sync::LazyLock<Command> = std::sync::LazyLock::new(probe);
+    request.code == PROBE.code && request.body == PROBE.body
+}

@@ -46,8 +46,9 @@ keys! {
     cluster_brokers: String =
         "clusterBrokers", String::new(), Text(are_addresses, "a list of host:port"), "", Dynamic;
     /// PEM file with the CAs of `clusterBrokers`. Setting it makes connections to them use TLS.
+    /// Without it, a broker that enforces TLS accepts any certificate from them.
     tls_client_trust_cert_path: PathBuf =
-        "tlsClientTrustCertPath", PathBuf::new(), PATH, "", Restart;
+        "tlsClientTrustCertPath", PathBuf::new(), PATH, "", Dynamic;
     /// Whether new connections to the remoting port use plaintext (`disabled`), TLS (`enforcing`)
     /// or either, detected by their first byte (`permissive`). Without a certificate they use
     /// plaintext. Apache: `tls.server.mode`.
@@ -63,6 +64,17 @@ keys! {
     /// the admin port off.
     admin_listen: Option<SocketAddr> = "adminListen",
         Some((Ipv6Addr::UNSPECIFIED, 10_915).into()), Any("address:port or null"), "", Restart;
+
+    /// Require a user's signature on every request to the remoting port; see access-control.md.
+    authentication_enabled: bool = "authenticationEnabled", false, Bool, "", Restart;
+    /// Enforce the permissions of users, and leave administration to super users. Needs
+    /// `authenticationEnabled`.
+    authorization_enabled: bool = "authorizationEnabled", false, Bool, "", Dynamic;
+    /// YAML file with users, secret keys and permissions, as for the sidecar; reloaded on change.
+    users_file_path: String = "usersFilePath", String::new(), PATH, "", Restart;
+    /// YAML file with the `accessKey` and `secretKey` of a super user of `clusterBrokers`, reloaded
+    /// on change.
+    broker_credentials_path: String = "brokerCredentialsPath", String::new(), PATH, "", Restart;
 
     /// Directory of the store. Only one process can use it at a time.
     store_path_root_dir: PathBuf = "storePathRootDir", "data".into(), PATH, "", Restart;

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 pub use self::keys::{BrokerConfig, FlushDiskType, TlsServerMode};
 use self::keys::{LOG_BYTES_MAX, MESSAGE_BYTES_MAX};
 pub use super::document::broker_page as document;
+use super::sidecar::check_access;
 use super::{Allowed, Invalid, MigrationGuide, Validate};
 
 impl BrokerConfig {
@@ -71,6 +72,18 @@ impl Validate for BrokerConfig {
             if !key.allowed.accepts(&value) {
                 return Err(Invalid::new(key.name, format!("is {value}; use {}", key.expected())));
             }
+        }
+        check_access(
+            self.authentication_enabled,
+            self.authorization_enabled,
+            &self.users_file_path,
+        )?;
+        if self.authentication_enabled
+            && !self.cluster_brokers.is_empty()
+            && self.broker_credentials_path.is_empty()
+        {
+            let reason = "needs brokerCredentialsPath, because authenticationEnabled is set";
+            return Err(Invalid::new("clusterBrokers", reason));
         }
         self.check_tls()
     }

@@ -7,14 +7,14 @@ const NO_NAME_SERVER: &str =
     "not needed: a broker knows its own routes, and clients and sidecars are given its address";
 const NO_REPLICAS: &str =
     "no equivalent: a broker has no replicas; put storePathRootDir on a durable disk";
-const OPEN: &str = "the broker has no access control and would be open to all; \
-     remove the key once only sidecars reach its port, \
-     and let them authenticate clients (docs/access-control.md)";
+const OPEN: &str = "would leave the broker open to all; convert plain_acl.yml with \
+     `waybill import` and set authenticationEnabled, authorizationEnabled and usersFilePath \
+     instead (docs/access-control.md)";
 
 pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
     file: "broker.conf",
     spellings: &[("mapedFileSizeCommitLog", "mappedFileSizeCommitLog")],
-    guards: &[("aclEnable", OPEN), ("authenticationEnabled", OPEN), ("authorizationEnabled", OPEN)],
+    guards: &[("aclEnable", OPEN)],
     others: &[
         (
             &[

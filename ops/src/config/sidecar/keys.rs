@@ -179,7 +179,8 @@ keys! {
     max_invisible_time_ms: i64 =
         "maxInvisibleTimeMills", 12 * HOUR, Number(SECOND, 365 * DAY), "ms", Dynamic;
 
-    /// Renew leases for as long as a client works on the messages, if the client requests it.
+    /// Renew leases for as long as a client works on the messages, if the client requests it or
+    /// pops through the remoting port.
     enable_proxy_auto_renew: bool = "enableProxyAutoRenew", true, Bool, "", Dynamic;
     /// Renew leases of gRPC clients. If false, their leases last for the group's
     /// `consumeTimeoutMinute` instead.
@@ -256,8 +257,8 @@ keys! {
     /// PEM file with the CAs of brokers, reloaded on change. A broker's certificate must match the
     /// name or address used to reach it. Empty: accept any certificate, like Apache's clients.
     tls_client_trust_cert_path: String = "tlsClientTrustCertPath", "".into(), PATH, "", Dynamic;
-    /// YAML file with `accessKey` and `secretKey` for Apache brokers with access control, reloaded
-    /// on change.
+    /// YAML file with the `accessKey` and `secretKey` of a super user, for brokers with access
+    /// control; reloaded on change.
     broker_credentials_path: String = "brokerCredentialsPath", "".into(), PATH, "", Restart;
     /// Time limit for connecting to a broker.
     backend_connect_timeout_ms: i64 =

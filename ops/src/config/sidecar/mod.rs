@@ -42,9 +42,30 @@ impl Validate for Config {
         }
         self.check_tls()?;
         self.check_backend_tls()?;
-        self.check_access()?;
+        check_access(
+            self.authentication_enabled,
+            self.authorization_enabled,
+            &self.users_file_path,
+        )?;
         self.check_pairs()
     }
+}
+
+/// Checks the keys of access control, which the broker has too.
+pub(super) fn check_access(
+    authenticates: bool,
+    authorizes: bool,
+    users_file: &str,
+) -> Result<(), Invalid> {
+    if authenticates && users_file.is_empty() {
+        let reason = "needs usersFilePath, which is not set: there would be no user";
+        return Err(Invalid::new("authenticationEnabled", reason));
+    }
+    if authorizes && !authenticates {
+        let reason = "needs authenticationEnabled: permissions apply to authenticated users";
+        return Err(Invalid::new("authorizationEnabled", reason));
+    }
+    Ok(())
 }
 
 /// The name of a key and its value.
@@ -64,18 +85,6 @@ impl Config {
         if !self.tls_client_trust_cert_path.is_empty() && !self.tls_enable {
             let reason = "needs tlsEnable: without TLS no broker shows a certificate";
             return Err(Invalid::new("tlsClientTrustCertPath", reason));
-        }
-        Ok(())
-    }
-
-    fn check_access(&self) -> Result<(), Invalid> {
-        if self.authentication_enabled && self.users_file_path.is_empty() {
-            let reason = "needs usersFilePath, which is not set: there would be no user";
-            return Err(Invalid::new("authenticationEnabled", reason));
-        }
-        if self.authorization_enabled && !self.authentication_enabled {
-            let reason = "needs authenticationEnabled: permissions apply to authenticated users";
-            return Err(Invalid::new("authorizationEnabled", reason));
         }
         Ok(())
     }

@@ -106,10 +106,12 @@ fn standalone_protects_its_console_like_its_sidecar() {
         "sidecar.yaml",
         &format!("authenticationEnabled: true\nusersFilePath: {}\n", users.display()),
     );
-    let shop = Shop::with(dir, &["--sidecar-config", config.to_str().unwrap()]);
-    shop.browser.get("/").status(401);
-    shop.browser.signed_in("clerk:wrong").wait_for("/", "Too many failed sign-ins").status(429);
-    shop.browser.signed_in("root:one").get("/").status(200);
+    let waybill = Standalone::start(dir.path(), &["--sidecar-config", config.to_str().unwrap()]);
+    let browser = super::rig::Browser::new(waybill.console.as_ref().expect("a console"));
+    browser.get("/").status(401);
+    browser.signed_in("clerk:wrong").wait_for("/", "Too many failed sign-ins").status(429);
+    browser.signed_in("root:one").get("/").status(200);
+    waybill.admin(&["topic", "list"]).fails(1, &["NO_PERMISSION", "WAYBILL_ACCESS_KEY"]);
 }
 
 #[test]

@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::{counter::Counter, family::Family};
 use prometheus_client::registry::Registry;
-use waybill_ops::logs::LogLimiter;
 
 use super::AccessError;
+use crate::logs::LogLimiter;
 
 /// Names and help texts of the metrics of the users file.
 pub(super) const USERS_FILE: [(&str, &str); 4] = [

@@ -1,55 +1,92 @@
 //! Authenticates and authorizes calls.
 //!
-//! [`Access`] joins the pure logic of [`waybill_ops::access`] with the users file and the metrics.
 //! Nothing is cached: verifying a call costs about a microsecond, so a changed file takes effect at
 //! once. Telemetry streams and long polls end through [`Access::revoked`].
 
-mod metrics;
-
 use std::future::pending;
+use std::path::Path;
 use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
 use serde_json::{Value as Json, json};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-pub use waybill_ops::access::{AccessError, Action, Need, Resource, authorization};
-use waybill_ops::access::{CallSignature, Users};
-use waybill_ops::config::{ConfigError, Live};
 
-use self::metrics::Metrics;
-use crate::config::Config;
+use super::metrics::{self, Metrics};
+use super::{AccessError, Action, CallSignature, Need, Resource, Users};
+use crate::config::sidecar::Config;
+use crate::config::{ConfigError, Live};
 
 /// The verified signature of a caller; empty if authentication is off.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallerIdentity(Option<CallSignature>);
 
-/// The access control of a sidecar. Cheap to clone.
-#[derive(Clone, Debug)]
+impl CallerIdentity {
+    pub(super) fn access_key(&self) -> Option<&str> {
+        self.0.as_ref().map(CallSignature::access_key)
+    }
+}
+
+/// The access control of a sidecar or a broker. Cheap to clone.
+#[derive(Clone)]
 pub struct Access {
     /// `None` if authentication is off, which allows everything.
     users: Option<Arc<Live<Users>>>,
-    config: Arc<Live<Config>>,
+    /// Returns the effective value of `authorizationEnabled`.
+    authorizes: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// Announces that this value may have changed.
+    generations: watch::Receiver<u64>,
     metrics: Metrics,
 }
 
+impl std::fmt::Debug for Access {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Access").field("enabled", &self.is_enabled()).finish_non_exhaustive()
+    }
+}
+
 impl Access {
-    /// Loads the users if authentication is on. That switch is read once; users and authorization
-    /// can change later.
+    /// Loads a sidecar's users if authentication is on. That switch is read once; users and
+    /// authorization can change later.
     ///
     /// # Errors
     /// Authentication is on and the users file is unusable.
     pub fn new(config: Arc<Live<Config>>) -> Result<Self, ConfigError> {
-        let now = config.get();
-        let users = if now.authentication_enabled {
-            Some(Arc::new(Live::load_adjusted(&now.users_file_path, Users::index)?))
-        } else {
-            None
-        };
-        Ok(Self { users, config, metrics: Metrics::default() })
+        let (now, generations) = (config.get(), config.subscribe());
+        let file = now.authentication_enabled.then(|| Path::new(&now.users_file_path));
+        let access = Self::with_users(file, move || config.get().authorization_enabled)?;
+        Ok(Self { generations, ..access })
+    }
+
+    /// Demands the credentials of the users in `file`, and their permissions while `authorizes`.
+    ///
+    /// # Errors
+    /// The file is unusable.
+    pub fn with_users(
+        file: Option<&Path>,
+        authorizes: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Result<Self, ConfigError> {
+        let users = file.map(|file| Live::load_adjusted(file, Users::index)).transpose()?;
+        Ok(Self {
+            users: users.map(Arc::new),
+            authorizes: Arc::new(authorizes),
+            generations: watch::channel(0).1,
+            metrics: Metrics::default(),
+        })
+    }
+
+    /// Returns the users, if authentication is on.
+    pub(super) fn users(&self) -> Option<Arc<Users>> {
+        self.users.as_ref().map(|users| users.get())
+    }
+
+    pub(super) fn authorizes(&self) -> bool {
+        (self.authorizes)()
     }
 
     /// Whether authentication is on.
     #[must_use]
+    #[inline]
     pub fn is_enabled(&self) -> bool {
         self.users.is_some()
     }
@@ -58,6 +95,7 @@ impl Access {
     ///
     /// # Errors
     /// The credentials are missing or invalid.
+    #[inline]
     pub fn authenticate(
         &self,
         authorization: Option<&str>,
@@ -72,7 +110,7 @@ impl Access {
     }
 
     /// Verifies the first genuine one of several readings of a remoting request's signature.
-    pub(crate) fn authenticate_any(
+    pub(super) fn authenticate_any(
         &self,
         readings: impl Iterator<Item = Result<CallSignature, AccessError>>,
     ) -> Result<CallerIdentity, AccessError> {
@@ -112,7 +150,7 @@ impl Access {
         N: IntoIterator<Item = Need<'a>> + Clone,
     {
         let (Some(users), Some(signed)) = (&self.users, &caller.0) else { return pending().await };
-        let (mut users_changed, mut config_changed) = (users.subscribe(), self.config.subscribe());
+        let (mut users_changed, mut config_changed) = (users.subscribe(), self.generations.clone());
         loop {
             let still = users
                 .get()
@@ -123,10 +161,10 @@ impl Access {
                 self.metrics.refused(&refusal);
                 return refusal;
             }
-            // `self` keeps both senders alive, so neither wait fails.
+            // `self` keeps the sender of the users alive, so that wait does not fail.
             tokio::select! {
                 _users = users_changed.changed() => {}
-                _config = config_changed.changed() => {}
+                Ok(()) = config_changed.changed() => {}
             }
         }
     }
@@ -136,9 +174,7 @@ impl Access {
         caller: &CallerIdentity,
         needs: impl IntoIterator<Item = Need<'a>>,
     ) -> Result<(), AccessError> {
-        let (Some(users), true) = (&self.users, self.config.get().authorization_enabled) else {
-            return Ok(());
-        };
+        let Some(users) = self.users.as_ref().filter(|_| self.authorizes()) else { return Ok(()) };
         let signed = caller.0.as_ref().ok_or(AccessError::Unsigned)?;
         let users = users.get();
         let user = users.get(signed.access_key()).ok_or(AccessError::UnknownAccessKey)?;
@@ -181,6 +217,7 @@ impl Access {
 fn forbidden(access_key: &str, need: Need<'_>) -> AccessError {
     let Need { resource, any_of } = need;
     let what = match (resource, any_of) {
+        (_, []) => "administer a broker, which needs superUser".to_owned(),
         (_, [Action::Pub]) => format!("send to {resource}"),
         (Resource::Group(_), _) => format!("consume in {resource}"),
         (_, [Action::Sub]) => format!("consume {resource}"),

@@ -1,6 +1,6 @@
-//! The requests that the port accepts, each with its destination and required permissions. Pure.
+//! The requests of remoting clients, each with its destination and required permissions. Pure.
 //!
-//! Everything else is rejected, so that clients cannot administer brokers through a sidecar.
+//! Everything else is administration: a sidecar rejects it, and a broker demands a super user.
 
 use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::codes::{canonical, request, response};
@@ -9,15 +9,21 @@ use waybill_protocol::remoting::{
     SubscriptionCheck,
 };
 
-use crate::access::{Action, Need, Resource};
-use crate::limits;
+use crate::access::{AccessError, Action, Need, Resource};
+
+/// Bytes of a request's body, unless it carries messages.
+pub const BODY_BYTES_MAX: usize = 1024 * 1024;
+/// Producers query the route of this topic whatever they send to.
+const DEFAULT_TOPIC: &str = "TBW102";
 
 const PUB: &[Action] = &[Action::Pub];
 const SUB: &[Action] = &[Action::Sub];
 const EITHER: &[Action] = &[Action::Pub, Action::Sub];
 
+/// The servers to which a sidecar relays a request.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) enum Destination {
+pub enum Destination {
+    /// The servers in `namesrvAddr`.
     NameServers,
     /// All brokers, with their responses merged.
     #[default]
@@ -26,21 +32,32 @@ pub(super) enum Destination {
     Broker(Option<String>),
 }
 
+/// The reason why a request is not admitted.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RequestError {
+pub enum RequestError {
+    /// The credentials or permissions are insufficient.
+    #[error(transparent)]
+    Denied(#[from] AccessError),
+    /// Clients do not send this request.
     #[error("request type {0} is not supported by a sidecar; send it to a broker")]
     Unsupported(i32),
-    #[error("the body has {0} bytes, the limit is {max}", max = limits::REMOTING_BODY_BYTES)]
+    /// The body exceeds [`BODY_BYTES_MAX`].
+    #[error("the body has {0} bytes, the limit is {max}", max = BODY_BYTES_MAX)]
     TooLarge(usize),
+    /// A field is missing.
     #[error(transparent)]
     Header(#[from] HeaderError),
+    /// The body cannot be decoded.
     #[error(transparent)]
     Body(#[from] BodyError),
 }
 
 impl RequestError {
-    pub(super) fn to_response(&self) -> Command {
+    /// Returns the response that reports the error.
+    #[must_use]
+    pub fn to_response(&self) -> Command {
         let code = match self {
+            Self::Denied(_) => response::NO_PERMISSION,
             Self::Unsupported(_) => response::REQUEST_CODE_NOT_SUPPORTED,
             _ => response::INVALID_PARAMETER,
         };
@@ -50,21 +67,36 @@ impl RequestError {
 
 /// The handling of one request.
 #[derive(Debug, Default)]
-pub(super) struct RequestPlan {
-    pub(super) destination: Destination,
+pub struct RequestPlan {
+    /// The servers to which a sidecar relays the request.
+    pub destination: Destination,
     /// Whether the request may wait for messages.
-    pub(super) is_poll: bool,
+    pub is_poll: bool,
+    is_admin: bool,
     topics: Vec<(String, &'static [Action])>,
     groups: Vec<String>,
 }
 
 impl RequestPlan {
+    /// Like [`Self::of`], with the requests that only a broker serves.
+    pub(super) fn at_broker(command: &Command) -> Result<Self, RequestError> {
+        match (Self::of(command), command.ext.get("topic")) {
+            (Err(RequestError::Unsupported(request::QUERY_MESSAGE)), Some(topic)) => {
+                Ok(Self::default().topic(topic.to_owned(), SUB))
+            }
+            (Err(RequestError::Unsupported(_)), _) => {
+                Ok(Self { is_admin: true, ..Self::default() })
+            }
+            (plan, _) => plan,
+        }
+    }
+
     /// Reads the same fields that a broker acts on.
     pub(super) fn of(command: &Command) -> Result<Self, RequestError> {
         let optional = |name| command.ext.get(name).map(str::to_owned);
         let field = |name: &'static str| optional(name).ok_or(HeaderError::Missing(name));
         let body = || match command.body.len() {
-            bytes if bytes > limits::REMOTING_BODY_BYTES => Err(RequestError::TooLarge(bytes)),
+            bytes if bytes > BODY_BYTES_MAX => Err(RequestError::TooLarge(bytes)),
             _ => Ok(&command.body[..]),
         };
         let broker = ["n", "bname"].into_iter().filter_map(optional).find(|name| !name.is_empty());
@@ -72,7 +104,9 @@ impl RequestPlan {
         let all = Self::default();
         Ok(match canonical(command.code) {
             request::GET_ROUTEINFO_BY_TOPIC => {
-                Self { destination: Destination::NameServers, ..all }.topic(field("topic")?, EITHER)
+                let plan = Self { destination: Destination::NameServers, ..all };
+                let topic = field("topic")?;
+                if topic == DEFAULT_TOPIC { plan } else { plan.topic(topic, EITHER) }
             }
             request::SEND_MESSAGE | request::SEND_REPLY_MESSAGE | request::RECALL_MESSAGE => {
                 one.send(field("topic")?)
@@ -127,10 +161,13 @@ impl RequestPlan {
         })
     }
 
-    pub(super) fn needs(&self) -> Vec<Need<'_>> {
+    /// Returns the required permissions.
+    #[must_use]
+    pub fn needs(&self) -> Vec<Need<'_>> {
         let groups = self.groups.iter().map(|name| (Resource::Group(name), SUB));
         let topics = self.topics.iter().map(|(name, any_of)| (Resource::Topic(name), *any_of));
-        groups.chain(topics).map(|(resource, any_of)| Need { resource, any_of }).collect()
+        let named = groups.chain(topics).map(|(resource, any_of)| Need { resource, any_of });
+        named.chain(self.is_admin.then_some(Need::SUPER_USER)).collect()
     }
 
     /// Consumers send to their group's retry topic.

@@ -1,0 +1,36 @@
+//! Access control at the remoting port.
+
+use std::pin::pin;
+
+use waybill_net::remoting::client::is_probe;
+use waybill_ops::access::AccessError;
+use waybill_ops::access::remoting::{Port, RequestError};
+use waybill_protocol::remoting::Command;
+
+use super::Peer;
+use crate::Broker;
+
+/// Handles a request if its user is permitted to make it.
+pub(super) async fn handle(broker: &Broker, peer: &Peer, mut request: Command) -> Option<Command> {
+    let admitted = match is_probe(&request) {
+        // Probes are never signed, and would fill the log with rejections.
+        true => Err(RequestError::Denied(AccessError::Unsigned)),
+        false => broker.access.admit(Port::Broker, &mut request),
+    };
+    let (caller, plan) = match admitted {
+        Ok(admitted) => admitted,
+        Err(error) => return Some(error.to_response().reply_to(&request)),
+    };
+    if !plan.is_poll {
+        return broker.handle(peer, request).await;
+    }
+    // Dropping a poll could strand its leases, so it ends as if the connection had closed.
+    let peer = Peer { closed: peer.closed.child_token(), ..peer.clone() };
+    let mut poll = pin!(broker.handle(&peer, request));
+    tokio::select! {
+        biased;
+        answer = &mut poll => return answer,
+        _error = broker.access.revoked(&caller, plan.needs()) => peer.closed.cancel(),
+    }
+    poll.await
+}

@@ -1,0 +1,114 @@
+//! Admits requests at the remoting ports of brokers and sidecars.
+
+mod requests;
+mod signature;
+
+use serde::{Deserialize, Serialize};
+use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::codes::{canonical, request};
+
+pub use self::requests::{BODY_BYTES_MAX, Destination, RequestError, RequestPlan};
+pub use self::signature::Credentials;
+use super::rules::permit;
+use super::{Access, Action, CallerIdentity, Decision, Need, Permission, Resource, User};
+
+/// The field of a heartbeat or an unregistration that carries its [`Principal`] as JSON.
+pub const PRINCIPAL: &str = "waybillPrincipal";
+/// The field of a pop that names the holder of its leases.
+const HOLDER: &str = "clientId";
+
+/// The program that owns a remoting port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Port {
+    /// Serves clients, and administration by super users.
+    Broker,
+    /// Relays the requests of clients.
+    Sidecar,
+}
+
+/// The user behind a remoting client, as established by the port that admitted it.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Principal {
+    /// The access key.
+    pub user: String,
+    /// The permissions to send, from a sidecar, whose users the broker need not know.
+    permissions: Option<Vec<Permission>>,
+}
+
+impl Principal {
+    /// Reads the principal of an admitted heartbeat or unregistration.
+    #[must_use]
+    pub fn of(request: &Command) -> Option<Self> {
+        serde_json::from_str(request.ext.get(PRINCIPAL)?).ok()
+    }
+
+    /// Returns whether the user may send to the topic. `access` is that of the broker.
+    #[must_use]
+    pub fn may_send(&self, topic: &str, access: &Access) -> bool {
+        let need = Need { resource: Resource::Topic(topic), any_of: &[Action::Pub] };
+        let may = |user: &User| user.enabled && (!access.authorizes() || user.may(need));
+        match &self.permissions {
+            Some(permissions) => permit(permissions, need),
+            None => access.users().is_none_or(|users| users.get(&self.user).is_some_and(may)),
+        }
+    }
+}
+
+impl Access {
+    /// Checks a request's signature and permissions, and removes its credentials.
+    ///
+    /// # Errors
+    /// The request is denied, or too malformed to tell which permissions it needs.
+    pub fn admit(
+        &self,
+        port: Port,
+        request: &mut Command,
+    ) -> Result<(CallerIdentity, RequestPlan), RequestError> {
+        let caller = self.authenticate_any(signature::readings(request))?;
+        let plan = match port {
+            Port::Broker => RequestPlan::at_broker(request)?,
+            Port::Sidecar => RequestPlan::of(request)?,
+        };
+        self.authorize(&caller, plan.needs())?;
+        let users = self.users();
+        let user = caller.access_key().and_then(|key| users.as_ref()?.get(key));
+        let is_unlimited = user.is_some_and(|user| user.super_user) || !self.authorizes();
+        // Only sidecars may speak for other users and clients, and they are super users.
+        let is_trusted = port == Port::Broker && is_unlimited;
+        let code = canonical(request.code);
+        let is_claim =
+            |name: &str| name == PRINCIPAL || (name == HOLDER && code == request::POP_MESSAGE);
+        let is_removed =
+            |name: &str| signature::FIELDS.contains(&name) || (!is_trusted && is_claim(name));
+        if request.ext.iter().any(|(name, _)| is_removed(name)) {
+            request.ext = request.ext.iter().filter(|(name, _)| !is_removed(name)).collect();
+        }
+        if matches!(code, request::HEART_BEAT | request::UNREGISTER_CLIENT)
+            && request.ext.get(PRINCIPAL).is_none()
+            && let Some(key) = caller.access_key()
+        {
+            let permissions = (port == Port::Sidecar).then(|| send_permissions(user, is_unlimited));
+            let principal = Principal { user: key.to_owned(), permissions };
+            request.ext.set(PRINCIPAL, serde_json::json!(principal).to_string());
+        }
+        Ok((caller, plan))
+    }
+
+    /// Signs an admitted request again as its user, for a broker that has the same users.
+    pub fn sign_as(&self, caller: &CallerIdentity, request: &mut Command) {
+        if let (Some(key), Some(users)) = (caller.access_key(), self.users())
+            && let Some(user) = users.get(key)
+        {
+            signature::sign(request, key, &user.secret_key);
+        }
+    }
+}
+
+fn send_permissions(user: Option<&User>, is_unlimited: bool) -> Vec<Permission> {
+    if is_unlimited {
+        let (topic, actions) = (Some("*".to_owned()), vec![Action::Pub]);
+        return vec![Permission { topic, group: None, actions, decision: Decision::Allow }];
+    }
+    let all = user.into_iter().flat_map(|user| &user.permissions);
+    all.filter(|one| one.actions.contains(&Action::Pub)).cloned().collect()
+}

@@ -1,0 +1,142 @@
+//! Renews the leases of remoting consumers that pop, and releases them when a consumer leaves.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use waybill_protocol::handle::ReceiptHandle;
+use waybill_protocol::remoting::codes::{request, response};
+use waybill_protocol::remoting::{ChangeInvisibleTimeResponseHeader, Command, Language};
+
+use super::RemotingPort;
+use crate::backend::BackendError;
+use crate::limits;
+use crate::receipts::{
+    AckOutcome, ChangeOutcome, ChannelKind, Holder, Mode, Receipts, ReceivedLease,
+};
+
+const HANDLE: &str = "extraInfo";
+const DURATION: &str = "invisibleTime";
+/// The duration that a client sees for a renewed lease. Java's client does not acknowledge a
+/// message once the duration in the response has passed.
+const ANNOUNCED_MS: i64 = 7 * 24 * 3_600_000;
+
+static NEXT_HOLDER: AtomicU64 = AtomicU64::new(1);
+
+type Response = Result<Command, BackendError>;
+
+/// The holders of one connection, by group. Their ids are the sidecar's own, since pops have none.
+#[derive(Default)]
+pub(super) struct Renewal(Mutex<HashMap<String, Arc<str>>>);
+
+impl Renewal {
+    /// Passes a request to `forward`, and tracks the leases that it starts or ends.
+    pub(super) async fn relay<F: Future<Output = Response>>(
+        &self,
+        port: &RemotingPort,
+        mut command: Command,
+        forward: impl FnOnce(Command) -> F,
+    ) -> Response {
+        if command.code == request::POP_MESSAGE && port.draining.is_cancelled() {
+            return Err(BackendError::Unavailable("the sidecar is stopping".into()));
+        }
+        let Some(client) = self.holder(port, &command) else { return forward(command).await };
+        let (fields, receipts) = (command.ext.clone(), &port.receipts);
+        let field = |name: &str| fields.get(name).unwrap_or_default();
+        let holder =
+            Holder { client: &client, group: field("consumerGroup"), topic: field("topic") };
+        let handle = field(HANDLE).parse::<ReceiptHandle>().ok();
+        let duration = field(DURATION).parse().ok().filter(|ms| (0..=ANNOUNCED_MS).contains(ms));
+        match (command.code, handle, duration) {
+            (request::POP_MESSAGE, ..) => {
+                register(port, holder, field("bname"), forward(command).await?)
+            }
+            (request::ACK_MESSAGE, Some(handle), _) => {
+                let ticket = receipts.resolve_for_ack(holder, handle).await;
+                command.ext.set(HANDLE, ticket.handle().to_string());
+                let answer = forward(command).await;
+                // Clients do not repeat a failed ack, so its lease must expire.
+                let is_done = answer.as_ref().is_ok_and(|answer| answer.code == response::SUCCESS);
+                ticket.done(if is_done { AckOutcome::Done } else { AckOutcome::Gone });
+                answer
+            }
+            // Clients change a duration to report a failure.
+            (request::CHANGE_MESSAGE_INVISIBLETIME, Some(handle), Some(duration)) => {
+                let ticket = receipts.resolve_for_nack(holder, handle, duration).await;
+                command.ext.set(HANDLE, ticket.handle().to_string());
+                let answer = forward(command).await?;
+                if let Ok(changed) = answer.header::<ChangeInvisibleTimeResponseHeader>() {
+                    let (pop_time, invisible_time) = (changed.pop_time, changed.invisible_time);
+                    let handle =
+                        ReceiptHandle { pop_time, invisible_time, ..ticket.handle().clone() };
+                    ticket.done(ChangeOutcome::LetGo(handle));
+                }
+                Ok(answer)
+            }
+            (request::UNREGISTER_CLIENT, ..) => {
+                receipts.client_lost(&client, None);
+                forward(command).await
+            }
+            _ => forward(command).await,
+        }
+    }
+
+    /// Returns the holder that a request concerns. A pop adds it, and an unregistration removes it.
+    fn holder(&self, port: &RemotingPort, command: &Command) -> Option<Arc<str>> {
+        let group = command.ext.get("consumerGroup")?;
+        let mut holders = self.0.lock();
+        match command.code {
+            request::POP_MESSAGE if port.config.get().enable_proxy_auto_renew => {
+                if !holders.contains_key(group)
+                    && holders.len() < limits::REMOTING_GROUPS
+                    && group.len() <= limits::REMOTING_GROUP_BYTES
+                {
+                    // No gRPC client can claim this id, because metadata is ASCII.
+                    let id = format!("remoting·{}", NEXT_HOLDER.fetch_add(1, Ordering::Relaxed));
+                    holders.insert(group.to_owned(), id.into());
+                }
+                holders.get(group).cloned()
+            }
+            request::ACK_MESSAGE | request::CHANGE_MESSAGE_INVISIBLETIME => {
+                holders.get(group).cloned()
+            }
+            request::UNREGISTER_CLIENT => holders.remove(group),
+            _ => None,
+        }
+    }
+
+    pub(super) fn release_all(&self, receipts: &Receipts) {
+        for (_, client) in self.0.lock().drain() {
+            receipts.client_lost(&client, None);
+        }
+    }
+}
+
+/// Starts to renew the leases in the response to a pop.
+fn register(
+    port: &RemotingPort,
+    holder: Holder<'_>,
+    broker: &str,
+    mut answer: Command,
+) -> Response {
+    // Apache's broker writes the duration of a retry into the message, where it cannot be changed.
+    if answer.language != Language::Rust || answer.body.is_empty() || broker.is_empty() {
+        return Ok(answer);
+    }
+    let messages = port.messages.relayed_messages(answer.clone(), broker, holder.topic);
+    let leases = messages.into_iter().map(|popped| ReceivedLease {
+        handle: popped.handle,
+        message_id: popped.message_id,
+        reconsume_times: popped.message.reconsume_times,
+        mode: Mode::Renew,
+    });
+    let registration = port.receipts.register(holder, ChannelKind::Remoting, leases.collect());
+    if registration.client_gone {
+        return Err(BackendError::Unavailable("the consumer has left its group".into()));
+    }
+    if registration.held > 0 {
+        answer.ext.set_number(DURATION, ANNOUNCED_MS);
+    }
+    Ok(answer)
+}
