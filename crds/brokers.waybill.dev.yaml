@@ -39,6 +39,18 @@ spec:
             spec:
               description: "Brokers that share their topics and groups, each a pod with its own volume."
               properties:
+                accessControl:
+                  description: "Credentials for the brokers' remoting port. If absent, only the network policy protects it."
+                  nullable: true
+                  properties:
+                    mode:
+                      default: Enforcing
+                      description: Which requests the brokers accept. A change restarts them one by one.
+                      enum:
+                        - Permissive
+                        - Enforcing
+                      type: string
+                  type: object
                 announcedHost:
                   description: "The host name or address that brokers announce in topic routes. Defaults to the pod's name\nin the headless Service. `{pod}` is replaced by the pod name. All sidecars and clients of\nthe brokers must be able to reach port 10911 on this host. A change restarts the brokers one\nby one."
                   maxLength: 253
@@ -529,6 +541,9 @@ spec:
                 configuration:
                   default: ""
                   description: Hash of the desired broker configuration.
+                  type: string
+                credentials:
+                  description: UID of the Secret with the generated credentials; absent without access control.
                   type: string
                 observedGeneration:
                   default: 0

@@ -53,7 +53,7 @@ spec:
                   pattern: "^[!-+.0-<>-~-]+$"
                   type: string
                 brokerRef:
-                  description: Adds the user to all Proxies that refer to this Broker.
+                  description: "Adds the user to all Proxies that refer to this Broker, and to its brokers if they have\naccess control."
                   nullable: true
                   properties:
                     name:

@@ -213,10 +213,7 @@ spec:
                       type: object
                     shareUsers:
                       default: false
-                      description: |-
-                        Whether the Proxy's users and their secret keys are copied to those namespaces. Sidecars
-                        there need them for accessControl. Anyone who can read Secrets or create pods in such a
-                        namespace can then act as any of these users.
+                      description: "Whether the Proxy's users and their secret keys are copied to those namespaces. Sidecars\nthere need them for accessControl. Anyone who can read Secrets or create pods in such a\nnamespace can then act as any of these users, and as a super user of brokers with\naccessControl."
                       type: boolean
                     shutdownPolicy:
                       default: Release
@@ -405,6 +402,13 @@ spec:
                       format: int32
                       maximum: 65535.0
                       minimum: 1.0
+                      nullable: true
+                      type: integer
+                    remotingPort:
+                      description: "The port for remoting (4.x) clients, usually 8080; if absent, none. It does not apply to\ninjected sidecars. A change restarts the proxies one by one."
+                      format: int32
+                      maximum: 65535.0
+                      minimum: 1024.0
                       nullable: true
                       type: integer
                     spec:

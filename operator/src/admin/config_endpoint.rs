@@ -21,6 +21,8 @@ pub struct EffectiveConfig {
     pub error: Option<String>,
     /// Keys that changed in the file but take effect only after a restart.
     pub needs_restart: Vec<String>,
+    /// Whether the program would reject the key `clusterBrokers`, as brokers of 0.1.0 do.
+    pub lacks_cluster_brokers: bool,
 }
 
 /// The fields of a broker's or sidecar's `/config` response that the operator uses.
@@ -30,6 +32,14 @@ struct ConfigResponse {
     #[serde(default)]
     needs_restart: Vec<String>,
     file: FileState,
+    #[serde(default)]
+    config: KnownKeys,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct KnownKeys {
+    cluster_brokers: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -50,6 +60,7 @@ pub async fn configuration(address: &str) -> Result<EffectiveConfig, String> {
         hash: answer.file.hash,
         error: answer.file.error,
         needs_restart: answer.needs_restart,
+        lacks_cluster_brokers: answer.config.cluster_brokers.is_none(),
     })
 }
 

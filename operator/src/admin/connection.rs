@@ -3,11 +3,13 @@
 //! The texts appear in conditions, so the same failure must always read the same: I/O errors are
 //! reduced to their kind.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
 use waybill_net::remoting::client::{self, CloseReason, ConnectError, RemoteOptions};
 use waybill_net::tls::Connector;
+use waybill_ops::access::remoting::Credentials;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::response;
 
@@ -40,6 +42,8 @@ pub struct BrokerConnector {
     /// The TLS connector, or `None` for plaintext. An error explains why the CAs are unavailable;
     /// no connection is opened then.
     pub tls: Result<Option<Connector>, String>,
+    /// The keys that sign each request, if the Broker has access control.
+    pub credentials: Option<Arc<Credentials>>,
 }
 
 impl BrokerConnector {
@@ -55,7 +59,10 @@ impl BrokerConnector {
             max_frame: RESPONSE_BYTES_MAX,
         };
         let reason = match client::Connection::open(address, tls.as_ref(), &options).await {
-            Ok(inner) => return Ok(Connection { inner, response_timeout: self.limits.answer }),
+            Ok(inner) => {
+                let credentials = self.credentials.clone();
+                return Ok(Connection { inner, credentials, response_timeout: self.limits.answer });
+            }
             // A failed lookup has no error kind of its own.
             Err(ConnectError::Tcp(error)) if error.to_string().contains("failed to lookup") => {
                 "its name does not resolve".to_owned()
@@ -72,6 +79,7 @@ impl BrokerConnector {
 #[derive(Debug)]
 pub struct Connection {
     inner: client::Connection,
+    credentials: Option<Arc<Credentials>>,
     response_timeout: Duration,
 }
 
@@ -80,7 +88,10 @@ impl Connection {
     ///
     /// # Errors
     /// [`AdminError::Unreachable`].
-    pub async fn call(&mut self, request: Command) -> Result<Command, AdminError> {
+    pub async fn call(&mut self, mut request: Command) -> Result<Command, AdminError> {
+        if let Some(credentials) = &self.credentials {
+            credentials.sign(&mut request);
+        }
         let reason = match timeout(self.response_timeout, self.inner.call(request)).await {
             Ok(Ok(response)) => return Ok(response),
             Ok(Err(CloseReason::Io(error))) => error.kind().to_string(),

@@ -91,6 +91,9 @@ pub struct BrokerSpec {
     /// TLS for the brokers' remoting port. If absent, brokers use plain text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<BrokerTls>,
+    /// Credentials for the brokers' remoting port. If absent, only the network policy protects it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub access_control: Option<BrokerAccessControl>,
     /// The web console for these brokers. If absent, none runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub console: Option<Console>,
@@ -185,6 +188,34 @@ pub enum Flush {
     Async,
 }
 
+/// Access control at the brokers, for the Users that refer to this Broker. The operator, the
+/// console and the sidecars of Proxies that refer to it get the credentials of a super user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BrokerAccessControl {
+    /// Which requests the brokers accept. A change restarts them one by one.
+    #[serde(default)]
+    pub mode: AccessMode,
+}
+
+/// Which requests the brokers accept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub enum AccessMode {
+    /// All requests. Callers get their credentials, so that a running cluster can prepare.
+    Permissive,
+    /// Signed requests, within the permissions of their User.
+    #[default]
+    Enforcing,
+}
+
+impl Broker {
+    /// Returns whether the brokers demand credentials.
+    #[must_use]
+    pub fn requires_authentication(&self) -> bool {
+        self.spec.access_control.as_ref().is_some_and(|access| access.mode == AccessMode::Enforcing)
+    }
+}
+
 /// The certificate of the brokers' remoting port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -255,6 +286,9 @@ pub struct BrokerStatus {
     pub configuration: String,
     /// Whether all brokers support TLS. If so, the operator and sidecars connect with TLS.
     pub tls: bool,
+    /// UID of the Secret with the generated credentials; absent without access control.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub credentials: String,
     /// The state of each broker pod.
     #[schemars(schema_with = "super::schema::pods")]
     pub pods: Vec<PodState>,

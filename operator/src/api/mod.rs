@@ -17,8 +17,8 @@ mod user;
 
 pub use applied::{AppliedStatus, BrokerRef, DeletionPolicy};
 pub use broker::{
-    Backup, Broker, BrokerSpec, BrokerStatus, BrokerTls, Flush, Reclaim, Restore, Retention,
-    Storage, TlsMode,
+    AccessMode, Backup, Broker, BrokerAccessControl, BrokerSpec, BrokerStatus, BrokerTls, Flush,
+    Reclaim, Restore, Retention, Storage, TlsMode,
 };
 pub use condition::{Condition, ConditionStatus, ConditionType, HasConditions, Reason};
 pub use console::Console;

@@ -129,9 +129,16 @@ impl Proxy {
         self.spec.access_control.authentication
     }
 
-    /// Returns the port for remoting clients, if the configuration opens a fixed one.
+    /// Returns the proxies' port for remoting clients, if they have a fixed one.
     #[must_use]
     pub fn remoting_port(&self) -> Option<u16> {
+        let of_service = self.spec.service.remoting_port.and_then(|port| port.try_into().ok());
+        of_service.or_else(|| self.injected_remoting_port())
+    }
+
+    /// Returns that port of injected sidecars, which only the configuration opens.
+    #[must_use]
+    pub fn injected_remoting_port(&self) -> Option<u16> {
         let port = self.spec.configuration.get("remotingListenPort")?.as_u64()?;
         u16::try_from(port).ok().filter(|port| *port != 0)
     }
@@ -159,6 +166,11 @@ pub struct ProxyService {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65_535))]
     pub port: Option<i32>,
+    /// The port for remoting (4.x) clients, usually 8080; if absent, none. It does not apply to
+    /// injected sidecars. A change restarts the proxies one by one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1_024, max = 65_535))]
+    pub remoting_port: Option<i32>,
     /// The node port; if absent, the cluster chooses one.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65_535))]
@@ -322,7 +334,8 @@ pub struct Injection {
     pub namespaces: Vec<String>,
     /// Whether the Proxy's users and their secret keys are copied to those namespaces. Sidecars
     /// there need them for accessControl. Anyone who can read Secrets or create pods in such a
-    /// namespace can then act as any of these users.
+    /// namespace can then act as any of these users, and as a super user of brokers with
+    /// accessControl.
     #[serde(default)]
     pub share_users: bool,
     /// The port that applications connect to, on 127.0.0.1 in their pod.

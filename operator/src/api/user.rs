@@ -32,7 +32,8 @@ use super::{BrokerRef, Condition, HasConditions};
 #[x_kube(validation = Rule::new("has(self.brokerRef) != has(self.proxyRef)")
     .message("set either brokerRef or proxyRef, and not both"))]
 pub struct UserSpec {
-    /// Adds the user to all Proxies that refer to this Broker.
+    /// Adds the user to all Proxies that refer to this Broker, and to its brokers if they have
+    /// access control.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub broker_ref: Option<BrokerRef>,
     /// Adds the user to this Proxy only.

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::change_filter::{ChangeFilter, select};
 use super::triggers::{by_metadata, by_resource};
 use super::watch::{controller_of, log_watch_errors};
-use crate::api::{Broker, FIELD_MANAGER, Proxy};
+use crate::api::{Broker, FIELD_MANAGER, Proxy, User};
 use crate::manifests::{INSTANCE, MANAGED_BY, uses};
 use crate::reconcile::{Context, on_broker_error, reconcile_broker};
 use crate::scope::Scope;
@@ -53,6 +53,7 @@ pub(super) async fn run_broker_controller(
     let mut budgets =
         scope.apis::<PartialObjectMeta<PodDisruptionBudget>>(&context.client).into_iter();
     let mut policies = scope.apis::<PartialObjectMeta<NetworkPolicy>>(&context.client).into_iter();
+    let mut users = scope.apis::<DeserializeGuard<User>>(&context.client).into_iter();
     let controllers =
         scope.apis::<DeserializeGuard<Broker>>(&context.client).into_iter().map(|api| {
             let mut controller = controller_of(api, context);
@@ -63,6 +64,16 @@ pub(super) async fn run_broker_controller(
             controller = watch_owned(controller, services.next());
             controller = watch_owned(controller, accounts.next());
             controller = watch_owned(controller, budgets.next());
+            if let Some(users) = users.next() {
+                let known = controller.store();
+                // The User may have referred to another Broker of its namespace before.
+                controller = controller.reconcile_on(by_resource(users, move |user: User| {
+                    select(&known, |broker| {
+                        broker.spec.access_control.is_some()
+                            && broker.metadata.namespace == user.metadata.namespace
+                    })
+                }));
+            }
             if context.policies.is_some() {
                 controller = watch_owned(controller, policies.next());
                 for proxies in scope.apis::<DeserializeGuard<Proxy>>(&context.client) {

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::change_filter::{ChangeFilter, select};
 use super::triggers::by_resource;
 use super::watch::{controller_of, log_watch_errors};
-use crate::api::{Proxy, User};
+use crate::api::{Broker, Proxy, User};
 use crate::manifests::users::concerns;
 use crate::reconcile::{
     Context, KindContext, ProxyContext, on_proxy_users_error, on_user_error, reconcile_proxy_users,
@@ -31,7 +31,8 @@ pub(crate) async fn run_user_controllers(
     let all = Arc::new(ProxyContext { context: context.clone(), scope: scope.clone() });
     let users = scope.apis::<DeserializeGuard<User>>(&context.client).into_iter();
     let pairs = users.zip(scope.apis::<DeserializeGuard<Proxy>>(&context.client));
-    let controllers = pairs.map(|(users, proxies)| {
+    let brokers = scope.apis::<DeserializeGuard<Broker>>(&context.client);
+    let controllers = pairs.zip(brokers).map(|((users, proxies), brokers)| {
         let (user_controller, file_controller) =
             (controller_of(users.clone(), context), controller_of(proxies.clone(), context));
         let (known_users, known_proxies) = (user_controller.store(), file_controller.store());
@@ -45,7 +46,14 @@ pub(crate) async fn run_user_controllers(
                 if concerns { users_of(&known_users, &proxy) } else { Vec::new() }
             }))
             .graceful_shutdown_on(stop.clone().cancelled_owned());
+        let (dependents, filter) = (known_proxies.clone(), ChangeFilter::default());
         let file_controller = file_controller
+            // The Secret also has the credentials for the Broker.
+            .reconcile_on(by_resource(brokers, move |broker: Broker| {
+                let credentials = broker.status.as_ref().map(|status| status.credentials.clone());
+                let concerns = filter.concerns_others(&broker, credentials, broker.status.clone());
+                select(&dependents, |proxy| concerns && proxy.namespace() == broker.namespace())
+            }))
             .reconcile_on(by_resource(users, move |user: User| proxies_of(&known_proxies, &user)))
             .graceful_shutdown_on(stop.clone().cancelled_owned());
         future::join(

@@ -11,14 +11,15 @@ use kube::ResourceExt;
 use serde_json::{Value, json};
 
 use super::broker_keys::{self, SHUTDOWN_GRACE};
+use super::users::{CREDENTIALS_FILE, USERS_FILE, access_secret};
 use super::{
-    BROKER_LABEL, IP_FAMILIES, Images, InvalidSpec, Object, RESTART_CONFIGURATION, labels,
-    labels_without_owner, metadata, object, pods,
+    Authorities, BROKER_AUTHORITIES, BROKER_LABEL, IP_FAMILIES, Images, InvalidSpec, Object,
+    RESTART_CONFIGURATION, labels, labels_without_owner, metadata, object, pods,
 };
 use crate::api::{Broker, Flush, ImagePullPolicy, Reclaim, TlsMode};
 use crate::names::{
     BROKER_ADMIN_PORT, REMOTING_PORT, broker_certificate, broker_host, broker_name, broker_set,
-    cluster_name,
+    cluster_name, remoting,
 };
 use crate::{hash, quantity};
 
@@ -29,6 +30,8 @@ const DATA_DIR: &str = "/data";
 const STORE_DIR: &str = "/data/store";
 /// Mount path of the remoting port's certificate.
 const TLS_DIR: &str = "/etc/waybill-tls";
+/// Mount path of the users and credentials.
+const ACCESS_DIR: &str = "/etc/waybill-access";
 /// Seconds that a broker needs to close its store after draining requests.
 const CLOSING_SECONDS: i64 = 30;
 /// Default time for draining requests, in seconds.
@@ -63,6 +66,10 @@ pub struct ObservedBroker {
     pub quotas: BTreeSet<String>,
     /// The labels in the immutable volume claim template.
     pub volume_labels: Option<BTreeMap<String, String>>,
+    /// Whether the brokers know the key `clusterBrokers`.
+    pub cluster_routes: bool,
+    /// How brokers that enforce TLS verify each other.
+    pub authorities: Option<Authorities>,
 }
 
 /// Returns the names of the brokers to drain, given the current number of `pods`.
@@ -107,11 +114,15 @@ pub fn broker(
         ],
     } });
     let budget = pods::budget(&labels, &broker.spec.pod, !broker.spec.storage.ephemeral);
+    let mut files = json!({ CONFIGURATION_FILE: text });
+    if let Some(Authorities::Pem(authorities)) = &observed.authorities {
+        files[BROKER_AUTHORITIES] = json!(authorities);
+    }
     Ok(BrokerObjects {
         configuration: hash::of(&text),
         supporting: vec![
             object::<ServiceAccount>(&metadata, json!({ "automountServiceAccountToken": false })),
-            object::<ConfigMap>(&metadata, json!({ "data": { CONFIGURATION_FILE: text } })),
+            object::<ConfigMap>(&metadata, json!({ "data": files })),
             object::<Service>(&metadata, service),
             object::<PodDisruptionBudget>(&metadata, budget),
         ],
@@ -150,6 +161,14 @@ fn configuration(
         set("tlsServerCertPath", json!(format!("{TLS_DIR}/tls.crt")));
         set("tlsServerKeyPath", json!(format!("{TLS_DIR}/tls.key")));
     }
+    if broker.requires_authentication() {
+        set("authenticationEnabled", json!(true));
+        set("authorizationEnabled", json!(true));
+        set("usersFilePath", json!(format!("{ACCESS_DIR}/{USERS_FILE}")));
+    }
+    if spec.access_control.is_some() {
+        set("brokerCredentialsPath", json!(format!("{ACCESS_DIR}/{CREDENTIALS_FILE}")));
+    }
     for (key, value) in [
         ("fileReservedTime", spec.retention.hours),
         ("diskMaxUsedSpaceRatio", spec.retention.disk_max_percent),
@@ -168,8 +187,25 @@ fn configuration(
     if !leaving.is_empty() {
         set("readOnlyBrokers", json!(leaving));
     }
+    add_cluster(&mut all, broker, observed);
     check_combination(&all)?;
     Ok(all)
+}
+
+/// Lists all brokers, including those that drain, so that each can serve as a name server.
+fn add_cluster(all: &mut BTreeMap<String, Value>, broker: &Broker, observed: &ObservedBroker) {
+    let pods = broker.spec.replicas.max(observed.pods);
+    // Without their CAs, the brokers would accept any certificate.
+    let is_unverifiable = matches!(observed.authorities, Some(Authorities::Missing(_)));
+    if pods < 2 || !observed.cluster_routes || is_unverifiable {
+        return;
+    }
+    let addresses: Vec<String> = (0..pods).map(|number| remoting(broker, number)).collect();
+    all.entry("clusterBrokers".to_owned()).or_insert(json!(addresses.join(";")));
+    if matches!(observed.authorities, Some(Authorities::Pem(_))) {
+        let path = format!("{CONFIGURATION_DIR}/{BROKER_AUTHORITIES}");
+        all.entry("tlsClientTrustCertPath".to_owned()).or_insert(json!(path));
+    }
 }
 
 /// Returns three quarters of the storage size.
@@ -256,6 +292,12 @@ fn stateful_set(
                 json!(["tls.crt", "tls.key"].map(|key| json!({ "key": key, "path": key })));
         }
         volumes.push(json!({ "name": "tls", "secret": secret }));
+    }
+    if spec.access_control.is_some()
+        && let Some(volumes) = template["spec"]["volumes"].as_array_mut()
+    {
+        let secret = json!({ "secretName": access_secret(&broker.name_any()) });
+        volumes.push(json!({ "name": "access", "secret": secret }));
     }
     pods::copy_restart(&mut template, broker.annotations());
     pods::override_pod(&mut template, &spec.pod, images);
@@ -364,6 +406,11 @@ fn container(
         && let Some(mounts) = container["volumeMounts"].as_array_mut()
     {
         mounts.push(json!({ "name": "tls", "mountPath": TLS_DIR, "readOnly": true }));
+    }
+    if spec.access_control.is_some()
+        && let Some(mounts) = container["volumeMounts"].as_array_mut()
+    {
+        mounts.push(json!({ "name": "access", "mountPath": ACCESS_DIR, "readOnly": true }));
     }
     if let Some(resources) = pods::resources(
         "spec.resources",

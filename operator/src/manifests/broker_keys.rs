@@ -29,6 +29,10 @@ fn reserved_hint(name: &str) -> Option<&'static str> {
         "logBytesMax" => "use spec.retention.logBytesMax",
         "readOnlyBrokers" => "the operator lists the draining brokers there",
         "batchMaxEntries" => "use spec.batchMaxEntries",
+        "authenticationEnabled"
+        | "authorizationEnabled"
+        | "usersFilePath"
+        | "brokerCredentialsPath" => "use spec.accessControl",
         _ => return None,
     })
 }

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 
-use super::users::{USERS_FILE, users_secret};
+use super::users::{CLUSTER_USER, USERS_FILE, access_secret, users_secret};
 use super::{
     Authorities, IP_FAMILIES, Images, InvalidSpec, Object, RESTART_CONFIGURATION, labels, metadata,
     object, pods,
@@ -95,6 +95,13 @@ pub(crate) fn deployment(
         "securityContext": pods::container_security(),
         "terminationMessagePolicy": "FallbackToLogsOnError",
     });
+    if broker.spec.access_control.is_some() {
+        let key = json!({ "name": access_secret(&broker.name_any()), "key": "secretKey" });
+        container["env"] = json!([
+            { "name": "WAYBILL_ACCESS_KEY", "value": CLUSTER_USER },
+            { "name": "WAYBILL_SECRET_KEY", "valueFrom": { "secretKeyRef": key } },
+        ]);
+    }
     // The kubelet cannot probe a loopback address.
     if console.proxy_ref.is_some() {
         let scheme = if console.tls_secret_name.is_some() { "HTTPS" } else { "HTTP" };
@@ -121,6 +128,10 @@ pub(crate) fn deployment(
     let mut template = json!({ "metadata": { "labels": labels }, "spec": spec });
     if let Some(Authorities::Pem(text)) = tls {
         template["metadata"]["annotations"][RESTART_CONFIGURATION] = json!(hash::of(text));
+    }
+    // The environment is read only at the start, so new credentials must replace the pod.
+    if let Some(status) = broker.status.as_ref().filter(|status| !status.credentials.is_empty()) {
+        template["metadata"]["annotations"]["waybill.dev/credentials"] = json!(status.credentials);
     }
     pods::override_pod(&mut template, &console.pod, images);
     Ok(json!({

@@ -39,7 +39,9 @@ pub(crate) fn check_ports(pod: &Value, proxy: &Proxy) -> Result<(), String> {
         .into_iter()
         .flat_map(|container| items(&container["ports"]));
     let taken: Vec<i64> = ports.filter_map(|port| port["containerPort"].as_i64()).collect();
-    if let Some(port) = proxy.remoting_port().filter(|port| taken.contains(&i64::from(*port))) {
+    if let Some(port) =
+        proxy.injected_remoting_port().filter(|port| taken.contains(&i64::from(*port)))
+    {
         return Err(format!("one of its containers has port {port}: change remotingListenPort"));
     }
     match taken

@@ -41,7 +41,7 @@ impl Policies {
     }
 
     /// Builds a Broker's policy. It admits only the operator, the sidecars of those `proxies` that
-    /// use the Broker, its console, and the configured peers.
+    /// use the Broker, its own pods, its console, and the configured peers.
     #[must_use]
     pub fn of_broker(&self, broker: &Broker, proxies: &[Proxy]) -> Object {
         let mut from = vec![self.operator()];
@@ -52,8 +52,9 @@ impl Policies {
             let console = json!(labels(CONSOLE, &broker.name_any()));
             from.push(peer(broker.namespace().as_deref(), &console));
         }
-        from.extend_from_slice(&self.brokers_from);
         let labels = labels("broker", &broker.name_any());
+        from.push(peer(broker.namespace().as_deref(), &json!(labels)));
+        from.extend_from_slice(&self.brokers_from);
         let spec = json!({
             "podSelector": { "matchLabels": labels },
             // Egress stays open for other containers in the pod, such as the proxy of a mesh.

@@ -152,7 +152,7 @@ fn deployment(
         volumes.push(json!({ "name": "tls", "secret": { "secretName": tls.secret_name } }));
         mounts.push(json!({ "name": "tls", "mountPath": TLS_DIR, "readOnly": true }));
     }
-    if proxy.requires_authentication() {
+    if configuration.needs_secret {
         // Not optional: a proxy without users admits no client, and the operator writes the Secret
         // shortly.
         volumes.push(

@@ -9,10 +9,10 @@ use waybill_ops::config::Validate;
 use waybill_ops::config::{Effect, sidecar::Config};
 
 use super::InvalidSpec;
-use super::users::{USERS_DIRECTORY, USERS_FILE};
+use super::users::{CREDENTIALS_FILE, USERS_DIRECTORY, USERS_FILE};
 use crate::api::Proxy;
 use crate::hash;
-use crate::names::{CONFIGURATION_DIR, SIDECAR_ADMIN_PORT, SIDECAR_FILE, SIDECAR_PORT};
+use crate::names::{CONFIGURATION_DIR, SIDECAR_ADMIN_PORT, SIDECAR_FILE, SIDECAR_PORT, proxy_name};
 
 /// Mount path of a Proxy's certificate.
 pub(super) const TLS_DIR: &str = "/etc/waybill-tls";
@@ -61,6 +61,8 @@ pub struct Sources {
     pub cluster: String,
     /// How broker certificates are verified; `None` means plain text.
     pub tls: Option<Authorities>,
+    /// Whether the Broker has access control, so that sidecars sign their requests.
+    pub signed: bool,
 }
 
 /// The certificate authorities trusted for brokers.
@@ -94,6 +96,8 @@ pub struct Configuration {
     pub hash: String,
     /// Hash of the keys that take effect only after a restart.
     pub restart_hash: String,
+    /// Whether the file names files of the Proxy's users Secret.
+    pub needs_secret: bool,
 }
 
 /// Builds the configuration of a Proxy's sidecars.
@@ -130,6 +134,7 @@ pub fn configuration(
     Ok(Configuration {
         hash: hash::of(&text),
         restart_hash: hash::of(&restart_hash.concat()),
+        needs_secret: proxy.requires_authentication() || sources.signed,
         text,
         authorities,
     })
@@ -197,13 +202,22 @@ fn collect_keys(
         }
     }
     set("grpcShutdownTimeSeconds", json!(spec.shutdown.grace_seconds));
+    // Injected sidecars have the files of the Secret beside their configuration.
+    let directory = if role == Role::Shared { USERS_DIRECTORY } else { CONFIGURATION_DIR };
+    let withholds_secret = !spec.injection.namespaces.is_empty() && !spec.injection.share_users;
+    if sources.signed {
+        if withholds_secret {
+            let reason = "requires spec.injection.shareUsers: the Broker has access control, and \
+                          sidecars in other namespaces need its credentials there";
+            return Err(InvalidSpec::new("spec.injection.namespaces", reason));
+        }
+        set("brokerCredentialsPath", json!(format!("{directory}/{CREDENTIALS_FILE}")));
+    }
     if proxy.requires_authentication() {
-        if !spec.injection.namespaces.is_empty() && !spec.injection.share_users {
+        if withholds_secret {
             let reason = "together with spec.accessControl.authentication requires spec.injection.shareUsers: sidecars in other namespaces need the secret keys of the users there";
             return Err(InvalidSpec::new("spec.injection.namespaces", reason));
         }
-        // Injected sidecars have the file beside their configuration.
-        let directory = if role == Role::Shared { USERS_DIRECTORY } else { CONFIGURATION_DIR };
         set("authenticationEnabled", json!(true));
         set("authorizationEnabled", json!(spec.access_control.authorization));
         set("usersFilePath", json!(format!("{directory}/{USERS_FILE}")));
@@ -233,7 +247,25 @@ fn collect_keys(
             set("adminServerPort", json!(spec.injection.admin_port));
         }
     }
+    if role == Role::Shared {
+        add_remoting_port(&mut keys, proxy)?;
+    }
     Ok(keys)
+}
+
+fn add_remoting_port(keys: &mut BTreeMap<String, Value>, proxy: &Proxy) -> Result<(), InvalidSpec> {
+    let service = &proxy.spec.service;
+    let Some(port) = service.remoting_port else { return Ok(()) };
+    let taken = [SIDECAR_PORT, SIDECAR_ADMIN_PORT].map(i32::from);
+    if taken.contains(&port) || service.port == Some(port) {
+        let reason = format!("is {port}, which the proxies already use; choose another");
+        return Err(InvalidSpec::new("spec.service.remotingPort", reason));
+    }
+    keys.insert("remotingListenPort".to_owned(), json!(port));
+    // A route to the pod itself would fail for up to 30 s after the pod is replaced.
+    let (name, namespace) = (proxy_name(&proxy.name_any()), proxy.namespace().unwrap_or_default());
+    keys.entry("remotingAccessAddr".to_owned()).or_insert(json!(format!("{name}.{namespace}.svc")));
+    Ok(())
 }
 
 /// Checks that `spec.configuration` may set this key to this value.

@@ -1,14 +1,15 @@
-//! Builds the users file that sidecars read.
+//! Builds the users file that sidecars and brokers read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use k8s_openapi::ByteString;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use waybill_ops::access;
 
-use crate::api::{Proxy, User, UserPermission};
+use crate::api::{Broker, Proxy, User, UserPermission};
 use crate::hash;
 use crate::names::injected_configuration;
 
@@ -16,6 +17,10 @@ use crate::names::injected_configuration;
 pub const USERS_FILE: &str = "users.yaml";
 /// The Secret key for [`owners`], which sidecars do not read.
 pub const OWNERS_FILE: &str = "owners.json";
+/// The Secret key of the file at `brokerCredentialsPath`.
+pub const CREDENTIALS_FILE: &str = "broker-credentials.yaml";
+/// The super user as which the operator, sidecars, brokers and the console call brokers.
+pub const CLUSTER_USER: &str = "waybill:cluster";
 /// Where the Secret is mounted.
 pub const USERS_DIRECTORY: &str = "/etc/waybill/users";
 
@@ -23,6 +28,22 @@ pub const USERS_DIRECTORY: &str = "/etc/waybill/users";
 #[must_use]
 pub fn users_secret(proxy: &str) -> String {
     format!("{proxy}-proxy-users")
+}
+
+/// The Secret with the users of a Broker and the keys of [`CLUSTER_USER`].
+#[must_use]
+pub fn access_secret(broker: &str) -> String {
+    format!("{broker}-broker-access")
+}
+
+/// Renders [`CREDENTIALS_FILE`].
+pub(crate) fn credentials_file(secret_key: &str) -> String {
+    json!({ "accessKey": CLUSTER_USER, "secretKey": secret_key }).to_string()
+}
+
+/// Returns the `data` of a Secret with these files.
+pub(crate) fn secret_data<'a>(files: impl IntoIterator<Item = (&'a str, &'a str)>) -> Value {
+    files.into_iter().map(|(name, text)| (name, json!(ByteString(text.into())))).collect()
 }
 
 /// Returns the name of the users Secret for sidecars injected in `namespace`. In the Proxy's own
@@ -53,7 +74,7 @@ impl fmt::Debug for KeyedUser<'_> {
 }
 
 /// The contents of the file.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct File {
     #[serde(default)]
@@ -69,12 +90,42 @@ pub fn concerns(user: &User, proxy: &Proxy) -> bool {
     of_broker || user.spec.proxy_ref.as_ref().is_some_and(|named| named.name == proxy.name_any())
 }
 
-/// Returns a Proxy's Users, sorted by access key. Of Users with the same key, the oldest wins.
+/// Returns whether the user applies to the Broker of this name in its namespace.
+pub(crate) fn concerns_broker(user: &User, broker: &str) -> bool {
+    user.spec.broker_ref.as_ref().is_some_and(|named| named.name == broker)
+}
+
+/// The owner of a users file.
+#[derive(Clone, Copy)]
+pub(crate) enum Audience<'a> {
+    Proxy(&'a Proxy),
+    Broker(&'a Broker),
+}
+
+impl Audience<'_> {
+    pub(crate) fn has(self, user: &User) -> bool {
+        match self {
+            Self::Proxy(proxy) => concerns(user, proxy),
+            Self::Broker(broker) => concerns_broker(user, &broker.name_any()),
+        }
+    }
+
+    /// Returns the namespace and name of the Secret with the file.
+    pub(crate) fn secret(self) -> (String, String) {
+        let (namespace, name) = match self {
+            Self::Proxy(proxy) => (proxy.namespace(), users_secret(&proxy.name_any())),
+            Self::Broker(broker) => (broker.namespace(), access_secret(&broker.name_any())),
+        };
+        (namespace.unwrap_or_default(), name)
+    }
+}
+
+/// Returns a file's Users, sorted by access key. Of Users with the same key, the oldest wins.
 #[must_use]
-pub fn of_proxy<'a>(users: &'a [User], proxy: &Proxy) -> Vec<&'a User> {
+pub(crate) fn of<'a>(users: &'a [User], audience: Audience<'_>) -> Vec<&'a User> {
     let mut found: Vec<&User> = users
         .iter()
-        .filter(|user| concerns(user, proxy) && validation_error(user).is_none())
+        .filter(|user| audience.has(user) && validation_error(user).is_none())
         .collect();
     found.sort_by_key(|user| age(user));
     let mut taken = BTreeSet::new();
@@ -88,6 +139,9 @@ pub fn of_proxy<'a>(users: &'a [User], proxy: &Proxy) -> Vec<&'a User> {
 /// The CRD should prevent that, but one invalid entry would make sidecars reject the whole file.
 #[must_use]
 pub fn validation_error(user: &User) -> Option<String> {
+    if user.access_key() == CLUSTER_USER {
+        return Some(format!("spec.accessKey {CLUSTER_USER} is reserved: choose another"));
+    }
     let entry = entry(KeyedUser { user, secret_key: "any" });
     access::find_error(&json!({ "users": [entry] }).to_string())
 }
@@ -108,6 +162,14 @@ pub fn file(known: &[KeyedUser<'_>]) -> String {
         known.iter().map(|one| (one.user.uid(), one.user.metadata.generation)).collect();
     let file = File { revision: hash::of(&format!("{named:?}")), users };
     // Maps with string keys always serialize.
+    serde_json::to_string(&file).unwrap_or_default()
+}
+
+/// Adds [`CLUSTER_USER`] to a file.
+pub(crate) fn with_cluster_user(file: &str, secret_key: &str) -> String {
+    let mut file: File = serde_json::from_str(file).unwrap_or_default();
+    file.users
+        .push(json!({ "accessKey": CLUSTER_USER, "secretKey": secret_key, "superUser": true }));
     serde_json::to_string(&file).unwrap_or_default()
 }
 

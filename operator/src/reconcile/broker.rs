@@ -17,10 +17,10 @@ use super::pods::{self, ObservedPod};
 use super::rollouts::{self, RolloutDelay};
 use super::status::{self, Outcome};
 use super::{
-    ApiError, Context, backups, broker_certificate, console, list_permitted, policies, quotas,
-    volume_claims, while_doing,
+    ApiError, Context, backups, broker_access, broker_certificate, broker_tls, cluster_routes,
+    console, list_permitted, policies, quotas, volume_claims, while_doing,
 };
-use crate::api::{Broker, BrokerStatus, HasConditions, Proxy, Reason};
+use crate::api::{Broker, BrokerStatus, HasConditions, Proxy, Reason, TlsMode};
 use crate::manifests::{self, ObservedBroker, Policies};
 use crate::names::{BROKER_ADMIN_PORT, broker_set, key};
 
@@ -36,6 +36,11 @@ pub async fn reconcile_broker(
         // Kubernetes garbage-collects the owned objects.
         return Ok(Action::await_change());
     }
+    // First, because neither a pause nor an invalid spec may delay a revocation.
+    let credentials = match broker_access::reconcile(&broker, &context).await {
+        Err(ApplyError::Api(error)) => return Err(error),
+        other => other,
+    };
     if is_paused(&*broker, &context).await? {
         return Ok(Action::await_change());
     }
@@ -45,7 +50,11 @@ pub async fn reconcile_broker(
         // The StatefulSet may have been deleted during a scale-down. Its brokers must still drain.
         before.desired = broker.status.as_ref().map_or(0, |status| status.replicas);
     }
-    let result = match converge(&broker, &context, &before).await {
+    let (credentials, converged) = match credentials {
+        Ok(uid) => (uid, converge(&broker, &context, &before).await),
+        Err(error) => (String::new(), Err(error.into())),
+    };
+    let result = match converged {
         Ok(result) => result,
         Err(Interruption::ApplyError(ApplyError::Api(error))) => return Err(error),
         Err(Interruption::ApplyError(ApplyError::Conflict(message))) => {
@@ -58,8 +67,14 @@ pub async fn reconcile_broker(
             BrokerOutcome::stopped(before, Reason::InvalidSpec, message)
         }
     };
-    update_status(&broker, &context, &result).await?;
+    let is_outdated =
+        broker.status.as_ref().map_or("", |status| &status.credentials) != credentials;
+    update_status(&broker, &context, &result, credentials).await?;
     let intervals = context.intervals;
+    if is_outdated {
+        // The console was built from the previous status.
+        return Ok(Action::requeue(intervals.progress_poll));
+    }
     Ok(match result.outcome.reason {
         // No event signals that the wait is over, so poll.
         Reason::PodsReady
@@ -200,23 +215,33 @@ async fn converge(
     let namespace = broker.namespace().unwrap_or_default();
     // A pod without a request is the first to be evicted when its node runs out of memory.
     let quotas = quotas::required(context, &namespace, &["requests.memory"]).await?;
-    let observed = ObservedBroker { quotas, ..before.observed() };
-    let build = |replicas| {
-        manifests::broker(broker, &context.images, &observed, replicas)
+    broker_certificate::reconcile(broker, context).await?;
+    let authorities = match broker.spec.tls.as_ref().map(|tls| tls.mode) {
+        Some(TlsMode::Enforcing) => broker_tls::read_authorities(broker, context).await?,
+        _ => None,
+    };
+    let cluster_routes = cluster_routes::is_configured(broker, context).await?;
+    let mut observed = ObservedBroker { quotas, authorities, cluster_routes, ..before.observed() };
+    let build = |observed: &ObservedBroker, replicas| {
+        manifests::broker(broker, &context.images, observed, replicas)
             .map_err(|invalid| Interruption::Invalid(invalid.to_string()))
     };
     let wanted = broker.spec.replicas;
-    let objects = build(wanted.max(before.desired))?;
-    broker_certificate::reconcile(broker, context).await?;
+    let mut objects = build(&observed, wanted.max(before.desired))?;
     objects::apply_all(broker, context, &objects.supporting).await?;
     reconcile_policy(broker, context).await?;
     let selector = manifests::selector("broker", &broker.name_any());
     let pods = pods::observe(context, &namespace, &selector, Some(BROKER_ADMIN_PORT)).await?;
+    observed.cluster_routes = cluster_routes::is_supported(broker, &pods, cluster_routes);
+    if observed.cluster_routes != cluster_routes && wanted.max(observed.pods) > 1 {
+        objects = build(&observed, wanted.max(before.desired))?;
+        objects::apply_all(broker, context, &objects.supporting).await?;
+    }
     pods::trigger_sync(context, &pods, &objects.configuration).await?;
     let drained = drain::step(broker, context, before.desired).await;
     let set = match drained.replicas {
         replicas if replicas == wanted.max(before.desired) => objects.set,
-        fewer => build(fewer)?.set,
+        fewer => build(&observed, fewer)?.set,
     };
     let live = objects::live(&context.client, &set).await?;
     if live.is_none() {
@@ -389,6 +414,7 @@ async fn update_status(
     broker: &Broker,
     context: &Context,
     result: &BrokerOutcome,
+    credentials: String,
 ) -> Result<(), ApiError> {
     let before = broker.status.as_ref();
     let generation = broker.metadata.generation.unwrap_or(0);
@@ -423,6 +449,7 @@ async fn update_status(
         selector: manifests::selector("broker", &broker.name_any()),
         configuration,
         tls: speaks_tls(broker, result.outcome.reason),
+        credentials,
         pods,
         conditions: status::conditions_with(
             old,

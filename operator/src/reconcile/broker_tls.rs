@@ -1,13 +1,17 @@
 //! Decides whether connections to brokers use TLS, and which CAs they trust.
 
+use std::sync::Arc;
+
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, ResourceExt};
 use waybill_net::tls::{Connector, Trust};
+use waybill_ops::access::remoting::Credentials;
 
-use super::{ApiError, Context, while_doing};
+use super::{ApiError, Context, broker_access, while_doing};
 use crate::admin::BrokerConnector;
 use crate::api::Broker;
 use crate::manifests::Authorities;
+use crate::manifests::users::CLUSTER_USER;
 use crate::names::broker_certificate;
 
 /// The Secret key with the trusted CAs.
@@ -26,7 +30,9 @@ pub(super) async fn connector(
             tls_connector(&Trust::Authorities(text.into_bytes())).map(Some)
         }
     };
-    Ok(BrokerConnector { limits: context.limits, tls })
+    let secret_key = broker_access::secret_key(broker, context).await?;
+    let credentials = secret_key.map(|key| Arc::new(Credentials::new(CLUSTER_USER, &key)));
+    Ok(BrokerConnector { limits: context.limits, tls, credentials })
 }
 
 /// Returns the CAs of the brokers' certificates, or `None` if TLS is off or not yet rolled out.
@@ -38,7 +44,15 @@ pub(super) async fn authorities(
     context: &Context,
 ) -> Result<Option<Authorities>, ApiError> {
     let all_speak = broker.status.as_ref().is_some_and(|status| status.tls);
-    let Some(name) = broker_certificate(broker).filter(|_| all_speak) else { return Ok(None) };
+    if all_speak { read_authorities(broker, context).await } else { Ok(None) }
+}
+
+/// Like [`authorities`], but also during the rollout.
+pub(super) async fn read_authorities(
+    broker: &Broker,
+    context: &Context,
+) -> Result<Option<Authorities>, ApiError> {
+    let Some(name) = broker_certificate(broker) else { return Ok(None) };
     let api: Api<Secret> =
         Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
     let secret = api.get_opt(&name).await.map_err(while_doing("read the Secret of a Broker"))?;

@@ -14,8 +14,8 @@ use super::{ApiError, Context, while_doing};
 use crate::api::{FIELD_MANAGER, Reason, User};
 use crate::manifests::MANAGED_BY;
 
-const ACCESS_KEY: &str = "accessKey";
-const SECRET_KEY: &str = "secretKey";
+pub(super) const ACCESS_KEY: &str = "accessKey";
+pub(super) const SECRET_KEY: &str = "secretKey";
 /// Random bytes in a generated secret key, which has twice as many characters.
 const SECRET_KEY_BYTES: usize = 24;
 
@@ -129,18 +129,23 @@ fn is_orphan(secret: &Secret, user: &User) -> bool {
     made && ownership(secret, user) == Ownership::Orphan
 }
 
-fn read(secret: &Secret) -> Option<Credentials> {
+pub(super) fn read(secret: &Secret) -> Option<Credentials> {
     let bytes = secret.data.as_ref()?.get(SECRET_KEY)?;
     // Editors and `echo` append a newline, which is not part of any client's key.
     let text = std::str::from_utf8(&bytes.0).ok()?.trim_end_matches(['\n', '\r']);
     (!text.is_empty()).then(|| Credentials { secret_key: text.to_owned() })
 }
 
-/// Generates the Secret. Returns `None` if the system has no random numbers.
-fn generate(user: &User, name: &str) -> Option<Secret> {
+/// Returns a new secret key, or `None` if the system has no random numbers.
+pub(super) fn draw_secret_key() -> Option<String> {
     let mut drawn = [0_u8; SECRET_KEY_BYTES];
     SystemRandom::new().fill(&mut drawn).ok()?;
-    let secret_key: String = drawn.iter().map(|byte| format!("{byte:02x}")).collect();
+    Some(drawn.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+/// Generates the Secret. Returns `None` if the system has no random numbers.
+fn generate(user: &User, name: &str) -> Option<Secret> {
+    let secret_key = draw_secret_key()?;
     let owner = user.controller_owner_ref(&())?;
     serde_json::from_value(json!({
         "metadata": {

@@ -12,8 +12,8 @@ use tracing::info;
 use super::objects::{self, ApplyError};
 use super::pods::{self, ObservedPod};
 use super::proxy_sources::ProxyContext;
-use super::shared_users;
 use super::{ApiError, Context, list_permitted, status, while_doing};
+use super::{broker_access, shared_users};
 use crate::api::{FIELD_MANAGER, InjectedStatus, PodState, Proxy, Reason};
 use crate::manifests::injectable::{check_pod, check_ports};
 use crate::manifests::{
@@ -253,9 +253,13 @@ async fn ensure(proxy: &Proxy, namespace: &str, context: &Context) -> Result<(),
             apply_config_map(&object, context).await?;
         }
     }
-    if proxy.requires_authentication() && home != namespace {
+    if home != namespace
+        && (proxy.requires_authentication()
+            || broker_access::credentials_for(proxy, context).await?.is_some())
+    {
         if !proxy.shares_users_with(namespace) {
-            let detail = "the Proxy requires authentication, but spec.injection.shareUsers does not share its users with this namespace";
+            let detail = "the Proxy or its Broker requires authentication, but \
+                          spec.injection.shareUsers does not share its users with this namespace";
             return Err(ApplyError::Refused(detail.to_owned()));
         }
         let map = api.get(&name).await.map_err(while_doing("read a ConfigMap"))?;

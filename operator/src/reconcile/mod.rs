@@ -3,9 +3,11 @@
 
 mod backups;
 mod broker;
+mod broker_access;
 mod broker_certificate;
 mod broker_resource;
 mod broker_tls;
+mod cluster_routes;
 mod compare;
 mod console;
 mod consumer_group;

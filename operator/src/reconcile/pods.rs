@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::json;
+use tracing::warn;
 use waybill_ops::address::with_port;
 
 use super::obstacles::{newest_warning, with_advice};
@@ -16,6 +17,8 @@ use crate::names::key;
 
 /// The pod annotation with the time of the last triggered kubelet sync.
 const SYNC_TRIGGERED: &str = "waybill.dev/configuration-hurried";
+/// The pod annotation with the desired version of the users Secret.
+const USERS_VERSION: &str = "waybill.dev/users";
 /// Milliseconds until the sync is triggered again for a pod with an outdated configuration.
 const RETRIGGER_MS: i64 = 5_000;
 /// Milliseconds that a pod may wait for a node or volume before a failure is reported.
@@ -318,4 +321,29 @@ pub(super) async fn trigger_sync(
         }
     }
     Ok(())
+}
+
+/// Annotates the pods, so that kubelets refresh the Secret at once instead of about once a minute.
+/// A failure only delays the update.
+pub(super) async fn announce_users(
+    context: &Context,
+    namespace: &str,
+    selector: &str,
+    version: &str,
+) {
+    let pods: Api<Pod> = Api::namespaced(context.client.clone(), namespace);
+    let found = match pods.list_metadata(&ListParams::default().labels(selector)).await {
+        Ok(found) => found.items,
+        Err(error) => return warn!(%error, "cannot list the pods that have changed users"),
+    };
+    for pod in found {
+        let patch = json!({ "metadata": { "annotations": { USERS_VERSION: version } } });
+        let params =
+            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+        if let Err(error) =
+            pods.patch_metadata(&pod.name_any(), &params, &Patch::Merge(patch)).await
+        {
+            warn!(%error, pod = pod.name_any(), "cannot notify a pod of changed users");
+        }
+    }
 }

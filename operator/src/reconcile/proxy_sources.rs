@@ -31,7 +31,12 @@ pub(super) async fn sources(proxy: &Proxy, context: &Context) -> Result<Option<S
     let number = broker.spec.replicas.max(existing).max(1);
     let addresses = (0..number).map(|number| (context.address)(&broker, number)).collect();
     let tls = broker_tls::authorities(&broker, context).await?;
-    Ok(Some(Sources { addresses, cluster: names::cluster_name(&namespace, &broker_ref.name), tls }))
+    Ok(Some(Sources {
+        addresses,
+        cluster: names::cluster_name(&namespace, &broker_ref.name),
+        tls,
+        signed: broker.spec.access_control.is_some(),
+    }))
 }
 
 /// Like [`sources`], but falls back to the first broker's address if the Broker does not exist yet.
@@ -48,6 +53,6 @@ pub(super) async fn sources_or_first(
     Ok(Sources {
         addresses: vec![first],
         cluster: names::cluster_name(&namespace, name),
-        tls: None,
+        ..Sources::default()
     })
 }

@@ -3,30 +3,26 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::{Pod, Secret};
-use kube::api::{ListParams, Patch, PatchParams};
+use k8s_openapi::api::core::v1::Secret;
+use kube::api::{Patch, PatchParams};
 use kube::runtime::controller::Action;
 use kube::{Api, Resource, ResourceExt};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tracing::warn;
 
-use super::compare::covers;
 use super::ownership::{Ownership, adopt, ownership};
+use super::pods::announce_users;
 use super::proxy_sources::ProxyContext;
-use super::shared_users;
 use super::status::Outcome;
-use super::users_file::{UsersFile, file, file_of};
+use super::users_file::{UsersFile, file};
 use super::{ApiError, Context, after_api_error, while_doing};
+use super::{broker_access, shared_users};
 use crate::api::{FIELD_MANAGER, Proxy, Reason};
 use crate::manifests::console::CONSOLE;
-use crate::manifests::users::{self, OWNERS_FILE, USERS_FILE};
+use crate::manifests::users::{self, Audience, OWNERS_FILE, USERS_FILE};
 use crate::manifests::{self, MANAGED_BY};
 use crate::names::key;
-
-/// The pod annotation with the desired version of the Secret.
-const USERS_VERSION: &str = "waybill.dev/users";
 
 /// Size from which a warning precedes the limit of a Secret, which is 1 MiB.
 const NEARLY_FULL_BYTES: usize = 800 << 10;
@@ -51,7 +47,7 @@ impl UnwrittenUsers {
     }
 }
 
-/// Writes a Proxy's users Secret, if it requires authentication or once did.
+/// Writes a Proxy's users Secret, if it or its Broker has access control or once had.
 ///
 /// # Errors
 /// An API request failed. One User's unreadable Secret does not block the other Users.
@@ -68,7 +64,9 @@ pub async fn reconcile_proxy_users(
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &namespace);
     let name = users::users_secret(&proxy.name_any());
     let mut live = secrets.get_opt(&name).await.map_err(while_doing("read a Secret"))?;
-    if live.is_none() && !proxy.requires_authentication() {
+    let credentials = broker_access::credentials_for(&proxy, context).await?;
+    let is_needed = proxy.requires_authentication() || credentials.is_some();
+    if live.is_none() && !is_needed {
         context.unwritten_users.set(&proxy, None);
         return Ok(Action::await_change());
     }
@@ -81,7 +79,7 @@ pub async fn reconcile_proxy_users(
             {
                 live = Some(adopt(&secrets, found, proxy.controller_owner_ref(&())).await?);
             }
-            _others if !proxy.requires_authentication() => return Ok(Action::await_change()),
+            _others if !is_needed => return Ok(Action::await_change()),
             _others => {
                 let message =
                     format!("the Secret {name} already exists and has another owner: remove it");
@@ -90,11 +88,10 @@ pub async fn reconcile_proxy_users(
         }
     }
     let UsersFile { text: file, owners, unread, omitted } =
-        file(&proxy, live.as_ref(), context).await?;
-    let wanted = secret(&proxy, &name, &file, &owners);
-    if !live
-        .is_some_and(|live| covers(&json!(live), &wanted) && file_of(&live).as_ref() == Some(&file))
-    {
+        file(Audience::Proxy(&proxy), live.as_ref(), context).await?;
+    let files = shared_users::files(&file, credentials.as_deref());
+    let wanted = secret(&proxy, &name, &files, &owners);
+    if !live.is_some_and(|live| shared_users::is_current(&live, &wanted)) {
         let params = PatchParams::apply(FIELD_MANAGER).force();
         let written = match secrets.patch(&name, &params, &Patch::Apply(&wanted)).await {
             Ok(written) => written,
@@ -117,7 +114,7 @@ pub async fn reconcile_proxy_users(
         message: format!("the {omitted} newest Users do not fit in {name}: use another Proxy"),
     });
     context.unwritten_users.set(&proxy, full);
-    let (changed, done) = shared_users::distribute(&proxy, &file, &proxies).await;
+    let (changed, done) = shared_users::distribute(&proxy, &files, &proxies).await;
     for (namespace, version) in changed {
         trigger_sync(&proxy, context, &namespace, &version).await;
     }
@@ -132,10 +129,8 @@ pub async fn reconcile_proxy_users(
     }
 }
 
-/// Annotates the pods, so that kubelets refresh the Secret at once instead of about once a minute.
-/// A failure only delays the update.
+/// Announces a new version of the Secret to the pods that mount it.
 async fn trigger_sync(proxy: &Proxy, context: &Context, namespace: &str, version: &str) {
-    let pods: Api<Pod> = Api::namespaced(context.client.clone(), namespace);
     let (home, name) = (proxy.namespace().unwrap_or_default(), proxy.name_any());
     let of_proxy = (home == namespace).then(|| manifests::selector("proxy", &name));
     let injected = match home == namespace {
@@ -145,22 +140,7 @@ async fn trigger_sync(proxy: &Proxy, context: &Context, namespace: &str, version
     // A console may also have these users.
     let consoles = format!("{MANAGED_BY}={FIELD_MANAGER},app.kubernetes.io/component={CONSOLE}");
     for selector in of_proxy.into_iter().chain([injected, consoles]) {
-        let found = match pods.list_metadata(&ListParams::default().labels(&selector)).await {
-            Ok(found) => found.items,
-            Err(error) => return warn!(%error, "the pods of a Proxy could not be listed"),
-        };
-        for pod in found {
-            let patch = json!({ "metadata": { "annotations": { USERS_VERSION: version } } });
-            let params = PatchParams {
-                field_manager: Some(FIELD_MANAGER.to_owned()),
-                ..PatchParams::default()
-            };
-            if let Err(error) =
-                pods.patch_metadata(&pod.name_any(), &params, &Patch::Merge(patch)).await
-            {
-                warn!(%error, pod = pod.name_any(), "cannot notify a pod of changed users");
-            }
-        }
+        announce_users(context, namespace, &selector, version).await;
     }
 }
 
@@ -190,9 +170,8 @@ async fn unwritten(proxy: &Proxy, context: &Context, reason: Reason, message: St
     Action::requeue(context.intervals.retry_max)
 }
 
-fn secret(proxy: &Proxy, name: &str, file: &str, owners: &str) -> Value {
+fn secret(proxy: &Proxy, name: &str, files: &[(&str, &str)], owners: &str) -> Value {
     let metadata = manifests::metadata(name, &manifests::labels("proxy", &proxy.name_any()), proxy);
-    let bytes = |text: &str| ByteString(text.as_bytes().to_vec());
-    let data = json!({ USERS_FILE: bytes(file), OWNERS_FILE: bytes(owners) });
+    let data = users::secret_data(files.iter().copied().chain([(OWNERS_FILE, owners)]));
     manifests::object::<Secret>(&metadata, json!({ "type": "Opaque", "data": data })).value
 }

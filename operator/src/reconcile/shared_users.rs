@@ -15,21 +15,35 @@ use super::compare::covers;
 use super::objects::ApplyError;
 use super::ownership::{Ownership, adopt, ownership};
 use super::proxy_sources::ProxyContext;
-use super::users_file::{self, file_of};
 use super::{ApiError, Context, list_permitted, while_doing};
+use super::{broker_access, users_file};
 use crate::api::{FIELD_MANAGER, Proxy};
-use crate::manifests::users::{USERS_FILE, injected_users_secret, users_secret};
+use crate::manifests::users::{
+    Audience, CREDENTIALS_FILE, USERS_FILE, injected_users_secret, secret_data, users_secret,
+};
 use crate::manifests::{self, INJECTION, MANAGED_BY, PROXY_LABEL, PROXY_NAMESPACE};
 use crate::names::key;
 
-/// Writes `file` to the namespaces that may have the users, and clears it in those that no longer
-/// may.
+/// Returns the names and contents of the files that sidecars read from their Secret.
+pub(super) fn files<'a>(users: &'a str, credentials: Option<&'a str>) -> Vec<(&'a str, &'a str)> {
+    let credentials = credentials.map(|text| (CREDENTIALS_FILE, text));
+    [(USERS_FILE, users)].into_iter().chain(credentials).collect()
+}
+
+/// Returns whether a Secret is as wanted, and keeps no file that was withdrawn.
+pub(super) fn is_current(live: &Secret, wanted: &Value) -> bool {
+    let live = json!(live);
+    let is_same = |file: &str| live["data"][file] == wanted["data"][file];
+    covers(&live, wanted) && is_same(USERS_FILE) && is_same(CREDENTIALS_FILE)
+}
+
+/// Writes `files` to the namespaces that may have the users, and clears them in the others.
 ///
 /// Returns each changed namespace with the Secret's new version, and any API error. A failure in
 /// one namespace does not block the others.
 pub(super) async fn distribute(
     proxy: &Proxy,
-    file: &str,
+    files: &[(&str, &str)],
     proxies: &ProxyContext,
 ) -> (Vec<(String, String)>, Result<(), ApiError>) {
     let (mut changed, mut done) = (Vec::new(), Ok(()));
@@ -39,8 +53,8 @@ pub(super) async fn distribute(
     };
     for map in maps {
         let namespace = map.namespace().unwrap_or_default();
-        let file = proxy.shares_users_with(&namespace).then_some(file);
-        match put(proxy, &map, file, &proxies.context).await {
+        let files = if proxy.shares_users_with(&namespace) { files } else { &[] };
+        match put(proxy, &map, files, &proxies.context).await {
             Ok(Some(version)) => changed.push((namespace, version)),
             Ok(None) => {}
             Err(ApplyError::Api(error)) => done = Err(error),
@@ -69,8 +83,9 @@ pub(super) async fn provide(
         .await
         .map_err(while_doing("read a Secret"))?;
     // Users whose Secret is unreadable now are added with the next update.
-    let file = users_file::file(proxy, at_home.as_ref(), context).await?;
-    put(proxy, map, Some(&file.text), context).await.map(drop)
+    let file = users_file::file(Audience::Proxy(proxy), at_home.as_ref(), context).await?;
+    let credentials = broker_access::credentials_for(proxy, context).await?;
+    put(proxy, map, &files(&file.text, credentials.as_deref()), context).await.map(drop)
 }
 
 /// Returns a Proxy's sidecar ConfigMaps outside its own namespace.
@@ -91,27 +106,27 @@ async fn foreign_config_maps(
     Ok(maps)
 }
 
-/// Applies the Secret and returns its version if it changed. Without `file`, an existing Secret is
+/// Applies the Secret and returns its version if it changed. Without `files`, an existing Secret is
 /// emptied and none is created.
 async fn put(
     proxy: &Proxy,
     map: &impl ResourceExt,
-    file: Option<&str>,
+    files: &[(&str, &str)],
     context: &Context,
 ) -> Result<Option<String>, ApplyError> {
     let namespace = map.namespace().unwrap_or_default();
     let name = injected_users_secret(proxy, &namespace);
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &namespace);
-    let wanted = secret(proxy, map, &name, file);
+    let wanted = secret(proxy, map, &name, files);
     match secrets.get_opt(&name).await.map_err(while_doing("read a Secret"))? {
-        None if file.is_none() => return Ok(None),
+        None if files.is_empty() => return Ok(None),
         None => {}
         Some(live) if live.labels().get(MANAGED_BY).map(String::as_str) != Some(FIELD_MANAGER) => {
             return Err(ApplyError::Conflict(format!(
                 "Secret {namespace}/{name} has another owner"
             )));
         }
-        Some(live) if covers(&json!(live), &wanted) && file_of(&live).as_deref() == file => {
+        Some(live) if is_current(&live, &wanted) => {
             return Ok(None);
         }
         Some(_differs) => {}
@@ -156,7 +171,7 @@ pub(super) async fn bind(map: &ConfigMap, context: &Context) -> Result<(), ApiEr
     }
 }
 
-fn secret(proxy: &Proxy, map: &impl ResourceExt, name: &str, file: Option<&str>) -> Value {
+fn secret(proxy: &Proxy, map: &impl ResourceExt, name: &str, files: &[(&str, &str)]) -> Value {
     let mut labels = manifests::labels_without_owner(INJECTION, PROXY_LABEL, &proxy.name_any());
     labels.insert(PROXY_NAMESPACE.to_owned(), proxy.namespace().unwrap_or_default());
     let metadata = json!({
@@ -165,11 +180,9 @@ fn secret(proxy: &Proxy, map: &impl ResourceExt, name: &str, file: Option<&str>)
         "labels": labels,
         "ownerReferences": [owner(map)],
     });
-    let data =
-        file.map(|file| json!({ USERS_FILE: k8s_openapi::ByteString(file.as_bytes().to_vec()) }));
     manifests::object::<Secret>(
         &metadata,
-        json!({ "type": "Opaque", "data": data.unwrap_or_else(|| json!({})) }),
+        json!({ "type": "Opaque", "data": secret_data(files.iter().copied()) }),
     )
     .value
 }

@@ -12,9 +12,9 @@ use tracing::warn;
 use super::credentials::{MissingCredentials, credentials};
 use super::status::{self, Outcome};
 use super::users_file::file_of;
-use super::{ApiError, Context, KindContext, after_api_error, list, while_doing};
+use super::{ApiError, Context, KindContext, after_api_error, broker_of, list, while_doing};
 use crate::api::{HasConditions, Proxy, Reason, User, UserStatus};
-use crate::manifests::users::{self, KeyedUser};
+use crate::manifests::users::{self, Audience, KeyedUser};
 use crate::names::key;
 
 /// The result of one reconciliation.
@@ -86,32 +86,46 @@ async fn observe(user: &User, kind: &KindContext<User>) -> Result<UserOutcome, A
         .into_iter()
         .filter(|proxy| proxy.requires_authentication() && users::concerns(user, proxy))
         .collect();
-    if authenticating.is_empty() {
+    let broker = match &user.spec.broker_ref {
+        Some(named) => broker_of(context, &namespace, &named.name).await?,
+        None => None,
+    };
+    let broker = broker.filter(|broker| broker.spec.access_control.is_some());
+    let mut audiences: Vec<_> = authenticating.iter().map(Audience::Proxy).collect();
+    audiences.extend(broker.as_ref().map(Audience::Broker));
+    if audiences.is_empty() {
         let message =
             "no matching Proxy requires authentication (spec.accessControl.authentication)"
                 .to_owned();
         return Ok(UserOutcome::unapplied(Reason::ProxyNotFound, message));
     }
-    if let Some(older) = authenticating.iter().find_map(|proxy| find_older_user(user, proxy, kind))
-    {
+    if let Some(older) = audiences.iter().find_map(|one| find_older_user(user, *one, kind)) {
         let message = format!("User {older} has the access key {} there", user.access_key());
         return Ok(UserOutcome::unapplied(Reason::NameConflict, message));
     }
     let secrets: Api<Secret> = Api::namespaced(context.client.clone(), &namespace);
     let known = KeyedUser { user, secret_key: &credentials.secret_key };
-    let mut waiting = Vec::new();
-    for proxy in &authenticating {
-        let name = users::users_secret(&proxy.name_any());
+    let (mut waiting, mut brokers_wait) = (Vec::new(), false);
+    for audience in audiences {
+        let (_, name) = audience.secret();
         let secret = secrets.get_opt(&name).await.map_err(while_doing("read a Secret"))?;
-        if !secret
-            .is_some_and(|secret| file_of(&secret).is_some_and(|file| users::has(&file, known)))
-        {
-            waiting.push(proxy.name_any());
+        let file = secret.as_ref().and_then(file_of);
+        match audience {
+            _ if file.is_some_and(|file| users::has(&file, known)) => {}
+            Audience::Proxy(proxy) => waiting.push(proxy.name_any()),
+            Audience::Broker(_) => brokers_wait = true,
         }
     }
     let (proxies, applied) = (authenticating.len(), authenticating.len() - waiting.len());
-    let outcome = match waiting.first() {
-        None => Outcome { reason: Reason::Applied, message: format!("known to {proxies} Proxies") },
+    let outcome = match waiting.first().map(String::as_str).or(brokers_wait.then_some("its Broker"))
+    {
+        None => {
+            let more = if broker.is_some() { " and its Broker" } else { "" };
+            Outcome {
+                reason: Reason::Applied,
+                message: format!("known to {proxies} Proxies{more}"),
+            }
+        }
         Some(first) => {
             let message = format!("{applied} of {proxies} Proxies know it; {first} does not yet");
             Outcome { reason: Reason::ConfigurationPending, message }
@@ -120,14 +134,18 @@ async fn observe(user: &User, kind: &KindContext<User>) -> Result<UserOutcome, A
     Ok(UserOutcome { outcome, known: Some((proxies, applied)) })
 }
 
-/// Returns an older User with the same access key on this Proxy.
-fn find_older_user(user: &User, proxy: &Proxy, kind: &KindContext<User>) -> Option<String> {
+/// Returns an older User with the same access key in this file.
+fn find_older_user(
+    user: &User,
+    audience: Audience<'_>,
+    kind: &KindContext<User>,
+) -> Option<String> {
     let namespace = user.namespace();
     let takes = |other: &Arc<User>| {
         other.namespace() == namespace
             && other.access_key() == user.access_key()
             && other.meta().deletion_timestamp.is_none()
-            && users::concerns(other, proxy)
+            && audience.has(other)
             && users::age(other) < users::age(user)
     };
     kind.known.state().iter().find(|other| takes(other)).map(|other| other.name_any())

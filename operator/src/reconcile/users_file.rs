@@ -1,17 +1,17 @@
-//! Assembles the users file of a Proxy from its Users and their Secrets.
+//! Assembles the users file of a Proxy or Broker from its Users and their Secrets.
 
 use k8s_openapi::api::core::v1::Secret;
-use kube::{Api, Resource, ResourceExt};
+use kube::{Api, Resource};
 
 use super::credentials::{Credentials, MissingCredentials, credentials};
 use super::{ApiError, Context, list, while_doing};
-use crate::api::{Proxy, User};
-use crate::manifests::users::{self, KeyedUser, OWNERS_FILE, USERS_FILE};
+use crate::api::User;
+use crate::manifests::users::{self, Audience, KeyedUser, OWNERS_FILE, USERS_FILE};
 
 /// A Secret holds 1 MiB; the rest is for the frame of the files.
 const USERS_BYTES_MAX: usize = 1_020 << 10;
 
-/// The current users of a Proxy.
+/// The current users of a Proxy or Broker.
 pub(super) struct UsersFile {
     pub(super) text: String,
     /// The origin of each entry; see [`users::owners`].
@@ -23,20 +23,20 @@ pub(super) struct UsersFile {
     pub(super) omitted: usize,
 }
 
-/// Builds a Proxy's users file. `former` is the Secret with the previous file.
+/// Builds a users file. `former` is the Secret with the previous file.
 pub(super) async fn file(
-    proxy: &Proxy,
+    audience: Audience<'_>,
     former: Option<&Secret>,
     context: &Context,
 ) -> Result<UsersFile, ApiError> {
-    let namespace = proxy.namespace().unwrap_or_default();
+    let (namespace, _) = audience.secret();
     // An unparsable User is left out, because its permissions are unknown.
     let mut all: Vec<User> = list(Api::namespaced(context.client.clone(), &namespace))
         .await
         .map_err(while_doing("list Users"))?;
     all.retain(|user| user.meta().deletion_timestamp.is_none());
     let (mut found, mut unread) = (Vec::new(), None);
-    for user in users::of_proxy(&all, proxy) {
+    for user in users::of(&all, audience) {
         match credentials(user, context).await {
             Ok(Credentials { secret_key }) => found.push((user, secret_key)),
             // The User is left out; its own status gives the reason.

@@ -43,8 +43,7 @@ impl Cluster {
                 api.get("configmaps", SET).expect("it is there")["data"]["broker.yaml"].clone();
             let newest = EffectiveConfig {
                 hash: hash::of(text.as_str().expect("text")),
-                error: None,
-                needs_restart: Vec::new(),
+                ..EffectiveConfig::default()
             };
             let said = pod_faults.lock().configuration.get(&address).cloned().unwrap_or(Ok(newest));
             async move { said }.boxed()

@@ -4,6 +4,7 @@
 mod api_failures;
 mod backups;
 mod broker_objects;
+mod broker_port;
 mod brokers;
 mod cluster;
 mod conflicts;

@@ -31,7 +31,7 @@ async fn only_users_of_a_broker_can_reach_it() {
     let rig = protected();
     rig.rig.broker().await;
     let alone = from(&rig.rig, "main-broker", 10911).expect("not everybody");
-    assert_eq!(alone.len(), 2, "the operator, and whom the chart names: {alone:?}");
+    assert_eq!(alone.len(), 3, "the operator, the brokers, and whom the chart names: {alone:?}");
     let pods = |from: &[Value]| -> Vec<String> {
         let pods = from.iter().map(|peer| peer["podSelector"]["matchLabels"].clone());
         pods.filter(|labels| !labels.is_null()).map(|labels| labels.to_string()).collect()
@@ -96,4 +96,20 @@ async fn a_remoting_port_is_in_the_service_and_the_policy() {
         assert_eq!(rig.made("services")["spec"]["ports"][1]["targetPort"], exposed);
         assert_eq!(rig.made(POLICIES)["spec"]["ingress"][2]["ports"][0]["port"], exposed);
     }
+}
+
+#[tokio::test]
+async fn the_service_offers_remoting_without_taking_a_port_of_applications() {
+    let rig = protected();
+    rig.put(json!({ "service": { "remotingPort": 8080 } }));
+    rig.reconcile().await;
+    assert_eq!(rig.made("services")["spec"]["ports"][1]["port"], 8080);
+    assert_eq!(from(&rig.rig, "edge-proxy", 8080), None);
+    let lines = "remotingAccessAddr: \"edge-proxy.default.svc\"\nremotingListenPort: 8080\n";
+    assert!(rig.configuration().contains(lines), "{}", rig.configuration());
+    let injected = crate::broker_port::inject(&rig, "default").await;
+    assert!(!injected.contains("remoting"), "{injected}");
+    rig.put(json!({ "service": { "remotingPort": 8082 } }));
+    rig.reconcile().await;
+    assert!(rig.reported().1.contains("spec.service.remotingPort is 8082"));
 }

@@ -123,8 +123,7 @@ impl ProxyRig {
 
     /// Makes the sidecar at this address report this configuration.
     pub(crate) fn says(&self, address: &str, text: &str) {
-        let effective =
-            EffectiveConfig { hash: hash::of(text), error: None, needs_restart: Vec::new() };
+        let effective = EffectiveConfig { hash: hash::of(text), ..EffectiveConfig::default() };
         self.effective.lock().insert(address.to_owned(), effective);
     }
 
