@@ -7,6 +7,8 @@ no other tool is needed. Python standard library only.
         answer = c.request(351, {"topic": "T"})
         answer.code, answer.remark, answer.ext, answer.body
 """
+import base64
+import hmac
 import itertools
 import json
 import secrets
@@ -139,16 +141,20 @@ class Connection:
             parts += part
         return bytes(parts)
 
+    def receive(self):
+        """The next Frame, whether an answer or a request of the server."""
+        head = self._read(4)
+        size, = struct.unpack(">I", head)
+        if size > FRAME_BYTES_MAX:
+            raise RemotingError(f"frame of {size} bytes")
+        return decode(head + self._read(size))
+
     def exchange(self, raw):
         """Sends the bytes of a request; the Frame of its answer (requests of the server are skipped)."""
         self.sock.sendall(raw)
         opaque = decode(raw).opaque
         while True:
-            head = self._read(4)
-            size, = struct.unpack(">I", head)
-            if size > FRAME_BYTES_MAX:
-                raise RemotingError(f"frame of {size} bytes")
-            frame = decode(head + self._read(size))
+            frame = self.receive()
             if frame.flag & 1 and frame.opaque == opaque:
                 return frame
 
@@ -166,6 +172,14 @@ def call(address, code, ext, body=b"", timeout_s=10.0):
         kind = Busy if answer.code == SYSTEM_BUSY else RemotingError
         raise kind(f"{address} answered {answer.code} to {code}: {answer.remark}")
     return answer
+
+
+def signed(access_key, secret_key, fields, body=b""):
+    """The header with the signature of a user."""
+    fields = fields | {"AccessKey": access_key}
+    content = "".join(str(fields[name]) for name in sorted(fields)).encode() + body
+    signature = hmac.digest(secret_key.encode(), content, "sha1")
+    return fields | {"Signature": base64.b64encode(signature).decode()}
 
 
 def topic_header(topic, message_type="NORMAL", queues=4):

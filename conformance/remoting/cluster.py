@@ -9,15 +9,19 @@ from collections.abc import Iterator
 import servers
 from apache import PATIENT, Apache, free_ports
 
-USER = {
-    "accessKey": "app",
-    "secretKey": "app-secret",
-    "permissions": [{"topic": "*", "actions": ["PUB", "SUB"]}, {"group": "*"}],
-}
-READER = {
-    "accessKey": "reader",
-    "secretKey": "reader-secret",
-    "permissions": [{"topic": "ports-own", "actions": ["SUB"]}, {"group": "ports-own"}],
+import remoting
+
+Fields = dict[str, object]
+
+# Each user's secret key is its name followed by "-secret".
+USERS: dict[str, Fields] = {
+    "root": {"superUser": True},
+    "former": {"superUser": True, "enabled": False},
+    "app": {"permissions": [{"topic": "*", "actions": ["PUB", "SUB"]}, {"group": "*"}]},
+    "writer": {"permissions": [{"topic": "ports-own*", "actions": ["PUB"]}]},
+    "reader": {
+        "permissions": [{"topic": "ports-own*", "actions": ["SUB"]}, {"group": "ports-own*"}]
+    },
 }
 QUICK_CHECKS = {"transactionTimeOut": 1000, "transactionCheckInterval": 2000}
 
@@ -28,12 +32,51 @@ class Cluster:
 
     brokers: dict[str, str]
     name_servers: dict[str, str]
+    grpc: str = ""
+
+
+def keys(user: str) -> Fields:
+    """Returns a user's credentials."""
+    return {"accessKey": user, "secretKey": f"{user}-secret"}
+
+
+def signed(user: str, fields: Fields, body: bytes = b"") -> Fields:
+    """Adds the user's signature."""
+    return remoting.signed(user, f"{user}-secret", fields, body)
+
+
+def call(address: str, code: int, fields: Fields, body: bytes = b"") -> remoting.Frame:
+    """Sends a request as the super user, and raises an error unless it succeeds."""
+    return remoting.call(address, code, signed("root", fields, body), body, timeout_s=60)
+
+
+def create_topic(cluster: Cluster, name: str, queues: int = 4) -> None:
+    """Creates a topic on every broker."""
+    header = remoting.topic_header(name, "MIXED", queues)
+    for address in cluster.brokers.values():
+        call(address, remoting.UPDATE_AND_CREATE_TOPIC, header)
+
+
+def write_users(folder: pathlib.Path, users: dict[str, Fields]) -> Fields:
+    """Writes the users file, and returns the settings that turn access control on."""
+    file = folder / "users.yaml"
+    file.write_text(json.dumps({"users": [keys(name) | user for name, user in users.items()]}))
+    return {"authenticationEnabled": "true", "authorizationEnabled": "true", "usersFilePath": file}
 
 
 @contextlib.contextmanager
-def waybill(folder: pathlib.Path, size: int) -> Iterator[Cluster]:
-    """Runs up to three brokers that know each other, and a sidecar that demands credentials."""
-    ports = iter(servers.free_ports(size + 2))
+def waybill(
+    folder: pathlib.Path, size: int, guarded: bool = False, **more: object
+) -> Iterator[Cluster]:
+    """Runs up to three brokers that know each other, and a sidecar that demands credentials.
+
+    `guarded` brokers demand them too. `more` are further settings of the brokers.
+    """
+    ports = iter(servers.free_ports(size + 3))
+    access = write_users(folder, USERS)
+    if guarded:
+        access["brokerCredentialsPath"] = servers.configuration(folder / "root.yaml", keys("root"))
+        more |= access
     # Eight ports from here on are free, and each broker also takes its port minus 2.
     base = free_ports()["namesrv"]
     steps = enumerate([2, 3, 6][:size])
@@ -59,25 +102,34 @@ def waybill(folder: pathlib.Path, size: int) -> Iterator[Cluster]:
                 "autoCreateTopicEnable": "true",
                 "autoCreateSubscriptionGroup": "true",
             }
-            start("waybill-broker", name, address, broker | QUICK_CHECKS)
-        users, port = folder / "users.yaml", next(ports)
-        users.write_text(json.dumps({"users": [USER, READER]}))
+            start("waybill-broker", name, address, broker | QUICK_CHECKS | more)
+        port, grpc = next(ports), f"127.0.0.1:{next(ports)}"
         sidecar = {
             "namesrvAddr": everyone,
             "remotingListenPort": port,
-            "authenticationEnabled": "true",
-            "authorizationEnabled": "true",
-            "usersFilePath": users,
+            # Remoting consumers must be renewed regardless.
+            "enableGrpcChannelReceiptHandleRenew": "false",
         }
-        start("waybill-sidecar", "sidecar", "127.0.0.1:0", sidecar | servers.PATIENT)
-        yield Cluster(brokers, {"broker": brokers["broker-0"], "sidecar": f"127.0.0.1:{port}"})
+        start("waybill-sidecar", "sidecar", grpc, sidecar | access | servers.PATIENT)
+        doors = {"broker": brokers["broker-0"], "sidecar": f"127.0.0.1:{port}"}
+        yield Cluster(brokers, doors, grpc)
 
 
 @contextlib.contextmanager
-def standalone() -> Iterator[Cluster]:
-    """Runs `waybill standalone` with its defaults."""
-    with servers.standalone() as server:
-        yield Cluster({"broker-a": server["broker"]}, {"standalone": server["broker"]})
+def standalone(folder: pathlib.Path, **more: object) -> Iterator[Cluster]:
+    """Runs `waybill standalone` with access control. `more` are further settings of its sidecar."""
+    port = free_ports()["proxy_remoting"]
+    sidecar = write_users(folder, USERS) | {"remotingListenPort": port} | servers.PATIENT | more
+    broker = {"brokerName": "broker-0"} | QUICK_CHECKS
+    options = ["standalone", "--output=json", "--no-console", f"--data-dir={folder}/data"]
+    options += [f"--{name}listen=127.0.0.1:0" for name in ("", "broker-", "admin-")]
+    for name, settings in [("sidecar", sidecar), ("broker", broker)]:
+        options += [f"--{name}-config", servers.configuration(folder / f"{name}.yaml", settings)]
+    server = servers.Server("waybill", options, folder)
+    with servers.stopping(server):
+        found = json.loads(server.first_line())
+        doors = {"broker": found["broker"], "sidecar": f"127.0.0.1:{port}"}
+        yield Cluster({"broker-0": found["broker"]}, doors, found["endpoint"])
 
 
 @contextlib.contextmanager

@@ -5,6 +5,7 @@ import os
 import pathlib
 import shutil
 import subprocess
+import sys
 from collections.abc import Callable, Sequence
 
 import environment
@@ -71,3 +72,16 @@ def go() -> list[str]:
         environment.install(command, INSTALL_LIMIT_S, cwd=HERE / "go")
 
     return [str(cached("go", sorted((HERE / "go").iterdir()), build) / "checks")]
+
+
+def pypi() -> list[str]:
+    """Returns the command that runs the checks of PyPI's `rocketmq`."""
+    wanted = HERE / "python" / "requirements.txt"
+
+    def fetch(folder: pathlib.Path) -> None:
+        pip = [environment.python(), "-m", "pip", "install", "-q", "--disable-pip-version-check"]
+        environment.install([*pip, "--target", folder, "-r", wanted], INSTALL_LIMIT_S)
+
+    # Not the interpreter of the gRPC client, whose package has the same name.
+    path = f"PYTHONPATH={cached('pypi', [wanted], fetch)}"
+    return ["env", path, sys.executable, str(HERE / "python" / "checks.py")]

@@ -1,33 +1,25 @@
 """Raw requests to the sidecar's and the brokers' ports: access control, routes and bad input."""
 
-import base64
-import hmac
 import json
 from collections.abc import Iterator
 
-from cluster import Cluster
+from cluster import Cluster, Fields, signed
 
 import remoting
 
 SUCCESS, NOT_SUPPORTED, UNAVAILABLE, NO_PERMISSION, INVALID = 0, 3, 14, 16, 29
 SEND, SEND_V2, PULL, HEART_BEAT, ROUTE, MAX_OFFSET = 10, 310, 11, 34, 105, 30
 OWN, OTHER = "ports-own", "ports-other"
+FIRST: Fields = {"bname": "broker-0"}
 
-Fields = dict[str, object]
+# Name, observed value and expected value.
+Checks = Iterator[tuple[str, object, object]]
 
 
 def connect(address: str) -> remoting.Connection:
     """Opens a connection that tolerates a busy machine."""
     host, _, port = address.rpartition(":")
     return remoting.Connection(host, int(port), timeout_s=60)
-
-
-def signed(user: str, fields: Fields, body: bytes = b"") -> Fields:
-    """Adds the user's signature."""
-    fields = fields | {"AccessKey": user}
-    content = "".join(str(fields[name]) for name in sorted(fields)).encode() + body
-    signature = hmac.digest(f"{user}-secret".encode(), content, "sha1")
-    return fields | {"Signature": base64.b64encode(signature).decode()}
 
 
 def consumer_requests(group: str, topic: str) -> Iterator[tuple[int, Fields, bytes]]:
@@ -44,13 +36,14 @@ def consumer_requests(group: str, topic: str) -> Iterator[tuple[int, Fields, byt
         yield code, {}, json.dumps(body).encode()
 
 
-def sidecar_checks(port: remoting.Connection, address: str) -> Iterator[tuple[str, object, object]]:
-    """Yields name, observed and expected value. One connection must survive all requests."""
+def door_checks(port: remoting.Connection, door: str) -> Checks:
+    """Checks the port of a broker or a sidecar. One connection must survive all requests."""
+    queue = ["broker", "sidecar"].index(door)
 
     def code(user: str, request: int, fields: Fields, body: bytes = b"") -> int:
         return int(port.request(request, signed(user, fields, body), body).code)
 
-    send = remoting.send_header(OWN, "id") | {"n": "broker-0", "e": 0}
+    send = remoting.send_header(OWN, "id") | {"n": "broker-0", "e": queue}
     genuine = signed("app", send, b"m")
     for name, fields, body in [
         ("unsigned", send, b"m"),
@@ -69,21 +62,24 @@ def sidecar_checks(port: remoting.Connection, address: str) -> Iterator[tuple[st
     for group, topic in [(OWN, OWN), (OWN, OTHER), (OTHER, OWN)]:
         denied = {code("reader", *one) == NO_PERMISSION for one in consumer_requests(group, topic)}
         yield f"group-{group}-topic-{topic}", denied, {OTHER in (group, topic)}
-    retries = [code("reader", SEND_V2, send | {"b": f"%RETRY%{to}"}, b"m") for to in (OWN, OTHER)]
+    retry = [send | {"b": f"%RETRY%{to}", "e": 0} for to in (OWN, OTHER)]
+    retries = [code("reader", SEND_V2, one, b"m") for one in retry]
     yield "retry-needs-its-group", retries, [SUCCESS, NO_PERMISSION]
     foreign: Fields = {"group": OTHER, "consumerGroup": OTHER, "topic": OTHER}
     codes = {code("reader", one, foreign) for one in (ROUTE, 29, 30, 31, 32, 35, 36, 38, 203)}
     yield "foreign-names", codes, {NO_PERMISSION}
-    codes = {code("app", one, {"topic": OWN}) for one in (12, 17, 33, 207, 215, 222, 9999)}
-    yield "no-administration", codes, {NOT_SUPPORTED}
+    codes = {code("app", one, {"topic": OWN}) for one in (17, 33, 207, 215, 222, 200902, 9999)}
+    yield "no-administration", codes, {NOT_SUPPORTED if door == "sidecar" else NO_PERMISSION}
+    every = [*range(520), *range(3001, 3011), *range(200050, 200160), *range(200900, 200930)]
+    codes = {port.request(one, foreign).code for one in every}
+    yield "a-stranger-can-do-nothing", codes, {NO_PERMISSION}
     yield "missing-fields", code("app", PULL, {}), INVALID
     yield "oversized-body", code("app", HEART_BEAT, {}, b"{}" + b" " * 2**20), INVALID
-    codes = {code("app", SEND_V2, send | {"n": name}, b"m") for name in ("", "absent")}
-    yield "unknown-broker", codes, {UNAVAILABLE}
-    end = port.request(MAX_OFFSET, signed("app", {"topic": OWN, "queueId": 0, "bname": "broker-0"}))
+    if door == "sidecar":
+        codes = {code("app", SEND_V2, send | {"n": name}, b"m") for name in ("", "absent")}
+        yield "unknown-broker", codes, {UNAVAILABLE}
+    end = port.request(MAX_OFFSET, signed("app", {"topic": OWN, "queueId": queue} | FIRST))
     yield "rejected-sends-store-nothing", end.ext.get("offset"), "1"
-    route = port.request(ROUTE, signed("reader", {"topic": OWN}))
-    yield "sidecar-route", addresses(route), [address, address]
 
 
 def addresses(route: remoting.Frame) -> list[str]:
@@ -91,15 +87,29 @@ def addresses(route: remoting.Frame) -> list[str]:
     return [broker["brokerAddrs"]["0"] for broker in json.loads(route.body)["brokerDatas"]]
 
 
-def run(cluster: Cluster) -> list[str]:
-    """Returns the lines for the report."""
-    with connect(cluster.name_servers["sidecar"]) as port:
-        checks = list(sidecar_checks(port, cluster.name_servers["sidecar"]))
-    for name, address in cluster.brokers.items():
-        with connect(f"127.0.0.1:{int(address.rpartition(':')[2]) - 2}") as port:
-            found = addresses(port.request(ROUTE, {"topic": OWN}))
-        checks.append((f"{name}-vip-route", found, list(cluster.brokers.values())))
+def report(prefix: str, checks: Checks) -> list[str]:
+    """Returns one line per check."""
     return [
-        f"ok ports-{name}" if seen == wanted else f"FAILED ports-{name}: {seen} instead of {wanted}"
+        f"ok {prefix}-{name}" if seen == wanted else f"FAILED {prefix}-{name}: {seen}, not {wanted}"
         for name, seen, wanted in checks
     ]
+
+
+def route_checks(cluster: Cluster) -> Checks:
+    """Every name server knows both brokers."""
+    sidecar, query = cluster.name_servers["sidecar"], signed("reader", {"topic": OWN})
+    with connect(sidecar) as port:
+        yield "sidecar-route", addresses(port.request(ROUTE, query)), [sidecar, sidecar]
+    for name, address in cluster.brokers.items():
+        with connect(f"127.0.0.1:{int(address.rpartition(':')[2]) - 2}") as port:
+            found = addresses(port.request(ROUTE, query))
+        yield f"{name}-vip-route", found, list(cluster.brokers.values())
+
+
+def run(cluster: Cluster) -> list[str]:
+    """Returns the lines for the report."""
+    lines = []
+    for door, address in cluster.name_servers.items():
+        with connect(address) as port:
+            lines += report(f"ports-{door}", door_checks(port, door))
+    return lines + report("ports", route_checks(cluster))

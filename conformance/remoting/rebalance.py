@@ -8,7 +8,7 @@ import subprocess
 import time
 
 import packages
-from cluster import Cluster
+from cluster import Cluster, call, create_topic
 
 import remoting
 
@@ -31,7 +31,7 @@ def offsets(cluster: Cluster, code: int) -> Offsets:
     """Queries one offset of every queue."""
     names = {"consumerGroup": NAME, "topic": NAME}
     return {
-        (broker, queue): int(remoting.call(address, code, names | {"queueId": queue}).ext["offset"])
+        (broker, queue): int(call(address, code, names | {"queueId": queue}).ext["offset"])
         for broker, address in cluster.brokers.items()
         for queue in range(QUEUES)
     }
@@ -45,7 +45,7 @@ def disturb(cluster: Cluster, folder: pathlib.Path, members: list[Member]) -> No
     for number in range(ROUNDS):
         for address in list(cluster.brokers.values()) * 20:
             header = remoting.send_header(NAME, remoting.run_id())
-            remoting.call(address, SEND_MESSAGE_V2, header, b"m")
+            call(address, SEND_MESSAGE_V2, header, b"m")
         earlier, position = position, offsets(cluster, QUERY_CONSUMER_OFFSET)
         assert all(position[queue] >= earlier[queue] for queue in position), "the group moved back"
         actions = ["join", "join"] * (len(running) < MEMBERS_MAX)
@@ -83,14 +83,12 @@ def disturb(cluster: Cluster, folder: pathlib.Path, members: list[Member]) -> No
 def run(cluster: Cluster, folder: pathlib.Path) -> str:
     """Returns the line for the report."""
     members: list[Member] = []
-    for address in cluster.brokers.values():
-        header = remoting.topic_header(NAME, queues=QUEUES)
-        remoting.call(address, remoting.UPDATE_AND_CREATE_TOPIC, header)
+    create_topic(cluster, NAME, QUEUES)
     try:
         disturb(cluster, folder, members)
         delivered = []
         for member in members:
-            for broker, queue, offset in map(str.split, member.log.read_text().splitlines()):
+            for broker, queue, offset, _ in map(str.split, member.log.read_text().splitlines()):
                 key = (broker, int(queue))
                 assert int(offset) >= member.position[key], "a committed message was repeated"
                 delivered.append((key, int(offset)))

@@ -165,10 +165,24 @@ func requestReply(s scene) {
 	s.expect(true, "pong")
 }
 
+// Only a user with PUB can send. The client hides the code of a rejected route query.
+func rights(s scene) {
+	for _, keys := range [][2]string{{"", ""}, {"nobody", "nobody-secret"}, {"writer", "wrong"},
+		{"former", "former-secret"}, {"reader", "reader-secret"}, {"writer", "writer-secret"}} {
+		client := must(rocketmq.NewProducer(append(s.producerOptions("-"+keys[1]),
+			producer.WithCredentials(primitive.Credentials{AccessKey: keys[0], SecretKey: keys[1]}))...))
+		must(0, client.Start())
+		_, err := client.SendSync(background, primitive.NewMessage("ports-own-"+s.name, []byte("m")))
+		if (err == nil) != (keys[1] == "writer-secret") {
+			panic(fmt.Sprint(keys, ": ", err))
+		}
+	}
+}
+
 func member(s scene) {
 	client := s.consume(everything, func(_ context.Context, message *primitive.MessageExt) consumer.ConsumeResult {
 		time.Sleep(100 * time.Millisecond)
-		fmt.Println(message.Queue.BrokerName, message.Queue.QueueId, message.QueueOffset)
+		fmt.Println(message.Queue.BrokerName, message.Queue.QueueId, message.QueueOffset, string(message.Body))
 		return consumer.ConsumeSuccess
 	})
 	must(io.Copy(io.Discard, os.Stdin))
@@ -197,6 +211,9 @@ func main() {
 		"sends": sends, "retries": retries, "transactions": transactions, "request-reply": requestReply,
 		"orderly-tags": orderly(consumer.MessageSelector{Type: consumer.TAG, Expression: "a || c"}),
 		"orderly-sql":  orderly(consumer.MessageSelector{Type: consumer.SQL92, Expression: "TAGS <> 'b'"}),
+	}
+	if os.Getenv("GUARDED") != "" {
+		checks["rights"] = rights
 	}
 	var running sync.WaitGroup
 	for _, argument := range os.Args[2:] {

@@ -2,6 +2,7 @@ package org.apache.rocketmq.test.base;
 
 import java.util.*;
 import java.util.concurrent.CopyOnWriteArrayList;
+import org.apache.rocketmq.broker.BrokerController;
 import org.apache.rocketmq.client.producer.TransactionListener;
 import org.apache.rocketmq.common.attribute.TopicMessageType;
 import org.apache.rocketmq.remoting.protocol.subscription.SubscriptionGroupConfig;
@@ -18,6 +19,15 @@ public class BaseConf {
     protected static final String BROKER1_NAME = "broker-0", BROKER2_NAME = "broker-1", BROKER3_NAME = "broker-2";
     protected static List<Object> mqClients = new CopyOnWriteArrayList<>();
     protected static boolean debug;
+    protected static BrokerController brokerController1 = new BrokerController(0),
+        brokerController2 = new BrokerController(1), brokerController3 = new BrokerController(2);
+    protected static List<BrokerController> brokerControllerList = List.of(brokerController1, brokerController2, brokerController3);
+
+    /** The brokers are ready before the tests start. */
+    public static void waitBrokerRegistered(String address, String cluster, int brokers) {}
+
+    /** A message is in its queue before its send is confirmed. */
+    public boolean awaitDispatchMs(long limit) { return true; }
 
     private static String unique() { return UUID.randomUUID().toString(); }
 
@@ -61,6 +71,14 @@ public class BaseConf {
 
     public static RMQNormalProducer getProducer(String address, String topic, String group, String instance) {
         return tracked(new RMQNormalProducer(address, topic, group, instance));
+    }
+
+    public static RMQNormalProducer getProducer(String address, String topic, boolean tls) {
+        return tracked(new RMQNormalProducer(address, topic, tls));
+    }
+
+    public static RMQNormalConsumer getConsumer(String address, String topic, String filter, AbstractListener listener, boolean tls) {
+        return tracked(ConsumerFactory.getRMQNormalConsumer(address, initConsumerGroup(), topic, filter, listener, tls));
     }
 
     public static RMQAsyncSendProducer getAsyncProducer(String address, String topic) {

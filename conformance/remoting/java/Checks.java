@@ -27,6 +27,7 @@ public final class Checks {
         all.put("request-reply", Checks::requestReply);
         all.put("trace", Checks::trace);
         all.put("tools", Checks::tools);
+        if (System.getenv("GUARDED") != null) all.put("rights", Rights::table);
         return all;
     }
 

@@ -1,4 +1,5 @@
 import java.util.*;
+import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.*;
 import org.apache.rocketmq.common.message.*;
 
@@ -6,6 +7,7 @@ import org.apache.rocketmq.common.message.*;
 public final class Checks5 {
     public static void main(String[] arguments) throws Exception {
         var all = new LinkedHashMap<String, Scene.Check>();
+        all.put("pop-long-work", Checks5::popLongWork);
         all.put("pop", Checks5::pop);
         all.put("assigned-pull", Checks5::assignedPull);
         all.put("timed-and-recalled", Checks5::timedAndRecalled);
@@ -13,13 +15,37 @@ public final class Checks5 {
         Scene.runAll(arguments, all);
     }
 
-    static void pop(Scene s) throws Exception {
+    static DefaultMQPushConsumer popper(Scene s) throws Exception {
         for (String broker : Scene.brokers) {
             Scene.admin.setMessageRequestMode(broker, s.name, s.name, MessageRequestMode.POP, 0, Scene.CALL_MS);
         }
-        var bodies = s.send("m", 8);
         var consumer = s.consumer();
         consumer.setClientRebalance(false);
+        return consumer;
+    }
+
+    /** Work outlasts its lease. Only a sidecar renews it; elsewhere the message is redelivered. */
+    static void popLongWork(Scene s) throws Exception {
+        var consumer = popper(s);
+        consumer.setPopInvisibleTime(20_000);
+        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+            s.received.addAll(messages);
+            try {
+                if (s.received.size() == 1) Thread.sleep(24_000);
+            } catch (InterruptedException stopped) {
+                return ConsumeConcurrentlyStatus.RECONSUME_LATER;
+            }
+            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
+        });
+        s.send("m", 1);
+        consumer.start();
+        s.untilCommitted();
+        Scene.expect(s.received, Collections.nCopies(s.name.contains("sidecar") ? 1 : 2, "m0"));
+    }
+
+    static void pop(Scene s) throws Exception {
+        var consumer = popper(s);
+        var bodies = s.send("m", 8);
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
             boolean fails = Scene.body(messages.get(0)).equals("m0") && messages.get(0).getReconsumeTimes() == 0;
             s.received.addAll(messages);

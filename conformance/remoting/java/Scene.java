@@ -22,7 +22,7 @@ final class Scene {
 
     static final int CALL_MS = 30_000;
     static final long LIMIT_MS = 100_000;
-    static final RPCHook USER = new AclClientRPCHook(new SessionCredentials("app", "app-secret"));
+    static final RPCHook USER = user("app");
     private static final AtomicInteger INSTANCES = new AtomicInteger();
     /** Every client has a dozen threads that wake on timers, so too many starve a small machine. */
     private static final int AT_ONCE = 10;
@@ -48,7 +48,7 @@ final class Scene {
             error.printStackTrace();
             Runtime.getRuntime().halt(1);
         });
-        admin = configure(new DefaultMQAdminExt(CALL_MS), arguments[0]);
+        admin = configure(new DefaultMQAdminExt(user("root"), CALL_MS), arguments[0]);
         admin.start();
         brokers = CommandUtil.fetchMasterAddrByClusterName(admin, "DefaultCluster");
         var pool = Executors.newFixedThreadPool(AT_ONCE);
@@ -76,6 +76,10 @@ final class Scene {
             new Thread(new FutureTask<>(() -> client.getClass().getMethod("shutdown").invoke(client))).start();
         }
         CLIENTS.remove();
+    }
+
+    static RPCHook user(String name) {
+        return new AclClientRPCHook(new SessionCredentials(name, name + "-secret"));
     }
 
     static void createTopic(String topic) throws Exception {

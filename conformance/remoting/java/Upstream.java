@@ -1,3 +1,4 @@
+import java.util.*;
 import org.apache.rocketmq.test.base.*;
 import org.junit.runner.*;
 
@@ -8,16 +9,27 @@ public final class Upstream {
         IntegrationTestBase.initMQAdmin(BaseConf.NAMESRV_ADDR);
         for (String name : classes) {
             Class<?> tests = Class.forName(name);
-            for (Description test : Request.aClass(tests).getRunner().getDescription().getChildren()) {
+            for (Description test : leaves(Request.aClass(tests).getRunner().getDescription())) {
                 Result result = new JUnitCore().run(Request.aClass(tests).filterWith(test));
                 String label = tests.getSimpleName() + "." + test.getMethodName();
                 if (!result.wasSuccessful()) {
-                    System.out.println("\nFAILED " + label + " " + result.getFailures().get(0).getException());
+                    System.out.println("\nFAILED " + label + " " + describe(result.getFailures().get(0).getException()));
                 } else if (result.getRunCount() > 0) {
-                    System.out.println("\nok " + label);
+                    System.out.println("\nok " + label + " (" + result.getRunTime() / 1000 + " s)");
+                } else {
+                    System.out.println("\nignored " + label + ", by its authors");
                 }
             }
         }
         Runtime.getRuntime().halt(0);
+    }
+
+    static List<Description> leaves(Description test) {
+        return test.isTest() ? List.of(test) : test.getChildren().stream().flatMap(one -> leaves(one).stream()).toList();
+    }
+
+    static String describe(Throwable error) {
+        var place = Arrays.stream(error.getStackTrace()).filter(frame -> frame.getClassName().endsWith("IT")).findFirst();
+        return place.map(frame -> "line " + frame.getLineNumber() + ": ").orElse("") + error.toString().replaceAll("\\s+", " ");
     }
 }
