@@ -32,7 +32,8 @@ async fn pods_are_replaced_only_in_the_window_but_scale_at_once() {
         assert_eq!(reported(&rig), (Reason::PodsReady, waiting.to_owned()));
         rig.clock.set(START_MS + hours * HOUR_MS);
         rig.settle().await;
-        assert_eq!(pod(&rig) != before, open, "after {hours} hours");
+        let replaced = pod(&rig)["metadata"]["uid"] != before["metadata"]["uid"];
+        assert_eq!(replaced, open, "after {hours} hours");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Credentials, permissions and foreign pages.
 
-use super::rig::{Console, Shop};
+use super::rig::{Browser, Console, Shop};
 use crate::support::process::{Dir, Standalone, run};
 
 const USERS: &str = "
@@ -107,7 +107,7 @@ fn standalone_protects_its_console_like_its_sidecar() {
         &format!("authenticationEnabled: true\nusersFilePath: {}\n", users.display()),
     );
     let waybill = Standalone::start(dir.path(), &["--sidecar-config", config.to_str().unwrap()]);
-    let browser = super::rig::Browser::new(waybill.console.as_ref().expect("a console"));
+    let browser = Browser::new(waybill.console.as_ref().expect("a console"));
     browser.get("/").status(401);
     browser.signed_in("clerk:wrong").wait_for("/", "Too many failed sign-ins").status(429);
     browser.signed_in("root:one").get("/").status(200);
