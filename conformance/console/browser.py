@@ -136,7 +136,7 @@ def check_actions(page: Page) -> None:
     press(page, "Redrive for billing")
     confirm(page, "1 dead letter of group billing redriven")
     shows(page, "Redriven for billing")
-    shows(page, "Attempt 2 failed in billing")
+    shows(page, "Delivered to billing: attempt 2 failed")
     shows(page, "The lease expired after 10s")
     photograph(page, "message")
     page.goto("/group?group=billing")

@@ -115,7 +115,7 @@ impl History {
 mod tests {
     use waybill_protocol::remoting::inspect::Summary;
 
-    use super::super::snapshot::{Reading, Sample};
+    use super::super::reading::{Reading, Sample};
     use super::*;
 
     /// Records a topic's counter every `step` seconds; `None` is a broker that does not answer.

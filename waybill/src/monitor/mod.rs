@@ -28,11 +28,11 @@ use reading::{Reading, Sample, drop_aliases};
 /// The wait before the second sample, which gives the first rates.
 pub(crate) const FIRST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns a pause of at least `shortest` that keeps a repeated request at 0.2 % of a core.
+/// Returns a pause of at least `shortest` that keeps a repeated request at 0.15 % of a core.
 ///
-/// The sampler and one open page together then stay below 0.5 %.
+/// The sampler and one open page together then stay below 0.5 %, with their network traffic.
 pub(crate) fn pace(shortest: Duration, cost: Duration) -> Duration {
-    cost.saturating_mul(500).min(Duration::from_secs(300)).max(shortest)
+    cost.saturating_mul(667).min(Duration::from_secs(300)).max(shortest)
 }
 
 /// The latest figures of some brokers, and those of the last hour.

@@ -184,7 +184,7 @@ impl Timeline<'_> {
             "repeated" => "The response was lost, and the client asked again.".to_owned(),
             _ => format!("The lease expired after {took} without an ack."),
         };
-        let title = html! { "Attempt " (past.attempt) " failed in " (group) };
+        let title = html! { "Delivered to " (group) ": attempt " (past.attempt) " failed" };
         self.add(delivered, "warn", title, html! { (reason) " Holder: " (holder) });
     }
 

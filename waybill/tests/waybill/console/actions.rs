@@ -60,7 +60,7 @@ fn a_message_is_followed_through_its_dead_letter_and_back() {
     browser.wait_for("/", "billing has 2 dead letters");
     let page = browser
         .get(&address)
-        .has(&["Attempt 1 failed in", "An administrator set", "Dead-lettered by"])
+        .has(&[": attempt 1 failed", "An administrator set", "Dead-lettered by"])
         .lacks("Finished by");
     browser.confirm(&browser.get(&page.link("action=redrive-one")));
     let again = shop.receive("--max 2 --ack");
