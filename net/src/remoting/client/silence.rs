@@ -9,6 +9,8 @@ use std::time::Duration;
 pub(super) const TICK: Duration = Duration::from_secs(1);
 /// Silent ticks, with a response outstanding, after which a probe is sent.
 const PROBE_AFTER: u32 = 2;
+/// Idle ticks after which a probe is sent, so that the next request finds no dead connection.
+const PROBE_IDLE_AFTER: u32 = 4;
 /// Silent ticks after which the connection is closed. This leaves time to renew a lease, which
 /// begins ten seconds before its deadline.
 const CLOSE_AFTER: u32 = 7;
@@ -31,22 +33,26 @@ pub(super) struct Silence {
     reads: u64,
     sent: i32,
     ticks: u32,
+    idle_ticks: u32,
 }
 
 impl Silence {
     /// Starts with an unused connection whose first request will have the number `sent`.
     pub(super) fn new(sent: i32) -> Self {
-        Self { reads: 0, sent, ticks: 0 }
+        Self { reads: 0, sent, ticks: 0, idle_ticks: 0 }
     }
 
     /// Records a tick. `reads` grows with incoming data and `sent` with each request; `waits` is
     /// true while a caller waits. Abandoned requests are owed a response too.
     pub(super) fn tick(&mut self, reads: u64, sent: i32, waits: bool) -> SilenceAction {
-        if reads != self.reads || (sent == self.sent && !waits) {
-            *self = Self { reads, sent, ticks: 0 };
-            return SilenceAction::Nothing;
+        if reads != self.reads {
+            *self = Self { reads, ..Self::new(sent) };
+        } else if sent != self.sent || waits || self.ticks >= PROBE_AFTER {
+            self.ticks += 1;
+        } else {
+            self.idle_ticks += 1;
+            self.ticks = if self.idle_ticks >= PROBE_IDLE_AFTER { PROBE_AFTER } else { 0 };
         }
-        self.ticks += 1;
         match self.ticks {
             PROBE_AFTER => SilenceAction::Probe,
             CLOSE_AFTER.. => SilenceAction::Close,
@@ -84,7 +90,11 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_connection_may_be_silent() {
-        assert_eq!(steps([(7, 3, false); 100]), [SilenceAction::Nothing; 100]);
+    fn an_idle_connection_is_probed_and_kept_only_if_the_server_responds() {
+        let mut expected = vec![SilenceAction::Nothing; 9];
+        (expected[3], expected[8]) = (SilenceAction::Probe, SilenceAction::Close);
+        assert_eq!(steps([(0, 0, false); 9]), expected);
+        let answered = steps((1..100).map(|tick| (tick / 5, 0, false)));
+        assert!(!answered.contains(&SilenceAction::Close));
     }
 }

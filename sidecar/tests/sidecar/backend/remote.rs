@@ -419,6 +419,16 @@ async fn it_is_replaced_though_nobody_waits_for_long() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn it_is_replaced_while_it_is_idle() {
+    let relay = Relay::default();
+    let (broker, transport) = (relay.start().await, transport());
+    assert_eq!(ask(&transport, &broker, "x").await, Ok("x".into()));
+    relay.lose();
+    tokio::time::sleep(Duration::from_secs(11)).await;
+    assert_eq!(ask(&transport, &broker, "y").await, Ok("y".into()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_broker_that_answers_anything_keeps_its_connection() {
     let relay = Relay::default();
     let (broker, transport) = (relay.start().await, transport());
