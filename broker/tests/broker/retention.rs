@@ -412,6 +412,23 @@ async fn unread_messages_are_reported_before_and_when_they_are_dropped() {
     assert_eq!(rig.broker.forecast_unread().await.unwrap(), []);
 }
 
+#[tokio::test]
+async fn a_leased_message_counts_as_dropped_only_once_its_lease_has_expired() {
+    let rig = rig();
+    rig.topic("t", 1).await;
+    rig.group("g").await;
+    fill(&rig, "t", 0, 45).await;
+    rig.clock.advance(73 * HOUR);
+    let leased = rig.pop("g", "t", 2, 1_000).await;
+    let count = || metric(&rig, "waybill_retention_unread_dropped_total{topic=\"t\"");
+    assert_eq!((leased.len(), dropped(&rig).await), (2, 0));
+    let unleased = count();
+    assert_eq!(rig.ack("g", "t", &leased[0].handle).await, response::SUCCESS);
+    rig.clock.advance(1_000);
+    assert!(dropped(&rig).await > 0);
+    assert_eq!((count(), count()), (unleased + 1, bounds(&rig, "t").await.0 - 1));
+}
+
 /// The next pass frees a deleted topic's space, unless other messages precede it in the log.
 #[tokio::test]
 async fn the_space_of_deleted_topics_comes_back() {

@@ -66,7 +66,7 @@ impl Core {
         for (key, min) in mins {
             of_topic.entry(key.topic).or_default().push((key.queue, *min));
         }
-        let unread = self.unread(mins);
+        let unread = self.count_unread(mins, self.now());
         // Raise the floor before visiting the ledgers, so that a new ledger starts above it.
         self.floor.raise(mins, &self.store);
         let mut nothing_left = true;

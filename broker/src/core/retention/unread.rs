@@ -25,8 +25,17 @@ pub struct UnreadCount {
 }
 
 impl Core {
-    /// Counts unfinished messages between the current retention floor and these offsets.
+    /// Counts unfinished messages below these offsets that retention has not dropped yet.
     pub(crate) fn unread(&self, mins: &HashMap<QueueKey, u64>) -> Vec<UnreadCount> {
+        self.count_unread(mins, i64::MAX)
+    }
+
+    /// Like [`Self::unread`], but omits the leases that are live at `at_ms`.
+    pub(super) fn count_unread(
+        &self,
+        mins: &HashMap<QueueKey, u64>,
+        at_ms: i64,
+    ) -> Vec<UnreadCount> {
         let mut of_topic: BTreeMap<u32, Vec<(u32, u64, u64)>> = BTreeMap::new();
         for (key, min) in mins {
             let (low, next) = self.floor.bounds(*key, &self.store);
@@ -37,14 +46,21 @@ impl Core {
             spans.sort_unstable();
             let Some(topic) = self.catalog.topic_by_id(topic) else { continue };
             all.extend(
-                self.unread_of(&topic, &spans).into_iter().filter(|unread| unread.messages > 0),
+                self.unread_of(&topic, &spans, at_ms)
+                    .into_iter()
+                    .filter(|unread| unread.messages > 0),
             );
         }
         all
     }
 
     /// `spans` are sorted (queue, first offset, end offset) triples.
-    fn unread_of(&self, topic: &TopicInfo, spans: &[(u32, u64, u64)]) -> Vec<UnreadCount> {
+    fn unread_of(
+        &self,
+        topic: &TopicInfo,
+        spans: &[(u32, u64, u64)],
+        at_ms: i64,
+    ) -> Vec<UnreadCount> {
         let name = &topic.config.topic_name;
         let unread = |group: &str, messages| UnreadCount {
             topic: name.clone(),
@@ -59,7 +75,7 @@ impl Core {
         let groups = self.catalog.groups();
         let of_group = |group_topic: &GroupTopic| {
             let group = groups.iter().find(|group| group.id == group_topic.group)?;
-            Some(unread(&group.config.group_name, unfinished(group_topic, spans)?))
+            Some(unread(&group.config.group_name, unfinished(group_topic, spans, at_ms)?))
         };
         group_topics.iter().filter_map(|group_topic| of_group(group_topic)).collect()
     }
@@ -97,15 +113,16 @@ impl Core {
 }
 
 /// Counts a group's unread and open messages in `spans`. Returns `None` if its ledger is closed.
-fn unfinished(group_topic: &GroupTopic, spans: &[(u32, u64, u64)]) -> Option<u64> {
+fn unfinished(group_topic: &GroupTopic, spans: &[(u32, u64, u64)], at_ms: i64) -> Option<u64> {
     let ledger = group_topic.open_ledger()?;
     let fresh = spans
         .iter()
         .map(|(queue, low, end)| end.saturating_sub(ledger.next(*queue).unwrap_or(0).max(*low)));
-    let open = ledger.iter().filter(|(queue, offset, _)| {
+    let open = ledger.iter().filter(|(queue, offset, lease)| {
         let span =
             spans.binary_search_by_key(queue, |span| span.0).ok().and_then(|at| spans.get(at));
-        span.is_some_and(|(_, low, end)| (low..end).contains(&offset))
+        // A row below the floor was still leased when the floor passed it.
+        !lease.is_live(at_ms) && span.is_some_and(|(.., end)| offset < end)
     });
     Some(fresh.sum::<u64>() + open.count() as u64)
 }
