@@ -1,5 +1,7 @@
 //! Single and batch ack requests.
 
+use std::time::Duration;
+
 use waybill_protocol::remoting::{
     AckMessageRequestHeader, BatchAck, BatchAckBody, BitSet, Command, EntryCodes, JsonBody,
     codes::{request, response},
@@ -29,7 +31,7 @@ impl MessageService {
             topic,
         };
         let request = Command::request(request::ACK_MESSAGE).with_header(&header);
-        let answer = self.call_for_lease(lease, request).await?;
+        let answer = self.call_for_lease(lease, request, self.request_timeout()).await?;
         match answer.code {
             // Check again: this may be the first response, which shows whether the broker's OK can
             // be trusted.
@@ -47,7 +49,7 @@ impl MessageService {
         let body = BatchAckBody { broker_name: first.handle.broker_name.clone(), acks };
         let mut request = Command::request(request::BATCH_ACK_MESSAGE).with_body(body.to_json());
         request.ext.set(ENTRY_RESULTS, "true");
-        let answer = match self.call_for_lease(first, request).await {
+        let answer = match self.call_for_lease(first, request, self.request_timeout()).await {
             Ok(answer) => answer,
             Err(error) => return BatchAnswer::All(error),
         };
@@ -75,11 +77,9 @@ impl MessageService {
         &self,
         lease: &LeaseRef,
         request: Command,
+        timeout: Duration,
     ) -> Result<Command, BackendError> {
-        match self
-            .call(&lease.handle.broker_name, &lease.topic, request, self.request_timeout())
-            .await
-        {
+        match self.call(&lease.handle.broker_name, &lease.topic, request, timeout).await {
             Ok(answer) => Ok(answer),
             Err(no_response) => Err(match no_response.error {
                 BackendError::UnknownBroker(name) => {

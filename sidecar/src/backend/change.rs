@@ -47,7 +47,13 @@ impl MessageService {
         if let Some(leased) = change.died_with {
             request.ext.set(HOLDER_DIED_WITH, leased.to_string());
         }
-        let answer = self.call_for_lease(lease, request).await?;
+        let mut timeout = self.request_timeout();
+        if caller == Initiator::Renewal && self.inner.features.is_apache(&lease.handle.broker_name)
+        {
+            // Only this response has the new handle, so a retry cannot replace it.
+            timeout = timeout.saturating_mul(2);
+        }
+        let answer = self.call_for_lease(lease, request, timeout).await?;
         if answer.code != response::SUCCESS {
             return Err(from_response(&answer, Subject::handle(lease)));
         }
@@ -80,7 +86,7 @@ impl MessageService {
         let request = Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
             .with_header(&header)
             .with_body(body.to_json());
-        let answer = match self.call_for_lease(first, request).await {
+        let answer = match self.call_for_lease(first, request, self.request_timeout()).await {
             Ok(answer) => answer,
             Err(error) => return BatchAnswer::All(error),
         };
