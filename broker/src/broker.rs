@@ -18,7 +18,7 @@ use waybill_ops::access::remoting::Credentials;
 use waybill_ops::address::with_port;
 use waybill_ops::clock::Clock;
 use waybill_ops::config::{ConfigError, Invalid, Live, Validate};
-use waybill_protocol::remoting::VouchBody;
+use waybill_protocol::remoting::{Handover, VouchBody};
 
 use crate::clients::liveness::{ExpiredClients, Liveness, Location};
 use crate::clients::registry::Clients;
@@ -271,7 +271,7 @@ impl Broker {
     pub(crate) fn vouch(
         &self,
         peer: &Peer,
-        body: VouchBody,
+        body: &VouchBody,
         silent: bool,
     ) -> Result<Vec<String>, BrokerError> {
         let Some(liveness) = &self.liveness else {
@@ -280,7 +280,7 @@ impl Broker {
             ));
         };
         let now = self.now();
-        let sidecar: Arc<str> = body.sidecar_id.into();
+        let sidecar: Arc<str> = body.sidecar_id.as_str().into();
         let mut liveness = liveness.lock();
         self.sidecar_connections.lock().insert(peer.connection, peer.closed.clone());
         if let Some(abandoned) = liveness.sidecar_seen(&sidecar, peer.connection)
@@ -299,9 +299,21 @@ impl Broker {
         }
         Ok(body
             .gone
-            .into_iter()
+            .iter()
             .filter(|client| liveness.client_lost(now, &sidecar, client, !silent))
+            .cloned()
             .collect())
+    }
+
+    /// Returns the leases that a sidecar should adopt for the clients that it has just vouched for.
+    pub(crate) fn hand_over(&self, body: &VouchBody) -> Handover {
+        let Some(liveness) = &self.liveness else { return Handover::default() };
+        let now = self.now();
+        let moved = |client: &String| liveness.lock().moved(now, &body.sidecar_id, client);
+        let mut clients: Vec<_> = body.alive.iter().filter_map(moved).collect();
+        let handover = self.core().hand_over(&mut clients);
+        liveness.lock().settle(&clients);
+        handover
     }
 
     /// Releases the leases of clients that no sidecar vouches for any more. Returns their number.

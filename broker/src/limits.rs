@@ -80,7 +80,7 @@ pub const TIMER_FRESH: usize = 256;
 pub const RECALL_SCAN_MAX: usize = 1_024;
 /// Bytes that a recall reads for duplicates. The message in the handle is found directly.
 pub const RECALL_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Leases per LIST_LEASES response.
+/// Leases per response to LIST_LEASES or VOUCH_FOR_CLIENTS.
 pub const LEASE_LIST_MAX: usize = 10_000;
 /// Dead letters scanned, and so at most moved, per REDRIVE_DEAD_LETTERS request.
 pub const REDRIVE_SCAN_MAX: usize = 512;

@@ -33,11 +33,24 @@ struct Client {
     moved: bool,
     /// Whether a connection to the client was closed or broken since the last vouch.
     cut_off: bool,
+    /// The time at which watching began.
+    since_ms: i64,
+    /// Leases up to this pop time may have come through a sidecar that no longer renews them.
+    shared_until_ms: Option<i64>,
 }
 
 impl Client {
     fn new(last_ms: i64, moved: bool) -> Self {
-        Self { location: None, last_ms, vouchers: Vec::new(), first: None, moved, cut_off: false }
+        Self {
+            location: None,
+            last_ms,
+            vouchers: Vec::new(),
+            first: None,
+            moved,
+            cut_off: false,
+            since_ms: last_ms,
+            shared_until_ms: None,
+        }
     }
 }
 
@@ -45,6 +58,22 @@ impl Client {
 struct Voucher {
     sidecar: Arc<str>,
     last_ms: i64,
+    /// Whether the sidecar has yet to be offered the client's leases.
+    is_new: bool,
+}
+
+/// A client whose sidecar may not know all its leases.
+#[derive(Debug)]
+pub(crate) struct MovedClient {
+    pub(crate) id: Arc<str>,
+    /// The latest pop time of a lease from another sidecar.
+    pub(crate) shared_until_ms: i64,
+    /// Whether the client has just arrived at this sidecar.
+    pub(crate) is_new: bool,
+    /// The latest time at which the client can have finished a message.
+    pub(crate) busy_since_ms: i64,
+    /// Whether a lease up to `shared_until_ms` was found.
+    pub(crate) has_leases: bool,
 }
 
 /// Clients whose last vouch is too old, in no particular order.
@@ -155,8 +184,44 @@ impl Liveness {
         {
             known.vouchers.swap_remove(oldest.0);
         }
-        known.vouchers.push(Voucher { sidecar: Arc::clone(sidecar), last_ms: now_ms });
+        known.vouchers.push(Voucher {
+            sidecar: Arc::clone(sidecar),
+            last_ms: now_ms,
+            is_new: true,
+        });
         true
+    }
+
+    /// Returns a client that `sidecar` has just vouched for, if it may have leases to adopt.
+    pub(crate) fn moved(
+        &mut self,
+        now_ms: i64,
+        sidecar: &str,
+        client: &str,
+    ) -> Option<MovedClient> {
+        let known = self.clients.get_mut(client).filter(|known| known.moved)?;
+        let own = known.vouchers.iter_mut().find(|voucher| *voucher.sidecar == *sidecar)?;
+        let is_new = std::mem::take(&mut own.is_new);
+        let oldest_ms = now_ms.saturating_sub(self.gone_after_ms);
+        if is_new || known.vouchers.iter().filter(|it| it.last_ms > oldest_ms).count() > 1 {
+            known.shared_until_ms = Some(now_ms);
+        }
+        Some(MovedClient {
+            shared_until_ms: known.shared_until_ms?,
+            id: client.into(),
+            is_new,
+            busy_since_ms: known.since_ms,
+            has_leases: false,
+        })
+    }
+
+    /// Spares further scans for the clients that have no leases from other sidecars left.
+    pub(crate) fn settle(&mut self, clients: &[MovedClient]) {
+        for client in clients.iter().filter(|client| !client.has_leases) {
+            if let Some(known) = self.clients.get_mut(&client.id) {
+                known.shared_until_ms.take_if(|until_ms| *until_ms == client.shared_until_ms);
+            }
+        }
     }
 
     /// Records a client's orderly departure from a sidecar, which releases the leases it tracked.
@@ -195,7 +260,9 @@ impl Liveness {
         known.moved |= known.first.as_deref().is_some_and(|first| first != sidecar);
         known.vouchers.retain(|voucher| *voucher.sidecar != *sidecar);
         let elsewhere = known.vouchers.iter().any(|voucher| voucher.last_ms > oldest_ms);
-        if !elsewhere {
+        if elsewhere {
+            known.shared_until_ms = Some(now_ms);
+        } else {
             known.cut_off |= cut_off;
             if known.moved {
                 known.last_ms = known.last_ms.min(oldest_ms);

@@ -1,10 +1,11 @@
-//! HEART_BEAT, UNREGISTER_CLIENT, GET_CONSUMER_LIST_BY_GROUP and VOUCH_FOR_CLIENTS.
+//! HEART_BEAT, UNREGISTER_CLIENT, GET_CONSUMER_LIST_BY_GROUP, VOUCH_FOR_CLIENTS and
+//! CONFIRM_DELIVERIES.
 
 use waybill_ops::access::remoting::Principal;
 use waybill_protocol::names::retry_topic_of_group;
 use waybill_protocol::remoting::{
-    Command, ConsumerList, GetConsumerListByGroupRequestHeader, HeartbeatData, SILENT,
-    UnregisterClientRequestHeader, VouchAnswer, VouchRequest,
+    Command, ConfirmedDeliveries, ConsumerList, GetConsumerListByGroupRequestHeader, Handover,
+    HeartbeatData, JsonBody, SILENT, UnregisterClientRequestHeader, VouchAnswer, VouchRequest,
 };
 
 use super::{HandlerResult, Peer, bounded_body, ok, ok_json};
@@ -75,8 +76,15 @@ pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerR
         )));
     }
     let silent = command.ext.get(SILENT).is_some();
-    let elsewhere = broker.vouch(peer, body, silent)?;
+    let elsewhere = broker.vouch(peer, &body, silent)?;
     broker.locate_clients(peer, &addresses);
     let client_gone_after = i64::try_from(broker.config().client_gone_after).unwrap_or(i64::MAX);
-    Ok(ok_json(&VouchAnswer { elsewhere, client_gone_after }))
+    let answer = VouchAnswer { elsewhere, client_gone_after };
+    Ok(ok_json(&Handover { answer, ..broker.hand_over(&body) }))
+}
+
+pub(super) async fn confirm_deliveries(broker: &Broker, command: &Command) -> HandlerResult {
+    let body = ConfirmedDeliveries::from_json(bounded_body(command)?)?;
+    broker.core().confirm_deliveries(&body).await?;
+    Ok(ok())
 }

@@ -89,6 +89,7 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         request::GET_SUBSCRIPTIONGROUP_CONFIG => groups::get(broker, command).await,
         request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG => Ok(groups::all(broker)),
         request::GET_CONSUMER_LIST_BY_GROUP => clients::consumers(broker, command),
+        own::CONFIRM_DELIVERIES => Box::pin(clients::confirm_deliveries(broker, command)).await,
         own::VOUCH_FOR_CLIENTS => clients::vouch(broker, peer, command),
         request::GET_MAX_OFFSET => offsets::bound(broker, command, offsets::Bound::Max),
         request::GET_MIN_OFFSET => offsets::bound(broker, command, offsets::Bound::Min),

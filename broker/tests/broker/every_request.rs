@@ -18,7 +18,7 @@ use waybill_protocol::remoting::{
 };
 
 /// The number of supported requests.
-const ROWS: u32 = 66;
+const ROWS: u32 = 67;
 
 /// Every request added to `dispatch` needs a case here.
 #[tokio::test]
@@ -107,6 +107,11 @@ async fn row(code: i32) -> bool {
         | request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG => admin::groups(&rig, code).await,
         request::HEART_BEAT | request::UNREGISTER_CLIENT | request::GET_CONSUMER_LIST_BY_GROUP => {
             admin::clients(&rig, code).await;
+        }
+        own::CONFIRM_DELIVERIES => {
+            crate::gone_clients::confirm(&rig, &got[..2]).await;
+            crate::gone_clients::offer(&rig, "old", "client-1").await;
+            assert_eq!(crate::gone_clients::offer(&rig, "new", "client-1").await.leases.len(), 2);
         }
         own::VOUCH_FOR_CLIENTS => {
             let vouch = |sidecar: &str, alive: &[&str], gone: &[&str]| {

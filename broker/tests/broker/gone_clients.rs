@@ -1,12 +1,15 @@
 //! When a client dies with its sidecar, its leases are released early, after `clientGoneAfter`.
 
-use crate::support::{Rig, got};
-use waybill_protocol::remoting::codes::{own, response};
-use waybill_protocol::remoting::{Command, PopMessageRequestHeader, VouchAnswer, VouchBody};
+use crate::support::{Got, Rig, got};
+use waybill_protocol::remoting::codes::{own, request, response};
+use waybill_protocol::remoting::{
+    CHANGED_BY, ChangeInvisibleTimeRequestHeader, Command, ConfirmedDeliveries, Handover,
+    PopMessageRequestHeader, VouchAnswer, VouchBody,
+};
 
 const LEASE_MS: i64 = 900_000;
 
-async fn held_by(rig: &Rig, client: Option<&str>, count: i32) -> Vec<crate::support::Got> {
+async fn held_by(rig: &Rig, client: Option<&str>, count: i32) -> Vec<Got> {
     let header = PopMessageRequestHeader {
         client_id: client.map(str::to_owned),
         ..rig.pop_command("g", "t", count, LEASE_MS)
@@ -202,4 +205,69 @@ async fn a_request_out_of_bounds_is_refused() {
         let answer = rig.call(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await;
         assert_eq!(answer.code, response::INVALID_PARAMETER);
     }
+}
+
+pub(crate) async fn confirm(rig: &Rig, got: &[Got]) {
+    let deliveries =
+        got.iter().map(|it| (0, it.handle.offset.cast_unsigned(), it.handle.pop_time)).collect();
+    let body = ConfirmedDeliveries { group: "g".into(), topic: "t".into(), deliveries };
+    rig.ok(Command::request(own::CONFIRM_DELIVERIES).with_json(&body)).await;
+}
+
+/// Vouches for a client and returns the leases to adopt.
+pub(crate) async fn offer(rig: &Rig, sidecar: &str, client: &str) -> Handover {
+    let body = VouchBody {
+        sidecar_id: sidecar.into(),
+        alive: vec![client.into()],
+        ..VouchBody::default()
+    };
+    rig.ok(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await.json().unwrap()
+}
+
+async fn change_by(rig: &Rig, got: &Got, by: &str) -> i32 {
+    let header = ChangeInvisibleTimeRequestHeader {
+        consumer_group: "g".into(),
+        topic: "t".into(),
+        extra_info: got.handle.to_string(),
+        offset: got.handle.offset,
+        invisible_time: LEASE_MS,
+        ..Default::default()
+    };
+    let mut command = Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header);
+    command.ext.set(CHANGED_BY, by);
+    rig.call(command).await.code
+}
+
+#[tokio::test]
+async fn the_next_sidecar_is_offered_the_leases_that_the_client_received_and_kept() {
+    let rig = rig_with(5).await;
+    let got = held_by(&rig, Some("c"), 4).await;
+    confirm(&rig, &got[..3]).await;
+    confirm(&rig, &held_by(&rig, Some("other"), 1).await).await;
+    assert_eq!(offer(&rig, "old", "c").await.leases, [], "the client has not moved");
+    rig.clock.advance(3_000);
+    assert_eq!(change_by(&rig, &got[1], "client").await, response::SUCCESS);
+    rig.clock.advance(2_000);
+    assert_eq!(rig.ack("g", "t", &got[2].handle).await, response::SUCCESS);
+    rig.clock.advance(1_000);
+    let Handover { leases, busy_ms, .. } = offer(&rig, "new", "c").await;
+    let times: Vec<_> = leases.iter().map(|it| (it.age_ms, it.left_ms)).collect();
+    assert_eq!((times, busy_ms["c"]), (vec![(6_000, LEASE_MS - 6_000)], 1_000));
+    assert!(leases[0].handle.starts_with(&got[0].handle.to_string()), "{leases:?}");
+    assert_eq!(offer(&rig, "new", "c").await.leases, []);
+    rig.clock.advance(LEASE_MS - 30_000);
+    assert_eq!(offer(&rig, "new", "c").await.leases.len(), 1, "again before the deadline");
+    let rig = rig.reopen();
+    assert_eq!(offer(&rig, "third", "c").await.leases.len(), 1, "the confirmation is durable");
+}
+
+#[tokio::test]
+async fn a_nacked_lease_cannot_be_renewed_even_after_a_late_confirmation() {
+    let rig = rig_with(1).await;
+    let got = held_by(&rig, Some("c"), 1).await;
+    for by in ["renewal", "client"] {
+        assert_eq!(change_by(&rig, &got[0], by).await, response::SUCCESS);
+    }
+    confirm(&rig, &got).await;
+    assert_eq!(change_by(&rig, &got[0], "renewal").await, response::NO_MESSAGE);
 }

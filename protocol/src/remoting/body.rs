@@ -4,6 +4,7 @@
 //! ignored, and numeric map keys may be unquoted, as Java's fastjson writes them. Encoding produces
 //! standard JSON without nulls.
 
+mod adoption;
 mod batch;
 mod bits;
 mod bodies;
@@ -24,6 +25,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 
+pub use adoption::*;
 pub use batch::*;
 pub use bits::{BitSet, BitSetError};
 pub use client::*;

@@ -220,7 +220,7 @@ pub mod own {
         /// lease of the previous response. An absent filter matches everything; an empty one is
         /// rejected. Response: JSON `{"leases":[…],"truncated":bool,…}`.
         LIST_LEASES = 200901,
-        /// Reports a sidecar's live clients. Bodies: `VouchBody`, `VouchAnswer`.
+        /// Reports a sidecar's live clients. Bodies: `VouchBody`, `VouchAnswer` with `Handover`.
         VOUCH_FOR_CLIENTS = 200902,
         /// Counts the backlog of groups.
         ///
@@ -241,6 +241,8 @@ pub mod own {
         COUNT_LEFT = 200906,
         /// Reads one view for the console. Header: view. Bodies: see `inspect`.
         INSPECT = 200910,
+        /// Marks renewed leases as received by their client. Body: `ConfirmedDeliveries`.
+        CONFIRM_DELIVERIES = 200920,
     }
 }
 

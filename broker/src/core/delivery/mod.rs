@@ -4,6 +4,7 @@
 //! store and wake waiting polls.
 
 pub(super) mod ack;
+mod adoption;
 pub(super) mod candidates;
 pub(super) mod filter;
 pub(super) mod group_topic;

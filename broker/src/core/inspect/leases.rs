@@ -111,7 +111,8 @@ impl Core {
             attempts: lease.attempts,
             changes: lease.changes,
             renewals: lease.renewals,
-            changed_by: lease.changed_by.word().map(str::to_owned),
+            // A confirmation is stored like a renewal, but changes nothing.
+            changed_by: lease.changed_by.word().filter(|_| lease.changes > 0).map(str::to_owned),
         }
     }
 }

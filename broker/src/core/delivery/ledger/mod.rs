@@ -7,6 +7,7 @@
 //! - `pop`: deliver
 //! - `pull`: pulls and committed offsets
 //! - `isolation`: messages whose holder died
+//! - `adoption`: leases that another sidecar may renew
 //! - `exhausted`: messages with no attempts left
 //! - `queue`: the open rows of one queue, by offset and deadline
 //! - `order`: message groups for ordered consumption
@@ -24,6 +25,7 @@
 //!   scans rotate their first queue. This keeps new messages, redeliveries and busy queues from
 //!   starving one another. Within a queue, the oldest deadline comes first.
 
+mod adoption;
 pub(in crate::core) mod census;
 mod exhausted;
 mod isolation;
@@ -40,6 +42,7 @@ use std::ops::Range;
 pub use pull::{CLAIM_MS, PullArgs, PullOutcome, browse};
 pub use types::*;
 
+use adoption::Completions;
 use isolation::ReservedHolder;
 use queue::Queue;
 
@@ -54,6 +57,7 @@ pub struct Ledger {
     /// Rows leased while consumption was unordered. The next pop looks up their message groups.
     groupless: Vec<(u32, u64)>,
     reserved_holder: Option<ReservedHolder>,
+    completions: Completions,
     clock_ms: i64,
 }
 
@@ -69,6 +73,7 @@ impl Ledger {
             cursors: [[0; 3]; 2],
             groupless,
             reserved_holder: None,
+            completions: Completions::default(),
             clock_ms: 0,
         }
     }
@@ -132,6 +137,9 @@ impl Ledger {
         match find(queue, lease) {
             Lookup::Open(open) => {
                 observe(&open);
+                if open.is_adoptable() {
+                    self.completions.record(open.holder, now);
+                }
                 let freed = queue.remove(lease.offset).is_some_and(|(_, available)| available);
                 changes.push(LedgerChange::Delete(lease.queue, lease.offset));
                 AckOutcome::Acked { wake: freed | std::mem::take(&mut queue.limited) }
@@ -175,6 +183,9 @@ impl Ledger {
         // The sidecar that renews a lease does not see a nack that goes through another one.
         if args.by == ChangedBy::Renewal && lease.changed_by == ChangedBy::Client {
             return ChangeOutcome::Expired;
+        }
+        if args.by == ChangedBy::Client && lease.is_adoptable() {
+            self.completions.record(lease.holder, now);
         }
         lease.invisible_ms = now + args.invisible_ms.clamp(0, MAX_MS) - lease.pop_time_ms;
         lease.changes = (lease.changes + 1).min(MAX_COUNT);
