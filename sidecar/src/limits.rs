@@ -66,6 +66,15 @@ pub const VOUCH_PERIOD_MAX: Duration = Duration::from_secs(10);
 pub const VOUCH_LOOKUP: Duration = Duration::from_millis(500);
 /// Timeout of a liveness report.
 pub const VOUCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time after which a liveness report is repeated if a broker did not respond.
+pub const VOUCH_RETRY: Duration = Duration::from_secs(2);
+/// Time after a connection failure in which no departures are reported to that broker. A client may
+/// have moved to a sidecar that is still reconnecting.
+pub const RECONNECT_GRACE: Duration = Duration::from_secs(5);
+/// Interval between confirmations of deliveries, which let other sidecars adopt their leases.
+pub const CONFIRM_PERIOD: Duration = Duration::from_millis(250);
+/// Maximum deliveries per confirmation.
+pub const DELIVERIES_PER_CONFIRMATION: usize = 4_096;
 /// Maximum clients per liveness request; brokers accept 10,000.
 pub const CLIENTS_PER_VOUCH: usize = 10_000;
 

@@ -6,6 +6,8 @@ use parking_lot::RwLock;
 use tokio::time::Instant;
 use waybill_protocol::remoting::Language;
 
+use crate::limits;
+
 /// A request that only some brokers support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Feature {
@@ -15,6 +17,8 @@ pub(super) enum Feature {
     BatchAckResults,
     /// VOUCH_FOR_CLIENTS.
     HolderLiveness,
+    /// CONFIRM_DELIVERIES.
+    Confirmation,
 }
 
 /// A broker's entry limit for one feature (0 if unsupported), and when to probe again.
@@ -46,6 +50,8 @@ impl BrokerInfo {
 #[derive(Default)]
 pub(super) struct BrokerFeatures {
     known: RwLock<HashMap<String, BrokerInfo>>,
+    /// The times of recent connection failures.
+    failures: RwLock<HashMap<String, Instant>>,
 }
 
 impl BrokerFeatures {
@@ -66,6 +72,14 @@ impl BrokerFeatures {
     /// Forgets a broker after a connection failure, as it may come back as another program.
     pub(super) fn disconnected(&self, broker: &str) {
         self.known.write().remove(broker);
+        let mut failures = self.failures.write();
+        failures.retain(|_, at| at.elapsed() < limits::RECONNECT_GRACE);
+        failures.insert(broker.to_owned(), Instant::now());
+    }
+
+    /// Returns whether a connection to the broker failed within [`limits::RECONNECT_GRACE`].
+    pub(super) fn failed_recently(&self, broker: &str) -> bool {
+        self.failures.read().get(broker).is_some_and(|at| at.elapsed() < limits::RECONNECT_GRACE)
     }
 
     /// Returns whether the broker is known to be Apache's, whose responses name Java as their

@@ -12,7 +12,7 @@ use prometheus_client::{
     },
     registry::{Registry, Unit},
 };
-use waybill_protocol::remoting::codes::{request, response};
+use waybill_protocol::remoting::codes::{own, request, response};
 
 use crate::batching::{Initiator, LeaseAction};
 
@@ -184,7 +184,9 @@ impl BackendMetrics {
     }
 
     pub(crate) fn count(&self, code: i32, outcome: Outcome) {
-        let labels = Labels { request: request::name(code).unwrap_or("OTHER"), outcome };
+        let name = request::name(code)
+            .or_else(|| own::name(code).filter(|_| code == own::CONFIRM_DELIVERIES));
+        let labels = Labels { request: name.unwrap_or("OTHER"), outcome };
         self.requests.get_or_create(&labels).inc();
     }
 

@@ -1,12 +1,14 @@
-//! Reports the liveness of this sidecar's clients to every broker.
+//! Reports the liveness of this sidecar's clients, and their deliveries, to brokers.
 
+use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::join_all;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use waybill_protocol::remoting::{
-    Command, JsonBody, SILENT, VouchAnswer, VouchBody, VouchRequest,
+    Command, ConfirmedDeliveries, Handover, JsonBody, SILENT, VouchBody, VouchRequest,
     codes::{own, response},
 };
 
@@ -29,6 +31,22 @@ impl Voucher {
         Self { messages, sidecar_id: format!("{host}@{}@{random:016x}", std::process::id()) }
     }
 
+    /// Like [`Self::send_report`], but treats a broker as unresponsive to departures until the
+    /// other sidecars have had time to reconnect to it.
+    async fn report(
+        &self,
+        broker: &str,
+        part: &(VouchRequest, bool),
+    ) -> Result<Option<Handover>, ()> {
+        if part.0.clients.gone.is_empty() || !self.messages.inner.features.failed_recently(broker) {
+            return self.send_report(broker, part).await;
+        }
+        // An empty report shows whether the failure lasts.
+        let clients = VouchBody { sidecar_id: self.sidecar_id.clone(), ..VouchBody::default() };
+        let empty = VouchRequest { clients, addresses: Default::default() };
+        self.send_report(broker, &(empty, false)).await.and(Err(()))
+    }
+
     /// Sends one report. Returns `None` if the response has no usable answer.
     ///
     /// # Errors
@@ -37,7 +55,7 @@ impl Voucher {
         &self,
         broker: &str,
         (body, silent): &(VouchRequest, bool),
-    ) -> Result<Option<VouchAnswer>, ()> {
+    ) -> Result<Option<Handover>, ()> {
         let mut request = Command::request(own::VOUCH_FOR_CLIENTS).with_json(body);
         if *silent {
             request.ext.set(SILENT, "true");
@@ -45,7 +63,7 @@ impl Voucher {
         let timeout = self.messages.request_timeout().min(limits::VOUCH_TIMEOUT);
         match self.messages.call(broker, "", request, timeout).await {
             Ok(answer) if answer.code == response::SUCCESS => {
-                Ok(VouchAnswer::from_json(&answer.body).ok())
+                Ok(Handover::from_json(&answer.body).ok())
             }
             Ok(answer) if answer.code == response::REQUEST_CODE_NOT_SUPPORTED => {
                 self.messages.record_unsupported(broker);
@@ -89,6 +107,23 @@ impl MessageService {
         brokers
     }
 
+    async fn confirm_deliveries(&self, broker: &str, mut body: ConfirmedDeliveries) {
+        if self.inner.features.is_apache(broker)
+            || self.max_entries(broker, Feature::Confirmation) == 0
+        {
+            return;
+        }
+        for part in std::mem::take(&mut body.deliveries).chunks(limits::DELIVERIES_PER_CONFIRMATION)
+        {
+            body.deliveries = part.to_vec();
+            let request = Command::request(own::CONFIRM_DELIVERIES).with_json(&body);
+            let answer = self.call(broker, &body.topic, request, limits::VOUCH_TIMEOUT).await;
+            if answer.is_ok_and(|answer| answer.code == response::REQUEST_CODE_NOT_SUPPORTED) {
+                self.record_max_entries(broker, Feature::Confirmation, 0);
+            }
+        }
+    }
+
     fn record_unsupported(&self, broker: &str) {
         if self.record_max_entries(broker, Feature::HolderLiveness, 0) {
             tracing::info!(
@@ -107,8 +142,9 @@ impl Vouch for Voucher {
         let bodies = bodies(&self.sidecar_id, report);
         let requests =
             brokers.iter().flat_map(|broker| bodies.iter().map(move |body| (broker, body)));
-        let answers = requests
-            .map(|(broker, body)| async move { (broker, self.send_report(broker, body).await) });
+        let answers =
+            requests.map(|(broker, body)| async move { (broker, self.report(broker, body).await) });
+        let (began, mut busy) = (Instant::now(), HashMap::new());
         let mut combined = LivenessAnswer::default();
         for (broker, answer) in join_all(answers).await {
             let Ok(answer) = answer else {
@@ -117,7 +153,11 @@ impl Vouch for Voucher {
                 }
                 continue;
             };
-            let Some(answer) = answer else { continue };
+            let Some(Handover { answer, leases, busy_ms }) = answer else { continue };
+            combined.leases.extend(leases);
+            for (client, ms) in busy_ms {
+                busy.entry(client).and_modify(|least| *least = ms.min(*least)).or_insert(ms);
+            }
             combined.elsewhere.extend(answer.elsewhere);
             if answer.client_gone_after > 0 {
                 let least = combined
@@ -126,7 +166,20 @@ impl Vouch for Voucher {
                 combined.gone_after_ms = Some(least);
             }
         }
+        let waited_ms = i64::try_from(began.elapsed().as_millis()).unwrap_or(i64::MAX);
+        for lease in &mut combined.leases {
+            // The message may have waited until the client finished another, from any broker.
+            lease.age_ms = lease.age_ms.min(busy.get(&lease.client).copied().unwrap_or(0));
+            lease.left_ms = lease.left_ms.saturating_sub(waited_ms);
+        }
         combined
+    }
+
+    async fn confirm(&self, deliveries: Vec<(Arc<str>, ConfirmedDeliveries)>) {
+        let requests = deliveries.into_iter().map(|(broker, body)| async move {
+            self.messages.confirm_deliveries(&broker, body).await
+        });
+        join_all(requests).await;
     }
 }
 

@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use prometheus_client::registry::Registry;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use waybill_protocol::handle::ReceiptHandle;
+use waybill_protocol::{
+    handle::ReceiptHandle,
+    remoting::{AdoptableLease, ConfirmedDeliveries},
+};
 
 use super::{
     changer::Changer,
@@ -102,6 +105,23 @@ impl Receipts {
         });
         self.shared.notify_overload();
         registered
+    }
+
+    /// Returns the deliveries that have become due for confirmation, each list with its broker.
+    #[must_use]
+    pub fn take_confirmations(&self) -> Vec<(Arc<str>, ConfirmedDeliveries)> {
+        self.shared.with(Core::take_confirmations)
+    }
+
+    /// Starts renewing leases that another sidecar delivered.
+    pub fn adopt_leases(&self, offered: &[AdoptableLease]) {
+        let adopt =
+            |lease: &&AdoptableLease| self.shared.with(|core, now| core.adopt_lease(now, lease));
+        let leases = offered.iter().filter(adopt).count();
+        if leases > 0 {
+            tracing::info!(leases, "adopted leases that another sidecar delivered");
+        }
+        self.shared.notify_overload();
     }
 
     /// Returns a ticket with the delivery's newest handle, or with `client_handle` if it is

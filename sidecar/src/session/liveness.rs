@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
+use waybill_protocol::remoting::{AdoptableLease, ConfirmedDeliveries};
 
 use crate::limits;
 
@@ -39,6 +40,8 @@ pub struct LivenessAnswer {
     pub silent: Vec<Arc<str>>,
     /// The shortest time after which any broker considers a client lost.
     pub gone_after_ms: Option<i64>,
+    /// Leases of `alive` clients from other sidecars. Their age omits possible time in a buffer.
+    pub leases: Vec<AdoptableLease>,
 }
 
 /// The sessions' interface to brokers.
@@ -46,6 +49,9 @@ pub struct LivenessAnswer {
 pub trait Vouch: Send + Sync {
     /// Sends a report to every broker and returns when all have responded or timed out.
     async fn vouch(&self, report: LivenessReport) -> LivenessAnswer;
+
+    /// Confirms deliveries to their brokers. After a failure, the first renewal confirms them.
+    async fn confirm(&self, _deliveries: Vec<(Arc<str>, ConfirmedDeliveries)>) {}
 }
 
 /// Changes that have not been reported yet.
@@ -57,7 +63,7 @@ struct LivenessChanges {
 
 /// Reports changes at once and all present clients periodically.
 pub(super) struct LivenessReporter {
-    vouch: Arc<dyn Vouch>,
+    pub(super) vouch: Arc<dyn Vouch>,
     changes: Mutex<LivenessChanges>,
     wakeup: Notify,
 }
@@ -95,11 +101,12 @@ impl LivenessReporter {
         self.vouch.vouch(LivenessReport { gone, silent, ..LivenessReport::default() }).await
     }
 
-    /// Reports until `stop`. `present` lists the current consumers.
+    /// Reports until `stop`. `present` lists the current consumers, and `adopt` gets their leases.
     pub(super) async fn run(
         &self,
         present: impl Fn() -> Vec<String>,
         address: impl Fn(&str) -> Option<SocketAddr>,
+        adopt: impl Fn(Vec<AdoptableLease>),
         stop: CancellationToken,
     ) {
         let mut period = limits::VOUCH_PERIOD_MAX;
@@ -121,18 +128,22 @@ impl LivenessReporter {
                 left: changes.left.into_iter().collect(),
                 ..LivenessReport::default()
             };
+            let mut is_incomplete = false;
             if report != LivenessReport::default() {
                 let answer = tokio::select! {
                     () = stop.cancelled() => return,
                     answer = self.vouch.vouch(report) => answer,
                 };
+                adopt(answer.leases);
+                is_incomplete = !answer.silent.is_empty();
                 if let Some(ms) = answer.gone_after_ms {
                     // This tolerates the loss of two reports in three.
                     let third = Duration::from_millis(u64::try_from(ms).unwrap_or_default() / 3);
                     period = third.clamp(limits::VOUCH_PERIOD_MIN, limits::VOUCH_PERIOD_MAX);
                 }
             }
-            full_at = if full { began + period } else { full_at.min(began + period) };
+            let next = began + if is_incomplete { period.min(limits::VOUCH_RETRY) } else { period };
+            full_at = if full { next } else { full_at.min(next) };
         }
     }
 }
@@ -163,7 +174,7 @@ mod tests {
             Arc::new(LivenessReporter::new(Arc::new(RecordingVoucher { report, gone_after_ms })));
         let runs = Arc::clone(&liveness);
         tokio::spawn(async move {
-            runs.run(|| vec!["here".to_owned()], |_| None, CancellationToken::new()).await
+            runs.run(|| vec!["here".to_owned()], |_| None, |_| {}, CancellationToken::new()).await
         });
         (liveness, told)
     }

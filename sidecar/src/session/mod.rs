@@ -16,6 +16,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 use waybill_ops::{clock::Clock, config::Live};
 use waybill_protocol::grpc::v2::{Resource, Settings, TelemetryCommand};
+use waybill_protocol::remoting::AdoptableLease;
 
 use self::liveness::LivenessReporter;
 pub use self::liveness::{LivenessAnswer, LivenessReport, Vouch};
@@ -168,9 +169,9 @@ impl Sessions {
     /// Records a call from a consumer without settings. Returns true once they should be inferred.
     ///
     /// The consumer may have leases from another sidecar, so this one vouches for it at once.
-    pub fn record_unconfigured(&self, client_id: &str) -> bool {
+    pub fn record_unconfigured(&self, client_id: &str, group: &str) -> bool {
         let now_ms = self.inner.clock.steady_ms();
-        match self.inner.unconfigured.lock().record_activity(now_ms, client_id) {
+        match self.inner.unconfigured.lock().record_activity(now_ms, client_id, group) {
             Call::Since(first_ms) => {
                 now_ms.saturating_sub(first_ms) >= limits::IMPLICIT_SETTINGS_AFTER_MS
             }
@@ -373,7 +374,22 @@ impl Sessions {
         }
     }
 
-    /// Detects departures and reports liveness to brokers until `stop`.
+    /// Adopts leases, but only in the group for which their client was authorized here.
+    fn adopt_leases(&self, mut leases: Vec<AdoptableLease>) {
+        if !self.inner.config.get().enable_proxy_auto_renew {
+            return;
+        }
+        leases.retain(|lease| {
+            let is_member = self.inner.unconfigured.lock().is_member(&lease.client, &lease.group);
+            is_member
+                || self
+                    .profile(&lease.client)
+                    .is_some_and(|it| it.group.as_deref() == Some(&*lease.group))
+        });
+        self.inner.receipts.adopt_leases(&leases);
+    }
+
+    /// Detects departures, reports liveness and deliveries, and adopts leases until `stop`.
     pub async fn run(self, stop: CancellationToken) {
         let present = || {
             let mut present = self.inner.registry.lock().consumers();
@@ -383,19 +399,30 @@ impl Sessions {
         let address = |client_id: &str| self.inner.registry.lock().address(client_id);
         // The loops are separate, so that an unresponsive broker does not delay new departures.
         let scanned_ms = AtomicI64::new(self.inner.clock.steady_ms());
-        let departures = every_scan(&stop, || self.scan(&scanned_ms));
-        let undecided = every_scan(&stop, || self.recheck_undecided());
+        let scan = Duration::from_millis(limits::DEPARTURE_SCAN_MS);
+        let departures = every(scan, &stop, || self.scan(&scanned_ms));
+        let undecided = every(scan, &stop, || self.recheck_undecided());
+        let Inner { liveness, receipts, .. } = &*self.inner;
+        let confirmations = every(limits::CONFIRM_PERIOD, &stop, || {
+            liveness.vouch.confirm(receipts.take_confirmations())
+        });
+        let adopt = |leases| self.adopt_leases(leases);
         tokio::join!(
             departures,
             undecided,
-            self.inner.liveness.run(present, address, stop.clone())
+            confirmations,
+            liveness.run(present, address, adopt, stop.clone())
         );
     }
 }
 
-/// Runs an action at the departure scan interval until `stop`.
-async fn every_scan<F: Future<Output = ()>>(stop: &CancellationToken, what: impl Fn() -> F) {
-    let mut ticks = tokio::time::interval(Duration::from_millis(limits::DEPARTURE_SCAN_MS));
+/// Runs an action periodically until `stop`.
+async fn every<F: Future<Output = ()>>(
+    period: Duration,
+    stop: &CancellationToken,
+    what: impl Fn() -> F,
+) {
+    let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {

@@ -115,11 +115,11 @@ async fn a_call_in_flight_at_termination_does_not_revive_the_client() {
     assert_eq!(told.recv().await.expect("words").alive, ["c"]);
     assert!(sessions.terminate("c"));
     // For example a heartbeat that another task of the client had already sent.
-    assert!(!sessions.record_unconfigured("c"));
+    assert!(!sessions.record_unconfigured("c", "g"));
     let report = told.recv().await.expect("words");
     assert_eq!((report.alive, report.left), (vec![], vec!["c".to_owned()]));
     // The next full report lists all present clients.
-    sessions.record_unconfigured("stranger");
+    sessions.record_unconfigured("stranger", "g");
     assert_eq!(told.recv().await.expect("words").alive, ["stranger"]);
     assert!(sessions.terminate("stranger"), "brokers think that it is here");
     assert_eq!(told.recv().await.expect("words").left, ["stranger"]);
@@ -157,4 +157,22 @@ async fn a_clock_that_is_set_forward_makes_nobody_leave() {
     assert!(sessions.is_empty());
     stop.cancel();
     running.await.expect("it ends");
+}
+
+#[tokio::test]
+async fn a_client_id_gives_no_access_to_the_leases_of_another_group() {
+    let (sessions, receipts) = sessions();
+    sessions.adopt("known", profile()).expect("capacity");
+    sessions.record_unconfigured("new", "g");
+    let offers = [("known", "other", 0), ("new", "other", 0), ("known", "g", 1), ("new", "g", 2)];
+    for (client, group, tracked) in offers {
+        sessions.adopt_leases(vec![AdoptableLease {
+            client: client.into(),
+            group: group.into(),
+            handle: format!("0 77 60000 0 0 broker 0 {tracked}"),
+            left_ms: 60_000,
+            ..AdoptableLease::default()
+        }]);
+        assert_eq!(receipts.stats().held, tracked, "{client} in {group}");
+    }
 }

@@ -9,6 +9,8 @@ use crate::limits;
 
 #[derive(Debug)]
 struct UnconfiguredClient {
+    /// The group of the first call.
+    group: String,
     first_ms: i64,
     active_ms: i64,
 }
@@ -34,7 +36,7 @@ pub(super) struct UnconfiguredClients {
 
 impl UnconfiguredClients {
     /// Records a call.
-    pub(super) fn record_activity(&mut self, now_ms: i64, client_id: &str) -> Call {
+    pub(super) fn record_activity(&mut self, now_ms: i64, client_id: &str, group: &str) -> Call {
         if self
             .left
             .get(client_id)
@@ -49,10 +51,15 @@ impl UnconfiguredClients {
         if self.known.len() < limits::CLIENTS {
             self.known.insert(
                 client_id.to_owned(),
-                UnconfiguredClient { first_ms: now_ms, active_ms: now_ms },
+                UnconfiguredClient { group: group.to_owned(), first_ms: now_ms, active_ms: now_ms },
             );
         }
         Call::First
+    }
+
+    /// Returns whether a client has called as a member of this group.
+    pub(super) fn is_member(&self, client_id: &str, group: &str) -> bool {
+        self.known.get(client_id).is_some_and(|client| client.group == group)
     }
 
     /// Removes a client that is now registered.
@@ -91,12 +98,12 @@ mod tests {
     #[test]
     fn an_unconfigured_client_is_remembered_while_it_calls() {
         let mut unconfigured = UnconfiguredClients::default();
-        assert_eq!(unconfigured.record_activity(1_000, "c"), Call::First);
-        assert_eq!(unconfigured.record_activity(11_000, "c"), Call::Since(1_000));
+        assert_eq!(unconfigured.record_activity(1_000, "c", "g"), Call::First);
+        assert_eq!(unconfigured.record_activity(11_000, "c", "g"), Call::Since(1_000));
         unconfigured.sweep(11_000 + limits::STREAMLESS_GRACE_MS - 1);
         assert_eq!(unconfigured.names().collect::<Vec<_>>(), ["c"]);
         unconfigured.sweep(11_000 + limits::STREAMLESS_GRACE_MS);
-        assert_eq!(unconfigured.record_activity(90_000, "c"), Call::First, "it came anew");
+        assert_eq!(unconfigured.record_activity(90_000, "c", "g"), Call::First, "it came anew");
         unconfigured.forget("c");
         assert_eq!(unconfigured.names().count(), 0);
     }
@@ -105,21 +112,21 @@ mod tests {
     fn a_call_in_flight_at_termination_is_not_a_sign_of_life() {
         let mut unconfigured = UnconfiguredClients::default();
         assert!(!unconfigured.terminate(1_000, "c"), "it was known");
-        assert_eq!(unconfigured.record_activity(1_001, "c"), Call::Late);
+        assert_eq!(unconfigured.record_activity(1_001, "c", "g"), Call::Late);
         unconfigured.sweep(1_000 + limits::TERMINATION_GRACE_MS - 1);
         assert_eq!(
-            unconfigured.record_activity(1_000 + limits::TERMINATION_GRACE_MS - 1, "c"),
+            unconfigured.record_activity(1_000 + limits::TERMINATION_GRACE_MS - 1, "c", "g"),
             Call::Late
         );
         assert_eq!(
-            unconfigured.record_activity(1_000 + limits::TERMINATION_GRACE_MS, "c"),
+            unconfigured.record_activity(1_000 + limits::TERMINATION_GRACE_MS, "c", "g"),
             Call::First,
             "it is here again"
         );
         assert!(unconfigured.terminate(8_000, "c"));
         unconfigured.forget("c");
         assert_eq!(
-            unconfigured.record_activity(8_001, "c"),
+            unconfigured.record_activity(8_001, "c", "g"),
             Call::First,
             "it had sent settings since"
         );
@@ -131,11 +138,11 @@ mod tests {
     fn capacity_is_never_exceeded() {
         let mut unconfigured = UnconfiguredClients::default();
         for n in 0..limits::CLIENTS + 10 {
-            assert_eq!(unconfigured.record_activity(0, &n.to_string()), Call::First);
+            assert_eq!(unconfigured.record_activity(0, &n.to_string(), "g"), Call::First);
             assert!(!unconfigured.terminate(0, &format!("left {n}")));
         }
         assert_eq!(unconfigured.names().count(), limits::CLIENTS);
         assert_eq!(unconfigured.left.len(), limits::CLIENTS);
-        assert_eq!(unconfigured.record_activity(1, "7"), Call::Since(0));
+        assert_eq!(unconfigured.record_activity(1, "7", "g"), Call::Since(0));
     }
 }

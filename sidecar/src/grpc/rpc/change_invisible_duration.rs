@@ -56,25 +56,25 @@ pub(in crate::grpc) async fn answer(
         invisible_ms,
         suspend: request.suspend(),
     };
-    let initiator = if kind.is_none_or(nacks_by_change) {
-        batching::Initiator::Client
-    } else {
-        batching::Initiator::Extension
-    };
+    // Without settings, a failed call is retried in case it is a nack. An extension gets no more
+    // than it asked for.
+    let may_be_nack = kind.is_none_or(nacks_by_change);
+    let initiator =
+        if may_be_nack { batching::Initiator::Client } else { batching::Initiator::Extension };
     let result = context
         .messages
         .change_for(vec![(initiator, entry)])
         .await
         .pop()
         .unwrap_or(Err(BackendError::Timeout));
-    if nack && result.as_ref().is_err_and(BackendError::is_retryable) {
+    if may_be_nack && !ticket.is_held() && result.as_ref().is_err_and(BackendError::is_retryable) {
         context.receipts.adopt_nack(holder, ticket.handle(), invisible_ms);
     }
     // The client has chosen when the message becomes visible, so renewal stops.
     ticket.done(match &result {
         Ok(handle) => ChangeOutcome::LetGo(handle.clone()),
         Err(BackendError::InvalidReceiptHandle(_)) => ChangeOutcome::Gone,
-        Err(_) if nack => ChangeOutcome::NackPending,
+        Err(_) if may_be_nack => ChangeOutcome::NackPending,
         Err(_) => ChangeOutcome::Failed,
     });
     Ok(ChangeInvisibleDurationResponse {

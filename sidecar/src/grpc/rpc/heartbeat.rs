@@ -16,8 +16,8 @@ pub(in crate::grpc) async fn answer(
     request: HeartbeatRequest,
 ) -> Result<HeartbeatResponse, Problem> {
     let Some(profile) = context.sessions.profile(&caller.client_id) else {
-        if request.group.is_some() {
-            context.sessions.record_unconfigured(&caller.client_id);
+        if let Ok(group) = validate::group(request.group.as_ref()) {
+            context.sessions.record_unconfigured(&caller.client_id, group);
         }
         return Err(Problem::NoSettings);
     };

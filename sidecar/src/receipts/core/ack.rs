@@ -165,6 +165,12 @@ impl Core {
         entry.retries = 0;
         self.set_action(slot, DueAction::Nack);
         self.nacks.insert(slot, visible_at);
+        if let Some(entry) = self.entries.get_mut(slot)
+            && entry.order.at() <= self.confirmed_until
+        {
+            // Another sidecar may adopt the lease and renew it until the nack arrives.
+            entry.deadline = entry.deadline.max(now.saturating_add(self.policy.renew_max_time_ms));
+        }
     }
 
     /// Resumes normal tracking after the client extends a lease that was abandoned or nacked.

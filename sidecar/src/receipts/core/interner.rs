@@ -84,6 +84,10 @@ impl<T> Interner<T> {
         self.table.len()
     }
 
+    pub(super) fn values(&self) -> impl Iterator<Item = &T> {
+        self.slots.iter().flatten().map(|(_, value)| value)
+    }
+
     pub(super) fn get(&self, number: u32) -> Option<&T> {
         self.slots.get(number as usize)?.as_ref().map(|(_, value)| value)
     }

@@ -18,6 +18,7 @@
 //! number, so a late result that no longer matches has no effect.
 
 mod ack;
+mod adoption;
 mod completions;
 mod counters;
 mod entry;
@@ -108,6 +109,10 @@ pub struct Core {
     work_limits: HashMap<Arc<str>, i64>,
     /// The visibility time of each nack that has not reached the broker, by slot.
     nacks: HashMap<u32, i64>,
+    /// The time from which the work on each adopted lease counts, by slot. May be negative.
+    adopted: HashMap<u32, i64>,
+    /// Deliveries up to this time have been passed on for confirmation.
+    confirmed_until: i64,
     /// Leases that exceeded the processing time limit and are not logged yet.
     outlived: Vec<OutlivedLease>,
     isolated: IsolatedClients,
@@ -134,6 +139,8 @@ impl Core {
             order: DeliveryOrder::default(),
             work_limits: HashMap::new(),
             nacks: HashMap::new(),
+            adopted: HashMap::new(),
+            confirmed_until: i64::MIN,
             outlived: Vec::new(),
             isolated: IsolatedClients::new(),
             counters: Counters::default(),

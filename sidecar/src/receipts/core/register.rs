@@ -22,10 +22,7 @@ impl Core {
         received: &[ReceivedLease],
     ) -> Registration {
         self.forget_gone_clients(now);
-        let gone =
-            self.names.find_client(holder.client).and_then(|client| self.names.clients.get(client));
-        let gone = gone.is_some_and(|client| client.is_gone_from(holder.group));
-        let returned = gone || self.draining == Some(DrainPolicy::Release);
+        let returned = self.is_gone(holder) || self.draining == Some(DrainPolicy::Release);
         let mut outcome = Registration { client_gone: returned, ..Registration::default() };
         for (position, item) in received.iter().enumerate() {
             if let Err(held) = self.supersede(holder, &item.handle) {
@@ -50,6 +47,13 @@ impl Core {
             outcome.held += 1;
         }
         outcome
+    }
+
+    /// Returns whether the holder was lost recently.
+    pub(super) fn is_gone(&self, holder: Holder<'_>) -> bool {
+        let client =
+            self.names.find_client(holder.client).and_then(|client| self.names.clients.get(client));
+        client.is_some_and(|client| client.is_gone_from(holder.group))
     }
 
     /// Adds an unscheduled entry. No entry may be dropped between interning its names and inserting
@@ -174,6 +178,9 @@ impl Core {
         let Some(entry) = self.entries.get(slot) else { return };
         let (target, owner, action) = (entry.target, entry.owner, entry.action);
         let (prev, next) = (entry.prev, entry.next);
+        if !self.adopted.is_empty() {
+            self.adopted.remove(&slot);
+        }
         if action == DueAction::Nack {
             self.nacks.remove(&slot);
         }

@@ -144,8 +144,9 @@ impl Core {
         if let Some(entry) = slot.and_then(|slot| self.entries.get_mut(slot)) {
             // The handle does not show renewals, so retry for as long as they can last.
             entry.deadline = entry.deadline.max(now.saturating_add(self.policy.renew_max_time_ms));
-            self.nack_found(now, holder, Lookup::Handle(handle), visible_at);
         }
+        // The lease may also have been adopted while the nack was in flight.
+        self.nack_found(now, holder, Lookup::Handle(handle), visible_at);
     }
 
     /// Adds an unscheduled entry, unless this delivery or a newer one is already tracked.

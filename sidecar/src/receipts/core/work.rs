@@ -3,7 +3,7 @@
 //! Clients start messages in delivery order. A buffered message therefore starts when an earlier
 //! one finishes, at the latest when the last of them does.
 
-use super::{Core, entry::DueAction};
+use super::{Core, completions::DeliveryOrder, entry::DueAction};
 
 /// The maximum number of cached group limits.
 const GROUPS_MAX: usize = 10_000;
@@ -12,9 +12,12 @@ impl Core {
     /// Records that a client acked or nacked a message, whatever the result.
     pub(super) fn record_completion(&mut self, now: i64, slot: u32) {
         let Some(entry) = self.entries.get(slot) else { return };
-        let (order, owner) = (entry.order, entry.owner);
-        let older = self.entries.get(entry.next).map(|older| older.order);
-        if let Some(owner) = self.names.owners.get_mut(owner) {
+        let (order, older) = match self.adopted_start(slot) {
+            // Its position in the client's buffer is unknown, so any other message may start now.
+            Some(_) => (DeliveryOrder::default(), None),
+            None => (entry.order, self.entries.get(entry.next).map(|older| older.order)),
+        };
+        if let Some(owner) = self.names.owners.get_mut(entry.owner) {
             owner.ends.note(order, now, older, owner.entries);
         }
     }
@@ -40,7 +43,7 @@ impl Core {
     pub(super) fn work(&self, slot: u32) -> Option<Work> {
         let entry = self.entries.get(slot)?;
         let owner = self.names.owners.get(entry.owner)?;
-        let received = entry.order.at();
+        let received = self.adopted_start(slot).unwrap_or(entry.order.at());
         let since = owner.ends.before(entry.order).map_or(received, |ended| ended.max(received));
         Some(Work { since, limit_ms: self.limit_of(&owner.group) })
     }
@@ -61,7 +64,8 @@ impl Core {
         } else {
             self.limit_of(&self.names.owners.get(entry.owner)?.group)
         };
-        if entry.order.at().saturating_add(shortest) >= renew_at {
+        let received = self.adopted_start(slot).unwrap_or(entry.order.at());
+        if received.saturating_add(shortest) >= renew_at {
             return None;
         }
         // A limit of zero disables renewal and leaves the initial lease intact.

@@ -7,16 +7,20 @@ use parking_lot::Mutex;
 use waybill_protocol::{
     message::decode_batch,
     remoting::{
-        Command, JsonBody, SubscriptionGroupConfig, TopicConfig, VouchAnswer, VouchBody,
+        ChangeInvisibleTimeResponseHeader, Command, ConfirmedDeliveries, JsonBody, Language,
+        SubscriptionGroupConfig, TopicConfig, VouchAnswer, VouchBody,
         codes::{own, request, response},
     },
 };
 use waybill_sidecar::backend::{
-    BackendError, LocalTransport, OutgoingMessage, SendRequest, SendStatus, TransportError, Voucher,
+    Announcer, BackendError, LocalTransport, OutgoingMessage, SendRequest, SendStatus,
+    TransportError, Voucher,
 };
+use waybill_sidecar::batching::Initiator;
+use waybill_sidecar::receipts::{Change, Changer};
 use waybill_sidecar::session::{LivenessReport, Vouch};
 
-use crate::backend::scripted::{Scripted, ok, refuse, route, service, two_brokers};
+use crate::backend::scripted::{Scripted, handle, ok, refuse, route, service, two_brokers};
 
 pub(crate) fn send_request(messages: usize) -> SendRequest {
     let message = |n: usize| OutgoingMessage {
@@ -267,6 +271,81 @@ async fn every_broker_gets_liveness_reports_and_the_shortest_timeout_applies() {
         asked.len() == 6 && asked[4..].iter().all(|(address, _)| address == "b:10911"),
         "a does not know of it"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_departure_is_reported_only_when_other_sidecars_have_had_time_to_reconnect() {
+    let began = tokio::time::Instant::now();
+    let transport = two_brokers(move |address, _| match address {
+        "a:10911" if began.elapsed().as_secs() < 8 => Err(TransportError::Connection("cut".into())),
+        _ => Ok(ok().with_json(&VouchAnswer::default())),
+    });
+    let voucher = Voucher::new(service(transport.clone(), |_| {}).service);
+    let report = LivenessReport { gone: vec!["c".into()], ..LivenessReport::default() };
+    for second in 0..13 {
+        let silent = voucher.vouch(report.clone()).await.silent;
+        assert_eq!(silent.len(), usize::from(second < 12), "after {second} s");
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    let mut asked = transport.asked(own::VOUCH_FOR_CLIENTS);
+    asked.retain(|(to, it)| {
+        to == "a:10911" && it.json::<VouchBody>().expect("a body").gone == ["c"]
+    });
+    assert_eq!(asked.len(), 2, "the first report and the last");
+}
+
+/// Apache's broker closes the whole connection when a producer's registration expires.
+#[tokio::test]
+async fn a_topic_without_producers_is_unregistered_once() {
+    let transport = two_brokers(|_, _| Ok(ok()));
+    let setup = service(transport.clone(), |config| config.enable_topic_message_type_check = false);
+    let mut announcer = Announcer::new(setup.service);
+    announcer.announce(["T".to_owned()].into()).await;
+    assert_eq!(transport.count(request::UNREGISTER_CLIENT), 0);
+    for _ in 0..2 {
+        announcer.announce([].into()).await;
+    }
+    let asked = transport.asked(request::UNREGISTER_CLIENT);
+    let asked: Vec<_> = asked.iter().map(|(to, it)| (&**to, it.ext.get("producerGroup"))).collect();
+    assert_eq!(asked, [("a:10911", Some("T")), ("b:10911", Some("T"))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn apaches_broker_gets_no_confirmations_and_more_time_for_a_renewal() {
+    let transport = Scripted::waiting(|_, command| {
+        let is_change = command.code == request::CHANGE_MESSAGE_INVISIBLETIME;
+        async move {
+            let mut answer = route(&["a"], 1)?;
+            if is_change {
+                tokio::time::sleep(Duration::from_secs(3)).await;
+                let header = ChangeInvisibleTimeResponseHeader {
+                    pop_time: 999_000,
+                    invisible_time: 60_000,
+                    revive_qid: 0,
+                };
+                answer = ok().with_header(&header);
+            }
+            Ok(Command { language: Language::Java, ..answer })
+        }
+        .boxed()
+    });
+    let service = service(transport.clone(), |_| {}).service;
+    service.topic_config("T").await.expect("a response that shows the language");
+    for (caller, in_time) in [(Initiator::Extension, false), (Initiator::Renewal, true)] {
+        let change = Change {
+            handle: handle("a", 1),
+            invisible_ms: 60_000,
+            suspend: false,
+            died_with: None,
+            caller,
+        };
+        let results =
+            Changer::change_invisible(&service, &"G".into(), &"T".into(), vec![change]).await;
+        assert_eq!(results[0].is_ok(), in_time, "{results:?}");
+    }
+    let body = ConfirmedDeliveries { deliveries: vec![(0, 1, 999_000)], ..Default::default() };
+    Voucher::new(service).confirm(vec![("a".into(), body)]).await;
+    assert_eq!(transport.count(own::CONFIRM_DELIVERIES), 0);
 }
 
 /// An unresponsive broker must not delay liveness reports to another, which would then release

@@ -222,3 +222,18 @@ async fn requests_name_the_group_the_topic_and_the_lease() {
         world.brokers.seen(request::ACK_MESSAGE)[0].header().expect("an ack header");
     assert_eq!((ack.consumer_group.as_str(), ack.topic.as_str()), ("g", "t"));
 }
+
+#[tokio::test]
+async fn a_failed_nack_of_an_untracked_lease_is_retried_with_or_without_settings() {
+    let world = World::new().await;
+    let mut receiver = world.client("receiver", simple()).await;
+    receiver.send(messages(2)).await;
+    let handles = receiver.receive(receive()).await.handles();
+    let peers = [world.client("known", push()).await, world.peer("unknown").await];
+    for (n, mut peer) in peers.into_iter().enumerate() {
+        world.brokers.fail(request::CHANGE_MESSAGE_INVISIBLETIME, Fault::Timeout);
+        assert_eq!(code(peer.change(&handles[n], 1).await.status), Code::ProxyTimeout);
+        let sent = || world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).len();
+        world.until("the nack is sent again", || sent() == 2 * (n + 1)).await;
+    }
+}

@@ -123,7 +123,11 @@ async fn how_a_brokers_answer_to_a_pop_reaches_the_client() {
         (response::SYSTEM_ERROR, Code::InternalServerError),
     ] {
         world.brokers.fail(request::POP_MESSAGE, Fault::Code(answer));
+        let began = std::time::Instant::now();
         let received = peer.receive(receive()).await;
+        if wanted == Code::TooManyRequests {
+            assert!(began.elapsed().as_secs() >= 1, "clients retry this code at once");
+        }
         assert_eq!(
             (received.code(), received.order),
             (wanted, vec!["status", "delivery_timestamp"]),

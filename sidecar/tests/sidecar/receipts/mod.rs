@@ -1,5 +1,6 @@
 //! The receipt manager: its pure core and its driver.
 
+mod adoption;
 mod cases;
 mod common;
 mod driver;
