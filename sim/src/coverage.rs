@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// The events that a thousand seeds must cover.
-const REQUIRED_EVENTS: [&str; 44] = [
+const REQUIRED_EVENTS: [&str; 45] = [
     "acked_in_calm",
     "acks_in_drain",
     "broker_clock_steps",
@@ -47,6 +47,7 @@ const REQUIRED_EVENTS: [&str; 44] = [
     "rolled_back",
     "sidecar_clock_steps",
     "sidecar_kills",
+    "sidecar_restarts",
     "slow_disks",
 ];
 

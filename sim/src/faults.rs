@@ -63,6 +63,13 @@ impl World {
             self.forget_connections();
             return sim.sleep(end - sim.now()).await;
         }
+        if sim.plan.scenario == Scenario::Restarts {
+            while sim.now() < end {
+                sim.sleep_within(8_000..=20_000).await;
+                self.restart_sidecar().await;
+            }
+            return;
+        }
         if sim.plan.fault_every_ms == 0 {
             return sim.sleep(sim.plan.chaos_ms).await;
         }
@@ -148,6 +155,17 @@ impl World {
             sim.sleep(down).await;
             sidecar.start().await;
         });
+    }
+
+    /// Restarts a sidecar soon enough for its clients' leases to be adopted.
+    async fn restart_sidecar(&self) {
+        let sidecar = self.sim.rng().pick(&self.sidecars).clone();
+        let (killed, down) = (self.sim.now(), self.sim.rng().within(100..=3_000));
+        sidecar.kill();
+        self.sim.audit().record_interruption(&[&sidecar.name], down + RECOVERY_MS);
+        self.sim.sleep(down).await;
+        self.sim.audit().sidecar_restarted(&sidecar.name, killed);
+        sidecar.start().await;
     }
 
     /// Kills a consumer and starts a replacement.

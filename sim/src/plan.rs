@@ -30,10 +30,12 @@ pub enum Scenario {
     Oversized,
     /// Consumers fail most messages and pause their polling, and brokers may be unreachable.
     Failures,
+    /// Sidecars are killed and restarted during work that outlasts its lease.
+    Restarts,
 }
 
 impl Scenario {
-    /// Every third seed has one of the special scenarios, in rotation.
+    /// Seven seeds in eighteen have one of the special scenarios.
     fn of(seed: u64) -> Self {
         match seed % 18 {
             0 => Self::HalfOpen,
@@ -42,6 +44,7 @@ impl Scenario {
             9 => Self::Lethal,
             12 => Self::Oversized,
             15 => Self::Failures,
+            16 => Self::Restarts,
             _ => Self::Mixed,
         }
     }
@@ -133,7 +136,7 @@ impl Plan {
         };
         match scenario {
             Scenario::Mixed => mixed,
-            Scenario::HalfOpen => Self {
+            Scenario::HalfOpen | Scenario::Restarts => Self {
                 chaos_ms: 60_000,
                 gone_after_ms: 30_000,
                 renew: true,

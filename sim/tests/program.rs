@@ -36,7 +36,7 @@ const CAUGHT_WITHIN: [(&str, u64, u64); 16] = [
     ("ack-buffered", 40, 2),
     ("renewal-buffered", 100, 15),
     ("old-handle-acks-new-delivery", 100, 10),
-    ("equal-deadlines-erase", 100, 55),
+    ("equal-deadlines-erase", 100, 3),
     ("renewal-brings-lease-back", 40, 2),
     ("batch-order-mixed-up", 150, 45),
     ("one-result-for-batch", 150, 98),
@@ -46,17 +46,18 @@ const CAUGHT_WITHIN: [(&str, u64, u64); 16] = [
     ("pop-lock-dropped", 40, 0),
     ("change-of-nothing-answered-ok", 100, 76),
     ("order-forgotten-in-restart", 60, 8),
-    ("flip-stops-renewal", 1_000, 187),
+    ("flip-stops-renewal", 1_000, 95),
 ];
 
 /// Waybill's own earlier bugs, each with the promise that it breaks and the seed to try first.
-const BROKEN_PROMISES: [(&str, &str, u64); 12] = [
+const BROKEN_PROMISES: [(&str, &str, u64); 13] = [
     ("silent-connection-kept", "Connections", 18),
     ("failed-change-drops-handle", "Handles", 1),
-    ("failed-nack-renewed", "Handles", 90),
+    ("failed-nack-renewed", "Handles", 51),
     ("buffer-time-counts-as-work", "Leases", 3),
-    ("silence-ends-named-lease", "Leases", 6),
+    ("silence-ends-named-lease", "Leases", 24),
     ("leases-follow-wall-clock", "Leases", 24),
+    ("renewal-ends-with-sidecar", "Leases", 16),
     ("death-counts-for-all", "Bystanders", 9),
     ("unread-response-counts", "Bystanders", 12),
     ("dead-letter-waits-for-poll", "DeadLetters", 15),

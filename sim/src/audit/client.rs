@@ -4,10 +4,14 @@
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::{Audit, MessageLocation, Promise};
-use crate::plan::CONSUME_TIMEOUT_MS;
+use crate::plan::{CONSUME_TIMEOUT_MS, Scenario};
 
 /// The longest time that a client spends on an ack, with all retries.
 const ACK_MS: i64 = 20_000;
+/// The longest time from the start of a lease to the arrival of its message.
+const ARRIVAL_MS: i64 = 5_000;
+/// The time within which a sidecar confirms a delivery, including the network's delay.
+const CONFIRMATION_MS: i64 = 500;
 
 /// A message that a client is working on and expects to have exclusively.
 #[derive(Debug)]
@@ -44,11 +48,13 @@ impl Audit {
         let active = ActiveLease {
             client: client.to_owned(),
             pop_time: delivery.handle.pop_time,
-            // The lease began before the message arrived.
-            since: self.now - 5_000,
+            since: self.now - ARRIVAL_MS,
             until,
             sidecars: vec![sidecar.to_owned()],
         };
+        if let Some(last) = &mut self.history(&delivery.location, &delivery.group).last {
+            last.received |= last.pop_time == delivery.handle.pop_time;
+        }
         self.active.insert((delivery.location.clone(), delivery.group.clone()), active);
     }
 
@@ -71,8 +77,18 @@ impl Audit {
         }
     }
 
-    /// Counts a renewal that happens after the sidecar's renewal switch was turned off.
-    pub(super) fn renewal_asked(&mut self, location: &MessageLocation, group: &str) {
+    /// Checks a renewal, and counts it if the sidecar's renewal switch has been turned off.
+    pub(super) fn renewal_asked(&mut self, location: &MessageLocation, group: &str, pop_time: i64) {
+        // In other scenarios, a message can be lost between a living sidecar and its client.
+        if self.plan.scenario == Scenario::Restarts
+            && self
+                .history(location, group)
+                .last
+                .as_ref()
+                .is_some_and(|last| last.pop_time == pop_time && !last.received)
+        {
+            self.broken(Promise::Leases, format!("{location} is renewed, but no client got it"));
+        }
         let active = self.active.get(&(location.clone(), group.to_owned()));
         let sidecar = active.and_then(|active| active.sidecars.first());
         if sidecar.and_then(|sidecar| self.switch_of(sidecar)) == Some(false) {
@@ -116,6 +132,14 @@ impl Audit {
         delivery: &ClientDelivery,
     ) -> bool {
         self.excused(since, &[client, sidecar, &delivery.location.broker])
+    }
+
+    /// Exempts the deliveries that a sidecar had no time to confirm before it was `killed`.
+    pub fn sidecar_restarted(&mut self, sidecar: &str, killed: i64) {
+        self.note("sidecar_restarts");
+        self.active.retain(|_, active| {
+            active.sidecars[0] != sidecar || active.since + ARRIVAL_MS + CONFIRMATION_MS < killed
+        });
     }
 
     /// Records a client's death.

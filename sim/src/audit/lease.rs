@@ -34,6 +34,8 @@ pub struct Delivery {
     pub(super) suspended: bool,
     /// Whether a change reported the holder's death, which need not count as an attempt.
     pub(super) holder_died: bool,
+    /// Whether the message reached its client.
+    pub(super) received: bool,
     pub(super) nack: Option<Nack>,
 }
 
@@ -125,6 +127,7 @@ impl MessageHistory {
             alive: new.since,
             suspended: false,
             holder_died: false,
+            received: false,
             nack: None,
         });
         wrong

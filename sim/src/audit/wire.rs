@@ -61,7 +61,7 @@ impl Audit {
                     let kept = popped_for == Some(CONSUME_TIMEOUT_MS);
                     // Retry delays of push consumers and releases are shorter than any renewal.
                     if target.group == GROUPS[0] && invisible >= LEAST_RENEWAL_MS {
-                        self.renewal_asked(&target.location, &target.group);
+                        self.renewal_asked(&target.location, &target.group, target.pop_time);
                     }
                     if kept && target.group == GROUPS[0] && invisible >= LEAST_RENEWAL_MS {
                         let location = &target.location;

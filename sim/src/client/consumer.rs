@@ -1,7 +1,6 @@
 //! A consumer that polls, sends heartbeats, changes sidecars, freezes and crashes.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{Notify, RwLock, Semaphore};
@@ -34,9 +33,7 @@ pub async fn consume(mut client: Client, kind: ConsumerKind, group: &'static str
             _ => Semaphore::MAX_PERMITS,
         };
         let (workers, awake, crash) = (Semaphore::new(workers), RwLock::new(()), Notify::new());
-        let registered = AtomicBool::new(false);
-        let consumer =
-            Arc::new(Consumer { client, kind, group, workers, awake, crash, registered });
+        let consumer = Arc::new(Consumer { client, kind, group, workers, awake, crash });
         tokio::select! {
             () = consumer.run() => {}
             () = consumer.crash.notified() => {}
@@ -61,8 +58,6 @@ pub(super) struct Consumer {
     pub(super) awake: RwLock<()>,
     /// Ends the process.
     pub(super) crash: Notify,
-    /// Whether the current sidecar has accepted the consumer's settings.
-    pub(super) registered: AtomicBool,
 }
 
 impl Consumer {
@@ -72,7 +67,6 @@ impl Consumer {
             if !self.serve(&mut works).await {
                 self.client.sim.sleep(500).await;
             }
-            self.registered.store(false, Ordering::SeqCst);
             self.client.move_on();
         }
     }
@@ -87,7 +81,6 @@ impl Consumer {
         let Some(_telemetry) = self.client.open(settings(self.group, TOPIC, kind)).await else {
             return false;
         };
-        self.registered.store(true, Ordering::SeqCst);
         let mut beats = JoinSet::new();
         beats.spawn(self.clone().heartbeats());
         let mut together: Vec<ClientDelivery> = Vec::new();

@@ -1,7 +1,6 @@
 //! A consumer's work on a message, which it acknowledges, extends, releases or abandons at random.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use waybill_protocol::grpc::v2::{self, Code};
 
@@ -152,7 +151,6 @@ impl Consumer {
         let _awake = self.awake.read().await;
         let (sidecar, until) = (self.client.sidecar(), sim.now() + invisible);
         sim.audit().extends(delivery, until, false);
-        let registered = self.registered.load(Ordering::SeqCst);
         let before = sim.audit().step();
         let mut rpc = self.client.rpc();
         let call = rpc.change_invisible_duration(self.client.request(request));
@@ -164,8 +162,7 @@ impl Consumer {
             format_args!("changed {} by {invisible}: {code}", delivery.location),
         );
         let ok = code == i32::from(Code::Ok);
-        // Without the client's settings, a sidecar cannot tell a nack from an extension.
-        if self.kind == ConsumerKind::Push && (ok || registered) {
+        if self.kind == ConsumerKind::Push {
             sim.audit().nacked(&sidecar, delivery, invisible, ok);
         }
         if !ok {

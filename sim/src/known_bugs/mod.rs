@@ -96,6 +96,8 @@ pub enum Bug {
     SuccessorJoinsRetry,
     /// Messages age while the broker is off.
     DowntimeCountsAsAge,
+    /// No sidecar adopts the leases that another one delivered.
+    RenewalEndsWithSidecar,
 }
 
 /// A message of a group: group, queue, offset.
@@ -288,6 +290,10 @@ impl BugInjector {
                     }
                 }
                 answer.with_json(&body)
+            }
+            (Bug::RenewalEndsWithSidecar, own::VOUCH_FOR_CLIENTS) => {
+                let without_leases = VouchAnswer::from_json(&answer.body).unwrap_or_default();
+                answer.with_json(&without_leases)
             }
             (Bug::MovedClientReturned, own::VOUCH_FOR_CLIENTS)
                 if answer.code == response::SUCCESS =>
