@@ -35,6 +35,7 @@ import attempts  # noqa: E402,F401  (the same)
 import handles  # noqa: E402,F401  (the same)
 import lethal  # noqa: E402,F401  (the same)
 import long_work  # noqa: E402,F401  (the same)
+import adoption  # noqa: E402,F401  (the same)
 import surprises  # noqa: E402,F401  (the same)
 from house import SUITE, clients  # noqa: E402
 
