@@ -115,7 +115,8 @@ impl SendMessageRequestHeader {
             reconsume_times: Field::read("reconsumeTimes", ext)?,
             unit_mode: Field::read("unitMode", ext)?,
             max_reconsume_times: Field::read("maxReconsumeTimes", ext)?,
-            batch: Field::read("batch", ext)?,
+            // The C++ client writes 1. Read as false, its batch would be stored as one message.
+            batch: ext.get("batch").map(|text| text == "1" || text.eq_ignore_ascii_case("true")),
             broker_name: Field::read("bname", ext)?,
         })
     }

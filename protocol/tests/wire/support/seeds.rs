@@ -31,7 +31,7 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
         "batch_ack" => vec![batch_ack().to_json().to_vec()],
         "batch_change" => vec![batch_change().to_json().to_vec()],
         "bodies" => bodies(),
-        "header" => vec![send_fields(), pop_fields()],
+        "header" => vec![send_fields(), pop_fields(), client_fields()],
         "filter" => [
             "(a > 5 AND b = 'Grüße') OR NOT (c IS NOT NULL AND TAGS IN ('C', 'it''s'))",
             "a NOT BETWEEN -1.5e3 AND 3L AND b <> TRUE",
@@ -236,6 +236,15 @@ fn bodies() -> Vec<Vec<u8>> {
     vec![
         route.to_json().to_vec(),
         unquoted.into_bytes(),
+        // A heartbeat with the ordinals of C++ and the quoted numbers of Go.
+        br#"{"clientID":"c","consumerDataSet":[{"groupName":"g","consumeType":1,"messageModel":1,
+            "subscriptionDataSet":[{"topic":"t","codeSet":["97"],"subVersion":"17"}]}]}"#
+            .to_vec(),
+        // A lock, an assignment, a request mode and a subscription check in one.
+        br#"{"consumerGroup":"g","group":"g","clientId":"c","topic":"t","mode":"POP",
+            "mqSet":[{"topic":"t","brokerName":"a","queueId":1}],
+            "subscriptionData":{"topic":"t","subString":"a > 1"}}"#
+            .to_vec(),
         TopicConfig {
             attributes: [("message.type".to_owned(), "FIFO".to_owned())].into(),
             ..Default::default()
@@ -262,6 +271,14 @@ fn as_property_text(header: &impl Header) -> Vec<u8> {
 
 fn send_fields() -> Vec<u8> {
     as_property_text(&send_header())
+}
+
+/// The fields of a pull, a commit and the end of a transaction in one header.
+fn client_fields() -> Vec<u8> {
+    let names = "consumerGroup topic queueId queueOffset maxMsgNums sysFlag commitOffset \
+                 suspendTimeoutMillis subscription subVersion producerGroup tranStateTableOffset \
+                 commitLogOffset commitOrRollback msgId";
+    properties::encode(names.split(' ').map(|name| (name, "12"))).unwrap().into_bytes()
 }
 
 fn pop_fields() -> Vec<u8> {

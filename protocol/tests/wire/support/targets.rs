@@ -202,7 +202,10 @@ pub fn bodies(data: &[u8]) {
     body::<remoting::AssignmentQuery>(data);
     body::<remoting::RequestModeBody>(data);
     body::<remoting::SubscriptionCheck>(data);
-    let _no_panic = remoting::HeartbeatData::from_any_client(data);
+    body::<remoting::QueueAssignments>(data);
+    if let Ok(beat) = remoting::HeartbeatData::from_any_client(data) {
+        assert_eq!(remoting::HeartbeatData::from_json(&beat.to_json()).ok(), Some(beat));
+    }
 }
 
 fn body<B: JsonBody + PartialEq + std::fmt::Debug>(data: &[u8]) {
@@ -227,7 +230,9 @@ pub fn header(data: &[u8]) {
         GetTopicConfigRequestHeader GetSubscriptionGroupConfigRequestHeader DeleteSubscriptionGroupRequestHeader
         QueryConsumerOffsetRequestHeader UpdateConsumerOffsetRequestHeader OffsetResponseHeader QueueRequestHeader
         SearchOffsetRequestHeader UnregisterClientRequestHeader GetConsumerListByGroupRequestHeader
-        PullMessageRequestHeader PullMessageResponseHeader
+        PullMessageRequestHeader PullMessageResponseHeader EndTransactionRequestHeader
+        CheckTransactionStateRequestHeader RecallMessageRequestHeader ResetOffsetRequestHeader
+        QueryMessageRequestHeader ViewMessageRequestHeader
     }
     if let Ok(long) = remoting::SendMessageRequestHeader::decode_v1(&ext) {
         let mut out = ExtFields::new();
