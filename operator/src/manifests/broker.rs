@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use super::broker_keys::{self, SHUTDOWN_GRACE};
 use super::users::{CREDENTIALS_FILE, USERS_FILE, access_secret};
 use super::{
-    Authorities, BROKER_AUTHORITIES, BROKER_LABEL, IP_FAMILIES, Images, InvalidSpec, Object,
-    RESTART_CONFIGURATION, labels, labels_without_owner, metadata, object, pods,
+    ACCESS_MODE, Authorities, BROKER_AUTHORITIES, BROKER_LABEL, IP_FAMILIES, Images, InvalidSpec,
+    Object, RESTART_CONFIGURATION, labels, labels_without_owner, metadata, object, pods,
 };
 use crate::api::{Broker, Flush, ImagePullPolicy, Reclaim, TlsMode};
 use crate::names::{
@@ -293,11 +293,12 @@ fn stateful_set(
         }
         volumes.push(json!({ "name": "tls", "secret": secret }));
     }
-    if spec.access_control.is_some()
+    if let Some(access) = &spec.access_control
         && let Some(volumes) = template["spec"]["volumes"].as_array_mut()
     {
         let secret = json!({ "secretName": access_secret(&broker.name_any()) });
         volumes.push(json!({ "name": "access", "secret": secret }));
+        template["metadata"]["annotations"][ACCESS_MODE] = json!(access.mode);
     }
     pods::copy_restart(&mut template, broker.annotations());
     pods::override_pod(&mut template, &spec.pod, images);

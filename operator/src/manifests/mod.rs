@@ -41,6 +41,8 @@ pub const CONFIGURATION: &str = "waybill.dev/configuration";
 pub const RESTART_CONFIGURATION: &str = "waybill.dev/restart-configuration";
 /// The annotation of a Broker or Proxy that is copied to its pods, so that a change restarts them.
 pub const RESTART: &str = "waybill.dev/restart";
+/// The pod template annotation with the brokers' mode of access control.
+pub const ACCESS_MODE: &str = "waybill.dev/access-control";
 /// The label with the name of an object's Broker.
 pub const BROKER_LABEL: &str = "waybill.dev/broker";
 /// The label with the name of an object's Proxy.

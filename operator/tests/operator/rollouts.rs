@@ -90,3 +90,15 @@ async fn a_paused_topic_is_left_alone() {
         assert_eq!(rig.reported(TOPICS, "orders").2.starts_with("paused"), paused);
     }
 }
+
+#[tokio::test]
+async fn access_control_does_not_wait_for_the_window() {
+    let rig = rig(&with_window(json!({})));
+    rig.settle().await;
+    for mode in ["Permissive", "Enforcing"] {
+        let before = pod(&rig);
+        put(&rig, &with_window(json!({ "accessControl": { "mode": mode } })));
+        rig.settle().await;
+        assert_ne!(pod(&rig)["metadata"]["uid"], before["metadata"]["uid"], "{mode}");
+    }
+}
