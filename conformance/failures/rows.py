@@ -8,6 +8,8 @@ import collections
 import dataclasses
 import os
 import time
+from collections.abc import Callable
+from pathlib import Path
 
 from house import BRISK, PATIENCE_S, House, address, expect, wait_for
 
@@ -104,6 +106,7 @@ class Held:
 
 
 ROWS = []
+Check = Callable[[Path, str, str], Seen]
 
 
 @dataclasses.dataclass
@@ -118,7 +121,8 @@ class Row:
     heavy: bool
 
 
-def row(title, kinds=("python",), seconds=60, modes=(ON, OFF), soak=(), heavy=False):
+def row(title: str, kinds: tuple[str, ...] = ("python",), seconds: float = 60, modes: tuple[str, ...] = (ON, OFF),
+        soak: tuple[str, ...] = (), heavy: bool = False) -> Callable[[Check], Check]:
     """Registers a row. The clients in `soak` run only with --soak. A `heavy` row needs a core to itself."""
     def add(function):
         ROWS.append(Row(title, function, kinds, seconds, modes, soak, heavy))
