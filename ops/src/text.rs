@@ -53,8 +53,24 @@ pub(crate) fn plain(text: &str) -> Cow<'_, str> {
     }
 }
 
+/// Replaces the comments and trailing commas of JSON with spaces, which preserves line numbers.
+#[must_use]
+pub fn standard_json(json: &str) -> String {
+    let json = without_comments(json);
+    let (mut out, mut rest) = (String::with_capacity(json.len()), json.as_str());
+    while let Some(at) = rest.find(['"', ',']) {
+        let (before, found) = rest.split_at(at);
+        let end = if found.starts_with('"') { string_end(found) } else { 1 };
+        let (token, after) = found.split_at(end);
+        let trails = token == "," && after.trim_start().starts_with(['}', ']']);
+        out.extend([before, if trails { " " } else { token }]);
+        rest = after;
+    }
+    out + rest
+}
+
 /// Replaces `//` and `/* */` comments in JSON with spaces, which preserves line numbers.
-pub(crate) fn without_comments(json: &str) -> String {
+fn without_comments(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
     let mut rest = json;
     while let Some(at) = rest.find(['"', '/']) {

@@ -23,6 +23,8 @@ impl Invalid {
 
 /// Maximum number of findings listed in one message.
 const SHOWN_MAX: usize = 20;
+/// Maximum number of ignored keys listed. A dump of all of Apache's settings has hundreds.
+const IGNORED_MAX: usize = 500;
 
 /// The reasons why a configuration file is unusable, as many as one pass can find.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,6 +96,11 @@ impl Findings {
     /// Adds a finding. The closure runs only if the finding will be listed.
     pub(super) fn add(&mut self, finding: impl FnOnce() -> Finding) {
         if self.found.len() < SHOWN_MAX { self.found.push(finding()) } else { self.omitted += 1 }
+    }
+
+    /// Like [`Self::add`], for a key that has no effect.
+    pub(super) fn add_ignored(&mut self, finding: impl FnOnce() -> Finding) {
+        if self.found.len() < IGNORED_MAX { self.found.push(finding()) } else { self.omitted += 1 }
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -9,6 +9,7 @@ mod document;
 mod error;
 mod file;
 mod key;
+mod lenient;
 mod nearest;
 mod parse;
 mod properties;
@@ -36,6 +37,7 @@ use tokio_util::sync::CancellationToken;
 pub use error::{ConfigError, Invalid};
 use file::{Fingerprint, Hasher, PollAction, Poller};
 pub use key::{Allowed, Effect, Key};
+pub use lenient::{read_changes, read_integer, read_object};
 use parse::parse;
 pub use rocketmq::MigrationGuide;
 

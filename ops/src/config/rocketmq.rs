@@ -47,7 +47,7 @@ impl MigrationGuide {
     }
 
     /// Returns the warning for an ignored key.
-    fn warning_for(&self, key: &str, fields: &[&'static str]) -> String {
+    pub(super) fn warning_for(&self, key: &str, fields: &[&'static str]) -> String {
         let meant = if self.claims(key) { None } else { find_typo(key, fields.iter().copied()) };
         match (meant, self.replacement(key)) {
             (Some(meant), _) => format!("unknown key; did you mean {meant}?"),
@@ -64,7 +64,7 @@ impl MigrationGuide {
 }
 
 /// Lowercases a name and removes its separators.
-fn normalize(name: &str) -> String {
+pub(super) fn normalize(name: &str) -> String {
     name.chars().filter(|c| !matches!(c, '.' | '-' | '_')).map(|c| c.to_ascii_lowercase()).collect()
 }
 
@@ -116,12 +116,12 @@ pub(super) fn entries(
     }
     let is_named_json =
         path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
-    let json = text::without_comments(text);
+    let json = text::standard_json(text);
     let is_json = json.trim_start().starts_with('{');
     let set: Map<String, Value> = if is_json {
         match serde_json::from_str(&json) {
             Ok(set) => set,
-            // YAML tolerates trailing commas and missing quotes.
+            // YAML tolerates missing quotes.
             Err(error) => match serde_yaml::from_str(&json) {
                 Ok(set) => set,
                 Err(_) if is_named_json => return Err(ConfigError::json(path, &error)),
@@ -165,19 +165,19 @@ pub(super) fn read<T: DeserializeOwned + Validate>(
             {
                 let off = ["false", ""].iter().any(|off| text_of(&value).eq_ignore_ascii_case(off));
                 if off {
-                    ignored.add(|| at("has no effect when false"))
+                    ignored.add_ignored(|| at("has no effect when false"))
                 } else {
                     errors.add(|| at(reason))
                 }
             } else if entries.is_yaml && guide.replacement(&key).is_none() {
                 errors.add(|| at(&unknown_key_message(&key, fields.iter().copied())));
             } else {
-                ignored.add(|| at(&guide.warning_for(&key, fields)));
+                ignored.add_ignored(|| at(&guide.warning_for(&key, fields)));
             }
             continue;
         };
         if let Some(reserved) = adjust.reserved.iter().find(|reserved| reserved.key == field) {
-            ignored.add(|| at(&reserved.reason));
+            ignored.add_ignored(|| at(&reserved.reason));
             continue;
         }
         // An empty value keeps the default.
@@ -221,7 +221,7 @@ fn text_of(value: &Value) -> String {
 }
 
 /// Returns a value and its other possible readings, because RocketMQ parses all values from text.
-fn forms(value: &Value) -> [Option<Value>; 6] {
+pub(super) fn forms(value: &Value) -> [Option<Value>; 6] {
     let text = value.as_str().map(str::trim);
     let read = text.and_then(|text| serde_json::from_str::<Value>(&text.to_lowercase()).ok());
     let read = read.filter(|read| read.is_number() || read.is_boolean());
@@ -376,7 +376,7 @@ mod tests {
                       \n  line 6, aclEnable: has no effect when false\n  line 7, foo.bar: Waybill has no equivalent";
         assert_eq!(ignored("broker.conf", text), wanted);
         let many: String = (0..100_000).map(|n| format!("key{n}=1\n")).collect();
-        assert!(ignored("broker.conf", &many).ends_with("and 99980 more"));
+        assert!(ignored("broker.conf", &many).ends_with("and 99500 more"));
         assert_eq!(
             ignored("b.json", "{\"a\": 1, \"fileSize\": 2,\n\"haX\": 1}").matches("line").count(),
             2
