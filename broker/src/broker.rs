@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
@@ -27,7 +27,9 @@ use crate::core::retention::{Retention, RetentionState};
 use crate::core::{Core, store_options};
 use crate::error::BrokerError;
 use crate::metrics::Metrics;
-use crate::store::{Health, Options};
+use crate::overrides::Overrides;
+use crate::rates::Rates;
+use crate::store::{Admit, Health, Options};
 
 /// A broker, serving requests over TCP ([`Broker::serve`]) or in process ([`Broker::handle`]).
 pub struct Broker {
@@ -35,6 +37,12 @@ pub struct Broker {
     config: Arc<BrokerConfig>,
     /// The startup configuration with the current values of the dynamic keys.
     effective_config: EffectiveConfig,
+    overrides: Mutex<Overrides>,
+    /// Cleared by `mqadmin wipeWritePerm`: routes then lead producers to other brokers.
+    pub(crate) routes_writable: AtomicBool,
+    pub(crate) rates: Mutex<Rates>,
+    /// One permit per running request of a tool.
+    pub(crate) tool_requests: Semaphore,
     store_options: Options,
     clock: Arc<dyn Clock>,
     pub(crate) metrics: Arc<Metrics>,
@@ -99,7 +107,11 @@ impl Broker {
         )?;
         let liveness = watch(&config, core.now(), &core);
         let retention = Mutex::new(RetentionState::restore(&core)?);
-        Ok(Self {
+        let broker = Self {
+            overrides: Mutex::new(Overrides::load(core.store(), (*config).clone())?),
+            routes_writable: AtomicBool::new(true),
+            rates: Mutex::new(Rates::new(core.now())),
+            tool_requests: Semaphore::new(crate::limits::TOOL_REQUESTS_MAX),
             port: AtomicU16::new(config.listen_port),
             tls,
             config,
@@ -117,7 +129,9 @@ impl Broker {
             sidecar_connections: Mutex::default(),
             retention,
             stop: CancellationToken::new(),
-        })
+        };
+        broker.reconfigure(&broker.config)?;
+        Ok(broker)
     }
 
     /// Flushes and unlocks the store. Later requests get SERVICE_NOT_AVAILABLE.
@@ -169,6 +183,7 @@ impl Broker {
             "needsRestart": self.config().needs_restart(&file.get()),
             "file": file.status(),
             "users": self.access.status(),
+            "overrides": self.overrides.lock().keys,
         })
     }
 
@@ -179,8 +194,43 @@ impl Broker {
     pub fn reconfigure(&self, file: &BrokerConfig) -> Result<Vec<String>, Invalid> {
         let wanted = self.config.with_dynamic_keys_of(file);
         wanted.validate()?;
-        self.effective_config.store(Arc::new(wanted));
+        let mut overrides = self.overrides.lock();
+        let next = overrides.with_file(wanted);
+        self.effective_config.store(Arc::new(next.effective()?));
+        for (key, one) in &overrides.keys {
+            if next.keys.contains_key(key) {
+                info!(key, value = %one.value, "updateBrokerConfig overrides the file");
+            } else {
+                warn!(key, "the changed file ends a value from updateBrokerConfig");
+            }
+        }
+        let core = self.core();
+        // Without this write, the next start drops the same overrides again.
+        if next.keys != overrides.keys && core.store().admit(Admit::State).is_ok() {
+            drop(next.save(core.store()));
+        }
+        *overrides = next;
         Ok(self.config.needs_restart(file))
+    }
+
+    /// Durably overrides keys of the file: all of `changes`, or none if one is invalid.
+    pub(crate) async fn override_config(
+        &self,
+        changes: serde_json::Map<String, serde_json::Value>,
+    ) -> Result<(), BrokerError> {
+        let core = self.core();
+        core.store().admit(Admit::State)?;
+        let commit = {
+            let mut overrides = self.overrides.lock();
+            let next = overrides.with_changes(changes.clone())?;
+            self.effective_config.store(Arc::new(next.effective()?));
+            *overrides = next;
+            overrides.save(core.store())
+        };
+        commit.await?;
+        let changes = serde_json::Value::from(changes);
+        info!(%changes, "updateBrokerConfig changed the configuration");
+        Ok(())
     }
 
     /// Returns the broker's counters.

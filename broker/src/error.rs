@@ -1,5 +1,6 @@
 //! Request errors and their remoting response codes.
 
+use waybill_ops::config::Invalid;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{own_response, response};
 
@@ -105,6 +106,12 @@ impl BrokerError {
     /// Builds the response for this error.
     pub fn to_response(&self) -> Command {
         Command::response(self.code(), self.to_string())
+    }
+}
+
+impl From<Invalid> for BrokerError {
+    fn from(Invalid { key, reason }: Invalid) -> Self {
+        Self::InvalidParameter(format!("{key}: {reason}"))
     }
 }
 

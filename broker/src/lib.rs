@@ -5,6 +5,7 @@
 //! - `run`, `scrape`: startup, periodic work and shutdown; metrics read at each scrape
 //! - [`server`]: remoting requests, one file per family
 //! - [`Broker`]: a core, the clients and the effective configuration
+//! - `overrides`, `rates`: configuration that tools have set; sampled counters for tools
 //! - [`core`]: topics, delivery, delays, transactions, dead letters and retention
 //! - `clients`: connected clients and their liveness
 //! - [`store`]: the segmented log and its index, group commit and recovery
@@ -19,6 +20,8 @@ pub mod core;
 mod error;
 pub mod limits;
 mod metrics;
+mod overrides;
+mod rates;
 pub mod rows;
 mod run;
 mod scrape;

@@ -102,6 +102,18 @@ pub const QUERY_ENTRIES_MAX: usize = 1_000_000;
 pub const QUERY_PARKED_MAX: usize = 2_000;
 /// Dead letters scanned to find out whether a finished message was dead-lettered.
 pub const QUERY_LETTERS_MAX: usize = 1_000;
+/// Requests of RocketMQ's tools that run at the same time.
+pub const TOOL_REQUESTS_MAX: usize = 2;
+/// A tool's request that cannot start within this time gets SYSTEM_BUSY. Tools wait five seconds.
+pub const TOOL_WAIT_MAX: Duration = Duration::from_secs(4);
+/// Bytes of the body of a response to a tool, which must fit into a frame of 16 MiB.
+pub const TOOL_RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024 - 4_096;
+/// Bytes of the body of UPDATE_BROKER_CONFIG.
+pub const CONFIG_CHANGE_BYTES_MAX: usize = 16 * 1024;
+/// Key-value settings.
+pub const SETTINGS_MAX: usize = 4_096;
+/// Bytes of the namespace, of the key and of the value of a setting.
+pub const SETTING_BYTES_MAX: usize = 1_024;
 /// Ledgers (consumer group on topic) in memory.
 pub const LEDGERS_MAX: usize = 100_000;
 

@@ -8,8 +8,9 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
-use waybill_protocol::remoting::codes;
+use waybill_protocol::remoting::codes::{self, request, response};
 
+use crate::rates::{Amount, Subject};
 use crate::rows::decision::Decision;
 use crate::store::Entry;
 
@@ -54,6 +55,8 @@ pub struct Metrics {
     bytes_in: Family<ByTopic, Counter>,
     messages_out: Family<ByTopicAndGroup, Counter>,
     bytes_out: Family<ByTopicAndGroup, Counter>,
+    /// Only RocketMQ's tools read this one.
+    sent_back: Family<ByTopicAndGroup, Counter>,
     in_flight_full: Family<ByTopicAndGroup, Counter>,
     dead_letters: Family<ByGroup, Counter>,
     redriven: Family<ByGroup, Counter>,
@@ -95,6 +98,7 @@ impl Default for Metrics {
             bytes_in: Family::default(),
             messages_out: Family::default(),
             bytes_out: Family::default(),
+            sent_back: Family::default(),
             in_flight_full: Family::default(),
             dead_letters: Family::default(),
             redriven: Family::default(),
@@ -334,7 +338,44 @@ impl Metrics {
     /// Returns the number of deliveries to a group since the start.
     pub(crate) fn delivered(&self, topic: &str, group: &str) -> u64 {
         let label = ByTopicAndGroup { topic: topic.to_owned(), consumer_group: group.to_owned() };
-        self.messages_out.get(&label).map_or(0, |counter| counter.get())
+        read(&self.messages_out, &label)
+    }
+
+    /// Counts a message that a group sent back, if the group has received from the topic.
+    pub(crate) fn sent_back(&self, topic: &str, group: &str) {
+        let label = ByTopicAndGroup { topic: topic.to_owned(), consumer_group: group.to_owned() };
+        if read(&self.messages_out, &label) > 0 {
+            self.sent_back.get_or_create(&label).inc();
+        }
+    }
+
+    /// Reads the counters of a subject. The sums over all topics have none.
+    pub(crate) fn read(&self, subject: &Subject) -> Amount {
+        let polls = |response_code| -> u64 {
+            let codes = [request::PULL_MESSAGE, request::LITE_PULL_MESSAGE, request::POP_MESSAGE];
+            let count =
+                |request_code| read(&self.requests, &ByCode { request_code, response_code });
+            codes.into_iter().map(count).sum()
+        };
+        let (count, bytes) = match subject.clone() {
+            Subject::Sent(topic) => {
+                let label = ByTopic { topic };
+                (read(&self.messages_in, &label), read(&self.bytes_in, &label))
+            }
+            Subject::Delivered(topic, consumer_group) => {
+                let label = ByTopicAndGroup { topic, consumer_group };
+                (read(&self.messages_out, &label), read(&self.bytes_out, &label))
+            }
+            Subject::SentBack(topic, consumer_group) => {
+                (read(&self.sent_back, &ByTopicAndGroup { topic, consumer_group }), 0)
+            }
+            Subject::Hits => (polls(response::SUCCESS), 0),
+            Subject::Misses => {
+                (polls(response::PULL_NOT_FOUND) + polls(response::POLLING_TIMEOUT), 0)
+            }
+            Subject::AllSent | Subject::AllDelivered => (0, 0),
+        };
+        Amount { count, bytes }
     }
 
     /// Removes a deleted topic's series, so that short-lived names do not leak memory.
@@ -364,6 +405,7 @@ impl Metrics {
         let label = ByTopicAndGroup { topic: topic.to_owned(), consumer_group: group.to_owned() };
         self.messages_out.remove(&label);
         self.bytes_out.remove(&label);
+        self.sent_back.remove(&label);
         self.in_flight_full.remove(&label);
         self.unread_dropped.remove(&label);
     }
@@ -480,4 +522,8 @@ impl Metrics {
     pub(crate) fn store_reopened(&self) {
         self.reopened.inc();
     }
+}
+
+fn read<L: Clone + Eq + std::hash::Hash>(family: &Family<L, Counter>, label: &L) -> u64 {
+    family.get(label).map_or(0, |counter| counter.get())
 }

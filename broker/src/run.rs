@@ -14,6 +14,7 @@ use crate::config::BrokerConfig;
 use crate::core::retention::{PinReason, RetentionReport};
 use crate::core::{DeliveryStep, UnreadCount};
 use crate::error::BrokerError;
+use crate::rates::SAMPLE_MS;
 use crate::scrape;
 use crate::server;
 use crate::store::{Health, Options};
@@ -86,6 +87,7 @@ impl Broker {
             );
         }
         let housekeeping = tokio::spawn(Arc::clone(self).run_housekeeping());
+        let sampling = tokio::spawn(Arc::clone(self).run_sampling());
         if let Some(tls) = self.tls().cloned() {
             tokio::spawn(tls.watch(CERTIFICATE_INTERVAL, stop.clone()));
         }
@@ -106,6 +108,7 @@ impl Broker {
             error!(%error, "the listener failed");
         }
         housekeeping.abort();
+        sampling.abort();
         self.close();
     }
 
@@ -121,6 +124,15 @@ impl Broker {
             self.watch_retry_topics(),
             self.check_health()
         );
+    }
+
+    async fn run_sampling(self: Arc<Self>) {
+        loop {
+            // The extra millisecond keeps rounding from assigning the sample to the last interval.
+            let wait_ms = SAMPLE_MS - self.now().rem_euclid(SAMPLE_MS) + 1;
+            tokio::time::sleep(Duration::from_millis(wait_ms.unsigned_abs())).await;
+            self.sample_rates().await;
+        }
     }
 
     /// Moves all due delayed messages to their queues and returns their number.

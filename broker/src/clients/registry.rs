@@ -202,6 +202,15 @@ impl Clients {
         clients.filter_map(move |client| Some((client, &**client.consumer_groups.get(group)?)))
     }
 
+    /// Returns (group, topic) for the subscriptions of one member of each group.
+    pub(crate) fn subscribed_topics(&self) -> impl Iterator<Item = (&str, &str)> {
+        let members = self.consumers.keys().filter_map(|group| self.members(group).next());
+        members.flat_map(|(_, member)| {
+            let topics = member.subscription_data_set.iter();
+            topics.map(|one| (member.group_name.as_str(), one.topic.as_str()))
+        })
+    }
+
     /// Returns the settings of the member on this connection.
     pub(crate) fn member(&self, group: &str, connection: u64) -> Option<&ConsumerData> {
         let first = self.consumers.get(group)?.range((connection, String::new())..).next();

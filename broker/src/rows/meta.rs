@@ -6,13 +6,20 @@
 //! | `lease-clock` | [`LeaseClockRow`] as JSON |
 //! | `lived` | [`Uptime`] as JSON |
 //! | `recall-key` | a secret of 16 bytes, then the end of the log at its creation, u64 big-endian |
+//! | `config-overrides` | `OverridesRow` as JSON |
+//! | `kv/`, namespace, NUL, key | a key-value setting of RocketMQ's tools, as text |
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 pub(crate) const NEXT_ID: &[u8] = b"next-id";
 pub(crate) const LEASE_CLOCK: &[u8] = b"lease-clock";
 pub(crate) const UPTIME: &[u8] = b"lived";
 pub(crate) const RECALL_KEY: &[u8] = b"recall-key";
+pub(crate) const OVERRIDES: &[u8] = b"config-overrides";
+pub(crate) const SETTINGS: &[u8] = b"kv/";
 
 /// Length of the secret that signs recall handles.
 pub(crate) const SECRET_BYTES: usize = 16;
@@ -49,6 +56,21 @@ pub struct Uptime {
     pub(crate) spans: Vec<Span>,
     /// The end date of the last span, in milliseconds since 1970.
     pub(crate) seen_ms: i64,
+}
+
+/// Overrides by configuration key.
+pub(crate) type OverridesRow = BTreeMap<String, Override>;
+
+/// A configuration value that a tool has set.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Override {
+    pub(crate) value: Value,
+    /// The file's value at that time.
+    pub(crate) replaces: Value,
+}
+
+pub(crate) fn setting_key(namespace: &str, key: &str) -> Vec<u8> {
+    [SETTINGS, namespace.as_bytes(), b"\0", key.as_bytes()].concat()
 }
 
 pub(crate) fn next_id_value(id: u32) -> [u8; 4] {

@@ -1,12 +1,12 @@
-//! Requests of tools about connected remoting clients, and requests that are relayed to them.
+//! Requests of tools about connected clients, and requests that are relayed to them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use waybill_net::remoting::TransportError;
 use waybill_protocol::message::offset_of_msg_id;
-use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::response;
+use waybill_protocol::remoting::{Command, ConsumerData, SubscriptionData, VERSION};
 
 use super::counts::json_body;
 use super::{HandlerResult, required_field};
@@ -24,16 +24,64 @@ fn connection(client: &Client) -> Value {
     })
 }
 
+/// Returns the members that receive through a sidecar, and so send no heartbeat to the broker.
+fn grpc_members(broker: &Broker, group: &str) -> BTreeSet<String> {
+    let mut ids = broker.core().popping_members(group, &|id| broker.is_watched(id));
+    for id in broker.clients().consumers(group) {
+        ids.remove(&id);
+    }
+    ids
+}
+
+fn grpc_subscriptions(broker: &Broker, group: &str) -> Vec<SubscriptionData> {
+    let subscription = |(topic, filter): (String, String)| {
+        let (kind, text) =
+            filter.strip_prefix("SQL92: ").map_or(("TAG", &*filter), |sql| ("SQL92", sql));
+        let tags = text.split("||").filter(|tag| kind == "TAG" && *tag != "*");
+        SubscriptionData {
+            topic,
+            expression_type: kind.to_owned(),
+            sub_string: text.to_owned(),
+            tags_set: tags.map(str::to_owned).collect(),
+            ..SubscriptionData::default()
+        }
+    };
+    broker.core().pop_filters(group).into_iter().map(subscription).collect()
+}
+
+/// GET_CONSUMER_RUNNING_INFO. Of a gRPC consumer, the broker knows only the subscriptions.
+pub(super) async fn running_info(broker: &Broker, command: &Command) -> HandlerResult {
+    let group = required_field(command, "consumerGroup")?;
+    if !grpc_members(broker, group).contains(required_field(command, "clientId")?) {
+        return relay(broker, command.clone()).await;
+    }
+    // mqadmin fails without these two properties.
+    let properties =
+        json!({"PROP_CONSUME_TYPE": "CONSUME_ACTIVELY", "PROP_CONSUMER_START_TIMESTAMP": "0"});
+    let subscriptions = grpc_subscriptions(broker, group);
+    json_body(&json!({"properties": properties, "subscriptionSet": subscriptions}))
+}
+
 /// GET_CONSUMER_CONNECTION_LIST.
 pub(super) fn consumers(broker: &Broker, command: &Command) -> HandlerResult {
     let group = required_field(command, "consumerGroup")?;
-    let clients = broker.clients();
-    let Some((_, settings)) = clients.members(group).last() else {
-        let remark = format!("no remoting consumer of group {group} is online");
-        return Ok(Command::response(response::CONSUMER_NOT_ONLINE, remark));
+    let describe = |id: String| {
+        json!({
+            "clientId": id, "clientAddr": "sidecar", "language": "OTHER", "version": VERSION,
+        })
     };
-    let connections: Vec<_> = clients.members(group).map(|(one, _)| connection(one)).collect();
+    let mut connections: Vec<_> = grpc_members(broker, group).into_iter().map(describe).collect();
+    let subscription_data_set = grpc_subscriptions(broker, group);
+    let grpc = ConsumerData { subscription_data_set, ..ConsumerData::default() };
+    let clients = broker.clients();
+    connections.extend(clients.members(group).map(|(one, _)| connection(one)));
+    if connections.is_empty() {
+        let remark = format!("the consumer group[{group}] not online");
+        return Ok(Command::response(response::CONSUMER_NOT_ONLINE, remark));
+    }
+    let settings = clients.members(group).last().map_or(&grpc, |(_, settings)| settings);
     let subscriptions = clients.members(group).flat_map(|(_, one)| &one.subscription_data_set);
+    let subscriptions = grpc.subscription_data_set.iter().chain(subscriptions);
     let subscriptions: BTreeMap<_, _> = subscriptions.map(|one| (&one.topic, one)).collect();
     json_body(&json!({
         "connectionSet": connections,
@@ -71,7 +119,7 @@ pub(super) fn all_producers(broker: &Broker) -> HandlerResult {
         }
         groups.entry(group).or_default().push(json!({
             "clientId": client.id,
-            "remoteIP": client.address,
+            "remoteIP": format!("/{}", client.address),
             "language": client.language.name(),
             "version": client.version,
             "lastUpdateTimestamp": client.last_heartbeat_ms + to_date,
@@ -101,7 +149,7 @@ pub(super) async fn consume_directly(broker: &Broker, command: &Command) -> Hand
 }
 
 /// Passes a request to the consumer that it names, and returns the consumer's response.
-pub(super) async fn relay(broker: &Broker, request: Command) -> HandlerResult {
+async fn relay(broker: &Broker, request: Command) -> HandlerResult {
     let group = required_field(&request, "consumerGroup")?;
     let id = required_field(&request, "clientId")?.to_owned();
     let channel = {
@@ -110,7 +158,7 @@ pub(super) async fn relay(broker: &Broker, request: Command) -> HandlerResult {
         member.map(|(client, _)| client.channel.clone())
     };
     let Some(channel) = channel else {
-        let remark = format!("consumer {id} of group {group} is not online");
+        let remark = format!("consumer {id} of group {group} is not online, or uses gRPC");
         return Ok(Command::response(response::SYSTEM_ERROR, remark));
     };
     Ok(channel.call(request, limits::CLIENT_CALL_TIMEOUT).await.unwrap_or_else(|error| {

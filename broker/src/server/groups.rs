@@ -7,7 +7,7 @@ use waybill_protocol::remoting::{
     SubscriptionGroupConfig, SubscriptionGroupTable,
 };
 
-use super::{HandlerResult, ok, ok_json};
+use super::{HandlerResult, ok, ok_json, paging};
 use crate::Broker;
 
 pub(super) async fn create(broker: &Broker, command: &Command) -> HandlerResult {
@@ -42,16 +42,16 @@ pub(super) async fn get(broker: &Broker, command: &Command) -> HandlerResult {
     Ok(ok_json(&group.config))
 }
 
-pub(super) fn all(broker: &Broker) -> Command {
-    let subscription_group_table: BTreeMap<_, _> = broker
-        .core()
-        .catalog()
-        .groups()
-        .iter()
-        .map(|group| (group.config.group_name.clone(), group.config.clone()))
-        .collect();
-    ok_json(&SubscriptionGroupTable {
-        subscription_group_table,
-        ..SubscriptionGroupTable::default()
-    })
+pub(super) fn all(broker: &Broker, command: &Command) -> HandlerResult {
+    let groups = broker.core().catalog().groups();
+    let page = groups[paging::range(command, "groupSeq", "maxGroupNum", groups.len())?].iter();
+    let mut answer = ok_json(&SubscriptionGroupTable {
+        subscription_group_table: page
+            .map(|group| (group.config.group_name.clone(), group.config.clone()))
+            .collect(),
+        forbidden_table: BTreeMap::new(),
+        data_version: paging::version(groups.iter().map(|group| group.id)),
+    });
+    answer.ext.set_number("totalGroupNum", groups.len());
+    Ok(answer)
 }

@@ -2,14 +2,17 @@
 
 mod access;
 mod ack;
+mod broker_config;
 mod clients;
 mod connections;
 mod counts;
 mod groups;
 mod inspect;
+mod key_values;
 mod leases;
 mod listener;
 mod offsets;
+mod paging;
 mod pop;
 mod pull;
 mod query;
@@ -19,7 +22,10 @@ mod redrive;
 mod reply;
 mod reset;
 mod route;
+mod runtime_info;
 mod send;
+mod stats;
+mod tools;
 mod topics;
 mod transaction;
 
@@ -83,11 +89,9 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         request::DELETE_TOPIC_IN_BROKER => topics::delete(broker, command).await,
         request::DELETE_TOPIC_IN_NAMESRV => Ok(ok()),
         request::GET_TOPIC_CONFIG => topics::get(broker, command),
-        request::GET_ALL_TOPIC_CONFIG => Ok(topics::all(broker)),
         request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => groups::create(broker, command).await,
         request::DELETE_SUBSCRIPTIONGROUP => groups::delete(broker, command).await,
         request::GET_SUBSCRIPTIONGROUP_CONFIG => groups::get(broker, command).await,
-        request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG => Ok(groups::all(broker)),
         request::GET_CONSUMER_LIST_BY_GROUP => clients::consumers(broker, command),
         own::CONFIRM_DELIVERIES => Box::pin(clients::confirm_deliveries(broker, command)).await,
         own::VOUCH_FOR_CLIENTS => clients::vouch(broker, peer, command),
@@ -96,13 +100,9 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         request::SEARCH_OFFSET_BY_TIMESTAMP => offsets::search(broker, command),
         request::GET_EARLIEST_MSG_STORETIME => offsets::earliest(broker, command),
         request::INVOKE_BROKER_TO_RESET_OFFSET => reset::reset(broker, command).await,
-        request::GET_CONSUME_STATS => counts::consume_stats(broker, command),
-        request::GET_TOPIC_STATS_INFO => counts::topic_stats(broker, command),
-        request::QUERY_TOPIC_CONSUME_BY_WHO => counts::groups_of(broker, command),
         own::COUNT_LEFT => Ok(counts::drain_report(broker)),
         own::COUNT_MESSAGES => counts::messages(broker, command),
         own::REDRIVE_DEAD_LETTERS => redrive::redrive(broker, command).await,
-        request::QUERY_MESSAGE => query::by_key(broker, command).await,
         request::VIEW_MESSAGE_BY_ID => query::by_position(broker, command).await,
         own::DESCRIBE_MESSAGE => query::describe(broker, command).await,
         // Boxed, or every request would move this large future.
@@ -122,10 +122,6 @@ async fn dispatch_client_request(broker: &Broker, peer: &Peer, command: &Command
     match command.code {
         request::GET_ROUTEINFO_BY_TOPIC => merged(route::route(broker, command)).await,
         request::GET_BROKER_CLUSTER_INFO => merged(Ok(route::cluster_info(broker))).await,
-        request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER => merged(Ok(topics::names(broker))).await,
-        request::GET_TOPICS_BY_CLUSTER => merged(topics::of_cluster(broker, command)).await,
-        request::GET_SYSTEM_TOPIC_LIST_FROM_NS => merged(Ok(topics::system(broker))).await,
-        request::GET_SYSTEM_TOPIC_LIST_FROM_BROKER => Ok(topics::system(broker)),
         request::HEART_BEAT => clients::heartbeat(broker, peer, command).await,
         request::UNREGISTER_CLIENT => clients::unregister(broker, peer, command),
         request::PULL_MESSAGE | request::LITE_PULL_MESSAGE => {
@@ -141,17 +137,11 @@ async fn dispatch_client_request(broker: &Broker, peer: &Peer, command: &Command
         request::SEND_REPLY_MESSAGE | request::SEND_REPLY_MESSAGE_V2 => {
             reply::reply(broker, peer, command).await
         }
-        request::GET_CONSUMER_CONNECTION_LIST => connections::consumers(broker, command),
-        request::GET_PRODUCER_CONNECTION_LIST => connections::producers(broker, command),
-        request::GET_ALL_PRODUCER_INFO => connections::all_producers(broker),
         request::QUERY_SUBSCRIPTION_BY_CONSUMER => connections::subscription(broker, command),
-        request::QUERY_TOPICS_BY_CONSUMER => counts::topics_of(broker, command),
-        request::GET_CONSUMER_RUNNING_INFO => connections::relay(broker, command.clone()).await,
+        request::GET_CONSUMER_RUNNING_INFO => connections::running_info(broker, command).await,
         request::CONSUME_MESSAGE_DIRECTLY => connections::consume_directly(broker, command).await,
-        code => Ok(Command::response(
-            response::REQUEST_CODE_NOT_SUPPORTED,
-            format!(" request type {code} not supported"),
-        )),
+        // Boxed again, so that a waiting pull stays small.
+        _ => Box::pin(tools::dispatch(broker, command)).await,
     }
 }
 
@@ -176,6 +166,15 @@ fn bounded_body(command: &Command) -> Result<&[u8], BrokerError> {
         return Err(BrokerError::InvalidParameter(reason));
     }
     Ok(&command.body)
+}
+
+/// Rejects a response that would make the tool close its connection.
+fn check_response_size(bytes: usize) -> Result<(), BrokerError> {
+    if bytes <= limits::TOOL_RESPONSE_BYTES_MAX {
+        return Ok(());
+    }
+    let reason = "the response exceeds 16 MiB; request pages, or one topic or group";
+    Err(BrokerError::InvalidParameter(reason.into()))
 }
 
 /// Returns an empty SUCCESS response.

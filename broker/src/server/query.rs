@@ -97,7 +97,7 @@ pub(super) async fn describe(broker: &Broker, command: &Command) -> HandlerResul
     json_body(&broker.core().describe(&query).await?)
 }
 
-fn number<N: FromStr>(command: &Command, name: &str) -> Result<Option<N>, BrokerError> {
+pub(super) fn number<N: FromStr>(command: &Command, name: &str) -> Result<Option<N>, BrokerError> {
     let Some(text) = command.ext.get(name) else { return Ok(None) };
     text.parse().map(Some).map_err(|_| {
         BrokerError::InvalidParameter(format!("{name} is {text:?}, expected a number"))

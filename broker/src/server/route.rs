@@ -1,16 +1,19 @@
 //! The broker as a name server: for its own topics and, with `clusterBrokers`, for all.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use futures::future::join_all;
+use tracing::info;
 use waybill_net::remoting::cluster::{THIS_BROKER_ONLY, merge};
 use waybill_ops::config::sidecar::addresses;
+use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{
     BrokerData, ClusterInfo, Command, GetRouteInfoRequestHeader, MAX_EXT_FIELDS, QueueData,
     TopicConfig, TopicRouteData,
 };
 
-use super::{HandlerResult, is_from_rocketmq, ok_json};
+use super::{HandlerResult, is_from_rocketmq, ok, ok_json, required_field};
 use crate::Broker;
 use crate::error::BrokerError;
 use crate::limits;
@@ -20,6 +23,7 @@ const DEFAULT_TOPIC: &str = "TBW102";
 /// Follows the cluster's name in the topic to which replies are addressed.
 const REPLY_SUFFIX: &str = "_REPLY_TOPIC";
 const PERM_INHERIT: i32 = 1;
+const PERM_WRITE: i32 = 2;
 
 /// Merges this broker's response with those of the other brokers.
 pub(super) async fn with_cluster(
@@ -90,7 +94,11 @@ pub(super) fn route(broker: &Broker, command: &Command) -> HandlerResult {
         broker_name: config.broker_name.clone(),
         read_queue_nums: read,
         write_queue_nums: write,
-        perm,
+        perm: if broker.routes_writable.load(Ordering::Relaxed) {
+            perm
+        } else {
+            perm & !PERM_WRITE
+        },
         topic_sys_flag: 0,
     };
     Ok(ok_json(&TopicRouteData {
@@ -98,6 +106,34 @@ pub(super) fn route(broker: &Broker, command: &Command) -> HandlerResult {
         broker_datas: vec![broker_data(broker)],
         ..TopicRouteData::default()
     }))
+}
+
+/// Returns the settings of a topic to which routes lead tools before its first use creates it.
+pub(super) fn uncreated_topic(
+    broker: &Broker,
+    command: &Command,
+    name: &str,
+) -> Option<TopicConfig> {
+    let core = broker.core();
+    core.future_topic(name)
+        .filter(|_| is_from_rocketmq(command) && core.catalog().topic(name).is_none())
+}
+
+/// WIPE_WRITE_PERM_OF_BROKER and ADD_WRITE_PERM_OF_BROKER.
+///
+/// As in Apache, only routes change, until the next start. Sends by an older route still succeed.
+pub(super) fn set_writable(broker: &Broker, command: &Command, writable: bool) -> HandlerResult {
+    let name = required_field(command, "brokerName")?;
+    if name != broker.name() {
+        let remark = format!("broker[{name:.127}] not exist or not reachable, see clusterList");
+        return Ok(Command::response(response::BROKER_NOT_EXIST, remark));
+    }
+    broker.routes_writable.store(writable, Ordering::Relaxed);
+    info!(writable, "a tool changed the write permission in this broker's routes");
+    let mut answer = ok();
+    let field = if writable { "addTopicCount" } else { "wipeTopicCount" };
+    answer.ext.set_number(field, broker.core().catalog().topics().len());
+    Ok(answer)
 }
 
 pub(super) fn cluster_info(broker: &Broker) -> Command {

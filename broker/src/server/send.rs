@@ -161,10 +161,9 @@ pub(super) async fn send_back(broker: &Broker, command: &Command) -> HandlerResu
     let forward = Forward { group: header.group, topic, handle, position };
     // Older clients send a meaningless value.
     let retries = header.max_reconsume_times.filter(|_| command.version >= V3_4_9);
-    broker
-        .core()
-        .send_back(&SendBack { forward, delay_level: header.delay_level, retries })
-        .await?;
+    let back = SendBack { forward, delay_level: header.delay_level, retries };
+    broker.core().send_back(&back).await?;
+    broker.metrics.sent_back(&back.forward.topic, &back.forward.group);
     Ok(ok())
 }
 

@@ -1,15 +1,24 @@
 //! Topics: create, change, delete, look up.
 
-use waybill_protocol::names::is_system_topic;
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use waybill_protocol::names::{RETRY_PREFIX, is_system_topic, retry_topic_of_group};
 use waybill_protocol::remoting::{
     Command, CreateTopicRequestHeader, DELAYED_MESSAGES, DeleteTopicRequestHeader,
-    GetTopicConfigRequestHeader, TopicConfig, TopicConfigTable, TopicList,
+    GetTopicConfigRequestHeader, JsonBody, TopicConfig, TopicConfigList, TopicConfigTable,
+    TopicList,
 };
 
-use super::{HandlerResult, ok, ok_json, required_field, route};
+use super::{
+    HandlerResult, bounded_body, is_from_rocketmq, ok, ok_json, paging, required_field, route,
+};
 use crate::Broker;
 use crate::core::topics::catalog::apply_attributes;
 use crate::error::BrokerError;
+
+/// The topics of a list that share one write to disk.
+const CREATED_AT_ONCE: usize = 64;
 
 pub(super) async fn create(broker: &Broker, command: &Command) -> HandlerResult {
     let header: CreateTopicRequestHeader = command.header()?;
@@ -32,6 +41,45 @@ pub(super) async fn create(broker: &Broker, command: &Command) -> HandlerResult 
     Ok(ok())
 }
 
+/// UPDATE_AND_CREATE_TOPIC_LIST. One invalid entry rejects the whole list.
+pub(super) async fn create_all(broker: &Broker, command: &Command) -> HandlerResult {
+    let list = TopicConfigList::from_json(bounded_body(command)?)?.topic_config_list;
+    let (core, mut names) = (broker.core(), BTreeSet::new());
+    for entry in &list {
+        let name = &entry.topic_name;
+        let reject = |reason: String| {
+            BrokerError::InvalidParameter(format!("topic[{name}]: {reason}; nothing was changed"))
+        };
+        if !names.insert(name) {
+            return Err(reject("it is listed twice".into()));
+        }
+        let old = core.catalog().topic(name);
+        let old = old.as_ref().map(|old| &old.config);
+        let checked = apply_entry(old, entry).and_then(|wanted| core.check_topic(old, &wanted));
+        checked.map_err(|error| reject(error.to_string()))?;
+    }
+    for part in list.chunks(CREATED_AT_ONCE) {
+        let mut puts = Vec::new();
+        for entry in part {
+            puts.push(core.put_topic(&entry.topic_name, |old| apply_entry(old, entry)));
+        }
+        join_all(puts).await.into_iter().try_for_each(|put| put.map(drop))?;
+        tokio::task::yield_now().await;
+    }
+    Ok(ok())
+}
+
+/// Returns the settings for an entry of a list, whose attributes are changes: `+key` or `-key`.
+fn apply_entry(old: Option<&TopicConfig>, entry: &TopicConfig) -> Result<TopicConfig, BrokerError> {
+    let change = |(key, value): (&String, &String)| match key.starts_with('-') {
+        true => format!("{key},"),
+        false => format!("+{}={value},", key.trim_start_matches('+')),
+    };
+    let changes: String = entry.attributes.iter().map(change).collect();
+    let attributes = apply_attributes(old.map(|old| &old.attributes), &changes)?;
+    Ok(TopicConfig { attributes, ..entry.clone() })
+}
+
 pub(super) async fn delete(broker: &Broker, command: &Command) -> HandlerResult {
     let header: DeleteTopicRequestHeader = command.header()?;
     match header.only_if_empty {
@@ -45,6 +93,11 @@ pub(super) fn get(broker: &Broker, command: &Command) -> HandlerResult {
     let header: GetTopicConfigRequestHeader = command.header()?;
     let core = broker.core();
     let Some(topic) = core.catalog().topic(&header.topic) else {
+        if header.topic.starts_with(RETRY_PREFIX)
+            && let Some(config) = route::uncreated_topic(broker, command, &header.topic)
+        {
+            return Ok(ok_json(&config));
+        }
         // Sidecars and Apache's proxy set `lo`, and need the message type before the first send.
         return match header.lo {
             Some(true) => route::topic(broker, &header.topic).map(|config| ok_json(&config)),
@@ -58,34 +111,36 @@ pub(super) fn get(broker: &Broker, command: &Command) -> HandlerResult {
     Ok(answer)
 }
 
-pub(super) fn all(broker: &Broker) -> Command {
+pub(super) fn all(broker: &Broker, command: &Command) -> HandlerResult {
     let topics = broker.core().catalog().topics();
-    let total = topics.len();
-    let topic_config_table = topics
-        .iter()
-        .map(|topic| (topic.config.topic_name.clone(), topic.config.clone()))
-        .collect();
-    let mut answer =
-        ok_json(&TopicConfigTable { topic_config_table, ..TopicConfigTable::default() });
-    answer.ext.set("totalTopicNum", total.to_string());
-    answer
+    let page = topics[paging::range(command, "topicSeq", "maxTopicNum", topics.len())?].iter();
+    let mut answer = ok_json(&TopicConfigTable {
+        topic_config_table: page
+            .map(|topic| (topic.config.topic_name.clone(), topic.config.clone()))
+            .collect(),
+        data_version: paging::version(topics.iter().map(|topic| topic.id)),
+    });
+    answer.ext.set_number("totalTopicNum", topics.len());
+    Ok(answer)
 }
 
-pub(super) fn names(broker: &Broker) -> Command {
-    let topic_list = broker
-        .core()
-        .catalog()
-        .topics()
-        .iter()
-        .map(|topic| topic.config.topic_name.clone())
-        .collect();
+pub(super) fn names(broker: &Broker, command: &Command) -> Command {
+    let core = broker.core();
+    let mut topic_list: Vec<_> =
+        core.catalog().topics().iter().map(|topic| topic.config.topic_name.clone()).collect();
+    if is_from_rocketmq(command) {
+        // Tools find groups by their retry topics, which gRPC consumers never create.
+        let retries = core.topics_by_group(None).into_keys().map(|one| retry_topic_of_group(&one));
+        topic_list
+            .extend(retries.filter(|one| route::uncreated_topic(broker, command, one).is_some()));
+    }
     ok_json(&TopicList { topic_list, ..TopicList::default() })
 }
 
 /// GET_TOPICS_BY_CLUSTER.
 pub(super) fn of_cluster(broker: &Broker, command: &Command) -> HandlerResult {
     let is_own = required_field(command, "cluster")? == broker.config().broker_cluster_name;
-    Ok(if is_own { names(broker) } else { ok_json(&TopicList::default()) })
+    Ok(if is_own { names(broker, command) } else { ok_json(&TopicList::default()) })
 }
 
 /// Lists the topics that tools hide from users.

@@ -124,7 +124,7 @@ impl Subscriptions {
     }
 
     /// Returns the filters in use.
-    fn now(&self, now_ms: i64) -> Vec<String> {
+    pub(in crate::core) fn now(&self, now_ms: i64) -> Vec<String> {
         let fresh =
             |seen: &&FilterUsage| seen.clients.iter().any(|(_, at_ms)| is_fresh(*at_ms, now_ms));
         self.0.lock().seen.iter().filter(fresh).map(|seen| seen.filter.clone()).collect()

@@ -10,6 +10,7 @@ mod history;
 mod lease_page;
 pub(super) mod leases;
 pub(super) mod query;
+mod readers;
 mod summary;
 
 /// Rows per page of the console's lists.

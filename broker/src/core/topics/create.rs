@@ -17,6 +17,9 @@ use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
 use crate::store::{Admit, Batch, Commit};
 
+/// The topic to which clients send message traces by default.
+pub(crate) const TRACE_TOPIC: &str = "RMQ_SYS_TRACE_TOPIC";
+
 impl Core {
     /// Creates or updates a topic. `make` derives the new settings from the old ones.
     ///
@@ -77,6 +80,17 @@ impl Core {
             );
         }
         Ok(info)
+    }
+
+    /// Validates a topic's name and settings without changing anything.
+    pub(crate) fn check_topic(
+        &self,
+        old: Option<&TopicConfig>,
+        wanted: &TopicConfig,
+    ) -> Result<(), BrokerError> {
+        check_topic_name(&wanted.topic_name)?;
+        super::validate::topic(wanted)?;
+        self.check_reserved(old, wanted)
     }
 
     /// Rejects a `reserve.time` that the log, which all topics share, cannot honour.
@@ -235,7 +249,7 @@ fn check_topic_name(name: &str) -> Result<(), BrokerError> {
         name.strip_prefix(names::DLQ_PREFIX).or_else(|| name.strip_prefix(names::RETRY_PREFIX));
     let checked = match derived {
         Some(group) => validate_group(group),
-        None if name == super::implicit::TRACE_TOPIC => Ok(()),
+        None if name == TRACE_TOPIC => Ok(()),
         None => validate_topic(name),
     };
     checked.map_err(|error| BrokerError::InvalidParameter(format!("topic {name:?}: {error}")))

@@ -5,12 +5,10 @@ use std::collections::BTreeMap;
 use waybill_protocol::names::{RETRY_PREFIX, dlq_topic, validate_group};
 use waybill_protocol::remoting::TopicConfig;
 
+pub(crate) use super::create::TRACE_TOPIC;
 use super::create::topic_config;
 use crate::core::Core;
 use crate::error::BrokerError;
-
-/// The topic to which clients send message traces by default.
-pub(crate) const TRACE_TOPIC: &str = "RMQ_SYS_TRACE_TOPIC";
 
 impl Core {
     /// Returns the settings with which the topic would be created on first use, if it would.

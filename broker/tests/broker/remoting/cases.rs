@@ -70,7 +70,7 @@ pub(crate) async fn case(rig: &Rig, code: i32) -> bool {
                 assert_eq!(messages(&call)[0].body, "fresh");
             }
         }
-        _ => return false,
+        _ => return super::tools::case(rig, code).await,
     }
     true
 }

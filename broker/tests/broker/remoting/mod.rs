@@ -3,6 +3,7 @@
 mod bad_input;
 pub(crate) mod cases;
 mod pulls;
+mod tools;
 
 use std::sync::Arc;
 

@@ -1,0 +1,86 @@
+//! Configuration values that `mqadmin updateBrokerConfig` has set on top of the file.
+//!
+//! They are kept in the store, because the file may be read-only or shared by several brokers. The
+//! later change wins: an override ends when the file's value of its key changes.
+
+use serde_json::{Map, Value};
+use waybill_ops::config::{Effect, Invalid, Validate};
+
+use crate::config::BrokerConfig;
+use crate::error::BrokerError;
+use crate::rows::meta::{OVERRIDES, Override, OverridesRow};
+use crate::store::{Batch, Commit, Keyspace, Store};
+
+/// Prefixes of the keys that decide whom the broker trusts, or that the operator relies on.
+const FILE_ONLY: [&str; 6] =
+    ["auth", "tls", "users", "brokerCredentials", "clusterBrokers", "readOnlyBrokers"];
+
+/// The file's configuration and the overrides of its keys.
+#[derive(Debug, Clone)]
+pub(crate) struct Overrides {
+    file: BrokerConfig,
+    pub(crate) keys: OverridesRow,
+}
+
+impl Overrides {
+    /// Reads the stored overrides. [`Self::with_file`] drops those that have ended.
+    pub(crate) fn load(store: &Store, file: BrokerConfig) -> Result<Self, BrokerError> {
+        let row = store.get(Keyspace::Meta, OVERRIDES)?;
+        let keys = row.map(|row| serde_json::from_slice(&row)).transpose().map_err(|error| {
+            BrokerError::Internal(format!("row config-overrides is malformed: {error}"))
+        })?;
+        Ok(Self { file, keys: keys.unwrap_or_default() })
+    }
+
+    pub(crate) fn save(&self, store: &Store) -> Commit {
+        let mut batch = Batch::new();
+        batch.put(Keyspace::Meta, OVERRIDES, &serde_json::to_vec(&self.keys).unwrap_or_default());
+        store.submit(batch)
+    }
+
+    /// Returns the overrides that outlast this version of the file.
+    pub(crate) fn with_file(&self, file: BrokerConfig) -> Self {
+        let (values, mut keys) = (values_by_key(&file), self.keys.clone());
+        keys.retain(|key, one| values.get(key) == Some(&one.replaces));
+        let mut next = Self { file, keys };
+        // One key can narrow the range of another, and a valid file must always take effect.
+        while let Err(invalid) = next.effective()
+            && next.keys.remove(&invalid.key).is_some()
+        {}
+        next
+    }
+
+    /// Returns the overrides after `changes`. A change to the file's value ends an override.
+    pub(crate) fn with_changes(&self, mut changes: Map<String, Value>) -> Result<Self, Invalid> {
+        let mut next = self.clone();
+        for (key, replaces) in BrokerConfig::keys().into_iter().zip(self.file.values()) {
+            let Some(value) = changes.remove(key.name) else { continue };
+            if value == replaces {
+                next.keys.remove(key.name);
+            } else if key.effect == Effect::Restart {
+                return Err(Invalid::new(key.name, "needs a restart; set it in the file"));
+            } else if FILE_ONLY.iter().any(|prefix| key.name.starts_with(prefix)) {
+                return Err(Invalid::new(key.name, "cannot be set remotely; set it in the file"));
+            } else {
+                next.keys.insert(key.name.to_owned(), Override { value, replaces });
+            }
+        }
+        Ok(next)
+    }
+
+    /// Returns the validated configuration.
+    pub(crate) fn effective(&self) -> Result<BrokerConfig, Invalid> {
+        let mut config = self.file.clone();
+        for (key, one) in &self.keys {
+            let mut values = values_by_key(&config);
+            values.insert(key.clone(), one.value.clone());
+            config = serde_json::from_value(values.into())
+                .map_err(|error| Invalid::new(key, error.to_string()))?;
+        }
+        config.validate().map(|()| config)
+    }
+}
+
+pub(crate) fn values_by_key(config: &BrokerConfig) -> Map<String, Value> {
+    BrokerConfig::keys().iter().map(|key| key.name.to_owned()).zip(config.values()).collect()
+}
