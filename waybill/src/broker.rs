@@ -52,7 +52,12 @@ pub(crate) struct Broker {
 impl Address {
     /// Returns a client that connects on its first request.
     pub(crate) fn broker(&self) -> Broker {
-        self.tls.broker(&self.broker, 8)
+        self.broker_at(&self.broker)
+    }
+
+    /// Returns a client with the same options for another broker.
+    pub(crate) fn broker_at(&self, address: &str) -> Broker {
+        self.tls.broker(address, 8)
     }
 }
 

@@ -29,7 +29,7 @@ enum Command {
     /// Manage a broker's consumer groups
     #[command(subcommand, arg_required_else_help = true)]
     Group(commands::group::Command),
-    /// Import topics, consumer groups and users from the files of a RocketMQ cluster
+    /// Import the topics, consumer groups, users and backlog of a RocketMQ cluster
     #[command(arg_required_else_help = true)]
     Import(commands::import::Args),
     /// Send, receive, acknowledge and find messages, and redrive dead letters

@@ -1,6 +1,8 @@
-//! `waybill import`: imports topics, groups and users from the files of a RocketMQ cluster.
+//! `waybill import`: imports the topics, groups, users and backlog of a RocketMQ cluster.
 
 mod access;
+mod backlog;
+mod mirror;
 mod plan;
 mod resources;
 mod source;
@@ -27,15 +29,12 @@ use plan::Plan;
 /// Requests between progress lines.
 const PROGRESS_EVERY: usize = 100;
 
-/// Explains why consumer offsets are skipped: the messages they refer to are not imported.
-const POSITIONS: &str =
-    "offsets refer to messages on the old brokers; in Waybill a group starts at the oldest message";
-
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   waybill import /data/rocketmq/store/config --dry-run
   waybill import topics.json subscriptionGroup.json --broker broker-0:10911
+  waybill import --from old-broker:10911 --broker broker-0:10911
   waybill import conf/plain_acl.yml --users users.yaml
   waybill import topics.json subscriptionGroup.json --resources waybill.yaml --broker-ref main
 
@@ -46,8 +45,13 @@ pub(crate) struct Args {
     address: Address,
     /// topics.json, subscriptionGroup.json, consumerOffset.json, plain_acl.yml, or a directory
     /// containing them, such as `config` in a RocketMQ broker's store
-    #[arg(value_name = "PATH", required = true)]
+    #[arg(value_name = "PATH", required_unless_present = "from")]
     paths: Vec<PathBuf>,
+    /// Also copy unconsumed messages and the groups' positions from this running broker. It
+    /// supplies the topics and groups too, unless a file does
+    #[arg(long, value_name = "HOST:PORT", value_parser = crate::address::parse)]
+    #[arg(conflicts_with = "resources")]
+    from: Option<String>,
     /// Show what would be imported without changing anything
     #[arg(long)]
     dry_run: bool,
@@ -87,6 +91,7 @@ enum EntryKind {
     Group,
     User,
     Positions,
+    Messages,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -108,7 +113,11 @@ impl ImportOutcome {
 }
 
 pub(crate) async fn run(args: Args, format: Format) -> Result<(), Failure> {
-    let found = source::read(&args.paths)?;
+    let mut found = source::read(&args.paths)?;
+    let old = args.from.as_deref().map(|address| args.address.broker_at(address));
+    if let Some(old) = &old {
+        backlog::read_catalog(old, &mut found).await?;
+    }
     let plan = Plan::new(found, args.message_type.wire_name());
     let mut outcomes = plan.left_out.clone();
     if let Some(file) = &args.resources {
@@ -119,6 +128,10 @@ pub(crate) async fn run(args: Args, format: Format) -> Result<(), Failure> {
         if !plan.topics.is_empty() || !plan.groups.is_empty() {
             outcomes.extend(import_to_broker(&args, &plan, format).await?);
         }
+    }
+    match &old {
+        Some(old) => outcomes.extend(backlog::import(old, &args, &plan, format).await?),
+        None => outcomes.extend(backlog::left_out(&plan)),
     }
     report(&args, &outcomes, format)
 }
@@ -303,8 +316,8 @@ fn write(path: &Path, text: &str, args: &Args) -> Result<ImportResult, Failure> 
     let cannot = |error: std::io::Error| {
         Failure::failed(format!("{} cannot be written: {error}", path.display()))
     };
-    // Special files such as /dev/stdout have no contents to lose.
-    if path.is_file() {
+    // Special files such as /dev/stdout have no contents to lose, even if redirected to a new file.
+    if path.metadata().is_ok_and(|file| file.is_file() && file.len() > 0) {
         if std::fs::read(path).map_err(cannot)? == text.as_bytes() {
             return Ok(ImportResult::Unchanged);
         }

@@ -6,8 +6,8 @@ use waybill_protocol::names::{DLQ_PREFIX, validate_group, validate_topic};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
 use super::access::{self, User};
-use super::source::SourceData;
-use super::{EntryKind, ImportOutcome, ImportResult, POSITIONS, topic};
+use super::source::{Positions, SourceData};
+use super::{EntryKind, ImportOutcome, ImportResult, topic};
 
 /// Maximum queues per topic.
 const QUEUES_MAX: i32 = 1024;
@@ -24,6 +24,7 @@ pub(super) struct Plan {
     pub(super) topics: Vec<(TopicConfig, Vec<String>)>,
     pub(super) groups: Vec<(SubscriptionGroupConfig, Vec<String>)>,
     pub(super) users: Vec<(User, Vec<String>)>,
+    pub(super) positions: Positions,
     pub(super) left_out: Vec<ImportOutcome>,
 }
 
@@ -34,6 +35,7 @@ impl Plan {
             topics: Vec::new(),
             groups: Vec::new(),
             users: Vec::new(),
+            positions: found.positions,
             left_out: Vec::new(),
         };
         for (name, config) in found.topics {
@@ -47,13 +49,6 @@ impl Plan {
                 Ok(group) => plan.groups.push(group),
                 Err(reason) => plan.leave_out(EntryKind::Group, &name, reason),
             }
-        }
-        if found.positions > 0 {
-            let groups = format!(
-                "of {}",
-                crate::output::counted(found.positions as i128, "group", "groups")
-            );
-            plan.leave_out(EntryKind::Positions, &groups, POSITIONS.to_owned());
         }
         for acl in found.access {
             let (users, left_out) = access::users(acl);

@@ -81,3 +81,54 @@ fn imported_secrets_stay_exact_and_private() {
     assert!(std::fs::read_to_string(&users).expect("users").contains("\"00420815\""));
     assert_eq!(std::fs::metadata(&users).expect("users").permissions().mode() & 0o777, 0o600);
 }
+
+#[test]
+fn edited_files_are_read_alike_or_rejected_with_all_errors() {
+    let dir = Dir::new();
+    let import =
+        |text: &str| run(&["import", &file(&dir, "t.json", text), "--resources", "/dev/stdout"]);
+    let edited = TOPICS
+        .replace(": 3,", ": 3.0, /* was 2 */")
+        .replace(": 3}", ": \"3\", \"order\": \"False\",}")
+        .replace('\n', " // checked\r\n");
+    assert_eq!(import(&edited).ok().out, import(TOPICS).ok().out);
+    let wrong = TOPICS.replace(": 3,", ": 3.5,").replace("Nums\": 8}", "Num\": 8}");
+    import(&wrong.replace('\n', "")).fails(1, &["PAID, readQueueNums", "mean writeQueueNums"]);
+}
+
+#[test]
+fn a_backlog_moves_to_another_broker_and_back() {
+    let dirs = [Dir::new(), Dir::new()];
+    let [old, new] = dirs.each_ref().map(|dir| Standalone::start(dir.path(), &[]));
+    let send = |to: &Standalone, body| {
+        to.client(&["message", "send", "--topic", "t", "--body", body]).ok()
+    };
+    let receive = |at: &Standalone| {
+        let words = "message receive --topic t --group g --max 1 --ack --output json";
+        at.client(&words.split(' ').collect::<Vec<_>>()).json()[0]["body"].clone()
+    };
+    let import = |from: &Standalone, to: &Standalone| {
+        to.admin(&["import", "--from", &from.broker, "--output", "json"])
+    };
+    old.admin(&["topic", "create", "t", "--queues", "1"]).ok();
+    for body in ["a", "b", "c"] {
+        send(&old, body);
+    }
+    assert_eq!([receive(&old), receive(&old)], ["a", "b"]);
+    new.admin(&["import", "--from", &old.broker, "--dry-run"]).ok();
+    assert_eq!(import(&old, &new).json()["done"], 4, "topic, group, messages and position");
+    assert_eq!(receive(&new), "c");
+    send(&new, "d");
+    assert_eq!(import(&old, &new).json()["done"], 0);
+    import(&new, &old).ok();
+    assert_eq!(receive(&old), "d");
+
+    send(&old, "here");
+    send(&new, "there");
+    let diverged = import(&old, &new);
+    assert!(
+        diverged.code == Some(1) && diverged.out.contains("different messages"),
+        "{}",
+        diverged.out
+    );
+}

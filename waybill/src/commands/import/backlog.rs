@@ -1,0 +1,222 @@
+//! `--from`: copies unconsumed messages from a running broker, and moves the groups' positions.
+//!
+//! Positions only move forwards, so a group may consume on either broker while the import repeats.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use futures::future::join_all;
+use serde::Deserialize;
+use waybill_protocol::names::RETRY_PREFIX;
+use waybill_protocol::remoting::codes::{request, response};
+use waybill_protocol::remoting::{
+    Command, MessageQueue, UpdateConsumerOffsetRequestHeader, queue_table,
+};
+
+use super::mirror::{Mirror, Queue};
+use super::plan::Plan;
+use super::source::{Offsets, SourceData};
+use super::{Args, EntryKind, ImportOutcome, ImportResult};
+use crate::broker::Broker;
+use crate::failure::Failure;
+use crate::output::{self, Format, counted};
+
+/// Queues that are copied side by side, which is the client's limit of requests in flight.
+const QUEUES_AT_ONCE: usize = 8;
+
+/// A queue in the response to GET_TOPIC_STATS_INFO or GET_CONSUME_STATS.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct QueueRow {
+    min_offset: i64,
+    max_offset: i64,
+    broker_offset: i64,
+    consumer_offset: i64,
+}
+
+/// Reports the positions of consumerOffset.json in an import without `--from`.
+pub(super) fn left_out(plan: &Plan) -> Option<ImportOutcome> {
+    let groups: BTreeSet<_> = plan.positions.values().flat_map(BTreeMap::keys).collect();
+    let name = format!("of {}", counted(groups.len() as u64, "group", "groups"));
+    let reason = "offsets refer to messages on the old broker; --from HOST:PORT copies both";
+    let remarks = vec![reason.to_owned()];
+    (!groups.is_empty())
+        .then(|| ImportOutcome::new(EntryKind::Positions, &name, ImportResult::LeftOut, remarks))
+}
+
+/// Takes the topics and the groups from the broker, unless a file has supplied them.
+pub(super) async fn read_catalog(source: &Broker, found: &mut SourceData) -> Result<(), Failure> {
+    // Always requested, so that a wrong address stops the import before anything changes.
+    let topics = source.topics().await.map_err(|error| error.hint("check --from"))?;
+    if found.topics.is_empty() {
+        found.topics.extend(topics.into_iter().map(|one| (one.topic_name.clone(), one)));
+    }
+    if found.groups.is_empty() {
+        let groups = source.groups().await?;
+        found.groups.extend(groups.into_iter().map(|one| (one.group_name.clone(), one)));
+    }
+    Ok(())
+}
+
+pub(super) async fn import(
+    source: &Broker,
+    args: &Args,
+    plan: &Plan,
+    format: Format,
+) -> Result<Vec<ImportOutcome>, Failure> {
+    let target = &args.address.broker();
+    let transfer = Transfer { source, target, dry_run: args.dry_run, format };
+    let (mut positions, mut outcomes) = (plan.positions.clone(), Vec::new());
+    let imported: BTreeSet<_> = plan.groups.iter().map(|(group, _)| &group.group_name).collect();
+    // Positions are read before messages, so that none lies beyond the copied messages.
+    for &group in &imported {
+        let fields = [("consumerGroup", group.as_str())];
+        for (queue, row) in table(source, request::GET_CONSUME_STATS, &fields).await? {
+            if queue.topic.starts_with(RETRY_PREFIX) && row.broker_offset > row.consumer_offset {
+                let retries = counted(row.broker_offset - row.consumer_offset, "retry", "retries");
+                let remarks = vec![format!("{group} must finish {retries} at {}", source.address)];
+                let (kind, result) = (EntryKind::Messages, ImportResult::LeftOut);
+                outcomes.push(ImportOutcome::new(kind, &queue.topic, result, remarks));
+            }
+            // The broker's position replaces that of its file, which lags by seconds.
+            let offsets = positions.entry(queue.topic).or_default().entry(group.clone());
+            offsets.or_default().insert(queue.queue_id, row.consumer_offset);
+        }
+    }
+    for (topic, _) in &plan.topics {
+        let topic = &topic.topic_name;
+        let groups = positions.remove(topic).unwrap_or_default();
+        let (mirrors, copied) = match transfer.copy_topic(topic, &groups).await {
+            Ok((mirrors, copied)) => (mirrors, Ok(copied)),
+            Err(failure) => (Vec::new(), Err(failure)),
+        };
+        outcomes.push(outcome(EntryKind::Messages, topic, copied)?);
+        for (group, offsets) in &groups {
+            if imported.contains(group) && !mirrors.is_empty() {
+                let moved = transfer.move_group(topic, group, offsets, &mirrors).await;
+                outcomes.push(outcome(EntryKind::Positions, &format!("{topic}@{group}"), moved)?);
+            }
+        }
+    }
+    Ok(outcomes)
+}
+
+/// Reports a step with its change, if any. An unreachable broker stops the import.
+fn outcome(
+    kind: EntryKind,
+    name: &str,
+    change: Result<Option<String>, Failure>,
+) -> Result<ImportOutcome, Failure> {
+    let (result, remarks) = match change {
+        Ok(None) => (ImportResult::Unchanged, Vec::new()),
+        Ok(Some(change)) => (ImportResult::Updated, vec![change]),
+        Err(error) if error.is_refusal() => (ImportResult::Failed, vec![error.message().into()]),
+        Err(error) => return Err(error.hint("the same command again to continue")),
+    };
+    Ok(ImportOutcome::new(kind, name, result, remarks))
+}
+
+struct Transfer<'a> {
+    source: &'a Broker,
+    target: &'a Broker,
+    dry_run: bool,
+    format: Format,
+}
+
+impl Transfer<'_> {
+    /// Copies a topic if all its queues can be aligned. Returns them, and a note on the change.
+    async fn copy_topic<'a>(
+        &'a self,
+        topic: &'a str,
+        groups: &BTreeMap<String, Offsets>,
+    ) -> Result<(Vec<Mirror<'a>>, Option<String>), Failure> {
+        let (mut existing, mut mirrors) = (bounds(self.target, topic).await?, Vec::new());
+        for (id, offsets) in bounds(self.source, topic).await? {
+            if offsets.is_empty() {
+                continue;
+            }
+            let source = Queue { broker: self.source, topic, id, offsets };
+            let offsets =
+                existing.remove(&id).or(self.dry_run.then_some(0..0)).ok_or_else(|| {
+                    let address = &self.target.address;
+                    Failure::failed(format!("{address} has no readable queue {id}; try --update"))
+                })?;
+            let target = Queue { broker: self.target, topic, id, offsets };
+            let slowest = groups.values().map(|one| one.get(&id).copied().unwrap_or(0)).min();
+            mirrors.push(Mirror::align(source, target, slowest.unwrap_or(0)).await?);
+        }
+        let count: i64 = mirrors.iter().map(Mirror::missing).map(|one| one.end - one.start).sum();
+        let messages = counted(count, "message", "messages");
+        if count > 0 && !self.dry_run {
+            output::progress(self.format, &format!("{topic}: copying {messages} …"));
+            for part in mirrors.chunks(QUEUES_AT_ONCE) {
+                let copies: Vec<_> = part.iter().map(|mirror| mirror.copy(self.format)).collect();
+                join_all(copies).await.into_iter().collect::<Result<(), _>>()?;
+            }
+        }
+        Ok((mirrors, (count > 0).then_some(messages)))
+    }
+
+    /// Commits the group's offsets where the target is behind. Returns a note on the change.
+    async fn move_group(
+        &self,
+        topic: &str,
+        group: &str,
+        offsets: &Offsets,
+        mirrors: &[Mirror<'_>],
+    ) -> Result<Option<String>, Failure> {
+        let fields = [("consumerGroup", group), ("topic", topic)];
+        let rows = table(self.target, request::GET_CONSUME_STATS, &fields).await?;
+        let current: Offsets =
+            rows.iter().map(|(queue, row)| (queue.queue_id, row.consumer_offset)).collect();
+        let mut commits = Vec::new();
+        for Mirror { source, target, shift } in mirrors {
+            let offset = offsets.get(&source.id).copied().unwrap_or(0);
+            let wanted = offset.clamp(source.offsets.start, source.offsets.end) - shift;
+            if current.get(&source.id).is_some_and(|current| *current >= wanted) {
+                continue;
+            }
+            if wanted < target.offsets.start {
+                return Err(Failure::failed(format!(
+                    "the group is behind the first copy in queue {}; let it catch up at {}",
+                    source.id, self.source.address
+                )));
+            }
+            commits.push(UpdateConsumerOffsetRequestHeader {
+                consumer_group: group.to_owned(),
+                topic: topic.to_owned(),
+                queue_id: source.id,
+                commit_offset: wanted,
+            });
+        }
+        if !self.dry_run {
+            for commit in &commits {
+                let commit = Command::request(request::UPDATE_CONSUMER_OFFSET).with_header(commit);
+                self.target.call_ok(commit).await?;
+            }
+        }
+        Ok((!commits.is_empty()).then(|| counted(commits.len() as u64, "queue", "queues")))
+    }
+}
+
+/// Returns the offsets of each queue of a topic.
+async fn bounds(broker: &Broker, topic: &str) -> Result<BTreeMap<i32, Range<i64>>, Failure> {
+    let rows = table(broker, request::GET_TOPIC_STATS_INFO, &[("topic", topic)]).await?;
+    Ok(rows.iter().map(|(queue, row)| (queue.queue_id, row.min_offset..row.max_offset)).collect())
+}
+
+/// Requests a table of queues, which is empty for a missing topic or group.
+async fn table(
+    broker: &Broker,
+    code: i32,
+    fields: &[(&str, &str)],
+) -> Result<Vec<(MessageQueue, QueueRow)>, Failure> {
+    let ext = fields.iter().copied().collect();
+    let answer = broker.call(Command { ext, ..Command::request(code) }).await?;
+    match answer.code {
+        response::SUCCESS => queue_table::read("offsetTable", &answer.body)
+            .map_err(|error| Failure::failed(format!("{}: {error}", broker.address))),
+        response::TOPIC_NOT_EXIST | response::SUBSCRIPTION_GROUP_NOT_EXIST => Ok(Vec::new()),
+        _ => Err(broker.refused(&answer)),
+    }
+}
