@@ -48,10 +48,12 @@ def jars(profile: str) -> pathlib.Path:
     return cached(f"{profile}-jars", [pom], fetch)
 
 
-def java(profile: str, classes: Sequence[str], home: pathlib.Path) -> list[str]:
+def java(
+    profile: str, classes: Sequence[str], home: pathlib.Path, source: pathlib.Path = HERE / "java"
+) -> list[str]:
     """Returns the command that runs the first of `classes`. Clients write logs below `home`."""
     libraries = f"{jars(profile)}/*"
-    sources = [HERE / "java" / f"{name}.java" for name in classes]
+    sources = [source / f"{name}.java" for name in classes]
     javac = ["javac", *(f"-J{one}" for one in QUICK_JVM), "-proc:none", "-cp", libraries]
     compiled = cached(
         f"{profile}-{classes[0]}",
