@@ -70,11 +70,12 @@ pub(super) fn consumers(broker: &Broker, command: &Command) -> HandlerResult {
             "clientId": id, "clientAddr": "sidecar", "language": "OTHER", "version": VERSION,
         })
     };
-    let mut connections: Vec<_> = grpc_members(broker, group).into_iter().map(describe).collect();
+    let through_sidecars = grpc_members(broker, group).into_iter().map(describe);
     let subscription_data_set = grpc_subscriptions(broker, group);
     let grpc = ConsumerData { subscription_data_set, ..ConsumerData::default() };
     let clients = broker.clients();
-    connections.extend(clients.members(group).map(|(one, _)| connection(one)));
+    let direct = clients.members(group).map(|(one, _)| connection(one));
+    let connections: Vec<_> = direct.chain(through_sidecars).collect();
     if connections.is_empty() {
         let remark = format!("the consumer group[{group}] not online");
         return Ok(Command::response(response::CONSUMER_NOT_ONLINE, remark));
