@@ -70,6 +70,15 @@ public final class Agent {
             producer.setHeartbeatBrokerInterval(1_000);
             producer.setMqClientApiTimeout(30_000);
             producer.start();
+            // In a cold JVM, the first route query can outlast a fixed wait inside the client.
+            for (int attempt = 0; attempt < 10; attempt++) {
+                try {
+                    producer.fetchPublishMessageQueues(topic);
+                    break;
+                } catch (Exception slow) {
+                    Thread.sleep(1_000);
+                }
+            }
         }
         for (int number = from; number < to; number++) {
             var message = new Message(topic, "paid", "" + number, body(number));

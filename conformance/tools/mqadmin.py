@@ -12,7 +12,7 @@ import remoting
 import rig
 
 SEND_MESSAGE_V2 = 310
-REPEATS = 3
+REPEATS = 4
 # Waybill's totals lag by up to one sample.
 SAMPLE_S = 10
 # Parts that differ between any two runs, with their replacements.
