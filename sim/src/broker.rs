@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use waybill_broker::store::{Drive, QueueKey};
+use waybill_broker::store::Drive;
 use waybill_broker::{Broker, BrokerConfig, Channel, Peer};
 use waybill_net::remoting::server::Handler;
 use waybill_protocol::message::StoredMessage;
@@ -26,18 +26,13 @@ use crate::audit::message_name;
 use crate::clock::{HOUR_MS, MachineClock, ProcessClock};
 use crate::disk::SimDisk;
 use crate::known_bugs::{Bug, BugInjector, housekeeping_without_dead_letters};
-use crate::plan::{GROUPS, Scenario};
+use crate::plan::{GROUPS, PARKED_TOPIC, RETRY_DELAY_MAX_MS, Scenario, TOPIC};
 use crate::sim::Sim;
+use crate::stored::stored_messages;
 
 /// How long a sync of a slow disk takes, in milliseconds.
 pub const SLOW_SYNC_MS: RangeInclusive<i64> = 200..=2_000;
 
-/// The topic of ordinary messages.
-pub const TOPIC: &str = "t";
-/// The topic of delayed messages and of transactions.
-pub const PARKED_TOPIC: &str = "promised";
-/// The longest retry delay of the consumer groups.
-pub const RETRY_DELAY_MAX_MS: i64 = 2_000;
 /// Log segment size, small enough that a run spans many segments.
 const SEGMENT: u64 = 64 << 10;
 /// Interval between a broker's checks for free space.
@@ -349,24 +344,6 @@ impl BrokerNode {
             assert_eq!(answer, Some(response::SUCCESS), "the run cannot begin");
         }
     }
-}
-
-/// Reads a queue from the offset `from` on, straight from the store.
-pub(crate) fn stored_messages(
-    broker: &Broker,
-    topic: &str,
-    queue: u32,
-    from: u64,
-) -> Vec<StoredMessage> {
-    let core = broker.core();
-    let Some(topic) = core.catalog().topic(topic) else { return Vec::new() };
-    let entries = core.store().entries(QueueKey { topic: topic.id, queue }, from, 64);
-    let messages = entries.unwrap_or_default().into_iter().map_while(|entry| {
-        let message =
-            StoredMessage::decode_all(core.store().read(entry.position).ok()?).ok()?.pop()?;
-        Some(StoredMessage { queue_offset: entry.offset.cast_signed(), ..message })
-    });
-    messages.collect()
 }
 
 /// Commits pending batches after a random delay.

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::broker::{BrokerNode, TOPIC};
+use crate::broker::BrokerNode;
 use crate::clock::HOUR_MS;
 use crate::known_bugs::Bug;
+use crate::plan::TOPIC;
 use crate::sim::Sim;
 
 /// A consumer group that reads nothing before the downtime.

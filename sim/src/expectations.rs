@@ -18,7 +18,8 @@ use waybill_protocol::remoting::{
     SendMessageResponseHeader,
 };
 
-use crate::broker::{BrokerNode, PARKED_TOPIC};
+use crate::broker::BrokerNode;
+use crate::plan::PARKED_TOPIC;
 use crate::rng::Rng;
 use crate::sim::Sim;
 

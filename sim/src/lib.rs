@@ -21,4 +21,5 @@ pub mod run;
 pub mod sidecar;
 pub mod sim;
 pub mod slow_disks;
+mod stored;
 pub mod transport;

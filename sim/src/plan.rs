@@ -4,6 +4,14 @@ use std::ops::RangeInclusive;
 
 use crate::rng::Rng;
 
+/// The topic of ordinary messages.
+pub const TOPIC: &str = "t";
+/// The topic of delayed messages and of transactions.
+pub const PARKED_TOPIC: &str = "promised";
+/// The longest retry delay of the consumer groups.
+pub const RETRY_DELAY_MAX_MS: i64 = 2_000;
+/// `renewMaxTimeMillis`. A message lost on its way to a live client is renewed for this long.
+pub const RENEW_MAX_MS: i64 = 40_000;
 /// The groups of the push consumers and of the simple consumers.
 pub const GROUPS: [&str; 2] = ["pushers", "simples"];
 /// The groups' `consumeTimeoutMinute` of 1, in milliseconds.

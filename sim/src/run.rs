@@ -13,9 +13,9 @@ use crate::faults::World;
 use crate::known_bugs::Bug;
 use crate::maintenance::maintenance;
 use crate::net::Net;
-use crate::plan::{CONSUME_TIMEOUT_MS, GROUPS, Plan};
+use crate::plan::{CONSUME_TIMEOUT_MS, GROUPS, Plan, RENEW_MAX_MS};
 use crate::rng::Rng;
-use crate::sidecar::{RENEW_MAX_MS, SidecarNode};
+use crate::sidecar::SidecarNode;
 use crate::sim::Sim;
 use crate::slow_disks::slow_disks;
 

@@ -25,12 +25,10 @@ use waybill_sidecar::session::Sessions;
 use crate::clock::{MachineClock, ProcessClock};
 use crate::known_bugs::{Bug, FaultyChanger};
 use crate::net::Net;
-use crate::plan::Plan;
+use crate::plan::{Plan, RENEW_MAX_MS};
 use crate::sim::Sim;
 use crate::transport::SimTransport;
 
-/// `renewMaxTimeMillis`. A message lost on its way to a live client is renewed for this long.
-pub const RENEW_MAX_MS: i64 = 40_000;
 /// `grpcShutdownTimeSeconds`.
 const GRACE: Duration = Duration::from_secs(8);
 /// Time for the clients of a stopped sidecar to find another.

@@ -2,7 +2,14 @@
 
 use waybill_protocol::remoting::BatchChangeInvisibleEntry;
 
-use super::timeliness::Nack;
+/// A nack that a sidecar has responded to.
+#[derive(Debug)]
+pub(super) struct Nack {
+    /// The true time at which the message must be visible.
+    pub(super) due: i64,
+    /// If no broker has confirmed the nack: the sidecar that must pass it on, and since when.
+    pub(super) pending: Option<(String, i64)>,
+}
 
 /// A deadline that a request set, or may have set, between two steps.
 #[derive(Debug)]

@@ -11,7 +11,7 @@ use waybill_protocol::remoting::{
 };
 
 use super::{MessageLocation, message_name};
-use crate::broker::PARKED_TOPIC;
+use crate::plan::PARKED_TOPIC;
 
 /// One delivery that a request is about.
 #[derive(Debug)]

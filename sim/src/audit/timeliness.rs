@@ -1,9 +1,9 @@
 //! Checks the guarantees that have a time limit.
 
 use super::client::ClientDelivery;
-use super::lease::Delivery;
+use super::lease::{Delivery, Nack};
 use super::{Audit, MessageLocation, Promise};
-use crate::broker::RETRY_DELAY_MAX_MS;
+use crate::plan::RETRY_DELAY_MAX_MS;
 
 /// The interval between calls of [`Audit::check_time_limits`].
 pub const TICK_MS: i64 = 200;
@@ -24,15 +24,6 @@ pub(super) struct PendingReceive {
     group: &'static str,
     pub(super) sidecar: String,
     since: i64,
-}
-
-/// A nack that a sidecar has responded to.
-#[derive(Debug)]
-pub(super) struct Nack {
-    /// The true time at which the message must be visible.
-    due: i64,
-    /// If no broker has confirmed the nack: the sidecar that must pass it on, and since when.
-    pending: Option<(String, i64)>,
 }
 
 impl Audit {

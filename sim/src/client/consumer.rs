@@ -11,8 +11,7 @@ use waybill_protocol::handle::ReceiptHandle;
 use super::{CALL_TIMEOUT, Client, duration, resource, settings};
 use crate::audit::client::ClientDelivery;
 use crate::audit::{MessageLocation, message_name};
-use crate::broker::TOPIC;
-use crate::plan::Scenario;
+use crate::plan::{Scenario, TOPIC};
 
 /// The kinds of consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

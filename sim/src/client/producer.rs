@@ -3,8 +3,7 @@
 use waybill_protocol::grpc::v2::{self, Code};
 
 use super::{CALL_TIMEOUT, Client, MESSAGE_BYTES_MAX, code, resource};
-use crate::broker::TOPIC;
-use crate::plan::Scenario;
+use crate::plan::{Scenario, TOPIC};
 
 /// Sends `messages` messages, at once or spread over the period of faults.
 pub async fn produce(client: Client, messages: usize) {

@@ -7,10 +7,8 @@ use waybill_protocol::grpc::v2::{self, Code};
 use super::consumer::{Consumer, ConsumerKind};
 use super::{CALL_TIMEOUT, code, duration, resource};
 use crate::audit::client::ClientDelivery;
-use crate::broker::TOPIC;
 use crate::known_bugs::Bug;
-use crate::plan::Scenario;
-use crate::sidecar::RENEW_MAX_MS;
+use crate::plan::{RENEW_MAX_MS, Scenario, TOPIC};
 
 /// Maximum tries per ack.
 const ACK_TRIES: usize = 4;

@@ -15,8 +15,8 @@ use waybill_protocol::remoting::{
 
 use super::Bug;
 use crate::audit::requests::changes;
-use crate::broker::{TOPIC, stored_messages};
-use crate::sidecar::RENEW_MAX_MS;
+use crate::plan::{RENEW_MAX_MS, TOPIC};
+use crate::stored::stored_messages;
 
 /// The length of a poll at another broker.
 const POLL: Duration = Duration::from_secs(5);

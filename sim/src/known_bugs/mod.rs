@@ -29,7 +29,7 @@ use waybill_sidecar::batching::Initiator;
 use waybill_sidecar::config::Config;
 use waybill_sidecar::receipts::{Change, ChangeError, Changer};
 
-use crate::sidecar::RENEW_MAX_MS;
+use crate::plan::RENEW_MAX_MS;
 
 /// How long a faulty layer buffers a request that it has already confirmed.
 const BUFFERED_MS: u64 = 1_500;
