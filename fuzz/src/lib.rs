@@ -1,4 +1,4 @@
-//! The targets themselves are shared with `cargo test` of the protocol crate, which runs them on a bounded stream of inputs.
+//! The fuzz targets, shared with the protocol crate's tests, which run them on bounded input.
 
 #![forbid(unsafe_code)]
 

@@ -67,10 +67,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_leads_nowhere_does_not_hold_up_the_others() {
+    async fn an_unresponsive_address_does_not_block_the_others() {
         let began = Instant::now();
         assert_eq!(reached(&[2, 1]).await.ok(), Some(1));
-        assert_eq!(began.elapsed(), Duration::ZERO, "who refuses is not waited for");
+        assert_eq!(began.elapsed(), Duration::ZERO, "a refused connection causes no wait");
         assert_eq!(reached(&[3, 3, 1]).await.ok(), Some(1));
         assert_eq!(began.elapsed(), LIMIT / 3 * 2);
         assert_eq!(

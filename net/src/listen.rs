@@ -94,7 +94,7 @@ mod tests {
         assert_eq!(
             (tries, ended),
             (vec!["[::1]:8081".into()], Err(ErrorKind::AddrNotAvailable)),
-            "one is that one"
+            "a specific address has no fallback"
         );
         let (tries, ended) = tried("[::]:8081", || ErrorKind::AddrInUse.into());
         assert_eq!((tries, ended), (vec!["[::]:8081".into()], Err(ErrorKind::AddrInUse)));

@@ -12,7 +12,7 @@ pub fn of(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn it_is_the_hash_that_is_written_down() {
+    fn the_hash_matches_known_values() {
         assert_eq!(super::of(""), "cbf29ce484222325");
         assert_eq!(super::of("foobar"), "85944171f73967e8");
     }

@@ -56,7 +56,7 @@ mod tests {
     use super::parse;
 
     #[test]
-    fn amounts_are_what_kubernetes_means_by_them() {
+    fn quantities_are_parsed_as_kubernetes_does() {
         for (text, thousandths) in [
             ("1", 1_000),
             ("500m", 500),

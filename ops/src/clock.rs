@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_between_the_two_readings_does_not_put_it_ahead() {
+    fn a_pause_between_two_readings_does_not_put_the_clock_ahead() {
         let clock = blank();
         let stopped_us = std::cell::Cell::new(0);
         let wall = || 5_000_000 + stopped_us.get();
@@ -256,7 +256,7 @@ mod tests {
         assert_eq!(
             first.sample(wall, monotonic),
             10_000,
-            "what the first reading missed is made good by the next"
+            "the next reading makes up the difference"
         );
     }
 
@@ -278,7 +278,7 @@ mod tests {
         assert_eq!(clock.advance(5), 15);
         assert_eq!(shared.now_ms(), 15);
         clock.set(1);
-        assert_eq!((shared.now_ms(), shared.steady_ms()), (1, 5), "no time passes backwards");
+        assert_eq!((shared.now_ms(), shared.steady_ms()), (1, 5), "time never goes back");
         clock.step(100);
         assert_eq!((shared.wall_ms(), shared.steady_ms()), (101, 5));
         clock.set(103);

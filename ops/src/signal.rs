@@ -52,6 +52,6 @@ mod tests {
         let killed = Command::new("kill").args(["-TERM", &std::process::id().to_string()]).status();
         assert!(killed.is_ok_and(|status| status.success()));
         timeout(TIMEOUT, arrived.recv()).await.expect("it arrives");
-        timeout(TIMEOUT, asked_to_stop).await.expect("it is heard");
+        timeout(TIMEOUT, asked_to_stop).await.expect("the signal is received");
     }
 }

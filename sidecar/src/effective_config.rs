@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn the_groups_value_comes_before_the_sidecars() {
+    fn a_groups_setting_overrides_the_sidecars() {
         let on = Config::default();
         let off = Config { enable_grpc_channel_receipt_handle_renew: false, ..Config::default() };
         assert_eq!(EffectiveGroupConfig::new(&on, &group(&[])), of(true, 60_000, 1_024, &[]));

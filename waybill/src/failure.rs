@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_what_and_what_to_do() {
+    fn reports_the_problem_and_a_remedy() {
         let failure = Failure::unavailable("nobody answers").hint("waybill standalone");
         assert_eq!(
             failure.render(Format::Text),

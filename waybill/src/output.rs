@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_is_not_many() {
+    fn singular_and_plural_differ() {
         let all = [0_u64, 1, 2].map(|count| counted(count, "retry", "retries"));
         assert_eq!(all, ["0 retries", "1 retry", "2 retries"]);
     }

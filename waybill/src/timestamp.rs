@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_moments() {
+    fn parses_timestamps() {
         let at = |text| parse_at(text, 10_000_000);
         assert_eq!(at("1796054451000"), Ok(1_796_054_451_000));
         assert_eq!(at("0"), Ok(0));
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_what_it_reads() {
+    fn timestamps_round_trip() {
         for ms in [
             0,
             951_782_400_000,

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_a_version_that_did_not_count_is_counted_once() {
+    fn a_store_without_saved_counts_is_counted_once() {
         let dir = tempfile::tempdir().expect("a directory");
         let store = open(dir.path());
         let first = park(&store, 1, 3);

@@ -54,7 +54,7 @@ async fn bad_bodies_get_a_clear_code_and_the_connection_continues() {
     }
     assert!(tried >= 38, "{tried} bodies");
     assert_eq!(rig.broker.core().store().stats().records, records, "nothing was written");
-    assert!(rig.pop("g", "t", 1, 1_000).await.is_empty(), "the lease is as it was");
+    assert!(rig.pop("g", "t", 1, 1_000).await.is_empty(), "the lease is unchanged");
 
     // The valid originals still work on the same connection.
     let answer = ask(&client, Kind::Change.command(change_body(&got[0], 90_000, 1))).await;
@@ -73,7 +73,7 @@ async fn ask(client: &Client, command: Command) -> Command {
     tokio::time::timeout(LIMIT, client.call(command))
         .await
         .expect("in time")
-        .expect("the connection is there")
+        .expect("the connection is open")
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -134,7 +134,7 @@ fn broken(kind: Kind, good: &str, got: &Got) -> Vec<(&'static str, Vec<u8>)> {
         Kind::Ack => ("acks", "q", "pt", "c"),
     };
     let set = |name: &str, value: &str| {
-        let start = good.find(&format!("\"{name}\":")).expect("it is there") + name.len() + 3;
+        let start = good.find(&format!("\"{name}\":")).expect("the key exists") + name.len() + 3;
         let len = match good.as_bytes()[start] {
             b'"' => good[start + 1..].find('"').unwrap() + 2,
             _ => good[start..].find([',', '}']).unwrap(),

@@ -130,7 +130,7 @@ async fn live(ops: Vec<Op>) {
                         assert_eq!(
                             open.got.attempt(),
                             ATTEMPTS,
-                            "only what used up its attempts goes"
+                            "only exhausted messages are dead-lettered"
                         );
                         model.open.remove(&id);
                         model.dead += 1;
@@ -198,7 +198,7 @@ fn change(got: &Got, ms: i64, on_behalf_of: &str) -> Command {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
     #[test]
-    fn counts_are_exact_through_random_lives(ops in proptest::collection::vec(op(), 1..60)) {
+    fn counts_are_exact_in_random_histories(ops in proptest::collection::vec(op(), 1..60)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(live(ops));
     }
@@ -206,7 +206,7 @@ proptest! {
 
 /// A queue that has never been popped also adds to the lag.
 #[tokio::test]
-async fn queues_that_were_added_count() {
+async fn added_queues_are_counted() {
     let rig = Rig::new();
     rig.topic("t", 1).await;
     rig.group("g").await;

@@ -96,15 +96,11 @@ async fn two_hundred_crashes_lose_nothing_and_bring_nothing_back() {
     let lost: Vec<_> = seen.sent.difference(&seen.acked).collect();
     assert!(
         lost.is_empty(),
-        "{} of {} messages answered OK are gone: {lost:?}",
+        "{} of {} confirmed messages are lost: {lost:?}",
         lost.len(),
         seen.sent.len()
     );
-    assert!(
-        seen.sent.len() > CYCLES as usize,
-        "the load was no load: {} messages",
-        seen.sent.len()
-    );
+    assert!(seen.sent.len() > CYCLES as usize, "too little load: {} messages", seen.sent.len());
     println!(
         "{CYCLES} cycles of kill -9: {} sends and {} acks answered OK, {} deliveries, slowest start {} ms",
         seen.sent.len(),

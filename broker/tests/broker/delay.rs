@@ -69,7 +69,7 @@ fn delayed(rig: &Rig) -> u64 {
 }
 
 #[tokio::test]
-async fn a_day_passes() {
+async fn a_message_delayed_by_a_day_arrives_once_and_on_time() {
     let rig = rig().await;
     send_at(&rig, "tomorrow", START_MS + DAY).await;
     assert_eq!(delayed(&rig), 1);
@@ -77,7 +77,7 @@ async fn a_day_passes() {
         assert_eq!(arrived(&rig).await, [""; 0], "hour {hour}");
         rig.clock.advance(HOUR - i64::from(hour == 23));
     }
-    assert_eq!(arrived(&rig).await, [""; 0], "a millisecond before its time");
+    assert_eq!(arrived(&rig).await, [""; 0], "a millisecond before the due time");
     rig.clock.advance(1);
     assert_eq!(arrived(&rig).await, ["tomorrow"]);
     assert_eq!(delayed(&rig), 0);
@@ -86,17 +86,14 @@ async fn a_day_passes() {
 }
 
 #[tokio::test]
-async fn it_is_the_same_message_and_reports_when_it_was_due() {
+async fn a_delayed_message_arrives_unchanged_with_its_due_time() {
     let rig = rig().await;
     let at = START_MS + 5 * SECOND;
     let sent = send_at(&rig, "id-1", at).await;
     let ordinary =
         rig.ok(send_with("now", &[])).await.header::<SendMessageResponseHeader>().unwrap();
     assert_eq!(ordinary.recall_handle, None);
-    assert_eq!(
-        ordinary.queue_offset, 0,
-        "a delayed message takes no place in its queue before its time"
-    );
+    assert_eq!(ordinary.queue_offset, 0, "a delayed message has no offset before it is due");
     let handle: RecallHandle = sent.recall_handle.as_deref().unwrap().parse().unwrap();
     assert_eq!(
         (handle.topic.as_str(), handle.broker_name.as_str(), handle.time_ms),
@@ -111,7 +108,11 @@ async fn it_is_the_same_message_and_reports_when_it_was_due() {
     assert_eq!(got.message.body, "id-1");
     assert_eq!((got.message.queue_offset, got.attempt()), (1, 1));
     assert_eq!(got.message.born_timestamp, START_MS);
-    assert_eq!(got.message.store_timestamp, START_MS + 7 * SECOND, "since when it is in its queue");
+    assert_eq!(
+        got.message.store_timestamp,
+        START_MS + 7 * SECOND,
+        "the time at which the message was queued"
+    );
     let property = |name| properties::get(&got.message.properties, name).map(str::to_owned);
     assert_eq!(property(properties::TIMER_DELIVER_MS), Some(at.to_string()));
     assert_eq!(property(properties::TIMER_OUT_MS), Some(at.to_string()));
@@ -120,7 +121,7 @@ async fn it_is_the_same_message_and_reports_when_it_was_due() {
 }
 
 #[tokio::test]
-async fn all_levels_and_all_properties() {
+async fn every_delay_level_and_delay_property_works() {
     let rig = rig().await;
     let levels = "1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h";
     let unit = |text: &str| match text.split_at(text.len() - 1) {
@@ -155,12 +156,12 @@ async fn all_levels_and_all_properties() {
         }
     }
     let ids: Vec<String> = expected.into_iter().map(|(_, id)| id).collect();
-    assert_eq!(rig.drain_in_order("g", "t").await, ids, "in the order of their time");
+    assert_eq!(rig.drain_in_order("g", "t").await, ids, "in due order");
 }
 
 /// A topic's delayed messages are deleted with it, and do not pin the log until their due time.
 #[tokio::test]
-async fn a_deleted_topic_leaves_nothing_that_waits() {
+async fn deleting_a_topic_deletes_its_delayed_messages() {
     let rig = rig().await;
     rig.topic("kept", 1).await;
     for n in 0..1_100 {
@@ -176,7 +177,7 @@ async fn a_deleted_topic_leaves_nothing_that_waits() {
     rig.topic("t", 1).await;
     let rig = rig.reopen();
     let rows = rig.broker.core().store().scan(Keyspace::Timer, &[]).unwrap();
-    assert_eq!(rows.len(), 1, "that of the other topic");
+    assert_eq!(rows.len(), 1, "the other topic's message remains");
     let counted =
         |topic: &str| rig.broker.core().delayed(&rig.broker.core().catalog().topic(topic).unwrap());
     assert_eq!((counted("t"), counted("kept")), (0, 1));
@@ -209,7 +210,7 @@ async fn delays_past_the_limits() {
     }
     let odd = rig.call(send_with("odd", &[(properties::TIMER_DELAY_SEC, "soon")])).await;
     assert_eq!(odd.code, response::MESSAGE_ILLEGAL);
-    assert_eq!(delayed(&rig), 1, "nothing of what was refused is stored");
+    assert_eq!(delayed(&rig), 1, "rejected messages are not stored");
     rig.clock.advance(max);
     assert_eq!(arrived(&rig).await, ["most"]);
     rig.clock.advance(1_000 * DAY);
@@ -225,7 +226,7 @@ async fn delays_past_the_limits() {
 }
 
 #[tokio::test]
-async fn never_early_and_at_the_step_after_which_is_half_the_precision_away_at_most() {
+async fn delivery_is_never_early_and_at_most_half_the_precision_late() {
     let rig = rig_with(1, 1_000).await;
     send_at(&rig, "early", START_MS + 1_001).await;
     send_at(&rig, "late", START_MS + 1_999).await;
@@ -314,7 +315,7 @@ async fn messages_due_during_downtime_do_not_block_new_traffic() {
         seen.extend(rig.drain_in_order("g", "t").await);
         steps += 1;
     }
-    assert!(steps > 3, "it was done in {steps} steps");
+    assert!(steps > 3, "the backlog took {steps} steps");
     let expected: Vec<String> = (0..count).map(|n| format!("old-{n:05}")).collect();
     assert_eq!(seen, expected);
     assert_eq!(delayed(&rig), 0);
@@ -333,7 +334,7 @@ async fn a_waiting_poll_is_woken() {
 }
 
 #[tokio::test]
-async fn the_broker_does_it_by_itself() {
+async fn a_running_broker_delivers_due_messages() {
     let rig = rig_with(1, 10).await;
     let house = tokio::spawn(std::sync::Arc::clone(&rig.broker).run_housekeeping());
     send_at(&rig, "m", START_MS + SECOND).await;
@@ -379,7 +380,7 @@ async fn a_deleted_topic_gets_nothing_even_if_recreated() {
 }
 
 #[tokio::test]
-async fn a_topic_with_fewer_queues() {
+async fn a_delayed_message_survives_the_removal_of_its_queue() {
     let rig = rig_with(4, 1_000).await;
     for queue in 0..4 {
         let command = send_with(&format!("q{queue}"), &[(properties::TIMER_DELAY_SEC, "10")]);
@@ -407,7 +408,7 @@ async fn a_topic_with_fewer_queues() {
         assert_eq!(
             (got.handle.queue_id, got.message.queue_id),
             (0, 0),
-            "it says where it is, not where it was to go"
+            "the message names its actual queue"
         );
         assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS);
     }
@@ -452,7 +453,7 @@ async fn a_delayed_message_arrives_when_the_wall_clock_reaches_its_due_time() {
     assert_eq!(
         arrived(&rig).await,
         [""; 0],
-        "the clock was set back by an hour, and it is not one yet"
+        "the clock was set back, so the message is not due yet"
     );
     rig.clock.advance(1);
     assert_eq!(arrived(&rig).await, ["at one"]);

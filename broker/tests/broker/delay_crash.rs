@@ -101,15 +101,15 @@ async fn each_delayed_message_is_in_its_queue_once() {
     let lost = seen.missing();
     assert!(
         lost.is_empty(),
-        "{} of {} answered OK never came: {lost:?}",
+        "{} of {} confirmed messages never arrived: {lost:?}",
         lost.len(),
         seen.sent.len()
     );
     let back: Vec<_> = seen.recalled.iter().filter(|id| seen.places.contains_key(*id)).collect();
-    assert!(back.is_empty(), "recalled, and came all the same: {back:?}");
+    assert!(back.is_empty(), "recalled messages arrived: {back:?}");
     let twice: Vec<_> = seen.places.iter().filter(|(_, places)| places.len() > 1).collect();
     assert!(twice.is_empty(), "{} came twice: {twice:?}", twice.len());
-    assert!(seen.sent.len() > CYCLES as usize && seen.recalled.len() > 10, "the load was no load");
+    assert!(seen.sent.len() > CYCLES as usize && seen.recalled.len() > 10, "too little load");
     println!(
         "{CYCLES} cycles of kill -9: {} sends and {} recalls answered OK",
         seen.sent.len(),

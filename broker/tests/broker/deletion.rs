@@ -27,7 +27,7 @@ async fn one_attempt_only(rig: &Rig) {
 
 /// Pops that dead-letter messages race with deletions of their topic and group.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn deleting_topics_and_groups_beside_dead_letters_hangs_nothing() {
+async fn deletions_that_race_with_dead_lettering_do_not_deadlock() {
     let rig = Arc::new(Rig::new());
     let work = async {
         for round in 0..ROUNDS {
@@ -69,10 +69,7 @@ async fn deleting_topics_and_groups_beside_dead_letters_hangs_nothing() {
     rig.topic("t", 2).await;
     one_attempt_only(&rig).await;
     rig.clock.advance(10_000);
-    assert!(
-        rig.pop("g", "t", 32, 1_000).await.is_empty(),
-        "nothing of the deleted topics is there"
-    );
+    assert!(rig.pop("g", "t", 32, 1_000).await.is_empty(), "nothing remains of the deleted topics");
 }
 
 /// When a send races with a delete-if-empty, only one of them succeeds. This applies to plain,
@@ -115,14 +112,14 @@ async fn a_sent_message_prevents_deleting_a_topic_as_empty() {
             assert_eq!(
                 rig.call(delete.clone()).await.code,
                 own_response::TOPIC_NOT_EMPTY,
-                "it stays so"
+                "the topic is still not empty"
             );
             let topic = DeleteTopicRequestHeader { topic: "t".into(), only_if_empty: None };
             rig.ok(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&topic)).await;
         }
     }
     assert_eq!(kept + went, ROUNDS * 3);
-    assert_eq!(rig.call(delete).await.code, response::SUCCESS, "what is not there is empty");
+    assert_eq!(rig.call(delete).await.code, response::SUCCESS, "a missing topic counts as empty");
 }
 
 /// A client whose first poll was empty is the holder of its later leases, even after a restart.
@@ -146,7 +143,7 @@ async fn a_holder_is_remembered_from_its_first_empty_poll_on() {
 
 /// Short-lived names must not accumulate in memory.
 #[tokio::test]
-async fn what_is_deleted_leaves_no_metrics() {
+async fn deleted_topics_and_groups_leave_no_metrics() {
     let rig = Rig::new();
     let page = || {
         let mut text = String::new();

@@ -57,7 +57,7 @@ fn metrics(rig: &Rig) -> String {
 /// Covers odd names, misleading values and every kind of condition. Each group receives exactly its
 /// matches, a missing property is NULL, and filtered messages do not count as lag.
 #[tokio::test]
-async fn odd_names_and_values() {
+async fn filters_handle_odd_names_and_values() {
     let rig = rig().await;
     send_with(&rig, "1", &[("a/b/c", "x"), ("code", "007"), ("flag", "true"), ("n", "5")]).await;
     send_with(
@@ -108,7 +108,7 @@ async fn odd_names_and_values() {
 
 /// Of two tags with the same hash, only the exact match is delivered, and the other leaves no lag.
 #[tokio::test]
-async fn tags_with_equal_hashes() {
+async fn tags_with_equal_hashes_are_distinguished() {
     let rig = rig().await;
     for (id, tag) in [("1", "AaAa"), ("2", "BBBB"), ("3", "AaBB"), ("4", "AaAa"), ("5", "aaaa")] {
         rig.send_tagged("t", id, tag).await;
@@ -150,7 +150,7 @@ async fn members_with_different_topics_are_reported() {
     ask("three", "u", None).await;
     assert!(
         !metrics(&rig).contains("waybill_consumer_differing_topics{"),
-        "the same, as far as it is known"
+        "no difference is known yet"
     );
     ask("two", "t", Some("t")).await;
     assert!(metrics(&rig).contains(line), "{}", metrics(&rig));
@@ -164,7 +164,7 @@ async fn members_with_different_topics_are_reported() {
     rig.clock.advance(30_000);
     assert!(
         !metrics(&rig).contains("waybill_consumer_differing_topics{"),
-        "the second asks no more"
+        "the second member stopped polling"
     );
 }
 

@@ -150,7 +150,7 @@ async fn attack(address: SocketAddr, seed: u64, frames: u64) -> u64 {
     let mut random = Random(seed);
     let (mut done, mut answered) = (0, 0);
     while done < frames {
-        let mut stream = TcpStream::connect(address).await.expect("it still listens");
+        let mut stream = TcpStream::connect(address).await.expect("the broker still listens");
         let rounds = 64.min(frames - done);
         let mut bytes = BytesMut::new();
         let mut expected = 0;
@@ -160,11 +160,11 @@ async fn attack(address: SocketAddr, seed: u64, frames: u64) -> u64 {
             expected += u64::from(command.code != request::POP_MESSAGE);
             remoting::encode(&command, &mut bytes);
         }
-        stream.write_all(&bytes).await.expect("it still reads");
+        stream.write_all(&bytes).await.expect("the broker still reads");
         let mut answers = BytesMut::new();
         let mut got = 0;
         while got < expected {
-            if stream.read_buf(&mut answers).await.expect("it still answers") == 0 {
+            if stream.read_buf(&mut answers).await.expect("the broker still responds") == 0 {
                 panic!("the connection was closed after {got} of {expected} answers");
             }
             while let Some(answer) = remoting::decode(&mut answers, remoting::DEFAULT_MAX_FRAME)
@@ -334,12 +334,12 @@ async fn a_full_disk_refuses_sends_and_heals_by_itself() {
             got => received += got,
         }
     }
-    assert_eq!(received, stored + 1, "everything answered OK arrives");
+    assert_eq!(received, stored + 1, "every confirmed message arrives");
 }
 
 /// This is the clean counterpart of the kill -9 tests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sigterm_under_load_answers_what_is_in_hand_and_exits_cleanly() {
+async fn sigterm_under_load_finishes_pending_requests_and_exits_cleanly() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("broker.yaml");
     std::fs::write(&config, format!("shutdownGraceSeconds: {STOP_GRACE_S}\n")).unwrap();

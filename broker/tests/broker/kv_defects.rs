@@ -93,7 +93,11 @@ async fn an_old_handle_does_not_end_the_newer_delivery() {
     assert_eq!(rig.ack("g", "t", &first.handle).await, response::NO_MESSAGE);
     let rig = rig.reopen();
     rig.clock.advance(10_000);
-    assert_eq!(rig.pop("g", "t", 1, 10_000).await[0].attempt(), 3, "it was not acknowledged");
+    assert_eq!(
+        rig.pop("g", "t", 1, 10_000).await[0].attempt(),
+        3,
+        "the message was not acknowledged"
+    );
     assert_eq!(rig.ack("g", "t", &second.handle).await, response::NO_MESSAGE);
 }
 
@@ -143,7 +147,7 @@ async fn an_ack_near_a_checkpoint_and_the_deadline_is_not_undone() {
     rig.clock.advance(1_000);
     let left: HashSet<String> = rig.drain_ids("g", "t").await.into_iter().collect();
     assert!(left.is_disjoint(&acked));
-    assert_eq!(left.len() + acked.len(), MESSAGES, "what was not acknowledged all returns");
+    assert_eq!(left.len() + acked.len(), MESSAGES, "all unacknowledged messages return");
 }
 
 const CHECKPOINT_BYTES: u64 = 64 << 10;
@@ -171,7 +175,7 @@ async fn crash(rig: Rig) -> Rig {
 
 /// A lock expires after two minutes while its loop keeps running, so two pops get one message.
 #[tokio::test(flavor = "multi_thread")]
-async fn pops_at_the_same_time_never_share_a_message() {
+async fn concurrent_pops_never_share_a_message() {
     let rig = Arc::new(rig_with(400).await);
     let pops = (0..40).map(|_| {
         let rig = Arc::clone(&rig);
@@ -186,7 +190,7 @@ async fn pops_at_the_same_time_never_share_a_message() {
 
 /// A redelivery does not wake a waiting poll (with v1 retry topics, the default).
 #[tokio::test]
-async fn a_poll_that_waits_gets_what_is_released() {
+async fn a_waiting_poll_gets_a_released_message() {
     let rig = rig_with(1).await;
     let held = rig.pop("g", "t", 1, 600_000).await.remove(0);
     let (answer, changed) = tokio::join!(rig.poll("g", "t", 1), async {
@@ -208,7 +212,7 @@ async fn a_pop_on_a_broken_store_is_answered() {
 
 /// Key lengths are counted in characters, so non-ASCII names corrupt keys.
 #[tokio::test]
-async fn names_that_are_not_ascii_are_refused_and_harm_nobody() {
+async fn non_ascii_names_are_rejected_without_harm() {
     let rig = rig_with(1).await;
     let group = SubscriptionGroupConfig { group_name: "größe".into(), ..Default::default() };
     let command = Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&group);
@@ -270,7 +274,7 @@ async fn a_redelivery_has_its_own_topic_and_start_offset() {
             (got.message.topic.as_str(), &got.message.properties),
             ("t", &before.message.properties)
         );
-        assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS, "its handle is good");
+        assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS, "the handle is valid");
     }
     rig.clock.advance(10_000);
     assert!(rig.pop("g", "t", 32, 10_000).await.is_empty());
@@ -317,7 +321,7 @@ async fn a_failed_write_of_a_redelivery_or_a_dead_letter_loses_nothing() {
         assert_eq!(
             failed.code,
             response::SERVICE_NOT_AVAILABLE,
-            "what could not be written is not given out"
+            "no delivery without a durable lease"
         );
         disk.0.store(false, Ordering::SeqCst);
         let housekeeping = tokio::spawn(Arc::clone(&rig.broker).run_housekeeping());
@@ -382,7 +386,7 @@ async fn a_poll_of_an_ordered_group_sleeps_while_the_head_is_leased() {
     for n in 0..200 {
         rig.send("elsewhere", &format!("e{n}")).await;
     }
-    assert_eq!(turns.load(Ordering::SeqCst), 0, "turns of the poll while others were served");
+    assert_eq!(turns.load(Ordering::SeqCst), 0, "wakeups of the poll while others were served");
     assert_eq!(rig.ack("g", "t", &head.handle).await, response::SUCCESS);
     assert_eq!(got(&waiting.await.unwrap())[0].id(), "m1");
 }
@@ -427,14 +431,18 @@ async fn clients_are_not_asked_to_move_a_group() {
 
 /// The bounds differ: ACK accepts the offset after the last message, but CHANGE does not.
 #[tokio::test]
-async fn the_offset_past_the_last_message_is_nobodys() {
+async fn the_offset_past_the_last_message_is_rejected() {
     let rig = rig_with(2).await;
     let got = rig.pop("g", "t", 2, 60_000).await;
     let past = ReceiptHandle { offset: 2, ..got[0].handle.clone() };
     assert_eq!(rig.ack("g", "t", &past).await, response::NO_MESSAGE);
     assert_eq!(rig.change("g", "t", &past, 10_000).await, Err(response::NO_MESSAGE));
     rig.send("t", "m2").await;
-    assert_eq!(rig.pop("g", "t", 1, 60_000).await[0].id(), "m2", "it was not taken for done");
+    assert_eq!(
+        rig.pop("g", "t", 1, 60_000).await[0].id(),
+        "m2",
+        "the message must not count as done"
+    );
 }
 
 /// The starting point of a new group depends on the data that happens to be in memory.

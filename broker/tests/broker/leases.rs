@@ -17,7 +17,7 @@ async fn ten(rig: &Rig) {
 }
 
 fn by_id<'a>(got: &'a [Got], id: &str) -> &'a Got {
-    got.iter().find(|got| got.id() == id).expect("it was delivered")
+    got.iter().find(|got| got.id() == id).expect("the message was delivered")
 }
 
 /// A shortened lease can be acknowledged with either handle. That message never returns, while the
@@ -61,7 +61,7 @@ async fn a_handle_of_a_past_delivery_is_refused() {
     assert_eq!(
         rig.change("g", "t", &first.handle, 10_000).await,
         Err(response::NO_MESSAGE),
-        "its time is over"
+        "the lease has expired"
     );
     let second = rig.pop("g", "t", 1, 10_000).await.remove(0);
     assert_eq!(second.id(), first.id());
@@ -140,7 +140,7 @@ async fn tags_are_compared_by_string() {
     assert_eq!(ids, ["1", "3", "4"]);
     assert!(
         rig.pop("g", "t", 32, 10_000).await.is_empty(),
-        "what was filtered out is done for this group"
+        "filtered messages are done for this group"
     );
 }
 
@@ -275,9 +275,5 @@ async fn a_poll_keeps_its_timeout_when_the_wall_clock_jumps() {
         rig.clock.step(HOUR);
         rig.send("t", "new").await;
     });
-    assert_eq!(
-        rig.got(&answer)[0].id(),
-        "new",
-        "it did not end because the date went on by an hour"
-    );
+    assert_eq!(rig.got(&answer)[0].id(), "new", "the clock step must not end the poll");
 }

@@ -45,7 +45,7 @@ async fn one_group_comes_in_order_through_twenty_cold_starts() {
         assert_eq!(ids(&batch), all[done.len()..(done.len() + 7).min(100)], "start {start}");
         assert!(
             rig.pop("g", "t", 32, 10_000).await.is_empty(),
-            "nothing while an earlier one is held"
+            "no delivery while an earlier message is leased"
         );
         for got in batch.iter().take(5) {
             assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS);
@@ -61,13 +61,13 @@ async fn one_group_comes_in_order_through_twenty_cold_starts() {
 
 /// A client leases three messages for 10 s, extends the first to 20 s, and polls again at 12 s.
 #[tokio::test]
-async fn extending_the_first_keeps_the_later_ones_back() {
+async fn extending_the_first_lease_blocks_later_messages() {
     let mut rig = rig(1).await;
     for id in ["1", "2", "3"] {
         rig.send_in_group("t", id, "orders").await;
     }
     let first = rig.pop("g", "t", 3, 10_000).await;
-    rig.change("g", "t", &first[0].handle, 20_000).await.expect("it is held");
+    rig.change("g", "t", &first[0].handle, 20_000).await.expect("the message is leased");
     rig.clock.advance(12_000);
     assert!(rig.pop("g", "t", 3, 10_000).await.is_empty());
     rig = rig.reopen();
@@ -93,7 +93,7 @@ async fn the_retry_of_a_head_blocks_its_group_only() {
     for retry in 1..=3 {
         let head = rig.pop("g", "t", 1, 10_000).await.remove(0);
         assert_eq!((head.id(), head.attempt()), ("slow0".to_owned(), retry));
-        rig.change("g", "t", &head.handle, 60_000).await.expect("it is held");
+        rig.change("g", "t", &head.handle, 60_000).await.expect("a live lease");
         for _ in 0..2 {
             let next = rig.pop("g", "t", 1, 10_000).await.remove(0);
             assert_eq!(rig.ack("g", "t", &next.handle).await, response::SUCCESS);
@@ -160,6 +160,6 @@ async fn a_repeated_receive_gets_the_same_batch() {
             assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS);
         }
         let next = got(&rig.pop_raw(ask(&rig, "attempt-2")).await);
-        assert_eq!(ids(&next), ["3"], "what was acknowledged does not come again");
+        assert_eq!(ids(&next), ["3"], "acknowledged messages are not redelivered");
     }
 }

@@ -28,7 +28,7 @@ fn assert_second_attempt(rig: &Rig, answer: &Command) {
 }
 
 #[tokio::test]
-async fn a_long_poll_is_answered_when_a_lease_ends_by_itself() {
+async fn a_long_poll_is_answered_when_a_lease_expires() {
     let rig = Rig::new();
     one_message(&rig).await;
     assert_eq!(rig.pop("g", "t", 1, 300).await.len(), 1);
@@ -41,7 +41,7 @@ async fn a_long_poll_is_answered_when_a_lease_ends_by_itself() {
 }
 
 #[tokio::test]
-async fn a_long_poll_is_answered_when_a_lease_that_was_shortened_ends() {
+async fn a_long_poll_is_answered_when_a_shortened_lease_expires() {
     let rig = Rig::new();
     one_message(&rig).await;
     let held = rig.pop("g", "t", 1, 3_600_000).await.remove(0);
@@ -57,7 +57,7 @@ async fn a_long_poll_is_answered_when_a_lease_that_was_shortened_ends() {
 }
 
 #[tokio::test]
-async fn a_poll_of_one_queue_is_woken_although_another_queue_had_an_end_before() {
+async fn a_poll_of_one_queue_is_woken_despite_an_earlier_deadline_in_another() {
     let rig = Rig::new();
     rig.topic("t", 2).await;
     rig.group("g").await;
@@ -85,14 +85,14 @@ async fn a_poll_of_one_queue_is_woken_although_another_queue_had_an_end_before()
     tokio::select! {
         biased;
         answer = rig.woken(of_queue(1, POLL_MS, 10_000)) => assert_second_attempt(&rig, &answer),
-        _answer = stays => panic!("its message is held for an hour"),
+        _answer = stays => panic!("the queue's message is leased for an hour"),
         () = changes => {}
     }
 }
 
 /// The poll began when the topic had one queue.
 #[tokio::test]
-async fn a_poll_that_waits_gets_a_message_of_a_queue_that_was_added_meanwhile() {
+async fn a_waiting_poll_gets_a_message_from_a_newly_added_queue() {
     let rig = Rig::new();
     rig.topic("t", 1).await;
     rig.group("g").await;
@@ -207,7 +207,7 @@ async fn waiting_notifications_count_towards_the_limit_and_excess_is_rejected() 
             assert_eq!(
                 told(&rig.call(notification(-1, 0)).await),
                 (false, Some(false)),
-                "who does not wait may ask"
+                "a request that does not wait is accepted"
             );
             rig.send("t", "a").await;
             rig.send("t", "b").await;
@@ -226,7 +226,7 @@ async fn waiting_notifications_count_towards_the_limit_and_excess_is_rejected() 
         assert_eq!(
             rig.poll("h", "t", 1).await.code,
             response::POLLING_FULL,
-            "the limit is the whole broker's"
+            "the limit applies to the whole broker"
         );
         rig.send("t", "a").await;
     });

@@ -93,7 +93,7 @@ async fn an_id_narrows_the_search_by_its_time() {
 }
 
 #[tokio::test]
-async fn the_brokers_id_reports_where_a_message_lies() {
+async fn the_brokers_message_id_contains_the_log_position() {
     let rig = rig().await;
     let ids = [send(&rig, "a", "k", &[]).await, send(&rig, "b", "k", &[]).await];
     for (id, name) in ids.iter().zip(["a", "b"]) {
@@ -113,7 +113,7 @@ async fn the_brokers_id_reports_where_a_message_lies() {
 
 /// A deleted message is found neither by position nor under a new topic of the same name.
 #[tokio::test]
-async fn a_topic_that_is_made_again_shows_nothing_of_the_old_one() {
+async fn a_recreated_topic_shows_no_old_messages() {
     let rig = rig().await;
     let id = send(&rig, "a", "k", &[]).await;
     let position = waybill_protocol::message::offset_of_msg_id(&id).unwrap();
@@ -158,7 +158,7 @@ async fn a_search_is_bounded_and_can_be_resumed() {
     }
     let first = rig.broker.core().query(&for_key("rare")).await.unwrap();
     assert_eq!((first.matches.len(), first.looked_at), (0, limits::QUERY_SCAN_MAX));
-    let cut_at = first.cut_at.expect("it was cut");
+    let cut_at = first.cut_at.expect("the search reached its limit");
     let rest =
         rig.broker.core().query(&Query { until_ms: cut_at, ..for_key("rare") }).await.unwrap();
     assert_eq!((rest.matches.len(), rest.cut_at), (1, None));
@@ -193,7 +193,7 @@ async fn a_message_is_described_through_its_life() {
     assert_eq!(
         (&message["storeTimestamp"], &message["groups"]),
         (&json!(START_MS), &json!([])),
-        "nobody reads it"
+        "no group reads the topic"
     );
     assert!(rig.pop("g", "t", 1, 1_000).await.len() == 1);
     assert_eq!(state(&rig).await, "Inflight");
@@ -229,7 +229,7 @@ async fn a_message_is_described_through_its_life() {
 
 /// Delayed and half messages are found before they are in any queue.
 #[tokio::test]
-async fn what_waits_is_described_too() {
+async fn parked_messages_are_described_too() {
     let rig = rig().await;
     let due = START_MS + 60_000;
     send(&rig, "later", "k", &[(properties::TIMER_DELIVER_MS, &due.to_string())]).await;
@@ -237,7 +237,7 @@ async fn what_waits_is_described_too() {
     let message = &described["messages"][0];
     assert_eq!((&message["state"], &message["due"]), (&json!("Timing"), &json!(due)));
     assert!(message["offset"].is_null(), "{message}");
-    assert_eq!(found(&rig, &for_id("later")).await, [""; 0], "a query finds what is in a queue");
+    assert_eq!(found(&rig, &for_id("later")).await, [""; 0], "a query finds only queued messages");
     // Add many messages of another topic that are due earlier.
     rig.topic("noise", 1).await;
     let sooner = format!("{}\u{1}{}", properties::TIMER_DELIVER_MS, START_MS + 1);

@@ -37,14 +37,14 @@ fn send_to(queue: i32, id: &str) -> Command {
 }
 
 fn says(refusal: &Result<(), String>, words: &[&str]) {
-    let refusal = refusal.as_ref().expect_err("it would hide messages");
+    let refusal = refusal.as_ref().expect_err("the change would hide messages");
     for word in words {
         assert!(refusal.contains(word), "{word:?} is missing: {refusal}");
     }
 }
 
 #[tokio::test]
-async fn a_queue_that_holds_unread_messages_cannot_be_taken_away() {
+async fn a_queue_with_unread_messages_cannot_be_removed() {
     let rig = Rig::new();
     rig.topic("t", 4).await;
     rig.group("g").await;
@@ -78,7 +78,7 @@ async fn a_queue_that_holds_unread_messages_cannot_be_taken_away() {
     assert_eq!(ids, ["a", "c"], "nothing was hidden meanwhile");
     let last = again.iter().find(|got| got.id() == "c").unwrap();
     assert_eq!(rig.ack("g", "t", &last.handle).await, response::SUCCESS);
-    assert_eq!(set_queues(&rig, 1, 1).await, Ok(()), "what is left is in queue 0");
+    assert_eq!(set_queues(&rig, 1, 1).await, Ok(()), "the remaining messages are in queue 0");
     assert_eq!(queues(&rig, "t").await, (1, 1));
     assert_eq!(rig.call(send_to(3, "d")).await.code, response::INVALID_PARAMETER);
 }
@@ -103,18 +103,18 @@ async fn every_group_that_reads_the_topic_counts() {
 }
 
 #[tokio::test]
-async fn queues_that_are_written_to_go_on_being_read() {
+async fn writable_queues_stay_readable() {
     let rig = Rig::new();
     rig.topic("t", 4).await;
     says(&set_queues(&rig, 2, 4).await, &["writeQueueNums 4", "Lower writeQueueNums to 2 first"]);
-    assert_eq!(set_queues(&rig, 2, 2).await, Ok(()), "empty queues can go");
+    assert_eq!(set_queues(&rig, 2, 2).await, Ok(()), "empty queues can be removed");
     assert_eq!(set_queues(&rig, 8, 8).await, Ok(()));
     rig.ok(send_to(7, "a")).await;
 }
 
 /// Sends race with the change: every accepted message is readable before its queue is removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_send_slips_into_a_queue_that_goes_away() {
+async fn no_send_slips_into_a_queue_during_its_removal() {
     let rig =
         Arc::new(Rig::with(|config| config.flush_disk_type = waybill_broker::FlushDiskType::Async));
     rig.group("g").await;

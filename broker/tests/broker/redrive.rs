@@ -94,7 +94,7 @@ async fn a_redriven_message_equals_the_original() {
 
 /// Other groups that read the topic do not receive the message again.
 #[tokio::test]
-async fn only_the_group_that_gave_up_gets_it() {
+async fn only_the_dead_lettering_group_gets_a_redriven_message() {
     let rig = dead(&["a", "b"]).await;
     rig.group("other").await;
     assert_eq!(rig.drain_ids("other", "t").await, ["a", "b"]);
@@ -104,7 +104,7 @@ async fn only_the_group_that_gave_up_gets_it() {
     assert_eq!(
         rig.drain_ids("late", "t").await,
         ["a", "b"],
-        "what was sent, and nothing that was redriven"
+        "only the originals, no redriven messages"
     );
     assert_eq!(rig.drain_ids("g", "t").await, ["a", "b"]);
 }
@@ -138,9 +138,9 @@ async fn redrive_selects_by_id_count_or_time() {
     assert_eq!(all, ["a", "b", "d", "e"]);
     let until = rest["now"].to_string();
     die(&rig, 5).await;
-    assert_eq!(letters(&rig).await, 5, "they died again");
+    assert_eq!(letters(&rig).await, 5, "the messages were dead-lettered again");
     let again = ask(&rig, &[("storedUntil", &until)], &[]).await;
-    assert_eq!(again["moved"], json!([]), "those that died since are another matter");
+    assert_eq!(again["moved"], json!([]), "newer dead letters are not selected");
     assert_eq!(ids(&ask(&rig, &[], &[]).await, "moved").len(), 5);
     assert_eq!(rig.drain_ids("g", "t").await, ["a", "b", "c", "d", "e"]);
 }
@@ -186,17 +186,17 @@ async fn a_message_that_cannot_be_redriven_is_reported_and_kept() {
     assert_eq!((&answer["moved"], ids(&answer, "refused")), (&json!([]), vec!["a".to_owned()]));
     let reason = answer["refused"][0]["refused"].as_str().unwrap();
     assert!(reason.contains("no topic t"), "{reason}");
-    assert_eq!(letters(&rig).await, 1, "it is still there");
+    assert_eq!(letters(&rig).await, 1, "the dead letter is kept");
     rig.topic("t", 1).await;
     assert_eq!(
         ids(&ask(&rig, &[], &[]).await, "moved"),
         ["a"],
-        "and goes back once its topic is there again"
+        "the redrive works once the topic exists again"
     );
 }
 
 #[tokio::test]
-async fn messages_of_a_group_go_back_to_their_queue_in_order() {
+async fn a_message_group_is_redriven_to_its_queue_in_order() {
     let rig = Rig::new();
     rig.topic("t", 4).await;
     let group = |retries| SubscriptionGroupConfig {
@@ -253,6 +253,6 @@ async fn wrong_requests_are_refused() {
     assert_eq!(
         ask(&rig, &[("consumerGroup", "h")], &[]).await["moved"],
         json!([]),
-        "it has no dead letters"
+        "the group has no dead letters"
     );
 }

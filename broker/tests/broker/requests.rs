@@ -26,7 +26,7 @@ use waybill_protocol::remoting::{
 
 /// Remoting clients keep the receipt handle in a property, and some resend the message with it.
 #[tokio::test]
-async fn a_message_that_is_sent_on_does_not_carry_the_handle_of_its_delivery() {
+async fn a_resent_message_loses_its_receipt_handle() {
     let rig = Rig::new();
     rig.topic("t", 1).await;
     rig.group("g").await;
@@ -88,7 +88,7 @@ async fn a_batch_of_messages_is_contiguous_in_one_queue() {
 }
 
 #[tokio::test]
-async fn what_is_too_large_or_empty_is_refused_and_not_stored() {
+async fn oversized_and_empty_messages_are_rejected_and_not_stored() {
     let rig = Rig::new();
     rig.topic("t", 1).await;
     rig.group("g").await;
@@ -185,7 +185,7 @@ async fn topics_and_groups_are_created_on_first_use_only_if_enabled() {
     assert_eq!(
         rig.call(described()).await.code,
         response::TOPIC_NOT_EXIST,
-        "who asks for a route may have misspelled it"
+        "a route query may have a misspelled name"
     );
     let of_proxies = GetTopicConfigRequestHeader { lo: Some(true), ..header.clone() };
     let to_be: TopicConfig = rig
@@ -195,11 +195,7 @@ async fn topics_and_groups_are_created_on_first_use_only_if_enabled() {
         .unwrap();
     assert_eq!(to_be.attributes.get("message.type").map(String::as_str), Some("MIXED"));
     let nothing_yet = rig.pop_raw(rig.pop_command("new-group", "fresh", 1, 10_000)).await;
-    assert_eq!(
-        nothing_yet.code,
-        response::POLLING_TIMEOUT,
-        "a topic without messages, to who receives"
-    );
+    assert_eq!(nothing_yet.code, response::POLLING_TIMEOUT, "a consumer sees an empty topic");
     assert_eq!(
         rig.call(described()).await.code,
         response::TOPIC_NOT_EXIST,
@@ -213,7 +209,7 @@ async fn topics_and_groups_are_created_on_first_use_only_if_enabled() {
     assert_eq!(
         rig.call(route("%DLQ%g")).await.code,
         response::TOPIC_NOT_EXIST,
-        "only the broker makes those"
+        "only the broker creates such topics"
     );
 }
 
@@ -243,7 +239,7 @@ async fn group_settings_are_kept_over_a_restart() {
 }
 
 #[tokio::test]
-async fn clients_are_known_from_their_heartbeat_to_their_leave() {
+async fn clients_are_known_from_their_heartbeat_until_they_unregister() {
     let rig = Rig::new();
     let consumers = |group: &str| {
         let header = GetConsumerListByGroupRequestHeader { consumer_group: group.into() };
@@ -372,8 +368,8 @@ async fn a_notification_reports_messages_without_leasing_them() {
     assert!(!has(rig.ok(notification("t")).await));
     rig.send("t", "m").await;
     assert!(has(rig.ok(notification("t")).await));
-    assert_eq!(rig.pop("g", "t", 1, 60_000).await.len(), 1, "it was not taken");
-    assert!(!has(rig.ok(notification("t")).await), "nor is one that is leased told of");
+    assert_eq!(rig.pop("g", "t", 1, 60_000).await.len(), 1, "the notification leased nothing");
+    assert!(!has(rig.ok(notification("t")).await), "a leased message is not reported");
     assert_eq!(rig.call(notification("absent")).await.code, response::TOPIC_NOT_EXIST);
 }
 
@@ -399,7 +395,9 @@ async fn a_missing_store_is_not_replaced_by_an_empty_one() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), failed).await.expect("it is noticed");
+    tokio::time::timeout(Duration::from_secs(20), failed)
+        .await
+        .expect("the missing store is noticed");
     // Wait longer than the retry interval.
     tokio::time::sleep(Duration::from_millis(2_500)).await;
     assert!(rig.broker.ready().is_err());
@@ -410,7 +408,7 @@ async fn a_missing_store_is_not_replaced_by_an_empty_one() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), back).await.expect("it is there again");
+    tokio::time::timeout(Duration::from_secs(20), back).await.expect("the store is back");
     rig.group("g").await;
     assert_eq!(rig.pop("g", "t", 32, 10_000).await.len(), 1, "and nothing is lost");
     house.abort();

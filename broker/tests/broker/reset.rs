@@ -84,7 +84,7 @@ async fn a_reset_survives_a_restart_also_of_a_group_that_never_read() {
     let rig = rig.reopen();
     assert_eq!(taken(&rig).await, ["m4"]);
     rig.clock.advance(60_000);
-    assert_eq!(taken(&rig).await, ["m4"], "no lease of before the reset came back");
+    assert_eq!(taken(&rig).await, ["m4"], "no earlier lease came back");
 }
 
 /// As documented, leased messages after the new offset are redelivered, those before it are done,

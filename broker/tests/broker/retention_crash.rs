@@ -77,11 +77,11 @@ async fn crashes_while_messages_are_dropped_break_no_invariant() {
             assert!(held.is_some());
         }
         if cycle == CYCLES / 2 + 5 {
-            let got: Got = held.take().expect("it is held");
+            let got: Got = held.take().expect("the message is leased");
             assert_eq!(
                 ack_over(&client, "holder", "t", &got.handle).await,
                 Some(response::SUCCESS),
-                "what is held stays"
+                "a leased message is kept"
             );
         }
         broker.kill();
@@ -153,7 +153,7 @@ async fn send_many(client: Client, name: String, seen: Arc<Mutex<Seen>>) {
         let mut seen = seen.lock();
         if !seen.offsets.entry(at.queue_id).or_default().insert(at.queue_offset) {
             seen.wrong.push(format!(
-                "offset {} of queue {} was given out twice",
+                "offset {} of queue {} was assigned twice",
                 at.queue_offset, at.queue_id
             ));
         }
@@ -169,8 +169,7 @@ async fn consume_without_end(client: Client, seen: Arc<Mutex<Seen>>) {
             seen.deliveries += got.len() as u64;
             let again: Vec<_> =
                 got.iter().map(Got::id).filter(|id| seen.acked.contains(id)).collect();
-            seen.wrong
-                .extend(again.iter().map(|id| format!("{id} was acknowledged and comes again")));
+            seen.wrong.extend(again.iter().map(|id| format!("{id} was redelivered after its ack")));
         }
         for (n, got) in got.iter().enumerate() {
             if n % 4 == 3 {

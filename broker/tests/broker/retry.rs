@@ -53,7 +53,7 @@ async fn the_only_dead_letter(rig: &Rig) -> Got {
 /// An unordered group follows the documented schedule: 16 retries after 10 s, 30 s, 1 min … 2 h,
 /// never early, then a dead letter after the 17th delivery. The broker restarts in every wait.
 #[tokio::test]
-async fn the_ladder_of_sixteen_steps() {
+async fn sixteen_retries_follow_the_default_schedule() {
     let config = group(16);
     let schedule = RetrySchedule::of(&config);
     let mut rig = rig(config).await;
@@ -64,12 +64,12 @@ async fn the_ladder_of_sixteen_steps() {
     for failures in 1..=16 {
         let delay = schedule.delay_ms(failures);
         waited_s.push(delay / 1_000);
-        rig.change("g", "t", &now.handle, delay).await.expect("it is held");
+        rig.change("g", "t", &now.handle, delay).await.expect("the message is leased");
         rig = rig.reopen();
         rig.clock.advance(delay - 1);
         assert!(one(&rig).await.is_none(), "early after failure {failures}");
         rig.clock.advance(1);
-        now = one(&rig).await.expect("it is back");
+        now = one(&rig).await.expect("the message is redelivered");
         assert_eq!(
             (identity(&now), now.attempt()),
             (identity(&first), i32::try_from(failures).unwrap() + 1)
@@ -79,7 +79,7 @@ async fn the_ladder_of_sixteen_steps() {
         waited_s,
         [10, 30, 60, 120, 180, 240, 300, 360, 420, 480, 540, 600, 1_200, 1_800, 3_600, 7_200]
     );
-    rig.change("g", "t", &now.handle, schedule.delay_ms(17)).await.expect("it is held");
+    rig.change("g", "t", &now.handle, schedule.delay_ms(17)).await.expect("a live lease");
     rig.clock.advance(schedule.delay_ms(17));
     assert!(one(&rig).await.is_none());
     assert_eq!(the_only_dead_letter(&rig).await.id(), "m");
@@ -120,7 +120,7 @@ async fn pass(rig: &Rig, seconds: i64) {
 async fn fail(rig: &Rig, got: &Got, how: Failure) {
     match how {
         Failure::Answer => {
-            rig.change("g", "t", &got.handle, 10_000).await.expect("it is held");
+            rig.change("g", "t", &got.handle, 10_000).await.expect("a live lease");
             rig.clock.advance(10_000);
         }
         Failure::TimeOut => {
@@ -129,13 +129,13 @@ async fn fail(rig: &Rig, got: &Got, how: Failure) {
         Failure::DeadClient => {
             vouch(rig, &["client-1"], &[]).await;
             // The sidecar renews its client's leases, so the deadline plays no part here.
-            rig.change("g", "t", &got.handle, 3_600_000).await.expect("it is held");
+            rig.change("g", "t", &got.handle, 3_600_000).await.expect("a live lease");
             vouch(rig, &[], &["client-1"]).await;
-            rig.change("g", "t", &got.handle, 0).await.expect("the sidecar gives it back");
+            rig.change("g", "t", &got.handle, 0).await.expect("the sidecar releases the lease");
         }
         Failure::DeadSidecar => {
             vouch(rig, &["client-1"], &[]).await;
-            rig.change("g", "t", &got.handle, 3_600_000).await.expect("it is held");
+            rig.change("g", "t", &got.handle, 3_600_000).await.expect("a live lease");
             pass(rig, 31).await;
         }
     }
@@ -183,7 +183,7 @@ async fn end_last_attempts(rig: &Rig) {
 /// Dead-lettering needs no poll and survives a restart. A ten-minute retry delay on the last
 /// failure does not postpone it.
 #[tokio::test]
-async fn a_dead_letter_is_there_at_once_whether_anybody_polls_or_not() {
+async fn dead_lettering_is_prompt_and_needs_no_poll() {
     use Failure::{Answer, DeadClient, DeadSidecar, TimeOut};
     for (how, restart) in [Answer, TimeOut, DeadClient, DeadSidecar]
         .into_iter()
@@ -194,7 +194,7 @@ async fn a_dead_letter_is_there_at_once_whether_anybody_polls_or_not() {
         fail(&rig, &one(&rig).await.expect("a message"), TimeOut).await;
         let got = one(&rig).await.expect("its last attempt");
         end_last_attempts(&rig).await;
-        assert_eq!(rig.broker.core().dead_letters("g"), 0, "{how:?}: it is held");
+        assert_eq!(rig.broker.core().dead_letters("g"), 0, "{how:?}: the message is leased");
         match how {
             Answer => {
                 let mut command = Command::request(request::CHANGE_MESSAGE_INVISIBLETIME);
@@ -282,7 +282,7 @@ fn send_back(got: &Got, delay_level: i32, handle: bool) -> Command {
 /// With a receipt handle, the original message is redelivered: after the group's retry delay for
 /// level 0, or else after the level's delay. At the consumer's retry limit it is dead-lettered.
 #[tokio::test]
-async fn what_is_sent_back_with_its_handle_comes_again_after_its_level() {
+async fn a_send_back_with_a_handle_redelivers_after_the_levels_delay() {
     let rig = rig(group(16)).await;
     rig.send("t", "m").await;
     for (attempt, level, seconds) in [(1, 0, 10), (2, 5, 60), (3, 99, 7_200)] {
@@ -300,13 +300,13 @@ async fn what_is_sent_back_with_its_handle_comes_again_after_its_level() {
     rig.ok(send_back(&got, 1, true)).await;
     assert!(
         rig.pop("undertaker", "%DLQ%g", 32, LEASE_MS).await.is_empty(),
-        "what is done already is not done again"
+        "a finished message is not sent back again"
     );
 }
 
 /// 4.x consumers have no handles, so a copy with the attempt count goes to the group's retry topic.
 #[tokio::test]
-async fn what_is_sent_back_without_a_handle_comes_again_in_the_retry_topic() {
+async fn a_send_back_without_a_handle_goes_to_the_retry_topic() {
     let rig = rig(group(16)).await;
     rig.send_tagged("t", "m", "tag").await;
     let first = one(&rig).await.expect("a message");
@@ -340,7 +340,7 @@ async fn what_is_sent_back_without_a_handle_comes_again_in_the_retry_topic() {
 
 /// An undelivered message cannot be sent back, whatever position the client names.
 #[tokio::test]
-async fn what_was_not_delivered_cannot_be_sent_back() {
+async fn an_undelivered_message_cannot_be_sent_back() {
     let rig = rig(group(16)).await;
     let mut later =
         SendMessageRequestHeader::decode_v2(&Rig::send_command("t", "m", None, "m").ext).unwrap();
@@ -371,7 +371,7 @@ async fn what_was_not_delivered_cannot_be_sent_back() {
 /// Knowing a log position grants no access. A group cannot copy messages of another topic, messages
 /// it has not reached, or messages that never entered a queue.
 #[tokio::test]
-async fn what_the_group_cannot_have_received_cannot_be_sent_back() {
+async fn a_group_cannot_send_back_messages_beyond_its_reach() {
     let rig = rig(group(16)).await;
     rig.topic("secret", 1).await;
     rig.group("h").await;
@@ -432,7 +432,7 @@ async fn what_the_group_cannot_have_received_cannot_be_sent_back() {
 
 /// A hundred messages are released with a delay of 3 s, then back off for 1 s, 5 s and 10 s.
 #[tokio::test]
-async fn what_is_put_back_comes_when_it_was_asked_for_and_as_it_was() {
+async fn released_messages_return_unchanged_after_their_delay() {
     let rig = rig(group(16)).await;
     for n in 0..100 {
         rig.send_tagged("t", &format!("m{n:03}"), "tag").await;
@@ -454,7 +454,7 @@ async fn what_is_put_back_comes_when_it_was_asked_for_and_as_it_was() {
     let mut held = first.clone();
     for (delay, attempt) in [(3_000, 2), (1_000, 3), (5_000, 4), (10_000, 5)] {
         for got in &held {
-            rig.change("g", "t", &got.handle, delay).await.expect("it is held");
+            rig.change("g", "t", &got.handle, delay).await.expect("a live lease");
         }
         rig.clock.advance(delay - 1);
         assert!(all(attempt).await.is_empty(), "early");
@@ -474,23 +474,23 @@ async fn a_change_counts_from_the_call_and_ends_with_the_delivery() {
     rig.send("t", "m").await;
     let got = one(&rig).await.expect("a message");
     rig.clock.advance(20_000);
-    let got = rig.change("g", "t", &got.handle, 15_000).await.expect("it is held");
+    let got = rig.change("g", "t", &got.handle, 15_000).await.expect("a live lease");
     rig.clock.advance(14_999);
-    assert!(one(&rig).await.is_none(), "later than the first end");
-    let got = rig.change("g", "t", &got, 60_000).await.expect("it is held");
-    rig.change("g", "t", &got, 1).await.expect("it is held");
+    assert!(one(&rig).await.is_none(), "later than the first deadline");
+    let got = rig.change("g", "t", &got, 60_000).await.expect("a live lease");
+    rig.change("g", "t", &got, 1).await.expect("a live lease");
     rig.clock.advance(1);
     assert_eq!(
         rig.change("g", "t", &got, 60_000).await,
         Err(response::NO_MESSAGE),
-        "its time is over"
+        "the lease has expired"
     );
     let again = one(&rig).await.expect("at once");
     assert_eq!(rig.ack("g", "t", &again.handle).await, response::SUCCESS);
     assert_eq!(
         rig.change("g", "t", &again.handle, 60_000).await,
         Err(response::NO_MESSAGE),
-        "it is done"
+        "the message is done"
     );
 }
 
@@ -503,7 +503,7 @@ async fn redelivery_waits_for_no_other_message() {
     }
     let got = rig.pop("g", "t", 5, 3_600_000).await;
     for (at, seconds) in [(2, 20), (4, 10), (3, 40)] {
-        rig.change("g", "t", &got[at].handle, seconds * 1_000).await.expect("it is held");
+        rig.change("g", "t", &got[at].handle, seconds * 1_000).await.expect("a live lease");
     }
     rig.ack("g", "t", &got[1].handle).await;
     for (seconds, id) in [(10, "m4"), (10, "m2"), (20, "m3")] {
@@ -517,7 +517,7 @@ async fn redelivery_waits_for_no_other_message() {
 
 /// A plain remoting producer may omit the id. The dead letter then names the message by position.
 #[tokio::test]
-async fn a_dead_letter_of_a_message_without_an_id_names_its_place() {
+async fn a_dead_letter_of_a_message_without_an_id_names_its_position() {
     let rig = rig(group(0)).await;
     let plain = Rig::send_command("t", "", None, "body");
     let mut header = SendMessageRequestHeader::decode_v2(&plain.ext).unwrap();

@@ -69,7 +69,7 @@ async fn as_far_as_it_gets() {
 }
 
 async fn in_time<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(LIMIT, work).await.expect("it ends when the disk does its work")
+    tokio::time::timeout(LIMIT, work).await.expect("the request ends once the disk syncs")
 }
 
 #[tokio::test]
@@ -89,10 +89,7 @@ async fn a_lease_renewed_in_time_is_not_redelivered_however_slow_the_sync() {
         })
         .collect();
     as_far_as_it_gets().await;
-    assert!(
-        renewals.iter().all(|renewal| !renewal.is_finished()),
-        "no answer before it is on the disk"
-    );
+    assert!(renewals.iter().all(|renewal| !renewal.is_finished()), "no response before the sync");
 
     // The original deadlines pass, and another consumer polls.
     rig.clock.advance(30_000);
@@ -104,12 +101,12 @@ async fn a_lease_renewed_in_time_is_not_redelivered_however_slow_the_sync() {
     disk.hold(false);
     let renewed: Vec<_> =
         in_time(join_all(renewals)).await.into_iter().map(Result::unwrap).collect();
-    assert!(in_time(other).await.unwrap().is_empty(), "given to another");
+    assert!(in_time(other).await.unwrap().is_empty(), "delivered to another consumer");
     let after = rig.broker.core().store().stats();
     assert_eq!(after.records - before.records, 20);
     assert!(
         after.syncs - before.syncs <= 3,
-        "what waits for the disk goes together: {} syncs",
+        "waiting writes share a sync: {} syncs",
         after.syncs - before.syncs
     );
     for handle in renewed {
@@ -119,7 +116,7 @@ async fn a_lease_renewed_in_time_is_not_redelivered_however_slow_the_sync() {
 }
 
 #[tokio::test]
-async fn what_waits_is_bounded_and_what_was_answered_is_there_afterwards() {
+async fn pending_writes_are_bounded_and_confirmed_ones_are_durable() {
     let (rig, disk) = rig_with(0).await;
     disk.hold(true);
     let body = "x".repeat(1_000);
@@ -142,7 +139,7 @@ async fn what_waits_is_bounded_and_what_was_answered_is_there_afterwards() {
     assert_eq!(busy.len(), refused);
     assert!(
         busy.iter().all(|n| answers[*n].code == response::SYSTEM_BUSY),
-        "a code that clients try again"
+        "a code that clients retry"
     );
     assert!(!stored.is_empty());
     let stored: Vec<_> = stored.into_iter().map(|n| format!("s{n:03}")).collect();
@@ -150,7 +147,7 @@ async fn what_waits_is_bounded_and_what_was_answered_is_there_afterwards() {
     rig.send("t", "after").await;
 
     // A crash shows that every response was backed by the disk.
-    let rig = Arc::try_unwrap(rig).unwrap_or_else(|_| panic!("nobody asks any more")).reopen();
+    let rig = Arc::try_unwrap(rig).unwrap_or_else(|_| panic!("no request is pending")).reopen();
     rig.group("another").await;
     let mut all = stored;
     all.insert(0, "after".to_owned());
@@ -158,7 +155,7 @@ async fn what_waits_is_bounded_and_what_was_answered_is_there_afterwards() {
 }
 
 #[tokio::test]
-async fn an_answer_that_nobody_waited_for_counts_all_the_same() {
+async fn a_request_takes_effect_even_if_its_caller_timed_out() {
     let (rig, disk) = rig_with(3).await;
     let held = rig.pop("g", "t", 3, LEASE_MS).await;
     disk.hold(true);
@@ -182,7 +179,7 @@ async fn an_answer_that_nobody_waited_for_counts_all_the_same() {
     as_far_as_it_gets().await;
     for asked in given_up {
         asked.abort();
-        assert!(asked.await.unwrap_err().is_cancelled(), "it was still waiting");
+        assert!(asked.await.unwrap_err().is_cancelled(), "the request was still waiting");
     }
     disk.hold(false);
     // A later send proves that the earlier writes are durable. A repeated ack then succeeds.
@@ -192,7 +189,11 @@ async fn an_answer_that_nobody_waited_for_counts_all_the_same() {
     let mut came: Vec<_> =
         rig.pop("g", "t", 10, LEASE_MS).await.iter().map(crate::support::Got::id).collect();
     came.sort();
-    assert_eq!(came, ["later", "m002", "sent"], "not what was acknowledged, nor what was renewed");
+    assert_eq!(
+        came,
+        ["later", "m002", "sent"],
+        "acknowledged and renewed messages are not redelivered"
+    );
 }
 
 #[tokio::test]

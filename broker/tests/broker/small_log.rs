@@ -152,11 +152,7 @@ async fn many_leases_are_forgotten_in_more_than_one_step() {
     let got = rig.pop("g", "t", 1, 3_600_000).await.remove(0);
     assert_eq!((got.message.queue_offset, got.attempt()), (0, 1));
     let rig = rig.reopen();
-    assert_eq!(
-        (lag_and_held(&rig), leases(&rig)),
-        ((6_000, 1), 1),
-        "the new lease is none of those"
-    );
+    assert_eq!((lag_and_held(&rig), leases(&rig)), ((6_000, 1), 1), "the new lease is kept");
     let mut delete = Command::request(request::DELETE_SUBSCRIPTIONGROUP);
     delete.ext.set("groupName", "g");
     rig.ok(delete).await;
@@ -166,7 +162,7 @@ async fn many_leases_are_forgotten_in_more_than_one_step() {
 
 /// A reset is atomic wherever a crash cuts the log: the next start completes a partial one.
 #[tokio::test]
-async fn a_reset_in_steps_is_whole_after_a_crash() {
+async fn a_reset_in_steps_is_atomic_across_a_crash() {
     let rig = with_many_leases().await;
     let core = rig.broker.core();
     let before = core.store().stats().log_end;

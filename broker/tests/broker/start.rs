@@ -37,7 +37,7 @@ async fn a_start_with_a_full_tail_and_a_hundred_thousand_leases_is_quick() {
     let mut held = 0;
     while held < LEASES {
         let got = rig.pop("g", "t", 32, 3_600_000).await.len();
-        assert!(got > 0, "only {held} could be had");
+        assert!(got > 0, "only {held} messages could be leased");
         held += got;
     }
     let tail = || {
@@ -72,10 +72,10 @@ async fn a_start_with_a_full_tail_and_a_hundred_thousand_leases_is_quick() {
     let rig = Rig { broker, dir: Arc::new(copy), ..rig };
     let counts = rig.broker.core().group_counts();
     assert_eq!(counts.len(), 1);
-    assert_eq!(counts[0].2.in_flight, LEASES as u64, "all of them are held");
+    assert_eq!(counts[0].2.in_flight, LEASES as u64, "all leases survived");
     assert_eq!(rig.broker.core().bounds("t", 0).unwrap(), sent);
     let next = rig.pop("g", "t", 1, 10_000).await;
-    assert_eq!(next[0].message.body.len(), 32 << 10, "the first that nobody holds");
+    assert_eq!(next[0].message.body.len(), 32 << 10, "the first message without a lease");
 }
 
 async fn send_batch(rig: &Rig, number: usize, messages: usize, body: usize) {

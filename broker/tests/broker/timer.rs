@@ -105,7 +105,7 @@ impl Model {
                 if !self.recalling.is_empty() {
                     let key = self.recalling.remove(which % self.recalling.len());
                     if ok {
-                        self.store.remove(&key).expect("nobody else takes what is being recalled");
+                        self.store.remove(&key).expect("a message being recalled is not delivered");
                         self.recalled.insert(key.1);
                     }
                     self.timer.recalled(key.1, (!ok).then_some(key.0));
@@ -130,7 +130,7 @@ impl Model {
         let fresh = fresh.map_or(Vec::new(), |fresh| {
             assert!(
                 fresh.0 + self.precision >= until_ms,
-                "only the last step comes before its turn"
+                "only newly due messages overtake the backlog"
             );
             let found: Vec<ParkedMessage> =
                 self.store.range(fresh..(until_ms, 0)).map(|(_, row)| *row).take(FRESH).collect();
@@ -147,7 +147,7 @@ impl Model {
             assert_eq!(
                 self.timer.recall(row.position),
                 Err(RecallError::TooLate),
-                "it is being moved"
+                "the message is being delivered"
             );
         }
         if fails {
@@ -158,7 +158,7 @@ impl Model {
             assert!(row.time_ms <= self.now, "early");
             assert!(self.moved.insert(row.position), "twice");
             assert!(!self.recalled.contains(&row.position), "recalled");
-            self.store.remove(&(row.time_ms, row.position)).expect("it is there");
+            self.store.remove(&(row.time_ms, row.position)).expect("the row exists");
         }
         self.timer.moved();
         if let Some(last) = batch.last() {
@@ -167,7 +167,7 @@ impl Model {
                     && !self.untold.contains(key)
                     && !self.recalling.contains(key)
             });
-            assert_eq!(passed_over, None, "an earlier one was passed over");
+            assert_eq!(passed_over, None, "an earlier message was skipped");
         }
         true
     }
@@ -188,7 +188,7 @@ impl Model {
             .keys()
             .find(|key| !self.recalling.contains(key) && !self.untold.contains(key))
         {
-            let at = at.expect("it waits for something");
+            let at = at.expect("the timer has a next step");
             assert!(
                 at > self.now && at % self.precision == 0 && at < first.0 + self.precision,
                 "{at} {first:?}"
@@ -200,7 +200,7 @@ impl Model {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2_000, ..ProptestConfig::default() })]
     #[test]
-    fn whatever_happens(precision in prop::sample::select(vec![0_u64, 1, 10, 250, 1_000]), events in prop::collection::vec(event(), 1..80)) {
+    fn the_timer_matches_the_model(precision in prop::sample::select(vec![0_u64, 1, 10, 250, 1_000]), events in prop::collection::vec(event(), 1..80)) {
         let mut model = Model::new(precision);
         model.precision = precision.max(1);
         for event in &events {
@@ -221,7 +221,7 @@ proptest! {
 }
 
 #[test]
-fn the_work_of_a_long_backlog_is_shared_out() {
+fn a_long_backlog_is_split_into_batches() {
     let mut model = Model::new(1_000);
     for _ in 0..10 {
         model.apply(&Event::Hold(5));
@@ -230,13 +230,13 @@ fn the_work_of_a_long_backlog_is_shared_out() {
     model.apply(&Event::Advance(3_000));
     assert!(model.batch(4, false));
     assert_eq!(model.moved.len(), 4);
-    assert_eq!(model.timer.overdue_ms(model.now), 2_995, "the rest is late, and that can be seen");
+    assert_eq!(model.timer.overdue_ms(model.now), 2_995, "the rest is reported as late");
     assert!(model.batch(4, false) && model.batch(4, false) && !model.batch(4, false));
     assert_eq!(model.moved.len(), 10);
 }
 
 #[test]
-fn what_is_due_now_does_not_wait_for_a_backlog() {
+fn newly_due_messages_do_not_wait_for_a_backlog() {
     let mut model = Model::new(1_000);
     let hold = |model: &mut Model, delay| {
         model.apply(&Event::Hold(delay));
@@ -254,7 +254,7 @@ fn what_is_due_now_does_not_wait_for_a_backlog() {
         due_later.iter().all(|position| model.moved.contains(position)),
         "two with the first batch, one with the second"
     );
-    assert_eq!(model.moved.len(), 8 + 3, "and the backlog goes on beside them");
+    assert_eq!(model.moved.len(), 8 + 3, "the backlog continues meanwhile");
     // This message arrives after the current step was processed.
     let late = hold(&mut model, 0);
     assert!(model.batch(4, false));

@@ -170,7 +170,7 @@ async fn admission_follows_configuration_reloads() {
     let to = |tls_server_mode| {
         let waiting =
             rig.broker.reconfigure(&BrokerConfig { tls_server_mode, ..rig.config.clone() });
-        assert_eq!(waiting, Ok(Vec::new()), "it needs no restart");
+        assert_eq!(waiting, Ok(Vec::new()), "the change needs no restart");
     };
     to(TlsServerMode::Permissive);
     let mut plain = rig.plain().await;
@@ -178,17 +178,19 @@ async fn admission_follows_configuration_reloads() {
     to(TlsServerMode::Disabled);
     assert!(rig.tls(&rig.connector()).await.is_err());
     to(TlsServerMode::Enforcing);
-    assert!(plain.is_answered().await, "connections that are there stay as they are");
+    assert!(plain.is_answered().await, "open connections are unaffected");
 }
 
 #[tokio::test]
-async fn a_bad_handshake_is_counted_and_costs_nobody_else_anything() {
+async fn a_bad_handshake_is_counted_and_affects_no_other_client() {
     let rig = Rig::start(TlsServerMode::Permissive).await;
     let failed = "waybill_broker_tls_refused_total{reason=\"handshake\"}";
     let mut garbage = rig.socket().await;
     garbage.write_all(b"\x16\x03\x01\x00\x04garbage that is no hello").await.unwrap();
     let mut rest = Vec::new();
-    let _reset = timeout(LONG, garbage.read_to_end(&mut rest)).await.expect("the broker closes it");
+    let _reset = timeout(LONG, garbage.read_to_end(&mut rest))
+        .await
+        .expect("the broker closes the connection");
     assert_eq!(rig.counted(failed), 1);
 
     // These connections start a handshake and then stall.
@@ -228,8 +230,10 @@ async fn a_renewed_certificate_is_shown_to_new_connections() {
         }
         renewed.unwrap()
     };
-    assert!(timeout(LONG, noticed).await.expect("it is noticed").is_answered().await);
-    assert!(talk.is_answered().await, "connections that are there go on");
+    assert!(
+        timeout(LONG, noticed).await.expect("the new certificate is noticed").is_answered().await
+    );
+    assert!(talk.is_answered().await, "open connections keep working");
 }
 
 #[tokio::test]

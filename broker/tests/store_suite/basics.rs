@@ -9,7 +9,7 @@ use waybill_broker::store::{
 use crate::support::*;
 
 #[test]
-fn what_is_committed_is_found() {
+fn committed_data_is_readable() {
     let dir = disk_dir();
     let store = open(dir.path());
     let mut model = Model::default();
@@ -23,7 +23,7 @@ fn what_is_committed_is_found() {
     );
     model.check(&store, 0..0);
     assert_eq!(store.get(Keyspace::Lease, b"b").unwrap(), None);
-    assert_eq!(store.get(Keyspace::Meta, b"a").unwrap(), None, "keyspaces are apart");
+    assert_eq!(store.get(Keyspace::Meta, b"a").unwrap(), None, "keyspaces are separate");
     let found = store.scan(Keyspace::Lease, b"a").unwrap();
     assert_eq!(found, [(b"a"[..].into(), b"4"[..].into()), (b"ab"[..].into(), b"2"[..].into())]);
     assert_eq!(store.health(), Health::Ok);
@@ -38,7 +38,7 @@ fn what_is_committed_is_found() {
 }
 
 #[test]
-fn positions_grow_over_segments_and_only_they_are_read() {
+fn positions_grow_across_segments_and_invalid_ones_are_rejected() {
     let dir = disk_dir();
     let store = open(dir.path());
     let mut model = Model::default();
@@ -47,7 +47,7 @@ fn positions_grow_over_segments_and_only_they_are_read() {
     }
     let messages = &model.queues[&queue(1, 0)];
     assert!(messages.is_sorted_by_key(|message| message.position));
-    assert!(messages.last().unwrap().position > 128 * 1024, "they are in several segments");
+    assert!(messages.last().unwrap().position > 128 * 1024, "the messages span several segments");
     model.check(&store, 0..0);
     let end = store.stats().log_end;
     let known: Vec<_> = messages.iter().map(|message| message.position).collect();
@@ -84,7 +84,7 @@ fn a_parked_message_is_written_once_and_in_no_queue_until_linked() {
     assert_eq!(
         rows.iter().map(|row| (row.time_ms, row.len)).collect::<Vec<_>>(),
         [(10, 5)],
-        "what is due before 20"
+        "the rows due before 20"
     );
 
     let before = store.stats().log_end;
@@ -199,7 +199,7 @@ fn a_failed_commit_changes_nothing() {
 }
 
 #[test]
-fn one_process_at_a_time() {
+fn only_one_process_can_open_a_store() {
     let dir = temp_dir();
     let store = open(dir.path());
     assert!(matches!(Store::open(options(dir.path())), Err(StoreError::Locked(_))));
@@ -250,7 +250,7 @@ fn another_segment_size_is_used_from_the_next_segment_on() {
 }
 
 #[test]
-fn async_commits_reach_the_disk_by_themselves() {
+fn async_commits_are_synced_in_the_background() {
     let dir = temp_dir();
     let mut options = options(dir.path());
     options.flush = Flush::Async;

@@ -38,7 +38,7 @@ fn waiting_commits_share_a_sync() {
 }
 
 #[test]
-fn what_is_not_durable_is_not_shown() {
+fn only_durable_data_is_visible() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::default());
     let store = open_on(dir.path(), &disk);
@@ -91,7 +91,7 @@ fn the_order_of_submits_is_the_order_of_the_log() {
         store.get(Keyspace::Meta, b"last").unwrap().as_deref(),
         Some(&1599u64.to_be_bytes()[..])
     );
-    assert!(store.stats().groups < 1600, "they were committed in groups");
+    assert!(store.stats().groups < 1600, "the batches were committed in groups");
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn failure(break_it: fn(&TestDisk) -> &AtomicBool) {
     assert_eq!(
         store.get(Keyspace::Lease, b"before").unwrap().as_deref(),
         Some(&b"x"[..]),
-        "reading goes on"
+        "reads still work"
     );
     assert_eq!(store.get(Keyspace::Meta, b"waiting 0").unwrap(), None);
     assert_eq!(store.stats().pending_bytes, 0);
@@ -192,7 +192,7 @@ fn opening_rewrites_data_that_a_failed_sync_may_have_lost() {
 
     let (written, syncs) = (disk.written.load(Ordering::SeqCst), disk.syncs.load(Ordering::SeqCst));
     let store = open_on(dir.path(), &disk);
-    assert_eq!(store.bounds(queue(2, 0)), (0, 1), "the system still shows it");
+    assert_eq!(store.bounds(queue(2, 0)), (0, 1), "the page cache still has the data");
     let end = store.stats().log_end;
     assert!(end - durable > 5000);
     // The written bytes may include the next segment's header.

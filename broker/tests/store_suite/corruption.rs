@@ -32,7 +32,7 @@ fn three(dir: &Path) -> (Store, Vec<Model>, Vec<u64>) {
 }
 
 #[test]
-fn a_log_cut_anywhere_keeps_what_is_before() {
+fn a_log_cut_anywhere_keeps_the_earlier_records() {
     let dir = temp_dir();
     let (_store, models, ends) = three(dir.path());
     let near = |at: u64| at.saturating_sub(9).max(ends[0])..at + 50;
@@ -77,7 +77,7 @@ fn one_append(topic: u32, offset: u64, payload: &[u8]) -> Batch {
 }
 
 #[test]
-fn a_torn_group_is_thrown_away_and_nothing_of_it_ever_comes_back() {
+fn a_torn_group_is_discarded_permanently() {
     let dir = disk_dir();
     let (_store, mut model, [two, three]) = two_together(dir.path());
     let image = crash_image(dir.path());
@@ -119,7 +119,7 @@ fn a_record_that_was_lost_from_an_unfinished_group_is_not_corruption_wherever_th
     let full = Arc::new(TestDisk::default());
     full.full.store(true, Ordering::SeqCst);
     let store = open_on(image.path(), &full);
-    assert_eq!(log_files(image.path()).len(), 1, "what had been torn off is gone");
+    assert_eq!(log_files(image.path()).len(), 1, "the torn records are gone");
     assert_eq!(store.bounds(queue(1, 0)), (0, 2));
     assert_eq!((store.bounds(queue(2, 0)), store.bounds(queue(3, 0))), ((0, 0), (0, 0)));
     assert!(store.stats().log_end > end);
@@ -210,7 +210,7 @@ fn damage_to_a_checkpointed_message_shows_when_it_is_read() {
 }
 
 #[test]
-fn an_index_that_is_missing_damaged_or_ahead_is_built_again() {
+fn an_index_that_is_missing_damaged_or_ahead_is_rebuilt() {
     let dir = disk_dir();
     let (store, models, ends) = three(dir.path());
     store.close().unwrap();
@@ -251,7 +251,7 @@ fn an_index_that_is_missing_damaged_or_ahead_is_built_again() {
 }
 
 #[test]
-fn damage_of_the_index_found_while_running_fails_the_store_and_is_mended_by_opening() {
+fn index_damage_fails_a_running_store_and_reopening_repairs_it() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = Model::default();

@@ -8,7 +8,7 @@ use waybill_broker::store::{Admit, Batch, EntryMeta, Health, Keyspace, Store, St
 use crate::support::*;
 
 #[test]
-fn messages_are_refused_first_state_continues_and_all_resumes_by_itself() {
+fn a_full_disk_rejects_messages_accepts_state_changes_and_recovers() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::default());
     let store = open_on(dir.path(), &disk);
@@ -68,7 +68,7 @@ fn a_batch_without_disk_space_changes_and_blocks_nothing() {
 
 /// An owner may rely on a batch as soon as it is submitted, so later batches may depend on it.
 #[test]
-fn where_refusals_are_fatal_nothing_behind_a_refused_batch_is_committed() {
+fn a_fatal_rejection_also_fails_all_later_batches() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::default());
     let mut strict = options(dir.path());
@@ -128,7 +128,7 @@ fn where_refusals_are_fatal_nothing_behind_a_refused_batch_is_committed() {
 }
 
 #[test]
-fn what_nobody_needs_is_removed_in_as_many_batches_as_that_takes() {
+fn obsolete_rows_are_removed_in_several_batches() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = Model::default();
@@ -165,7 +165,7 @@ fn a_store_without_space_for_its_first_segment_does_not_open() {
 }
 
 #[test]
-fn a_store_opens_on_a_full_disk_with_what_it_has() {
+fn an_existing_store_opens_on_a_full_disk() {
     let dir = temp_dir();
     let mut model = Model::default();
     model.commit(&open(dir.path()), &[append(1, b"x"), put(b"a", b"1")]);
@@ -227,7 +227,7 @@ fn a_full_index_loses_nothing_and_catches_up_by_itself() {
 }
 
 #[test]
-fn too_much_waiting_is_refused_for_now() {
+fn excess_pending_writes_are_rejected_temporarily() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::default());
     let mut options = options(dir.path());

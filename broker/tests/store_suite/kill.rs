@@ -28,7 +28,7 @@ fn payload(worker: u32, offset: u64) -> Vec<u8> {
 
 /// Commits until killed, printing each completed commit.
 ///
-/// This is not a real test: [`what_was_answered_survives_kill_9`] runs it as a child process.
+/// This is not a real test: [`confirmed_commits_survive_kill_9`] runs it as a child process.
 #[test]
 fn child() {
     let Ok(dir) = std::env::var(DIR) else { return };
@@ -106,11 +106,11 @@ fn run_and_kill(dir: &Path, answers: usize, acknowledged: &mut HashMap<u32, u64>
         }
     }
     child.wait().unwrap();
-    assert!(seen >= answers, "the child ended by itself after {seen} answers");
+    assert!(seen >= answers, "the child exited after {seen} commits");
 }
 
 #[test]
-fn what_was_answered_survives_kill_9() {
+fn confirmed_commits_survive_kill_9() {
     let dir = disk_dir();
     let mut acknowledged = HashMap::new();
     let mut shortened = false;
@@ -124,7 +124,7 @@ fn what_was_answered_survives_kill_9() {
             shortened |= min > 0;
             assert!(
                 next > last,
-                "worker {worker} was told that {last} is safe, and {next} comes next"
+                "worker {worker} had {last} confirmed, but the next offset is {next}"
             );
             let entries = store.entries(queue(1, worker), 0, usize::MAX).unwrap();
             assert!(entries.iter().map(|entry| entry.offset).eq(min..next), "none is missing");
@@ -135,7 +135,7 @@ fn what_was_answered_survives_kill_9() {
             assert_eq!(
                 progress.as_deref(),
                 Some(&(next - 1).to_be_bytes()[..]),
-                "a batch is there as a whole"
+                "a batch is atomic"
             );
             let leases: Vec<_> = store.scan(Keyspace::Lease, &worker.to_be_bytes()).unwrap();
             let expected: Vec<_> =
@@ -145,5 +145,5 @@ fn what_was_answered_survives_kill_9() {
         drop(store);
     }
     assert!(acknowledged.values().sum::<u64>() > 2000);
-    assert!(shortened, "the log was never shortened");
+    assert!(shortened, "the log was never truncated");
 }

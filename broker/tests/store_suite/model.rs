@@ -94,7 +94,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_store_holds_what_the_model_holds(
+    fn the_store_matches_the_model(
         steps in prop::collection::vec(step(), 1..60),
         checkpoint_bytes in prop_oneof![Just(u64::MAX), Just(1), 5000..100_000u64],
     ) {

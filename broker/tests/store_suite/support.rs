@@ -366,7 +366,7 @@ impl Model {
         for (_, key) in self.parked.keys() {
             assert!(
                 u64::from_be_bytes(key[8..].try_into().unwrap()) >= start,
-                "a held message is gone"
+                "a parked message is lost"
             );
         }
     }

@@ -61,23 +61,19 @@ fn only_truncated_records_are_missing_with_or_without_the_index() {
     model.truncate(&store, wanted);
     assert!(
         model.start > 0 && model.start <= wanted && wanted < model.start + 64 * 1024,
-        "it starts at a segment"
+        "the log starts at a segment boundary"
     );
     let expected: Vec<_> = before.iter().copied().filter(|base| *base >= model.start).collect();
     assert!(expected.len() < before.len());
     // Another segment may have been reserved since.
-    assert!(bases(dir.path()).starts_with(&expected), "the files before are gone, and no other");
+    assert!(bases(dir.path()).starts_with(&expected), "only the earlier files are removed");
     assert!(matches!(store.read(gone), Err(StoreError::NotFound(_))));
     assert_eq!(store.bounds(queue(9, 0)), (2, 2));
     model.check(&store, 0..0);
     for image in [crash_image(dir.path()), without_index(dir.path())] {
         let again = open(image.path());
         model.check(&again, 0..0);
-        assert_eq!(
-            again.segments(),
-            store.segments(),
-            "what is known about the segments is found again"
-        );
+        assert_eq!(again.segments(), store.segments(), "the segment statistics are recovered");
         let mut model = model.clone();
         // An emptied queue keeps its next offset.
         model.commit(&again, &[append(9, b"new"), append(1, b"new"), put(b"y", b"1")]);
@@ -87,7 +83,7 @@ fn only_truncated_records_are_missing_with_or_without_the_index() {
 }
 
 #[test]
-fn it_is_truncated_again_and_again_and_nothing_is_lost() {
+fn repeated_truncation_loses_nothing() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = fill(&store);
@@ -134,7 +130,7 @@ fn a_crash_at_any_step_leaves_a_log_that_is_complete() {
     after.forget_before(start);
     after.check(&store, 0..0);
     let to = store.stats().log_end;
-    eventually("the index has it", || store.stats().log_indexed == to);
+    eventually("the checkpoint completes", || store.stats().log_indexed == to);
 
     // The machine dies during the writes, leaving the index unchanged, ahead of the log or missing.
     let steps = record_ends(dir.path(), from, to);
@@ -147,7 +143,7 @@ fn a_crash_at_any_step_leaves_a_log_that_is_complete() {
         let again = open(image.path());
         assert!(
             *step == to || again.stats().log_start == 0,
-            "no file goes before it is said that it may"
+            "no file is removed before the new start is recorded"
         );
         for key in [&b"old"[..], b"changed", b"x"] {
             let expected =
@@ -187,7 +183,7 @@ fn a_crash_at_any_step_leaves_a_log_that_is_complete() {
 }
 
 #[test]
-fn a_log_whose_first_segments_are_missing_without_its_saying_so_is_refused() {
+fn a_log_with_unexpectedly_missing_first_segments_is_rejected() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = fill(&store);
@@ -308,12 +304,12 @@ fn nothing_is_dropped_while_the_index_cannot_be_written() {
     disk.index_full.store(true, Ordering::SeqCst);
     let start = truncate(&store, u64::MAX).unwrap().start;
     assert!(start > 0);
-    eventually("it is tried", || store.stats().failed_checkpoints > 3);
+    eventually("a checkpoint is attempted", || store.stats().failed_checkpoints > 3);
     assert_eq!(bases(dir.path())[0], 0);
     model.forget_before(start);
     model.check(&store, 0..0);
     disk.index_full.store(false, Ordering::SeqCst);
-    eventually("they are removed", || bases(dir.path())[0] == start);
+    eventually("the segments are removed", || bases(dir.path())[0] == start);
     model.check(&store, 0..0);
 }
 
@@ -486,7 +482,7 @@ fn rows_that_change_at_any_step_keep_their_last_value() {
 }
 
 #[test]
-fn one_at_a_time() {
+fn only_one_truncation_runs_at_a_time() {
     let dir = temp_dir();
     let store = open(dir.path());
     let parked = block_on(store.oldest_parked()).unwrap();
@@ -511,7 +507,7 @@ fn truncation_fails_without_disk_space_and_works_again_later() {
     model.check(&store, 0..0);
     model.check(&open(without_index(dir.path()).path()), 0..0);
     disk.full.store(false, Ordering::SeqCst);
-    eventually("there is room", || store.admit(waybill_broker::store::Admit::Append).is_ok());
+    eventually("the disk has space", || store.admit(waybill_broker::store::Admit::Append).is_ok());
     model.truncate(&store, u64::MAX);
     assert!(model.start > 0);
     model.check(&store, 0..0);
@@ -528,11 +524,11 @@ fn with_async_flush_nothing_is_dropped_before_the_sync() {
     let store = Store::open(options).unwrap();
     let mut model = fill(&store);
     let end = store.stats().log_end;
-    eventually("it is on the disk", || store.stats().log_durable == end);
+    eventually("the log is synced", || store.stats().log_durable == end);
     let blocked = disk.block_syncs();
     let start = truncate(&store, end).unwrap().start;
     assert!(start > 0);
-    eventually("the disk is asked", || disk.waiting() > 0);
+    eventually("a sync starts", || disk.waiting() > 0);
     assert_eq!(bases(dir.path())[0], 0);
     drop(blocked);
     eventually("they are removed", || bases(dir.path())[0] == start);

@@ -1,6 +1,6 @@
-//! Agent of the published Rust client (crates.io rocketmq): does what ../run tells it on standard input.
-//! One JSON object a line in, one a line out; see "Agents" in ../README.md. Commands run concurrently.
-//! The client has neither a push consumer nor a change of the invisible duration.
+//! Agent for the published Rust client (crates.io rocketmq). Runs the commands that ../run sends on
+//! standard input, concurrently; see "Agents" in ../README.md. The client has no push consumer and
+//! cannot change the invisible duration.
 
 #![forbid(unsafe_code)]
 
@@ -34,13 +34,13 @@ struct Agent {
     producers: RwLock<HashMap<String, Arc<Producer>>>,
     consumers: RwLock<HashMap<String, Arc<Consumer>>>,
     received: RwLock<HashMap<String, Arc<MessageView>>>,
-    /// Take whether to commit, and where to tell what came of it.
+    /// Each channel takes the decision (true commits) and a sender for the result.
     halves: RwLock<HashMap<String, oneshot::Sender<(bool, oneshot::Sender<Result<(), Value>>)>>>,
     questions: RwLock<HashMap<String, Arc<Mutex<Vec<String>>>>>,
     next: AtomicU64,
 }
 
-/// What went wrong, in the form the orchestrator judges.
+/// An error, in the form that the checks expect.
 fn error(kind: &str, text: &str, code_name: Option<&str>) -> Value {
     json!({"error": {"code": null, "code_name": code_name, "type": kind, "text": text.chars().take(500).collect::<String>()}})
 }

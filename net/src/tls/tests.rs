@@ -109,7 +109,7 @@ async fn a_client_trusts_only_its_authorities() {
     std::fs::write(&file, "no authority").expect("write");
     assert!(
         talk(&connector, "broker.test", port).await.is_ok(),
-        "what cannot be read changes nothing"
+        "an unreadable file changes nothing"
     );
     std::fs::copy(elsewhere.path().join("ca.crt"), &file).expect("copy");
     assert_eq!(talk(&connector, "broker.test", impostor).await, Ok(()));

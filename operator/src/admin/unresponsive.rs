@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_at_a_time_asks_a_broker_that_hangs_until_it_answers() {
+    async fn a_hung_broker_gets_one_request_at_a_time_until_it_responds() {
         let unresponsive = UnresponsiveBrokers::default();
         let failed: Result<u8, _> = Err(AdminError::Unreachable("late".to_owned()));
         // No failure is recorded yet, so both requests run.
@@ -102,7 +102,7 @@ mod tests {
         assert_eq!(
             unresponsive.ask("a:1", async { Ok(1) }).now_or_never(),
             Some(failed.clone()),
-            "it is not asked"
+            "no request is sent"
         );
         assert_eq!(unresponsive.ask("b:1", async { Ok(2) }).await, Ok(2), "another one");
         assert_eq!(probe.await, failed);
@@ -114,7 +114,7 @@ mod tests {
             unresponsive.ask("a:1", async { Ok(4) }),
         )
         .await;
-        assert_eq!(both, (failed, Ok(4)), "it answers, so all ask");
+        assert_eq!(both, (failed, Ok(4)), "the broker responds, so all requests pass");
     }
 
     #[tokio::test(start_paused = true)]

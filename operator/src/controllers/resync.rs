@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn each_comes_once_in_a_period_and_they_are_spread() {
+    async fn resyncs_come_once_per_period_and_are_spread_out() {
         const MANY: usize = 300;
         let period = Duration::from_secs(64);
         let (known, mut writer) = reflector::store::<ConfigMap>();
@@ -115,6 +115,6 @@ mod tests {
         names.dedup();
         assert_eq!(names.len(), 100);
         again.next().await;
-        assert!(began.elapsed() > Duration::from_secs(50), "and then as ever");
+        assert!(began.elapsed() > Duration::from_secs(50), "the normal period resumes");
     }
 }

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_decided_does_not_matter() {
+    fn fields_set_by_others_are_ignored() {
         let wanted = json!({ "spec": { "replicas": 2, "ports": [{ "port": 1 }] } });
         let live = json!({ "spec": { "replicas": 2, "ports": [{ "port": 1, "protocol": "TCP" }], "paused": false }, "status": {} });
         assert!(covers(&live, &wanted));

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_went_in_another_way_is_forgotten() {
+    fn externally_deleted_resources_are_forgotten() {
         let pending_deletions = PendingDeletions::default();
         let (second, patience) = (Duration::from_secs(1), Duration::from_secs(300));
         assert_eq!(pending_deletions.failed("a", 0, patience), Duration::ZERO);

@@ -129,7 +129,7 @@ mod tests {
     use super::{CONNECTIONS_PER_ADDRESS, RequestLimits, STRUCTURE_MAX, is_bounded};
 
     #[test]
-    fn one_address_does_not_take_all_places() {
+    fn one_address_cannot_take_all_slots() {
         let (limits, one) = (RequestLimits::default(), IpAddr::from([10, 0, 0, 1]));
         let mut slots: Vec<_> =
             (0..CONNECTIONS_PER_ADDRESS).map(|_| limits.try_admit(one)).collect();
@@ -143,7 +143,7 @@ mod tests {
         slots.pop();
         assert!(limits.try_admit(one).is_some());
         drop(slots);
-        assert!(limits.slots.lock().is_empty(), "nothing is kept of who has gone");
+        assert!(limits.slots.lock().is_empty(), "disconnected peers are forgotten");
     }
 
     #[test]

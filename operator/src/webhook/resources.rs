@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_always_there_and_limits_where_the_application_has_them() {
+    fn requests_are_always_set_and_limits_follow_the_application() {
         let plain = json!([{ "name": "app" }]);
         let small = json!({ "cpu": "10m", "memory": "32Mi" });
         assert_eq!(of(plain.clone(), json!({}), &[]), json!({ "requests": small }));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_is_guaranteed_what_it_has_stays_so() {
+    fn a_guaranteed_pod_keeps_its_class() {
         let fixed = json!([{ "resources": { "limits": { "cpu": 2, "memory": "1Gi" }, "requests": { "cpu": "2000m" } } }]);
         assert_eq!(
             of(fixed, json!({}), &[]),

@@ -7,7 +7,7 @@ use crate::fake_api::Fault;
 use crate::rig::{Rig, TOPICS, TestBroker, topic};
 
 #[tokio::test]
-async fn whatever_request_fails_the_next_try_does_it() {
+async fn a_retry_recovers_from_any_failed_request() {
     let broker = TestBroker::start().await;
     let faults =
         [("GET", "/brokers/main"), ("PATCH", "/topics/orders"), ("PATCH", "/topics/orders/status")];
@@ -32,7 +32,7 @@ async fn whatever_request_fails_the_next_try_does_it() {
 }
 
 #[tokio::test]
-async fn events_that_cannot_be_written_hold_nothing_up() {
+async fn failed_event_writes_block_nothing() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     rig.api.put(&topic("orders", json!({})));
@@ -43,7 +43,7 @@ async fn events_that_cannot_be_written_hold_nothing_up() {
 }
 
 #[tokio::test]
-async fn a_resource_that_changed_since_it_was_read_keeps_what_others_wrote() {
+async fn concurrent_changes_to_a_resource_are_kept() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     rig.api.put(&topic("orders", json!({ "deletionPolicy": "Delete" })));
@@ -53,6 +53,7 @@ async fn a_resource_that_changed_since_it_was_read_keeps_what_others_wrote() {
     });
     assert!(rig.reconcile_this(stale).await.is_err(), "a conflict");
     rig.topic("orders").await;
-    let finalizers = &rig.api.get(TOPICS, "orders").expect("it is there")["metadata"]["finalizers"];
+    let finalizers =
+        &rig.api.get(TOPICS, "orders").expect("the object exists")["metadata"]["finalizers"];
     assert_eq!(*finalizers, json!(["example.org/hook", "waybill.dev/on-brokers"]));
 }

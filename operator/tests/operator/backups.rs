@@ -97,7 +97,7 @@ async fn no_broker_starts_from_a_part_of_a_backup() {
 }
 
 #[tokio::test]
-async fn backups_are_made_by_schedule_kept_for_a_while_and_become_volumes_again() {
+async fn backups_are_scheduled_pruned_and_restored() {
     let rig = rig(&json!({ "replicas": 2, "backup": { "everyHours": 6, "keep": 2 } }));
     rig.settle().await;
     rig.broker().await;
@@ -125,7 +125,7 @@ async fn backups_are_made_by_schedule_kept_for_a_while_and_become_volumes_again(
     let (condition, reason, message) = rig.reported("brokers", "main");
     assert_eq!((condition, reason), (ConditionType::Degraded, Reason::ObjectRefused));
     assert!(message.contains("no space"), "{message}");
-    assert_eq!(status(&rig)["conditions"][0]["status"], "True", "the brokers are well");
+    assert_eq!(status(&rig)["conditions"][0]["status"], "True", "the brokers are healthy");
 
     let backup = kept[0].trim_start_matches("data-main-broker-0-").to_owned();
     let again = async |backup: &str| {
@@ -134,11 +134,11 @@ async fn backups_are_made_by_schedule_kept_for_a_while_and_become_volumes_again(
         let broker = std::sync::Arc::new(rig.api.typed("brokers", "again"));
         reconcile_broker(broker, std::sync::Arc::new(rig.context()))
             .await
-            .expect("the API server is well");
+            .expect("API requests succeed");
         rig.reported("brokers", "again")
     };
     assert_eq!(again("20200101-000000").await.1, Reason::ObjectRefused);
-    assert!(rig.api.get("statefulsets", "again-broker").is_none(), "it would begin with nothing");
+    assert!(rig.api.get("statefulsets", "again-broker").is_none(), "the broker would start empty");
     assert_eq!(again(&backup).await.1, Reason::RollingOut);
     let source = |number: i32| {
         let claim =

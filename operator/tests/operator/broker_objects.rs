@@ -99,20 +99,20 @@ fn supporting<'a>(objects: &'a BrokerObjects, kind: &str) -> &'a Value {
         .supporting
         .iter()
         .find(|object| object.value["kind"] == kind)
-        .expect("it is among them")
+        .expect("the object is generated")
         .value
 }
 
 fn configuration(objects: &BrokerObjects) -> BrokerConfig {
     let text = supporting(objects, "ConfigMap")["data"]["broker.yaml"].as_str().expect("text");
-    serde_json::from_str(text).expect("a broker understands it")
+    serde_json::from_str(text).expect("a broker accepts the configuration")
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(128) })]
 
     #[test]
-    fn a_valid_broker_gives_the_same_good_objects_each_time(spec in specs()) {
+    fn a_valid_broker_gives_the_same_valid_objects_each_time(spec in specs()) {
         let objects = built(spec.clone());
         prop_assert_eq!(&objects, &built(spec.clone()));
         for object in objects.supporting.iter().chain([&objects.set]) {
@@ -223,7 +223,7 @@ fn brokers_announce_a_stable_or_configured_name_even_on_the_host_network() {
     );
     let with_port = broker(json!({ "announcedHost": "broker.example:10911" }));
     let refused = manifests::broker(&with_port, &images(), &ObservedBroker::default(), 1)
-        .expect_err("it is no host");
+        .expect_err("the host is invalid");
     assert!(refused.to_string().contains("spec.announcedHost"), "{refused}");
 }
 
@@ -265,7 +265,7 @@ fn draining_brokers_are_listed_until_deleted() {
 }
 
 #[test]
-fn a_volume_that_is_there_keeps_the_size_of_its_template() {
+fn an_existing_volume_template_keeps_its_size() {
     let resource =
         broker(json!({ "storage": { "size": "2Gi", "className": "fast", "reclaim": "Delete" } }));
     let size = |there: Option<&str>| {

@@ -30,11 +30,11 @@ pub(crate) fn reported(rig: &Rig) -> (Reason, String) {
 }
 
 pub(crate) fn status(rig: &Rig) -> Value {
-    rig.api.get("brokers", "main").expect("it is there")["status"].clone()
+    rig.api.get("brokers", "main").expect("the object exists")["status"].clone()
 }
 
 #[tokio::test]
-async fn the_smallest_broker_becomes_a_pod_and_then_nothing_is_written_any_more() {
+async fn a_minimal_broker_becomes_a_pod_and_converges() {
     let rig = rig(&json!({}));
     rig.broker().await;
     assert_eq!(
@@ -53,7 +53,7 @@ async fn the_smallest_broker_becomes_a_pod_and_then_nothing_is_written_any_more(
     );
     assert_eq!(
         status["observedGeneration"],
-        rig.api.get("brokers", "main").expect("it is there")["metadata"]["generation"]
+        rig.api.get("brokers", "main").expect("the object exists")["metadata"]["generation"]
     );
     let pod = &status["pods"][0];
     assert_eq!((&pod["name"], &pod["ready"]), (&json!("main-broker-0"), &json!(true)));
@@ -97,7 +97,7 @@ fn a_converged_broker_causes_no_write() {
 }
 
 #[tokio::test]
-async fn amounts_that_the_server_writes_in_another_way_are_the_same() {
+async fn quantities_normalised_by_the_server_compare_equal() {
     let rig = rig(&json!({ "resources": { "requests": { "cpu": "1000m" } } }));
     rig.settle().await;
     rig.api.edit("statefulsets", SET, |set| {
@@ -126,9 +126,9 @@ async fn external_changes_and_deletions_are_reverted_and_reported() {
     rig.api.delete("poddisruptionbudgets", SET);
     rig.api.edit("statefulsets", SET, |set| set["spec"]["replicas"] = json!(1));
     rig.broker().await;
-    assert_eq!(rig.api.get("statefulsets", SET).expect("it is there")["spec"]["replicas"], 2);
+    assert_eq!(rig.api.get("statefulsets", SET).expect("the object exists")["spec"]["replicas"], 2);
     assert_eq!(
-        rig.api.get("services", SET).expect("it is there")["spec"]["publishNotReadyAddresses"],
+        rig.api.get("services", SET).expect("the object exists")["spec"]["publishNotReadyAddresses"],
         true
     );
     assert!(rig.api.get("poddisruptionbudgets", SET).is_some());
@@ -141,7 +141,7 @@ async fn external_changes_and_deletions_are_reverted_and_reported() {
     rig.settle().await;
     rig.api.edit("statefulsets", SET, |set| set["spec"]["replicas"] = json!(3));
     rig.broker().await;
-    assert_eq!(rig.api.get("statefulsets", SET).expect("it is there")["spec"]["replicas"], 3);
+    assert_eq!(rig.api.get("statefulsets", SET).expect("the object exists")["spec"]["replicas"], 3);
     assert_eq!(reported(&rig).0, Reason::DrainingBroker);
 }
 
@@ -150,7 +150,7 @@ async fn a_changed_limit_reaches_running_pods_without_a_restart() {
     let rig = rig(&json!({ "replicas": 2 }));
     rig.settle().await;
     let template = |rig: &Rig| {
-        rig.api.get("statefulsets", SET).expect("it is there")["spec"]["template"].clone()
+        rig.api.get("statefulsets", SET).expect("the object exists")["spec"]["template"].clone()
     };
     let (before, old) =
         (template(&rig), status(&rig)["configuration"].as_str().expect("a hash").to_owned());
@@ -166,15 +166,15 @@ async fn a_changed_limit_reaches_running_pods_without_a_restart() {
     assert!(message.ends_with("main-broker-0, main-broker-1"), "{message}");
     let wanted = status(&rig)["configuration"].clone();
     for number in 0..2 {
-        let pod = rig.api.get("pods", &format!("main-broker-{number}")).expect("it is there");
+        let pod = rig.api.get("pods", &format!("main-broker-{number}")).expect("the object exists");
         assert_eq!(
             pod["metadata"]["annotations"]["waybill.dev/configuration"], wanted,
-            "the kubelet is to hurry"
+            "a kubelet sync is triggered"
         );
     }
     let writes = rig.api.writes().len();
     rig.broker().await;
-    assert_eq!(rig.api.writes().len(), writes, "each is told once");
+    assert_eq!(rig.api.writes().len(), writes, "each pod is triggered once");
     rig.pod_faults.lock().configuration.clear();
     rig.broker().await;
     assert_eq!(reported(&rig).0, Reason::PodsReady);
@@ -204,11 +204,11 @@ async fn a_pod_that_refuses_or_does_not_report_its_configuration_is_named() {
 }
 
 #[tokio::test]
-async fn a_rollout_stops_at_the_first_pod_that_does_not_come_and_its_correction_needs_no_hands() {
+async fn a_rollout_stops_at_the_first_failing_pod_and_resumes_after_a_fix() {
     let rig = rig(&json!({ "replicas": 3 }));
     rig.settle().await;
     let image = |number: i32| {
-        let pod = rig.api.get("pods", &format!("main-broker-{number}")).expect("it is there");
+        let pod = rig.api.get("pods", &format!("main-broker-{number}")).expect("the object exists");
         pod["spec"]["containers"][0]["image"].as_str().expect("an image").to_owned()
     };
     let backs_off = json!({ "reason": "ImagePullBackOff", "message": "there is no such image" });
@@ -292,7 +292,7 @@ async fn a_pod_waiting_for_volumes_or_a_node_reports_a_remedy() {
         2,
     );
     rig.broker().await;
-    assert_eq!(reported(&rig).0, Reason::PodsNotReady, "that takes a moment");
+    assert_eq!(reported(&rig).0, Reason::PodsNotReady, "a short wait is normal");
     rig.clock.set(START_MS + 30_000);
     rig.broker().await;
     let (reason, message) = reported(&rig);
@@ -325,10 +325,10 @@ async fn a_new_version_replaces_the_pods_of_one_broker_after_the_other() {
         let broker = std::sync::Arc::new(rig.api.typed("brokers", "other"));
         reconcile_broker(broker, std::sync::Arc::new(rig.context()))
             .await
-            .expect("the API server is well")
+            .expect("API requests succeed")
     };
     let ready = |rig: &Rig| {
-        let set = rig.api.get("statefulsets", "other-broker").expect("it is there");
+        let set = rig.api.get("statefulsets", "other-broker").expect("the object exists");
         let status = json!({ "observedGeneration": set["metadata"]["generation"], "replicas": 1, "readyReplicas": 1, "updatedReplicas": 1 });
         rig.api.edit("statefulsets", "other-broker", |set| set["status"] = status);
     };
@@ -339,7 +339,7 @@ async fn a_new_version_replaces_the_pods_of_one_broker_after_the_other() {
 
     rig.broker_image = "waybill-broker:2".to_owned();
     let image = |rig: &Rig, set: &str| {
-        rig.api.get("statefulsets", set).expect("it is there")["spec"]["template"]["spec"]["containers"][0]["image"].clone()
+        rig.api.get("statefulsets", set).expect("the object exists")["spec"]["template"]["spec"]["containers"][0]["image"].clone()
     };
     other(&rig).await;
     assert_eq!(image(&rig, "other-broker"), "waybill-broker:2");
@@ -374,7 +374,7 @@ async fn a_bad_edit_is_named_and_changes_nothing_and_its_correction_is_applied()
     assert_eq!(reason, Reason::InvalidSpec);
     assert!(message.contains("spec.configuration.batchMaxEntrys"), "{message}");
     assert_eq!(rig.api.get("statefulsets", SET), before);
-    assert_eq!(status(&rig)["pods"][0]["ready"], true, "what is there is still told");
+    assert_eq!(status(&rig)["pods"][0]["ready"], true, "the observed state is still reported");
     put(&rig, &json!({ "batchMaxEntries": 5 }));
     rig.settle().await;
     assert_eq!(reported(&rig).0, Reason::PodsReady);
@@ -390,7 +390,10 @@ async fn foreign_objects_are_not_touched() {
         reported(&rig),
         (Reason::ObjectConflict, "ConfigMap main-broker has another owner".into())
     );
-    assert_eq!(rig.api.get("configmaps", SET).expect("it is there")["data"], json!({ "a": "b" }));
+    assert_eq!(
+        rig.api.get("configmaps", SET).expect("the object exists")["data"],
+        json!({ "a": "b" })
+    );
     assert!(rig.api.get("statefulsets", SET).is_none());
 }
 
@@ -407,8 +410,8 @@ async fn an_object_without_an_owner_is_adopted() {
     rig.settle().await;
     assert_eq!(reported(&rig).0, Reason::PodsReady);
     for kind in kinds {
-        let owner =
-            &rig.api.get(kind, SET).expect("it is there")["metadata"]["ownerReferences"][0]["name"];
+        let owner = &rig.api.get(kind, SET).expect("the object exists")["metadata"]["ownerReferences"]
+            [0]["name"];
         assert_eq!(*owner, "main", "{kind}");
     }
 }
@@ -429,7 +432,7 @@ async fn api_server_rejections_are_quoted_including_a_terminating_namespace() {
 }
 
 #[tokio::test]
-async fn whatever_request_fails_the_next_try_does_it() {
+async fn a_retry_recovers_from_any_failed_request() {
     let paths = [
         "/serviceaccounts",
         "/configmaps",
@@ -457,12 +460,12 @@ async fn whatever_request_fails_the_next_try_does_it() {
 }
 
 #[tokio::test]
-async fn no_claim_looks_as_if_it_were_a_part_of_an_application_in_git() {
+async fn claims_lack_the_label_that_gitops_tools_track() {
     const INSTANCE: &str = "app.kubernetes.io/instance";
     let rig = rig(&json!({ "replicas": 2 }));
     rig.settle().await;
     let labels = |rig: &Rig| {
-        let set = rig.api.get("statefulsets", SET).expect("it is there");
+        let set = rig.api.get("statefulsets", SET).expect("the object exists");
         set["spec"]["volumeClaimTemplates"][0]["metadata"]["labels"].clone()
     };
     assert_eq!(
@@ -488,7 +491,7 @@ async fn no_claim_looks_as_if_it_were_a_part_of_an_application_in_git() {
     assert_eq!(reported(&rig).0, Reason::PodsReady);
     assert_eq!(labels(&rig), older);
     let of = |name: &str| {
-        let claim = rig.api.get("persistentvolumeclaims", name).expect("it is there");
+        let claim = rig.api.get("persistentvolumeclaims", name).expect("the object exists");
         (
             claim["metadata"]["labels"][INSTANCE].clone(),
             claim["metadata"]["labels"]["waybill.dev/broker"].clone(),
@@ -508,7 +511,7 @@ async fn no_claim_looks_as_if_it_were_a_part_of_an_application_in_git() {
 }
 
 #[tokio::test]
-async fn claims_grow_where_the_size_of_the_resource_is_larger_than_that_of_the_template() {
+async fn claims_grow_to_the_size_in_the_spec() {
     let rig = rig(&json!({ "storage": { "size": "1Gi" } }));
     rig.settle().await;
     let claim = |name: &str, size: &str| {
@@ -521,14 +524,14 @@ async fn claims_grow_where_the_size_of_the_resource_is_larger_than_that_of_the_t
     rig.settle().await;
     let size = |rig: &Rig| {
         let claim =
-            rig.api.get("persistentvolumeclaims", "data-main-broker-0").expect("it is there");
+            rig.api.get("persistentvolumeclaims", "data-main-broker-0").expect("the object exists");
         claim["spec"]["resources"]["requests"]["storage"].clone()
     };
     assert_eq!(size(&rig), "2Gi");
-    let set = rig.api.get("statefulsets", SET).expect("it is there");
+    let set = rig.api.get("statefulsets", SET).expect("the object exists");
     assert_eq!(
         set["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"], "1Gi",
-        "it cannot be changed"
+        "the template is immutable"
     );
     let writes = rig.api.writes().len();
     rig.broker().await;

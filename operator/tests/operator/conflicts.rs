@@ -6,7 +6,7 @@ use waybill_operator::api::{ConditionType, Reason};
 use crate::rig::{GROUPS, Rig, TOPICS, TestBroker, group, topic};
 
 #[tokio::test]
-async fn the_older_resource_has_the_name() {
+async fn the_older_resource_owns_the_name() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     rig.api.put(&topic("orders", json!({ "queues": 3 })));
@@ -18,7 +18,7 @@ async fn the_older_resource_has_the_name() {
         rig.topic("another").await;
         rig.topic("orders").await;
     }
-    assert_eq!(broker.topic("orders").expect("it is there").read_queue_nums, 3);
+    assert_eq!(broker.topic("orders").expect("the object exists").read_queue_nums, 3);
     assert_eq!(rig.reported(TOPICS, "orders").1, Reason::Applied);
     let message = "Topic orders has the topic orders on these brokers".to_owned();
     assert_eq!(

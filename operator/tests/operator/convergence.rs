@@ -16,7 +16,7 @@ const STATUS_OF_ORDERS: &str =
     "PATCH /apis/waybill.dev/v1alpha1/namespaces/default/topics/orders/status";
 
 #[tokio::test]
-async fn a_topic_comes_to_every_broker() {
+async fn a_topic_reaches_every_broker() {
     let (one, two) = (TestBroker::start().await, TestBroker::start().await);
     let rig = Rig::new([one.address.as_str(), &two.address]);
     rig.api.put(&topic(
@@ -25,7 +25,7 @@ async fn a_topic_comes_to_every_broker() {
     ));
     rig.topic("orders").await;
     for broker in [&one, &two] {
-        let config = broker.topic("orders").expect("it is there");
+        let config = broker.topic("orders").expect("the object exists");
         assert_eq!((config.read_queue_nums, config.write_queue_nums, config.perm), (4, 3, 4));
         assert_eq!(config.attributes["message.type"], "FIFO");
     }
@@ -52,14 +52,14 @@ async fn a_group_gets_all_its_settings_and_loses_removed_ones() {
     });
     rig.api.put(&group("billing", spec));
     rig.group("billing").await;
-    let config = broker.group("Billing_1").expect("it is there");
+    let config = broker.group("Billing_1").expect("the object exists");
     assert!(config.consume_message_orderly && !config.consume_enable);
     assert_eq!((config.retry_max_times, config.consume_timeout_minute), (3, 30));
     assert_eq!(config.group_retry_policy.kind, GroupRetryPolicyType::Exponential);
     let formula = config.group_retry_policy.exponential_retry_policy.expect("a formula");
     assert_eq!((formula.initial, formula.max, formula.multiplier), (1_000, 60_000, 3));
     let attributes = |of: &TestBroker| {
-        let attributes = of.group("Billing_1").expect("it is there").attributes;
+        let attributes = of.group("Billing_1").expect("the object exists").attributes;
         attributes.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")
     };
     assert_eq!(
@@ -71,7 +71,7 @@ async fn a_group_gets_all_its_settings_and_loses_removed_ones() {
         json!({ "groupName": "Billing_1", "leases": { "renew": true }, "retry": { "delaysMs": [5] } }),
     ));
     rig.group("billing").await;
-    let config = broker.group("Billing_1").expect("it is there");
+    let config = broker.group("Billing_1").expect("the object exists");
     assert!(!config.consume_message_orderly && config.consume_enable);
     assert_eq!(config.group_retry_policy.customized_retry_policy.expect("a list").next, [5]);
     assert_eq!((config.retry_max_times, config.consume_timeout_minute), (16, 15));
@@ -89,19 +89,19 @@ async fn drift_on_a_broker_is_reverted_and_reported() {
     broker.set_queues("orders", 6).await;
     let writes = rig.api.writes().len();
     rig.topic("orders").await;
-    assert_eq!(broker.topic("orders").expect("it is there").read_queue_nums, 4);
+    assert_eq!(broker.topic("orders").expect("the object exists").read_queue_nums, 4);
     let drift = format!("topic orders was restored: {}: it had other settings", broker.address);
     assert!(rig.api.events().contains(&("DriftCorrected".into(), drift)), "{:?}", rig.api.events());
     broker.broker.core().delete_topic("orders").await.expect("deleted");
     rig.topic("orders").await;
-    assert_eq!(broker.topic("orders").expect("it is there again").read_queue_nums, 4);
+    assert_eq!(broker.topic("orders").expect("the topic is restored").read_queue_nums, 4);
     // The resource is ready before and after, so its status does not change.
     assert_eq!(rig.api.writes().len(), writes);
     // A spec change is not drift.
     let events = rig.api.events().len();
     rig.api.put(&topic("orders", json!({ "queues": 5 })));
     rig.topic("orders").await;
-    assert_eq!(broker.topic("orders").expect("it is there").read_queue_nums, 5);
+    assert_eq!(broker.topic("orders").expect("the object exists").read_queue_nums, 5);
     assert_eq!(rig.api.events().len(), events, "{:?}", rig.api.events());
 }
 
@@ -115,7 +115,7 @@ async fn repetitions_are_counted_in_one_event() {
     let put_back = async || {
         broker.set_queues("orders", 6).await;
         let orders: Topic = rig.api.typed(TOPICS, "orders");
-        reconcile(Arc::new(orders), kind.clone()).await.expect("the API server is well");
+        reconcile(Arc::new(orders), kind.clone()).await.expect("API requests succeed");
     };
     let drifts = || -> Vec<Value> {
         rig.api
@@ -144,8 +144,9 @@ async fn repetitions_are_counted_in_one_event() {
 async fn a_topic_keeps_messages_for_its_own_retention_time() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
-    let hours =
-        || broker.topic("orders").expect("it is there").attributes.get("reserve.time").cloned();
+    let hours = || {
+        broker.topic("orders").expect("the object exists").attributes.get("reserve.time").cloned()
+    };
     let put = async |spec| {
         rig.api.put(&topic("orders", spec));
         rig.topic("orders").await;
@@ -155,13 +156,16 @@ async fn a_topic_keeps_messages_for_its_own_retention_time() {
         (hours().as_deref(), rig.reported(TOPICS, "orders").1),
         (Some("12"), Reason::Applied)
     );
-    assert_eq!(broker.topic("orders").expect("it is there").attributes["message.type"], "DELAY");
+    assert_eq!(
+        broker.topic("orders").expect("the object exists").attributes["message.type"],
+        "DELAY"
+    );
 
     for somebody in [Some("6"), Some("-1"), None] {
         let events = rig.api.events().len();
         broker.set_attribute("orders", "reserve.time", somebody).await;
         rig.topic("orders").await;
-        assert_eq!(hours().as_deref(), Some("12"), "put back after {somebody:?}");
+        assert_eq!(hours().as_deref(), Some("12"), "restored after {somebody:?}");
         assert_eq!(rig.api.events().len(), events + 1, "{:?}", rig.api.events());
         assert_eq!(rig.api.events()[events].0, "DriftCorrected");
     }
@@ -207,7 +211,7 @@ async fn a_bad_edit_is_named_and_its_correction_applied() {
 }
 
 #[tokio::test]
-async fn brokers_that_come_later_get_it_and_one_that_is_away_is_waited_for() {
+async fn new_and_returning_brokers_get_the_resource() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([]);
     rig.api.delete("brokers", "main");
@@ -227,7 +231,7 @@ async fn brokers_that_come_later_get_it_and_one_that_is_away_is_waited_for() {
     assert_eq!(message, format!("{away}: connection refused"));
     let status = rig.status(GROUPS, "billing");
     assert_eq!((status.brokers, status.applied_brokers), (2, 1));
-    assert!(broker.group("billing").is_some(), "the one that is there has it");
+    assert!(broker.group("billing").is_some(), "the reachable broker has the group");
 
     // Retries slow down over time. Each gives the same message, so nothing is written.
     let writes = rig.api.writes().len();

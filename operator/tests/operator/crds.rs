@@ -12,7 +12,7 @@ fn root() -> PathBuf {
 }
 
 #[test]
-fn the_definitions_in_crds_are_those_of_the_types() {
+fn the_files_in_crds_match_the_types() {
     let listed = std::fs::read_dir(root().join("crds")).expect("crds/");
     let there: BTreeMap<String, String> = listed
         .map(|entry| {
@@ -26,7 +26,7 @@ fn the_definitions_in_crds_are_those_of_the_types() {
 }
 
 #[test]
-fn nothing_in_a_list_has_a_default_that_the_server_would_write_into_it() {
+fn list_items_have_no_server_side_defaults() {
     fn look(schema: &Value, in_list: bool) {
         if let Some(fields) = schema.as_object() {
             assert!(!in_list || !fields.contains_key("default"), "{schema}");
@@ -73,7 +73,7 @@ fn statuses_of_other_versions_can_be_read_and_written() {
 }
 
 #[test]
-fn every_reason_has_its_place_in_the_documentation() {
+fn every_reason_is_documented() {
     let page = std::fs::read_to_string(root().join("docs/operator-conditions.md")).expect("a page");
     let reported: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("## ")).collect();
     let all: Vec<String> = Reason::ALL.iter().map(|reason| format!("{reason:?}")).collect();

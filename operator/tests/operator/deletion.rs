@@ -32,7 +32,8 @@ async fn retained_objects_stay_and_block_nothing() {
     let rig = Rig::new([broker.address.as_str()]);
     applied(&rig, json!({})).await;
     assert!(
-        rig.api.get(TOPICS, "orders").expect("it is there")["metadata"]["finalizers"].is_null()
+        rig.api.get(TOPICS, "orders").expect("the object exists")["metadata"]["finalizers"]
+            .is_null()
     );
     rig.api.delete(TOPICS, "orders");
     assert!(rig.api.get(TOPICS, "orders").is_none(), "without the operator");
@@ -40,7 +41,7 @@ async fn retained_objects_stay_and_block_nothing() {
 }
 
 #[tokio::test]
-async fn what_is_to_be_deleted_is_deleted_everywhere() {
+async fn a_deletion_reaches_every_broker() {
     let (one, two) = (TestBroker::start().await, TestBroker::start().await);
     let rig = Rig::new([one.address.as_str(), &two.address]);
     applied(&rig, json!({ "deletionPolicy": "Delete" })).await;
@@ -66,14 +67,14 @@ async fn what_is_to_be_deleted_is_deleted_everywhere() {
 }
 
 #[tokio::test]
-async fn a_topic_with_messages_stays_on_all_brokers_if_only_an_empty_one_may_go() {
+async fn delete_if_empty_keeps_a_topic_with_messages_on_all_brokers() {
     let (one, two) = (TestBroker::start().await, TestBroker::start().await);
     let rig = Rig::new([one.address.as_str(), &two.address]);
     applied(&rig, json!({ "deletionPolicy": "DeleteIfEmpty" })).await;
     two.send("orders").await;
     rig.api.delete(TOPICS, "orders");
     rig.topic("orders").await;
-    assert!(rig.api.get(TOPICS, "orders").is_none(), "the resource goes");
+    assert!(rig.api.get(TOPICS, "orders").is_none(), "the resource is deleted");
     assert!(one.topic("orders").is_some() && two.topic("orders").is_some());
     assert_eq!(
         reported(&rig, "Retained"),
@@ -101,7 +102,7 @@ async fn the_policy_may_be_changed_at_any_time() {
     rig.api.edit(TOPICS, "orders", |object| object["spec"]["deletionPolicy"] = json!("Retain"));
     rig.topic("orders").await;
     assert_eq!(
-        rig.api.get(TOPICS, "orders").expect("it is there")["metadata"]["finalizers"],
+        rig.api.get(TOPICS, "orders").expect("the object exists")["metadata"]["finalizers"],
         json!(["example.org/hook"])
     );
     rig.api.edit(TOPICS, "orders", |object| object["spec"]["deletionPolicy"] = json!("Delete"));
@@ -111,13 +112,13 @@ async fn the_policy_may_be_changed_at_any_time() {
     rig.topic("orders").await;
     assert!(broker.topic("orders").is_some(), "retained after all");
     assert_eq!(
-        rig.api.get(TOPICS, "orders").expect("held by another")["metadata"]["finalizers"],
+        rig.api.get(TOPICS, "orders").expect("another finalizer remains")["metadata"]["finalizers"],
         json!(["example.org/hook"])
     );
 }
 
 #[tokio::test]
-async fn without_brokers_the_resource_goes_at_once() {
+async fn without_brokers_the_resource_is_deleted_at_once() {
     let broker = TestBroker::start().await;
     for gone in ["the Broker", "its replicas"] {
         let rig = Rig::new([broker.address.as_str()]);
@@ -133,7 +134,7 @@ async fn without_brokers_the_resource_goes_at_once() {
 }
 
 #[tokio::test]
-async fn brokers_that_do_not_answer_or_refuse_are_waited_for_five_minutes() {
+async fn a_deletion_waits_five_minutes_for_failing_brokers() {
     let (away, refuses) = (unused_address().await, refuse_all(response::NO_PERMISSION, "no").await);
     for (address, why) in [(away, "connection refused"), (refuses, "NO_PERMISSION: no")] {
         for policy in ["Delete", "DeleteIfEmpty"] {
@@ -157,7 +158,7 @@ async fn brokers_that_do_not_answer_or_refuse_are_waited_for_five_minutes() {
 }
 
 #[tokio::test]
-async fn the_five_minutes_are_counted_by_one_clock() {
+async fn the_deletion_timeout_ignores_clock_skew() {
     let away = unused_address().await;
     for ahead_s in [300, -86_400] {
         let of_api = Arc::new(ManualClock::new(START_MS - ahead_s * 1_000));

@@ -46,14 +46,14 @@ impl DrainRig {
     async fn step(&self) -> i64 {
         self.rig.broker().await;
         self.rig.cluster().step();
-        self.rig.api.get("statefulsets", SET).expect("it is there")["spec"]["replicas"]
+        self.rig.api.get("statefulsets", SET).expect("the object exists")["spec"]["replicas"]
             .as_i64()
             .expect("a number")
     }
 
     /// Makes the brokers reload their configuration.
     fn read_file(&self) {
-        let config = self.rig.api.get("configmaps", SET).expect("it is there");
+        let config = self.rig.api.get("configmaps", SET).expect("the object exists");
         let text = config["data"]["broker.yaml"].as_str().expect("text");
         let mut file: BrokerConfig = serde_json::from_str(text).expect("a configuration");
         // The brokers of these tests have small segments.
@@ -152,12 +152,12 @@ async fn the_last_broker_is_removed_once_it_is_drained() {
     assert!(two.rig.api.events().contains(&drained), "{:?}", two.rig.api.events());
     two.rig.settle().await;
     assert_eq!(two.reported(), (Reason::PodsReady, "1 of 1 pods are ready".into()));
-    let file = two.rig.api.get("configmaps", SET).expect("it is there")["data"].to_string();
+    let file = two.rig.api.get("configmaps", SET).expect("the object exists")["data"].to_string();
     assert!(!file.contains("readOnlyBrokers"), "nobody is to go any more: {file}");
 }
 
 #[tokio::test]
-async fn messages_that_no_group_has_ever_read_are_waited_for() {
+async fn a_drain_waits_for_messages_that_no_group_has_read() {
     let two = DrainRig::start().await;
     topic(&two.draining, "unread").await;
     two.draining.send("unread").await;
@@ -169,7 +169,7 @@ async fn messages_that_no_group_has_ever_read_are_waited_for() {
 }
 
 #[tokio::test]
-async fn a_broker_that_does_not_answer_stays_and_one_that_is_abandoned_goes() {
+async fn an_unresponsive_broker_stays_until_it_is_abandoned() {
     let two = DrainRig::start().await;
     two.rig.addresses.lock()[1] = unused_address().await;
     two.rig.scale(1);
@@ -186,14 +186,14 @@ async fn a_broker_that_does_not_answer_stays_and_one_that_is_abandoned_goes() {
         two.rig.api.edit("brokers", "main", |broker| broker["metadata"]["annotations"] = name);
     };
     name("main-broker-0");
-    assert_eq!(two.step().await, 2, "another one is named");
+    assert_eq!(two.step().await, 2, "the annotation names another broker");
     name("main-broker-1");
     assert_eq!(two.step().await, 1);
     assert!(two.rig.api.events().iter().any(|(reason, _)| reason == "BrokerAbandoned"));
 }
 
 #[tokio::test]
-async fn more_replicas_take_it_back() {
+async fn scaling_up_cancels_a_drain() {
     let two = DrainRig::start().await;
     two.draining.send("t").await;
     two.rig.scale(1);
@@ -216,7 +216,8 @@ async fn a_draining_broker_gets_changes_and_may_already_be_deleted() {
     two.rig.topic("orders").await;
     two.rig.scale(1);
     assert_eq!(two.step().await, 2);
-    let enabled = |broker: &TestBroker| broker.group("g").expect("it is there").consume_enable;
+    let enabled =
+        |broker: &TestBroker| broker.group("g").expect("the object exists").consume_enable;
     assert!(!enabled(&two.draining) && two.draining.topic("orders").is_some());
     // Otherwise the broker could never drain.
     two.rig.api.put(&rig::group("g", json!({})));
@@ -242,8 +243,8 @@ async fn a_deleted_stateful_set_is_recreated_with_its_draining_broker() {
     assert_eq!(two.step().await, 2);
     // With --cascade=orphan the pods stay, and the next StatefulSet adopts them.
     two.rig.api.delete("statefulsets", SET);
-    assert_eq!(two.step().await, 2, "what is in it is not left behind");
-    let file = two.rig.api.get("configmaps", SET).expect("it is there")["data"].to_string();
+    assert_eq!(two.step().await, 2, "the draining broker keeps its messages");
+    let file = two.rig.api.get("configmaps", SET).expect("the object exists")["data"].to_string();
     assert!(file.contains("readOnlyBrokers"), "it goes on draining: {file}");
     two.step().await;
     assert_eq!(two.reported().1, "main-broker-1 is draining and still has 1 unread (in t)");

@@ -76,7 +76,7 @@ fn a_converged_proxy_causes_no_write() {
             rig.reconcile().await;
             prop_assert_eq!(rig.reported().0, "RollingOut");
             let config: SidecarConfig = serde_json::from_value(yaml(&rig.configuration()))
-                .expect("a sidecar understands it");
+                .expect("a valid sidecar configuration");
             prop_assert_eq!(config.validate(), Ok(()));
             let deployment = rig.made("deployments");
             restricted(&deployment["spec"]["template"]["spec"]);

@@ -39,7 +39,7 @@ async fn receive(broker: &TestBroker) {
 }
 
 fn reported(rig: &Rig) -> GroupCounts {
-    let status = rig.api.get(GROUPS, "billing").expect("it is there")["status"].clone();
+    let status = rig.api.get(GROUPS, "billing").expect("the object exists")["status"].clone();
     serde_json::from_value::<GroupStatus>(status).expect("a status").counts
 }
 
@@ -47,9 +47,9 @@ fn reported(rig: &Rig) -> GroupCounts {
 async fn a_group_reports_its_backlog_on_all_brokers() {
     let (rig, one, two) = with_two_brokers().await;
     assert_eq!(
-        rig.api.get(GROUPS, "billing").expect("it is there")["status"]["lag"],
+        rig.api.get(GROUPS, "billing").expect("the object exists")["status"]["lag"],
         0,
-        "told from the start"
+        "reported from the start"
     );
     // The first receive subscribes the group to the topic.
     receive(&one).await;
@@ -69,7 +69,7 @@ async fn a_group_reports_its_backlog_on_all_brokers() {
 
     rig.api.put(&group("billing", json!({ "groupName": "Billing", "consumeTimeoutMinutes": 1 })));
     rig.group("billing").await;
-    assert_eq!(reported(&rig), expected, "they stay when something else is told");
+    assert_eq!(reported(&rig), expected, "the counts survive other status updates");
     assert_eq!(rig.status(GROUPS, "billing").observed_generation, 2);
 }
 
@@ -83,7 +83,7 @@ async fn when_a_broker_does_not_answer_the_numbers_stay() {
     two.send("orders").await;
     *rig.addresses.lock() = vec![unused_address().await, two.address.clone()];
     rig.count_groups().await;
-    assert_eq!(reported(&rig).lag, 1, "a part would look like all");
+    assert_eq!(reported(&rig).lag, 1, "a partial count would look complete");
     *rig.addresses.lock() = vec![one.address.clone(), two.address.clone()];
     rig.count_groups().await;
     assert_eq!(reported(&rig).lag, 2);
@@ -99,6 +99,6 @@ async fn a_group_owned_by_another_resource_reports_nothing() {
     one.send("orders").await;
     rig.count_groups().await;
     assert_eq!(reported(&rig).lag, 1);
-    assert_eq!(rig.api.get(GROUPS, "younger").expect("it is there")["status"]["lag"], 0);
-    assert!(rig.api.get(TOPICS, "orders").expect("it is there")["status"]["lag"].is_null());
+    assert_eq!(rig.api.get(GROUPS, "younger").expect("the object exists")["status"]["lag"], 0);
+    assert!(rig.api.get(TOPICS, "orders").expect("the object exists")["status"]["lag"].is_null());
 }

@@ -29,7 +29,7 @@ pub(crate) fn admitted(pod: &Value, answer: &Value) -> (Value, Vec<String>) {
     assert_eq!(
         (&response["uid"], &response["allowed"]),
         (&json!("u-1"), &json!(true)),
-        "always let in: {answer}"
+        "pods are always admitted: {answer}"
     );
     let mut pod = pod.clone();
     if let Some(patch) = response["patch"].as_str() {
@@ -37,7 +37,7 @@ pub(crate) fn admitted(pod: &Value, answer: &Value) -> (Value, Vec<String>) {
         use base64::Engine;
         let patch = base64::engine::general_purpose::STANDARD.decode(patch).expect("base64");
         let patch: json_patch::Patch = serde_json::from_slice(&patch).expect("a patch");
-        json_patch::patch(&mut pod, &patch).expect("it fits the pod");
+        json_patch::patch(&mut pod, &patch).expect("the patch applies to the pod");
     }
     let warnings = response["warnings"].as_array().cloned().unwrap_or_default();
     (pod, warnings.iter().map(|warning| warning.as_str().expect("text").to_owned()).collect())
@@ -113,7 +113,7 @@ async fn a_pod_gets_a_sidecar_that_starts_before_its_application_and_stops_after
     assert_eq!(pod["spec"]["volumes"][0]["projected"]["sources"], sources);
     restricted(&json!({ "containers": [sidecar], "volumes": pod["spec"]["volumes"] }));
     let text =
-        webhook.map("default", MAP).expect("it is there before the pod")["data"]["sidecar.yaml"]
+        webhook.map("default", MAP).expect("the ConfigMap exists before the pod")["data"]["sidecar.yaml"]
             .clone();
     let text = text.as_str().expect("text");
     for line in [
@@ -139,7 +139,7 @@ async fn a_pod_gets_a_sidecar_that_starts_before_its_application_and_stops_after
 }
 
 #[tokio::test]
-async fn a_sidecar_has_what_quotas_autoscalers_registries_and_clusters_ask_for() {
+async fn a_sidecar_meets_quota_autoscaler_registry_and_cluster_requirements() {
     let webhook = Webhook::new(json!({ "pod": { "imagePullSecrets": ["registry"] } }));
     let (after, _) = webhook.ask("default", &plain()).await;
     let sidecar = &after["spec"]["initContainers"][0];
@@ -162,7 +162,7 @@ async fn a_sidecar_has_what_quotas_autoscalers_registries_and_clusters_ask_for()
     );
     assert_eq!(
         sidecar["securityContext"]["runAsUser"], 65_532,
-        "it does not run as root because the application does"
+        "the sidecar must not inherit the root user"
     );
 
     // Resources covered by a LimitRange are left unset.
@@ -204,7 +204,7 @@ async fn a_pods_own_settings_are_kept() {
     assert_eq!(names(&pod["spec"]["volumes"]), ["data", "waybill-sidecar"]);
     assert_eq!(
         pod["spec"]["containers"][0], job["spec"]["containers"][0],
-        "it says where it finds its sidecar itself"
+        "the pod's own endpoint is kept"
     );
     let env = json!([{ "name": "A", "value": "b" }, { "name": "ROCKETMQ_ENDPOINTS", "value": "127.0.0.1:9081" }]);
     assert_eq!(pod["spec"]["containers"][1]["env"], env);
@@ -240,7 +240,7 @@ async fn a_pod_that_cannot_have_a_sidecar_is_admitted_with_a_warning() {
         ("default", json!("nonsense"), "not a pod"),
     ] {
         let (after, warnings) = webhook.ask(namespace, &pod).await;
-        assert_eq!(after, pod, "it is as it was");
+        assert_eq!(after, pod, "the pod is unchanged");
         assert!(warnings.len() == 1 && warnings[0].contains(words), "{words}: {warnings:?}");
     }
     assert!(!webhook.rig.rig.api.writes().iter().any(|write| write.contains("configmaps")));
@@ -266,7 +266,7 @@ async fn a_pod_that_cannot_have_a_sidecar_is_admitted_with_a_warning() {
 }
 
 #[tokio::test]
-async fn switched_off_unreadable_and_unusable_proxies_hold_no_pod_up() {
+async fn disabled_unreadable_and_unusable_proxies_block_no_pod() {
     let webhook = Webhook::new(json!({ "injection": { "enabled": false } }));
     assert!(webhook.ask("default", &plain()).await.1[0].contains("enabled"));
     webhook.rig.put(json!({ "configuration": { "nonsense": 1 } }));
@@ -282,7 +282,7 @@ async fn switched_off_unreadable_and_unusable_proxies_hold_no_pod_up() {
     let (after, warnings) = webhook.ask("default", &plain()).await;
     assert!(
         after == plain() && warnings.len() == 1,
-        "it would wait for its ConfigMap: {warnings:?}"
+        "the pod would wait for its ConfigMap: {warnings:?}"
     );
     webhook.rig.rig.api.put_whole(
         &json!({ "kind": "ConfigMap", "metadata": { "name": MAP }, "data": { "mine": "" } }),
@@ -294,7 +294,8 @@ async fn switched_off_unreadable_and_unusable_proxies_hold_no_pod_up() {
     webhook.rig.rig.api.delete("brokers", "main");
     let (after, warnings) = webhook.ask("default", &plain()).await;
     assert!(after != plain() && warnings.is_empty(), "{warnings:?}");
-    let text = webhook.map("default", MAP).expect("it is there")["data"]["sidecar.yaml"].clone();
+    let text =
+        webhook.map("default", MAP).expect("the object exists")["data"]["sidecar.yaml"].clone();
     assert!(
         text.as_str().expect("text").contains("main-broker-0.main-broker.default.svc:10911"),
         "{text}"
@@ -315,7 +316,7 @@ async fn a_dry_run_changes_nothing_in_the_cluster() {
 }
 
 #[tokio::test]
-async fn injected_sidecars_get_changes_and_lose_their_configuration_when_nobody_needs_it() {
+async fn injected_sidecars_get_changes_and_unused_configuration_is_deleted() {
     let webhook = Webhook::new(json!({ "replicas": 0, "injection": { "namespaces": ["*"] } }));
     let (mine, _) = webhook.ask("default", &plain()).await;
     let labels = json!({ "waybill.dev/inject": "edge", "waybill.dev/inject-namespace": "default" });
@@ -324,7 +325,7 @@ async fn injected_sidecars_get_changes_and_lose_their_configuration_when_nobody_
     webhook.runs("default", "app-1", &mine, "10.2.0.1");
     webhook.runs("shop", "app-2", &theirs, "10.2.0.2");
     let text = || {
-        webhook.map("default", MAP).expect("it is there")["data"]["sidecar.yaml"]
+        webhook.map("default", MAP).expect("the object exists")["data"]["sidecar.yaml"]
             .as_str()
             .expect("text")
             .to_owned()
@@ -351,12 +352,12 @@ async fn injected_sidecars_get_changes_and_lose_their_configuration_when_nobody_
     webhook.rig.reconcile().await;
     assert!(
         text() != before
-            && webhook.map("shop", elsewhere).expect("it is there")["data"]["sidecar.yaml"]
+            && webhook.map("shop", elsewhere).expect("the object exists")["data"]["sidecar.yaml"]
                 == text()
     );
     assert_eq!(webhook.rig.reported().0, "ConfigurationPending");
     for (namespace, name) in [("default", "app-1"), ("shop", "app-2")] {
-        let pod = webhook.rig.rig.api.get_in(namespace, "pods", name).expect("it is there");
+        let pod = webhook.rig.rig.api.get_in(namespace, "pods", name).expect("the object exists");
         assert_eq!(
             pod["metadata"]["annotations"]["waybill.dev/configuration"],
             injected()["configuration"]
@@ -383,7 +384,7 @@ async fn injected_sidecars_get_changes_and_lose_their_configuration_when_nobody_
     assert!(webhook.map("default", MAP).is_some(), "a pod is on its way");
     webhook.rig.rig.clock.set(START_MS + 125_000);
     webhook.rig.sweep().await;
-    assert!(webhook.map("default", MAP).is_none(), "it did not come");
+    assert!(webhook.map("default", MAP).is_none(), "the pod was never created");
     // The ConfigMap outlives the Proxy while pods use it.
     webhook.rig.rig.api.delete("proxies", "edge");
     webhook.rig.sweep().await;
@@ -412,7 +413,7 @@ async fn pods_that_came_without_their_sidecar_are_reported() {
     assert_eq!(
         (&ready["status"], &ready["reason"]),
         (&json!("True"), &json!("PodsReady")),
-        "its own are well"
+        "the Proxy's own pods are healthy"
     );
     assert!(
         message.contains("default/app-1")

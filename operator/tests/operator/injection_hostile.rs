@@ -13,7 +13,7 @@ fn with(spec: Value) -> Value {
 }
 
 #[tokio::test]
-async fn a_pod_that_a_sidecar_would_break_comes_as_it_is() {
+async fn a_pod_that_a_sidecar_would_break_is_admitted_unchanged() {
     let webhook = Webhook::new(json!({}));
     let mut mirror = plain();
     mirror["metadata"]["annotations"] = json!({ "kubernetes.io/config.mirror": "hash" });
@@ -33,7 +33,7 @@ async fn a_pod_that_a_sidecar_would_break_comes_as_it_is() {
         (mirror, "static pod"),
     ] {
         let (after, warnings) = webhook.ask("default", &pod).await;
-        assert_eq!(after, pod, "it is as it was");
+        assert_eq!(after, pod, "the pod is unchanged");
         assert!(warnings.len() == 1 && warnings[0].contains(words), "{words}: {warnings:?}");
     }
     assert_eq!(webhook.rig.rig.api.writes(), [] as [&str; 0]);
@@ -44,7 +44,7 @@ async fn a_pod_that_a_sidecar_would_break_comes_as_it_is() {
 }
 
 #[tokio::test]
-async fn labels_that_are_no_names_reach_no_path() {
+async fn invalid_label_values_reach_no_request_path() {
     let webhook = Webhook::new(json!({}));
     for (name, namespace) in [
         ("../../shop/proxies/edge", "default"),
@@ -69,7 +69,7 @@ async fn labels_that_are_no_names_reach_no_path() {
 }
 
 #[tokio::test]
-async fn a_namespace_that_does_not_take_the_configuration_keeps_it_from_no_other() {
+async fn a_namespace_that_rejects_the_configuration_blocks_no_other() {
     let webhook = Webhook::new(json!({ "replicas": 0, "injection": { "namespaces": ["*"] } }));
     let labels = json!({ "waybill.dev/inject": "edge", "waybill.dev/inject-namespace": "default" });
     let asked = pod(labels, json!({ "containers": [{ "name": "app", "image": "app:1" }] }));
@@ -91,9 +91,9 @@ async fn a_namespace_that_does_not_take_the_configuration_keeps_it_from_no_other
         .put(json!({ "replicas": 0, "injection": { "namespaces": ["*"] }, "batch": { "enableBatchAck": true } }));
     webhook.rig.reconcile().await;
     let text = |namespace: &str, name: &str| {
-        webhook.map(namespace, name).expect("it is there")["data"]["sidecar.yaml"].clone()
+        webhook.map(namespace, name).expect("the object exists")["data"]["sidecar.yaml"].clone()
     };
-    assert_eq!(text("a-first", elsewhere), "theirs", "it is not touched");
+    assert_eq!(text("a-first", elsewhere), "theirs", "the foreign ConfigMap is unchanged");
     for (namespace, name) in [("default", MAP), ("z-last", elsewhere)] {
         let text = text(namespace, name);
         assert!(
@@ -108,6 +108,10 @@ async fn a_namespace_that_does_not_take_the_configuration_keeps_it_from_no_other
         reason == "ObjectConflict" && message.contains("a-first/waybill-sidecar-edge.default"),
         "{reason} {message}"
     );
-    assert_eq!(webhook.rig.status()["injected"]["count"], json!(3), "all else is told as it is");
+    assert_eq!(
+        webhook.rig.status()["injected"]["count"],
+        json!(3),
+        "the rest of the status is accurate"
+    );
     webhook.rig.assert_no_writes().await;
 }

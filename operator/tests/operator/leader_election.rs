@@ -31,7 +31,7 @@ struct PausedClock(Instant);
 
 impl Clock for PausedClock {
     fn now_ms(&self) -> i64 {
-        START_MS + i64::try_from(self.0.elapsed().as_millis()).expect("not so long")
+        START_MS + i64::try_from(self.0.elapsed().as_millis()).expect("the elapsed time fits")
     }
 }
 
@@ -45,7 +45,7 @@ struct LeaderGuard(Arc<AtomicUsize>);
 
 impl LeaderGuard {
     fn new(leading: &Arc<AtomicUsize>) -> Self {
-        assert_eq!(leading.fetch_add(1, Ordering::SeqCst), 0, "two at once");
+        assert_eq!(leading.fetch_add(1, Ordering::SeqCst), 0, "two leaders at once");
         Self(leading.clone())
     }
 }
@@ -81,12 +81,12 @@ impl Candidates {
     }
 
     fn lease(&self) -> Value {
-        self.api.get("leases", "waybill-operator").expect("it is there")["spec"].clone()
+        self.api.get("leases", "waybill-operator").expect("the object exists")["spec"].clone()
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_leads_and_another_takes_its_place_when_it_stops() {
+async fn another_operator_takes_over_when_the_leader_stops() {
     let all = Candidates::new();
     let first = all.start("one");
     all.led.notified().await;
@@ -113,7 +113,7 @@ async fn one_leads_and_another_takes_its_place_when_it_stops() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lease_that_nobody_renews_is_taken_and_no_sooner() {
+async fn a_lease_is_taken_over_only_after_it_expires() {
     let all = Candidates::new();
     let first = all.start("one");
     all.led.notified().await;
@@ -129,7 +129,7 @@ async fn a_lease_that_nobody_renews_is_taken_and_no_sooner() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_of_the_name_from_before_continues_at_once() {
+async fn a_restarted_leader_with_the_same_name_continues_at_once() {
     let all = Candidates::new();
     let first = all.start("one");
     all.led.notified().await;
@@ -152,7 +152,7 @@ async fn a_leader_that_cannot_renew_stops_before_another_may_begin() {
     all.api.fail(Fault { method: "PATCH", path: "/leases", code: 500, times: 1_000 });
     let lost = tokio::time::timeout(Duration::from_secs(15), first.task)
         .await
-        .expect("before the lease has run out");
+        .expect("before the lease expires");
     assert_eq!(lost.expect("it ends"), Err(LeadershipLost));
     assert_eq!(all.leading.load(Ordering::SeqCst), 0);
 }
@@ -172,7 +172,7 @@ async fn a_leader_that_may_have_lost_the_lease_stops_writing() {
         };
         secrets.create(&PostParams::default(), &secret).await
     };
-    assert!(write("before").await.is_err(), "it does not lead yet");
+    assert!(write("before").await.is_err(), "the operator does not lead yet");
     let led = Arc::new(Notify::new());
     let leads = led.clone();
     let work = |_stop| async move {
@@ -183,7 +183,7 @@ async fn a_leader_that_may_have_lost_the_lease_stops_writing() {
     let leading = tokio::spawn(async move { election.lead(&stop, work).await });
     led.notified().await;
     tokio::time::sleep(Duration::from_secs(60)).await;
-    write("leads").await.expect("it renews the lease");
+    write("leads").await.expect("the leader renews the lease");
 
     // The process is suspended with a write pending.
     leading.abort();
@@ -194,11 +194,11 @@ async fn a_leader_that_may_have_lost_the_lease_stops_writing() {
     let refused = write("late").await.expect_err("another may lead by now");
     assert!(refused.to_string().contains("leadership lost"), "{refused}");
     assert!(api.get("secrets", "late").is_none());
-    assert!(secrets.get_opt("leads").await.expect("reads go on").is_some());
+    assert!(secrets.get_opt("leads").await.expect("reads still work").is_some());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_term_ends_by_the_clock_of_a_machine_that_slept() {
+async fn leadership_expires_while_the_machine_is_suspended() {
     let all = Candidates::new();
     let clock = Arc::new(ManualClock::new(START_MS));
     let election = Election::new(

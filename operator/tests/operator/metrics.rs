@@ -32,7 +32,7 @@ fn shown(metrics: &Metrics) -> BTreeMap<String, f64> {
 }
 
 #[tokio::test]
-async fn resources_are_counted_by_what_they_report_and_reconciliations_by_how_they_end() {
+async fn resources_are_counted_by_condition_and_reconciliations_by_outcome() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     let context = rig.context();
@@ -53,7 +53,7 @@ async fn resources_are_counted_by_what_they_report_and_reconciliations_by_how_th
         api.get(GROUPS, "lost")
             .is_some_and(|group| group["status"]["conditions"][0]["reason"] == "BrokerNotFound")
     };
-    rig.api.until("the group tells", reported).await;
+    rig.api.until("the group reports its status", reported).await;
     let wanted = [
         (r#"waybill_operator_resources{kind="Topic",state="ready",reason="Applied"}"#, 2.0),
         (
@@ -63,7 +63,7 @@ async fn resources_are_counted_by_what_they_report_and_reconciliations_by_how_th
     ];
     // A watch delivers a change shortly after the write.
     rig.api
-        .until("it is counted", |_api| {
+        .until("the resource is counted", |_api| {
             wanted.iter().all(|(name, number)| shown(&metrics).get(*name) == Some(number))
         })
         .await;
@@ -84,7 +84,7 @@ async fn resources_are_counted_by_what_they_report_and_reconciliations_by_how_th
         "{shown:#?}"
     );
     stop.cancel();
-    running.await.expect("it ends by itself");
+    running.await.expect("the task ends");
 }
 
 #[tokio::test]
@@ -121,7 +121,7 @@ async fn requests_to_the_api_server_are_counted_by_method_and_code() {
 }
 
 #[tokio::test]
-async fn pods_are_counted_by_what_became_of_them() {
+async fn pods_are_counted_by_injection_outcome() {
     let rig = crate::proxy_rig::ProxyRig::new();
     rig.put(json!({}));
     let context = rig.context();

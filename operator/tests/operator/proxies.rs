@@ -12,7 +12,7 @@ use crate::proxy_rig::{PROXIES, ProxyRig};
 use crate::rig::START_MS;
 
 #[tokio::test]
-async fn a_proxy_is_a_deployment_with_all_that_belongs_to_it() {
+async fn a_proxy_becomes_a_deployment_and_its_related_objects() {
     let rig = ProxyRig::new();
     rig.put(
         json!({ "service": { "type": "LoadBalancer", "annotations": { "a": "b" } }, "tls": { "secretName": "cert" } }),
@@ -44,7 +44,7 @@ async fn a_proxy_is_a_deployment_with_all_that_belongs_to_it() {
     let grace = pod["terminationGracePeriodSeconds"].as_i64().expect("a number");
     assert_eq!(pod["volumes"][1]["secret"]["secretName"], "cert");
     let config: SidecarConfig =
-        serde_json::from_value(yaml(&rig.configuration())).expect("a sidecar understands it");
+        serde_json::from_value(yaml(&rig.configuration())).expect("a valid sidecar configuration");
     assert_eq!(config.validate(), Ok(()));
     assert_eq!(config.namesrv_addr, "one:1;two:2;three:3");
     assert_eq!(config.cluster_name, "default.main");
@@ -75,14 +75,14 @@ async fn clients_get_the_port_that_they_connected_to() {
     {
         rig.put(json!({ "service": { "type": "NodePort" }, "configuration": configuration }));
         rig.reconcile().await;
-        let config: SidecarConfig =
-            serde_json::from_value(yaml(&rig.configuration())).expect("a sidecar understands it");
+        let config: SidecarConfig = serde_json::from_value(yaml(&rig.configuration()))
+            .expect("a valid sidecar configuration");
         assert_eq!(config.use_endpoint_port_from_request, says);
     }
 }
 
 #[tokio::test]
-async fn pods_that_are_not_ready_hold_up_no_drain() {
+async fn unready_pods_block_no_node_drain() {
     let rig = ProxyRig::new();
     rig.put(json!({}));
     rig.reconcile().await;
@@ -95,10 +95,10 @@ async fn pods_that_are_not_ready_hold_up_no_drain() {
         rig.api.put(&json!({ "apiVersion": "waybill.dev/v1alpha1", "kind": "Broker", "metadata": { "name": "main" },
                              "spec": { "storage": { "ephemeral": ephemeral } } }));
         rig.broker().await;
-        rig.api.get("poddisruptionbudgets", "main-broker").expect("it is there")["spec"]["unhealthyPodEvictionPolicy"].clone()
+        rig.api.get("poddisruptionbudgets", "main-broker").expect("the object exists")["spec"]["unhealthyPodEvictionPolicy"].clone()
     };
     assert_eq!(policy(false).await, "AlwaysAllow", "its messages are on its volume");
-    assert_eq!(policy(true).await, "IfHealthyBudget", "they would go with the pod");
+    assert_eq!(policy(true).await, "IfHealthyBudget", "the messages would be lost with the pod");
 }
 
 #[tokio::test]
@@ -202,7 +202,7 @@ async fn users_that_cannot_be_written_are_reported_by_the_proxy() {
     let write = async || {
         let proxies = ProxyContext { context: rig.context(), scope: rig.scope.clone() };
         let proxy = Arc::new(rig.rig.api.typed(PROXIES, "edge"));
-        reconcile_proxy_users(proxy, Arc::new(proxies)).await.expect("the API server is well");
+        reconcile_proxy_users(proxy, Arc::new(proxies)).await.expect("API requests succeed");
         rig.reconcile().await;
         rig.reported()
     };
@@ -257,10 +257,11 @@ async fn a_switch_reaches_running_pods_without_a_restart_and_the_status_reports_
     ] {
         assert!(after.contains(line) && !before.contains(line), "{after}");
     }
-    assert_eq!(rig.made("deployments")["spec"]["template"], template, "nobody is restarted");
+    assert_eq!(rig.made("deployments")["spec"]["template"], template, "no pod is restarted");
     assert_eq!(rig.reported().0, "ConfigurationPending");
     let annotation = |number: i32| {
-        let pod = rig.rig.api.get("pods", &format!("edge-proxy-{number}")).expect("it is there");
+        let pod =
+            rig.rig.api.get("pods", &format!("edge-proxy-{number}")).expect("the object exists");
         pod["metadata"]["annotations"]["waybill.dev/configuration"].clone()
     };
     assert_eq!(
@@ -327,7 +328,7 @@ async fn a_setting_that_needs_a_restart_replaces_the_pods() {
 }
 
 #[tokio::test]
-async fn brokers_that_come_and_go_are_asked_without_a_restart() {
+async fn the_broker_list_changes_without_a_restart() {
     let rig = ProxyRig::new();
     rig.rig.scale(1);
     rig.put(json!({}));
@@ -361,7 +362,7 @@ async fn brokers_that_come_and_go_are_asked_without_a_restart() {
 }
 
 #[tokio::test]
-async fn name_servers_of_others_are_asked() {
+async fn external_name_servers_are_used() {
     let rig = ProxyRig::new();
     rig.put(json!({ "nameServers": ["ns-0:9876", "ns-1:9876"], "configuration": { "rocketMQClusterName": "Apache" } }));
     rig.reconcile().await;
@@ -441,7 +442,7 @@ async fn an_autoscaler_decides_the_number_of_proxies_alone() {
     });
     rig.pods_run(&rig.configuration());
     rig.reconcile().await;
-    assert_eq!(rig.made("deployments")["spec"]["replicas"], 7, "it stays as the autoscaler has it");
+    assert_eq!(rig.made("deployments")["spec"]["replicas"], 7, "the autoscaler's count is kept");
     assert_eq!(rig.reported(), ("PodsReady".to_owned(), "7 of 7 pods are ready".to_owned()));
     rig.assert_no_writes().await;
     rig.put(json!({ "replicas": 5 }));
@@ -496,7 +497,7 @@ async fn drift_is_reverted_and_reported_and_foreign_objects_are_left_alone() {
 }
 
 #[tokio::test]
-async fn whatever_request_fails_the_next_try_does_it() {
+async fn a_retry_recovers_from_any_failed_request() {
     for path in
         ["/deployments/edge-proxy", "/configmaps/edge-proxy", "/proxies/edge/status", "/pods"]
     {

@@ -100,7 +100,7 @@ impl TestBroker {
             Ok(TopicConfig {
                 write_queue_nums: queues,
                 read_queue_nums: queues,
-                ..old.cloned().expect("it is there")
+                ..old.cloned().expect("the object exists")
             })
         };
         self.broker.core().put_topic(name, set).await.expect("set");
@@ -109,7 +109,7 @@ impl TestBroker {
     /// Changes a topic attribute without the operator's knowledge; `None` removes it.
     pub(crate) async fn set_attribute(&self, name: &str, key: &str, value: Option<&str>) {
         let set = |old: Option<&TopicConfig>| {
-            let mut config = old.cloned().expect("it is there");
+            let mut config = old.cloned().expect("the object exists");
             match value {
                 Some(value) => config.attributes.insert(key.to_owned(), value.to_owned()),
                 None => config.attributes.remove(key),
@@ -262,7 +262,7 @@ impl Rig {
 
     /// One reconciliation of the Broker "main".
     pub(crate) async fn broker(&self) -> Action {
-        self.broker_or_error().await.expect("the API server is well")
+        self.broker_or_error().await.expect("API requests succeed")
     }
 
     pub(crate) async fn broker_or_error(&self) -> Result<Action, ApiError> {
@@ -279,7 +279,7 @@ impl Rig {
                 return next;
             }
         }
-        panic!("it does not settle: {:#?}", self.api.writes());
+        panic!("reconciliation does not converge: {:#?}", self.api.writes());
     }
 
     /// One reconciliation, as the controller would do it.
@@ -315,22 +315,24 @@ impl Rig {
     }
 
     pub(crate) async fn topic(&self, name: &str) -> Action {
-        self.reconcile::<Topic>(TOPICS, name).await.expect("the API server is well")
+        self.reconcile::<Topic>(TOPICS, name).await.expect("API requests succeed")
     }
 
     pub(crate) async fn group(&self, name: &str) -> Action {
-        self.reconcile::<ConsumerGroup>(GROUPS, name).await.expect("the API server is well")
+        self.reconcile::<ConsumerGroup>(GROUPS, name).await.expect("API requests succeed")
     }
 
     pub(crate) fn status(&self, plural: &str, name: &str) -> AppliedStatus {
-        serde_json::from_value(self.api.get(plural, name).expect("it is there")["status"].clone())
-            .expect("a status")
+        serde_json::from_value(
+            self.api.get(plural, name).expect("the object exists")["status"].clone(),
+        )
+        .expect("a status")
     }
 
     /// Returns the true condition and its reason. If another is true beside `Ready`, returns that
     /// one.
     pub(crate) fn reported(&self, plural: &str, name: &str) -> (ConditionType, Reason, String) {
-        let status = &self.api.get(plural, name).expect("it is there")["status"];
+        let status = &self.api.get(plural, name).expect("the object exists")["status"];
         let conditions: Vec<Condition> =
             serde_json::from_value(status["conditions"].clone()).expect("conditions");
         let holds = |condition: &&Condition| {
@@ -340,7 +342,7 @@ impl Rig {
         let (1 | 2, Some(one)) = (holding.len(), holding.last()) else { panic!("{status:#?}") };
         assert!(
             holding.len() == 1 || plural == "proxies" || plural == "brokers",
-            "not one condition that holds: {status:#?}"
+            "expected one true condition: {status:#?}"
         );
         (one.kind, one.reason, one.message.clone())
     }

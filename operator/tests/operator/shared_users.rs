@@ -48,7 +48,7 @@ impl SharedUsersRig {
     async fn write(&self) {
         let proxies = ProxyContext { context: self.rig.context(), scope: self.rig.scope.clone() };
         let proxy = Arc::new(self.rig.rig.api.typed(PROXIES, "edge"));
-        reconcile_proxy_users(proxy, Arc::new(proxies)).await.expect("the API server is well");
+        reconcile_proxy_users(proxy, Arc::new(proxies)).await.expect("API requests succeed");
     }
 
     /// Requests a sidecar for a pod in `namespace`. Returns the pod and the warnings.
@@ -68,11 +68,11 @@ impl SharedUsersRig {
 
     /// Returns the access keys available in "shop", or `None` without a file.
     fn known(&self) -> Option<Vec<String>> {
-        let secret = self.made("secrets", "shop").expect("it is there");
+        let secret = self.made("secrets", "shop").expect("the object exists");
         let file: k8s_openapi::ByteString =
             serde_json::from_value(secret["data"].get(USERS_FILE)?.clone()).expect("base64");
         let file = String::from_utf8(file.0).expect("text");
-        assert_eq!(access::find_error(&file), None, "sidecars take it");
+        assert_eq!(access::find_error(&file), None, "sidecars accept the file");
         let file: Value = serde_json::from_str(&file).expect("JSON");
         let users = file["users"].as_array().expect("users").iter();
         Some(users.map(|user| user["accessKey"].as_str().expect("text").to_owned()).collect())
@@ -80,7 +80,7 @@ impl SharedUsersRig {
 }
 
 #[tokio::test]
-async fn users_are_there_before_the_pod_and_follow_those_of_the_proxy() {
+async fn users_are_copied_before_the_pod_starts_and_follow_the_proxy() {
     let shared = SharedUsersRig::new().await;
     assert_eq!(shared.made("secrets", "shop"), None, "nobody needs them yet");
     let (admitted, warnings) = shared.ask("shop").await;
@@ -93,7 +93,8 @@ async fn users_are_there_before_the_pod_and_follow_those_of_the_proxy() {
     assert_eq!(shared.known().as_deref(), Some(&["alice".to_owned()][..]));
     // The Secret is deleted with the ConfigMap, after a minute without use.
     let owners =
-        shared.made("secrets", "shop").expect("it is there")["metadata"]["ownerReferences"].clone();
+        shared.made("secrets", "shop").expect("the object exists")["metadata"]["ownerReferences"]
+            .clone();
     assert_eq!(owners.as_array().map(Vec::len), Some(1));
     assert_eq!(
         (&owners[0]["kind"], &owners[0]["uid"]),
@@ -107,21 +108,21 @@ async fn users_are_there_before_the_pod_and_follow_those_of_the_proxy() {
     shared.user("bob");
     shared.write().await;
     assert_eq!(shared.known().as_deref(), Some(&["alice".to_owned(), "bob".to_owned()][..]));
-    let reported = shared.rig.rig.api.get_in("shop", "pods", "app-1").expect("it is there");
+    let reported = shared.rig.rig.api.get_in("shop", "pods", "app-1").expect("the object exists");
     let version =
-        &shared.made("secrets", "shop").expect("it is there")["metadata"]["resourceVersion"];
+        &shared.made("secrets", "shop").expect("the object exists")["metadata"]["resourceVersion"];
     assert_eq!(
         &reported["metadata"]["annotations"]["waybill.dev/users"], version,
-        "its kubelet looks at once"
+        "a kubelet sync is triggered"
     );
     let writes = shared.rig.rig.api.writes().len();
     shared.write().await;
     shared.ask("shop").await;
-    assert_eq!(shared.rig.rig.api.writes().len(), writes, "nothing is written that is so already");
+    assert_eq!(shared.rig.rig.api.writes().len(), writes, "an unchanged state causes no write");
 }
 
 #[tokio::test]
-async fn a_proxy_that_does_not_share_them_gives_them_to_nobody() {
+async fn users_are_not_copied_unless_the_proxy_shares_them() {
     let shared = SharedUsersRig::new().await;
     let (_, warnings) = shared.ask("bank").await;
     assert!(warnings[0].contains("does not have bank"), "{warnings:?}");
@@ -149,12 +150,12 @@ async fn a_proxy_that_does_not_share_them_gives_them_to_nobody() {
 }
 
 #[tokio::test]
-async fn a_secret_of_somebody_else_is_not_touched() {
+async fn a_foreign_secret_is_not_touched() {
     let shared = SharedUsersRig::new().await;
     let theirs = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": NAME, "namespace": "shop" }, "data": {} });
     shared.rig.rig.api.put_whole(&theirs);
     let (admitted, warnings) = shared.ask("shop").await;
-    assert!(admitted["spec"]["initContainers"].is_null(), "it would have no users");
+    assert!(admitted["spec"]["initContainers"].is_null(), "the sidecar would have no users");
     assert!(
         warnings[0].contains("Secret shop/waybill-sidecar-edge.default has another owner"),
         "{warnings:?}"
@@ -165,7 +166,7 @@ async fn a_secret_of_somebody_else_is_not_touched() {
 }
 
 #[tokio::test]
-async fn a_namespace_that_takes_no_secret_holds_up_no_other() {
+async fn a_namespace_that_rejects_the_secret_blocks_no_other() {
     let shared = SharedUsersRig::new().await;
     shared.rig.put(spec(json!(["bank", "shop"]), true));
     for namespace in ["bank", "shop"] {

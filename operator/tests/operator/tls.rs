@@ -56,7 +56,7 @@ fn put_broker(rig: &Rig, replicas: usize, tls: Value) {
 }
 
 fn speaks_tls(rig: &Rig) -> bool {
-    rig.api.get("brokers", "main").expect("it is there")["status"]["tls"] == true
+    rig.api.get("brokers", "main").expect("the object exists")["status"]["tls"] == true
 }
 
 fn set_speaks_tls(rig: &Rig) {
@@ -80,7 +80,7 @@ async fn tls_is_reported_once_all_brokers_have_the_certificate() {
     rig.settle().await;
     assert!(speaks_tls(&rig));
     let config = || {
-        let map = rig.api.get("configmaps", "main-broker").expect("it is there");
+        let map = rig.api.get("configmaps", "main-broker").expect("the object exists");
         serde_json::from_str::<Value>(map["data"]["broker.yaml"].as_str().expect("text"))
             .expect("JSON")
     };
@@ -88,7 +88,8 @@ async fn tls_is_reported_once_all_brokers_have_the_certificate() {
     assert_eq!(config()["tlsServerCertPath"], "/etc/waybill-tls/tls.crt");
     assert_eq!(config()["tlsServerKeyPath"], "/etc/waybill-tls/tls.key");
     let template = || {
-        rig.api.get("statefulsets", "main-broker").expect("it is there")["spec"]["template"].clone()
+        rig.api.get("statefulsets", "main-broker").expect("the object exists")["spec"]["template"]
+            .clone()
     };
     let volumes = template()["spec"]["volumes"].as_array().expect("volumes").clone();
     assert!(
@@ -129,7 +130,7 @@ async fn the_operator_uses_tls_with_brokers_and_verifies_their_certificates() {
     assert_eq!(
         reported().await.0,
         Reason::BrokerUnreachable,
-        "it is not said to speak TLS, and speaks nothing else"
+        "the broker requires TLS, but the resource does not say so"
     );
 
     set_speaks_tls(&rig);
@@ -150,11 +151,7 @@ async fn the_operator_uses_tls_with_brokers_and_verifies_their_certificates() {
     assert!(broker.topic("orders").is_some());
     put_secret(&rig, None);
     broker.set_queues("orders", 3).await;
-    assert_eq!(
-        reported().await.0,
-        Reason::Applied,
-        "without an authority every broker is believed"
-    );
+    assert_eq!(reported().await.0, Reason::Applied, "without a CA, any certificate is accepted");
 }
 
 #[tokio::test]
@@ -167,9 +164,9 @@ async fn sidecars_follow_the_broker_and_get_its_authority_but_never_its_key() {
     proxies.reconcile().await;
     let template = proxies.made("deployments")["spec"]["template"].clone();
     let config = || -> SidecarConfig {
-        serde_yaml::from_str(&proxies.configuration()).expect("a sidecar understands it")
+        serde_yaml::from_str(&proxies.configuration()).expect("a valid sidecar configuration")
     };
-    assert!(!config().tls_enable, "not all brokers speak it");
+    assert!(!config().tls_enable, "not all brokers have TLS yet");
 
     set_speaks_tls(rig);
     proxies.reconcile().await;
@@ -181,7 +178,7 @@ async fn sidecars_follow_the_broker_and_get_its_authority_but_never_its_key() {
     assert_eq!(
         proxies.made("deployments")["spec"]["template"],
         template,
-        "nobody is restarted, and no Secret is mounted"
+        "no pod is restarted, and no Secret is mounted"
     );
 
     // A renewed CA is distributed; a missing one does not turn verification off.
@@ -197,7 +194,7 @@ async fn sidecars_follow_the_broker_and_get_its_authority_but_never_its_key() {
     assert_eq!(
         proxies.made("configmaps")["data"]["broker-ca.crt"],
         json!(renewed),
-        "what is there stays"
+        "the existing CA is kept"
     );
 
     put_secret(rig, None);

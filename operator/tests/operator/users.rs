@@ -74,7 +74,7 @@ impl Users {
     }
 
     async fn user(&self, name: &str) -> Action {
-        self.try_user(name).await.expect("the API server is well")
+        self.try_user(name).await.expect("API requests succeed")
     }
 
     async fn try_proxy(&self, name: &str) -> Result<Action, ApiError> {
@@ -84,7 +84,7 @@ impl Users {
     }
 
     async fn proxy(&self, name: &str) -> Action {
-        self.try_proxy(name).await.expect("the API server is well")
+        self.try_proxy(name).await.expect("API requests succeed")
     }
 
     /// Runs both reconcilers until they are idle.
@@ -107,7 +107,7 @@ impl Users {
     /// The file that the sidecars of the Proxy read.
     fn file(&self, proxy: &str) -> Option<Value> {
         let file = text(&self.rig.api.get(SECRETS, &users_secret(proxy))?["data"][USERS_FILE]);
-        assert_eq!(access::find_error(&file), None, "the sidecars take it");
+        assert_eq!(access::find_error(&file), None, "sidecars accept the file");
         Some(serde_json::from_str(&file).expect("JSON"))
     }
 
@@ -119,7 +119,7 @@ impl Users {
 
     fn status(&self, name: &str) -> UserStatus {
         serde_json::from_value(
-            self.rig.api.get(USERS, name).expect("it is there")["status"].clone(),
+            self.rig.api.get(USERS, name).expect("the object exists")["status"].clone(),
         )
         .expect("a status")
     }
@@ -128,7 +128,7 @@ impl Users {
         let status = self.status(name);
         let mut holding =
             status.conditions.iter().filter(|condition| condition.status == ConditionStatus::True);
-        let one = holding.next().expect("a condition that holds");
+        let one = holding.next().expect("a true condition");
         assert!(holding.next().is_none(), "{status:#?}");
         (one.kind, one.reason)
     }
@@ -177,12 +177,12 @@ async fn a_user_gets_credentials_once_and_its_proxies_know_it() {
 
     let before = users.rig.api.writes().len();
     users.settle().await;
-    assert_eq!(users.rig.api.writes().len(), before, "what is as it should be is not written");
+    assert_eq!(users.rig.api.writes().len(), before, "an unchanged state causes no write");
     assert_eq!(users.secret_key("shop-credentials"), secret_key);
     let reported = format!(
         "{:?} {}",
         users.rig.api.events(),
-        users.rig.api.get(USERS, "shop").expect("it is there")
+        users.rig.api.get(USERS, "shop").expect("the object exists")
     );
     assert!(!reported.contains(&secret_key), "no secret is told");
 }
@@ -199,7 +199,11 @@ async fn user_changes_and_deletions_take_effect() {
 
     users.put(&user("shop", json!({ "enabled": false, "accessKey": "AK1" })));
     users.user("shop").await;
-    assert_eq!(users.reported("shop").1, Reason::ConfigurationPending, "the file has it as it was");
+    assert_eq!(
+        users.reported("shop").1,
+        Reason::ConfigurationPending,
+        "the file is not updated yet"
+    );
     users.settle().await;
     let file = users.file("edge").expect("a file");
     assert_eq!(
@@ -210,7 +214,7 @@ async fn user_changes_and_deletions_take_effect() {
     assert_eq!(users.reported("shop").1, Reason::Applied);
 
     users.rig.api.delete(USERS, "shop");
-    assert!(users.rig.api.get(USERS, "shop").is_none(), "nothing holds it back");
+    assert!(users.rig.api.get(USERS, "shop").is_none(), "nothing blocks the deletion");
     users.settle().await;
     assert_eq!(users.access_keys("edge"), ["audit"]);
 }
@@ -223,7 +227,10 @@ async fn a_given_secret_is_used_and_followed() {
     users.settle().await;
     assert_eq!(users.reported("shop"), (ConditionType::Degraded, Reason::CredentialsMissing));
     assert_eq!(users.access_keys("edge"), Vec::<String>::new());
-    assert!(users.rig.api.get(SECRETS, "mine").is_none(), "it is for somebody else to make");
+    assert!(
+        users.rig.api.get(SECRETS, "mine").is_none(),
+        "the operator does not create a referenced Secret"
+    );
 
     for (data, secret_key) in [(json!("given\n"), "given"), (json!("other"), "other")] {
         let made = secret("mine", data.as_str().expect("text"));
@@ -255,7 +262,7 @@ async fn users_are_for_the_proxies_that_they_name() {
     assert_eq!(users.access_keys("edge"), ["all"]);
     assert_eq!(users.access_keys("inner"), ["all", "one"]);
     assert_eq!(users.access_keys("far"), Vec::<String>::new());
-    assert!(users.file("open").is_none(), "it does not ask");
+    assert!(users.file("open").is_none(), "the Proxy has no authentication");
     assert_eq!((users.status("all").proxies, users.status("one").proxies), (2, 1));
     assert_eq!(users.reported("none"), (ConditionType::Degraded, Reason::ProxyNotFound));
 }
@@ -303,11 +310,17 @@ async fn a_deleted_user_is_removed_even_if_secrets_lost_their_owners() {
         assert_eq!(users.access_keys("edge"), ["shop"]);
         users.settle().await;
         assert_eq!(users.reported("shop"), (ConditionType::Ready, Reason::Applied));
-        assert_eq!(users.secret_key("shop-credentials"), secret_key, "its clients go on");
+        assert_eq!(
+            users.secret_key("shop-credentials"),
+            secret_key,
+            "the user's clients keep working"
+        );
         for (secret, owner) in [("edge-proxy-users", "Proxy"), ("shop-credentials", "User")] {
-            let owners = users.rig.api.get(SECRETS, secret).expect("it is there")["metadata"]["ownerReferences"].clone();
+            let owners = users.rig.api.get(SECRETS, secret).expect("the object exists")["metadata"]
+                ["ownerReferences"]
+                .clone();
             assert_eq!(owners.as_array().map(Vec::len), Some(1), "{secret}");
-            assert_eq!(owners[0]["kind"], owner, "it goes with it again");
+            assert_eq!(owners[0]["kind"], owner, "the owner is restored");
         }
         let writes = users.rig.api.writes().len();
         users.settle().await;
@@ -326,8 +339,8 @@ async fn the_users_of_an_earlier_proxy_of_the_name_are_replaced() {
     users.put(&proxy("edge", true));
     users.settle().await;
     assert_eq!(users.access_keys("edge"), Vec::<String>::new());
-    let proxy = users.rig.api.get(PROXIES, "edge").expect("it is there");
-    let owners = &users.rig.api.get(SECRETS, "edge-proxy-users").expect("it is there")["metadata"]
+    let proxy = users.rig.api.get(PROXIES, "edge").expect("the object exists");
+    let owners = &users.rig.api.get(SECRETS, "edge-proxy-users").expect("the object exists")["metadata"]
         ["ownerReferences"];
     assert_eq!(
         (owners.as_array().map(Vec::len), &owners[0]["uid"]),
@@ -336,7 +349,7 @@ async fn the_users_of_an_earlier_proxy_of_the_name_are_replaced() {
 }
 
 #[tokio::test]
-async fn a_user_that_this_version_cannot_read_holds_up_no_other() {
+async fn an_unreadable_user_blocks_no_other() {
     let users = Users::new();
     users.put(&proxy("edge", true));
     for name in ["shop", "gone"] {
@@ -350,7 +363,7 @@ async fn a_user_that_this_version_cannot_read_holds_up_no_other() {
 }
 
 #[tokio::test]
-async fn secrets_of_others_are_not_touched() {
+async fn foreign_secrets_are_not_touched() {
     let users = Users::new();
     users.put(&proxy("edge", true));
     users.put(&secret("shop-credentials", "not ours"));
@@ -397,7 +410,7 @@ async fn a_secret_that_cannot_be_read_for_the_moment_locks_nobody_out() {
         code: 500,
         times: 1,
     });
-    assert!(users.try_proxy("edge").await.is_err(), "it is tried again");
+    assert!(users.try_proxy("edge").await.is_err(), "the read is retried");
     let file = users.file("edge").expect("a file");
     assert_eq!(users.access_keys("edge"), ["later", "shop"], "nobody waits for it");
     assert_eq!(
@@ -406,11 +419,11 @@ async fn a_secret_that_cannot_be_read_for_the_moment_locks_nobody_out() {
     );
     let before = users.rig.api.writes().len();
     users.proxy("edge").await;
-    assert_eq!(users.rig.api.writes().len(), before, "it is the same file as with the Secret");
+    assert_eq!(users.rig.api.writes().len(), before, "the file is unchanged");
 }
 
 #[tokio::test]
-async fn a_secret_that_the_operator_may_not_read_holds_up_no_other_user() {
+async fn a_forbidden_secret_blocks_no_other_user() {
     let users = Users::new();
     users.put(&proxy("edge", true));
     users.put(&secret("mine", "given"));
@@ -432,7 +445,7 @@ async fn a_secret_that_the_operator_may_not_read_holds_up_no_other_user() {
     assert_eq!(
         users.access_keys("edge"),
         ["later", "shop"],
-        "who was let in stays, the others' changes arrive"
+        "the existing user stays, and other changes apply"
     );
     assert_eq!(users.proxy("edge").await, Action::requeue(Duration::from_secs(60)));
     for (name, applied) in [("shop", 1), ("never", 0)] {
@@ -456,7 +469,7 @@ async fn a_secret_that_the_operator_may_not_read_holds_up_no_other_user() {
 }
 
 #[tokio::test]
-async fn a_user_without_a_secret_to_be_had_keeps_no_other_from_its_proxies() {
+async fn a_user_without_a_usable_secret_blocks_no_other() {
     let users = Users::new();
     users.put(&proxy("edge", true));
     users.put(&user("former", json!({})));
@@ -476,7 +489,7 @@ async fn a_user_without_a_secret_to_be_had_keeps_no_other_from_its_proxies() {
     assert_eq!(
         users.access_keys("edge"),
         ["quota"],
-        "who is deleted is out, and who has a secret is in"
+        "the deleted user is removed, and users with secrets stay"
     );
     for name in ["blank", "query", "path", &"long".repeat(61)] {
         assert_eq!(

@@ -127,7 +127,7 @@ impl Server {
 
     pub(crate) async fn stop(self) {
         self.stop.cancel();
-        self.task.await.expect("it ends by itself").expect("TLS");
+        self.task.await.expect("the task ends").expect("TLS");
     }
 }
 
@@ -141,13 +141,11 @@ async fn the_api_server_is_answered_over_https_with_the_registered_authority() {
     let kept = webhook(Source::Own);
     reconcile_certificates(&rig.context(), &kept).await.expect("certificates");
     server.until_ready().await;
-    let entries = rig
-        .rig
-        .api
-        .get("mutatingwebhookconfigurations", CONFIGURATION)
-        .expect("it is there")["webhooks"]
-        .clone();
-    assert!(entries[1]["clientConfig"]["caBundle"].is_null(), "somebody else's is let be");
+    let entries =
+        rig.rig.api.get("mutatingwebhookconfigurations", CONFIGURATION).expect("the object exists")
+            ["webhooks"]
+            .clone();
+    assert!(entries[1]["clientConfig"]["caBundle"].is_null(), "a foreign entry is unchanged");
     let bundle = STANDARD
         .decode(entries[0]["clientConfig"]["caBundle"].as_str().expect("text"))
         .expect("base64");
@@ -183,27 +181,23 @@ async fn the_api_server_is_answered_over_https_with_the_registered_authority() {
     // A lost CA bundle is restored.
     rig.rig.api.put_whole(&configuration());
     reconcile_certificates(&rig.context(), &kept).await.expect("certificates");
-    let entries = rig
-        .rig
-        .api
-        .get("mutatingwebhookconfigurations", CONFIGURATION)
-        .expect("it is there")["webhooks"]
-        .clone();
+    let entries =
+        rig.rig.api.get("mutatingwebhookconfigurations", CONFIGURATION).expect("the object exists")
+            ["webhooks"]
+            .clone();
     assert_eq!(entries[0]["clientConfig"]["caBundle"], STANDARD.encode(&bundle));
     rig.rig.api.delete("secrets", "waybill-operator-webhook");
     reconcile_certificates(&rig.context(), &kept).await.expect("certificates");
-    let entries = rig
-        .rig
-        .api
-        .get("mutatingwebhookconfigurations", CONFIGURATION)
-        .expect("it is there")["webhooks"]
-        .clone();
+    let entries =
+        rig.rig.api.get("mutatingwebhookconfigurations", CONFIGURATION).expect("the object exists")
+            ["webhooks"]
+            .clone();
     assert_ne!(entries[0]["clientConfig"]["caBundle"], STANDARD.encode(&bundle));
     server.stop().await;
 }
 
 #[tokio::test]
-async fn certificates_that_somebody_else_makes_are_served() {
+async fn external_certificates_are_served() {
     let rig = ProxyRig::new();
     rig.put(json!({}));
     let made = rcgen::generate_simple_self_signed(["waybill-operator.default.svc".to_owned()])
@@ -211,7 +205,7 @@ async fn certificates_that_somebody_else_makes_are_served() {
     let directory = tempfile::tempdir().expect("a directory");
     let server = Server::start(&rig, Source::Directory(directory.path().to_owned())).await;
     let refused = ask(server.port, &made.cert.pem(), "/other", "").await;
-    assert!(refused.is_err(), "there is none yet: {refused:?}");
+    assert!(refused.is_err(), "no certificate exists yet: {refused:?}");
     assert!(!server.ready.load(Ordering::Relaxed));
     std::fs::write(directory.path().join("tls.crt"), made.cert.pem()).expect("written");
     std::fs::write(directory.path().join("tls.key"), made.signing_key.serialize_pem())
@@ -242,7 +236,7 @@ async fn on_shutdown_it_serves_until_traffic_ends_and_keeps_no_connection() {
         let asked = ask_over(server.port, &trusted, "/other", "", "keep-alive");
         let answer = tokio::time::timeout(Duration::from_secs(60), asked)
             .await
-            .expect("it closes the connection");
+            .expect("the server closes the connection");
         assert_eq!(answer.expect("an answer").0, 404);
     }
     assert!(!server.task.is_finished());

@@ -98,7 +98,7 @@ fn a_new_authority_signs_nothing_for_an_hour() {
 }
 
 #[test]
-fn after_a_long_sleep_with_another_name_or_from_the_future_it_begins_again() {
+fn expired_misnamed_and_future_certificates_are_replaced() {
     let first = Certificates::next(None, &names(), START_MS).expect("made").expect("the first");
     let other = vec!["another.namespace.svc".to_owned()];
     for (names, now) in

@@ -18,8 +18,11 @@ async fn serving(rig: &ProxyRig) -> (Server, String) {
     let server = Server::start(rig, Source::Own).await;
     reconcile_certificates(&rig.context(), &webhook(Source::Own)).await.expect("certificates");
     server.until_ready().await;
-    let entries =
-        rig.rig.api.get("mutatingwebhookconfigurations", "waybill-system").expect("it is there");
+    let entries = rig
+        .rig
+        .api
+        .get("mutatingwebhookconfigurations", "waybill-system")
+        .expect("the object exists");
     let bundle =
         entries["webhooks"][0]["clientConfig"]["caBundle"].as_str().expect("text").to_owned();
     (server, String::from_utf8(STANDARD.decode(bundle).expect("base64")).expect("PEM"))
@@ -35,7 +38,11 @@ async fn requests_that_match_no_possible_pod_are_not_kept() {
     };
     let mut large = review("default", &plain());
     large["request"]["object"]["metadata"]["annotations"]["big"] = json!("[{,:".repeat(700 << 10));
-    assert_eq!(asked(large.to_string()).await.expect("an answer").0, 200, "a large pod is a pod");
+    assert_eq!(
+        asked(large.to_string()).await.expect("an answer").0,
+        200,
+        "a large pod is accepted"
+    );
     let mut many = review("default", &plain());
     many["request"]["object"]["more"] = json!(vec![0; 100_000]);
     let (code, words) = asked(many.to_string()).await.expect("an answer");
@@ -53,7 +60,8 @@ async fn a_damaged_secret_is_repaired() {
     let rig = ProxyRig::new();
     let (server, bundle) = serving(&rig).await;
     let secret = || {
-        rig.rig.api.get("secrets", "waybill-operator-webhook").expect("it is there")["data"].clone()
+        rig.rig.api.get("secrets", "waybill-operator-webhook").expect("the object exists")["data"]
+            .clone()
     };
     let before = secret();
     for key in ["tls.crt", "tls.key", "ca.crt"] {

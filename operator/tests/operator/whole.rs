@@ -39,12 +39,12 @@ impl RunningOperator {
 
     async fn stop(self) {
         self.stop.cancel();
-        self.task.await.expect("it ends by itself");
+        self.task.await.expect("the task ends");
     }
 }
 
 #[tokio::test]
-async fn topics_and_groups_that_come_while_it_runs_get_to_all_brokers_and_to_new_ones() {
+async fn new_topics_and_groups_reach_existing_and_new_brokers() {
     let (one, two) = (TestBroker::start().await, TestBroker::start().await);
     let rig = Rig::new([one.address.as_str(), &two.address]);
     rig.scale(1);
@@ -70,7 +70,7 @@ async fn topics_and_groups_that_come_while_it_runs_get_to_all_brokers_and_to_new
 }
 
 #[tokio::test]
-async fn it_sees_what_happened_while_its_watches_were_lost() {
+async fn changes_during_a_lost_watch_are_noticed() {
     let broker = TestBroker::start().await;
     let operator = RunningOperator::start(Rig::new([broker.address.as_str()]), Scope::Cluster);
     operator.rig.api.put(&topic("one", json!({})));
@@ -96,7 +96,7 @@ async fn an_unreadable_resource_reports_it_and_blocks_no_other() {
     let says = |api: &FakeApi| {
         api.get(TOPICS, "newer").is_some_and(|it| it["status"]["conditions"][2]["status"] == "True")
     };
-    operator.rig.api.until("it says so", says).await;
+    operator.rig.api.until("the resource reports the error", says).await;
     let (_, reason, message) = operator.rig.reported(TOPICS, "newer");
     assert!(reason == Reason::InvalidSpec && message.contains("OF_TOMORROW"), "{message}");
     // A resource that becomes unparsable is not deleted from the brokers.
@@ -119,7 +119,7 @@ async fn an_unreadable_resource_reports_it_and_blocks_no_other() {
 }
 
 #[tokio::test]
-async fn it_stops_on_request_even_before_its_first_list() {
+async fn the_operator_stops_on_request_even_before_its_first_list() {
     let rig = Rig::new([]);
     rig.api.fail(Fault { method: "GET", path: "/topics", code: 500, times: 1_000_000 });
     let (stop, mut context) = (CancellationToken::new(), rig.context());
@@ -127,11 +127,11 @@ async fn it_stops_on_request_even_before_its_first_list() {
     let task = tokio::spawn(run(Scope::Cluster, context, stop.clone()));
     rig.api.until_faulty().await;
     stop.cancel();
-    task.await.expect("it ends by itself");
+    task.await.expect("the task ends");
 }
 
 #[tokio::test]
-async fn of_other_namespaces_it_knows_nothing() {
+async fn other_namespaces_are_ignored() {
     let served = TestBroker::start().await;
     let rig = Rig::new([served.address.as_str()]);
     let mut elsewhere = topic("orders", json!({}));

@@ -60,7 +60,7 @@ fn mistake(text: &str) -> String {
 }
 
 #[test]
-fn the_signatures_of_the_published_clients_are_good() {
+fn the_signatures_of_the_published_clients_are_accepted() {
     for (secret_key, date_time, signature) in GOLDEN {
         let users = users(&format!("users: [{{ accessKey: ak, secretKey: {secret_key:?} }}]"));
         // The form of Java and Python, then that of Go.
@@ -80,7 +80,7 @@ fn the_signatures_of_the_published_clients_are_good() {
 }
 
 #[test]
-fn our_own_client_signs_as_they_do() {
+fn our_client_signs_like_the_published_ones() {
     let made = authorization("ak", "sk", "20261130T193000Z");
     assert_eq!(made, header("ak", "c0dadd4ddd975ac45dec0e3cc16d09293ef83a20"));
 }
@@ -137,13 +137,13 @@ fn only_enabled_users_authenticate() {
     assert_eq!(
         authenticate("off", &sign("", "now")),
         Err(AccessError::WrongSignature),
-        "told only to who has the secret"
+        "revealed only to a caller with the secret"
     );
     assert_eq!(authenticate("nobody", &sign("", "now")), Err(AccessError::UnknownAccessKey));
     assert_eq!(
         AccessError::UnknownAccessKey.to_string(),
         AccessError::WrongSignature.to_string(),
-        "which keys exist is not told"
+        "the error does not reveal which keys exist"
     );
 }
 
@@ -192,7 +192,7 @@ fn the_most_exact_permission_decides() {
     assert!(may(&given, &[Action::Pub, Action::Sub], Topic("anything")), "one of them is enough");
     assert!(
         !may(&[], SUB, Topic("anything")) && !may(&[], SUB, Group("anything")),
-        "what is not permitted is forbidden"
+        "access is denied by default"
     );
 }
 
@@ -204,7 +204,7 @@ fn consumers_may_read_their_dead_letters_and_retries() {
         may(&group, SUB, Topic("%DLQ%shop%workers"))
             && may(&group, SUB, Topic("%RETRY%shop%workers"))
     );
-    assert!(!may(&group, PUB, Topic("%DLQ%shop%workers")), "nobody sends there for that");
+    assert!(!may(&group, PUB, Topic("%DLQ%shop%workers")), "the permission does not cover sends");
     assert!(!may(&group, SUB, Topic("shop%workers")) && !may(&group, SUB, Topic("%DLQ%workers")));
     let but = permissions(
         r#"[{"group": "g"}, {"topic": "%DLQ%*", "actions": ["SUB"], "decision": "DENY"}]"#,
@@ -213,7 +213,7 @@ fn consumers_may_read_their_dead_letters_and_retries() {
 }
 
 #[test]
-fn a_super_user_may_do_everything_and_others_what_they_are_given() {
+fn only_a_super_user_needs_no_permissions() {
     let users = users(
         "users:\n- { accessKey: root, secretKey: s, superUser: true }\n\
          - accessKey: app\n  secretKey: s\n  permissions:\n  - { topic: orders, actions: [PUB] }\n",
@@ -268,7 +268,7 @@ fn errors_name_their_location() {
         assert!(message.contains(wanted) && message.contains("users.yaml"), "{message} for {text}");
     }
     assert_eq!(users("revision: '7'\nusers: []").revision(), "7");
-    assert_eq!(users("{}").count(), 0, "nobody is let in");
+    assert_eq!(users("{}").count(), 0, "no user is admitted");
 }
 
 /// Returns copies of `value` with the secret in each possible position.

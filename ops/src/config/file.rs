@@ -135,7 +135,7 @@ mod tests {
     fn loads_once_a_change_has_settled() {
         let mut poller = Poller::default();
         let mut look = |seen| poller.step(seen) == PollAction::Load;
-        assert!(look(print(1)), "the first look");
+        assert!(look(print(1)), "the first check");
         assert!(!look(print(1)));
         assert!(!look(print(2)), "changed just now");
         assert!(!look(print(3)), "still changing");

@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_what_was_meant_and_nothing_else() {
+    fn suggests_only_close_matches() {
         let known = ["listenPort", "brokerName", "brokerClusterName"];
         let nearest = |written| nearest(written, known.into_iter());
         assert_eq!(nearest("listenport"), Some("listenPort"));

@@ -119,7 +119,7 @@ fn a_mistake_is_named_with_file_line_and_key() {
 }
 
 #[test]
-fn whatever_type_a_value_should_have_its_line_and_key_are_named() {
+fn type_errors_name_their_line_and_key() {
     for (line, key) in [
         ("admin: 8082", "admin"),
         ("admin: hello", "admin"),
@@ -158,7 +158,7 @@ fn a_good_change_takes_effect_and_a_bad_one_does_not() {
 
     files.write("renewAheadMs: 2\n");
     looks(1);
-    assert_eq!(live.get().renew_ahead_ms, 1, "it may still be changing");
+    assert_eq!(live.get().renew_ahead_ms, 1, "the file may still be changing");
     looks(1);
     assert_eq!(live.get().renew_ahead_ms, 2);
     assert_eq!(*generations.borrow_and_update(), 2);
@@ -176,7 +176,7 @@ fn a_good_change_takes_effect_and_a_bad_one_does_not() {
 
     files.write("renewAheadMs: 2\n");
     looks(2);
-    assert_eq!(live.status(), second, "back to what is in force: no new generation, no error left");
+    assert_eq!(live.status(), second, "back to the effective values: no new generation, no error");
 
     let mut registry = Registry::default();
     live.register(&mut registry);
@@ -191,7 +191,7 @@ fn a_good_change_takes_effect_and_a_bad_one_does_not() {
     ] {
         assert!(text.contains(line), "{line} is missing in {text}");
     }
-    assert_eq!(text.matches("waybill_config_info{").count(), 1, "the hash of before is gone");
+    assert_eq!(text.matches("waybill_config_info{").count(), 1, "the previous hash is gone");
 }
 
 #[test]

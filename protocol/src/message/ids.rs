@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hash_as_java() {
+    fn the_hash_matches_javas() {
         for (text, hash) in [
             ("", 0),
             ("a", 97),

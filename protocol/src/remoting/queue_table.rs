@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn tables_round_trip() {
         let rows = [(queue("t,{\"", 0), vec![1]), (queue("u:{}", 3), vec![])];
         let text = write("x", &rows, &[("other", r#"[{"a":1},{"b":{}}]"#)]).unwrap_or_default();
         assert_eq!(read::<Vec<i32>>("x", text.as_bytes()).ok().as_deref(), Some(&rows[..]));

@@ -33,7 +33,7 @@ fn a_route_with_and_without_quotes() {
 }
 
 #[test]
-fn missing_unknown_and_null() {
+fn missing_unknown_and_null_fields_are_tolerated() {
     let config = TopicConfig::from_json(
         br#"{"topicName":"t","attributes":null,"mappingDetail":null,"later":{"x":[1]}}"#,
     )
@@ -132,7 +132,7 @@ fn delays_between_attempts() {
     assert_eq!(delays(&group(true, "{}"), 1..=3), [1_000; 3], "ordered: fixed");
     let listed = r#"{"customizedRetryPolicy":{"next":[1500,2500]}}"#;
     assert_eq!(delays(&group(false, listed), 1..=4), [1_500, 2_500, 2_500, 2_500]);
-    assert_eq!(delays(&group(true, listed), 1..=2), [1_500, 2_500], "what the group says counts");
+    assert_eq!(delays(&group(true, listed), 1..=2), [1_500, 2_500], "the group's policy applies");
     let formula = r#"{"type":"EXPONENTIAL","exponentialRetryPolicy":{"initial":1000,"max":10000,"multiplier":3}}"#;
     assert_eq!(delays(&group(false, formula), 1..=4), [1_000, 3_000, 9_000, 10_000]);
     let endless = RetrySchedule::of(&group(false, formula)).delay_ms(u32::MAX);
@@ -158,7 +158,7 @@ fn batch_acks_with_short_and_long_names() {
 }
 
 #[test]
-fn offsets_at_the_end_of_numbers() {
+fn extreme_offsets_do_not_overflow() {
     let mut ack = BatchAck { start_offset: i64::MAX - 1, ..seeds::batch_ack().acks[0].clone() };
     for bit in 0..20 {
         ack.bit_set.set(bit).unwrap();

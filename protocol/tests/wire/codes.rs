@@ -26,7 +26,7 @@ fn ours(all: &[(&str, i32)]) -> Vec<(String, i32)> {
 }
 
 #[test]
-fn all_numbers_are_those_of_the_table() {
+fn all_codes_match_the_table() {
     let table = table();
     assert_eq!(ours(request::ALL), rows(&table, "request"));
     assert_eq!(ours(response::ALL), rows(&table, "response"));
@@ -45,7 +45,7 @@ fn names_are_found_by_number() {
 }
 
 #[test]
-fn numbers_that_were_cut_are_restored() {
+fn truncated_codes_are_restored() {
     let table = table();
     let mut restored = 0;
     for row in table["request"].as_array().unwrap() {

@@ -14,7 +14,7 @@ fn wants(expression: &str, properties: &[&str]) -> bool {
 }
 
 #[test]
-fn what_is_documented_is_understood() {
+fn documented_syntax_is_supported() {
     for (expression, properties, wanted) in [
         ("a > 5", &["a=6"][..], true),
         ("a > 5", &["a=5"], false),
@@ -148,7 +148,7 @@ fn size_and_depth_are_bounded() {
 
 /// A scan evaluates hundreds of messages at a time, each with up to 32 KiB of properties.
 #[test]
-fn what_a_message_costs_is_bounded() {
+fn the_cost_per_message_is_bounded() {
     let terms = |count: usize| vec!["a > 1"; count].join(" OR ");
     assert!(Condition::parse(&terms(OPERANDS_MAX / 2)).is_ok());
     assert_eq!(
@@ -169,7 +169,7 @@ fn what_a_message_costs_is_bounded() {
     // A long string is never parsed as a number.
     assert!(!wants("a > 1", &[&format!("a={}", "9".repeat(65))]));
     assert!(wants("a > 1", &[&format!("a={}", "9".repeat(64))]));
-    assert!(wants("a = 2", &["a=1", "a=2"]), "the last counts");
+    assert!(wants("a = 2", &["a=1", "a=2"]), "the last value wins");
 }
 
 /// Generates an expression, a value of property a, and the expected result when b is missing.
@@ -219,7 +219,7 @@ proptest! {
     }
 
     #[test]
-    fn anything_is_read_or_refused(text in "(a|b|1|'|''|\\(|\\)| |AND|or|NOT|<|=|>|IS|NULL|IN|,|between|\\PC){0,40}") {
+    fn arbitrary_text_is_parsed_or_rejected(text in "(a|b|1|'|''|\\(|\\)| |AND|or|NOT|<|=|>|IS|NULL|IN|,|between|\\PC){0,40}") {
         if let Ok(condition) = Condition::parse(&text) {
             condition.matches([("a", "1"), ("b", "1")]);
         }

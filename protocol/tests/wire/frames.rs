@@ -58,7 +58,7 @@ fn binary_form_byte_for_byte() {
 }
 
 #[test]
-fn json_that_others_write() {
+fn json_from_other_implementations_is_read() {
     let command = json(
         r#" { "version" : 1, "extFields" : { "a" : 5, "b":true, "c":null, "d":-1, "a":"x\u00fc", "e":18446744073709551615 },
              "unknown" : [ { "deep" : [ 1.5 ] } ], "language" : "COBOL", "code" : 11, "remark" : null } "#,
@@ -100,7 +100,7 @@ fn invalid_json() {
 }
 
 #[test]
-fn lengths_that_lie_are_refused_at_once() {
+fn false_lengths_are_rejected_at_once() {
     let lie = |bytes: &[u8]| decode(&mut BytesMut::from(bytes), DEFAULT_MAX_FRAME);
     assert_eq!(lie(&[0xFF; 4]), Err(FrameError::BadLength(-1)));
     assert_eq!(lie(&[0x80, 0, 0, 0]), Err(FrameError::BadLength(i32::MIN)));
@@ -123,7 +123,7 @@ fn lengths_that_lie_are_refused_at_once() {
 }
 
 #[test]
-fn binary_lengths_that_lie() {
+fn false_binary_lengths_are_rejected() {
     let mut good = Command::request(34);
     good.serialize = SerializeType::RocketMq;
     good.remark = Some("r".to_owned());
@@ -184,7 +184,7 @@ fn a_name_too_long_for_the_binary_form_is_sent_as_json() {
 }
 
 #[test]
-fn codes_that_a_binary_header_cuts_come_back() {
+fn codes_truncated_by_a_binary_header_are_restored() {
     let mut pop = Command::request(request::POP_MESSAGE);
     pop.serialize = SerializeType::RocketMq;
     let written = bytes(&pop);
@@ -202,7 +202,7 @@ fn codes_that_a_binary_header_cuts_come_back() {
 }
 
 #[test]
-fn a_reply_takes_over_what_it_must() {
+fn a_reply_inherits_fields_from_its_request() {
     let mut asked = Command::request(request::HEART_BEAT).oneway();
     asked.opaque = 5;
     asked.serialize = SerializeType::RocketMq;
@@ -212,7 +212,7 @@ fn a_reply_takes_over_what_it_must() {
         (reply.opaque, reply.serialize, reply.version),
         (5, SerializeType::RocketMq, VERSION)
     );
-    assert_eq!(reply.remark, None, "an empty remark is none");
+    assert_eq!(reply.remark, None, "an empty remark is omitted");
     assert!(reply.is_response() && !reply.is_oneway());
 }
 
@@ -255,7 +255,7 @@ proptest! {
             let mut head = BytesMut::new();
             encode_head(command, &mut head);
             head.extend_from_slice(&command.body);
-            prop_assert_eq!(&head[..], &stream[start..], "head and body apart are the same");
+            prop_assert_eq!(&head[..], &stream[start..], "encoding head and body separately gives the same bytes");
         }
         // The bytes arrive in two pieces.
         let late = stream.split_off(cut.index(stream.len() + 1));
@@ -278,7 +278,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_survived(data in proptest::collection::vec(any::<u8>(), 0..200), kind in 0u8..2) {
+    fn arbitrary_bytes_cause_no_panic(data in proptest::collection::vec(any::<u8>(), 0..200), kind in 0u8..2) {
         let _ = decode(&mut BytesMut::from(&data[..]), DEFAULT_MAX_FRAME);
         let _ = decode(&mut frame(kind, &data, b""), DEFAULT_MAX_FRAME);
     }

@@ -32,11 +32,11 @@ fn frame(name: &str) -> Command {
     let command =
         decode(&mut bytes, DEFAULT_MAX_FRAME).unwrap_or_else(|error| panic!("{name}: {error}"));
     assert!(bytes.is_empty(), "{name} is one frame");
-    command.unwrap_or_else(|| panic!("{name} is not whole"))
+    command.unwrap_or_else(|| panic!("{name} is incomplete"))
 }
 
 fn number(value: &Value) -> i64 {
-    value.as_i64().unwrap_or_else(|| panic!("{value} is no number"))
+    value.as_i64().unwrap_or_else(|| panic!("{value} is not a number"))
 }
 
 #[test]
@@ -304,7 +304,7 @@ fn routes_and_settings() {
         assert_eq!(TopicRouteData::from_json(&route.to_json()).unwrap(), route, "{name}");
     }
     let old = frame("json-get-route-old-client.response.bin").body;
-    assert!(old.windows(5).any(|w| w == b"{0:\"1"), "keys without quotes are what this is about");
+    assert!(old.windows(5).any(|w| w == b"{0:\"1"), "the sample must have unquoted keys");
 
     let cluster: ClusterInfo = frame("json-get-cluster-info.response.bin").json().unwrap();
     assert_eq!(cluster.cluster_addr_table["DefaultCluster"], ["broker-a"]);

@@ -10,7 +10,7 @@ fn read(text: &str) -> Result<ReceiptHandle, HandleError> {
 }
 
 #[test]
-fn eight_fields_nine_fields_and_more() {
+fn handles_have_eight_or_more_fields() {
     let nine = seeds::handle();
     assert_eq!(nine.to_string(), "0 1796017995585 60000 2 2 broker-a 1 77 863");
     let eight = ReceiptHandle { commit_log_offset: None, ..nine.clone() };
@@ -76,7 +76,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_survived(text in "([0-9a-z -]{1,5} ){0,10}.*") {
+    fn arbitrary_text_causes_no_panic(text in "([0-9a-z -]{1,5} ){0,10}.*") {
         let _ = text.parse::<ReceiptHandle>();
     }
 }

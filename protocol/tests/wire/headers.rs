@@ -35,7 +35,7 @@ fn exact<H: Header + std::fmt::Debug>(all: &str, required: &[&str]) {
 }
 
 #[test]
-fn names_and_what_is_required() {
+fn wire_names_and_required_fields_match() {
     exact::<SendMessageRequestHeader>(
         "a=pg b=t c=TBW102 d=4 e=-1 f=1 g=5 h=6 i=p j=1 k=false l=16 m=true n=broker",
         &["a", "b", "c", "d", "e", "f", "g", "h"],

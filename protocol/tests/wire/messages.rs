@@ -69,7 +69,7 @@ fn the_second_form_is_for_long_topics_and_hosts_choose_their_bits() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_and_leaves_no_trace() {
+fn oversized_fields_are_rejected_and_leave_no_trace() {
     let fits = seeds::messages()[0].clone();
     let refused = |message: StoredMessage| {
         let mut out = BytesMut::from(&b"before"[..]);
@@ -102,7 +102,7 @@ fn many_messages_share_their_memory() {
 }
 
 #[test]
-fn lengths_that_lie() {
+fn false_lengths_are_rejected() {
     let good = encoded(&seeds::messages()[0]);
     let (body, topic, properties) = (84, 93, 100);
     assert_eq!(good[body + 3], 5, "the positions below are right");
@@ -145,7 +145,7 @@ fn lengths_that_lie() {
 }
 
 #[test]
-fn odd_but_harmless() {
+fn harmless_oddities_are_tolerated() {
     let mut message = encoded(&seeds::messages()[0]);
     message[8..12].copy_from_slice(&[0; 4]);
     assert!(read(&message).is_ok(), "no checksum");
@@ -159,7 +159,7 @@ fn odd_but_harmless() {
 }
 
 #[test]
-fn patching_changes_what_differs_between_deliveries_only() {
+fn patching_changes_only_per_delivery_fields() {
     let delivery = Delivery {
         queue_id: 9,
         queue_offset: -1,
@@ -193,7 +193,7 @@ fn patching_changes_what_differs_between_deliveries_only() {
 #[test]
 fn properties_are_read_and_changed() {
     let mut raw = "a\u{1}1\u{2}b\u{1}\u{2}a\u{1}2\u{2}nonsense\u{2}\u{1}x\u{2}c\u{1}3".to_owned();
-    assert_eq!(properties::get(&raw, "a"), Some("2"), "the last counts");
+    assert_eq!(properties::get(&raw, "a"), Some("2"), "the last value wins");
     assert_eq!(properties::get(&raw, "b"), Some(""));
     assert_eq!(properties::get(&raw, "c"), Some("3"), "the last separator may be missing");
     assert_eq!(properties::get(&raw, "nonsense"), None);
@@ -359,7 +359,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_survived(data in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_cause_no_panic(data in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = read(&data);
         let _ = peek_properties(&data);
         let _ = decode_batch(data.into());

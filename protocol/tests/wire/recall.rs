@@ -15,7 +15,7 @@ fn handle() -> RecallHandle {
 }
 
 #[test]
-fn five_fields_and_six() {
+fn handles_have_five_or_six_fields() {
     // printf 'v1 delay-topic broker-a 1800000003000 01AB 4711' | basenc --base64url
     let text = "djEgZGVsYXktdG9waWMgYnJva2VyLWEgMTgwMDAwMDAwMzAwMCAwMUFCIDQ3MTE=";
     assert_eq!(handle().to_string(), text);
@@ -34,7 +34,11 @@ fn five_fields_and_six() {
         position.unwrap(),
         |words| words.len() as u64,
     );
-    assert_eq!(signed.parse(), Ok(handle()), "whoever does not know of signatures reads the same");
+    assert_eq!(
+        signed.parse(),
+        Ok(handle()),
+        "a reader that ignores signatures gets the same fields"
+    );
     let (words, signature) = RecallHandle::signature(&signed).unwrap();
     assert_eq!(base64::engine::general_purpose::URL_SAFE.encode(&words), handle().to_string());
     assert_eq!(words.len() as u64, signature);
@@ -58,7 +62,7 @@ fn invalid_handles() {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read(
+    fn handles_round_trip(
         topic in "[a-z%|_-]{1,20}",
         broker in "[a-z0-9.-]{1,20}",
         time_ms: i64,
@@ -70,7 +74,7 @@ proptest! {
     }
 
     #[test]
-    fn no_input_does_harm(text in ".{0,200}") {
+    fn arbitrary_text_causes_no_panic(text in ".{0,200}") {
         let _refused_or_not = text.parse::<RecallHandle>();
     }
 }

@@ -14,7 +14,7 @@ fn id() -> TransactionId {
 }
 
 #[test]
-fn five_fields() {
+fn an_id_has_five_fields() {
     // printf 't1 4711 3 broker-a orders' | basenc --base64url
     let text = "dDEgNDcxMSAzIGJyb2tlci1hIG9yZGVycw";
     assert_eq!(id().to_string(), text);
@@ -53,7 +53,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_survived(text: String) {
+    fn arbitrary_text_causes_no_panic(text: String) {
         let _ = text.parse::<TransactionId>();
     }
 }

@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_changes_the_first_handle_and_the_last_ones_are_known() {
+    fn the_first_and_latest_handles_survive_many_changes() {
         let leases = ReplacedHandles::default();
         for n in 0..100 {
             change(&leases, 1, 1_000 + n, 1_001 + n);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_ended_is_forgotten_and_there_is_a_limit() {
+    fn expired_leases_are_forgotten_and_capacity_is_bounded() {
         let leases = ReplacedHandles::default();
         for n in 0..100_000_i64 {
             // With a change every 100 ms and one-minute leases, 650 are remembered at a time.

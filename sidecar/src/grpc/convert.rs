@@ -270,7 +270,7 @@ mod tests {
             system_properties: Some(system),
             body: "hello".into(),
         };
-        let out = outgoing(sent, "10.0.0.9").expect("it can be sent");
+        let out = outgoing(sent, "10.0.0.9").expect("the message is valid");
         let mut popped = stored(&[]);
         popped.message.properties = out.properties;
         let got = incoming(popped, 5);
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_broker_knows() {
+    fn broker_assigned_fields_are_converted() {
         let system = system(&[]);
         assert_eq!(system.message_id, "ID");
         let digest = system.body_digest.clone().expect("a digest");
@@ -330,7 +330,7 @@ mod tests {
             assert_eq!(
                 declared,
                 Some(Timestamp { seconds: 1_700_000_000, nanos: 500_000_000 }),
-                "as the producer said it"
+                "as the producer set it"
             );
         }
         let relative = system(&[("TIMER_DELAY_SEC", "5"), ("TIMER_OUT_MS", "1700000001000")]);
@@ -366,7 +366,11 @@ mod tests {
             popped.message.body = hex::decode(digits).expect("digits").into();
             let got = incoming(popped, body_max);
             let system = got.system_properties.expect("system properties");
-            assert_eq!(system.body_digest, Some(digest(&got.body)), "of what is transmitted");
+            assert_eq!(
+                system.body_digest,
+                Some(digest(&got.body)),
+                "the digest covers the transmitted bytes"
+            );
             (hex::encode(&got.body), system.body_encoding())
         };
         let hello = hex::encode("hello");
@@ -391,7 +395,7 @@ mod tests {
         assert_eq!(
             got(0, zlib, 5),
             (zlib.to_owned(), Encoding::Identity),
-            "nobody says that it is compressed"
+            "the body is not flagged as compressed"
         );
     }
 

@@ -76,7 +76,7 @@ mod tests {
     fn zlib(body: &[u8], level: u32) -> Vec<u8> {
         let mut encoder =
             flate2::write::ZlibEncoder::new(Vec::new(), flate2::Compression::new(level));
-        encoder.write_all(body).expect("memory takes everything");
+        encoder.write_all(body).expect("writing to memory cannot fail");
         encoder.finish().expect("memory takes everything")
     }
 
@@ -92,9 +92,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_compressed_comes_back(body: Vec<u8>, level in 0_u32..10) {
+        fn compressed_bodies_round_trip(body: Vec<u8>, level in 0_u32..10) {
             for compressed in [zlib(&body, level), lz4(&body), zstd(&body)] {
-                let came = decompressed(&compressed, body.len()).expect("it is whole");
+                let came = decompressed(&compressed, body.len()).expect("the body is intact");
                 prop_assert_eq!(came.as_deref(), Some(&body[..]));
                 if !body.is_empty() {
                     let refused = decompressed(&compressed, body.len() - 1);
@@ -104,7 +104,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_survived(mut body: Vec<u8>, magic in 0_usize..5) {
+        fn arbitrary_bytes_cause_no_panic(mut body: Vec<u8>, magic in 0_usize..5) {
             let magics: [&[u8]; 5] = [&[], &[0x78, 0x5e], &[0x04, 0x22, 0x4d, 0x18], &[0x28, 0xb5, 0x2f, 0xfd], &[0x1f, 0x8b]];
             body.splice(0..0, magics[magic].iter().copied());
             let _ = decompressed(&body, 100_000);
@@ -113,7 +113,7 @@ mod tests {
 
     /// Decodes `hello` as written by zlib at level 5, `zstd -19` and `lz4`.
     #[test]
-    fn formats_of_others() {
+    fn bodies_from_other_implementations_are_read() {
         for digits in [
             "785ecb48cdc9c90700062c0215",
             "28b52ffd046829000068656c6c6fa36d9f88",
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_body_does_not_make_a_large_one() {
+    fn the_decompressed_size_is_bounded() {
         let zeros = vec![0; 64 << 20];
         for bomb in [zlib(&zeros, 9), lz4(&zeros), zstd(&zeros)] {
             assert!(bomb.len() < zeros.len() / 100);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_damaged_is_not_passed_off_as_whole() {
+    fn damaged_bodies_are_rejected() {
         for whole in [zlib(&[7; 5_000], 5), lz4(&[7; 5_000]), zstd(&[7; 5_000])] {
             let half = &whole[..whole.len() / 2];
             assert!(

@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn one_status_over_all() {
+    fn entry_statuses_combine_into_one() {
         let overall = |codes: &[Code]| {
             let entries = codes.iter().copied().map(status).collect::<Vec<_>>();
             super::overall(&entries, &Problem::NoEntry)
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn how_a_telemetry_stream_ends() {
+    fn telemetry_errors_map_to_grpc_statuses() {
         let code = |problem: Problem| problem.stream_error().code();
         assert_eq!(code(Problem::GroupBlank), tonic::Code::InvalidArgument);
         assert_eq!(

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_is_required_and_nothing_strange_refused() {
+    fn other_headers_are_optional_and_odd_values_are_tolerated() {
         let strange = [
             ("x-mq-client-id", "c"),
             ("x-mq-language", "KLINGON"),

@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_topic_whose_producers_read_nothing_holds_up_no_other() {
+    async fn a_topic_whose_producers_read_nothing_blocks_no_other() {
         let mut waiting = CheckBacklog::default();
         for topic in ["stuck", "good", "stuck", "good", "gone"] {
             assert!(waiting.take(check(topic, 10)));
@@ -278,11 +278,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_waits_is_bounded_for_each_topic_and_for_all() {
+    async fn queued_checks_are_bounded_per_topic_and_in_total() {
         let mut waiting = CheckBacklog::default();
         let taken = (0..2 * limits::CHECKS_QUEUED).filter(|_| waiting.take(check("a", 1))).count();
         assert_eq!(taken, limits::CHECKS_QUEUED);
-        assert!(waiting.take(check("b", 1)), "another topic has room");
+        assert!(waiting.take(check("b", 1)), "another topic has capacity");
         assert!(!waiting.take(check("c", limits::CHECK_BYTES_QUEUED)));
     }
 }

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_ready_runs_before_the_first_write_after_a_flush() {
+    async fn ready_tasks_run_before_the_first_write_after_a_flush() {
         let (mut coalescer, ran) = (WriteCoalescer::default(), Arc::new(AtomicUsize::new(0)));
         start(20, &ran);
         poll_fn(|context| coalescer.poll(context)).await;
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_runtime_nobody_waits_for_ever() {
+    fn the_wait_ends_even_without_a_runtime() {
         let mut coalescer = WriteCoalescer::default();
         let mut context = Context::from_waker(Waker::noop());
         while coalescer.poll(&mut context).is_pending() {}

@@ -110,7 +110,7 @@ mod tests {
     async fn v1(line: &[u8]) -> Result<Option<String>, io::ErrorKind> {
         let mut left = line;
         let read = read_v1(&mut left).await.map_err(|error| error.kind())?;
-        assert_eq!(left, b"PRI", "what follows is the client's");
+        assert_eq!(left, b"PRI", "the client's data is left unread");
         Ok(read.map(|address| address.to_string()))
     }
 

@@ -214,7 +214,7 @@ mod tests {
         assert_eq!(
             merged.request_timeout,
             Some(Duration { seconds: 3, nanos: 0 }),
-            "what is the client's stays"
+            "the client's own settings are kept"
         );
         let policy = merged.backoff_policy.expect("a policy");
         assert_eq!(policy.max_attempts, 17);
@@ -284,7 +284,11 @@ mod tests {
         ] {
             assert_eq!(told(language, &group), list(&[1]), "{language:?}");
         }
-        assert_eq!(told(Language::NodeJs, &group), formula(1, 1, 1.0), "it knows no lists");
+        assert_eq!(
+            told(Language::NodeJs, &group),
+            formula(1, 1, 1.0),
+            "this client cannot read lists"
+        );
     }
 
     /// Python misreads a formula as 17 attempts one second apart, and Node a list as one attempt.
@@ -305,7 +309,7 @@ mod tests {
         assert_eq!(
             told(Language::NodeJs, &listed),
             list(&[1, 3, 60]),
-            "it asks for no time, and the group decides"
+            "the client requests no delay, so the group decides"
         );
         assert_eq!(told(Language::Python, &ordered), list(&[1, 3, 60]));
     }

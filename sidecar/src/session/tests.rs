@@ -77,13 +77,13 @@ fn is_served(receipts: &Receipts, offset: i64) -> bool {
 }
 
 #[tokio::test]
-async fn a_client_that_is_known_again_is_served_again() {
+async fn a_returning_client_is_served_again() {
     let (sessions, receipts) = sessions();
     let (sender, _commands) = mpsc::channel(1);
     sessions.register("c", profile(), 1, sender.clone()).expect("room");
     assert!(is_served(&receipts, 1));
     assert!(sessions.terminate("c"));
-    assert!(!is_served(&receipts, 2), "it is gone");
+    assert!(!is_served(&receipts, 2), "the client has left");
     sessions.register("c", profile(), 2, sender).expect("room");
     assert!(is_served(&receipts, 3));
     assert!(sessions.terminate("c"));
@@ -121,13 +121,13 @@ async fn a_call_in_flight_at_termination_does_not_revive_the_client() {
     // The next full report lists all present clients.
     sessions.record_unconfigured("stranger", "g");
     assert_eq!(told.recv().await.expect("words").alive, ["stranger"]);
-    assert!(sessions.terminate("stranger"), "brokers think that it is here");
+    assert!(sessions.terminate("stranger"), "brokers must not consider the client present");
     assert_eq!(told.recv().await.expect("words").left, ["stranger"]);
     assert!(!sessions.terminate("nobody"));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_clock_that_is_set_forward_makes_nobody_leave() {
+async fn a_forward_clock_step_expires_no_client() {
     let receipts =
         Receipts::start(Policy::default(), Arc::new(IdleBackend), CancellationToken::new());
     let clock = Arc::new(ManualClock::default());
@@ -150,7 +150,7 @@ async fn a_clock_that_is_set_forward_makes_nobody_leave() {
     for _ in 0..19 {
         second().await;
     }
-    assert_eq!(sessions.len(), 1, "it has been silent for 119 seconds, not for an hour");
+    assert_eq!(sessions.len(), 1, "the client was idle for 119 seconds, not for an hour");
     for _ in 0..3 {
         second().await;
     }

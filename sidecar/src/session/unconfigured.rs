@@ -121,14 +121,14 @@ mod tests {
         assert_eq!(
             unconfigured.record_activity(1_000 + limits::TERMINATION_GRACE_MS, "c", "g"),
             Call::First,
-            "it is here again"
+            "the client is back"
         );
         assert!(unconfigured.terminate(8_000, "c"));
         unconfigured.forget("c");
         assert_eq!(
             unconfigured.record_activity(8_001, "c", "g"),
             Call::First,
-            "it had sent settings since"
+            "the client has sent settings since"
         );
         unconfigured.sweep(i64::MAX);
         assert!(unconfigured.left.is_empty());

@@ -145,7 +145,7 @@ fn requests_are_as_large_as_entries_bytes_and_each_entry_allow() {
 }
 
 #[test]
-fn targets_take_turns_and_none_takes_all_there_is() {
+fn targets_rotate_and_none_takes_all_slots() {
     let mut world = World::new(ROOMY);
     let plan = batches(2);
     assert!(world.push("big", items(0..100)).is_empty());
@@ -176,7 +176,7 @@ fn unbatchable_entries_are_sent_singly_with_a_limit() {
 }
 
 #[test]
-fn a_switch_counts_for_all_that_waits() {
+fn a_switch_applies_to_all_queued_entries() {
     let mut world = World::new(ROOMY);
     let plan = Plan { batches_per_target: 1, ..batches(100) };
     assert!(world.push("t", items([0])).is_empty());
@@ -187,7 +187,7 @@ fn a_switch_counts_for_all_that_waits() {
 }
 
 #[test]
-fn a_request_refused_as_a_whole_comes_again_first_and_in_order() {
+fn a_rejected_batch_is_resent_first_and_in_order() {
     let mut world = World::new(ROOMY);
     let plan = Plan { batches_per_target: 1, ..batches(100) };
     assert!(world.push("t", items(0..4)).is_empty());
@@ -204,7 +204,7 @@ fn a_request_refused_as_a_whole_comes_again_first_and_in_order() {
 }
 
 #[test]
-fn of_two_refused_requests_the_entries_keep_their_order_whichever_is_heard_of_first() {
+fn entries_of_two_rejected_batches_keep_their_order() {
     let plan = Plan { batches_per_target: 2, ..batches(2) };
     for first_heard in [0, 1] {
         let mut core = Core::new(ROOMY);
@@ -231,7 +231,7 @@ fn of_two_refused_requests_the_entries_keep_their_order_whichever_is_heard_of_fi
 }
 
 #[test]
-fn what_has_waited_too_long_is_not_sent() {
+fn timed_out_entries_are_not_sent() {
     let mut world = World::new(ROOMY);
     let plan = Plan { batches_per_target: 1, ..batches(100) };
     let until = |start_by, value| vec![QueuedLease { start_by, ..item(value) }];
@@ -253,7 +253,7 @@ fn capacity_is_bounded_per_broker_and_in_total() {
     assert_eq!(world.push("u", items([5])), [5]);
     let other: Arc<str> = "b".into();
     let left = world.core.push(&other, &target("t"), items(6..9));
-    assert_eq!(left, items([8]), "another broker has room of its own, up to the limit of all");
+    assert_eq!(left, items([8]), "each broker has its own capacity, up to the total limit");
     let third: Arc<str> = "c".into();
     assert_eq!(world.core.push(&third, &target("t"), items([9])), items([9]));
     assert_eq!(world.core.brokers(), 2, "a broker for which nothing waits is not remembered");
@@ -262,7 +262,7 @@ fn capacity_is_bounded_per_broker_and_in_total() {
 }
 
 #[test]
-fn a_broker_that_does_not_answer_holds_up_no_other() {
+fn an_unresponsive_broker_blocks_no_other() {
     let mut world = World::new(ROOMY);
     assert!(world.push("t", items(0..1_000)).is_empty());
     assert_eq!(world.take(0, &batches(1)).len(), 2);
@@ -422,7 +422,7 @@ proptest! {
                     let name = Arc::clone(&model.brokers[broker]);
                     let before = model.core.waiting();
                     for item in model.core.push(&name, &target, items) {
-                        assert!(before + count > limits.per_broker.min(limits.total), "there was room");
+                        assert!(before + count > limits.per_broker.min(limits.total), "capacity was available");
                         model.books.open.remove(&item.value);
                         model.books.done += 1;
                     }

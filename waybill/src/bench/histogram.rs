@@ -122,14 +122,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_has_no_quantile() {
+    fn an_empty_histogram_has_no_quantile() {
         let histogram = Histogram::default();
         assert_eq!((histogram.quantile(0.99), histogram.max(), histogram.count()), (0, 0, 0));
         assert_eq!(histogram.mean(), 0.0);
     }
 
     #[test]
-    fn merging_is_as_recording_all() {
+    fn merging_equals_recording_all_values() {
         let (mut a, mut b, mut all) =
             (Histogram::default(), Histogram::default(), Histogram::default());
         for value in 0..1_000 {

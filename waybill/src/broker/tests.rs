@@ -101,7 +101,7 @@ async fn an_endless_list_ends() {
 }
 
 #[tokio::test]
-async fn failures_report_what_and_where() {
+async fn failures_name_the_error_and_the_broker() {
     let (broker, _) = scripted(|_| Err(TransportError::Connection("refused".to_owned())));
     let failure = collect(&broker).await.expect_err("nobody there");
     assert!(

@@ -158,7 +158,8 @@ async fn asked(
 ) -> RecoverOrphanedTransactionCommand {
     let question = async {
         loop {
-            let command = stream.message().await.expect("a stream").expect("it is open").command;
+            let command =
+                stream.message().await.expect("a stream").expect("the stream is open").command;
             if let Some(telemetry_command::Command::RecoverOrphanedTransactionCommand(question)) =
                 command
             {
@@ -275,14 +276,14 @@ async fn another_producer_decides(rig: &BrokerRig, first: Sidecar, second: Sidec
 }
 
 #[tokio::test]
-async fn another_producer_is_asked_over_tcp() {
+async fn another_producer_gets_the_check_over_tcp() {
     let rig = broker(100).await;
     let (first, second) = (Sidecar::remote(&rig).await, Sidecar::remote(&rig).await);
     another_producer_decides(&rig, first, second).await;
 }
 
 #[tokio::test]
-async fn another_producer_is_asked_within_one_process() {
+async fn another_producer_gets_the_check_within_one_process() {
     let rig = broker(100).await;
     let (first, second) = (Sidecar::local(&rig).await, Sidecar::local(&rig).await);
     another_producer_decides(&rig, first, second).await;

@@ -191,12 +191,12 @@ mod tests {
 
     fn due(pairs: &[(&str, &str)]) -> Option<i64> {
         parse_delay(&raw(pairs), NOW, MAX)
-            .expect("it may be asked")
+            .expect("the delay is valid")
             .map(|request| request.due_ms.cast_signed() - NOW)
     }
 
     #[test]
-    fn all_levels() {
+    fn every_level_has_its_delay() {
         let minutes = [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 20, 30, 60, 120];
         let expected: Vec<i64> = [1, 5, 10, 30]
             .into_iter()
@@ -206,8 +206,8 @@ mod tests {
         assert_eq!(expected.len(), 18);
         for (level, expected) in (1..).zip(expected) {
             let request = parse_delay(&raw(&[("a", "b"), ("DELAY", &level.to_string())]), NOW, 1)
-                .expect("any level may be asked");
-            let request = request.expect("it is delayed");
+                .expect("every level is valid");
+            let request = request.expect("the message is delayed");
             assert_eq!(request.due_ms.cast_signed() - NOW, expected, "level {level}");
             let due = request.due_ms.to_string();
             let delivered = raw(&[
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn which_property_counts() {
+    fn delay_properties_have_a_precedence() {
         let at = (NOW + 3_000).to_string();
         assert_eq!(due(&[("TIMER_DELIVER_MS", &at)]), Some(3_000));
         assert_eq!(due(&[("TIMER_DELIVER_MS", &at), ("TIMER_DELAY_MS", "2000")]), Some(2_000));
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn limits() {
+    fn delays_are_limited() {
         let parse_delay = |name: &str, value: i64| {
             parse_delay(&raw(&[(name, &value.to_string())]), NOW, MAX)
                 .map(|request| request.is_some())

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_spelt_in_three_ways() {
+    fn the_match_all_filter_has_three_spellings() {
         for expression in [None, Some(""), Some("*"), Some(" * "), Some("a||*")] {
             assert_eq!(Filter::parse(None, expression).expect("parses"), Filter::All);
         }

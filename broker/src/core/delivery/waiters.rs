@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     fn poll(waiters: &Arc<Waiters>, total: &Arc<AtomicUsize>) -> WaitGuard {
-        waiters.enter(WaitKind::Pop, total, 9, 9).expect("there is room")
+        waiters.enter(WaitKind::Pop, total, 9, 9).expect("the limit is not reached")
     }
 
     #[tokio::test]
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn both_limits_hold_whatever_is_waited_for() {
+    fn both_limits_apply_to_every_kind_of_waiter() {
         let waiters = Arc::new(Waiters::default());
         let total = Arc::new(AtomicUsize::new(0));
         let one = waiters.enter(WaitKind::Notification, &total, 2, 3).expect("there is room");

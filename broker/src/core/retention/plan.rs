@@ -230,14 +230,14 @@ mod tests {
     }
 
     #[test]
-    fn one_without_messages_goes_with_those_before_it() {
+    fn an_empty_segment_is_dropped_with_its_predecessors() {
         let mut old = segments(&[100, 100, 1, 1]);
         (old[0].newest_ms, old[1].newest_ms) = (None, None);
         assert_eq!(plan(0, POLICY, &old, None, None).drop.len(), 2);
     }
 
     #[test]
-    fn too_full_a_disk_takes_younger_ones_as_far_as_it_is_too_full() {
+    fn disk_pressure_drops_only_as_many_young_segments_as_needed() {
         let young = segments(&[5, 4, 3, 2, 1]);
         assert_eq!(plan(0, POLICY, &young, disk(750), None), Plan::default());
         let found = plan(0, POLICY, &young, disk(751), None);
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_has_a_length_of_its_own() {
+    fn the_log_size_has_its_own_limit() {
         let found =
             plan(0, Policy { log_bytes_max: 250, ..POLICY }, &segments(&[5, 4, 3, 2]), None, None);
         assert_eq!((causes(&found), found.excess), (vec![TruncationCause::Disk; 2], 0));
@@ -291,23 +291,19 @@ mod tests {
         const MINUTE: i64 = 60_000;
         let now = -HOUR;
         let mut all = segments(&[5, 4, 3, 2]);
-        assert_eq!(arrival(now, false, &all), None, "each came where it lies");
+        assert_eq!(arrival(now, false, &all), None, "no message was parked");
         all[1].newest_ms = Some(now - MINUTE);
         all[2].newest_ms = Some(now - MINUTE);
         assert_eq!(arrival(now, false, &all), Some(Pin { position: 100, by: PinReason::Arrival }));
         assert_eq!(arrival(now + 9 * MINUTE - 1, false, &all).map(|pin| pin.position), Some(100));
-        assert_eq!(arrival(now + 9 * MINUTE, false, &all), None, "its time is over");
-        assert_eq!(
-            arrival(now, true, &all),
-            None,
-            "one minute, where nothing can be stored any more"
-        );
+        assert_eq!(arrival(now + 9 * MINUTE, false, &all), None, "the grace period is over");
+        assert_eq!(arrival(now, true, &all), None, "one minute on a full disk");
         assert_eq!(arrival(now - 1, true, &all).map(|pin| pin.position), Some(100));
         all[2].first_ms = None;
         assert_eq!(
             arrival(now, false, &all).map(|pin| pin.position),
             Some(100),
-            "one without messages says nothing"
+            "an empty segment is ignored"
         );
         all[3].newest_ms = Some(now);
         assert_eq!(arrival(now + 20 * MINUTE, false, &all), None, "the last one stays anyway");

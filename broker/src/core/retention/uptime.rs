@@ -84,24 +84,24 @@ mod tests {
     const START: i64 = 1_800_000_000_000;
 
     #[test]
-    fn time_off_does_not_count() {
+    fn downtime_does_not_count() {
         let mut uptime = Uptime::since(START);
         assert!(!uptime.observe(START + HOUR, HOUR));
         assert!(uptime.observe(START + 4 * DAY, 0), "off for four days");
         assert_eq!(uptime.age_ms(START), HOUR);
-        assert_eq!(uptime.age_ms(START - DAY), DAY + HOUR, "from before anything was written down");
+        assert_eq!(uptime.age_ms(START - DAY), DAY + HOUR, "older than the recorded history");
         uptime.observe(START + 4 * DAY + 2 * HOUR, 2 * HOUR);
         assert_eq!(uptime.age_ms(START), 3 * HOUR);
         assert_eq!(uptime.age_ms(START + 4 * DAY + HOUR), HOUR);
         assert_eq!(
             uptime.age_ms(START + HOUR + 5_000),
             2 * HOUR,
-            "stored after the last look before it went off"
+            "stored between the last save and the shutdown"
         );
     }
 
     #[test]
-    fn a_clock_set_forward_by_a_year_and_back_makes_nothing_old_or_young() {
+    fn a_clock_step_of_a_year_and_back_changes_no_age() {
         let mut uptime = Uptime::since(START);
         uptime.observe(START + HOUR, HOUR);
         assert!(uptime.observe(START + YEAR, 1_000));
@@ -126,7 +126,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_is_older_than_the_time_that_the_broker_has_lived_since(
+        fn age_never_exceeds_the_elapsed_uptime(
             steps in prop::collection::vec((0..3 * HOUR, prop_oneof![Just(0), -YEAR..YEAR, 0..3 * DAY]), 1..300),
         ) {
             let mut uptime = Uptime::since(START);

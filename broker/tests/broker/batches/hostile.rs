@@ -60,7 +60,7 @@ async fn a_broken_body_changes_nothing_and_reports_it() {
         assert!(matches!(answer.code, response::MESSAGE_ILLEGAL | response::NO_MESSAGE), "{shown}");
     }
     assert_eq!(rig.broker.core().store().stats().records, before);
-    assert!(rig.drain_ids("g", "t").await.is_empty(), "the lease is as it was");
+    assert!(rig.drain_ids("g", "t").await.is_empty(), "the lease is unchanged");
 }
 
 /// An invalid entry fails without affecting the others.

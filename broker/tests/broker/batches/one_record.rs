@@ -10,7 +10,7 @@ use waybill_protocol::remoting::{
 
 /// The response identifies the failed entry if the request asks for per-entry results.
 #[tokio::test]
-async fn a_batch_ack_reports_which_entry_failed_if_it_is_asked() {
+async fn a_batch_ack_reports_the_failed_entry_on_request() {
     let (rig, got) = Rig::with_messages(8).await;
     let first = &got[0].handle;
     let stale = ReceiptHandle { pop_time: first.pop_time - 1, start_offset: 5, ..first.clone() };
@@ -72,14 +72,10 @@ async fn a_batch_change_is_one_record_and_bad_entries_fail_alone() {
     assert_eq!(
         rig.drain_ids("g", "t").await,
         ["m003", "m004", "m005", "m006"],
-        "those that failed kept their old lease"
+        "failed entries keep their old lease"
     );
     rig.clock.advance(30_000);
-    assert_eq!(
-        rig.drain_ids("g", "t").await,
-        ["m000"],
-        "of two changes of one message the last one holds"
-    );
+    assert_eq!(rig.drain_ids("g", "t").await, ["m000"], "the last change of a message wins");
     rig.clock.advance(30_000);
     assert_eq!(rig.drain_ids("g", "t").await.len(), 95);
 }
@@ -159,7 +155,7 @@ async fn acks_of_several_topics_share_a_sync() {
 
 /// In Apache RocketMQ the old and new rows then share a key, so deleting the old one loses both.
 #[tokio::test]
-async fn a_lease_extended_to_the_millisecond_at_which_it_ends_anyway_is_kept() {
+async fn a_lease_extended_to_its_current_deadline_is_kept() {
     let (rig, got) = Rig::with_messages(2).await;
     let entries = got.iter().map(|got| entry(&got.handle, 60_000)).collect();
     let answer: BatchChangeInvisibleResult = rig.ok(batch_change(entries)).await.json().unwrap();
@@ -171,13 +167,13 @@ async fn a_lease_extended_to_the_millisecond_at_which_it_ends_anyway_is_kept() {
     }
     let rig = rig.reopen();
     rig.clock.advance(59_999);
-    assert!(rig.drain_ids("g", "t").await.is_empty(), "held to the end");
+    assert!(rig.drain_ids("g", "t").await.is_empty(), "leased until the deadline");
     rig.clock.advance(1);
-    assert_eq!(rig.drain_ids("g", "t").await, ["m000", "m001"], "and given out again after it");
+    assert_eq!(rig.drain_ids("g", "t").await, ["m000", "m001"], "redelivered after the deadline");
 }
 
 #[tokio::test]
-async fn an_ordered_group_gets_its_messages_in_order_after_a_batch_gave_them_back() {
+async fn an_ordered_group_keeps_its_order_after_a_batch_release() {
     let rig = Rig::new();
     rig.topic("t", 1).await;
     let config = SubscriptionGroupConfig {
@@ -190,7 +186,7 @@ async fn an_ordered_group_gets_its_messages_in_order_after_a_batch_gave_them_bac
         rig.send_in_group("t", &format!("m{n}"), "one").await;
     }
     let got = rig.pop("g", "t", 3, 60_000).await;
-    assert_eq!(got.len(), 3, "a batch of one message group is taken together");
+    assert_eq!(got.len(), 3, "one message group is delivered as one batch");
     // The head stays leased, so the others must not overtake it although they are visible.
     let entries = got[1..].iter().map(|got| entry(&got.handle, 0)).collect();
     rig.ok(batch_change(entries)).await;
@@ -202,7 +198,7 @@ async fn an_ordered_group_gets_its_messages_in_order_after_a_batch_gave_them_bac
     assert_eq!(
         order,
         [("m0".into(), 1), ("m1".into(), 2), ("m2".into(), 2)],
-        "only what was suspended is not counted"
+        "only suspended deliveries are not counted"
     );
 }
 
@@ -241,5 +237,5 @@ async fn the_limit_of_entries_is_configured() {
     let answer = rig.call(batch_ack(vec![ack_entry("g", "t", handle, &[0, 1, 2])])).await;
     assert_eq!(answer.code, response::MESSAGE_ILLEGAL);
     rig.clock.advance(1_000);
-    assert_eq!(rig.drain_ids("g", "t").await, ["m"], "a batch refused acknowledged nothing");
+    assert_eq!(rig.drain_ids("g", "t").await, ["m"], "a rejected batch acknowledges nothing");
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn what_was_recalled_never_arrives() {
+async fn a_recalled_message_never_arrives() {
     let rig = rig().await;
     let at = START_MS + 10 * SECOND;
     let sent = send_at(&rig, "gone", at).await;
@@ -21,7 +21,7 @@ async fn what_was_recalled_never_arrives() {
 }
 
 #[tokio::test]
-async fn a_copy_of_a_send_that_was_repeated_is_recalled_with_it() {
+async fn a_recall_covers_the_copy_from_a_repeated_send() {
     let rig = rig().await;
     let at = START_MS + 10 * SECOND;
     send_at(&rig, "m", at).await;
@@ -76,7 +76,7 @@ async fn recalls_without_effect_are_refused() {
 
 /// A recall removes exactly one message, however many share its due time.
 #[tokio::test]
-async fn one_of_many_of_the_same_time() {
+async fn a_recall_removes_one_of_many_messages_with_the_same_due_time() {
     let rig = rig().await;
     let at = START_MS + 10 * SECOND;
     let mut handles = Vec::new();
@@ -124,16 +124,13 @@ async fn recalls_and_deliveries_at_the_same_time_agree() {
             .map(|(id, _)| id)
             .collect();
         told.sort();
-        assert_eq!(
-            seen, told,
-            "who was told that it is gone does not get it, and who was not does"
-        );
+        assert_eq!(seen, told, "a message arrives exactly if its recall failed");
     }
 }
 
 /// Every producer knows the topic and message ids, which must not suffice to recall others' sends.
 #[tokio::test]
-async fn a_recall_handle_cannot_be_made_by_hand() {
+async fn a_recall_handle_cannot_be_forged() {
     let rig = rig().await;
     let at = START_MS + 10 * SECOND;
     let handle: RecallHandle =
@@ -160,14 +157,18 @@ async fn a_recall_handle_cannot_be_made_by_hand() {
         assert_eq!(recall(&rig, &forged).await, response::QUERY_NOT_FOUND, "{what}");
     }
     let rig = rig.reopen();
-    assert_eq!(recall(&rig, &other).await, response::SUCCESS, "it is good after a restart");
+    assert_eq!(
+        recall(&rig, &other).await,
+        response::SUCCESS,
+        "the handle is valid after a restart"
+    );
     rig.clock.advance(10 * SECOND);
     assert_eq!(arrived(&rig).await, ["m"]);
 }
 
 /// Unsigned handles from an older version stay valid for the messages stored at that time.
 #[tokio::test]
-async fn handles_from_before_there_were_signatures_stay_good() {
+async fn old_unsigned_handles_stay_valid() {
     let rig = rig().await;
     let at = START_MS + 10 * SECOND;
     let unsigned = async |rig: &Rig, id: &str| {

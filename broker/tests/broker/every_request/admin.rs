@@ -104,7 +104,7 @@ pub(super) async fn clients(rig: &Rig, code: i32) {
     assert_eq!(
         rig.call(list()).await.code,
         response::SYSTEM_ERROR,
-        "upstream's answer where there is nobody"
+        "Apache's response for a group without clients"
     );
     for client in ["c1", "c2"] {
         let data = HeartbeatData {
@@ -161,9 +161,5 @@ pub(super) async fn query(rig: &Rig, code: i32) {
     );
     let found = StoredMessage::decode_all(found.body).unwrap();
     assert_eq!((found.len(), found[0].queue_offset, &found[0].body[..]), (1, 1, &b"m001"[..]));
-    assert_eq!(
-        rig.call(ask("m001", "false")).await.code,
-        response::QUERY_NOT_FOUND,
-        "it is no key"
-    );
+    assert_eq!(rig.call(ask("m001", "false")).await.code, response::QUERY_NOT_FOUND, "not a key");
 }

@@ -64,7 +64,7 @@ proptest! {
 
     /// The poison message is dead-lettered after about the usual attempts. All others finish.
     #[test]
-    fn a_killer_takes_nobody_along(
+    fn a_lethal_message_dead_letters_no_others(
         counts in proptest::collection::vec(0..60_usize, 1..4), at in any::<prop::sample::Index>(), cache in 1..64_usize,
         threads in prop_oneof![Just(1), Just(20), Just(usize::MAX)], max_attempts in 1..18_u32, ordered: bool,
     ) {
@@ -85,7 +85,7 @@ proptest! {
 
 /// The same applies to several poison messages, although they get blamed for each other.
 #[test]
-fn several_killers_take_nobody_along() {
+fn several_lethal_messages_dead_letter_no_others() {
     let mut w = World::new(Topic::with(&[200]), false);
     w.args.invisible_ms = 1_000_000;
     let killers = [(0, 0), (0, 1), (0, 77), (0, 150)];
@@ -119,7 +119,7 @@ fn a_dead_letter_reports_that_its_holders_died() {
 /// If all clients stay busy, one of them gets no new messages after a minute, until it can receive
 /// the suspect message alone.
 #[test]
-fn a_suspect_does_not_wait_for_ever_for_a_client_with_free_hands() {
+fn a_suspect_does_not_wait_forever_for_an_idle_client() {
     let mut w = World::new(Topic::with(&[4_000]), false);
     (w.args.max_attempts, w.args.invisible_ms, w.args.holder) = (2, 1_000_000, 3);
     w.pop_max(2);
@@ -148,7 +148,7 @@ fn a_suspect_does_not_wait_for_ever_for_a_client_with_free_hands() {
         w.now += 1_000;
         assert!(w.now <= start + 90_000, "{suspects} of 2 were delivered");
     }
-    assert!(w.now > start + 60_000, "until then everybody works on");
+    assert!(w.now > start + 60_000, "until then all clients keep working");
 }
 
 /// Most clients die for other reasons than a message, such as the loss of their node.

@@ -310,12 +310,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1500, max_shrink_iters: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn unordered(queues in 1..5_usize, ops in proptest::collection::vec(op(), 0..150)) {
+    fn an_unordered_ledger_matches_the_oracle(queues in 1..5_usize, ops in proptest::collection::vec(op(), 0..150)) {
         live(queues, false, &ops);
     }
 
     #[test]
-    fn ordered(queues in 1..4_usize, ops in proptest::collection::vec(op(), 0..150)) {
+    fn an_ordered_ledger_matches_the_oracle(queues in 1..4_usize, ops in proptest::collection::vec(op(), 0..150)) {
         live(queues, true, &ops);
     }
 }

@@ -180,7 +180,7 @@ impl Oracle {
             assert_eq!(
                 (given, popped.dead.len()),
                 (lost.clone(), 0),
-                "the same again and nothing else"
+                "a repeated receive gets exactly the same messages"
             );
         }
         let busy = before.busy_groups(topic, now, |held| again && is_of(held, args));
@@ -194,8 +194,9 @@ impl Oracle {
         assert!(ids.iter().all(|id| args.queues.contains(&id.0)), "a queue not asked for");
 
         for dead in &popped.dead {
-            let held =
-                before.held(dead.queue, dead.offset).expect("only what was given out can be dead");
+            let held = before
+                .held(dead.queue, dead.offset)
+                .expect("only delivered messages can be dead-lettered");
             assert!(args.dead_letter && held.deadline <= now && is_exhausted(&held, args));
             assert_eq!(
                 (verdict(topic, dead.queue, dead.offset), dead.attempts),
@@ -213,7 +214,7 @@ impl Oracle {
                 State::Fresh => 1,
                 State::Open(held) if again => held.attempts,
                 State::Open(held) => {
-                    assert!(held.deadline <= now, "{id:?} is held by somebody");
+                    assert!(held.deadline <= now, "{id:?} is already leased");
                     assert!(!is_exhausted(&held, args), "one attempt too many");
                     assert!(counted(&held) + 1 >= held.attempts, "the count fell");
                     counted(&held) + 1
@@ -311,7 +312,7 @@ impl Oracle {
                         || self.behind_exhausted(args, topic, queue, offset));
                 assert!(
                     blocked || (exhausted && !args.dead_letter),
-                    "({queue}, {offset}) could have been taken"
+                    "({queue}, {offset}) could have been delivered"
                 );
                 rest += u64::from(!unread && !blocked);
             }

@@ -25,10 +25,10 @@ fn a_message_group_is_delivered_in_order_one_open_message_at_a_time() {
 }
 
 #[test]
-fn one_group_does_not_hold_up_another() {
+fn one_message_group_does_not_block_another() {
     let mut w = world(&[A, A, A, B, A, B]);
     assert_eq!(offsets(&w.pop_max(1)), [0]);
-    assert_eq!(offsets(&w.pop_max(32)), [3, 5], "the scan passes what is blocked");
+    assert_eq!(offsets(&w.pop_max(32)), [3, 5], "the scan skips blocked messages");
     assert_eq!(w.ledger.next(0), Some(6));
     assert_eq!(
         w.ledger.counts(w.now, 0, usize::MAX, |_| (0, 6)),
@@ -37,7 +37,7 @@ fn one_group_does_not_hold_up_another() {
 }
 
 #[test]
-fn a_group_that_nobody_holds_is_not_counted_as_blocked() {
+fn a_group_without_a_lease_is_not_counted_as_blocked() {
     let mut w = world(&[A, A, A, B]);
     let counts = |w: &mut World| w.ledger.counts(w.now, 0, usize::MAX, |_| (0, 4));
     let first = w.pop_max(1);
@@ -48,12 +48,12 @@ fn a_group_that_nobody_holds_is_not_counted_as_blocked() {
     let second = w.pop_max(32);
     assert_eq!(offsets(&second), [1, 2], "as many as were counted");
     w.change(refs(&second)[0], 0);
-    assert_eq!(counts(&mut w).blocked, 1, "1 was given back, but 2 is held");
+    assert_eq!(counts(&mut w).blocked, 1, "1 was released, but 2 is leased");
     assert_eq!(counts(&mut w).ready, 0);
 }
 
 #[test]
-fn extending_the_first_keeps_the_later_ones_back() {
+fn extending_the_first_lease_blocks_later_messages() {
     // Three messages of one group are leased for 10 s, and the first is extended to 20 s.
     let mut w = world(&[A, A, A]);
     w.args.invisible_ms = 10_000;
@@ -79,18 +79,18 @@ fn a_batch_cut_short_continues_only_when_it_is_done() {
     w.now += 100;
     let second = w.pop_max(1);
     assert_eq!(attempts(&second), [(0, 2)]);
-    assert!(w.pop().messages.is_empty(), "1 has run out, but 0 is open");
+    assert!(w.pop().messages.is_empty(), "1 has expired, but 0 is open");
     assert_eq!(
         w.ack(refs(&first)[1]),
         AckOutcome::Acked { wake: false },
-        "late, but not given out again"
+        "late, but not yet redelivered"
     );
     w.ack(refs(&second)[0]);
     assert_eq!(attempts(&w.pop()), [(2, 1)]);
 }
 
 #[test]
-fn after_a_failure_nothing_new_comes_before_it_is_done() {
+fn a_failed_message_blocks_new_ones_until_it_is_done() {
     let mut w = world(&[A; 8]);
     for attempt in 1..=3 {
         let batch = w.pop_max(3);
@@ -103,7 +103,7 @@ fn after_a_failure_nothing_new_comes_before_it_is_done() {
     }
     let next = w.pop_max(3);
     assert_eq!(next.dead.iter().map(|dead| dead.offset).collect::<Vec<_>>(), [0]);
-    assert_eq!(attempts(&next), [(3, 1), (4, 1)], "a dead letter holds nothing up");
+    assert_eq!(attempts(&next), [(3, 1), (4, 1)], "a dead letter blocks nothing");
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn a_dead_letter_frees_its_successors_in_the_same_pop() {
 }
 
 #[test]
-fn a_message_that_cannot_become_a_dead_letter_now_holds_new_ones_back() {
+fn a_message_awaiting_dead_lettering_blocks_new_ones() {
     let mut w = world(&[A, A]);
     w.args.max_attempts = 1;
     let handles = refs(&w.pop());
@@ -208,7 +208,7 @@ fn a_group_that_becomes_ordered_keeps_order_among_open_messages() {
 }
 
 #[test]
-fn a_group_that_is_no_longer_ordered_delivers_what_was_deferred() {
+fn a_group_that_is_no_longer_ordered_delivers_deferred_messages() {
     let mut w = world(&[A, A, A]);
     w.pop_max(1);
     w.pop_max(32);
@@ -227,7 +227,7 @@ fn the_longest_waiting_group_comes_first() {
 }
 
 #[test]
-fn an_answer_that_was_lost_is_given_again() {
+fn a_lost_response_is_repeated() {
     let mut w = world(&[A, A, B, A]);
     w.args.attempt = 7;
     let lost = w.pop_max(3);
@@ -241,19 +241,15 @@ fn an_answer_that_was_lost_is_given_again() {
         "the same, not counted twice, and nothing else"
     );
     assert_eq!(again.pop_time_ms + again.invisible_ms, w.now + 100, "for the full time");
-    assert_eq!(
-        w.ack(refs(&lost)[0]),
-        AckOutcome::Stale,
-        "what was under way with the lost handles does nothing"
-    );
+    assert_eq!(w.ack(refs(&lost)[0]), AckOutcome::Stale, "the lost handles have no effect");
     assert_eq!(w.ack(refs(&again)[0]), AckOutcome::Acked { wake: false });
-    assert_eq!(attempts(&w.pop()), [(1, 1), (2, 1)], "what is left of it");
+    assert_eq!(attempts(&w.pop()), [(1, 1), (2, 1)], "the rest of the batch");
     w.args.attempt = 8;
     assert!(w.pop().messages.is_empty(), "a new receive");
 }
 
 #[test]
-fn a_lost_answer_is_given_again_while_its_leases_last() {
+fn a_lost_response_is_repeated_while_its_leases_last() {
     let mut w = world(&[A, A]);
     (w.args.attempt, w.args.max_attempts) = (7, 3);
     for attempt in 1..=3 {
@@ -265,12 +261,12 @@ fn a_lost_answer_is_given_again_while_its_leases_last() {
     assert_eq!(
         w.pop().dead.len(),
         2,
-        "what runs out again and again is dead in the end, whatever the receives are called"
+        "repeated expiry ends in a dead letter, whatever the attempt id"
     );
 }
 
 #[test]
-fn only_the_same_client_with_the_same_name_gets_an_answer_again() {
+fn a_response_is_repeated_only_for_the_same_client_and_attempt_id() {
     for (holder, attempt) in [(2, 7), (1, 8), (1, 0), (0, 7)] {
         let mut w = world(&[A, B]);
         w.args.attempt = 7;
@@ -285,7 +281,7 @@ fn only_the_same_client_with_the_same_name_gets_an_answer_again() {
 }
 
 #[test]
-fn an_answer_of_which_the_client_has_spoken_was_not_lost() {
+fn a_response_that_the_client_acted_on_is_not_repeated() {
     let mut w = world(&[A, B]);
     w.args.attempt = 7;
     let heard = w.pop();
@@ -302,7 +298,7 @@ fn an_answer_of_which_the_client_has_spoken_was_not_lost() {
 }
 
 #[test]
-fn a_lost_answer_is_not_given_again_before_a_predecessor_that_another_holds() {
+fn a_lost_response_is_not_repeated_while_another_client_leases_a_predecessor() {
     let mut w = world(&[A, A]);
     w.args.attempt = 7;
     w.pop();
@@ -310,5 +306,5 @@ fn a_lost_answer_is_not_given_again_before_a_predecessor_that_another_holds() {
     (w.args.holder, w.args.attempt) = (2, 9);
     assert_eq!(attempts(&w.pop_max(1)), [(0, 2)]);
     (w.args.holder, w.args.attempt) = (1, 7);
-    assert!(w.pop_max(32).messages.is_empty(), "0 is with another client, and 1 comes after it");
+    assert!(w.pop_max(32).messages.is_empty(), "another client leases 0, which precedes 1");
 }

@@ -83,7 +83,7 @@ const COMMON: Lease = Lease {
 
 proptest! {
     #[test]
-    fn leases_come_back(ids in any::<(u32, u32, u32, u64)>(), lease in lease()) {
+    fn leases_round_trip(ids in any::<(u32, u32, u32, u64)>(), lease in lease()) {
         let (group, topic, queue, offset) = ids;
         let key = lease_key(group, topic, queue, offset);
         let value = value_of(&lease);
@@ -95,7 +95,7 @@ proptest! {
     }
 
     #[test]
-    fn progress_comes_back(ids in any::<(u32, u32, u32)>(), next: u64, pop_floor_ms in 0..2 * MAX_MS) {
+    fn progress_round_trips(ids in any::<(u32, u32, u32)>(), next: u64, pop_floor_ms in 0..2 * MAX_MS) {
         let (group, topic, queue) = ids;
         let progress = Progress { next, pop_floor_ms };
         let mut value = Vec::new();
@@ -114,7 +114,7 @@ proptest! {
 
     /// The encoding is canonical: any accepted row is encoded back to the same bytes.
     #[test]
-    fn any_bytes_are_refused_or_are_the_one_form(head in prop_oneof![0x10..0x14_u8, 0x20..0x24_u8], tail in proptest::collection::vec(prop_oneof![0..3_u8, any::<u8>()], 0..24)) {
+    fn arbitrary_bytes_are_rejected_or_canonical(head in prop_oneof![0x10..0x14_u8, 0x20..0x24_u8], tail in proptest::collection::vec(prop_oneof![0..3_u8, any::<u8>()], 0..24)) {
         let value: Vec<u8> = std::iter::once(head).chain(tail).collect();
         if let Ok(row) = read_lease(&lease_key(1, 2, 3, 4), &value) {
             prop_assert_eq!(value_of(&row.lease), value.clone());
@@ -151,7 +151,7 @@ fn a_lease_has_this_form() {
         value_of(&lease),
         [0x13, 0xe8, 0x07, 0x05, 0x80, 0x01, 2, 1, 0xac, 0x02, 1, 2, 3, 4]
     );
-    assert_eq!(value_of(&COMMON).len(), 15, "what most leases look like");
+    assert_eq!(value_of(&COMMON).len(), 15, "a typical lease");
     // The origin of a change adds two bytes. Its numbers must never change.
     let plain = value_of(&COMMON);
     for (number, by) in ChangedBy::ALL.into_iter().enumerate() {
@@ -171,7 +171,7 @@ fn a_lease_has_this_form() {
     assert_eq!(
         read_lease(&lease_key(1, 2, 3, 4), &nameless),
         Err(RowError::Value),
-        "no name is no name"
+        "an empty attempt id is invalid"
     );
 }
 
@@ -192,9 +192,9 @@ fn a_lease_with_further_fields_has_this_form() {
     }
     let row =
         |further: u8, end: &[u8]| read_lease(&key, &[&[0x20, further], &plain[1..], end].concat());
-    assert_eq!(row(0, &[]), Err(RowError::Version(0)), "that is a row of version 1");
+    assert_eq!(row(0, &[]), Err(RowError::Version(0)), "such a row must use version 1");
     assert_eq!(row(8, &[]), Err(RowError::Version(8)));
-    assert_eq!(row(2, &[0]), Err(RowError::Value), "no deaths are no field");
+    assert_eq!(row(2, &[0]), Err(RowError::Value), "a death count of zero is never stored");
 }
 
 #[test]
@@ -253,7 +253,7 @@ fn other_versions_are_refused() {
 }
 
 #[test]
-fn changes_that_nobody_made_are_refused() {
+fn unknown_change_origins_are_rejected() {
     let key = lease_key(1, 2, 3, 4);
     let mut value = value_of(&Lease { changed_by: ChangedBy::Broker, ..COMMON });
     for (number, expected) in [(6, true), (7, false), (255, false), (0, false)] {

@@ -12,7 +12,7 @@ fn world(count: usize) -> World {
 }
 
 #[test]
-fn gives_out_once_until_the_deadline_and_again_from_then_on() {
+fn a_message_is_redelivered_only_from_its_deadline_on() {
     let mut w = world(3);
     let first = w.pop();
     assert_eq!(attempts(&first), [(0, 1), (1, 1), (2, 1)]);
@@ -26,7 +26,7 @@ fn gives_out_once_until_the_deadline_and_again_from_then_on() {
 }
 
 #[test]
-fn acked_is_never_delivered_again_and_a_repeated_ack_is_harmless() {
+fn an_ack_is_final_and_a_repeat_is_harmless() {
     let mut w = world(2);
     let handles = refs(&w.pop());
     assert_eq!(w.ack(handles[0]), ACKED);
@@ -36,7 +36,7 @@ fn acked_is_never_delivered_again_and_a_repeated_ack_is_harmless() {
 }
 
 #[test]
-fn an_expired_lease_can_be_acked_until_somebody_else_has_it() {
+fn an_expired_lease_can_be_acked_until_redelivery() {
     let mut w = world(2);
     let handles = refs(&w.pop());
     w.now += 1000;
@@ -105,7 +105,7 @@ fn a_change_after_the_deadline_is_refused() {
 }
 
 #[test]
-fn zero_makes_visible_at_once_with_a_later_pop_time() {
+fn a_zero_duration_redelivers_at_once_with_a_later_pop_time() {
     let mut w = world(1);
     let first = w.pop();
     assert_eq!(
@@ -187,7 +187,7 @@ fn attempts_end_exactly_at_the_limit() {
 }
 
 #[test]
-fn without_space_for_dead_letters_they_stay_and_other_messages_continue() {
+fn exhausted_messages_wait_for_dead_letter_space_and_block_no_others() {
     let mut w = world(3);
     w.args.max_attempts = 1;
     w.pop_max(2);
@@ -199,7 +199,7 @@ fn without_space_for_dead_letters_they_stay_and_other_messages_continue() {
 }
 
 #[test]
-fn never_more_than_max_dead_letters_included() {
+fn the_pop_limit_includes_dead_letters() {
     let mut w = world(9);
     w.args.max_attempts = 1;
     assert_eq!(w.pop_max(4).messages.len(), 4);
@@ -224,7 +224,7 @@ fn the_in_flight_limit_holds_per_queue_and_an_ack_frees_capacity() {
     assert!(again.messages.iter().all(|m| m.attempts == 2));
     w.now += 100;
     w.args.in_flight_max = 1;
-    assert_eq!(w.pop().messages.len(), 2, "a lowered limit holds at once");
+    assert_eq!(w.pop().messages.len(), 2, "a lowered limit takes effect at once");
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn expired_rows_count_against_new_ones_so_that_memory_is_bounded() {
 }
 
 #[test]
-fn filtered_messages_are_passed_for_good() {
+fn filtered_messages_are_skipped_permanently() {
     let mut w = world(0);
     for offset in 0..6 {
         w.topic.send(0, if offset % 2 == 0 { Verdict::Filtered } else { Verdict::Deliver }, None);
@@ -315,7 +315,7 @@ fn a_group_starts_at_the_sources_offset_and_remembers_it() {
     let mut w = world(5);
     w.topic.start = 3;
     assert_eq!(w.ledger.rest(w.now, 0..1, 10, &mut w.topic), 2);
-    assert_eq!(w.ledger.next(0), None, "looking is not reading");
+    assert_eq!(w.ledger.next(0), None, "inspection does not start the group");
     w.topic.queues[0].all.truncate(3);
     assert!(w.pop().messages.is_empty());
     w.topic.start = 0;
@@ -374,7 +374,7 @@ fn neither_kind_nor_queue_starves() {
 }
 
 #[test]
-fn pops_of_a_single_queue_do_not_disturb_the_turns() {
+fn pops_of_a_single_queue_do_not_disturb_the_rotation() {
     for singles in 1..4 {
         let mut w = World::new(Topic::with(&[200, 200]), false);
         let mut seen = [0_i32; 2];
@@ -391,7 +391,7 @@ fn pops_of_a_single_queue_do_not_disturb_the_turns() {
 }
 
 #[test]
-fn the_next_deadline_misses_nothing_after_the_pop_that_found_nothing() {
+fn no_deadline_is_missed_after_an_empty_pop() {
     let mut w = World::new(Topic::with(&[2, 1]), false);
     assert_eq!(w.ledger.next_deadline(w.now, 0..2), None);
     let popped = w.pop();
@@ -479,7 +479,7 @@ fn all_leases_of_a_lost_client_are_released_together() {
     assert_eq!(
         attempts(&w.pop_max(9)),
         [(0, 1), (2, 1), (1, 2)],
-        "those whose holder died come first, and were not tried"
+        "the lost client's messages come first, with no attempt counted"
     );
     assert_eq!(
         w.with(|w, changes| w.ledger.release_of_lost_holders(
@@ -525,7 +525,7 @@ fn a_reset_forgets_leases_and_old_handles_name_nothing() {
     w.with(|w, changes| w.ledger.reset(w.now, 0, 2, changes));
     assert_eq!(w.ledger.iter().count(), 0);
     assert_eq!(w.ack(first[1]), AckOutcome::AlreadyDone, "before the new start");
-    assert_eq!(w.ack(first[2]), AckOutcome::Unknown, "not given out in its new life");
+    assert_eq!(w.ack(first[2]), AckOutcome::Unknown, "not delivered since the reset");
     w.restart(false);
     let again = w.pop_max(32);
     assert_eq!(attempts(&again), [(2, 1), (3, 1), (4, 1), (5, 1)]);

@@ -17,7 +17,7 @@ async fn leases_are_listed_with_their_holder() {
 
 /// Each lease records the origin of its deadline, also across a restart.
 #[tokio::test]
-async fn leases_report_by_whom_they_were_changed() {
+async fn leases_report_the_origin_of_their_deadline() {
     let (rig, got) = Rig::with_messages(6).await;
     let single = |got: &Got, by: Option<&str>| {
         let header = ChangeInvisibleTimeRequestHeader {
@@ -88,7 +88,7 @@ async fn leases_report_by_whom_they_were_changed() {
     ];
     assert_eq!(listed(&rig).await, wanted);
     let rig = rig.reopen();
-    assert_eq!(listed(&rig).await, wanted, "it is kept");
+    assert_eq!(listed(&rig).await, wanted, "the origin survives a restart");
 }
 
 #[tokio::test]
@@ -147,7 +147,7 @@ async fn leases_are_found_by_their_attributes() {
             ("afterQueueId", &queue),
             ("afterOffset", &offset),
         ];
-        assert_eq!(count(&after).await, 5 - position, "the list goes on behind each of them");
+        assert_eq!(count(&after).await, 5 - position, "the listing resumes after each lease");
     }
     let mut wrong = Command::request(own::LIST_LEASES);
     wrong.ext.set("queueId", "x");

@@ -37,7 +37,7 @@ async fn a_leased_message_is_kept_and_can_be_acknowledged() {
 
 /// New groups and offset resets must not keep expired messages pinned forever.
 #[tokio::test]
-async fn on_what_is_to_go_no_group_begins() {
+async fn no_group_starts_at_expired_messages() {
     let rig = rig();
     rig.topic("t", 1).await;
     for group in ["holder", "before", "moved"] {
@@ -79,11 +79,11 @@ async fn on_what_is_to_go_no_group_begins() {
     assert_eq!(
         rig.pop("moved", "t", 1, HOUR).await[0].handle.offset,
         first.handle.offset,
-        "the earliest that stays"
+        "the oldest retained message"
     );
-    assert_eq!(bounds(&rig, "t").await, (0, 46), "it is still there");
+    assert_eq!(bounds(&rig, "t").await, (0, 46), "the message is still stored");
     assert_eq!(rig.ack("holder", "t", &held.handle).await, response::SUCCESS);
-    assert!(dropped(&rig).await >= 3, "none of them holds what is old");
+    assert!(dropped(&rig).await >= 3, "no group pins the expired messages");
     assert_eq!(bounds(&rig, "t").await, (first.handle.offset, 46));
 }
 
@@ -207,7 +207,7 @@ async fn a_message_queued_late_can_be_received() {
     assert_eq!((kept.dropped, kept.pinned_by), (0, Some(PinReason::Arrival)));
     rig.clock.advance(10 * 60_000 - 1);
     let rig = rig.reopen();
-    assert_eq!(dropped(&rig).await, 0, "so it is after a restart");
+    assert_eq!(dropped(&rig).await, 0, "also after a restart");
     let ids = rig.drain_ids("g", "t").await;
     assert!(ids.len() == 61 && ids.contains(&"late".to_owned()), "{ids:?}");
     // The leases have expired as well.
@@ -217,7 +217,7 @@ async fn a_message_queued_late_can_be_received() {
 
 /// The oldest of many leases pins the log, whichever queue it is in.
 #[tokio::test]
-async fn the_first_of_many_leases_counts() {
+async fn the_oldest_of_many_leases_pins_the_log() {
     let rig = rig();
     rig.topic("t", 4).await;
     rig.group("g").await;

@@ -231,7 +231,9 @@ impl Rig {
 
     /// Sends a request that may wait for [`POLL_MS`], and expects it to be woken.
     pub async fn woken(&self, command: Command) -> Command {
-        tokio::time::timeout(LIMIT, self.call(command)).await.expect("what waits was not woken")
+        tokio::time::timeout(LIMIT, self.call(command))
+            .await
+            .expect("the waiting request was not woken")
     }
 
     /// Waits until `count` requests are waiting.
@@ -241,7 +243,7 @@ impl Rig {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(LIMIT, waiting).await.expect("they do not wait");
+        tokio::time::timeout(LIMIT, waiting).await.expect("the requests are not waiting");
     }
 
     pub fn got(&self, answer: &Command) -> Vec<Got> {

@@ -103,7 +103,7 @@ impl BrokerProcess {
 
     /// Sends SIGKILL and waits for the exit.
     pub fn kill(mut self) {
-        self.child.kill().expect("it can be killed");
+        self.child.kill().expect("the broker can be killed");
         self.child.wait().expect("it ends");
     }
 
@@ -111,7 +111,8 @@ impl BrokerProcess {
     pub fn terminate(mut self) -> (std::process::ExitStatus, Duration) {
         let began = Instant::now();
         let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("it can be told");
+        rustix::process::kill_process(pid, rustix::process::Signal::TERM)
+            .expect("the signal can be sent");
         let status = self.child.wait().expect("it ends");
         (status, began.elapsed())
     }

@@ -175,7 +175,7 @@ async fn checks_wait_for_a_producer_and_go_to_the_next_that_connects() {
     assert_eq!(
         (deaf.take().len(), producer.take().len(), stranger.take().len()),
         (1, 1, 0),
-        "the next one is told"
+        "the next producer gets the check"
     );
     assert_eq!(metric_of("waybill_broker_transaction_checks_total"), Some(1));
     assert_eq!(decide(&rig, &sent, COMMIT).await, response::SUCCESS);
@@ -196,7 +196,7 @@ async fn checks_wait_for_a_producer_and_go_to_the_next_that_connects() {
 }
 
 #[tokio::test]
-async fn producers_of_a_group_are_asked_in_turn() {
+async fn checks_rotate_among_the_producers_of_a_group() {
     let rig = rig().await;
     let producers = [
         Producer::new(&rig, "a", &[GROUP], true).await,

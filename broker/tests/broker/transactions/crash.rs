@@ -100,10 +100,7 @@ async fn sixty_crashes_change_no_decision() {
                 }
                 Some(Known::Asked(decision)) => {
                     let held = if again == response::SUCCESS { COMMIT } else { ROLLBACK };
-                    assert!(
-                        held == decision || held == COMMIT,
-                        "{id}: a rollback that nobody asked for"
-                    );
+                    assert!(held == decision || held == COMMIT, "{id}: an unrequested rollback");
                     ledger.lock().decided.insert(id.clone(), Known::Held(held));
                 }
                 None => {
@@ -158,7 +155,7 @@ async fn sixty_crashes_change_no_decision() {
         "{CYCLES} cycles of kill -9: {commits} commits came once, {rollbacks} rollbacks never"
     );
     // An idle machine reaches thousands.
-    assert!(commits > 10 && rollbacks > 10, "the load was no load");
+    assert!(commits > 10 && rollbacks > 10, "too little load");
 }
 
 /// A producer gets a check over its own connection in real time, and its response decides.

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_half_is_seen_by_nobody_until_it_is_committed() {
+async fn a_half_message_is_invisible_until_its_commit() {
     let rig = rig().await;
     let sent = send(&rig, half("m")).await;
     assert_eq!(sent.transaction_id.as_deref(), Some("m"));
@@ -30,7 +30,7 @@ async fn a_half_is_seen_by_nobody_until_it_is_committed() {
     assert_eq!(
         (message.queue_offset, message.physical_offset),
         (0, position(&sent)),
-        "the body is where it was written"
+        "the body is not copied"
     );
     assert_eq!(message.queue_id, sent.queue_id);
     assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS);
@@ -44,7 +44,7 @@ async fn a_half_is_seen_by_nobody_until_it_is_committed() {
 }
 
 #[tokio::test]
-async fn offsets_are_given_at_the_commit_and_tags_are_known() {
+async fn a_commit_assigns_the_offset_and_keeps_the_tag() {
     let rig = rig().await;
     let to_first = |id: &str| {
         let command = half(id);
@@ -68,7 +68,7 @@ async fn offsets_are_given_at_the_commit_and_tags_are_known() {
 
 /// Covers concurrent, opposite and repeated decisions, with and without restarts between steps.
 #[tokio::test]
-async fn the_first_decision_holds_also_across_restarts() {
+async fn the_first_decision_is_final_across_restarts() {
     for (first, second) in
         [(COMMIT, COMMIT), (COMMIT, ROLLBACK), (ROLLBACK, COMMIT), (ROLLBACK, ROLLBACK)]
     {
@@ -95,14 +95,14 @@ async fn the_first_decision_holds_also_across_restarts() {
             assert_eq!(
                 rig.broker.check_transactions().await.unwrap(),
                 0,
-                "decided: nobody is asked"
+                "a decided transaction is not checked"
             );
         }
     }
 }
 
 #[tokio::test]
-async fn many_decisions_at_once_are_one() {
+async fn one_of_many_concurrent_decisions_wins() {
     let rig = rig().await;
     for round in 0..20 {
         let id = format!("m{round:02}");
@@ -119,7 +119,7 @@ async fn many_decisions_at_once_are_one() {
             .collect();
         assert!(
             !held.is_empty() && held.iter().all(|wish| *wish == held[0]),
-            "one decision holds: {wishes:?} {answers:?}"
+            "one decision wins: {wishes:?} {answers:?}"
         );
         assert!(
             answers
@@ -132,7 +132,7 @@ async fn many_decisions_at_once_are_one() {
 }
 
 #[tokio::test]
-async fn what_is_not_known_yet_changes_nothing() {
+async fn an_unknown_resolution_changes_nothing() {
     let rig = rig().await;
     let sent = send(&rig, half("m")).await;
     assert_eq!(decide(&rig, &sent, 0).await, response::SUCCESS);
@@ -143,7 +143,7 @@ async fn what_is_not_known_yet_changes_nothing() {
 }
 
 #[tokio::test]
-async fn nobody_ends_what_is_not_his() {
+async fn only_the_owner_ends_a_transaction() {
     let rig = rig().await;
     let sent = send(&rig, half("m")).await;
     let normal = rig.send("t", "normal").await;
@@ -169,7 +169,11 @@ async fn nobody_ends_what_is_not_his() {
         assert_eq!(answer.code, response::QUERY_NOT_FOUND, "{forged:?} {:?}", answer.remark);
     }
     assert_eq!(delivered(&rig).await, [""; 0]);
-    assert_eq!(decide(&rig, &sent, COMMIT).await, response::SUCCESS, "it is still open");
+    assert_eq!(
+        decide(&rig, &sent, COMMIT).await,
+        response::SUCCESS,
+        "the transaction is still open"
+    );
     assert_eq!(delivered(&rig).await, ["m"]);
 }
 
@@ -284,7 +288,7 @@ async fn a_topic_may_have_fewer_queues_at_the_commit() {
         assert_eq!(
             rig.ack("g", "t", &got.handle).await,
             response::SUCCESS,
-            "handles of a moved message hold"
+            "handles of a moved message are valid"
         );
     }
 }

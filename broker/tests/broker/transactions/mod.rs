@@ -33,7 +33,7 @@ fn half(id: &str) -> Command {
 }
 
 fn position(sent: &SendMessageResponseHeader) -> i64 {
-    offset_of_msg_id(&sent.msg_id).expect("an id that says where the message is")
+    offset_of_msg_id(&sent.msg_id).expect("an id with a log position")
 }
 
 fn end(sent: &SendMessageResponseHeader, decision: i32) -> Command {

@@ -68,7 +68,7 @@ impl FakeApi {
     pub(crate) fn edit(&self, plural: &str, name: &str, edit: impl FnOnce(&mut Value)) {
         let key = Key::named(plural, "default", name);
         self.change(|state, now| {
-            let mut object = state.get(&key).expect("it is there");
+            let mut object = state.get(&key).expect("the object exists");
             edit(&mut object);
             state.put(key.clone(), object, now);
         });
@@ -97,7 +97,8 @@ impl FakeApi {
 
     /// Returns the object as type `K`.
     pub(crate) fn typed<K: serde::de::DeserializeOwned>(&self, plural: &str, name: &str) -> K {
-        serde_json::from_value(self.get(plural, name).expect("it is there")).expect("its type")
+        serde_json::from_value(self.get(plural, name).expect("the object exists"))
+            .expect("its type")
     }
 
     /// Returns all attempted writes, except events.

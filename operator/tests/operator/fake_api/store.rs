@@ -157,7 +157,7 @@ impl State {
         let meta = &object["metadata"];
         let leased = meta["finalizers"].as_array().is_some_and(|finalizers| !finalizers.is_empty());
         if !meta["deletionTimestamp"].is_null() && !leased {
-            let mut object = self.objects.remove(key).expect("it is there");
+            let mut object = self.objects.remove(key).expect("the object exists");
             self.applied.retain(|(of, _, _), _| of != key);
             self.record("DELETED", key.clone(), &mut object);
         }

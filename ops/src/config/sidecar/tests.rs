@@ -140,7 +140,7 @@ const CONFLICTS: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn keys_that_do_not_fit_each_other_are_named_where_they_were_set() {
+fn conflicting_keys_are_reported_with_their_lines() {
     for (text, message) in CONFLICTS {
         let error = load(text).expect_err(text);
         assert!(error.ends_with(&format!("sidecar.yaml{message}")), "not {message} but {error}");

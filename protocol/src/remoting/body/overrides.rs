@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_overrides_what_it_names() {
+    fn a_group_overrides_only_the_attributes_it_sets() {
         assert_eq!(
             GroupOverrides::read(&attributes(&[("lite.topic", "x")])),
             Ok(GroupOverrides::default())
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_by_name_or_passed_over() {
+    fn invalid_attributes_are_rejected_by_name_or_ignored() {
         for (key, value) in [
             (RENEW, "on"),
             (RENEW, ""),

@@ -45,7 +45,7 @@ pub fn frame(data: &[u8]) {
                 rewrite(&command);
             }
             Ok(None) => {
-                assert_eq!(buf.len(), before, "nothing is taken before a frame is whole");
+                assert_eq!(buf.len(), before, "no bytes are consumed before a frame is complete");
                 return;
             }
             Err(_) => return,
@@ -56,8 +56,9 @@ pub fn frame(data: &[u8]) {
 fn rewrite(command: &Command) {
     let mut out = BytesMut::new();
     remoting::encode(command, &mut out);
-    let again =
-        remoting::decode(&mut out, usize::MAX).expect("own frames are frames").expect("and whole");
+    let again = remoting::decode(&mut out, usize::MAX)
+        .expect("an encoded frame decodes")
+        .expect("and whole");
     assert!(out.is_empty());
     let mut expected = command.clone();
     expected.serialize = again.serialize;
@@ -85,7 +86,7 @@ pub fn stored_message(data: &[u8]) {
         return;
     }
     let mut patched = out.clone();
-    let again = StoredMessage::decode(&mut out.freeze()).expect("own messages are messages");
+    let again = StoredMessage::decode(&mut out.freeze()).expect("an encoded message decodes");
     assert_eq!(again, read);
 
     let delivery = message::Delivery {
@@ -96,7 +97,7 @@ pub fn stored_message(data: &[u8]) {
         reconsume_times: 33,
     };
     message::patch_delivery(&mut patched, &delivery).expect("a message can be patched");
-    let patched = StoredMessage::decode(&mut patched.freeze()).expect("and is one afterwards");
+    let patched = StoredMessage::decode(&mut patched.freeze()).expect("a patched message decodes");
     assert_eq!(
         patched,
         StoredMessage {
@@ -113,7 +114,7 @@ pub fn stored_message(data: &[u8]) {
 /// The body of a batch.
 pub fn batch(data: &[u8]) {
     if let Ok(items) = message::decode_batch(Bytes::copy_from_slice(data)) {
-        let written = message::encode_batch(&items).expect("what was read can be written");
+        let written = message::encode_batch(&items).expect("a decoded batch encodes");
         assert_eq!(written.len(), data.len());
         assert_eq!(message::decode_batch(written), Ok(items));
     }
@@ -133,7 +134,7 @@ pub fn receipt_handle(data: &[u8]) {
 pub fn property_text(data: &[u8]) {
     let Ok(raw) = std::str::from_utf8(data) else { return };
     for (name, value) in properties::iter(raw) {
-        assert!(properties::get(raw, name).is_some(), "what is listed is found");
+        assert!(properties::get(raw, name).is_some(), "a listed property is found");
         assert!(!value.contains('\u{2}'));
     }
     let mut changed = raw.to_owned();
@@ -210,7 +211,7 @@ pub fn bodies(data: &[u8]) {
 
 fn body<B: JsonBody + PartialEq + std::fmt::Debug>(data: &[u8]) {
     if let Ok(read) = B::from_json(data) {
-        let again = B::from_json(&read.to_json()).expect("own JSON is JSON");
+        let again = B::from_json(&read.to_json()).expect("encoded JSON decodes");
         assert_eq!(again, read);
     }
 }

@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn absence_is_believed_for_a_second() {
+    async fn absence_is_cached_for_a_second() {
         let (cache, source) = (Cache::new(10), Source::default());
         assert!(source.get(&cache, gone()).await.is_err());
         advance(Duration::from_millis(999)).await;
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_may_be_outdated_is_used_while_it_is_refreshed() {
+    async fn a_possibly_stale_value_is_used_during_its_refresh() {
         let (cache, source) = (Cache::new(10), Source::default());
         assert_eq!(source.get(&cache, Ok(())).await, Ok(1));
         cache.outdate_all();
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_never_holds_more_than_its_limit() {
+    async fn the_cache_never_exceeds_its_limit() {
         let cache = Cache::<u32>::new(16);
         for n in 0..1_000_u32 {
             let found = cache.get(&n.to_string(), AGES, || async move { Ok(n) }).await;

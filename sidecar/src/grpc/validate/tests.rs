@@ -37,7 +37,7 @@ fn problem(message: Message) -> Option<Problem> {
 }
 
 #[test]
-fn how_long_a_receive_waits() {
+fn the_wait_of_a_receive_respects_limits_and_deadline() {
     let config = Config::default();
     let wait = |asked: Option<i64>, deadline: Option<u64>, request_timeout: Option<i64>| {
         let (asked, request_timeout) = (asked.map(millis), request_timeout.map(millis));
@@ -109,7 +109,7 @@ fn leases_have_bounds() {
 }
 
 #[test]
-fn filters() {
+fn filters_are_validated() {
     let filter = |kind: i32, text: &str| {
         filter(Some(&FilterExpression { r#type: kind, expression: text.to_owned() }))
     };
@@ -164,7 +164,7 @@ fn batches_are_validated() {
 }
 
 #[test]
-fn control_characters_are_nowhere() {
+fn control_characters_are_rejected() {
     for control in ['\u{0}', '\u{1}', '\u{2}', '\n', '\u{7f}', '\u{9f}'] {
         let text = format!("a{control}b");
         let t = || text.clone();
@@ -299,7 +299,7 @@ fn the_type_follows_from_the_properties() {
 }
 
 #[test]
-fn handles() {
+fn handles_are_validated() {
     assert!(handle("0 1700000000000 60000 0 0 broker-a 3 7 42").is_ok());
     for bad in ["", "x", "1 2 3", "a b c d e f g h", "0 1 2 3 9 b 0 0"] {
         assert!(matches!(handle(bad), Err(Problem::HandleMalformed(_))), "{bad}");

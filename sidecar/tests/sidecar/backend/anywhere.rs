@@ -92,7 +92,7 @@ impl Messages {
                 Ok(told(timeout(wait, comes).await.is_ok()))
             }
             (request::POP_MESSAGE, _) => {
-                assert_eq!(number("pollTime"), 0, "nobody waits at one broker");
+                assert_eq!(number("pollTime"), 0, "no pop waits at a single broker");
                 let mut all = self.ready.lock();
                 let ready = all.entry(address).or_default();
                 let most = usize::try_from(number("maxMsgNums")).expect("a number");
@@ -153,7 +153,7 @@ async fn a_message_comes_at_once_from_whichever_broker_has_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_that_wait_cost_the_brokers_as_much_as_one() {
+async fn many_waiting_receives_cost_the_brokers_as_much_as_one() {
     let (_messages, transport) = Messages::new();
     let setup = service(transport.clone(), |_| {});
     for _ in 0..3 {
@@ -173,7 +173,7 @@ async fn many_that_wait_cost_the_brokers_as_much_as_one() {
     };
     tokio::join!(first, later);
     let pops = transport.count(request::POP_MESSAGE) - before;
-    assert!(pops <= 6, "who comes while another waits asks nobody: {pops}");
+    assert!(pops <= 6, "a receive that joins a waiting one sends no pop: {pops}");
 }
 
 /// Messages arrive at arbitrary times and brokers, singly and in bursts, while receives come and
@@ -237,7 +237,7 @@ async fn a_cancelled_receive_does_not_displace_another() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broker_that_answers_nothing_hides_no_message_of_the_others() {
+async fn an_unresponsive_broker_hides_no_message_of_the_others() {
     let (messages, transport) = Messages::new();
     let setup = service(transport, |_| {});
     messages.breaks("a", Broken::Silent);
@@ -256,7 +256,7 @@ async fn a_broker_that_answers_nothing_hides_no_message_of_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn false_news_cost_little_and_delay_nothing_much() {
+async fn false_notifications_cause_little_load_and_delay() {
     for how in [Broken::Boasts, Broken::Old] {
         let (messages, transport) = Messages::new();
         let setup = service(transport.clone(), |_| {});

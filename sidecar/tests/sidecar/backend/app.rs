@@ -193,7 +193,7 @@ async fn the_admin_port_reports_the_status() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_in_progress_is_finished_before_the_end() {
+async fn a_call_in_progress_finishes_before_shutdown() {
     let (go, arrived) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let running = start(broker(Some(Arc::clone(&go)), Arc::clone(&arrived)), |_| {}).await;
     let mut client = plaintext(running.grpc).await;
@@ -209,7 +209,7 @@ async fn a_call_in_progress_is_finished_before_the_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_continues_until_whatever_sends_clients_has_noticed() {
+async fn the_sidecar_keeps_serving_until_load_balancers_notice_the_shutdown() {
     let running =
         start(broker(None, Arc::default()), |config| config.shutdown_notice_seconds = 3_600).await;
     soon(async { while !get(running.admin, "/readyz").await.starts_with("HTTP/1.1 200") {} }).await;
@@ -223,7 +223,7 @@ async fn it_continues_until_whatever_sends_clients_has_noticed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_grace_time_ends_what_does_not_end_by_itself() {
+async fn the_grace_period_ends_remaining_calls() {
     let (go, arrived) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let running = start(broker(Some(go), Arc::clone(&arrived)), |config| {
         config.grpc_shutdown_time_seconds = 0;

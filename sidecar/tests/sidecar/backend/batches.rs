@@ -124,7 +124,7 @@ async fn acks_and_changes_of_many_callers_gather_while_requests_are_in_flight() 
         assert_eq!(
             (transport.count(single), transport.count(batch)),
             (4, 0),
-            "at once, while there is nothing to do"
+            "an idle batcher sends at once"
         );
         gate.add_permits(1_000);
         for caller in callers {
@@ -206,7 +206,7 @@ async fn a_slow_broker_blocks_no_other_and_waiting_entries_are_bounded() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_waits_longer_for_a_request_to_begin_than_for_its_answer() {
+async fn queueing_time_is_bounded_by_the_request_timeout() {
     let (transport, _gate) = gated();
     let service = service(transport.clone(), both).service;
     let began = tokio::time::Instant::now();
@@ -257,13 +257,13 @@ async fn a_broker_that_takes_smaller_batches_gets_smaller_ones() {
     assert_eq!(
         again,
         1_000_usize.div_ceil(62),
-        "it has been learnt: 1,000, 500, 250 and 125 were refused"
+        "the limit is remembered: 1,000, 500, 250 and 125 were rejected"
     );
     assert_eq!(transport.count(request::CHANGE_MESSAGE_INVISIBLETIME), 0);
 }
 
 #[tokio::test]
-async fn an_entry_for_which_all_are_refused_fails_alone() {
+async fn an_entry_that_gets_its_batch_rejected_fails_alone() {
     let transport = two_brokers(|_, command| {
         match is_about_leases(command.code) && offsets(command).contains(&130) {
             true => refuse(response::INVALID_PARAMETER, "offended"),
@@ -328,7 +328,7 @@ async fn single_requests_to_one_broker_share_one_limit() {
 }
 
 #[tokio::test]
-async fn handles_that_name_no_delivery_are_answered_here_without_their_neighbours() {
+async fn invalid_handles_fail_locally_without_affecting_others() {
     let transport = two_brokers(|_, command| willing(command));
     let service = service(transport.clone(), both).service;
     let mut entries: Vec<_> = (0..5).map(|n| change(n * 10)).collect();

@@ -63,7 +63,7 @@ fn resizable(queues: &Arc<AtomicI32>) -> Arc<Scripted> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_send_to_a_queue_that_went_away_finds_the_new_route_at_once() {
+async fn a_send_to_a_removed_queue_finds_the_new_route_at_once() {
     let queues = Arc::new(AtomicI32::new(8));
     let transport = resizable(&queues);
     let setup = service(transport.clone(), |_| {});
@@ -156,7 +156,7 @@ pub(crate) fn pop_from(broker: &str) -> PopRequest {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_topic_that_left_a_broker_is_used_where_it_still_is() {
+async fn a_topic_deleted_from_one_broker_is_used_on_the_others() {
     let has = Arc::new(Mutex::new(vec!["a", "b"]));
     let transport = moving(&has);
     let setup = service(transport.clone(), |_| {});
@@ -185,7 +185,7 @@ async fn a_topic_that_left_a_broker_is_used_where_it_still_is() {
     advance(SECOND).await;
     let gone = Some(BackendError::TopicNotFound("T".into()));
     assert_eq!(setup.service.send(send_request(1)).await.err(), gone);
-    assert_eq!(setup.service.route("T").await.err(), gone, "that it is gone is known to all");
+    assert_eq!(setup.service.route("T").await.err(), gone, "all callers see the deletion");
     assert_eq!(transport.count(request::GET_ROUTEINFO_BY_TOPIC), 4);
 }
 
@@ -253,11 +253,15 @@ async fn a_broker_that_is_back_is_used_again_within_three_seconds() {
     let watched = asked(request::GET_BROKER_CLUSTER_INFO);
     advance(10 * SECOND).await;
     settle().await;
-    assert_eq!(asked(request::GET_BROKER_CLUSTER_INFO), watched, "one that answers is not watched");
+    assert_eq!(
+        asked(request::GET_BROKER_CLUSTER_INFO),
+        watched,
+        "a responsive broker is not probed"
+    );
 }
 
 #[tokio::test(start_paused = true)]
-async fn topics_take_turns_each_on_its_own() {
+async fn each_topic_rotates_through_its_own_queues() {
     let transport = Scripted::new(|_, command| match command.code {
         request::GET_ROUTEINFO_BY_TOPIC => route(&["a", "b"], 4),
         request::GET_BROKER_CLUSTER_INFO => cluster(&["a", "b"]),
@@ -319,7 +323,7 @@ async fn two_brokers_of_one_name_are_counted() {
 }
 
 #[tokio::test]
-async fn a_route_cannot_claim_memory_without_end() {
+async fn the_memory_of_a_route_is_bounded() {
     let liar = || route_of("liar", i32::MAX, 6);
     let merged = TopicRoute::merge([liar(), route_of("honest", 8, 6)]);
     let of = |route: &TopicRoute, name: &str| {

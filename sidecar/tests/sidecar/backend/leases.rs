@@ -90,7 +90,7 @@ async fn acks_are_answered_one_by_one_in_order() {
             .map(|(_, ack)| ack.clone())
     };
     let retried = of("6").expect("asked");
-    assert_eq!(retried.ext.get("topic"), Some("%RETRY%G+T"), "the topic it lies in");
+    assert_eq!(retried.ext.get("topic"), Some("%RETRY%G+T"), "the topic that stores the message");
     assert_eq!(retried.ext.get("extraInfo"), Some("6 990000 60000 0 2 a 0 6 4711"));
     assert_eq!(of("2").expect("asked").ext.get("topic"), Some("T"));
     assert_eq!(setup.service.ack(Vec::new()).await, []);
@@ -159,7 +159,7 @@ async fn a_change_gives_the_next_handle() {
     assert_eq!(texts[0], Ok("1 990500 30000 9 0 a 0 1 4711".into()));
     assert!(
         matches!(&texts[1], Err(BackendError::InvalidReceiptHandle(_))),
-        "zeros mean that it is gone"
+        "zeros mean that the lease has ended"
     );
     assert_eq!(texts[2], Err(BackendError::InvalidReceiptHandle("stale".into())));
     assert!(texts[3].is_ok());
@@ -272,7 +272,7 @@ async fn changes_name_their_initiator() {
 }
 
 #[tokio::test]
-async fn batches_are_split_by_broker_and_by_the_topic_the_messages_lie_in() {
+async fn batches_are_split_by_broker_and_by_real_topic() {
     let transport = two_brokers(|_, command| changed_batch(command));
     let setup =
         service(transport.clone(), |config| config.enable_batch_change_invisible_time = true);
@@ -399,7 +399,11 @@ async fn batch_acks_are_used_if_they_report_each_result() {
         let results = setup.service.ack([9, 7, 3].map(|offset| lease("a", offset)).to_vec()).await;
         assert_eq!(results.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false, true]);
     }
-    assert_eq!(apache.count(request::BATCH_ACK_MESSAGE), 1, "it does not say what became of each");
+    assert_eq!(
+        apache.count(request::BATCH_ACK_MESSAGE),
+        1,
+        "the broker reports no per-entry results"
+    );
     assert_eq!(apache.count(request::ACK_MESSAGE), 6);
 }
 

@@ -23,5 +23,5 @@ const LONG: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// Fails instead of hanging.
 async fn soon<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(LONG, what).await.expect("it happens in time")
+    tokio::time::timeout(LONG, what).await.expect("the operation finishes in time")
 }

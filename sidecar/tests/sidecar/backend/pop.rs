@@ -236,7 +236,7 @@ async fn every_code_has_its_meaning() {
 }
 
 #[tokio::test]
-async fn without_a_broker_they_take_turns_and_the_unreachable_is_passed_over() {
+async fn pops_rotate_among_brokers_and_skip_unreachable_ones() {
     let transport = two_brokers(|_, _| refuse(response::POLLING_TIMEOUT, ""));
     let setup = service(transport.clone(), |_| {});
     for name in [None, Some("nobody")] {

@@ -26,7 +26,7 @@ fn refused(code: i32, arguments: &[&str], parts: &[&str]) {
 }
 
 #[test]
-fn a_mistake_in_the_configuration_ends_it_with_64_and_what_to_do() {
+fn a_configuration_error_exits_with_64_and_a_remedy() {
     refused(64, &[], &["namesrvAddr", "--namesrv-addr 127.0.0.1:9876"]);
     refused(64, &["--config", "/nowhere/sidecar.yaml"], &["/nowhere/sidecar.yaml"]);
     let dir = tempfile::tempdir().expect("directory");
@@ -50,7 +50,7 @@ fn a_mistake_in_the_configuration_ends_it_with_64_and_what_to_do() {
 }
 
 #[test]
-fn wrong_usage_ends_it_with_2() {
+fn wrong_usage_exits_with_2() {
     refused(2, &["--bogus"], &["--bogus", "--help"]);
     refused(2, &["--listen", "somewhere"], &["--listen"]);
     refused(2, &["--namesrv-addr", "localhost"], &["--namesrv-addr", "host:port"]);
@@ -70,7 +70,7 @@ fn help_and_documentation_go_to_standard_output() {
 }
 
 #[test]
-fn it_serves_until_stopped() {
+fn the_program_serves_until_stopped() {
     let mut child = Command::new(PROGRAM)
         .args([
             "--namesrv-addr",

@@ -63,14 +63,14 @@ fn the_same_broker_from_two_sources_is_one_broker() {
     }
     let merged = TopicRoute::merge([first, second]);
     assert_eq!((merged.queues.len(), merged.brokers.len()), (1, 1));
-    assert_eq!(merged.write_queues().len(), 4, "the first source is believed");
+    assert_eq!(merged.write_queues().len(), 4, "the first source wins");
     let addresses: Vec<&str> =
         merged.brokers[0].broker_addrs.values().map(String::as_str).collect();
     assert_eq!(addresses, ["broker:10911", "replica:1"], "the second may add");
 }
 
 #[test]
-fn only_brokers_with_a_master_and_the_right_take_messages() {
+fn only_writable_brokers_with_a_master_get_messages() {
     let mut replica_only = route_of("a", 2, 6);
     replica_only.broker_datas[0].broker_addrs = [(1, "a:1".to_owned())].into();
     let mut without_address = route_of("b", 2, 6);
@@ -108,7 +108,7 @@ async fn a_topic_is_missing_if_most_sources_agree_and_none_knows_it() {
     let result = service(two_are_down, sources).service.route("T").await;
     assert!(
         matches!(&result, Err(BackendError::Unavailable(why)) if why.contains("c:1")),
-        "who is missing: {result:?}"
+        "the error names the failed source: {result:?}"
     );
 
     let one_is_up = Scripted::new(|address, _| match address {
@@ -149,7 +149,7 @@ async fn a_broker_is_found_by_its_name() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_broker_is_known_a_second_later_and_one_that_was_taken_out_is_forgotten() {
+async fn a_new_broker_is_found_within_a_second_and_a_removed_one_is_forgotten() {
     let names: Arc<parking_lot::Mutex<Vec<&'static str>>> = Arc::new(vec!["a"].into());
     let now = Arc::clone(&names);
     let transport = Scripted::new(move |address, command| match command.code {
@@ -228,7 +228,7 @@ async fn a_broker_that_moved_is_found_after_its_connection_failed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn others_are_asked_as_soon_as_the_configuration_names_them() {
+async fn newly_configured_sources_are_used_at_once() {
     let transport = Scripted::new(|address, command| match (address, command.code) {
         ("a-0:10911", request::GET_ROUTEINFO_BY_TOPIC) => route(&["a-0"], 1),
         ("a-1:10911", request::GET_ROUTEINFO_BY_TOPIC) => route(&["a-1"], 1),
@@ -279,7 +279,7 @@ async fn others_are_asked_as_soon_as_the_configuration_names_them() {
             .count()
     };
     let before = asked();
-    assert!(before > 0, "it was watched while it was one");
+    assert!(before > 0, "the source was probed while it was configured");
     tokio::time::sleep(Duration::from_secs(10)).await;
     assert_eq!(asked(), before);
     stop.cancel();
@@ -287,7 +287,7 @@ async fn others_are_asked_as_soon_as_the_configuration_names_them() {
 }
 
 #[tokio::test]
-async fn sends_pass_over_a_broker_that_cannot_be_reached_but_not_one_that_may_have_acted() {
+async fn sends_skip_an_unreachable_broker_but_not_one_that_may_have_acted() {
     let answer = |failure: TransportError| -> Arc<Scripted> {
         two_brokers(move |address, _: &Command| -> Answer {
             match address {
@@ -342,7 +342,7 @@ async fn sends_pass_over_a_broker_that_cannot_be_reached_but_not_one_that_may_ha
 }
 
 #[tokio::test]
-async fn sends_pass_over_a_broker_that_takes_no_messages_any_more() {
+async fn sends_skip_a_read_only_broker() {
     let transport = two_brokers(|address, _: &Command| match address {
         "a:10911" => refuse(response::NO_PERMISSION, "it is about to go"),
         _ => Ok(crate::backend::service::sent(1)),

@@ -158,7 +158,7 @@ async fn plaintext_and_tls_come_through_one_port_unchanged() {
 }
 
 #[tokio::test]
-async fn what_is_not_http2_is_closed() {
+async fn connections_without_http2_are_closed() {
     let mut port = port(self_signed(), |_| {}).await;
     for bytes in
         [&b"GET / HTTP/1.1\r\nHost: here\r\n\r\n"[..], &[0x16, 3, 1, 0xff, 0xff, 1, 2, 3], &[0; 64]]
@@ -184,7 +184,7 @@ async fn without_a_certificate_tls_is_refused_and_plaintext_is_not() {
 }
 
 #[tokio::test]
-async fn the_silent_and_the_slow_are_closed() {
+async fn silent_and_slow_connections_are_closed() {
     let port =
         port(self_signed(), |limits| limits.handshake_timeout = Duration::from_millis(50)).await;
     for bytes in [&b""[..], b"PRI", &[0x16, 3, 1]] {
@@ -210,13 +210,13 @@ async fn slow_handshakes_do_not_keep_others_waiting_beyond_their_time() {
     plain.write_all(PREFACE).await.expect("write");
     port.next().await;
     assert!(ended(slow).await);
-    let mut tls = soon(connect_tls(port.address)).await.expect("its place is free again");
+    let mut tls = soon(connect_tls(port.address)).await.expect("the slot is free again");
     tls.write_all(PREFACE).await.expect("write");
     port.next().await;
 }
 
 #[tokio::test]
-async fn more_connections_than_allowed_are_closed_and_places_become_free() {
+async fn excess_connections_are_closed_and_slots_are_freed() {
     let mut port = port(self_signed(), |limits| limits.connections = 1).await;
     let mut first = TcpStream::connect(port.address).await.expect("connect");
     first.write_all(PREFACE).await.expect("write");
@@ -294,7 +294,7 @@ async fn a_changed_certificate_is_shown_to_new_connections_and_a_bad_one_is_not(
 
     let second = write_certificate(dir.path());
     let changed = timeout(LONG, async { while shown_certificate(port.address).await != second {} });
-    changed.await.expect("it is noticed");
+    changed.await.expect("the new certificate is noticed");
 
     // A key that is not the certificate's.
     let other = rcgen::generate_simple_self_signed(["other".to_owned()]).expect("a certificate");

@@ -121,17 +121,14 @@ async fn switches_take_effect_at_the_next_request_and_no_ack_is_lost_or_sent_twi
         gate.forget_permits(usize::MAX);
         let [singles, together] = sent();
         if batches {
-            assert!(together > before[1], "what comes to its turn now goes together");
+            assert!(together > before[1], "queued acks are now batched");
             assert!(
                 singles - before[0] < HALF as usize,
-                "only what was alone: {before:?}, then {singles}"
+                "only lone acks are sent singly: {before:?}, then {singles}"
             );
         } else {
-            assert_eq!(together, before[1], "no batch any more, also not of those that waited");
-            assert!(
-                singles - before[0] > HALF as usize,
-                "all of those that came, and those that waited"
-            );
+            assert_eq!(together, before[1], "no more batches, even for queued acks");
+            assert!(singles - before[0] > HALF as usize, "all new and queued acks");
         }
         next += 2 * HALF;
     }

@@ -143,7 +143,7 @@ async fn broker_connections_follow_the_configuration() {
 }
 
 #[tokio::test]
-async fn a_broker_that_is_not_believed_is_unreachable_until_its_authority_comes() {
+async fn an_untrusted_broker_is_unreachable_until_its_ca_is_added() {
     let (ours, theirs) =
         (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     write_certificate(ours.path());
@@ -157,7 +157,10 @@ async fn a_broker_that_is_not_believed_is_unreachable_until_its_authority_comes(
         "nothing was sent: {refused:?}"
     );
     let elsewhere = broker.address.replace("localhost", "127.0.0.1");
-    assert!(ask(&transport, &elsewhere, 10).await.is_err(), "it has no certificate for that name");
+    assert!(
+        ask(&transport, &elsewhere, 10).await.is_err(),
+        "the broker has no certificate for that name"
+    );
     std::fs::copy(theirs.path().join("tls.crt"), &file).expect("copy");
     let believed = async {
         while ask(&transport, &broker.address, 10).await.is_err() {
@@ -169,7 +172,7 @@ async fn a_broker_that_is_not_believed_is_unreachable_until_its_authority_comes(
 }
 
 #[tokio::test]
-async fn a_change_of_the_switch_counts_for_new_connections() {
+async fn the_tls_switch_takes_effect_for_new_connections() {
     let dir = tempfile::tempdir().expect("a directory");
     write_certificate(dir.path());
     let broker = Broker::start(dir.path()).await;
@@ -188,9 +191,12 @@ async fn a_change_of_the_switch_counts_for_new_connections() {
     assert_eq!(ask(&transport, &broker.address, 10).await, Ok(()));
     let mut generations = live.subscribe();
     std::fs::write(&file, text(true)).expect("write");
-    timeout(LONG, generations.changed()).await.expect("in time").expect("it is read");
+    timeout(LONG, generations.changed())
+        .await
+        .expect("in time")
+        .expect("the configuration is reloaded");
     assert_eq!(ask(&transport, &broker.address, 10).await, Ok(()));
-    assert_eq!(broker.seen(), (0, 1), "the connection that is there stays");
+    assert_eq!(broker.seen(), (0, 1), "the open connection is kept");
     let another = broker.address.replace("localhost", "127.0.0.1");
     assert_eq!(ask(&transport, &another, 10).await, Ok(()));
     assert_eq!(broker.seen(), (1, 1));

@@ -202,7 +202,7 @@ async fn a_call_without_a_client_id_is_rejected() {
 }
 
 #[tokio::test]
-async fn a_user_may_do_what_it_is_given_and_nothing_else() {
+async fn a_user_is_limited_to_its_permissions() {
     let guarded = Guarded::new(USERS, true).await;
     let producing = ["QueryRoute", "SendMessage", "EndTransaction", "RecallMessage"];
     for (credentials, may) in [
@@ -264,11 +264,11 @@ async fn without_permissions_every_user_may_do_everything() {
     let codes = every_call(&mut guarded.peer("other", Some(OTHER)).await).await;
     assert_eq!(refused(&codes, Code::Forbidden), Vec::<&str>::new(), "{codes:?}");
     let codes = every_call(&mut guarded.peer("nobody", None).await).await;
-    assert_eq!(refused(&codes, Code::Unauthorized).len(), 12, "but it must be one");
+    assert_eq!(refused(&codes, Code::Unauthorized).len(), 12, "authentication is still required");
 }
 
 #[tokio::test]
-async fn nobody_speaks_for_a_client_of_a_group_that_is_not_its_own() {
+async fn a_user_cannot_act_for_a_client_of_another_group() {
     let guarded = Guarded::new(USERS, true).await;
     let mut worker = guarded.peer("w", Some(WORKER)).await;
     worker.open(simple()).await.expect("settings");
@@ -283,7 +283,7 @@ async fn nobody_speaks_for_a_client_of_a_group_that_is_not_its_own() {
         other.open(settings).await.expect_err("another's id").code(),
         tonic::Code::PermissionDenied
     );
-    assert_eq!(worker.heartbeat().await, Code::Ok, "it is still there");
+    assert_eq!(worker.heartbeat().await, Code::Ok, "the client is still registered");
 }
 
 #[tokio::test]
@@ -322,7 +322,7 @@ async fn nobody_keeps_the_dead_client_of_another_group_alive() {
 
     guarded.world.clock.advance(1_000);
     guarded.world.sessions.sweep().await;
-    assert!(guarded.world.sessions.is_empty(), "none of it was a sign of life of the worker");
+    assert!(guarded.world.sessions.is_empty(), "no call counted as activity of the worker");
     let request = other.request(v2::QueryRouteRequest { topic, endpoints: Some(endpoints()) });
     let route = other.client.query_route(request).await.expect("an answer").into_inner();
     assert_eq!(code(route.status), Code::Ok, "the name is free");
@@ -377,7 +377,7 @@ async fn a_removed_user_is_disconnected_at_once() {
 }
 
 #[tokio::test]
-async fn permissions_and_secrets_change_while_clients_are_there() {
+async fn permissions_and_secrets_change_while_clients_are_connected() {
     let guarded = Guarded::new(USERS, true).await;
     let mut sender = guarded.peer("s", Some(SENDER)).await;
     assert_eq!(code(sender.send(messages(1)).await.status), Code::Ok);

@@ -226,7 +226,7 @@ async fn the_same_requests_get_the_same_answers() {
     for (question, ..) in DIFFERENT {
         assert!(asker.answers.contains_key(question), "{question} was not asked");
     }
-    assert!(asker.answers.len() >= 110, "only {} questions were asked", asker.answers.len());
+    assert!(asker.answers.len() >= 110, "only {} cases were run", asker.answers.len());
 }
 
 async fn ask_routes(asker: &mut Asker) {
@@ -448,7 +448,8 @@ async fn ask_deliveries(asker: &mut Asker) {
     asker.world.clock.advance(31_000);
     asker.ack("ack.expired_handle(13s after 10s)", "t", "g", &[&handle]).await;
     asker.change("cid.expired_handle", "t", "g", &handle, 30_000).await;
-    let handle = asker.peer.receive(receive()).await.handles().pop().expect("it is back");
+    let handle =
+        asker.peer.receive(receive()).await.handles().pop().expect("the message is redelivered");
     asker.forward("dlq.forward", &handle).await;
     asker.forward("dlq.forward_twice", &handle).await;
     assert_eq!(asker.world.brokers.stored("%DLQ%g").len(), 1);

@@ -56,7 +56,7 @@ async fn bodies_that_clients_cannot_read_are_decompressed() {
 
 /// As in Apache's proxy, a producer's digest is ignored, whether right, wrong or of unknown type.
 #[tokio::test]
-async fn a_digest_of_a_producer_decides_nothing() {
+async fn a_producers_digest_is_ignored() {
     let world = World::new().await;
     let mut peer = world.client("c", simple()).await;
     for (kind, checksum) in [(1, "00"), (2, "not hex"), (3, ""), (77, "00")] {
@@ -69,7 +69,7 @@ async fn a_digest_of_a_producer_decides_nothing() {
 }
 
 #[tokio::test]
-async fn an_encoding_that_nobody_knows_is_refused() {
+async fn an_unknown_encoding_is_rejected() {
     let world = World::new().await;
     let mut peer = world.client("c", simple()).await;
     for encoding in [3, 99, -1] {
@@ -127,5 +127,5 @@ async fn lite_topics_and_priorities_are_not_implemented() {
         .await
         .expect("an answer")
         .into_inner();
-    assert_eq!(code(answer.status), Code::IllegalTopic, "what is wrong anyway is said first");
+    assert_eq!(code(answer.status), Code::IllegalTopic, "an invalid name is reported first");
 }

@@ -97,7 +97,7 @@ fn garbage(random: &mut StdRng, good: &[Bytes]) -> Bytes {
 }
 
 #[tokio::test]
-async fn bytes_without_meaning_harm_nobody() {
+async fn garbage_bytes_harm_no_other_client() {
     static PANICS: AtomicUsize = AtomicUsize::new(0);
     let quiet = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -135,7 +135,7 @@ async fn bytes_without_meaning_harm_nobody() {
         let mut end = Vec::new();
         let _reset = tokio::time::timeout(PATIENCE, socket.read_to_end(&mut end))
             .await
-            .expect("it is closed");
+            .expect("the connection is closed");
         assert_eq!(good.heartbeat().await, Code::Ok);
     }
     assert_eq!(code(good.send(messages(1)).await.status), Code::Ok);

@@ -50,7 +50,7 @@ fn ids(received: &ReceivedLease) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn each_namespace_sees_its_own_and_by_its_own_names() {
+async fn each_namespace_sees_only_its_own_messages_and_names() {
     let world = world().await;
     let mut peers = Vec::new();
     for namespace in ["red", "blue", ""] {
@@ -184,7 +184,7 @@ async fn dead_letters_are_those_of_the_namespace() {
 }
 
 #[tokio::test]
-async fn a_namespace_that_cannot_be_one_is_refused_and_nothing_is_taken() {
+async fn an_invalid_namespace_is_rejected_and_nothing_is_leased() {
     let world = world().await;
     let mut peer = world.client("c", consumer_in("red")).await;
     for namespace in ["red%t", "a b", "größe", "a|b", &"n".repeat(121)] {

@@ -56,13 +56,13 @@ async fn a_push_consumer_without_a_poll_time_uses_its_groups() {
     assert_eq!(
         asked_for(&world),
         [10_000, 30_000, 60_000, 5_000],
-        "the documented ladder, and what it does ask for"
+        "the default schedule, then the requested delay"
     );
-    assert_eq!(on_behalf_of(&world), ["client"; 4], "it waits for a retry");
+    assert_eq!(on_behalf_of(&world), ["client"; 4], "the message waits for a retry");
 }
 
 #[tokio::test]
-async fn a_policy_of_the_group_comes_before_the_ladder() {
+async fn a_groups_policy_overrides_the_default_schedule() {
     let world = World::new().await;
     let list = CustomizedRetryPolicy { next: vec![1_000, 2_000] };
     let group_retry_policy =
@@ -76,7 +76,7 @@ async fn a_policy_of_the_group_comes_before_the_ladder() {
 
 /// For a simple consumer zero means at once. A push consumer's untracked nack gets the first delay.
 #[tokio::test]
-async fn a_simple_consumer_gets_what_it_asks_for() {
+async fn a_simple_consumer_gets_its_requested_delay() {
     let world = World::new().await;
     let mut peer = world.client("c", simple()).await;
     peer.send(vec![message("ID")]).await;

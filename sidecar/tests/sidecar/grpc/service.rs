@@ -17,7 +17,7 @@ async fn route(peer: &mut Peer, topic: &str) -> v2::QueryRouteResponse {
 }
 
 #[tokio::test]
-async fn a_route_names_the_queues_the_types_and_the_way_the_client_came() {
+async fn a_route_names_the_queues_the_types_and_the_clients_endpoint() {
     let world = World::new().await;
     world.brokers.topic("two", "MIXED", 2);
     world.brokers.topic("untyped", "", 1);
@@ -103,7 +103,7 @@ async fn each_message_of_a_send_has_its_own_entry() {
 }
 
 #[tokio::test]
-async fn what_is_stored_with_a_message() {
+async fn a_message_is_stored_with_its_properties() {
     let world = World::new().await;
     let mut peer = world.peer("c").await;
     let mut sent = message("ID");
@@ -141,7 +141,7 @@ async fn what_is_stored_with_a_message() {
     assert_eq!(
         properties::get(&stored.properties, "__BORNHOST"),
         Some("127.0.0.1"),
-        "where the client is"
+        "the client's address"
     );
     assert_eq!(stored.born_timestamp, START);
 }
@@ -184,7 +184,7 @@ async fn messages_of_a_group_go_to_one_queue_in_their_order() {
 }
 
 #[tokio::test]
-async fn ungrouped_messages_take_turns_over_all_queues() {
+async fn ungrouped_messages_rotate_over_all_queues() {
     let world = World::new().await;
     world.brokers.topic("two", "NORMAL", 2);
     let mut peer = world.peer("c").await;
@@ -200,7 +200,7 @@ async fn ungrouped_messages_take_turns_over_all_queues() {
 }
 
 #[tokio::test]
-async fn how_a_brokers_answer_to_a_send_reaches_the_client() {
+async fn send_responses_map_to_client_codes() {
     let world = World::new().await;
     let mut peer = world.peer("c").await;
     for (answer, wanted) in [

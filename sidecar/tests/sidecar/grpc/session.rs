@@ -32,7 +32,7 @@ async fn refused(world: &World, settings: Settings) -> tonic::Status {
 
 /// The first reply says correctly whether the group is ordered.
 #[tokio::test]
-async fn the_first_answer_is_true() {
+async fn the_first_reply_has_the_groups_real_settings() {
     let world = World::new().await;
     world.brokers.group(SubscriptionGroupConfig {
         consume_message_orderly: true,
@@ -132,13 +132,13 @@ async fn told_at_a_heartbeat(peer: &mut Peer) -> Settings {
             }
         }
     });
-    let told = settings_of(told.await.expect("told in time"));
+    let told = settings_of(told.await.expect("settings arrive in time"));
     peer.telemetry = Some(telemetry);
     told
 }
 
 #[tokio::test]
-async fn a_group_that_cannot_be_asked_for_is_not_guessed() {
+async fn a_failed_group_lookup_is_not_replaced_by_a_guess() {
     let world = World::with(forgetful()).await;
     world
         .brokers
@@ -213,7 +213,7 @@ async fn the_end_of_the_client_ends_the_stream() {
     let mut telemetry = peer.telemetry.take().expect("a stream");
     drop(telemetry.commands);
     let ended = tokio::time::timeout(PATIENCE, telemetry.answers.message()).await.expect("it ends");
-    assert_eq!(ended.expect("a good end"), None);
+    assert_eq!(ended.expect("the stream ends cleanly"), None);
     assert_eq!(world.sessions.len(), 1, "the client is still known");
     assert_eq!(peer.heartbeat().await, Code::Ok);
 }
@@ -278,7 +278,7 @@ async fn a_heartbeat_waits_for_no_broker() {
     assert_eq!(
         world.brokers.seen(request::GET_SUBSCRIPTIONGROUP_CONFIG).len(),
         2,
-        "it is asked behind the answer"
+        "the lookup follows the response"
     );
 }
 
@@ -313,7 +313,7 @@ async fn hold(world: &World, peer: &mut Peer, count: usize) {
 
 /// The client leaves with a termination notice.
 #[tokio::test]
-async fn a_client_that_terminates_releases_what_it_holds() {
+async fn a_client_that_terminates_releases_its_leases() {
     let world = World::new().await;
     let mut a = world.client("a", push()).await;
     hold(&world, &mut a, 10).await;
@@ -332,7 +332,7 @@ async fn a_client_that_terminates_releases_what_it_holds() {
 
 async fn others_get_it(world: &World, count: usize) {
     let returned = || world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).len() == count;
-    world.until("all is returned", returned).await;
+    world.until("all leases are released", returned).await;
     world.clock.advance(1_001);
     let mut b = world.client("b", push()).await;
     let request =
@@ -357,7 +357,7 @@ async fn a_client_whose_connection_broke_is_lost_after_a_grace() {
             returned == 10
         })
         .await;
-    assert!(world.sessions.profile("a").is_some(), "it may come back");
+    assert!(world.sessions.profile("a").is_some(), "the client may come back");
     others_get_it(&world, 10).await;
 }
 
@@ -384,7 +384,7 @@ async fn a_client_that_moved_to_another_sidecar_is_not_lost() {
     assert_eq!(
         world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).len(),
         0,
-        "nothing was given back"
+        "no lease was released"
     );
     let asked = world.brokers.seen(own::VOUCH_FOR_CLIENTS);
     let gone: Vec<String> =
@@ -461,7 +461,7 @@ async fn a_receive_that_overtook_the_settings_waits_for_them() {
             _ => return assert_eq!(answer.messages.len(), 1),
         }
     }
-    panic!("none was waited for");
+    panic!("no receive waited for the settings");
 }
 
 /// The consumer moved here without resending its settings, and may have leases from its old
@@ -472,12 +472,12 @@ async fn a_consumer_that_continues_without_settings_counts_as_alive_and_is_serve
     tokio::spawn(world.sessions.clone().run(world.stop.clone()));
     let mut peer = world.peer("moved").await;
     peer.send(messages(1)).await;
-    assert_eq!(world.brokers.seen(own::VOUCH_FOR_CLIENTS).len(), 0, "who sends holds nothing");
+    assert_eq!(world.brokers.seen(own::VOUCH_FOR_CLIENTS).len(), 0, "a producer has no leases");
     let request =
         || v2::ReceiveMessageRequest { auto_renew: true, invisible_duration: None, ..receive() };
     assert_eq!(peer.receive(request()).await.code(), Code::UnrecognizedClientType);
     let told = || world.brokers.seen(own::VOUCH_FOR_CLIENTS);
-    world.until("brokers are told", || !told().is_empty()).await;
+    world.until("the sidecar vouches for the client", || !told().is_empty()).await;
     assert_eq!(told()[0].json::<VouchBody>().expect("a body").alive, ["moved"]);
     world.clock.advance(4_999);
     assert_eq!(peer.receive(request()).await.code(), Code::UnrecognizedClientType);
@@ -485,7 +485,7 @@ async fn a_consumer_that_continues_without_settings_counts_as_alive_and_is_serve
     assert_eq!(world.brokers.seen(request::POP_MESSAGE).len(), 0);
     world.clock.advance(1);
     assert_eq!(peer.receive(request()).await.messages.len(), 1);
-    assert_eq!(world.receipts.stats().held, 1, "its leases are kept as for everybody");
+    assert_eq!(world.receipts.stats().held, 1, "its leases are renewed as usual");
     assert_eq!(peer.heartbeat().await, Code::Ok);
     world.clock.advance(14_999);
     world.sessions.sweep().await;
@@ -497,7 +497,7 @@ async fn a_consumer_that_continues_without_settings_counts_as_alive_and_is_serve
 }
 
 #[tokio::test]
-async fn a_client_that_reopens_its_stream_in_time_keeps_what_it_holds() {
+async fn a_client_that_reopens_its_stream_in_time_keeps_its_leases() {
     let world = World::new().await;
     let mut a = world.client("a", push()).await;
     hold(&world, &mut a, 3).await;
@@ -527,7 +527,7 @@ async fn a_client_without_heartbeats_is_forgotten() {
     world.sessions.sweep().await;
     assert_eq!(world.sessions.len(), 0);
     assert_eq!(a.heartbeat().await, Code::UnrecognizedClientType);
-    world.until("what it held is no longer kept", || world.receipts.stats().held == 0).await;
+    world.until("its leases are no longer tracked", || world.receipts.stats().held == 0).await;
 }
 
 #[tokio::test]

@@ -111,7 +111,8 @@ async fn an_end_goes_to_the_broker_that_the_id_names() {
             ..end("M", &entry.transaction_id, resolution)
         };
         assert_eq!(ended(&mut peer, request).await.0, Code::Ok);
-        let command = world.brokers.seen(request::END_TRANSACTION).pop().expect("it was sent");
+        let command =
+            world.brokers.seen(request::END_TRANSACTION).pop().expect("the request was sent");
         let header: EndTransactionRequestHeader = command.header().expect("a header");
         let id: TransactionId = entry.transaction_id.parse().expect("an id of ours");
         assert_eq!(header.commit_or_rollback, flag);
@@ -129,7 +130,7 @@ async fn an_end_goes_to_the_broker_that_the_id_names() {
     assert_eq!(
         world.brokers.seen(request::END_TRANSACTION).len(),
         2,
-        "not known yet: the broker will ask"
+        "undecided: the broker will check"
     );
 }
 

@@ -90,7 +90,7 @@ fn a_handler_that_takes_longer_than_the_lease_acks_in_time() {
 
 /// A failed release is not forgotten: after a ten-second outage, all leases are released.
 #[test]
-fn a_clean_up_that_failed_is_repeated_until_done() {
+fn a_failed_release_is_repeated_until_done() {
     let mut world = World::with(Policy { max_batch: 16, ..Policy::default() });
     for offset in 0..100 {
         world.hold(&handle(offset, 77), Mode::Keep);
@@ -121,7 +121,7 @@ fn a_clean_up_that_failed_is_repeated_until_done() {
 
 /// A ten-second outage begins just as a renewal is due and ends a second before the deadline.
 #[test]
-fn a_cut_that_the_lease_outlives_costs_nothing() {
+fn an_outage_shorter_than_the_lease_costs_nothing() {
     let mut world = World::new();
     world.hold(&handle(1, 77), Mode::Renew);
     let cut_until = world.now + LEASE - 1_000;

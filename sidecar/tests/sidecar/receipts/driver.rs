@@ -221,7 +221,7 @@ async fn an_ack_waits_for_a_moving_handle_but_not_for_a_stable_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_broker_that_hangs_holds_no_ack_longer_than_a_request_may_take() {
+async fn a_hung_broker_delays_an_ack_by_at_most_the_request_timeout() {
     let world = World::new(Policy::default());
     world.brokers.behave(|b| b.hung = ["broker-a".to_owned()].into());
     let first = handle(1, 77);
@@ -303,7 +303,7 @@ async fn a_change_that_waits_for_an_ack_continues_when_the_message_is_acked() {
     settled().await;
     assert!(!waiting.is_finished());
     ack.done(AckOutcome::Done);
-    assert!(!waiting.await.unwrap(), "the broker says what is left of the message");
+    assert!(!waiting.await.unwrap(), "the broker decides the result");
 }
 
 #[tokio::test(start_paused = true)]
@@ -437,7 +437,7 @@ async fn brokers_that_are_asked_one_by_one_get_small_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_left_gives_everything_back_after_an_outage() {
+async fn a_departed_clients_leases_are_released_after_an_outage() {
     let world = World::new(Policy::default());
     for offset in 0..100 {
         world.hold(&handle(offset, 77), if offset % 2 == 0 { Mode::Renew } else { Mode::Keep });
@@ -484,7 +484,7 @@ async fn thousands_of_clients_dropped_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn outliving_the_longest_time_asks_for_the_groups_back_off() {
+async fn the_work_limit_applies_the_groups_backoff() {
     let policy = Policy { renew_max_time_ms: 1_000, ..Policy::default() };
     let world = World::new(policy.clone());
     for offset in 0..10 {
@@ -523,7 +523,7 @@ async fn new_settings_take_effect_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_happens_is_seen_in_the_metrics() {
+async fn the_metrics_count_each_event() {
     let world = World::new(Policy::default());
     let mut registry = Registry::default();
     world.receipts.register_metrics(&mut registry);

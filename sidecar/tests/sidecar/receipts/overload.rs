@@ -42,7 +42,7 @@ fn one_clients_limit_sheds_its_own_latest_deadline() {
     world.hold_for(B, &lease(4, 900_000), Mode::Keep);
     assert!(!world.core.has_overload_reports());
     let next = lease(5, 60_000);
-    assert_eq!(world.hold(&next, Mode::Renew).held, 1, "there is room for what ends earlier");
+    assert_eq!(world.hold(&next, Mode::Renew).held, 1, "an earlier deadline is admitted");
     assert_eq!(
         (world.newest(&long), world.dropped(DropReason::Shed)),
         (None, 1),
@@ -74,11 +74,7 @@ fn the_global_limit_sheds_the_latest_deadline_of_any_client() {
         [(Limit::Total, 1, "client-c".to_owned(), "other-group".to_owned(), 1)]
     );
     assert_eq!(world.hold_for(C, &lease(5, 60_500), Mode::Renew).refused, [0]);
-    assert_eq!(
-        world.core.stats().clients,
-        2,
-        "nothing is remembered of a client that holds nothing"
-    );
+    assert_eq!(world.core.stats().clients, 2, "a client without handles is forgotten");
     // An ack frees a slot.
     let begun = world.begin_ack(&lease(1, 60_000));
     world.end_ack(&begun, AckOutcome::Done);
@@ -87,7 +83,7 @@ fn the_global_limit_sheds_the_latest_deadline_of_any_client() {
 
 /// A renewal moves a deadline, which changes the handle to shed.
 #[test]
-fn deadlines_move() {
+fn shedding_follows_moved_deadlines() {
     for shape in SHAPES {
         let mut world = world(100, 2);
         let (first, second) = (lease(1, 60_000), lease(2, 70_000));
@@ -112,7 +108,7 @@ fn deadlines_move() {
 
 /// Handles with an operation in flight or a pending release are not shed.
 #[test]
-fn nothing_is_shed_in_the_middle_of_something() {
+fn busy_handles_are_not_shed() {
     let mut world = world(100, 3);
     let (acked, renewed) = (lease(1, 900_000), lease(2, 12_000));
     world.hold(&acked, Mode::Keep);
@@ -128,7 +124,11 @@ fn nothing_is_shed_in_the_middle_of_something() {
     });
     assert_eq!(world.hold(&lease(4, 1_000), Mode::Keep).refused, [0], "its own are both busy");
     world.core.set_policy(Policy { max_handles: 3, ..Policy::default() });
-    assert_eq!(world.hold(&lease(4, 1_000), Mode::Keep).refused, [0], "all are busy or go back");
+    assert_eq!(
+        world.hold(&lease(4, 1_000), Mode::Keep).refused,
+        [0],
+        "all handles are busy or being released"
+    );
     assert_eq!(world.only_item().1.purpose, ChangePurpose::Return);
     // A handle is sheddable after a failed ack, and also while it is due and queued.
     world.end_ack(&ack, AckOutcome::Failed);
@@ -140,7 +140,7 @@ fn nothing_is_shed_in_the_middle_of_something() {
 }
 
 #[test]
-fn what_is_due_but_waits_for_a_request_can_be_shed() {
+fn a_due_handle_can_be_shed_while_queued() {
     let mut world = World::with(Policy {
         max_handles_per_client: 3,
         max_requests_per_broker: 1,
@@ -162,7 +162,7 @@ fn what_is_due_but_waits_for_a_request_can_be_shed() {
 
 /// A shed lease is no longer renewed, but the broker still accepts the client's handle.
 #[test]
-fn what_is_shed_is_left_to_its_lease() {
+fn a_shed_lease_is_left_to_expire() {
     let mut world = world(1, 1);
     world.hold(&lease(1, 60_000), Mode::Renew);
     world.hold(&lease(2, 30_000), Mode::Keep);
@@ -173,7 +173,7 @@ fn what_is_shed_is_left_to_its_lease() {
     world.pass(29_999);
     world.nothing_sent();
     world.core.client_lost(world.now, HOLDER.client, None);
-    assert_eq!(world.only_item().1.handle.offset, 2, "nobody returns it either");
+    assert_eq!(world.only_item().1.handle.offset, 2, "the lease is not released either");
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn a_limit_that_was_lowered_is_reached_as_messages_come() {
         came += 1;
         assert_eq!(world.hold(&lease(1_000 + came, 50_000 - came), Mode::Keep).held, 1);
     }
-    assert_eq!(came, 90, "each time one more goes than comes");
+    assert_eq!(came, 90, "each registration sheds one extra handle");
     assert_eq!(world.hold(&lease(2_000, 50_000), Mode::Keep).refused, [0]);
 }
 
@@ -216,7 +216,7 @@ fn a_flood_is_bounded_and_counted() {
 }
 
 #[test]
-fn of_a_flood_what_ends_first_is_kept() {
+fn a_flood_keeps_the_earliest_deadlines() {
     let mut world = world(300, MAX_HANDLES);
     let mut all: Vec<i64> = (0..2_000).map(|n| 60_000 + n * 7_919 % 20_011).collect();
     for (offset, invisible_ms) in (0..).zip(&all) {
@@ -329,7 +329,7 @@ fn reports_are_bounded() {
 
 /// The lag must be visible precisely when no request can be sent.
 #[test]
-fn the_lag_grows_while_every_request_is_taken() {
+fn the_lag_grows_while_all_request_slots_are_busy() {
     let policy = Policy { max_requests_per_broker: 1, max_batch: 1, ..Policy::default() };
     let mut world = World::with(policy);
     world.hold(&lease(1, 60_000), Mode::Renew);
@@ -338,16 +338,20 @@ fn the_lag_grows_while_every_request_is_taken() {
     world.pass(49_999);
     assert_eq!((world.batches().len(), world.core.lag(world.now)), (0, 0));
     world.pass(2_001);
-    assert_eq!(world.core.lag(world.now), 2_000, "due for so long, and not even looked at");
+    assert_eq!(world.core.lag(world.now), 2_000, "overdue and not yet examined");
     let (batch, item) = world.only_item();
     assert_eq!((item.handle.offset, world.core.stats().due), (1, 2));
-    assert_eq!(world.core.lag(world.now), 1_000, "that of the third");
+    assert_eq!(world.core.lag(world.now), 1_000, "the lag of the third handle");
     world.pass(3_000);
     world.nothing_sent();
     assert_eq!(world.core.lag(world.now), 4_000);
     world.answer(&batch, &item, 60_000, Ok(extended(&item.handle, 60_000)));
     let (batch, item) = world.only_item();
-    assert_eq!((item.handle.offset, world.core.lag(world.now)), (3, 3_000), "that of the second");
+    assert_eq!(
+        (item.handle.offset, world.core.lag(world.now)),
+        (3, 3_000),
+        "the lag of the second handle"
+    );
     // An ack removes the handle from the queue.
     let ack = world.begin_ack(&lease(2, 62_000));
     assert_eq!(world.core.lag(world.now), 0);
@@ -355,7 +359,7 @@ fn the_lag_grows_while_every_request_is_taken() {
     assert_eq!(
         (world.core.lag(world.now), world.core.stats().due),
         (0, 0),
-        "due again at half of what is left"
+        "due again after half the remaining time"
     );
     world.answer(&batch, &item, 60_000, Ok(extended(&item.handle, 60_000)));
     world.pass(3_500);
@@ -476,7 +480,7 @@ async fn overload_is_logged_at_once_and_then_summarized_periodically() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_metrics_report_how_late_it_is_while_no_broker_answers() {
+async fn the_metrics_report_the_lag_while_no_broker_answers() {
     let receipts =
         receipts(Policy { max_requests_per_broker: 1, max_batch: 1, ..Policy::default() });
     let mut registry = Registry::default();

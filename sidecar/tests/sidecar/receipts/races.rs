@@ -224,7 +224,7 @@ fn a_client_that_leaves_during_a_renewal_releases_the_newest_handle() {
 
 /// An ack beats a queued release. If the release is in flight, the ack uses its resulting handle.
 #[test]
-fn an_ack_meets_a_return() {
+fn an_ack_races_with_a_release() {
     for shape in SHAPES {
         let mut world = World::new();
         let first = handle(1, 77);
@@ -309,7 +309,7 @@ fn a_busy_broker_costs_no_redelivery() {
 
 /// The manager releases undelivered messages itself, so no renewal with a stale handle follows.
 #[test]
-fn a_failed_write_is_returned_once_and_not_renewed() {
+fn an_undelivered_message_is_released_once_and_not_renewed() {
     for shape in SHAPES {
         let mut world = World::new();
         let first = handle(1, 77);
@@ -340,7 +340,7 @@ fn an_answer_of_zeros_means_the_lease_has_ended() {
 
 /// A handle for a different message is ignored.
 #[test]
-fn an_answer_about_another_message_is_not_taken_over() {
+fn a_response_about_another_message_is_ignored() {
     let mut world = World::new();
     let first = handle(1, 77);
     world.hold(&first, Mode::Renew);
@@ -368,7 +368,7 @@ fn an_answer_about_another_message_is_not_taken_over() {
 /// If handles are replaced, a change is serialized with other changes and acks, which use its new
 /// handle.
 #[test]
-fn a_change_goes_alone_where_handles_change() {
+fn changes_are_serialized_where_handles_change() {
     for (shape, alone) in [(extended as Shape, false), (moved, true)] {
         let mut world = World::new();
         let first = handle(1, 77);
@@ -379,7 +379,7 @@ fn a_change_goes_alone_where_handles_change() {
         let ack = world.begin_ack(&first);
         assert_eq!(ack.wait, alone, "an ack after a change");
         let second = world.begin(&first, Intent::Change).unwrap();
-        assert!(second.wait, "the last word must be the last");
+        assert!(second.wait, "the last change must be applied last");
         let changed = shape(&newest, 30_000);
         world.end_change(&change, 30_000, ChangeOutcome::Extended(changed.clone()));
         let ack = if alone { world.core.resume(ack.id, Intent::Finish).unwrap() } else { ack };

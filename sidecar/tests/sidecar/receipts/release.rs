@@ -22,7 +22,11 @@ fn leases_are_released_at_once_when_a_client_leaves() {
             (item.purpose, item.invisibility, item.suspend),
             (ChangePurpose::Return, Invisibility::For(1_500), false)
         );
-        assert_eq!(item.handle, handle(item.handle.offset, 77), "kept handles go back unchanged");
+        assert_eq!(
+            item.handle,
+            handle(item.handle.offset, 77),
+            "unrenewed handles are released unchanged"
+        );
         world.settle(&batches[0], item, 1_500, Ok(extended(&item.handle, 1_500)));
     }
     assert_eq!((world.held(), world.dropped(DropReason::Returned)), (1, 10));
@@ -70,7 +74,7 @@ fn leases_of_many_topics_are_released_in_full_requests() {
 }
 
 #[test]
-fn only_the_left_group_is_returned() {
+fn leaving_one_group_releases_only_its_leases() {
     let mut world = World::new();
     world.hold(&handle(1, 77), Mode::Renew);
     world.hold_for(Holder { group: "other", ..HOLDER }, &handle(1, 77), Mode::Renew);
@@ -85,7 +89,7 @@ fn only_the_left_group_is_returned() {
 }
 
 #[test]
-fn a_return_is_retried_until_done_or_the_lease_is_over() {
+fn a_release_is_retried_until_done_or_expired() {
     let mut world = World::new();
     world.hold(&handle(1, 77), Mode::Renew);
     let deadline = world.now + LEASE;
@@ -107,7 +111,7 @@ fn a_return_is_retried_until_done_or_the_lease_is_over() {
 }
 
 #[test]
-fn a_client_that_is_back_keeps_what_was_not_returned_yet() {
+fn a_returning_client_keeps_its_unreleased_leases() {
     let mut world = World::new();
     for offset in 1..=3 {
         world.hold(&handle(offset, 77), Mode::Renew);
@@ -144,7 +148,7 @@ fn messages_for_a_departed_client_are_released_without_counting_an_attempt() {
 
 /// A poll that began before the client left may return messages until it ends.
 #[test]
-fn that_a_client_left_is_remembered_for_as_long_as_a_poll_may_last() {
+fn a_departure_is_remembered_for_as_long_as_a_poll_may_last() {
     let mut world = World::with(Policy { remember_gone_ms: 640_000, ..Policy::default() });
     world.core.client_lost(world.now, HOLDER.client, None);
     world.pass(639_999);
@@ -168,7 +172,7 @@ fn unwritten_messages_are_released_whether_tracked_or_not() {
     let batch = world.batches().remove(0);
     let mut handles: Vec<_> = batch.items.iter().map(|item| item.handle.clone()).collect();
     handles.sort_by_key(|handle| handle.offset);
-    assert_eq!(handles, [held, unknown], "the handle of a past delivery is nobody's");
+    assert_eq!(handles, [held, unknown], "the handle of a past delivery matches nothing");
     assert!(batch.items.iter().all(|item| item.purpose == ChangePurpose::Return && item.suspend));
     // A client that comes back does not get them: it never saw them.
     world.core.client_returned(world.now, HOLDER.client);
@@ -201,17 +205,21 @@ fn a_drain_releases_everything() {
 }
 
 #[test]
-fn a_drain_leaves_everything_to_its_lease() {
+fn a_drain_can_leave_all_leases_to_expire() {
     let mut world = World::new();
     let first = handle(1, 77);
     world.hold(&first, Mode::Renew);
     world.hold_for(Holder { client: "gone", ..HOLDER }, &handle(2, 77), Mode::Renew);
     world.core.client_lost(world.now, "gone", None);
     world.core.drain(DrainPolicy::LeaveToLease);
-    assert_eq!(world.only_item().1.purpose, ChangePurpose::Return, "a client that is gone is gone");
+    assert_eq!(
+        world.only_item().1.purpose,
+        ChangePurpose::Return,
+        "a lost client's leases are still released"
+    );
     world.pass(LEASE - 1);
     world.nothing_sent();
-    assert!(world.newest(&first).is_some(), "acks are still taken");
+    assert!(world.newest(&first).is_some(), "acks are still accepted");
     world.pass(101);
     world.nothing_sent();
     assert_eq!(world.newest(&first), None);

@@ -143,7 +143,7 @@ fn a_kept_handle_is_never_renewed_and_forgotten_when_its_lease_is_over() {
 }
 
 #[test]
-fn found_by_first_handle_by_any_later_one_and_by_message_id() {
+fn a_lease_is_found_by_any_of_its_handles_and_by_message_id() {
     let mut world = World::new();
     let first = handle(1, 1_000);
     world.hold(&first, Mode::Renew);
@@ -225,7 +225,7 @@ fn registering_a_tracked_delivery_again_changes_nothing() {
 }
 
 #[test]
-fn a_transient_failure_is_retried_within_the_lease_so_often_and_the_last_time_near_its_end() {
+fn transient_failures_get_limited_retries_with_the_last_near_the_deadline() {
     for error in
         [ChangeError::Busy, ChangeError::Timeout, ChangeError::Unavailable, ChangeError::Other]
     {
@@ -532,7 +532,7 @@ fn flipping_the_switch_keeps_the_terms_of_earlier_pops() {
 }
 
 #[test]
-fn promises() {
+fn the_initial_lease_follows_the_settings() {
     let base = LeaseSettings {
         grpc_renew: true,
         group_renew: None,

@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_people_write() {
+    fn parses_option_values() {
         assert_eq!(renew("on"), Ok(AttributeChange(Some("true".into()))));
         assert_eq!(invisible("30s"), Ok(AttributeChange(Some("30000".into()))));
         assert_eq!(renew_max("12h"), Ok(AttributeChange(Some("43200000".into()))));
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changes_travel() {
+    fn only_changes_are_sent() {
         let map = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
             pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
         };

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_where_to() {
+    fn parses_reset_targets() {
         assert_eq!(parse_target("earliest"), Ok(ResetTarget::Earliest));
         assert_eq!(parse_target("latest"), Ok(ResetTarget::Latest));
         assert_eq!(parse_target("1796054451000"), Ok(ResetTarget::Time(1_796_054_451_000)));

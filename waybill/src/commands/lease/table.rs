@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn shows_how_long_and_by_whom() {
+    fn shows_duration_and_holder() {
         let leases = leases(
             r#"{"leases":[{"group":"g","topic":"orders","queueId":3,"offset":17,"holder":"pod-1","popTime":1000,
             "invisibleTime":60000,"deadline":61000,"attempts":2,"changes":4,"renewals":3,"changedBy":"renewal"},
@@ -161,7 +161,7 @@ mod tests {
     fn a_client_id_cannot_move_the_cursor() {
         assert_eq!(printable("pod-1@7\u{1b}[2J\r\n\t"), "pod-1@7\\u{1b}[2J\\r\\n\\t");
         assert_eq!(printable("a\u{202e}b\u{2066}c\u{9b}d"), "a\\u{202e}b\\u{2066}c\\u{9b}d");
-        assert_eq!(printable("grün'\"\\名"), "grün'\"\\名", "what is harmless stays");
+        assert_eq!(printable("grün'\"\\名"), "grün'\"\\名", "harmless characters are kept");
         let leases = leases(r#"{"leases":[{"group":"g","topic":"t","holder":"a\u001bb"}]}"#);
         assert_eq!(lines(&table(&leases))[1][4], "a\\u{1b}b");
     }
@@ -184,7 +184,7 @@ mod tests {
         };
         assert_eq!(lease(0, None, 60_000), "as received");
         assert_eq!(lease(0, None, 899_997), "consume timeout", "short of it by the pop time");
-        assert_eq!(lease(1, None, 900_000), "changed", "by somebody who does not say so");
+        assert_eq!(lease(1, None, 900_000), "changed", "changed by an unknown initiator");
         for by in waybill_protocol::remoting::ChangedBy::ALL.iter().filter_map(|by| by.word()) {
             assert_ne!(lease(1, Some(by), 900_000), "changed", "{by}");
         }

@@ -43,7 +43,7 @@ fn wanted() -> Vec<Code> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn acks_of_many_clients_gather() {
+async fn acks_of_many_clients_are_batched() {
     let rig = BrokerRig::start().await;
     let handles = leased(&rig).await;
     let before = rig.acks();

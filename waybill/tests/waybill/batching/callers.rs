@@ -77,12 +77,12 @@ fn lease(message: PoppedMessage) -> waybill_sidecar::backend::LeaseRef {
 async fn leases_of_a_lost_client_are_released_in_batches() {
     let world = World::held(600_000).await;
     world.receipts.client_lost("c", None);
-    until("all is returned", || world.receipts.stats().held == 0).await;
+    until("all leases are released", || world.receipts.stats().held == 0).await;
     assert_eq!(world.rig.changes(), (0, REQUESTS));
     let again = take(&world.service, "d", COUNT, 600_000).await;
     assert!(
         again.iter().all(|message| message.message.reconsume_times == 1),
-        "the client had them"
+        "the deliveries are counted"
     );
 }
 
@@ -100,7 +100,10 @@ async fn undelivered_messages_are_released_in_batches() {
     until("all is returned", || world.receipts.stats().held == 0).await;
     assert_eq!(world.rig.changes(), (0, REQUESTS));
     let again = take(&world.service, "d", COUNT, 600_000).await;
-    assert!(again.iter().all(|message| message.message.reconsume_times == 0), "nobody had them");
+    assert!(
+        again.iter().all(|message| message.message.reconsume_times == 0),
+        "the deliveries are not counted"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

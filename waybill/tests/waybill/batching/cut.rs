@@ -81,7 +81,10 @@ async fn messages_of_a_cut_response_are_released_uncounted() {
     gate.open();
     // The leases were for at least ten minutes, so none has simply expired.
     let again = take(&direct, "d", COUNT, 600_000).await;
-    assert!(again.iter().all(|message| message.message.reconsume_times == 0), "nobody had them");
+    assert!(
+        again.iter().all(|message| message.message.reconsume_times == 0),
+        "the deliveries are not counted"
+    );
     let (single, batches) = rig.changes();
     assert_eq!(single, 0);
     let few = IN_FLIGHT + (COUNT - OF_RECEIVE).div_ceil(MOST) as u64;

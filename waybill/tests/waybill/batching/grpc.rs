@@ -64,7 +64,10 @@ impl Sidecar {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        assert!(tokio::time::timeout(PATIENCE, reached).await.is_ok(), "{name} never is {value}");
+        assert!(
+            tokio::time::timeout(PATIENCE, reached).await.is_ok(),
+            "{name} never reached {value}"
+        );
     }
 
     pub(crate) async fn stop(self) {
@@ -119,5 +122,5 @@ pub(crate) fn write(path: &Path, namesrv: &str, batches: bool) {
         format!("{always}enableBatchChangeInvisibleTime: {batches}\nenableBatchAck: {batches}\n");
     let new = path.with_extension("new");
     std::fs::write(&new, text).expect("a file");
-    std::fs::rename(&new, path).expect("in one step");
+    std::fs::rename(&new, path).expect("the file is replaced");
 }

@@ -69,11 +69,11 @@ async fn each_entry_is_judged_by_itself(batches: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_entry_of_an_ack_is_judged_by_itself() {
+async fn each_entry_of_an_ack_gets_its_own_result() {
     each_entry_is_judged_by_itself(false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn so_it_is_in_batches() {
+async fn each_entry_of_a_batched_ack_gets_its_own_result() {
     each_entry_is_judged_by_itself(true).await;
 }

@@ -38,7 +38,7 @@ async fn a_message_travels_end_to_end_by_ipv6() {
     assert_eq!(
         broker.broker.announced_address(),
         broker.address,
-        "it can be connected to as it is announced"
+        "the announced address is reachable"
     );
     let sidecar = broker.sidecar_at("[::1]:0", "ipv6", "").await;
     let mut client = Client::new(&sidecar.endpoint, "c", "g").await;

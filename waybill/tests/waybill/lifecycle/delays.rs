@@ -111,7 +111,7 @@ fn code(answer: &v2::SendMessageResponse) -> Code {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_comes_once_and_none_before_its_time() {
+async fn each_delayed_message_arrives_once_and_never_early() {
     let mut setup = setup().await;
     let began = now_ms();
     // The last message is due much later, so that even a slow machine recalls it in time.
@@ -149,11 +149,11 @@ async fn each_comes_once_and_none_before_its_time() {
         assert_eq!(
             system.delivery_timestamp,
             Some(timestamp(at(number))),
-            "it says when it was to come"
+            "the message carries its due time"
         );
         assert_eq!((system.message_type(), system.delivery_attempt()), (v2::MessageType::Delay, 1));
     }
-    assert_eq!(setup.receive().await.len(), 0, "nothing comes again");
+    assert_eq!(setup.receive().await.len(), 0, "nothing is redelivered");
     assert_eq!(setup.recall("t", &handles["m0"]).await.0, Code::BadRequest, "too late");
     setup.sidecar.stop.cancel();
 }
@@ -188,7 +188,7 @@ async fn each_rejection_has_its_code() {
     assert_eq!(
         ids,
         ["long past", "now", "past"],
-        "at once, and nothing of what was refused is there"
+        "delivered at once, without the rejected messages"
     );
 
     // The broker keeps messages for three days; the sidecar allows more now.

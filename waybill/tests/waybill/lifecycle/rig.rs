@@ -96,8 +96,8 @@ impl Sidecar {
         let generation = self.config().await["file"]["generation"].as_u64();
         let new = self.file.with_extension("new");
         std::fs::write(&new, format!("{}{lines}", self.header)).expect("a file");
-        std::fs::rename(&new, &self.file).expect("in one step");
-        until("the file is in force", async || {
+        std::fs::rename(&new, &self.file).expect("the file is replaced");
+        until("the file takes effect", async || {
             self.config().await["file"]["generation"].as_u64() > generation
         })
         .await;

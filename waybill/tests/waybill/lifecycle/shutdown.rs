@@ -17,9 +17,13 @@ async fn draining(rig: &BrokerRig, sidecar: &Sidecar) -> Vec<String> {
     sidecar.stop.cancel();
     until("draining", async || !sidecar.is_ready().await).await;
     let asked = tokio::spawn(receive(client.again(), client.receive_request(1)));
-    assert_eq!(client.ack(&handles.remove(0)).await, Some(Code::Ok), "acks are taken");
-    assert_eq!(asked.await.expect("an answer"), Vec::<String>::new(), "nothing new is given out");
-    assert!(rig.leases("g").await.len() <= 2, "the fourth was not taken");
+    assert_eq!(client.ack(&handles.remove(0)).await, Some(Code::Ok), "acks are accepted");
+    assert_eq!(
+        asked.await.expect("an answer"),
+        Vec::<String>::new(),
+        "no new message is delivered"
+    );
+    assert!(rig.leases("g").await.len() <= 2, "the fourth was not leased");
     handles
 }
 
@@ -35,7 +39,7 @@ async fn draining_keeps_leases_and_reports_no_client_as_lost() {
     let told = first.recorder();
     assert_eq!(first.ended().await, ShutdownOutcome::Clean);
     assert_eq!(told.departures(), [], "the client may be at another sidecar soon");
-    assert_eq!(rig.leases("g").await, before, "as they were");
+    assert_eq!(rig.leases("g").await, before, "the leases are unchanged");
     assert_eq!(before.len(), 2);
     let mut moved = Client::new(&second.endpoint, "c", "g").await;
     for handle in &handles {

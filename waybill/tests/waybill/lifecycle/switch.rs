@@ -74,7 +74,7 @@ async fn leases_keep_their_mode_when_the_switch_flips() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_groups_own_values_come_before_the_sidecars() {
+async fn a_groups_settings_override_the_sidecars() {
     let rig = BrokerRig::start().await;
     let own = |pairs: &'static [(&str, &str)]| {
         move |group: &mut waybill_protocol::remoting::SubscriptionGroupConfig| {

@@ -3,7 +3,7 @@
 use crate::support::process::{Dir, Standalone};
 
 #[test]
-fn a_topic_is_made_changed_shown_and_deleted() {
+fn a_topic_is_created_changed_shown_and_deleted() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     let json = |words: &[&str]| waybill.admin(&[words, &["--output", "json"]].concat()).json();
@@ -31,7 +31,7 @@ fn a_topic_is_made_changed_shown_and_deleted() {
     );
 
     let shown = json(&["topic", "describe", "orders"]);
-    assert_eq!(shown["messageType"], "FIFO", "what was not asked for stays");
+    assert_eq!(shown["messageType"], "FIFO", "omitted settings are kept");
     assert_eq!(shown["queues"].as_array().map(Vec::len), Some(5));
     assert_eq!(shown["queues"][4], serde_json::json!({"id": 4, "minOffset": 0, "nextOffset": 0}));
     let listed = json(&["topic", "list"]);
@@ -49,7 +49,7 @@ fn a_topic_is_made_changed_shown_and_deleted() {
 }
 
 #[test]
-fn a_topic_keeps_messages_for_a_time_of_its_own() {
+fn a_topic_can_have_its_own_retention_time() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     let json = |words: &[&str]| waybill.admin(&[words, &["--output", "json"]].concat()).json();
@@ -59,7 +59,7 @@ fn a_topic_keeps_messages_for_a_time_of_its_own() {
     waybill.admin(&[&create[..], &["90m"]].concat()).fails(2, &["12h or 3d"]);
     let why = ["reserve.time is 96 hours", "72 hours at most (fileReservedTime)"];
     waybill.admin(&[&create[..], &["4d"]].concat()).fails(1, &why);
-    assert_eq!(json(&["topic", "list"]), serde_json::json!([]), "it was not made without");
+    assert_eq!(json(&["topic", "list"]), serde_json::json!([]), "the topic was not created");
     let made = json(&[&create[..], &["36h"]].concat());
     assert_eq!(
         (&made["result"], &made["topic"]["retentionHours"]),
@@ -98,7 +98,7 @@ fn a_topic_keeps_messages_for_a_time_of_its_own() {
 }
 
 #[test]
-fn a_group_is_made_changed_shown_and_deleted() {
+fn a_group_is_created_changed_shown_and_deleted() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     let json = |words: &[&str]| waybill.admin(&[words, &["--output", "json"]].concat()).json();
@@ -107,7 +107,7 @@ fn a_group_is_made_changed_shown_and_deleted() {
     assert_eq!(
         json(&["group", "list"]),
         serde_json::json!([]),
-        "asking for a group does not make it"
+        "describing a group does not create it"
     );
     let made = json(&["group", "create", "billing", "--retry-max-times", "3"]);
     assert_eq!((&made["result"], &made["group"]["retryMaxTimes"]), (&"created".into(), &3.into()));
@@ -123,7 +123,7 @@ fn a_group_is_made_changed_shown_and_deleted() {
     assert_eq!((&shown["deadLetters"], &shown["topics"]), (&0.into(), &serde_json::json!([])));
     let listed = json(&["group", "list"]);
     for (key, value) in listed[0].as_object().expect("a group") {
-        assert_eq!(&shown[key], value, "list and describe say the same of {key}");
+        assert_eq!(&shown[key], value, "list and describe agree on {key}");
     }
 
     let options = ["--renew", "off", "--invisible-duration", "30s", "--batch-max", "10"];
@@ -144,7 +144,7 @@ fn a_group_is_made_changed_shown_and_deleted() {
     ]);
     let shown = json(&["group", "describe", "billing"]);
     let own = serde_json::json!({"waybill.renew": "true", "waybill.batch.max": "10"});
-    assert_eq!(shown["attributes"], own, "what was not named stays");
+    assert_eq!(shown["attributes"], own, "omitted settings are kept");
     let text = waybill.admin(&["group", "describe", "billing"]).ok().out;
     for line in ["renewal: on", "defaultInvisibleTimeMills", "in one batch at most: 10"] {
         assert!(text.contains(line), "{line:?} is missing in {text}");
@@ -166,7 +166,7 @@ fn receive(waybill: &Standalone, topic: &str, group: &str) -> Vec<serde_json::Va
 }
 
 #[test]
-fn a_group_continues_elsewhere() {
+fn a_groups_offset_is_reset() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     let json = |words: &[&str]| waybill.admin(&[words, &["--output", "json"]].concat()).json();
@@ -216,7 +216,7 @@ fn a_group_continues_elsewhere() {
 }
 
 #[test]
-fn names_that_cannot_be_are_refused_before_anything_is_sent() {
+fn invalid_names_are_rejected_before_anything_is_sent() {
     for words in [
         ["topic", "describe", "a b"].as_slice(),
         &["group", "create", "ä"],

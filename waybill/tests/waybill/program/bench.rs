@@ -42,7 +42,7 @@ fn send_counts_messages_and_the_servers_cpu() {
 }
 
 #[test]
-fn receive_ack_takes_what_it_sent_and_no_more() {
+fn receive_ack_consumes_exactly_its_own_messages() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     for ack in ["each", "batch"] {
@@ -88,7 +88,7 @@ fn end_to_end_misses_nothing() {
 }
 
 #[test]
-fn changes_are_changes_at_the_broker() {
+fn reported_changes_match_the_brokers_count() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     let report = bench(
@@ -168,7 +168,7 @@ fn leases_are_extended_one_by_one_and_in_batches() {
 }
 
 #[test]
-fn latency_is_of_a_send_and_an_ack_each() {
+fn latency_is_measured_per_send_and_per_ack() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     for at in [["--endpoint", &waybill.endpoint], ["--direct", &waybill.broker]] {

@@ -40,7 +40,7 @@ impl Shop {
     fn dead_letter(&self, count: usize) {
         assert_eq!(self.receive("orders", &[]).len(), count);
         self.waybill.admin(&["lease", "release", "--group", "billing"]).ok();
-        assert!(self.receive("orders", &[]).is_empty(), "it has no attempts left");
+        assert!(self.receive("orders", &[]).is_empty(), "the message has no attempts left");
     }
 }
 
@@ -161,7 +161,7 @@ fn binary_bodies_are_flagged() {
 }
 
 #[test]
-fn sql_filters_what_is_received() {
+fn sql_filters_received_messages() {
     let shop = Shop::open();
     for amount in ["50", "150"] {
         shop.send(&[

@@ -49,7 +49,7 @@ fn an_invalid_address_is_a_usage_error() {
 }
 
 #[test]
-fn the_port_next_door() {
+fn a_port_of_the_wrong_protocol_is_explained() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     let (endpoint, broker, admin) = (&waybill.endpoint, &waybill.broker, &waybill.admin);
@@ -74,7 +74,7 @@ fn the_port_next_door() {
 }
 
 #[test]
-fn a_configuration_that_cannot_work() {
+fn an_invalid_configuration_is_explained() {
     let dir = Dir::new();
     let file = dir.file("sidecar.yaml", "enableBatchAck: true\nenableBatchAcks: true\n");
     let file = file.display().to_string();
@@ -95,7 +95,7 @@ fn a_configuration_that_cannot_work() {
 
 /// A key that an option controls is rejected in the file, not silently ignored.
 #[test]
-fn a_configuration_that_sets_what_options_decide() {
+fn keys_that_options_control_are_rejected_in_files() {
     let dir = Dir::new();
     for (key, value, says) in [
         ("storePathRootDir", "/data", "--data-dir"),
@@ -179,7 +179,7 @@ fn missing_topics_and_groups() {
 
 /// Queues with messages cannot be removed, and the advice in the error works.
 #[test]
-fn fewer_queues_than_hold_messages() {
+fn queues_with_messages_cannot_be_removed() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     let topic = |more: &[&str]| waybill.admin(&[&["topic", "create", "orders"], more].concat());

@@ -50,7 +50,7 @@ fn a_full_disk_refuses_sends_and_nothing_else_and_heals_by_itself() {
     );
     send().fails(1, &["the disk is full"]);
 
-    std::fs::remove_file(&filler).expect("it is there");
+    std::fs::remove_file(&filler).expect("the file exists");
     let freed = Instant::now();
     while let refused @ CommandResult { code: Some(1), .. } = send() {
         refused.fails(1, &["the disk is full"]);
@@ -63,7 +63,7 @@ fn a_full_disk_refuses_sends_and_nothing_else_and_heals_by_itself() {
     assert_eq!(
         receive_and_ack(&waybill, 1),
         1,
-        "what was refused was not stored, what was acknowledged stays away"
+        "rejected and acknowledged messages are not delivered"
     );
     assert_eq!(waybill.stop(), Some(0));
 }

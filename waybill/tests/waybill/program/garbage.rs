@@ -211,7 +211,7 @@ async fn attack(address: &str, seed: u64, calls: u64) -> u64 {
     let client = format!("bad-{seed}");
     let (mut done, mut answered) = (0, 0);
     while done < calls {
-        let mut socket = TcpStream::connect(address).await.expect("it still listens");
+        let mut socket = TcpStream::connect(address).await.expect("the server still listens");
         // Occasionally send bytes that are not HTTP/2 at all.
         if random.below(8) == 0 {
             let begins: [&[u8]; 4] =
@@ -237,7 +237,7 @@ async fn attack(address: &str, seed: u64, calls: u64) -> u64 {
             bytes.extend(frame(DATA, END_STREAM, stream, &payload(&mut random, method, &good)));
             done += 1;
         }
-        socket.write_all(&bytes).await.expect("it still reads");
+        socket.write_all(&bytes).await.expect("the server still reads");
         answered += answers(&mut socket, expected).await;
         let _cut = socket.write_all(&absurd_frames(&mut random)).await;
         let _cut = socket.shutdown().await;
@@ -252,7 +252,7 @@ async fn answers(socket: &mut TcpStream, mut expected: HashSet<u32>) -> u64 {
     let mut seen: Vec<u8> = Vec::new();
     let read = async {
         while !expected.is_empty() {
-            let end = socket.read_buf(&mut seen).await.expect("it still answers") == 0;
+            let end = socket.read_buf(&mut seen).await.expect("the server still responds") == 0;
             assert!(
                 !end,
                 "the connection was closed before {} calls were answered",
@@ -280,7 +280,7 @@ async fn answers(socket: &mut TcpStream, mut expected: HashSet<u32>) -> u64 {
 async fn closed(mut socket: TcpStream) {
     let mut rest = Vec::new();
     let ended = tokio::time::timeout(PATIENCE, socket.read_to_end(&mut rest)).await;
-    assert!(ended.is_ok(), "a connection without meaning is kept open");
+    assert!(ended.is_ok(), "a connection with garbage was kept open");
 }
 
 /// Sends and receives until stopped. Returns the number of messages.

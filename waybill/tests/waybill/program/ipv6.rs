@@ -8,7 +8,7 @@ const RECEIVE: [&str; 9] =
     ["message", "receive", "--topic", "orders", "--group", "billing", "--ack", "--output", "json"];
 
 #[test]
-fn by_an_address_of_ipv6_alone() {
+fn the_commands_work_over_ipv6_alone() {
     if std::net::TcpListener::bind("[::1]:0").is_err() {
         println!("SKIPPED: this machine has no IPv6");
         return;
@@ -37,7 +37,7 @@ fn by_an_address_of_ipv6_alone() {
         (56, "00000000000000000000000000000001"),
         "{described}"
     );
-    assert_eq!(describe(place)[0]["messageId"], id, "it is found by its place, too");
+    assert_eq!(describe(place)[0]["messageId"], id, "the message is also found by position");
 
     assert_eq!(waybill.client(&RECEIVE).json()[0]["body"], "six");
     assert_eq!(waybill.get("/readyz"), "ready\n");

@@ -36,7 +36,7 @@ fn leases_are_listed_extended_and_released() {
     let first = all["leases"][0].clone();
     assert!(first["holder"].as_str().is_some_and(|name| !name.is_empty()), "{all}");
     // The sidecar confirms a client's termination before it informs the broker.
-    until("who has said goodbye is not waited for", || {
+    until("a terminated client is not watched", || {
         json(&["lease", "list"])["watched"] == json!({})
     });
     assert_eq!(
@@ -106,7 +106,7 @@ fn failures_are_counted_and_exit_with_1() {
 }
 
 #[test]
-fn nothing_is_changed_that_was_not_named() {
+fn only_selected_leases_are_changed() {
     for words in [
         &["lease", "release"][..],
         &["lease", "release", "--queue", "1"],

@@ -95,8 +95,8 @@ fn a_delayed_message_is_recalled() {
         ["message", "send", "--topic", "later", "--body", "b", "--delay", "1h", "--output", "json"];
     let before_ms = clock::now_ms();
     let sent = waybill.client(&send).json();
-    assert_eq!(sent.get("queueOffset"), None, "it is in no queue yet");
-    let due_ms = sent["deliveryTimestamp"].as_i64().expect("when it is due");
+    assert_eq!(sent.get("queueOffset"), None, "the message is in no queue yet");
+    let due_ms = sent["deliveryTimestamp"].as_i64().expect("the due time");
     assert!((before_ms + HOUR_MS..=clock::now_ms() + HOUR_MS).contains(&due_ms), "{due_ms}");
     let text = waybill
         .client(&["message", "send", "--topic", "later", "--body", "b", "--delay", "2h"])

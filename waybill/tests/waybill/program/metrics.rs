@@ -64,7 +64,7 @@ fn in_sources(name: &str, found: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn the_page_names_what_the_code_names() {
+fn the_page_lists_the_metrics_in_the_code() {
     for (title, name) in [
         ("Every program", "ops"),
         ("Broker", "broker"),

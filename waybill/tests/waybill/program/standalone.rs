@@ -9,7 +9,7 @@ fn confirmed_messages_survive_a_restart() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     waybill.client(&["message", "send", "--topic", "orders", "--body", "kept"]).ok();
-    assert_eq!(waybill.stop(), Some(0), "asked to stop, it ends well");
+    assert_eq!(waybill.stop(), Some(0), "SIGTERM causes a clean exit");
     let waybill = Standalone::start(dir.path(), &[]);
     let receive =
         ["message", "receive", "--topic", "orders", "--group", "billing", "--output", "json"];
@@ -29,7 +29,7 @@ fn one_admin_port_serves_broker_and_sidecar() {
     let families: Vec<&str> =
         metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")).collect();
     let distinct: BTreeSet<&str> = families.iter().copied().collect();
-    assert_eq!(families.len(), distinct.len(), "a family is there twice: {metrics}");
+    assert_eq!(families.len(), distinct.len(), "a metric family appears twice: {metrics}");
     assert!(
         metrics.contains("rocketmq_messages_in_total{part=\"broker\",topic=\"orders\"} 1"),
         "{metrics}"

@@ -3,7 +3,7 @@
 use crate::support::process::{Dir, Standalone};
 
 #[test]
-fn a_broker_with_tls_is_asked_over_tls() {
+fn commands_reach_a_broker_over_tls() {
     let dir = Dir::new();
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
     let certificate = dir.file("tls.crt", &made.cert.pem());

@@ -209,7 +209,7 @@ pub(crate) fn run_and_end(words: &[&str], signal: u32) -> Option<i32> {
         .spawn()
         .expect("the program runs");
     let status = format!("/proc/{}/status", child.id());
-    until("it listens for the signal", || {
+    until("the program handles the signal", || {
         let status = std::fs::read_to_string(&status).expect("its status");
         let caught = status
             .lines()

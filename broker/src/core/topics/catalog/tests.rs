@@ -49,7 +49,7 @@ fn topics_and_groups(catalog: &Catalog) -> (Vec<TopicInfo>, Vec<GroupInfo>) {
 }
 
 #[test]
-fn a_group_has_only_attributes_that_can_be() {
+fn invalid_group_attributes_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let (store, catalog) = open(dir.path());
     let with = |key: &str, value: &str| {
@@ -77,7 +77,7 @@ fn a_group_has_only_attributes_that_can_be() {
 }
 
 #[test]
-fn what_was_put_is_there_after_a_restart() {
+fn the_catalog_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let before = {
         let (store, catalog) = open(dir.path());
@@ -131,7 +131,7 @@ fn a_number_is_never_assigned_twice() {
 }
 
 #[test]
-fn a_change_keeps_number_and_age_and_the_same_again_writes_nothing() {
+fn a_change_keeps_id_and_age_and_a_repeat_writes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let (store, catalog) = open(dir.path());
     let first = change(&store, &catalog, |w, b| w.put_topic(topic("t", 4), 10, b).unwrap());
@@ -236,7 +236,7 @@ fn exhausted_numbers_are_reported() {
 }
 
 #[test]
-fn a_row_that_is_not_understood_is_named() {
+fn an_unreadable_row_is_named() {
     for (key, value) in [
         ("t", "{}"),
         ("t", "not json"),
@@ -271,7 +271,7 @@ fn the_row_of_a_topic_has_this_form() {
 }
 
 #[test]
-fn there_is_a_limit_but_never_for_dead_letters() {
+fn the_limit_exempts_dead_letter_topics() {
     let catalog = Catalog::new();
     let topic_info = catalog.writer().put_topic(topic("t", 1), 0, &mut Batch::new()).unwrap();
     let group_info = catalog.writer().put_group(group("g"), 0, &mut Batch::new()).unwrap();

@@ -34,7 +34,7 @@ fn empty() -> Transactions {
 }
 
 #[test]
-fn the_first_decision_holds() {
+fn the_first_decision_is_final() {
     let (mut all, mut changes) = (empty(), Vec::new());
     let row = half(7, 6);
     all.accept(row);
@@ -51,15 +51,11 @@ fn the_first_decision_holds() {
         EndOutcome::Before(Decision::Rollback, 1)
     );
     assert_eq!(all.end(2, 8, Decision::Commit, &mut changes), EndOutcome::Unknown);
-    assert_eq!(
-        (changes, all.due(i64::MAX, 9)),
-        (vec![], vec![]),
-        "nothing is written, nobody is asked"
-    );
+    assert_eq!((changes, all.due(i64::MAX, 9)), (vec![], vec![]), "no write and no check");
 }
 
 #[test]
-fn a_producer_is_asked_so_often_and_no_more() {
+fn the_number_of_checks_is_limited() {
     let (mut all, mut changes) = (empty(), Vec::new());
     let row = half(7, 6);
     all.accept(row);
@@ -94,11 +90,7 @@ fn a_half_message_without_a_producer_expires_by_age() {
         None => false,
     });
     assert!(checked > RULES.checks_max, "{checked}");
-    assert_eq!(
-        end,
-        Some(6 + 34 * RULES.interval_ms),
-        "the first time after its age that it is looked at"
-    );
+    assert_eq!(end, Some(6 + 34 * RULES.interval_ms), "the first pass after its maximum age");
 }
 
 #[test]
@@ -129,7 +121,7 @@ fn remembered_decisions_are_bounded_by_age_and_count() {
     changes.clear();
     all.accept(half(9, 6));
     all.end(204, 9, Decision::Commit, &mut changes);
-    assert_eq!(forgotten(&changes), [2, 3], "older than is remembered");
+    assert_eq!(forgotten(&changes), [2, 3], "too old to be remembered");
 }
 
 #[test]
@@ -263,7 +255,7 @@ proptest! {
     }
 
     #[test]
-    fn any_row_is_survived(key: Vec<u8>, value: Vec<u8>) {
+    fn arbitrary_rows_cause_no_panic(key: Vec<u8>, value: Vec<u8>) {
         let _ = decision::read(&key, &value);
     }
 }

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_reset_alone_is_known() {
+    fn a_message_that_is_reset_alone_is_identified() {
         let resets = StreamResets::default();
         assert!(!resets.is_limited_to_one(0, "c", "g"));
         assert_eq!(resets.reset(0, "c", "g"), None, "nobody knows which message it was");
@@ -109,13 +109,13 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_limit() {
+    fn capacity_is_bounded() {
         let resets = StreamResets::default();
         for n in 0..=limits::CLIENTS {
             resets.reset(0, &n.to_string(), "g");
         }
         assert_eq!(resets.known.lock().clients.len(), limits::CLIENTS);
         resets.reset(limits::SINGLE_DELIVERY_MS, "c", "g");
-        assert_eq!(resets.known.lock().clients.len(), 1, "the others are over");
+        assert_eq!(resets.known.lock().clients.len(), 1, "the other entries have expired");
     }
 }

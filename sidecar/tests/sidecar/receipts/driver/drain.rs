@@ -34,7 +34,7 @@ async fn a_drain_ends_at_its_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_drain_that_leaves_sends_nothing_more() {
+async fn a_drain_that_keeps_leases_sends_nothing_more() {
     let world = World::new(Policy::default());
     world.brokers.behave(|b| b.takes = Duration::from_secs(1));
     world.hold(&handle(1, 77), Mode::Renew);

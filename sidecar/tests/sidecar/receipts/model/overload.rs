@@ -77,7 +77,7 @@ impl World {
             }
         });
         let held: Vec<_> = held.collect();
-        assert_eq!(held.len(), of_all, "the manager holds something that it was not given");
+        assert_eq!(held.len(), of_all, "the manager tracks an unregistered handle");
         Some(Before { held })
     }
 
@@ -97,7 +97,7 @@ impl World {
         outcome: &Registration,
     ) {
         let Some(Before { held }) = before else {
-            return assert!(outcome.refused.is_empty(), "refused although there is room");
+            return assert!(outcome.refused.is_empty(), "rejected despite free capacity");
         };
         let mut ways = vec![Way { held, refused: Vec::new(), gone: Vec::new() }];
         for (position, item) in received.iter().enumerate() {
@@ -131,7 +131,7 @@ impl World {
         let way = ways
             .into_iter()
             .find(as_it_was)
-            .expect("what ends last is shed, and nothing else, and only for lack of room");
+            .expect("only the latest deadlines are shed, and only at a limit");
         for (shed, scope) in way.gone {
             match scope {
                 Scope::PerClient(_) => self.seen.shed_of_client += 1,

@@ -56,7 +56,7 @@ impl World {
         let place = PLACES.iter().position(|(group, topic, broker, ..)| {
             **group == *batch.group && **topic == *batch.topic && **broker == *batch.broker
         });
-        let place = place.expect("a place that exists");
+        let place = place.expect("a known location");
         let is = |delivery: &&usize| {
             let delivery = &self.deliveries[**delivery];
             delivery.place == place && delivery.newest.as_ref() == Some(&item.handle)
@@ -71,17 +71,17 @@ impl World {
         let delivery = &mut self.deliveries[found];
         assert!(delivery.request_id.is_none(), "two requests about one handle");
         assert_eq!(delivery.operations, 0, "a request during an ack");
-        assert!(!delivery.is_over(now), "a request about a lease that is over");
-        assert!(!delivery.let_go, "what was let go is left alone");
+        assert!(!delivery.is_over(now), "a request about an expired lease");
+        assert!(!delivery.let_go, "an abandoned lease gets no request");
         let ending = Some(item.purpose).filter(|purpose| is_ending(*purpose));
-        assert_eq!(ending, delivery.ending(), "what clients left or gave back is not renewed");
+        assert_eq!(ending, delivery.ending(), "released leases are not renewed");
         assert_eq!(item.suspend, delivery.returning && delivery.undelivered);
         let worked = now - delivery.held_since >= self.core.policy().renew_max_time_ms;
         if ending.is_none() {
             assert_ne!(
                 draining,
                 Some(DrainPolicy::LeaveToLease),
-                "what is left to its lease is not renewed"
+                "leases left to expire are not renewed"
             );
             assert_eq!(delivery.mode, Mode::Renew, "kept handles are never renewed");
             assert!(!delivery.gave_up && delivery.failures <= MOST_RETRIES, "retried too often");

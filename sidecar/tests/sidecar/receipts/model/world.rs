@@ -287,7 +287,7 @@ impl World {
         assert_eq!(outcome.client_gone, gone);
         assert!(
             before.is_some() || self.core.counters().dropped(DropReason::Shed) == shed,
-            "shed although there is room"
+            "shed despite free capacity"
         );
         self.check_overload(before, (client, place), &received, &outcome);
         if self.draining == Some(DrainPolicy::Release) {
@@ -348,7 +348,7 @@ impl World {
         self.seen.redeliveries += 1;
         assert!(
             old.is_doubtful(self.now),
-            "redelivered although held until {} and it is {}",
+            "redelivered although leased until {}, at {}",
             old.deadline,
             self.now
         );
@@ -361,7 +361,7 @@ impl World {
             && self.draining.is_none();
         assert!(
             !(self.calm && renewed),
-            "a client that is there lost a message that was to be renewed"
+            "a live client lost a lease that should have been renewed"
         );
     }
 
@@ -472,7 +472,11 @@ impl World {
                 }
                 Some(expected) => assert!(newest.is_none() || newest.as_ref() == Some(expected)),
                 None => {
-                    assert_eq!(newest, None, "held although it must not be: {}", delivery.forgotten)
+                    assert_eq!(
+                        newest, None,
+                        "tracked although it must not be: {}",
+                        delivery.forgotten
+                    )
                 }
             }
         }
@@ -497,7 +501,7 @@ impl World {
                 assert_eq!(
                     self.core.newest(holder(delivery.client, delivery.place), find),
                     None,
-                    "held for ever"
+                    "tracked forever"
                 );
             }
         }
@@ -532,7 +536,7 @@ impl World {
             let known = delivery.let_go || delivery.answer_lost || delivery.is_over(self.now);
             assert!(
                 lease.is_none() || known,
-                "hidden until {lease:?}, held by nobody: {}",
+                "invisible until {lease:?} without a holder: {}",
                 delivery.forgotten
             );
         }
