@@ -38,8 +38,8 @@ import org.apache.rocketmq.shaded.com.google.gson.JsonElement;
 import org.apache.rocketmq.shaded.com.google.gson.JsonObject;
 
 /**
- * Agent of the published Java client (rocketmq-client-java): does what ../run tells it on standard input.
- * One JSON object a line in, one a line out; see "Agents" in ../README.md. Each command runs on a thread of its own.
+ * Agent of the published Java client (rocketmq-client-java). Runs the commands that ../run
+ * sends on standard input, concurrently; see "Agents" in ../README.md.
  * TLS is the client's default and stays on unless a command says "tls": false.
  */
 public class Agent {

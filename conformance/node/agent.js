@@ -1,5 +1,5 @@
-// Agent of the published Node client (npm rocketmq-client-nodejs): does what ../run tells it on standard input.
-// One JSON object a line in, one a line out; see "Agents" in ../README.md. Commands run concurrently.
+// Agent of the published Node client (npm rocketmq-client-nodejs). Runs the commands that ../run
+// sends on standard input, concurrently; see "Agents" in ../README.md.
 'use strict';
 const readline = require('node:readline');
 const { FilterType, TransactionResolution } = require('rocketmq-client-nodejs/proto/apache/rocketmq/v2/definition_pb');

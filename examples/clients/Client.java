@@ -10,12 +10,13 @@ import org.apache.rocketmq.client.apis.message.MessageView;
 import org.apache.rocketmq.client.apis.producer.Producer;
 
 /**
- * Sends an order, receives it, asks for more time, and acknowledges it. Needs org.apache.rocketmq:rocketmq-client-java.
- * Topic `orders` and group `billing` are those of examples/quickstart.yaml.
+ * Sends an order, receives it, extends its lease, and acknowledges it.
+ * Needs org.apache.rocketmq:rocketmq-client-java.
+ * Topic `orders` and group `billing` come from examples/quickstart.yaml.
  */
 public class Client {
     public static void main(String[] arguments) throws Exception {
-        // An injected sidecar says where it is.
+        // Sidecar injection sets this variable.
         String endpoints = System.getenv().getOrDefault("ROCKETMQ_ENDPOINTS", "127.0.0.1:8081");
         ClientServiceProvider provider = ClientServiceProvider.loadService();
         ClientConfiguration configuration = ClientConfiguration.newBuilder().setEndpoints(endpoints).build();
@@ -34,7 +35,7 @@ public class Client {
             }
             for (MessageView message : received) {
                 System.out.println("received " + StandardCharsets.UTF_8.decode(message.getBody()));
-                // The work takes longer: nobody else gets it for another minute.
+                // The work takes longer, so extend the lease to a minute from now.
                 consumer.changeInvisibleDuration(message, Duration.ofSeconds(60));
                 consumer.ack(message);
                 System.out.println("done");

@@ -1,8 +1,8 @@
-// Sends an order, receives it, asks for more time, and acknowledges it.
+// Sends an order, receives it, extends its lease, and acknowledges it.
 //
 //	go mod init example && go get github.com/apache/rocketmq-clients/golang/v5 && go run client.go
 //
-// Topic `orders` and group `billing` are those of examples/quickstart.yaml.
+// Topic `orders` and group `billing` come from examples/quickstart.yaml.
 package main
 
 import (
@@ -17,7 +17,7 @@ import (
 )
 
 func main() {
-	// An injected sidecar says where it is.
+	// Sidecar injection sets this variable.
 	endpoint := os.Getenv("ROCKETMQ_ENDPOINTS")
 	if endpoint == "" {
 		endpoint = "127.0.0.1:8081"
@@ -46,7 +46,7 @@ func main() {
 	}
 	for _, message := range received {
 		fmt.Println("received", string(message.GetBody()))
-		// The work takes longer: nobody else gets it for another minute.
+		// The work takes longer, so extend the lease to a minute from now.
 		check(consumer.ChangeInvisibleDuration(message, time.Minute))
 		check(consumer.Ack(context.Background(), message))
 		fmt.Println("done")

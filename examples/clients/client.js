@@ -1,16 +1,16 @@
-// Sends an order, receives it, asks for more time, and acknowledges it.
+// Sends an order, receives it, extends its lease, and acknowledges it.
 //
 //     npm install rocketmq-client-nodejs && node client.js
 //
-// Topic `orders` and group `billing` are those of examples/quickstart.yaml.
+// Topic `orders` and group `billing` come from examples/quickstart.yaml.
 'use strict';
 const { Producer, SimpleConsumer, FilterExpression } = require('rocketmq-client-nodejs');
 
-// Its own goes to a file in the home directory.
+// The default logger writes to a file in the home directory.
 const logger = { debug() {}, info() {}, warn: console.warn, error: console.error };
 
 async function main() {
-  // An injected sidecar says where it is.
+  // Sidecar injection sets this variable.
   const endpoints = process.env.ROCKETMQ_ENDPOINTS || '127.0.0.1:8081';
 
   const producer = new Producer({ endpoints, namespace: '', logger, topics: ['orders'] });

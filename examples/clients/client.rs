@@ -1,8 +1,8 @@
 //! Sends an order, receives it, and acknowledges it; the published client cannot ask for more time.
 //!
-//! In Cargo.toml: `rocketmq = "5"`, `time = { version = "0.3", features = ["local-offset"] }` (which the client uses without asking
-//! for it) and `tokio = { version = "1", features = ["full"] }`. Topic `orders` and group `billing` are those of
-//! examples/quickstart.yaml.
+//! Cargo.toml needs `rocketmq = "5"`, `tokio = { version = "1", features = ["full"] }` and
+//! `time = { version = "0.3", features = ["local-offset"] }`; the client omits that feature.
+//! Topic `orders` and group `billing` come from examples/quickstart.yaml.
 
 use std::error::Error;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use rocketmq::model::message::MessageBuilder;
 use rocketmq::{Producer, SimpleConsumer};
 
 fn option() -> ClientOption {
-    // An injected sidecar says where it is.
+    // Sidecar injection sets this variable.
     let endpoint = std::env::var("ROCKETMQ_ENDPOINTS").unwrap_or("127.0.0.1:8081".to_owned());
     let mut option = ClientOption::default();
     option.set_access_url(endpoint);

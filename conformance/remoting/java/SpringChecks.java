@@ -54,7 +54,7 @@ public class SpringChecks {
             .getBean(RocketMQTemplate.class);
         for (String body : new String[] {"a", "b", "c"}) template.syncSendOrderly(label, body, "key");
         report(label + "-orderly", next() + next() + next(), "abc");
-        // In the starter's client, 5.3.2, only requests with a callback and a key wait for their reply.
+        // In client 5.3.2, only requests with a callback and a key wait for their reply.
         template.sendAndReceive(label + "-ask", "ping", new RocketMQLocalRequestCallback<String>() {
             public void onSuccess(String reply) { RECEIVED.add(reply); }
             public void onException(Throwable error) { RECEIVED.add(error.toString()); }
