@@ -22,14 +22,14 @@ const ROWS: u32 = 79;
 
 /// Every request added to `dispatch` needs a case here.
 #[tokio::test]
-async fn every_request_is_answered_in_substance() {
+async fn every_request_has_a_real_handler() {
     let known: Vec<_> = request::ALL.iter().chain(own::ALL).collect();
     let (empty, mut rows) = (Rig::new(), 0);
     for (name, code) in known {
         if empty.call(Command::request(*code)).await.code == response::REQUEST_CODE_NOT_SUPPORTED {
             continue;
         }
-        assert!(row(*code).await, "{name} is answered, and has no row");
+        assert!(row(*code).await, "{name} is supported but has no case");
         rows += 1;
     }
     assert_eq!(rows, ROWS);
@@ -56,7 +56,11 @@ async fn row(code: i32) -> bool {
                 ask,
                 &[("consumerGroup", "g"), ("topic", "t"), ("queueId", "-1"), ("pollTime", "0")],
             );
-            assert_eq!(rig.ok(ask.clone()).await.ext.get("hasMsg"), Some("false"), "all are held");
+            assert_eq!(
+                rig.ok(ask.clone()).await.ext.get("hasMsg"),
+                Some("false"),
+                "all messages are leased"
+            );
             rig.send("t", "fresh").await;
             assert_eq!(rig.ok(ask).await.ext.get("hasMsg"), Some("true"));
         }
@@ -164,7 +168,7 @@ async fn row(code: i32) -> bool {
             let answer = rig.ok(with(ask, &fields)).await;
             let expected =
                 r#"{"offsetTable":{{"brokerName":"broker-a","queueId":0,"topic":"t"}:1}}"#;
-            assert_eq!(answer.body, expected, "as upstream writes it, which is no JSON");
+            assert_eq!(answer.body, expected, "Apache's format, which is not valid JSON");
             assert_eq!(rig.drain_ids("g", "t").await, ["m001", "m002"]);
         }
         request::QUERY_MESSAGE => admin::query(&rig, code).await,
@@ -337,7 +341,7 @@ async fn send(rig: &Rig, code: i32) {
     assert_eq!(got.iter().map(Got::id).collect::<Vec<_>>(), sent);
     assert!(got.iter().all(|got| got.message.body == template.body && got.message.topic == "t"));
     let at = format!("{:016X}", got[0].message.physical_offset);
-    assert!(ids[0].ends_with(&at), "the id {} says where the message lies: {at}", ids[0]);
+    assert!(ids[0].ends_with(&at), "the id {} must contain the log position {at}", ids[0]);
 }
 
 async fn recall(rig: &Rig) {
@@ -358,7 +362,7 @@ async fn recall(rig: &Rig) {
     assert_eq!(
         rig.broker.deliver_due().await.unwrap(),
         0,
-        "nor does the copy of a repeated send come"
+        "the copy from a repeated send is recalled too"
     );
 }
 
@@ -418,7 +422,7 @@ async fn batch_ack(rig: &Rig, got: &[Got]) {
     };
     let body = BatchAckBody { broker_name: "broker-a".into(), acks: vec![ack] };
     let answer = rig.ok(Command::request(request::BATCH_ACK_MESSAGE).with_json(&body)).await;
-    assert!(answer.body.is_empty(), "who does not ask for results gets upstream's answer");
+    assert!(answer.body.is_empty(), "by default the response is Apache's");
     rig.clock.advance(60_000);
     assert_eq!(rig.drain_ids("g", "t").await, [got[2].id()]);
 }
@@ -480,7 +484,7 @@ async fn end_transaction(rig: &Rig) {
     let half =
         Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body);
     let sent: SendMessageResponseHeader = rig.ok(half).await.header().unwrap();
-    assert!(rig.pop("g", "t", 32, 60_000).await.is_empty(), "nobody sees it");
+    assert!(rig.pop("g", "t", 32, 60_000).await.is_empty(), "the half message is invisible");
     let position = offset_of_msg_id(&sent.msg_id).unwrap();
     let end = |flag: i32| {
         Command::request(request::END_TRANSACTION).with_header(&EndTransactionRequestHeader {

@@ -58,7 +58,7 @@ async fn leases_of_a_lost_client_are_released_in_one_record() {
     vouch(&rig, "sidecar-1", &["dead", "alive"], &[]).await;
     assert_eq!(pass(&rig, 15).await, 0);
     assert_eq!(vouch(&rig, "sidecar-2", &["alive"], &[]).await.client_gone_after, 30_000);
-    assert_eq!(pass(&rig, 14).await, 0, "not before its time");
+    assert_eq!(pass(&rig, 14).await, 0, "not before the timeout");
     let before = rig.broker.core().store().stats();
     assert_eq!(pass(&rig, 1).await, 3);
     let after = rig.broker.core().store().stats();
@@ -67,21 +67,21 @@ async fn leases_of_a_lost_client_are_released_in_one_record() {
     assert_eq!(
         again.iter().map(|got| (got.id(), got.attempt())).collect::<Vec<_>>(),
         [("m0".to_owned(), 1), ("m1".to_owned(), 1), ("m2".to_owned(), 1)],
-        "one of them may have killed it, but not each"
+        "the death counts as no attempt for several messages"
     );
     assert_eq!(rig.ack("g", "t", &alive[0].handle).await, response::SUCCESS);
     assert_eq!(rig.ack("g", "t", &stranger[0].handle).await, response::SUCCESS);
     assert_eq!(
         rig.ack("g", "t", &dead[0].handle).await,
         response::NO_MESSAGE,
-        "it is another delivery now"
+        "the handle names an earlier delivery"
     );
-    assert_eq!(pass(&rig, 16).await, 1, "then what `alive` kept");
-    assert_eq!(pass(&rig, 14).await, 3, "and then what the new holder kept");
+    assert_eq!(pass(&rig, 16).await, 1, "then the leases of `alive` are released");
+    assert_eq!(pass(&rig, 14).await, 3, "then the new holder's leases are released");
 }
 
 #[tokio::test]
-async fn a_client_that_was_taken_for_dead_can_still_acknowledge_until_the_next_delivery() {
+async fn a_lost_client_can_still_acknowledge_until_the_next_delivery() {
     let rig = rig_with(1).await;
     let got = held_by(&rig, Some("slow"), 1).await;
     assert_eq!(pass(&rig, 30).await, 1);
@@ -116,7 +116,7 @@ async fn a_client_that_terminates_keeps_its_leases() {
     assert_eq!(
         rig.ack("g", "t", &got[0].handle).await,
         response::SUCCESS,
-        "whoever has the handle now"
+        "any client with the handle can use it"
     );
 }
 
@@ -135,7 +135,7 @@ async fn a_client_that_terminates_after_moving_keeps_no_leases() {
     held_by(&rig, Some("c"), 1).await;
     assert_eq!(vouch(&rig, "old", &[], &["c"]).await.elsewhere, ["c"]);
     says_goodbye(&rig, "new", "c").await;
-    assert_eq!(pass(&rig, 1).await, 2, "the old sidecar would extend what it gave out for hours");
+    assert_eq!(pass(&rig, 1).await, 2, "the old sidecar would renew its leases for hours");
 }
 
 #[tokio::test]
@@ -180,7 +180,7 @@ async fn a_restart_grants_everyone_the_full_time() {
 }
 
 #[tokio::test]
-async fn switched_off_it_releases_nothing_and_reports_it() {
+async fn disabled_vouching_releases_nothing_and_is_reported() {
     let rig = Rig::with(|config| config.client_gone_after = 0);
     rig.topic("t", 1).await;
     rig.group("g").await;

@@ -109,7 +109,7 @@ async fn old_messages_are_dropped_and_offsets_continue() {
         went as i64 * SEGMENT as i64
     );
     assert_eq!(metric(&rig, "waybill_retention_messages_dropped_total{cause=\"age\"}"), min + 1);
-    assert_eq!(dropped(&rig).await, 0, "what is young stays");
+    assert_eq!(dropped(&rig).await, 0, "recent messages are kept");
 
     // The result is the same after a restart, with or without the index.
     let rig = rig.reopen();
@@ -124,11 +124,11 @@ async fn old_messages_are_dropped_and_offsets_continue() {
     rig.group("g").await;
     let ids = rig.drain_ids("g", "t").await;
     let expected: Vec<_> = (min..next).map(|n| format!("m{n:04}")).collect();
-    assert_eq!(ids, expected, "a new group begins at the oldest that is there, and misses none");
+    assert_eq!(ids, expected, "a new group starts at the oldest remaining message");
 }
 
 #[tokio::test]
-async fn topics_that_are_deleted_and_made_again_show_nothing_old() {
+async fn recreated_topics_show_no_old_messages() {
     let rig = rig();
     rig.topic("t", 1).await;
     rig.topic("other", 1).await;
@@ -141,7 +141,7 @@ async fn topics_that_are_deleted_and_made_again_show_nothing_old() {
     rig.topic("t", 1).await;
     fill(&rig, "other", 0, 10).await;
     rig.clock.advance(80 * HOUR);
-    assert!(dropped(&rig).await >= 2, "leases of a deleted topic hold nothing");
+    assert!(dropped(&rig).await >= 2, "leases of a deleted topic pin nothing");
     rig.broker.close();
     std::fs::remove_dir_all(rig.dir.path().join("index")).unwrap();
     let rig = rig.reopen();
@@ -166,7 +166,7 @@ impl Disk for FakeDisk {
 }
 
 #[tokio::test]
-async fn a_disk_that_fills_up_takes_the_oldest_and_not_what_is_promised() {
+async fn a_filling_disk_drops_the_oldest_unpinned_messages() {
     let dir = Arc::new(tempfile::tempdir().unwrap());
     let clock = Arc::new(ManualClock::new(START_MS));
     let disk = Arc::new(FakeDisk { others: (10 * SEGMENT).into(), total: 40 * SEGMENT });
@@ -192,7 +192,7 @@ async fn a_disk_that_fills_up_takes_the_oldest_and_not_what_is_promised() {
     let (min, next) = bounds(&rig, "t").await;
     assert!(min > 15 && min < 45 && next == 115, "{min} {next}");
     until_removed(&rig).await;
-    assert_eq!(dropped(&rig).await, 0, "there is room again");
+    assert_eq!(dropped(&rig).await, 0, "the disk has space again");
 
     // A lease on the oldest message pins the whole log.
     let held = rig.pop("g", "t", 1, HOUR).await.remove(0);
@@ -221,7 +221,7 @@ async fn until_removed(rig: &Rig) {
 }
 
 #[tokio::test]
-async fn the_log_is_kept_short_by_itself() {
+async fn the_log_is_truncated_automatically() {
     let rig = Rig::with(|config| {
         small(config);
         config.log_bytes_max = 4 * SEGMENT;
@@ -234,11 +234,11 @@ async fn the_log_is_kept_short_by_itself() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(crate::support::LIMIT, short).await.expect("it is shortened");
+    tokio::time::timeout(crate::support::LIMIT, short).await.expect("the log is truncated");
     until_removed(&rig).await;
     assert!(metric(&rig, "waybill_store_segments") <= 4);
     let files = std::fs::read_dir(rig.dir.path().join("log")).unwrap().count();
-    assert!(files <= 5, "{files} files, with the one that is kept ready");
+    assert!(files <= 5, "{files} files, including the reserved one");
     let (min, next) = bounds(&rig, "t").await;
     assert!(min > 50 && next == 100, "{min} {next}");
     rig.broker.close();
@@ -335,7 +335,7 @@ fn dead_letters(rig: &Rig) -> u64 {
 
 /// Neither downtime nor a clock set forward gives consumers time to read.
 #[tokio::test]
-async fn time_off_and_clocks_set_forward_drop_nothing() {
+async fn downtime_and_forward_clock_steps_drop_nothing() {
     let mut rig = rig();
     rig.topic("t", 1).await;
     rig.group_with(SubscriptionGroupConfig {
@@ -370,7 +370,7 @@ async fn time_off_and_clocks_set_forward_drop_nothing() {
     assert!(dropped(&rig).await >= 5, "73 hours on");
     rig.clock.advance(11 * HOUR);
     fill(&rig, "t", 83, 10).await;
-    assert!(dropped(&rig).await >= 1, "what came while the clock was wrong is as old as all else");
+    assert!(dropped(&rig).await >= 1, "messages sent under a wrong clock age like the others");
 }
 
 #[tokio::test]
@@ -448,7 +448,7 @@ async fn the_space_of_deleted_topics_comes_back() {
         rig.ok(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header)).await;
     };
     delete("second").await;
-    assert_eq!(dropped(&rig).await, 0, "the first lies before it");
+    assert_eq!(dropped(&rig).await, 0, "an older message precedes the deleted ones");
     delete("first").await;
     let went = dropped(&rig).await;
     assert!((4..=5).contains(&went), "{went}");

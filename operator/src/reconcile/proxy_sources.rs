@@ -1,4 +1,4 @@
-//! What all parts of a Proxy's reconciliation share: its context and the addresses of its brokers.
+//! The shared inputs of a Proxy's reconciliation: its context and the addresses of its brokers.
 
 use kube::ResourceExt;
 

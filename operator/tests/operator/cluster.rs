@@ -40,7 +40,8 @@ impl Cluster {
         let Self { api, pod_faults } = self.clone();
         Arc::new(move |address| {
             let text =
-                api.get("configmaps", SET).expect("it is there")["data"]["broker.yaml"].clone();
+                api.get("configmaps", SET).expect("the object exists")["data"]["broker.yaml"]
+                    .clone();
             let newest = EffectiveConfig {
                 hash: hash::of(text.as_str().expect("text")),
                 ..EffectiveConfig::default()

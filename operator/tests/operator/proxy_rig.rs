@@ -63,15 +63,15 @@ impl ProxyRig {
     }
 
     pub(crate) async fn reconcile(&self) -> Action {
-        self.try_reconcile().await.expect("the API server is well")
+        self.try_reconcile().await.expect("API requests succeed")
     }
 
     pub(crate) async fn sweep(&self) {
-        sweep(&self.context(), &self.scope).await.expect("the API server is well");
+        sweep(&self.context(), &self.scope).await.expect("API requests succeed");
     }
 
     pub(crate) fn status(&self) -> Value {
-        self.rig.api.get(PROXIES, "edge").expect("it is there")["status"].clone()
+        self.rig.api.get(PROXIES, "edge").expect("the object exists")["status"].clone()
     }
 
     /// The reason of the condition that holds, and its message.

@@ -108,19 +108,19 @@ async fn headers_to_a_broker_in(language: Language) -> Vec<(i32, SerializeType)>
 }
 
 #[tokio::test]
-async fn a_waybill_gets_binary_headers_once_it_is_known_to_be_one() {
+async fn a_broker_known_to_be_waybill_gets_binary_headers() {
     let pop = |serialize| (request::POP_MESSAGE, serialize);
     let (json, binary) = (pop(SerializeType::Json), pop(SerializeType::RocketMq));
     assert_eq!(headers_to_a_broker_in(Language::Rust).await, [json, binary, binary]);
     assert_eq!(
         headers_to_a_broker_in(Language::Java).await,
         [json; 3],
-        "Apache's would not know the cut code"
+        "Apache's broker would not recognise the truncated code"
     );
 }
 
 #[tokio::test]
-async fn a_cut_connection_fails_what_waits_and_is_made_again() {
+async fn a_broken_connection_fails_pending_requests_and_reconnects() {
     let broker = FakeBroker::start(|command, reply: &Reply| match command.body.as_ref() {
         b"wait" => {}
         b"cut" => reply.send(Out::Close).expect("open"),
@@ -239,7 +239,7 @@ async fn requests_from_a_broker_are_answered() {
     assert_eq!(ask(&transport, &broker, "y").await, Ok("y".into()));
     until(|| broker.seen().len() == 4).await;
     let answers: Vec<_> = broker.seen().into_iter().filter(Command::is_response).collect();
-    assert_eq!(answers.len(), 2, "one per question, none for what wants no answer");
+    assert_eq!(answers.len(), 2, "one response per request, none for one-way requests");
     for answer in answers {
         assert_eq!((answer.opaque, answer.code), (77, response::REQUEST_CODE_NOT_SUPPORTED));
     }
@@ -256,7 +256,7 @@ async fn oneway_requests_are_marked_and_not_waited_for() {
 }
 
 #[tokio::test]
-async fn requests_in_flight_are_bounded_and_places_become_free() {
+async fn requests_in_flight_are_bounded_and_slots_are_freed() {
     let broker = FakeBroker::start(|command, reply: &Reply| {
         if command.body != "wait" {
             reply.send(echo(&command)).expect("open");
@@ -271,7 +271,7 @@ async fn requests_in_flight_are_bounded_and_places_become_free() {
             ask(&transport, &broker, "third").await
         };
         tokio::select! {
-            _ = waiting => panic!("they wait for ever"),
+            _ = waiting => panic!("the requests are still pending"),
             third = third => assert_eq!(third, Err(TransportError::Overloaded)),
         }
     }
@@ -330,7 +330,7 @@ async fn an_unreachable_broker_is_found_again() {
         }
     })
     .await
-    .expect("it is tried again");
+    .expect("the transport reconnects");
     let nowhere = transport.call("no-such-host.invalid:1", request("x"), LONG).await;
     assert!(matches!(nowhere, Err(TransportError::Unreachable(_))), "{nowhere:?}");
 }
@@ -346,7 +346,7 @@ async fn dropping_the_transport_closes_its_connections() {
     let mut rest = Vec::new();
     let read = tokio::io::AsyncReadExt::read_to_end(&mut socket, &mut rest);
     timeout(LONG, read).await.expect("it ends").expect("in order");
-    assert!(!rest.is_empty(), "what was handed over before is still sent");
+    assert!(!rest.is_empty(), "queued requests are still sent");
 }
 
 /// A broker behind a relay that can silently swallow a connection's traffic.
@@ -391,20 +391,23 @@ async fn wait(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_that_leads_nowhere_is_replaced_though_a_poll_waits() {
+async fn a_dead_connection_is_replaced_while_a_poll_waits() {
     let relay = Relay::default();
     let (broker, transport) = (relay.start().await, transport());
     assert_eq!(ask(&transport, &broker, "x").await, Ok("x".into()));
     relay.lose();
     let (waited, took) = wait(&transport, &broker).await;
-    assert!(matches!(waited, Err(TransportError::Silent(_))), "it may have acted: {waited:?}");
+    assert!(
+        matches!(waited, Err(TransportError::Silent(_))),
+        "the broker may have acted: {waited:?}"
+    );
     assert!(took < Duration::from_secs(9), "{took:?}");
     assert_eq!(ask(&transport, &broker, "y").await, Ok("y".into()));
     assert_eq!(broker.connections(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn it_is_replaced_though_nobody_waits_for_long() {
+async fn a_dead_connection_is_replaced_even_if_all_waits_are_short() {
     let relay = Relay::default();
     let (broker, transport) = (relay.start().await, transport());
     assert_eq!(ask(&transport, &broker, "x").await, Ok("x".into()));
@@ -441,7 +444,7 @@ async fn a_broker_that_answers_anything_keeps_its_connection() {
 
 /// The kernel still accepts connections for a stalled process.
 #[tokio::test(start_paused = true)]
-async fn a_broker_that_takes_connections_and_answers_nothing_gets_no_requests() {
+async fn a_broker_that_accepts_connections_but_never_responds_gets_no_requests() {
     let relay = Relay::default();
     let (broker, transport) = (relay.start().await, transport());
     relay.all.store(true, Ordering::SeqCst);

@@ -98,7 +98,7 @@ async fn many_messages_are_one_batch_in_one_queue() {
 }
 
 #[tokio::test]
-async fn queues_take_turns_but_a_message_group_keeps_its_queue() {
+async fn sends_rotate_but_a_message_group_keeps_its_queue() {
     let transport = two_brokers(|_, _| Ok(sent(1)));
     let setup = service(transport.clone(), |_| {});
     for _ in 0..16 {
@@ -154,7 +154,7 @@ async fn stored_messages_have_a_status_and_refusals_an_error() {
 }
 
 #[tokio::test]
-async fn settings_are_asked_once_and_remembered() {
+async fn settings_are_fetched_once_and_cached() {
     let transport = two_brokers(|_, command| {
         match (command.code, command.ext.get("topic"), command.ext.get("group")) {
             (request::GET_TOPIC_CONFIG, Some("T"), _) => {
@@ -250,7 +250,7 @@ async fn every_broker_gets_liveness_reports_and_the_shortest_timeout_applies() {
     };
     let heard = voucher.vouch(words.clone()).await;
     assert_eq!(heard.elsewhere, ["moved".to_owned()].into());
-    assert!(heard.silent.is_empty(), "who does not watch clients has said so");
+    assert!(heard.silent.is_empty(), "a broker that does not watch clients reports that");
     assert_eq!(heard.gone_after_ms, Some(6_000));
     let asked = transport.asked(own::VOUCH_FOR_CLIENTS);
     assert_eq!(asked.len(), 4, "two lists to each of two brokers");
@@ -370,7 +370,7 @@ async fn a_silent_route_source_does_not_block_liveness_reports() {
 }
 
 #[tokio::test]
-async fn a_broker_in_this_process_is_asked_by_a_call() {
+async fn an_in_process_broker_is_called_directly() {
     let seen: Arc<Mutex<Vec<i32>>> = Arc::default();
     let log = Arc::clone(&seen);
     let local = LocalTransport::new(move |command| {

@@ -77,7 +77,7 @@ async fn entries_of_an_ack_are_judged_one_by_one_and_in_order() {
     for _ in 0..2 {
         left += a.receive(request.clone()).await.messages.len();
     }
-    assert_eq!(left, 2, "only what was not acknowledged comes back");
+    assert_eq!(left, 2, "only unacknowledged messages are redelivered");
 }
 
 /// A handle is enough.
@@ -110,7 +110,7 @@ async fn a_broker_that_is_busy_makes_an_ack_retryable() {
     }
     assert_eq!(code(peer.ack(&handles).await.status), Code::Ok);
     assert_eq!(world.receipts.stats().held, 0);
-    assert_eq!(code(peer.ack(&handles).await.status), Code::Ok, "again is harmless");
+    assert_eq!(code(peer.ack(&handles).await.status), Code::Ok, "a repeated ack is harmless");
 }
 
 /// Both handles name the same lease.
@@ -174,7 +174,7 @@ async fn a_change_under_load_keeps_the_clients_handle() {
 }
 
 #[tokio::test]
-async fn a_forwarded_message_is_dead_once() {
+async fn a_forwarded_message_is_dead_lettered_once() {
     let world = World::new().await;
     let mut peer = world.client("c", push()).await;
     peer.send(messages(1)).await;

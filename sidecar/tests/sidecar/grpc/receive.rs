@@ -81,7 +81,7 @@ async fn with_renewal_switched_off_the_lease_is_the_groups() {
 
 /// An invalid request leases no message.
 #[tokio::test]
-async fn a_bad_duration_takes_no_message() {
+async fn an_invalid_duration_leases_no_message() {
     let world = World::new().await;
     let mut peer = world.client("c", simple()).await;
     peer.send(messages(1)).await;
@@ -95,7 +95,7 @@ async fn a_bad_duration_takes_no_message() {
 
 /// A client without settings is rejected, and no message is leased.
 #[tokio::test]
-async fn a_client_without_settings_takes_no_message() {
+async fn a_client_without_settings_leases_no_message() {
     let world = World::new().await;
     let mut stranger = world.peer("stranger").await;
     stranger.send(messages(1)).await;
@@ -109,7 +109,7 @@ async fn a_client_without_settings_takes_no_message() {
 }
 
 #[tokio::test]
-async fn how_a_brokers_answer_to_a_pop_reaches_the_client() {
+async fn pop_responses_map_to_client_codes() {
     let world = World::new().await;
     let mut peer = world.client("c", simple()).await;
     for (answer, wanted) in [
@@ -185,7 +185,9 @@ async fn a_message_tried_too_often_is_dead_lettered() {
     }
     assert_eq!(peer.receive(receive()).await.code(), Code::MessageNotFound);
     world
-        .until("it is in the dead-letter topic", || world.brokers.stored("%DLQ%g").len() == 1)
+        .until("the message is in the dead-letter topic", || {
+            world.brokers.stored("%DLQ%g").len() == 1
+        })
         .await;
     assert_eq!(world.brokers.stored("%DLQ%g")[0].body, "body of M0");
 }
@@ -227,7 +229,7 @@ async fn all_topics_that_a_client_subscribes_to_are_reported_to_the_broker() {
 }
 
 #[tokio::test]
-async fn the_broker_that_is_asked_for_is_asked() {
+async fn the_pop_goes_to_the_requested_broker() {
     let world = World::new().await;
     world.brokers.topic("two", "NORMAL", 2);
     let mut peer = world.client("c", simple()).await;
@@ -264,7 +266,7 @@ async fn messages_popped_for_a_client_that_went_away_are_released() {
         world.until("the server notices", || world.metric("waybill_receives_waiting") == 0.0).await;
         other.send(messages(1)).await;
         world
-            .until("it is given back", || {
+            .until("the lease is released", || {
                 !world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).is_empty()
             })
             .await;
@@ -274,7 +276,7 @@ async fn messages_popped_for_a_client_that_went_away_are_released() {
                 .header()
                 .expect("a change header");
         assert!(change.invisible_time <= 1_000, "{}", change.invisible_time);
-        assert_eq!(change.suspend, Some(true), "nobody has tried it");
+        assert_eq!(change.suspend, Some(true), "the delivery is not counted");
         world.clock.advance(1_001);
         let received = other.receive(receive()).await;
         let attempt = received.messages[0].system_properties.as_ref().map(|s| s.delivery_attempt());
@@ -306,7 +308,7 @@ async fn messages_of_an_answer_that_is_not_read_are_released() {
         world.until("the messages are leased", || world.brokers.leased("g") == 16).await;
         drop(stream);
         let given_back = || world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).len() == 16;
-        world.until("all are given back", given_back).await;
+        world.until("all leases are released", given_back).await;
         world.until("nothing is kept", || world.receipts.stats().held == 0).await;
         world.clock.advance(1_001);
         assert_eq!(peer.receive(receive()).await.messages.len(), 16);
@@ -351,7 +353,7 @@ async fn a_waiting_poll_ends_when_the_lease_mode_changes() {
         ..group("g")
     });
     let ended =
-        tokio::time::timeout(PATIENCE, waiting).await.expect("long before its time is over");
+        tokio::time::timeout(PATIENCE, waiting).await.expect("long before the poll's timeout");
     let (code, mut peer) = ended.expect("a receive");
     assert_eq!(code, Code::MessageNotFound);
     world.brokers.hold_polls(false);
