@@ -32,6 +32,7 @@ mod isolation;
 mod order;
 mod pop;
 mod pull;
+mod pull_state;
 mod queue;
 mod types;
 mod views;

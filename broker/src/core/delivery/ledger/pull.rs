@@ -9,13 +9,12 @@
 //! - Clients repeat old commits on a timer, so only a reset or a seek moves the position back.
 
 use super::Ledger;
+use super::pull_state::STALE_MS;
 use super::queue::Queue;
 use super::types::{LedgerChange, Progress, Source, Verdict};
 
 /// Time for which a pull or commit keeps its claim. Clients commit every five seconds.
 pub const CLAIM_MS: i64 = 30_000;
-/// Time for which a silent pull consumer may still be working at offsets from before a reset.
-const STALE_MS: i64 = 120_000;
 
 /// A request for the messages of one queue, from an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,44 +45,6 @@ pub enum PullOutcome {
     },
     /// The requested offset is invalid. The consumer must start again at this one.
     Moved(u64),
-}
-
-/// The activity of pull consumers in one queue.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct PullState {
-    /// Pops avoid the queue until this time.
-    pub(super) claimed_until_ms: i64,
-    /// A pull consumer may be working in the queue until this time.
-    active_until_ms: i64,
-    /// One past the highest offset that a pull has passed.
-    reached: u64,
-    /// The `next` of the latest pull.
-    cursor: Option<u64>,
-    /// The position reported to a starting consumer since the latest pull.
-    start: Option<u64>,
-    /// After a seek, messages below this offset are delivered although they are done.
-    replay_end: u64,
-    /// The target of a reset at which no pull has arrived yet.
-    pending_reset: Option<u64>,
-    /// Until this time, a commit beyond `reached` dates from before a reset.
-    fenced_until_ms: i64,
-}
-
-impl PullState {
-    /// Returns the state after a reset, which an active consumer must learn of before it commits.
-    pub(super) fn after_reset(&self, now_ms: i64, offset: u64) -> Self {
-        if self.active_until_ms <= now_ms {
-            return Self::default();
-        }
-        Self {
-            active_until_ms: self.active_until_ms,
-            reached: offset,
-            cursor: Some(offset),
-            pending_reset: Some(offset),
-            fenced_until_ms: now_ms + STALE_MS,
-            ..Self::default()
-        }
-    }
 }
 
 impl Ledger {

@@ -5,7 +5,7 @@ use std::ops::{Bound, Range};
 
 use super::census::CachedCensus;
 use super::order::Order;
-use super::pull::PullState;
+use super::pull_state::PullState;
 use super::types::{Lease, Progress};
 
 #[derive(Clone, Debug)]
