@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -76,7 +77,16 @@ impl Broker {
     }
 
     /// Serves the remoting port until `stop`, then drains requests and closes the store.
-    pub async fn serve(self: &Arc<Self>, listener: TcpListener, stop: CancellationToken) {
+    pub fn serve(
+        self: &Arc<Self>,
+        listener: TcpListener,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        // Boxed for the reason given at `handle_boxed`.
+        Box::pin(Arc::clone(self).serve_until(listener, stop))
+    }
+
+    async fn serve_until(self: Arc<Self>, listener: TcpListener, stop: CancellationToken) {
         if let Ok(address) = listener.local_addr() {
             self.set_port(address.port());
             info!(
@@ -86,8 +96,8 @@ impl Broker {
                 "broker listens"
             );
         }
-        let housekeeping = tokio::spawn(Arc::clone(self).run_housekeeping());
-        let sampling = tokio::spawn(Arc::clone(self).run_sampling());
+        let housekeeping = tokio::spawn(Arc::clone(&self).run_housekeeping());
+        let sampling = tokio::spawn(Arc::clone(&self).run_sampling());
         if let Some(tls) = self.tls().cloned() {
             tokio::spawn(tls.watch(CERTIFICATE_INTERVAL, stop.clone()));
         }
@@ -98,7 +108,7 @@ impl Broker {
         let accepting = CancellationToken::new();
         let grace = Duration::from_secs(self.config().shutdown_grace_seconds);
         let serving =
-            tokio::spawn(server::serve(Arc::clone(self), listener, accepting.clone(), grace));
+            tokio::spawn(server::serve(Arc::clone(&self), listener, accepting.clone(), grace));
         stop.cancelled().await;
         // End long polls first, so that only short requests remain to drain.
         self.stopping().cancel();
@@ -116,14 +126,16 @@ impl Broker {
     ///
     /// This covers delayed messages, dead letters, retention and health checks. [`Broker::serve`]
     /// starts it; callers that use only [`Broker::handle`] must run it themselves.
-    pub async fn run_housekeeping(self: Arc<Self>) {
-        tokio::join!(
-            self.deliver_delayed(),
-            self.end_last_attempts(),
-            self.run_retention(),
-            self.watch_retry_topics(),
-            self.check_health()
-        );
+    pub fn run_housekeeping(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            tokio::join!(
+                self.deliver_delayed(),
+                self.end_last_attempts(),
+                self.run_retention(),
+                self.watch_retry_topics(),
+                self.check_health()
+            );
+        })
     }
 
     async fn run_sampling(self: Arc<Self>) {

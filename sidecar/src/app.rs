@@ -2,6 +2,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use tokio::{
@@ -230,7 +231,12 @@ impl App {
     /// drains within `grpcShutdownTimeSeconds`: it stops delivering, accepts acks until clients
     /// have no leases left, finishes the open calls and applies `shutdownPolicy` to the remaining
     /// leases.
-    pub async fn run(self, stop: CancellationToken) -> ShutdownOutcome {
+    pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ShutdownOutcome> {
+        // Unboxed, the whole gRPC server would be compiled again in each crate that runs it.
+        Box::pin(self.serve_until(stop))
+    }
+
+    async fn serve_until(self, stop: CancellationToken) -> ShutdownOutcome {
         let admin = self.admin();
         let Self { config, started_with, listeners, receipts, served, readiness, .. } = self;
         let (calls_stop, rest_stop) = (self.calls_stop, self.rest_stop);

@@ -394,6 +394,6 @@ fn make_group(name: &str, attempts: i32, in_order: bool) -> Command {
 /// Injects a known bug: groups lose their ordered setting in a restart.
 async fn forget_order(broker: Arc<Broker>, attempts: i32) {
     for group in GROUPS {
-        broker.handle(&Peer::local(), make_group(group, attempts, false)).await;
+        broker.handle_boxed(&Peer::local(), make_group(group, attempts, false)).await;
     }
 }

@@ -1,7 +1,5 @@
 //! Access control at the remoting port.
 
-use std::pin::pin;
-
 use waybill_net::remoting::client::is_probe;
 use waybill_ops::access::AccessError;
 use waybill_ops::access::remoting::{Port, RequestError};
@@ -22,11 +20,11 @@ pub(super) async fn handle(broker: &Broker, peer: &Peer, mut request: Command) -
         Err(error) => return Some(error.to_response().reply_to(&request)),
     };
     if !plan.is_poll {
-        return broker.handle(peer, request).await;
+        return broker.handle_boxed(peer, request).await;
     }
     // Dropping a poll could strand its leases, so it ends as if the connection had closed.
     let peer = Peer { closed: peer.closed.child_token(), ..peer.clone() };
-    let mut poll = pin!(broker.handle(&peer, request));
+    let mut poll = broker.handle_boxed(&peer, request);
     tokio::select! {
         biased;
         answer = &mut poll => return answer,

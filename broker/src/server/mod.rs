@@ -32,6 +32,7 @@ mod transaction;
 pub(crate) use listener::serve;
 pub use waybill_net::remoting::server::{Channel, Peer};
 
+use futures::future::BoxFuture;
 use waybill_protocol::remoting::codes::{canonical, own, request, response};
 use waybill_protocol::remoting::{BodyError, Command, Header, HeaderError, JsonBody, Language};
 
@@ -60,6 +61,18 @@ impl Broker {
         let oneway = request.is_oneway();
         let answer = dispatch(self, peer, &request).await;
         (!oneway).then_some(answer)
+    }
+
+    /// Like [`Broker::handle`], for other crates.
+    ///
+    /// Each module that awaits an unboxed future compiles all of its code again, which takes
+    /// minutes for the handlers.
+    pub fn handle_boxed<'a>(
+        &'a self,
+        peer: &'a Peer,
+        request: Command,
+    ) -> BoxFuture<'a, Option<Command>> {
+        Box::pin(self.handle(peer, request))
     }
 }
 

@@ -150,29 +150,29 @@ impl BugInjector {
         peer: &Peer,
         command: Command,
     ) -> Option<Command> {
-        let Some(bug) = self.bug else { return broker.handle(peer, command).await };
+        let Some(bug) = self.bug else { return broker.handle_boxed(peer, command).await };
         let command = broken_promises::alter_request(bug, now, command).await;
         match (bug, command.code) {
-            (Bug::SuccessorJoinsRetry, request::POP_MESSAGE) => {
-                Some(broken_promises::add_successor(broker, broker.handle(peer, command).await?))
-            }
+            (Bug::SuccessorJoinsRetry, request::POP_MESSAGE) => Some(
+                broken_promises::add_successor(broker, broker.handle_boxed(peer, command).await?),
+            ),
             (Bug::AckBuffered, request::ACK_MESSAGE | request::BATCH_ACK_MESSAGE) => {
                 let Some(early) = early_ack(&command) else {
-                    return broker.handle(peer, command).await;
+                    return broker.handle_boxed(peer, command).await;
                 };
                 self.later(broker, peer, command);
                 Some(early)
             }
             (Bug::RenewalBuffered, request::CHANGE_MESSAGE_INVISIBLETIME) => {
                 let Some(early) = self.early_change(now, &command) else {
-                    return broker.handle(peer, command).await;
+                    return broker.handle_boxed(peer, command).await;
                 };
                 self.later(broker, peer, command);
                 Some(early)
             }
             (Bug::OldHandleAcksNewDelivery, request::ACK_MESSAGE) => {
                 let command = self.with_newest_handle(command);
-                broker.handle(peer, command).await
+                broker.handle_boxed(peer, command).await
             }
             (Bug::RenewalBringsLeaseBack, request::ACK_MESSAGE)
                 if self.meets_change(&command, now) =>
@@ -183,12 +183,12 @@ impl BugInjector {
                 if let Some(again) = self.take_latest(&command) {
                     return Some(again);
                 }
-                let answer = broker.handle(peer, command.clone()).await?;
+                let answer = broker.handle_boxed(peer, command.clone()).await?;
                 self.note(&command, &answer, now);
                 Some(answer)
             }
             _ => {
-                let answer = broker.handle(peer, command.clone()).await?;
+                let answer = broker.handle_boxed(peer, command.clone()).await?;
                 let before = self.newest_of(&command);
                 let answer = self.tamper(bug, &command, answer);
                 self.note(&command, &answer, now);
@@ -197,7 +197,7 @@ impl BugInjector {
                     && self.state.lock().newest.get(&key) == Some(&before)
                     && let Some(ack) = ack_of(&command)
                 {
-                    broker.handle(peer, ack).await;
+                    broker.handle_boxed(peer, ack).await;
                 }
                 Some(answer)
             }
@@ -210,7 +210,7 @@ impl BugInjector {
         tokio::spawn(async move {
             tokio::time::sleep(std::time::Duration::from_millis(BUFFERED_MS)).await;
             if let Some(broker) = broker.upgrade() {
-                broker.handle(&peer, command).await;
+                broker.handle_boxed(&peer, command).await;
             }
         });
     }

@@ -442,7 +442,7 @@ fn local(broker: Arc<Broker>) -> LocalTransport {
         async move {
             // The response to a one-way request is never read.
             broker
-                .handle(&peer, request)
+                .handle_boxed(&peer, request)
                 .await
                 .unwrap_or_else(|| Command::response(response::SUCCESS, ""))
         }

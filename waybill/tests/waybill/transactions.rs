@@ -72,7 +72,7 @@ impl Sidecar {
             let (broker, peer) = (Arc::clone(&broker), peer.clone());
             async move {
                 broker
-                    .handle(&peer, request)
+                    .handle_boxed(&peer, request)
                     .await
                     .unwrap_or_else(|| Command::response(response::SUCCESS, ""))
             }

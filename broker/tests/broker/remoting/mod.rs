@@ -83,7 +83,8 @@ impl Client {
     }
 
     async fn call(&self, request: Command) -> Command {
-        let call = self.broker.handle(&self.peer, Command { language: Language::Java, ..request });
+        let call =
+            self.broker.handle_boxed(&self.peer, Command { language: Language::Java, ..request });
         tokio::time::timeout(LIMIT, call).await.expect("a response in time").unwrap()
     }
 

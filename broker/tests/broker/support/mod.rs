@@ -116,7 +116,7 @@ impl Rig {
     // Boxed, or every test module would compile its own copy of all request handlers.
     #[inline(never)]
     pub fn call(&self, command: Command) -> futures::future::BoxFuture<'_, Command> {
-        Box::pin(async { self.broker.handle(&self.peer, command).await.expect("an answer") })
+        Box::pin(async { self.broker.handle_boxed(&self.peer, command).await.expect("an answer") })
     }
 
     pub async fn ok(&self, command: Command) -> Command {

@@ -28,7 +28,7 @@ impl Producer {
             groups.iter().map(|group| ProducerData { group_name: (*group).into() }).collect();
         let beat = HeartbeatData { client_id: id.into(), producer_data_set, ..Default::default() };
         let beat = Command::request(request::HEART_BEAT).with_body(beat.to_json());
-        let answer = rig.broker.handle(&Peer::local_with(channel), beat).await.unwrap();
+        let answer = rig.broker.handle_boxed(&Peer::local_with(channel), beat).await.unwrap();
         assert_eq!(answer.code, response::SUCCESS);
         Self { asked }
     }

@@ -125,7 +125,7 @@ async fn filled(name: &str, topics: std::ops::Range<u32>) -> BrokerRig {
     };
     let pop = Command::request(request::POP_MESSAGE).with_header(&header);
     for command in topics.map(create).chain([send, pop.clone(), pop]) {
-        let answer = rig.broker.handle(&Peer::local(), command).await.unwrap();
+        let answer = rig.broker.handle_boxed(&Peer::local(), command).await.unwrap();
         assert_eq!(answer.code, 0, "{answer:?}");
     }
     rig

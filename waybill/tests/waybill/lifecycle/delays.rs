@@ -34,7 +34,7 @@ async fn setup() -> Setup {
             ..CreateTopicRequestHeader::new(topic, 4)
         };
         let command = Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header);
-        let answer = broker.broker.handle(&Peer::local(), command).await.expect("an answer");
+        let answer = broker.broker.handle_boxed(&Peer::local(), command).await.expect("an answer");
         assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
     }
     let sidecar = broker.sidecar("delays", "").await;

@@ -35,7 +35,7 @@ impl BrokerRig {
         change(&mut config);
         let command =
             Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP).with_json(&config);
-        let answer = self.broker.handle(&Peer::local(), command).await.expect("an answer");
+        let answer = self.broker.handle_boxed(&Peer::local(), command).await.expect("an answer");
         assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
     }
 
@@ -43,7 +43,7 @@ impl BrokerRig {
     pub(crate) async fn leases(&self, group: &str) -> Vec<Value> {
         let mut command = Command::request(own::LIST_LEASES);
         command.ext.set("consumerGroup", group);
-        let answer = self.broker.handle(&Peer::local(), command).await.expect("an answer");
+        let answer = self.broker.handle_boxed(&Peer::local(), command).await.expect("an answer");
         let listed: Value = serde_json::from_slice(&answer.body).expect("JSON");
         listed["leases"].as_array().expect("a list").clone()
     }
