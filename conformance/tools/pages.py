@@ -14,6 +14,27 @@ FULL = EMPTY | {"stored": 10, "listed": 10, "lag": 10, "producers": 1}
 FULL |= {"online:live": 1, "online:grpc": 1, "CONSUMED": 2, "NOT_CONSUME_YET": 2}
 FULL |= {"TOPIC_PUT_NUMS": 10, "BROKER_PUT_NUMS": 10, "GROUP_GET_NUMS": 11, "BROKER_GET_NUMS": 11}
 FULL |= {"TOPIC_PUT_SIZE": True, "GROUP_GET_SIZE": True}
+USER_ROW = "shopfront null Super enable"
+ACL_ROW = "User:shopfront Custom Topic:orders [Sub] null Allow"
+
+
+def users(agent: rig.Agent, folder: pathlib.Path) -> Iterator[str]:
+    """Yields one line per read of the dashboard's ACL page, made by mqadmin 5."""
+    # The agent signs with these keys.
+    user = {"accessKey": "shopfront", "secretKey": "00420815", "superUser": True}
+    user["permissions"] = [{"topic": "orders", "actions": ["SUB"]}]
+    file = folder / "listed-users.yaml"
+    file.write_text(json.dumps({"users": [user]}))
+    with rig.waybill(folder / "users", authenticationEnabled="true", usersFilePath=file) as server:
+        for command, row in [
+            ("listUser", USER_ROW),
+            ("getUser -u shopfront", USER_ROW),
+            ("listAcl", ACL_ROW),
+            ("getAcl -s User:shopfront", ACL_ROW),
+        ]:
+            output = agent.call("mqadmin", server, *command.split(), "-b", server.broker)
+            name = f"{agent.version} {command}"
+            yield f"ok {name}" if row in " ".join(output.split()) else f"FAILED {name}: {output}"
 
 
 def run(agent: rig.Agent, folder: pathlib.Path) -> Iterator[str]:

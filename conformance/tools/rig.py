@@ -115,14 +115,16 @@ def agent(version: str, folder: pathlib.Path) -> Iterator[Agent]:
 
 
 @contextlib.contextmanager
-def waybill(folder: pathlib.Path, sidecar: dict[str, object] | None = None) -> Iterator[Server]:
-    """Runs a broker and, with settings for it, a sidecar."""
+def waybill(
+    folder: pathlib.Path, sidecar: dict[str, object] | None = None, **more: object
+) -> Iterator[Server]:
+    """Runs a broker with `more` settings and, with settings for it, a sidecar."""
     folder.mkdir()
     broker = f"127.0.0.1:{free_ports()['broker']}"
     endpoint, *admins = (f"127.0.0.1:{port}" for port in servers.free_ports(3))
     settings = {"storePathRootDir": folder / "data", "diskMaxUsedSpaceRatio": 100}
     settings |= {"vipChannelEnabled": "true", "traceTopicEnable": "true"}
-    programs = [("waybill-broker", broker, settings)]
+    programs = [("waybill-broker", broker, settings | more)]
     if sidecar is not None:
         sidecar = sidecar | {"namesrvAddr": broker} | servers.PATIENT
         programs.append(("waybill-sidecar", endpoint, sidecar))

@@ -28,6 +28,7 @@ mod stats;
 mod tools;
 mod topics;
 mod transaction;
+mod users;
 
 pub(crate) use listener::serve;
 pub use waybill_net::remoting::server::{Channel, Peer};

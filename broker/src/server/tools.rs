@@ -5,7 +5,7 @@ use waybill_protocol::remoting::codes::{canonical, request};
 
 use super::{
     HandlerResult, broker_config, connections, counts, groups, is_from_rocketmq, key_values, query,
-    route, runtime_info, stats, topics,
+    route, runtime_info, stats, topics, users,
 };
 use crate::error::BrokerError;
 use crate::{Broker, limits};
@@ -71,6 +71,10 @@ async fn handle(broker: &Broker, command: &Command) -> HandlerResult {
         request::GET_KV_CONFIG => key_values::get(broker, command),
         request::DELETE_KV_CONFIG => key_values::delete(broker, command).await,
         request::GET_KVLIST_BY_NAMESPACE => key_values::list(broker, command),
+        request::AUTH_GET_USER => users::get(broker, command),
+        request::AUTH_LIST_USER => users::list(broker, command),
+        request::AUTH_GET_ACL => users::get_acl(broker, command),
+        request::AUTH_LIST_ACL => users::list_acls(broker, command),
         code => Err(BrokerError::NotSupported(format!(
             " request type {code} not supported by Waybill: {}",
             advice(code)
@@ -82,7 +86,7 @@ async fn handle(broker: &Broker, command: &Command) -> HandlerResult {
 fn advice(code: i32) -> &'static str {
     match code {
         // Only 4.x has the codes 50 to 54, which edit plain_acl.yml.
-        50..=54 | request::AUTH_CREATE_USER..=request::AUTH_LIST_ACL => {
+        50..=54 | request::AUTH_CREATE_USER..=request::AUTH_DELETE_ACL => {
             "users and permissions come from usersFilePath, or from User resources on Kubernetes"
         }
         request::CLEAN_EXPIRED_CONSUMEQUEUE

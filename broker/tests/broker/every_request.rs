@@ -18,7 +18,7 @@ use waybill_protocol::remoting::{
 };
 
 /// The number of supported requests.
-const ROWS: u32 = 79;
+const ROWS: u32 = 83;
 
 /// Every request added to `dispatch` needs a case here.
 #[tokio::test]

@@ -76,7 +76,8 @@ impl Access {
     }
 
     /// Returns the users, if authentication is on.
-    pub(super) fn users(&self) -> Option<Arc<Users>> {
+    #[must_use]
+    pub fn users(&self) -> Option<Arc<Users>> {
         self.users.as_ref().map(|users| users.get())
     }
 

@@ -15,16 +15,18 @@ use super::signature::{ACCESS_KEY_BYTES, CallSignature};
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct User {
-    access_key: String,
+    /// The name of the user.
+    pub access_key: String,
     pub(super) secret_key: SecretKey,
     /// A super user may do everything.
     #[serde(default)]
-    pub(super) super_user: bool,
+    pub super_user: bool,
     /// A disabled user cannot authenticate.
     #[serde(default = "enabled")]
-    pub(super) enabled: bool,
+    pub enabled: bool,
+    /// The permissions, which do not limit a super user.
     #[serde(default)]
-    pub(super) permissions: Vec<Permission>,
+    pub permissions: Vec<Permission>,
 }
 
 fn enabled() -> bool {
@@ -67,6 +69,12 @@ impl Users {
     #[must_use]
     pub fn count(&self) -> usize {
         self.users.len()
+    }
+
+    /// Returns the users in the order of the file.
+    #[must_use]
+    pub fn all(&self) -> &[User] {
+        &self.users
     }
 
     /// Looks up a user without authenticating the caller.

@@ -87,9 +87,59 @@ pub(super) async fn case(rig: &Rig, code: i32) -> bool {
                 assert_eq!(found.iter().flatten().count(), topics);
             }
         }
+        request::AUTH_GET_USER => shows_users(&rig_with_users()).await,
+        request::AUTH_GET_ACL => shows_permissions(&rig_with_users()).await,
+        request::AUTH_LIST_USER | request::AUTH_LIST_ACL => {
+            assert_eq!(text(rig, code, &[]).await, "[]", "authentication is off");
+        }
         _ => return false,
     }
     true
+}
+
+/// Requests to it need no signature, because only the listener checks them.
+fn rig_with_users() -> Rig {
+    let users = json!({"users": [
+        {"accessKey": "root", "secretKey": "secret", "superUser": true, "enabled": false},
+        {"accessKey": "shop", "secretKey": "secret", "permissions": [
+            {"topic": "orders*", "actions": ["PUB", "SUB"]},
+            {"group": "audit", "decision": "DENY"},
+        ]},
+    ]});
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("users.yaml");
+    std::fs::write(&file, users.to_string()).unwrap();
+    Rig::with(|config| {
+        config.authentication_enabled = true;
+        config.users_file_path = file.display().to_string();
+    })
+}
+
+async fn shows_users(rig: &Rig) {
+    let (one, all) = (request::AUTH_GET_USER, request::AUTH_LIST_USER);
+    let root = json!({"username": "root", "userType": "Super", "userStatus": "disable"});
+    let shop = json!({"username": "shop", "userType": "Normal", "userStatus": "enable"});
+    assert_eq!(get(rig, all, &[]).await, json!([root, shop]));
+    assert_eq!(get(rig, all, &[("filter", "ho")]).await, json!([shop]));
+    assert_eq!(get(rig, one, &[("username", "shop")]).await, shop);
+    assert_eq!(text(rig, one, &[("username", "ho")]).await, "");
+}
+
+async fn shows_permissions(rig: &Rig) {
+    let (one, all) = (request::AUTH_GET_ACL, request::AUTH_LIST_ACL);
+    let topic =
+        json!({"resource": "Topic:orders*", "actions": ["Pub", "Sub"], "decision": "Allow"});
+    let group = json!({"resource": "Group:audit", "actions": ["Sub"], "decision": "Deny"});
+    let policy = json!({"policyType": "Custom", "entries": [topic, group]});
+    let shop = json!({"subject": "User:shop", "policies": [policy]});
+    assert_eq!(get(rig, all, &[]).await, json!([shop]));
+    assert_eq!(text(rig, all, &[("subjectFilter", "User:r")]).await, "[]");
+    let found = get(rig, all, &[("subjectFilter", "User:s"), ("resourceFilter", "Group:")]).await;
+    assert_eq!(found[0]["policies"][0]["entries"], json!([group]));
+    assert_eq!(get(rig, one, &[("subject", "User:shop")]).await, shop);
+    assert_eq!(text(rig, one, &[("subject", "User:root")]).await, "");
+    let mistyped = rig.call(from_tool(one, &[("subject", "shop")])).await;
+    assert_eq!(mistyped.code, response::INVALID_PARAMETER);
 }
 
 #[tokio::test]
