@@ -1,17 +1,21 @@
 """Connections that die without notice, and a topic on several brokers."""
 
 import signal
+import socket
+import struct
 import time
 from collections.abc import Callable
 from pathlib import Path
 
 from forwarder import Forwarder
-from house import BRISK, PATIENCE_S, Client, House, address, clients, expect, wait_for
+from house import BRISK, PATIENCE_S, Client, Failed, House, address, clients, expect, wait_for
 from rows import ON, Held, Seen, late_s, row, switch
 from steps import Scene, encode
 
 # Sends work within this time once the broker is reachable again.
 BACK_WITHIN_S = 15
+# Frame types, flags and an error code of HTTP/2.
+HEADERS, RST_STREAM, SETTINGS, GOAWAY, END_STREAM_AND_HEADERS, CANCEL = 1, 3, 4, 7, 5, 8
 
 
 def can_send(client: Client, topic: str) -> bool:
@@ -75,6 +79,43 @@ def frozen_broker(folder: Path, kind: str, mode: str) -> Seen:
         house.broker.server.process.send_signal(signal.SIGCONT)
 
     return hold_through(folder, kind, freeze)
+
+
+def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
+    return len(payload).to_bytes(3, "big") + struct.pack(">BBI", kind, flags, stream) + payload
+
+
+@row("100 calls are cancelled while the sidecar is frozen", ("raw",), 5, (ON,))
+def frozen_sidecar(folder: Path, kind: str, mode: str) -> Seen:
+    """Uses bare frames, because a client would reconnect and hide the loss of its connection."""
+    # POST, http and /, as indexes of HPACK's static table.
+    request, last = bytes([0x83, 0x86, 0x84]), 201
+    with House(folder) as house:
+        sidecar = house.sidecar("a")
+        host, port = sidecar.endpoint.split(":")
+        link = socket.create_connection((host, port), PATIENCE_S)
+        with link, link.makefile("rb") as wire:
+
+            def read_until(wanted: int, stream: int) -> None:
+                while len(head := wire.read(9)) == 9:
+                    payload = wire.read(int.from_bytes(head[:3], "big"))
+                    expect(head[3] != GOAWAY, f"the sidecar sent GOAWAY: {payload!r}")
+                    if struct.unpack(">3xBxI", head) == (wanted, stream):
+                        return
+                raise Failed("the sidecar closed the connection")
+
+            link.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(SETTINGS, 0, 0))
+            read_until(SETTINGS, 0)
+            cancelled = b"".join(
+                frame(HEADERS, END_STREAM_AND_HEADERS, stream, request)
+                + frame(RST_STREAM, 0, stream, struct.pack(">I", CANCEL))
+                for stream in range(1, last, 2)
+            )
+            sidecar.server.process.send_signal(signal.SIGSTOP)
+            link.sendall(cancelled + frame(HEADERS, END_STREAM_AND_HEADERS, last, request))
+            sidecar.server.process.send_signal(signal.SIGCONT)
+            read_until(HEADERS, last)
+        return Seen()
 
 
 @row("no connection of a busy client is silent for 60 s", (), 90, (ON,), soak=("python", "node"))
