@@ -60,6 +60,12 @@ fn mistake(text: &str) -> String {
 }
 
 #[test]
+fn a_plain_acl_file_is_recognized() {
+    let error = mistake("accounts:\n  - accessKey: shop\n    secretKey: hidden\n");
+    assert!(error.contains("waybill import plain_acl.yml"), "{error}");
+}
+
+#[test]
 fn the_signatures_of_the_published_clients_are_accepted() {
     for (secret_key, date_time, signature) in GOLDEN {
         let users = users(&format!("users: [{{ accessKey: ak, secretKey: {secret_key:?} }}]"));
