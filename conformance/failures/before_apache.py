@@ -12,6 +12,7 @@ sys.path.insert(0, str(SUITE / "apache"))
 import apache  # noqa: E402
 from reported import SIMPLE, client_of, crowd_of, send_all, take_all  # noqa: E402
 from rows import BOTH, OFF, ON, Seen, row, switch  # noqa: E402
+from steps import bodies as bodies_of, encode  # noqa: E402
 
 COUNT = 20
 LEASE_S = {ON: 12, OFF: 60}
@@ -19,14 +20,37 @@ LEASE_S = {ON: 12, OFF: 60}
 REVIVE_S = 15
 
 
+def start_apache(house, folder):
+    a = apache.Apache(dir=folder / "apache", auto_create_group=False, broker_set=apache.PATIENT, detached=False)
+    house.stack.callback(a.stop)
+    a.up(proxy=False)
+    house.announced, house.admin = a.namesrv, remoting.Admin(f"{a.namesrv},{a.broker}")
+
+
+@row("FIFO: unlimited retries, Apache's broker", (), 60, (BOTH,), soak=("java",))
+def unlimited_retries(folder, kind, mode):
+    """With retryMaxTimes -1, a failing message outlasts the default of 17 attempts."""
+    with Processes(folder) as house:
+        start_apache(house, folder)
+        house.admin.create_topic("jobs", "FIFO", 1)
+        house.admin.create_group("workers", orderly=True, retry_max_times=-1, retry_ms=[100])
+        wait_for("the topic has a route", PATIENCE_S, lambda: house.admin.topic_routed("jobs"))
+        client = house.client(kind, house.sidecar("a").endpoint)
+        client.call("producer", name="p", topics=["jobs"])
+        for body in ("first", "next"):
+            client.call("send", name="p", topic="jobs", body=encode(body), message_group="a")
+        client.push("c", "workers", "jobs", fail_attempts=19)
+        wait_for("21 runs", 3 * PATIENCE_S, lambda: len(client.events("c")) > 20, every=0.5)
+        runs = bodies_of(client.events("c"))[:21]
+        expect(runs == ["first"] * 20 + ["next"], f"runs: {runs}")
+        return Seen()
+
+
 @row("both killed, Apache's broker", kinds=("raw",), seconds=130, modes=(BOTH,))
 def both_killed(folder, kind, mode):
     """20 clients and their sidecar die, once with renewal on and once off: back after the short lease or the consume timeout."""
     with Processes(folder) as house:
-        a = apache.Apache(dir=folder / "apache", auto_create_group=False, broker_set=apache.PATIENT, detached=False)
-        house.stack.callback(a.stop)
-        a.up(proxy=False)
-        house.announced, house.admin = a.namesrv, remoting.Admin(f"{a.namesrv},{a.broker}")
+        start_apache(house, folder)
         survivor = house.sidecar("survivor")
         held = {}
         for switched in (OFF, ON):
