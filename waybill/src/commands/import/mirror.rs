@@ -72,7 +72,7 @@ impl<'a> Mirror<'a> {
         )))
     }
 
-    /// Compares the last message that both queues should have.
+    /// Compares the first and the last message that both queues should have.
     async fn is_aligned(&self) -> Result<bool, Failure> {
         let (source, target) = (&self.source.offsets, &self.target.offsets);
         let start = source.start.max(target.start + self.shift);
@@ -86,6 +86,13 @@ impl<'a> Mirror<'a> {
             let id = properties::get(&message.properties, properties::UNIQ_KEY).map(str::to_owned);
             Some((id, message.born_timestamp, message.body))
         };
+        // An extra message between the copies changes the shift, and groups would skip messages.
+        // Retention may drop the first message at any time, so a missing one proves nothing.
+        let original = identify(self.source.read(start, 1).await?);
+        let copy = identify(self.target.read(start - self.shift, 1).await?);
+        if original.is_some() && copy.is_some() && original != copy {
+            return Ok(false);
+        }
         let original = identify(self.source.read(end - 1, 1).await?);
         let copy = identify(self.target.read(end - 1 - self.shift, 1).await?);
         Ok(original.is_some() && original == copy)
