@@ -143,7 +143,12 @@ impl Progress {
 }
 
 /// GET_TOPIC_STATS_INFO.
-pub(super) fn topic_stats(broker: &Broker, command: &Command) -> HandlerResult {
+pub(super) async fn topic_stats(broker: &Broker, command: &Command) -> HandlerResult {
+    // Set by `waybill import`. Other callers get an answer even if the disk hangs.
+    if command.ext.get("waitForWrites").is_some() {
+        let commit = broker.core().store().barrier();
+        commit.await?;
+    }
     let header: TopicRequestHeader = command.header()?;
     let queues = match route::uncreated_topic(broker, command, &header.topic) {
         Some(topic) => (0..topic.read_queue_nums.cast_unsigned()).map(|id| (id, 0, 0, 0)).collect(),

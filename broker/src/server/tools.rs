@@ -54,7 +54,7 @@ async fn handle(broker: &Broker, command: &Command) -> HandlerResult {
         request::GET_ALL_SUBSCRIPTIONGROUP_CONFIG => groups::all(broker, command),
         request::GET_CONSUME_STATS => counts::consume_stats(broker, command).await,
         request::GET_BROKER_CONSUME_STATS => counts::all_consume_stats(broker, command).await,
-        request::GET_TOPIC_STATS_INFO => counts::topic_stats(broker, command),
+        request::GET_TOPIC_STATS_INFO => counts::topic_stats(broker, command).await,
         request::QUERY_TOPIC_CONSUME_BY_WHO => counts::groups_of(broker, command),
         request::QUERY_TOPICS_BY_CONSUMER => counts::topics_of(broker, command),
         request::QUERY_MESSAGE => query::by_key(broker, command).await,

@@ -201,7 +201,9 @@ impl Transfer<'_> {
 
 /// Returns the offsets of each queue of a topic.
 async fn bounds(broker: &Broker, topic: &str) -> Result<BTreeMap<i32, Range<i64>>, Failure> {
-    let rows = table(broker, request::GET_TOPIC_STATS_INFO, &[("topic", topic)]).await?;
+    // The last copy of an interrupted import may still wait for the disk. Apache ignores the field.
+    let fields = [("topic", topic), ("waitForWrites", "true")];
+    let rows = table(broker, request::GET_TOPIC_STATS_INFO, &fields).await?;
     Ok(rows.iter().map(|(queue, row)| (queue.queue_id, row.min_offset..row.max_offset)).collect())
 }
 
