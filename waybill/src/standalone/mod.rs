@@ -423,7 +423,8 @@ fn open(config: BrokerConfig, data_dir: &std::path::Path) -> Result<Arc<Broker>,
 async fn follow_authorization(sidecar: Arc<Live<SidecarConfig>>, broker: Arc<Broker>) {
     let mut generations = sidecar.subscribe();
     while broker.config().authentication_enabled && generations.changed().await.is_ok() {
-        let mut config = (*broker.effective_config()).clone();
+        // The effective configuration would look like a changed file, which ends overrides.
+        let mut config = BrokerConfig::clone(broker.config());
         config.authorization_enabled = sidecar.get().authorization_enabled;
         if let Err(invalid) = broker.reconfigure(&config) {
             tracing::error!(key = invalid.key, "{}", invalid.reason);
