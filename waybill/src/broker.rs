@@ -11,7 +11,7 @@ use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME, JsonBody};
 
 use crate::address;
-use crate::credentials::signed;
+use crate::credentials::{self, signed};
 use crate::failure::{Failure, Protocol};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -138,11 +138,10 @@ impl Broker {
             response::REQUEST_CODE_NOT_SUPPORTED => {
                 failure.hint("a newer broker: this one does not support the request")
             }
-            // Brokers use the same code for a topic that is read-only.
-            response::NO_PERMISSION if remark.contains("access key") || remark.contains("user") => {
-                failure.hint("a super user's keys in WAYBILL_ACCESS_KEY and WAYBILL_SECRET_KEY")
-            }
-            _other => failure,
+            _other => match credentials::advice(failure.message()) {
+                Some(advice) => failure.hint(advice),
+                None => failure,
+            },
         }
     }
 

@@ -12,6 +12,14 @@ use waybill_ops::config::Live;
 pub(crate) const ACCESS_KEY: &str = "WAYBILL_ACCESS_KEY";
 pub(crate) const SECRET_KEY: &str = "WAYBILL_SECRET_KEY";
 
+/// Returns advice if a broker's error is about the caller's credentials.
+pub(crate) fn advice(error: &str) -> Option<&'static str> {
+    let (_, remark) = error.split_once("NO_PERMISSION")?;
+    // Brokers use the same code for a topic that is read-only.
+    (remark.contains("access key") || remark.contains("user"))
+        .then_some("a super user's keys in WAYBILL_ACCESS_KEY and WAYBILL_SECRET_KEY")
+}
+
 /// Makes a transport to brokers sign its requests, if the environment has credentials.
 pub(crate) fn signed(transport: RemoteTransport) -> Arc<dyn Transport> {
     let keys = var(ACCESS_KEY).ok().zip(var(SECRET_KEY).ok());

@@ -65,8 +65,11 @@ fn check_answers(snapshot: &Snapshot) -> Result<(), Failure> {
     }
     let errors: Vec<_> =
         snapshot.brokers.iter().filter_map(|broker| broker.error.as_deref()).collect();
-    Err(Failure::unavailable(errors.join("; "))
-        .hint("--broker with the address of a running broker"))
+    let errors = errors.join("; ");
+    Err(match crate::credentials::advice(&errors) {
+        Some(advice) => Failure::failed(errors).hint(advice),
+        None => Failure::unavailable(errors).hint("--broker with the address of a running broker"),
+    })
 }
 
 fn value(snapshot: &Snapshot, subject: &Subject, metric: Metric) -> Option<f64> {

@@ -63,7 +63,10 @@ pub(super) fn notices(readings: &[Reading], members: &HashMap<String, usize>) ->
         let summary = match sample {
             Ok(sample) => &sample.summary,
             Err(error) => {
-                let reason = format!("Its figures are missing; retrying. Cause: {error}.");
+                let mut reason = format!("Its figures are missing; retrying. Cause: {error}.");
+                if let Some(advice) = crate::credentials::advice(&reason) {
+                    reason = format!("{reason} Start this program with {advice}.");
+                }
                 notices.push(Notice::new(
                     Severity::Critical,
                     format!("Broker {address} does not answer"),

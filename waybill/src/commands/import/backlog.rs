@@ -47,7 +47,10 @@ pub(super) fn left_out(plan: &Plan) -> Option<ImportOutcome> {
 /// Takes the topics and the groups from the broker, unless a file has supplied them.
 pub(super) async fn read_catalog(source: &Broker, found: &mut SourceData) -> Result<(), Failure> {
     // Always requested, so that a wrong address stops the import before anything changes.
-    let topics = source.topics().await.map_err(|error| error.hint("check --from"))?;
+    let topics = source.topics().await.map_err(|error| {
+        let advice = crate::credentials::advice(error.message());
+        error.hint(advice.unwrap_or("check --from"))
+    })?;
     if found.topics.is_empty() {
         found.topics.extend(topics.into_iter().map(|one| (one.topic_name.clone(), one)));
     }
