@@ -114,6 +114,10 @@ impl ImportOutcome {
 
 pub(crate) async fn run(args: Args, format: Format) -> Result<(), Failure> {
     let mut found = source::read(&args.paths)?;
+    if args.from.as_ref() == Some(&args.address.broker) {
+        return Err(Failure::usage("--from and --broker name the same broker")
+            .hint("--broker with the address of the broker to copy to"));
+    }
     let old = args.from.as_deref().map(|address| args.address.broker_at(address));
     if let Some(old) = &old {
         backlog::read_catalog(old, &mut found).await?;
