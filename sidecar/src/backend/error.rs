@@ -133,6 +133,11 @@ fn from_code(code: i32, text: &str, subject: Subject<'_>) -> BackendError {
         response::SYSTEM_BUSY | response::FLOW_CONTROL => BackendError::Busy(remark()),
         response::REQUEST_CODE_NOT_SUPPORTED => BackendError::NotSupported,
         response::SERVICE_NOT_AVAILABLE | response::GO_AWAY => BackendError::Unavailable(remark()),
+        // Without this explanation, a client would suspect its own credentials.
+        response::NO_PERMISSION if remark().contains("access key") => {
+            let cause = "the broker rejects the sidecar; check its brokerCredentialsPath";
+            BackendError::NoPermission(format!("{} ({cause})", remark()))
+        }
         response::NO_PERMISSION => BackendError::NoPermission(remark()),
         response::TOPIC_NOT_EXIST => BackendError::TopicNotFound(subject.topic.to_owned()),
         response::SUBSCRIPTION_GROUP_NOT_EXIST => {
