@@ -52,7 +52,8 @@ impl MessageService {
         let popping = async {
             if request.anywhere {
                 let route = self.route(&request.topic).await?;
-                if route.readable_brokers().len() > 1 {
+                let brokers = route.readable_brokers().len();
+                if brokers > 1 || (brokers == 1 && route.is_partial) {
                     return Box::pin(self.pop_anywhere(route, request)).await;
                 }
             }

@@ -29,6 +29,8 @@ const LISTEN_APACHE: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(1);
 /// A response within this time means that the broker did not wait.
 const SOON: Duration = Duration::from_secs(1);
+/// The interval at which a receive with a partial route looks into the route cache.
+const ROUTE_CHECK: Duration = Duration::from_millis(500);
 
 impl MessageService {
     /// Pops from one of the brokers of `route`, waiting up to `poll_ms`. Cancellation safe.
@@ -62,10 +64,21 @@ impl MessageService {
             let Some(broker) = next.filter(|_| !over).cloned() else {
                 let failure = receiver.failure(brokers);
                 let until = if failure.is_some() { end.min(Instant::now() + RETRY) } else { end };
-                if over || timeout_at(until, woken).await.is_err() {
+                let waiting = async {
+                    tokio::select! {
+                        biased;
+                        () = woken => None,
+                        wider = self.wider_route(&request.topic, &route), if route.is_partial => {
+                            Some(wider)
+                        }
+                    }
+                };
+                let ended = if over { None } else { timeout_at(until, waiting).await.ok() };
+                let Some(wider) = ended else {
                     let nothing = PopResult::empty(PopStatus::NoNewMessage);
                     return failure.map_or(Ok(nothing), Err);
-                }
+                };
+                route = wider.unwrap_or(route);
                 continue;
             };
             asked += 1;
@@ -86,6 +99,19 @@ impl MessageService {
                 }
             };
             self.listen(listener, request.fifo);
+        }
+    }
+
+    /// Waits until a broker returns that was unreachable when `partial` was looked up.
+    async fn wider_route(&self, topic: &str, partial: &TopicRoute) -> Arc<TopicRoute> {
+        let known = partial.readable_brokers();
+        loop {
+            sleep(ROUTE_CHECK).await;
+            if let Ok(route) = self.route(topic).await
+                && route.readable_brokers().iter().any(|broker| !known.contains(broker))
+            {
+                return route;
+            }
         }
     }
 

@@ -211,6 +211,7 @@ impl Routes {
             _ => {
                 self.log_duplicate_names(found.iter().flat_map(|route| &route.broker_datas));
                 let mut route = TopicRoute::merge(found);
+                route.is_partial = !failures.is_empty();
                 if let Some(older) = self.inner.topics.peek(topic) {
                     route.continue_from(&older);
                 }

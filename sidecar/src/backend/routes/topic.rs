@@ -34,6 +34,8 @@ pub struct TopicRoute {
     pub queues: Vec<QueueData>,
     /// Addresses per broker.
     pub brokers: Vec<BrokerData>,
+    /// A source did not respond, so brokers may be missing.
+    pub(crate) is_partial: bool,
     write_queues: Vec<WriteQueue>,
     readable: Vec<String>,
     left_out: u64,
@@ -85,6 +87,7 @@ impl TopicRoute {
         let mut route = Self {
             queues,
             brokers,
+            is_partial: false,
             write_queues: Vec::new(),
             readable: Vec::new(),
             left_out: 0,
