@@ -64,11 +64,12 @@ impl MessageService {
             let Some(broker) = next.filter(|_| !over).cloned() else {
                 let failure = receiver.failure(brokers);
                 let until = if failure.is_some() { end.min(Instant::now() + RETRY) } else { end };
+                let used = Arc::clone(&route);
                 let waiting = async {
                     tokio::select! {
                         biased;
                         () = woken => None,
-                        wider = self.wider_route(&request.topic, &route), if route.is_partial => {
+                        wider = self.wider_route(&request.topic, &used), if used.is_partial => {
                             Some(wider)
                         }
                     }
@@ -78,7 +79,9 @@ impl MessageService {
                     let nothing = PopResult::empty(PopStatus::NoNewMessage);
                     return failure.map_or(Ok(nothing), Err);
                 };
-                route = wider.unwrap_or(route);
+                if let Some(wider) = wider {
+                    route = wider;
+                }
                 continue;
             };
             asked += 1;
