@@ -105,6 +105,10 @@ def make_store(store, flush):
         store.mkdir(exist_ok=True)
 
 
+# A JVM binds its ports long after they were drawn, so no block is given out twice.
+_given_bases = set()
+
+
 def free_ports():
     """Ports free right now: name server, proxy gRPC, proxy remoting, and a broker base p with p-2, p, p+1 free.
 
@@ -123,7 +127,8 @@ def free_ports():
 
     while True:
         base = random.randrange(20000, 32000, 10)
-        if all(free(base + i) for i in range(8)):
+        if base not in _given_bases and all(free(base + i) for i in range(8)):
+            _given_bases.add(base)
             return {"namesrv": base, "proxy": base + 1, "proxy_remoting": base + 2, "broker": base + 5, "ha": base + 6}
 
 

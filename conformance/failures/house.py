@@ -70,7 +70,7 @@ def address():
     a program that is started again must find it free."""
     with _ports_lock:
         while True:
-            port = random.randrange(11000, 32000)
+            port = random.randrange(11000, 20000)  # Apache's servers draw from above
             with socket.socket() as s, contextlib.suppress(OSError):
                 if port in _ports:
                     continue
