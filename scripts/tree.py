@@ -93,7 +93,8 @@ def unread_keys():
     found = []
     for program in KEYS:
         table, pattern = ROOT / "ops" / "src" / "config" / program / "keys.rs", r"^    (\w+): [\w:<>]+ ="
-        code = [path.read_text() for path in tracked("*.rs") if ROOT / program / "src" in path.parents]
+        readers = {ROOT / program / "src", ROOT / "ops" / "src" / "access"}  # both programs share it
+        code = [path.read_text() for path in tracked("*.rs") if readers & set(path.parents)]
         code += re.findall(r"(?ms)^    pub fn .*?^    }", table.with_name("mod.rs").read_text())
         used = set(re.findall(r"\.\s*(\w+)", "\n".join(code)))
         fields = [(number, field[1]) for number, line in lines(table) if (field := re.match(pattern, line))]
