@@ -179,6 +179,13 @@ def chosen_users(cluster):
     cluster.kubectl("delete", "namespace", "chosen", "--wait=false")
 
 
+def evict(cluster, name):
+    """Retries as `kubectl drain` does: a status update of the pod at that moment also gives 429."""
+    path = cluster.api.path("pods", SHOP, name, "eviction")
+    eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
+    wait_for(f"{name} is evicted", 20, lambda: cluster.api.call("POST", path, eviction))
+
+
 @check("drain", needs=["shop"])
 def drain(cluster):
     """Crashing proxies can be evicted, and their Proxy quotes their error"""
@@ -207,11 +214,6 @@ spec: {brokerRef: {name: main}, tls: {secretName: no-certificate}}
     # Pending pods ignore the budget, so they would prove nothing.
     expect(any(pod["status"]["phase"] == "Running" for pod in pods), "no pod has started")
     for pod in pods:
-        name = pod["metadata"]["name"]
-        cluster.api.call(
-            "POST",
-            cluster.api.path("pods", SHOP, name, "eviction"),
-            {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}},
-        )
+        evict(cluster, pod["metadata"]["name"])
     cluster.kubectl("delete", "-n", SHOP, "proxy.waybill.dev/broken", "secret/no-certificate")
     return f"{len(pods)} were evicted"
