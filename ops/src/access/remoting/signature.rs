@@ -109,12 +109,8 @@ mod tests {
         let mut one = request(&[("topic", "t"), ("queueId", "3"), ("group", "g")]);
         credentials().sign(&mut one);
         assert_eq!((one.ext.get(ACCESS_KEY), one.ext.get(SIGNATURE)), (Some("ak"), Some(GOLDEN)));
-        let mut again = request(&[
-            ("group", "g"),
-            ("queueId", "3"),
-            ("topic", "t"),
-            ("Signature", "of before"),
-        ]);
+        let mut again =
+            request(&[("group", "g"), ("queueId", "3"), ("topic", "t"), ("Signature", "outdated")]);
         credentials().sign(&mut again);
         assert_eq!(again.ext.get(SIGNATURE), Some(GOLDEN), "whatever the order, and signed again");
         let mut other = request(&[("topic", "t"), ("queueId", "4"), ("group", "g")]);

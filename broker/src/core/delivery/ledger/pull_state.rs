@@ -25,7 +25,7 @@ pub(super) struct PullState {
 }
 
 impl PullState {
-    /// Returns the state after a reset, which an active consumer must learn of before it commits.
+    /// Returns the state after a reset, which an active consumer must see before it commits.
     pub(super) fn after_reset(&self, now_ms: i64, offset: u64) -> Self {
         if self.active_until_ms <= now_ms {
             return Self::default();
