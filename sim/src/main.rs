@@ -65,7 +65,9 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
     }
     let memory = Path::new("/dev/shm");
     let base = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
-    let report = run(seed, args.bug, &base.join(format!("waybill-sim-{}", std::process::id())));
+    // Not named by the process id: a killed run leaves its stores behind, and ids are reused.
+    let dir = tempfile::TempDir::with_prefix_in("waybill-sim-", base).expect("a directory");
+    let report = run(seed, args.bug, dir.path());
     let mut out = std::io::stdout().lock();
     let mut text = if args.quiet { String::new() } else { report.trace };
     for violation in &report.violations {
