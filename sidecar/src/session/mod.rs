@@ -169,13 +169,23 @@ impl Sessions {
     /// Records a call from a consumer without settings. Returns true once they should be inferred.
     ///
     /// The consumer may have leases from another sidecar, so this one vouches for it at once.
-    pub fn record_unconfigured(&self, client_id: &str, group: &str) -> bool {
+    pub fn record_unconfigured(
+        &self,
+        client_id: &str,
+        group: &str,
+        link: Option<&Arc<Link>>,
+    ) -> bool {
         let now_ms = self.inner.clock.steady_ms();
-        match self.inner.unconfigured.lock().record_activity(now_ms, client_id, group) {
+        let mut unconfigured = self.inner.unconfigured.lock();
+        let call = unconfigured.record_activity(now_ms, client_id, group);
+        unconfigured.record_link(client_id, link);
+        drop(unconfigured);
+        match call {
             Call::Since(first_ms) => {
                 now_ms.saturating_sub(first_ms) >= limits::IMPLICIT_SETTINGS_AFTER_MS
             }
             Call::First => {
+                self.inner.receipts.client_returned(client_id);
                 self.inner.liveness.arrived(client_id);
                 false
             }
@@ -280,8 +290,11 @@ impl Sessions {
             streamless_ms: limits::STREAMLESS_GRACE_MS,
             expired_ms: self.inner.config.get().channel_expired_timeout_ms,
         };
-        self.inner.unconfigured.lock().sweep(self.inner.clock.steady_ms());
-        let departures = self.inner.registry.lock().sweep(self.inner.clock.steady_ms(), timeouts);
+        let now_ms = self.inner.clock.steady_ms();
+        let mut departures = self.inner.unconfigured.lock().sweep(now_ms);
+        // A call that raced with its client's settings leaves the client in both tables.
+        departures.retain(|departure| !self.is_present(&departure.client_id));
+        departures.extend(self.inner.registry.lock().sweep(now_ms, timeouts));
         if !departures.is_empty() {
             self.release_departed(departures).await;
         }
@@ -342,7 +355,7 @@ impl Sessions {
             tracing::info!(client_id, "the client is at another sidecar now");
             return false;
         }
-        if self.inner.registry.lock().is_present(client_id) {
+        if self.is_present(client_id) {
             return false;
         }
         if self.inner.receipts.client_lost_except(client_id, &open.brokers) > 0 {
@@ -352,9 +365,19 @@ impl Sessions {
         true
     }
 
+    /// Returns whether a client is present, with or without settings.
+    fn is_present(&self, client_id: &str) -> bool {
+        let registry = self.inner.registry.lock();
+        if registry.profile(client_id).is_some() {
+            return registry.is_present(client_id);
+        }
+        drop(registry);
+        self.inner.unconfigured.lock().is_present(client_id)
+    }
+
     /// Undoes the lost mark if the client returned while it was being set.
     fn restore_if_present(&self, client_id: &str) {
-        if self.inner.registry.lock().is_present(client_id) {
+        if self.is_present(client_id) {
             self.inner.receipts.client_returned(client_id);
         }
     }

@@ -115,11 +115,11 @@ async fn a_call_in_flight_at_termination_does_not_revive_the_client() {
     assert_eq!(told.recv().await.expect("words").alive, ["c"]);
     assert!(sessions.terminate("c"));
     // For example a heartbeat that another task of the client had already sent.
-    assert!(!sessions.record_unconfigured("c", "g"));
+    assert!(!sessions.record_unconfigured("c", "g", None));
     let report = told.recv().await.expect("words");
     assert_eq!((report.alive, report.left), (vec![], vec!["c".to_owned()]));
     // The next full report lists all present clients.
-    sessions.record_unconfigured("stranger", "g");
+    sessions.record_unconfigured("stranger", "g", None);
     assert_eq!(told.recv().await.expect("words").alive, ["stranger"]);
     assert!(sessions.terminate("stranger"), "brokers must not consider the client present");
     assert_eq!(told.recv().await.expect("words").left, ["stranger"]);
@@ -163,7 +163,7 @@ async fn a_forward_clock_step_expires_no_client() {
 async fn a_client_id_gives_no_access_to_the_leases_of_another_group() {
     let (sessions, receipts) = sessions();
     sessions.adopt("known", profile()).expect("capacity");
-    sessions.record_unconfigured("new", "g");
+    sessions.record_unconfigured("new", "g", None);
     let offers = [("known", "other", 0), ("new", "other", 0), ("known", "g", 1), ("new", "g", 2)];
     for (client, group, tracked) in offers {
         sessions.adopt_leases(vec![AdoptableLease {
@@ -175,4 +175,24 @@ async fn a_client_id_gives_no_access_to_the_leases_of_another_group() {
         }]);
         assert_eq!(receipts.stats().held, tracked, "{client} in {group}");
     }
+}
+
+#[tokio::test]
+async fn a_client_that_dies_before_it_sends_settings_is_reported() {
+    let (report, mut told) = mpsc::unbounded_channel();
+    let (_, receipts) = sessions();
+    let (clock, config) =
+        (Arc::new(ManualClock::default()), Arc::new(Live::fixed(Config::default())));
+    let sessions =
+        Sessions::new(receipts.clone(), Arc::new(RecordingVoucher(report)), config, clock.clone());
+    let (closed, open) = (Arc::new(Link::default()), Arc::default());
+    sessions.record_unconfigured("c", "g", Some(&closed));
+    sessions.record_unconfigured("busy", "g", Some(&open));
+    closed.mark_closed_by_peer();
+    clock.advance(limits::STREAMLESS_GRACE_MS);
+    sessions.sweep().await;
+    assert_eq!(told.try_recv().expect("a report").gone, ["c"]);
+    assert!(!is_served(&receipts, 1));
+    sessions.record_unconfigured("c", "g", None);
+    assert!(is_served(&receipts, 2), "the client was only disconnected");
 }

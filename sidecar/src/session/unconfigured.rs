@@ -4,8 +4,11 @@
 //! stream yet or take minutes to notice its loss.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
+use super::registry::DepartedClient;
 use crate::limits;
+use crate::serve::{Link, LinkState};
 
 #[derive(Debug)]
 struct UnconfiguredClient {
@@ -13,6 +16,8 @@ struct UnconfiguredClient {
     group: String,
     first_ms: i64,
     active_ms: i64,
+    /// The connection of the last call.
+    link: Option<Arc<Link>>,
 }
 
 /// The meaning of an unconfigured client's call.
@@ -51,10 +56,27 @@ impl UnconfiguredClients {
         if self.known.len() < limits::CLIENTS {
             self.known.insert(
                 client_id.to_owned(),
-                UnconfiguredClient { group: group.to_owned(), first_ms: now_ms, active_ms: now_ms },
+                UnconfiguredClient {
+                    group: group.to_owned(),
+                    first_ms: now_ms,
+                    active_ms: now_ms,
+                    link: None,
+                },
             );
         }
         Call::First
+    }
+
+    /// Records the connection of a client's last call.
+    pub(super) fn record_link(&mut self, client_id: &str, link: Option<&Arc<Link>>) {
+        if let Some(client) = self.known.get_mut(client_id) {
+            client.link = link.cloned();
+        }
+    }
+
+    /// Returns whether a client has called recently.
+    pub(super) fn is_present(&self, client_id: &str) -> bool {
+        self.known.contains_key(client_id)
     }
 
     /// Returns whether a client has called as a member of this group.
@@ -76,13 +98,26 @@ impl UnconfiguredClients {
         self.known.remove(client_id).is_some()
     }
 
-    /// Removes inactive clients.
-    pub(super) fn sweep(&mut self, now_ms: i64) {
-        self.known.retain(|_, client| {
-            now_ms.saturating_sub(client.active_ms) < limits::STREAMLESS_GRACE_MS
-        });
+    /// Removes inactive clients, and returns those that closed their connection.
+    ///
+    /// The others may only be busy, so their leases are left to the broker's `clientGoneAfter`.
+    pub(super) fn sweep(&mut self, now_ms: i64) -> Vec<DepartedClient> {
         self.left
             .retain(|_, left_ms| now_ms.saturating_sub(*left_ms) < limits::TERMINATION_GRACE_MS);
+        self.known
+            .extract_if(|_, client| {
+                now_ms.saturating_sub(client.active_ms) >= limits::STREAMLESS_GRACE_MS
+            })
+            .filter(|(_, client)| {
+                client.link.as_ref().is_some_and(|link| link.state() == LinkState::ClosedByPeer)
+            })
+            .map(|(client_id, _)| DepartedClient {
+                client_id,
+                forgotten: true,
+                consumes: true,
+                silent: false,
+            })
+            .collect()
     }
 
     /// Returns the ids of the clients that called recently.
