@@ -55,7 +55,12 @@ impl Client {
             connection: peer.connection,
             principal: Principal::of(heartbeat),
             bytes: heartbeat.body.len() + heartbeat.ext.get(PRINCIPAL).map_or(0, str::len),
-            consumer_groups: consumers.map(|one| (one.group_name.clone(), Box::new(one))).collect(),
+            consumer_groups: consumers
+                .map(|mut one| {
+                    one.subscription_data_set.shrink_to_fit();
+                    (one.group_name.clone(), Box::new(one))
+                })
+                .collect(),
             producer_groups: data.producer_data_set.into_iter().map(|one| one.group_name).collect(),
         }
     }

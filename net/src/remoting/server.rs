@@ -3,8 +3,10 @@
 //! Requests run concurrently and are answered in the order they finish. Reading pauses while too
 //! many requests are in progress or the peer does not read its responses.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,6 +14,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 use waybill_protocol::remoting::{self, Command};
@@ -92,12 +95,10 @@ impl Peer {
     }
 }
 
-struct QueuedCommand {
-    /// Boxed, because the queue of every connection reserves space for dozens of items.
-    command: Box<Command>,
-    /// The command's share of the [`WriteBudget`], released once it is written.
-    _permit: OwnedSemaphorePermit,
-}
+/// A command and its share of the [`WriteBudget`], which is released once it is written.
+///
+/// Boxed, because the queue of every connection reserves space for dozens of items.
+type QueuedCommand = Box<(Command, OwnedSemaphorePermit)>;
 
 const KIB: usize = 1024;
 
@@ -164,7 +165,7 @@ fn channel_to_peer(responses: &mpsc::Sender<QueuedCommand>, budget: WriteBudget)
         else {
             return false;
         };
-        responses.try_send(QueuedCommand { command: Box::new(command), _permit: permit }).is_ok()
+        responses.try_send(Box::new((command, permit))).is_ok()
     })
 }
 
@@ -212,13 +213,10 @@ async fn read_requests(
                 }
             }
         }
-        if buffer.capacity() - buffer.len() < chunk / 4 {
-            buffer.reserve(chunk);
-        }
         tokio::select! {
             () = stop.cancelled() => return false,
             () = peer.closed.cancelled() => return false,
-            read = tokio::time::timeout(limits.idle, reader.read_buf(&mut buffer)) => match read {
+            read = timeout(limits.idle, read(&mut reader, &mut buffer, chunk)) => match read {
                 Ok(Ok(0)) => {
                     peer.closed.cancel();
                     return true;
@@ -244,6 +242,21 @@ async fn read_requests(
     }
 }
 
+/// Reads about `chunk` bytes at most. A connection with little traffic waits without a buffer.
+async fn read(reader: &mut ReadHalf, buffer: &mut BytesMut, chunk: usize) -> io::Result<usize> {
+    poll_fn(|context| {
+        if buffer.capacity() - buffer.len() < chunk / 4 {
+            buffer.reserve(chunk);
+        }
+        let read = pin!(reader.read_buf(&mut *buffer)).poll(context);
+        if read.is_pending() && buffer.is_empty() && chunk == READ_CHUNK_MIN {
+            *buffer = BytesMut::new();
+        }
+        read
+    })
+    .await
+}
+
 async fn respond(
     handler: Arc<impl Handler>,
     peer: Peer,
@@ -267,7 +280,7 @@ async fn respond(
     let cost = budget.cost(&reply);
     // Both steps fail only on a closed connection, where the response has nowhere to go.
     if let Ok(permit) = budget.permits.acquire_many_owned(cost).await {
-        let _ = responses.send(QueuedCommand { command: Box::new(reply), _permit: permit }).await;
+        let _ = responses.send(Box::new((reply, permit))).await;
     }
 }
 
@@ -289,17 +302,18 @@ async fn write_responses(
             batch.push(more);
         }
         for outgoing in &batch {
-            remoting::encode(&outgoing.command, &mut buffer);
+            remoting::encode(&outgoing.0, &mut buffer);
         }
         let written = match writer.write_all(&buffer).await {
             Ok(()) => writer.flush().await,
             failed => failed,
         };
         batch.clear();
-        if buffer.capacity() > 4 * READ_CHUNK {
-            buffer = BytesMut::new();
-        } else {
+        // Only a busy connection keeps its buffer, and never a huge one.
+        if (READ_CHUNK_MIN..=4 * READ_CHUNK).contains(&buffer.capacity()) {
             buffer.clear();
+        } else {
+            buffer = BytesMut::new();
         }
         if let Err(error) = written {
             debug!(address = %peer.address, %error, "cannot write responses");
@@ -308,6 +322,6 @@ async fn write_responses(
         }
     }
     // Sends TLS's close_notify. A peer that does not read must not keep this task alive.
-    let _closed = tokio::time::timeout(SHUTDOWN_TIMEOUT, writer.shutdown()).await;
+    let _closed = timeout(SHUTDOWN_TIMEOUT, writer.shutdown()).await;
     false
 }
