@@ -207,6 +207,14 @@ pub fn peek_properties(encoded: &[u8]) -> Result<&str, MessageError> {
     std::str::from_utf8(raw).map_err(|_| MessageError::NotUtf8("properties"))
 }
 
+/// Returns the number of earlier deliveries in an encoded message without decoding the rest.
+///
+/// # Errors
+/// The message is malformed.
+pub fn peek_reconsume_times(encoded: &[u8]) -> Result<i32, MessageError> {
+    read_i32(encoded, Layout::of(encoded)?.reconsume_times, "reconsume times")
+}
+
 /// Returns the [`sys_flag`] bits of an encoded message, or 0 if the input is too short.
 pub fn peek_sys_flag(encoded: &[u8]) -> i32 {
     read_i32(encoded, AT_SYS_FLAG, "flags").unwrap_or(0)

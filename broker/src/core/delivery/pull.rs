@@ -184,7 +184,7 @@ impl Core {
         }
         let mut body = BytesMut::with_capacity(payloads.iter().map(|(_, one)| one.len()).sum());
         for (entry, payload) in payloads {
-            body.extend_from_slice(&Match { queue, entry, payload }.delivered()?);
+            Match { queue, entry, payload }.append_delivered(&mut body)?;
         }
         Ok(PullAnswer { status, next, min, end: end.max(next), body: body.freeze() })
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use waybill_protocol::message::{
     Delivery, StoredMessage, offset_msg_id, offset_of_msg_id, patch_delivery, peek_properties,
-    properties,
+    peek_reconsume_times, properties,
 };
 
 use crate::core::Core;
@@ -250,12 +250,19 @@ impl Match {
     /// # Errors
     /// The stored message is damaged.
     pub fn delivered(&self) -> Result<Bytes, BrokerError> {
+        let mut message = BytesMut::new();
+        self.append_delivered(&mut message)?;
+        Ok(message.freeze())
+    }
+
+    /// Appends [`Match::delivered`] to `body`.
+    pub(in crate::core) fn append_delivered(&self, body: &mut BytesMut) -> Result<(), BrokerError> {
         let damaged = |error: waybill_protocol::message::MessageError| {
             BrokerError::Internal(error.to_string())
         };
-        let reconsume_times =
-            StoredMessage::decode(&mut self.payload.clone()).map_err(damaged)?.reconsume_times;
-        let mut message = BytesMut::from(&self.payload[..]);
+        let reconsume_times = peek_reconsume_times(&self.payload).map_err(damaged)?;
+        let start = body.len();
+        body.extend_from_slice(&self.payload);
         let delivery = Delivery {
             queue_id: self.queue.cast_signed(),
             queue_offset: self.entry.offset.cast_signed(),
@@ -263,8 +270,7 @@ impl Match {
             store_timestamp: self.entry.store_time_ms,
             reconsume_times,
         };
-        patch_delivery(&mut message, &delivery).map_err(damaged)?;
-        Ok(message.freeze())
+        patch_delivery(body.get_mut(start..).unwrap_or_default(), &delivery).map_err(damaged)
     }
 }
 

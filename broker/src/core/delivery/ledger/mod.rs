@@ -448,6 +448,7 @@ enum Lookup {
     Unknown,
 }
 
+#[inline(always)]
 fn find(queue: &Queue, lease: DeliveryRef) -> Lookup {
     match queue.get(lease.offset) {
         // A deferred row was never delivered, whatever pop time the handle claims.
