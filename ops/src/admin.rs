@@ -71,7 +71,7 @@ impl Admin {
         Self {
             metrics: Arc::new(move || {
                 let texts = measured.iter().map(|(name, part)| Ok((*name, (part.metrics)()?)));
-                Ok(exposition::joined(&texts.collect::<Result<Vec<_>, fmt::Error>>()?))
+                Ok(exposition::joined("part", &texts.collect::<Result<Vec<_>, fmt::Error>>()?))
             }),
             ready: Arc::new(move || {
                 asked.iter().try_for_each(|(name, part)| {
@@ -84,6 +84,25 @@ impl Admin {
                 serde_json::Value::Object(views.collect())
             }),
         }
+    }
+
+    /// Adds registries that come and go. Their names, unless empty, become the values of `label`.
+    #[must_use]
+    pub fn with_registries(
+        self,
+        label: &'static str,
+        current: impl Fn() -> Vec<(String, Arc<Mutex<Registry>>)> + Send + Sync + 'static,
+    ) -> Self {
+        let fixed = self.metrics;
+        let metrics = Arc::new(move || {
+            let registries = current();
+            let mut texts = vec![("", fixed()?)];
+            for (name, registry) in &registries {
+                texts.push((name.as_str(), exposition::of(&registry.lock())?));
+            }
+            Ok(exposition::joined(label, &texts))
+        });
+        Self { metrics, ready: self.ready, config: self.config }
     }
 
     fn metrics_text(&self) -> Result<String, fmt::Error> {

@@ -19,8 +19,8 @@ struct Family<'a> {
     samples: Vec<String>,
 }
 
-/// Merges families of the same name and adds the label `part` to each sample.
-pub(crate) fn joined(parts: &[(&str, String)]) -> String {
+/// Merges families of the same name and labels each sample with its part, if that has a name.
+pub(crate) fn joined(label: &str, parts: &[(&str, String)]) -> String {
     let mut families: Vec<Family<'_>> = Vec::new();
     for (part, body) in parts {
         // Families below this index already have their metadata from an earlier part.
@@ -39,7 +39,8 @@ pub(crate) fn joined(parts: &[(&str, String)]) -> String {
             }
             let Some(family) = families.get_mut(current) else { continue };
             match line.starts_with("# ") {
-                false => family.samples.push(labelled(line, part)),
+                false if part.is_empty() => family.samples.push(line.to_owned()),
+                false => family.samples.push(labelled(line, label, part)),
                 true if current >= known => family.about.push(line),
                 true => {}
             }
@@ -54,15 +55,15 @@ pub(crate) fn joined(parts: &[(&str, String)]) -> String {
 }
 
 /// Inserts `part` as the sample's first label. A metric name contains no space or brace.
-fn labelled(sample: &str, part: &str) -> String {
+fn labelled(sample: &str, label: &str, part: &str) -> String {
     let Some((name, rest)) = sample.find(['{', ' ']).and_then(|end| sample.split_at_checked(end))
     else {
         return sample.to_owned();
     };
     match (rest.strip_prefix("{}"), rest.strip_prefix('{')) {
-        (Some(value), _) => format!("{name}{{part=\"{part}\"}}{value}"),
-        (None, Some(labels)) => format!("{name}{{part=\"{part}\",{labels}"),
-        (None, None) => format!("{name}{{part=\"{part}\"}}{rest}"),
+        (Some(value), _) => format!("{name}{{{label}=\"{part}\"}}{value}"),
+        (None, Some(labels)) => format!("{name}{{{label}=\"{part}\",{labels}"),
+        (None, None) => format!("{name}{{{label}=\"{part}\"}}{rest}"),
     }
 }
 
@@ -90,7 +91,8 @@ in_total{} 3
 # TYPE up gauge
 up 1
 ";
-        let text = joined(&[("broker", broker.to_owned()), ("sidecar", sidecar.to_owned())]);
+        let text =
+            joined("part", &[("broker", broker.to_owned()), ("sidecar", sidecar.to_owned())]);
         let wanted = "\
 # HELP in Messages in.
 # TYPE in counter

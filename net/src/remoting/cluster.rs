@@ -1,8 +1,10 @@
 //! Merges the responses of several brokers into the response of their cluster.
 
+use std::collections::BTreeMap;
+
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    ClusterInfo, Command, JsonBody, QueueAssignments, TopicList, TopicRouteData,
+    ClusterInfo, Command, JsonBody, LOG_EPOCHS, QueueAssignments, TopicList, TopicRouteData,
 };
 
 /// A field that keeps a broker from passing the request on to the other brokers.
@@ -12,7 +14,56 @@ pub const THIS_BROKER_ONLY: &str = "thisBrokerOnly";
 ///
 /// Responses that list nothing yield the first success. Without a success, the first error wins.
 #[must_use]
-pub fn merge(code: i32, responses: Vec<Command>) -> Option<Command> {
+pub fn merge(code: i32, mut responses: Vec<Command>) -> Option<Command> {
+    let epochs = drop_deposed(code, responses.iter_mut());
+    let mut merged = merge_bodies(code, responses)?;
+    if !epochs.is_empty() {
+        let list: Vec<_> = epochs.iter().map(|(name, epoch)| format!("{name}={epoch}")).collect();
+        merged.ext.set(LOG_EPOCHS, list.join(";"));
+    }
+    Some(merged)
+}
+
+/// Removes each log from the responses of its former owners. Returns the highest epoch of each log.
+pub fn drop_deposed<'a>(
+    code: i32,
+    responses: impl Iterator<Item = &'a mut Command>,
+) -> BTreeMap<String, u64> {
+    let responses: Vec<_> = responses.filter(|one| one.ext.get(LOG_EPOCHS).is_some()).collect();
+    let mut highest = BTreeMap::new();
+    for (name, epoch) in responses.iter().flat_map(|one| epochs(one)) {
+        let known = highest.entry(name).or_insert(epoch);
+        *known = epoch.max(*known);
+    }
+    for one in responses {
+        let mut deposed = epochs(one);
+        deposed.retain(|name, epoch| highest.get(name) != Some(epoch));
+        if deposed.is_empty() {
+            continue;
+        }
+        if code == request::GET_ROUTEINFO_BY_TOPIC
+            && let Ok(mut route) = one.json::<TopicRouteData>()
+        {
+            route.queue_datas.retain(|queues| !deposed.contains_key(&queues.broker_name));
+            route.broker_datas.retain(|broker| !deposed.contains_key(&broker.broker_name));
+            one.body = route.to_json();
+        } else if code == request::GET_BROKER_CLUSTER_INFO
+            && let Ok(mut info) = one.json::<ClusterInfo>()
+        {
+            info.broker_addr_table.retain(|name, _| !deposed.contains_key(name));
+            one.body = info.to_json();
+        }
+    }
+    highest
+}
+
+fn epochs(response: &Command) -> BTreeMap<String, u64> {
+    let entries = response.ext.get(LOG_EPOCHS).unwrap_or_default().split(';');
+    let pairs = entries.filter_map(|entry| entry.split_once('='));
+    pairs.filter_map(|(name, epoch)| Some((name.to_owned(), epoch.parse().ok()?))).collect()
+}
+
+fn merge_bodies(code: i32, responses: Vec<Command>) -> Option<Command> {
     let (successes, errors): (Vec<_>, Vec<_>) =
         responses.into_iter().partition(|one| one.code == response::SUCCESS);
     if successes.len() < 2 {

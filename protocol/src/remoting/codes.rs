@@ -243,6 +243,15 @@ pub mod own {
         INSPECT = 200910,
         /// Marks renewed leases as received by their client. Body: `ConfirmedDeliveries`.
         CONFIRM_DELIVERIES = 200920,
+        /// Lists the logs that a process hosts. Optional header: unless. Response: `HostStatus`.
+        ///
+        /// Only a broker with an object store supports this and the next two requests.
+        LIST_LOGS = 200930,
+        /// Makes a process host a log. Header: log; from a peer that has sealed the log, also its
+        /// epoch. Response: `HostedLog`.
+        TAKE_LOG = 200931,
+        /// Makes a process drain and seal a log, so that the sender can take it. Header: log.
+        RELEASE_LOG = 200932,
     }
 }
 

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::objects::{are_peers, is_endpoint, is_url};
 use crate::address;
 use crate::config::key::Allowed::{
     self, Any, Bool, Number, Numbers, OneOf, Text, Unsigned, ZeroOr,
@@ -100,6 +101,51 @@ keys! {
     /// Log size above which the oldest messages are dropped early; at least 4 segments. 0: no
     /// limit.
     log_bytes_max: u64 = "logBytesMax", 0, ZeroOr(4 * MIB, LOG_BYTES_MAX), "bytes", Dynamic;
+
+    /// Bucket that keeps the log, below the broker's name; see object-store.md. `storePathRootDir`
+    /// is then a cache. Empty: the log is on the volume alone.
+    object_store_url: String = "objectStoreUrl",
+        String::new(), Text(is_url, "s3://bucket or s3://bucket/prefix"), "", Restart;
+    /// Address of an S3-compatible server. Empty: Amazon S3.
+    object_store_endpoint: String = "objectStoreEndpoint",
+        String::new(), Text(is_endpoint, "a server as https://host:port or http://host:port"), "",
+        Restart;
+    /// Region of the bucket.
+    object_store_region: String = "objectStoreRegion", "us-east-1".into(), NAME, "", Restart;
+    /// `file` reads `objectStoreCredentialsPath`. Only `instance` lets the broker ask for the
+    /// identity of its pod or machine.
+    object_store_credentials: String =
+        "objectStoreCredentials", "file".into(), OneOf(&["file", "instance"]), "", Restart;
+    /// Directory, such as a mounted Secret, with the files `AWS_ACCESS_KEY_ID`,
+    /// `AWS_SECRET_ACCESS_KEY` and optionally `AWS_SESSION_TOKEN`, or an AWS credentials file.
+    /// Reloaded on change.
+    object_store_credentials_path: PathBuf =
+        "objectStoreCredentialsPath", PathBuf::new(), PATH, "", Restart;
+    /// PEM file with the CAs of the object store.
+    object_store_ca_path: PathBuf = "objectStoreCaPath", PathBuf::new(), PATH, "", Restart;
+    /// Minimum time between two puts of a log. A shorter one lowers latency and raises the bill.
+    object_put_interval: u64 = "objectPutInterval", 50, Number(0, SECOND), "ms", Restart;
+    /// Maximum number of concurrent puts of a log.
+    object_puts_in_flight: usize = "objectPutsInFlight", 8, Number(1, 64), "", Restart;
+    /// Size above which a log's cache drops segments that the object store has; at least 4
+    /// segments. 0: 1 GiB.
+    cache_bytes_max: u64 = "cacheBytesMax", 0, ZeroOr(4 * MIB, LOG_BYTES_MAX), "bytes", Restart;
+    /// Interval at which an idle log writes to the object store, to show that its owner lives.
+    owner_heartbeat: u64 = "ownerHeartbeat", 1_000, Number(50, MINUTE), "ms", Restart;
+    /// The brokers that host each other's logs, this one included, as `name=host:port` separated by
+    /// `;`. Give all the same list, and add or remove brokers only at its end. Connections are
+    /// secured like those to `clusterBrokers`.
+    takeover_peers: String = "takeoverPeers",
+        String::new(), Text(are_peers, "a list of up to 256 distinct name=host:port"), "", Dynamic;
+    /// Time without a write after which a peer takes over a silent broker's log; at least 3
+    /// `ownerHeartbeat`. 0: logs move only by hand and at shutdown.
+    takeover_after: u64 = "takeoverAfter", 4_000, ZeroOr(150, DAY), "ms", Dynamic;
+    /// Port at which this broker hosts the first log of `takeoverPeers`; each further log has the
+    /// next port. 0, or a port in use, picks a free one.
+    takeover_port: u16 = "takeoverPort", 10_920, PORT, "", Restart;
+    /// Time after which a running broker that was deposed asks its peer for its log. It doubles
+    /// when that repeats. 0: the log returns only at a restart or by hand.
+    hand_back_after: u64 = "handBackAfter", 30_000, ZeroOr(100, DAY), "ms", Dynamic;
 
     /// Create a topic on first use. Apache's default is true.
     auto_create_topic_enable: bool = "autoCreateTopicEnable", false, Bool, "", Dynamic;
@@ -199,7 +245,7 @@ pub enum TlsServerMode {
 }
 
 /// Receipt handles contain the name and use spaces as separators.
-fn is_name(name: &str) -> bool {
+pub(super) fn is_name(name: &str) -> bool {
     (1..=127).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }

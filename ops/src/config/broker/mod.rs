@@ -1,6 +1,7 @@
 //! The broker's configuration: its table of keys, and the checks that span several keys.
 
 mod keys;
+mod objects;
 mod rocketmq;
 
 use std::path::PathBuf;
@@ -61,11 +62,13 @@ impl Validate for BrokerConfig {
     const ROCKETMQ: Option<&'static MigrationGuide> = Some(&rocketmq::BROKER_CONF);
 
     fn validate(&self) -> Result<(), Invalid> {
-        // The segment size narrows two ranges. It comes earlier in the table and is checked first.
+        // The segment size narrows some ranges. It comes earlier in the table and is checked first.
         let segment = i64::try_from(self.mapped_file_size_commit_log).unwrap_or(i64::MAX);
         for (mut key, value) in Self::keys().into_iter().zip(self.values()) {
             key.allowed = match key.name {
-                "logBytesMax" => Allowed::ZeroOr(segment.saturating_mul(4), LOG_BYTES_MAX),
+                "logBytesMax" | "cacheBytesMax" => {
+                    Allowed::ZeroOr(segment.saturating_mul(4), LOG_BYTES_MAX)
+                }
                 "maxMessageSize" => Allowed::Number(1, MESSAGE_BYTES_MAX.min(segment / 2)),
                 _ => key.allowed,
             };
@@ -85,6 +88,7 @@ impl Validate for BrokerConfig {
             let reason = "needs brokerCredentialsPath, because authenticationEnabled is set";
             return Err(Invalid::new("clusterBrokers", reason));
         }
+        self.check_objects()?;
         self.check_tls()
     }
 }
