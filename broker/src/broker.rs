@@ -161,6 +161,7 @@ impl Broker {
             // service.
             Health::Ok | Health::DiskFull => Ok(()),
             Health::Failed(reason) => Err(format!("the store failed: {reason}")),
+            Health::Fenced => Err("another broker has taken over the log".into()),
         }
     }
 
@@ -445,7 +446,7 @@ impl Broker {
             Health::Ok | Health::DiskFull if !self.store_options.store_exists() => {
                 self.reopen("its directory is gone")
             }
-            Health::Ok | Health::DiskFull => {}
+            Health::Ok | Health::DiskFull | Health::Fenced => {}
         }
     }
 

@@ -124,11 +124,16 @@ impl From<StoreError> for BrokerError {
             StoreError::TooLarge { .. } => Self::Illegal(error.to_string()),
             StoreError::Corrupt { .. }
             | StoreError::OutOfOrder { .. }
+            | StoreError::Unusable(_)
             | StoreError::Options { .. } => Self::Internal(error.to_string()),
             StoreError::Locked(_) => Self::Internal(format!(
                 "{error}; stop the other process or choose another directory"
             )),
             StoreError::Failed(_)
+            | StoreError::Fenced
+            | StoreError::Away(_)
+            | StoreError::ObjectStore(_)
+            | StoreError::BadObject { .. }
             | StoreError::Closed
             | StoreError::Io { .. }
             | StoreError::Index(_) => Self::Unavailable(error.to_string()),

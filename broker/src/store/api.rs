@@ -18,8 +18,11 @@ use super::index::blocks;
 use super::index::range;
 use super::lock::DirLock;
 use super::log::disk::DiskUsage;
+use super::objects::marker;
+use super::objects::pipeline::Pipeline;
+use super::objects::session::Session;
 use super::options::{Drive, Flush, Options};
-use super::recovery::{self, RecoveredStore};
+use super::recovery;
 use super::shared::Shared;
 use super::state::after;
 use super::stats::Stats;
@@ -42,6 +45,7 @@ struct OpenStore {
 enum Engine {
     Threads(Threads),
     Manual { committer: Box<Committer>, lock: DirLock },
+    ManualOnObjects { session: Session, pipeline: Box<Pipeline>, lock: DirLock },
 }
 
 struct Threads {
@@ -49,7 +53,29 @@ struct Threads {
     space: JoinHandle<()>,
     flusher: Option<JoinHandle<()>>,
     checkpoints: JoinHandle<Result<(), IndexError>>,
+    session: Option<Session>,
     lock: DirLock,
+}
+
+impl Threads {
+    fn start(
+        shared: &Arc<Shared>,
+        commit: impl FnOnce() + Send + 'static,
+        session: Option<Session>,
+        lock: DirLock,
+    ) -> Result<Engine, StoreError> {
+        Ok(Engine::Threads(Self {
+            committer: spawn("store-committer", shared, |_| commit())?,
+            space: spawn("store-space", shared, |shared| shared.space.run())?,
+            flusher: match shared.options.flush {
+                Flush::Sync => None,
+                Flush::Async => Some(spawn("store-flusher", shared, run_flusher)?),
+            },
+            checkpoints: spawn("store-index", shared, checkpoint::run)?,
+            session,
+            lock,
+        }))
+    }
 }
 
 impl Store {
@@ -58,38 +84,51 @@ impl Store {
     /// # Errors
     /// [`StoreError::Locked`], [`StoreError::Corrupt`] (the log is left untouched),
     /// [`StoreError::Options`], [`StoreError::Io`], [`StoreError::Index`].
+    /// With an object store, also those of [`Store::acquire`].
     pub fn open(options: Options) -> Result<Self, StoreError> {
-        let RecoveredStore { lock, shared, writer } = recovery::recover(options)?;
-        let shared = Arc::new(shared);
+        if let Some(objects) = options.objects.clone() {
+            let (session, pipeline, lock) = Session::open(options, objects)?;
+            return Self::start(session.shared.clone(), |shared| match shared.options.drive {
+                Drive::Threads => Threads::start(shared, || pipeline.run(), Some(session), lock),
+                Drive::Manual { .. } => {
+                    Ok(Engine::ManualOnObjects { session, pipeline: Box::new(pipeline), lock })
+                }
+            });
+        }
+        let lock = recovery::lock(&options)?;
+        marker::reject_cache(&options)?;
+        let (shared, writer) = recovery::recover_volume(options)?;
+        Self::start(Arc::new(shared), |shared| {
+            let committer = Committer::new(shared.clone(), writer);
+            match shared.options.drive {
+                Drive::Threads => Threads::start(shared, || committer.run(), None, lock),
+                Drive::Manual { .. } => Ok(Engine::Manual { committer: Box::new(committer), lock }),
+            }
+        })
+    }
+
+    fn start(
+        shared: Arc<Shared>,
+        engine: impl FnOnce(&Arc<Shared>) -> Result<Engine, StoreError>,
+    ) -> Result<Self, StoreError> {
         // Reserving now reveals a full disk before the first request.
         shared.space.reserve();
-        let committer = Committer::new(shared.clone(), writer);
-        if let Drive::Manual { .. } = shared.options.drive {
-            let engine = Engine::Manual { committer: Box::new(committer), lock };
-            return Ok(Self(Arc::new(OpenStore { shared, engine: Mutex::new(Some(engine)) })));
-        }
-        let threads = Threads {
-            committer: spawn("store-committer", &shared, |_| committer.run())?,
-            space: spawn("store-space", &shared, |shared| shared.space.run())?,
-            flusher: match shared.options.flush {
-                Flush::Sync => None,
-                Flush::Async => Some(spawn("store-flusher", &shared, run_flusher)?),
-            },
-            checkpoints: spawn("store-index", &shared, checkpoint::run)?,
-            lock,
-        };
-        Ok(Self(Arc::new(OpenStore { shared, engine: Mutex::new(Some(Engine::Threads(threads))) })))
+        let engine = Mutex::new(Some(engine(&shared)?));
+        Ok(Self(Arc::new(OpenStore { shared, engine })))
     }
 
     /// Commits all queued batches as one group and reserves the next segment.
     ///
     /// Has no effect without [`Drive::Manual`].
     pub fn work(&self) {
-        if let Some(Engine::Manual { committer, .. }) = &mut *self.0.engine.lock() {
-            let mut arrived = self.shared().commit_queue.take_now();
-            committer.process(&mut arrived);
-            self.shared().space.reserve();
+        match &mut *self.0.engine.lock() {
+            Some(Engine::Manual { committer, .. }) => {
+                committer.process(&mut self.shared().commit_queue.take_now())
+            }
+            Some(Engine::ManualOnObjects { pipeline, .. }) => pipeline.step(),
+            Some(Engine::Threads(_)) | None => return,
         }
+        self.shared().space.reserve();
     }
 
     /// Writes everything committed since the last checkpoint to the index.
@@ -100,7 +139,9 @@ impl Store {
     /// [`StoreError::Index`], which also fails the store.
     pub fn checkpoint(&self) -> Result<(), StoreError> {
         match &*self.0.engine.lock() {
-            Some(Engine::Manual { .. }) => Ok(checkpoint::take(self.shared())?),
+            Some(Engine::Manual { .. } | Engine::ManualOnObjects { .. }) => {
+                Ok(checkpoint::take(self.shared())?)
+            }
             _ => Ok(()),
         }
     }
@@ -109,7 +150,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::DiskFull`], [`StoreError::Busy`], [`StoreError::Failed`],
-    /// [`StoreError::Closed`].
+    /// [`StoreError::Closed`], [`StoreError::ObjectStore`], [`StoreError::Fenced`].
     pub fn admit(&self, kind: Admit) -> Result<(), StoreError> {
         self.shared().admit(kind)
     }
@@ -330,10 +371,13 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::NotFound`] if no message starts at `position`, [`StoreError::Corrupt`],
-    /// [`StoreError::Io`], [`StoreError::Closed`].
+    /// [`StoreError::Io`], [`StoreError::Closed`], [`StoreError::Away`].
     pub fn read(&self, position: u64) -> Result<Bytes, StoreError> {
         self.check_open()?;
-        self.shared().segments.read(position)
+        match &self.shared().link {
+            None => self.shared().segments.read(position),
+            Some(link) => link.read(self.shared(), position),
+        }
     }
 
     /// Returns the store's counters and current log positions.
@@ -367,6 +411,7 @@ impl Store {
         let shared = self.shared();
         match shared.commit_queue.rejection() {
             Some(StoreError::Failed(reason)) => Health::Failed(reason.to_string()),
+            Some(StoreError::Fenced) => Health::Fenced,
             Some(_) => Health::Failed("closed".to_owned()),
             None if shared.space.is_full() || shared.alarm.is_full() => Health::DiskFull,
             None => Health::Ok,
@@ -377,11 +422,39 @@ impl Store {
     ///
     /// Blocks until done. Afterwards all handles return [`StoreError::Closed`].
     ///
+    /// In an object store it also seals the epoch. With [`Drive::Manual`] that takes
+    /// [`Store::hand_over`], and this call abandons the log as a killed process would.
+    ///
     /// # Errors
     /// [`StoreError::Failed`], [`StoreError::Index`]. The directory is still unlocked, and no
     /// committed batch is lost.
     pub fn close(&self) -> Result<(), StoreError> {
         self.0.close()
+    }
+
+    /// Closes the store without blocking, and seals its epoch so that a peer can take over at once.
+    ///
+    /// # Errors
+    /// Those of [`Store::close`], and [`StoreError::Fenced`].
+    pub async fn hand_over(&self) -> Result<(), StoreError> {
+        let shared = self.shared();
+        if let Drive::Threads = shared.options.drive {
+            let store = self.clone();
+            let closed = tokio::task::spawn_blocking(move || store.close()).await;
+            return closed.unwrap_or(Err(StoreError::Closed));
+        }
+        let engine = self.0.engine.lock().take_if(|_| self.has_objects());
+        let Some(Engine::ManualOnObjects { session, mut pipeline, lock: _lock }) = engine else {
+            return self.close();
+        };
+        shared.commit_queue.close();
+        session.start_close_timer();
+        session.drain(&mut pipeline).await;
+        let checkpointed = checkpoint::take(shared);
+        session.finish().await;
+        shared.index.close();
+        checkpointed?;
+        shared.commit_queue.failure().map_or(Ok(()), Err)
     }
 
     pub(super) fn shared(&self) -> &Arc<Shared> {
@@ -411,6 +484,14 @@ impl OpenStore {
         let threads = match self.engine.lock().take() {
             None => return Ok(()),
             Some(Engine::Threads(threads)) => threads,
+            Some(Engine::ManualOnObjects { .. }) => {
+                shared.commit_queue.close();
+                // Dropping the batches fails them.
+                shared.commit_queue.take_now();
+                while shared.commit_queue.take_deferred().is_some() {}
+                shared.index.close();
+                return Ok(());
+            }
             Some(Engine::Manual { mut committer, lock }) => {
                 shared.commit_queue.close();
                 committer.process(&mut shared.commit_queue.take_now());
@@ -425,6 +506,9 @@ impl OpenStore {
         // The order matters: the committer may be waiting for space, and the final checkpoint must
         // follow the final commit.
         shared.commit_queue.close();
+        if let Some(session) = &threads.session {
+            session.start_close_timer();
+        }
         let committed = threads.committer.join();
         shared.space.stop();
         let spaced = threads.space.join();
@@ -432,13 +516,16 @@ impl OpenStore {
         let flushed = threads.flusher.map_or(Ok(()), JoinHandle::join);
         shared.alarm.close();
         let checkpointed = threads.checkpoints.join();
+        if let Some(session) = &threads.session {
+            session.finish_blocking();
+        }
         shared.index.close();
         drop(threads.lock);
         let ended = |thread: &str| StoreError::Failed(format!("the {thread} thread ended").into());
         committed.map_err(|_| ended("committer"))?;
         spaced.map_err(|_| ended("space"))?;
         flushed.map_err(|_| ended("flusher"))?;
-        if let Some(failed @ StoreError::Failed(_)) = shared.commit_queue.rejection() {
+        if let Some(failed) = shared.commit_queue.failure() {
             return Err(failed);
         }
         Ok(checkpointed.map_err(|_| ended("index"))??)

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use tracing::{debug, info, warn};
 
-use super::error::StoreError;
 use super::index::blocks::{self, BLOCK_ENTRIES};
 use super::index::{Index, IndexError};
 use super::log::disk::Disk;
@@ -63,6 +62,9 @@ pub(super) fn run(shared: &Shared) -> Result<(), IndexError> {
             Some(snapshot) => attempt(shared, snapshot),
             None => Ok(()),
         };
+        if result.is_ok() {
+            ship(shared, closing);
+        }
         last = Instant::now();
         remove_old_segments(shared);
         shared
@@ -84,19 +86,24 @@ pub(super) fn run(shared: &Shared) -> Result<(), IndexError> {
 /// Takes a checkpoint if anything has changed. Used by a store without threads.
 pub(super) fn take(shared: &Shared) -> Result<(), IndexError> {
     remove_old_segments(shared);
-    if !shared.is_changed()
-        || shared
-            .commit_queue
-            .rejection()
-            .is_some_and(|rejection| matches!(rejection, StoreError::Failed(_)))
-    {
+    if shared.commit_queue.failure().is_some() {
         return Ok(());
     }
-    let snapshot = shared.state.write().freeze();
-    // Freezing cannot be undone, so the store must be reopened after a failure.
-    attempt(shared, &snapshot).inspect_err(|_| shared.fail("an index checkpoint failed"))?;
-    remove_old_segments(shared);
+    if shared.is_changed() {
+        let snapshot = shared.state.write().freeze();
+        // Freezing cannot be undone, so the store must be reopened after a failure.
+        attempt(shared, &snapshot).inspect_err(|_| shared.fail("an index checkpoint failed"))?;
+        remove_old_segments(shared);
+    }
+    ship(shared, shared.commit_queue.rejection().is_some());
     Ok(())
+}
+
+/// Passes the index on to the object store, if there is one.
+fn ship(shared: &Shared, closing: bool) {
+    if let Some(link) = &shared.link {
+        link.offer_checkpoint(shared, closing);
+    }
 }
 
 /// Removes the segments before the log start recorded in the index, which no longer needs them.

@@ -22,8 +22,8 @@ pub(super) type CommitResult = Result<Committed, StoreError>;
 ///
 /// Errors: [`StoreError::Failed`] if the log failed, [`StoreError::TooLarge`] or
 /// [`StoreError::OutOfOrder`] for an invalid batch, [`StoreError::DiskFull`] if it did not fit,
-/// [`StoreError::Closed`] if the store was already closed. After any error other than `Failed`, the
-/// batch has had no effect.
+/// [`StoreError::Closed`] if the store was already closed, [`StoreError::Fenced`]. After any error
+/// other than `Failed` and `Fenced`, the batch has had no effect.
 #[derive(Debug)]
 pub struct Commit(oneshot::Receiver<CommitResult>);
 

@@ -41,7 +41,7 @@ enum Phase {
     #[default]
     Open,
     Closing,
-    Failed(Arc<str>),
+    Failed(StoreError),
 }
 
 /// The work that the committer takes from the queue in one step.
@@ -59,6 +59,15 @@ struct QueueState {
     phase: Phase,
     /// True if the committer is asleep and needs a wake-up.
     asleep: bool,
+    /// True from a [`CommitQueue::wake`] until the next wait.
+    woken: bool,
+}
+
+impl QueueState {
+    fn has_work(&self) -> bool {
+        let QueuedWork { submissions, barriers } = &self.arrived;
+        !submissions.is_empty() || !barriers.is_empty() || !self.deferred.is_empty()
+    }
 }
 
 /// The queue in front of the committer.
@@ -114,7 +123,7 @@ impl CommitQueue {
             Phase::Open => {}
             Phase::Closing => return Commit::ready(Err(StoreError::Closed)),
             Phase::Failed(reason) => {
-                return Commit::ready(Err(StoreError::Failed(reason.clone())));
+                return Commit::ready(Err(reason.clone()));
             }
         }
         let (answer, commit) = Commit::pending();
@@ -146,8 +155,7 @@ impl CommitQueue {
     pub(super) fn take(&self, emptied: QueuedWork) -> Option<QueuedWork> {
         let mut state = self.state.lock();
         loop {
-            let QueuedWork { submissions, barriers } = &state.arrived;
-            if !submissions.is_empty() || !barriers.is_empty() || !state.deferred.is_empty() {
+            if state.has_work() {
                 return Some(std::mem::replace(&mut state.arrived, emptied));
             }
             if !matches!(state.phase, Phase::Open) {
@@ -155,6 +163,31 @@ impl CommitQueue {
             }
             state.asleep = true;
             self.arrived.wait(&mut state);
+        }
+    }
+
+    /// Blocks until [`CommitQueue::wake`], or until there is work if the caller `accepts_work`.
+    ///
+    /// Returns false if the store has failed, or is closing and the caller `is_idle`.
+    pub(super) fn wait(&self, accepts_work: bool, is_idle: bool) -> bool {
+        let mut state = self.state.lock();
+        while !(std::mem::take(&mut state.woken) || (accepts_work && state.has_work())) {
+            match state.phase {
+                Phase::Failed(_) => return false,
+                Phase::Closing if is_idle => return false,
+                Phase::Open | Phase::Closing => state.asleep = accepts_work,
+            }
+            self.arrived.wait(&mut state);
+        }
+        true
+    }
+
+    /// Tells the committer that written batches can be completed.
+    pub(super) fn wake(&self) {
+        self.state.lock().woken = true;
+        self.arrived.notify_one();
+        if let Some(bell) = &self.bell {
+            bell.notify_one();
         }
     }
 
@@ -183,8 +216,8 @@ impl CommitQueue {
         self.arrived.notify_all();
     }
 
-    /// Completes all queued and future batches with `Failed`. The first reason is kept.
-    pub(super) fn fail(&self, reason: Arc<str>) {
+    /// Completes all queued and future batches with an error. The first reason is kept.
+    pub(super) fn fail(&self, reason: StoreError) {
         let mut state = self.state.lock();
         if !matches!(state.phase, Phase::Failed(_)) {
             state.phase = Phase::Failed(reason.clone());
@@ -194,13 +227,18 @@ impl CommitQueue {
         drop(state);
         self.arrived.notify_all();
         for answer in deferred.into_iter().map(|deferred| deferred.answer).chain(barriers) {
-            let _ = answer.send(Err(StoreError::Failed(reason.clone())));
+            let _ = answer.send(Err(reason.clone()));
         }
         for submission in rejected {
             self.subtract_pending(submission.record.len());
             // The caller may have stopped waiting.
-            let _ = submission.answer.send(Err(StoreError::Failed(reason.clone())));
+            let _ = submission.answer.send(Err(reason.clone()));
         }
+    }
+
+    /// Returns the error of a store that has failed or is fenced.
+    pub(super) fn failure(&self) -> Option<StoreError> {
+        self.rejection().filter(|rejection| !matches!(rejection, StoreError::Closed))
     }
 
     /// Returns the reason why new batches are rejected, if they are.
@@ -208,7 +246,7 @@ impl CommitQueue {
         match &self.state.lock().phase {
             Phase::Open => None,
             Phase::Closing => Some(StoreError::Closed),
-            Phase::Failed(reason) => Some(StoreError::Failed(reason.clone())),
+            Phase::Failed(reason) => Some(reason.clone()),
         }
     }
 }
@@ -221,7 +259,7 @@ mod tests {
     async fn a_barrier_fails_once_the_store_has_failed() {
         let queue = CommitQueue::default();
         assert!(queue.barrier().await.is_ok());
-        queue.fail("broken disk".into());
+        queue.fail(StoreError::Failed("broken disk".into()));
         assert!(matches!(queue.barrier().await, Err(StoreError::Failed(_))));
     }
 }

@@ -96,34 +96,13 @@ impl Committer {
     /// Builds the next deferred batch, if any, and commits it as a group of its own.
     fn commit_deferred(&mut self) -> io::Result<()> {
         let shared = self.shared.clone();
-        let Some(DeferredBatch { make, answer: caller }) = shared.commit_queue.take_deferred()
-        else {
-            return Ok(());
-        };
-        let max = shared.record_max();
-        let made = match make(&shared) {
-            Ok(batch) if batch.is_empty() => Err(Ok(Committed::default())),
-            Ok(batch) => {
-                batch.finish(max).map_err(|bytes| Err(StoreError::TooLarge { bytes, max }))
-            }
-            Err(error) => Err(Err(error)),
-        };
-        match made {
-            Ok(record) => {
-                shared.commit_queue.add_pending(record.len());
-                self.group.push(Submission { record, answer: caller });
-                for submission in self.commit()? {
-                    // Never fatal: no state in memory depends on a deferred batch.
-                    answer(&shared, submission, |_| Err(StoreError::DiskFull));
-                }
-                Ok(())
-            }
-            Err(nothing) => {
-                // The caller may have stopped waiting.
-                let _ = caller.send(nothing);
-                Ok(())
-            }
+        let Some(deferred) = shared.commit_queue.take_deferred() else { return Ok(()) };
+        self.group.extend(build_deferred(&shared, deferred));
+        for submission in self.commit()? {
+            // Never fatal: no state in memory depends on a deferred batch.
+            answer(&shared, submission, |_| Err(StoreError::DiskFull));
         }
+        Ok(())
     }
 
     /// Records at shutdown that the whole log is durable, unless the log has failed.
@@ -163,41 +142,13 @@ impl Committer {
         }
         shared.counters.log_nanos.add(started.elapsed().as_nanos() as u64);
         let unwritten = self.group.split_off(written);
-        self.apply();
-
-        let bytes = self.group.iter().map(|submission| submission.record.len()).sum();
-        shared.counters.records.add(written as u64);
-        shared.counters.bytes.add(bytes);
-        shared.counters.groups.add(1);
-        shared.counters.largest_group.raise(written as u64);
-        for submission in self.group.drain(..) {
-            answer(&shared, submission, |record| {
-                Ok(Committed { positions: record.into_positions() })
-            });
-        }
+        apply(&shared, &self.group, self.writer.end(), self.writer.segment_end());
+        complete(&shared, &mut self.group);
         if !unwritten.is_empty() {
             // Free the offsets that these batches had claimed.
             self.next = shared.state.read().queues.next_offsets().collect();
         }
         Ok(unwritten)
-    }
-
-    /// Makes the written group visible to readers.
-    fn apply(&self) {
-        let shared = &*self.shared;
-        // This comes first, so that a reader that finds an entry can read its payload.
-        shared.segments.set_committed(self.writer.end());
-        shared.segment_end.set(self.writer.segment_end());
-        let mut state = shared.state.write();
-        for Submission { record, .. } in &self.group {
-            let base = shared.segments.base_of(record.position());
-            state.apply(base, record.position(), record.len(), record.body());
-        }
-        shared.set_applied(&state);
-        drop(state);
-        if shared.checkpoint_is_due() {
-            shared.alarm.ring();
-        }
     }
 
     /// Writes an empty record whose header marks everything before it as durable.
@@ -230,8 +181,56 @@ impl Committer {
     }
 }
 
+/// Builds a deferred batch. Completes it at once, and returns `None`, if it is empty or invalid.
+pub(super) fn build_deferred(shared: &Shared, deferred: DeferredBatch) -> Option<Submission> {
+    let max = shared.record_max();
+    let result = match (deferred.make)(shared) {
+        Ok(batch) if batch.is_empty() => Ok(Committed::default()),
+        Ok(batch) => match batch.finish(max) {
+            Ok(record) => {
+                shared.commit_queue.add_pending(record.len());
+                return Some(Submission { record, answer: deferred.answer });
+            }
+            Err(bytes) => Err(StoreError::TooLarge { bytes, max }),
+        },
+        Err(error) => Err(error),
+    };
+    // The caller may have stopped waiting.
+    let _ = deferred.answer.send(result);
+    None
+}
+
+/// Makes a written group, which ends at `end`, visible to readers.
+pub(super) fn apply(shared: &Shared, group: &[Submission], end: u64, segment_end: u64) {
+    // This comes first, so that a reader that finds an entry can read its payload.
+    shared.segments.set_committed(end);
+    shared.segment_end.set(segment_end);
+    let mut state = shared.state.write();
+    for Submission { record, .. } in group {
+        let base = shared.segments.base_of(record.position());
+        state.apply(base, record.position(), record.len(), record.body());
+    }
+    shared.set_applied(&state);
+    drop(state);
+    if shared.checkpoint_is_due() {
+        shared.alarm.ring();
+    }
+}
+
+/// Counts an applied group and reports its success.
+pub(super) fn complete(shared: &Shared, group: &mut Vec<Submission>) {
+    let bytes = group.iter().map(|submission| submission.record.len()).sum();
+    shared.counters.records.add(group.len() as u64);
+    shared.counters.bytes.add(bytes);
+    shared.counters.groups.add(1);
+    shared.counters.largest_group.raise(group.len() as u64);
+    for submission in group.drain(..) {
+        answer(shared, submission, |record| Ok(Committed { positions: record.into_positions() }));
+    }
+}
+
 /// Reserves a batch's offsets, checking that they ascend and that linked payloads still exist.
-fn claim(
+pub(super) fn claim(
     next: &mut HashMap<QueueKey, u64>,
     log_start: u64,
     record: &Record,
@@ -281,7 +280,7 @@ fn claim(
     Ok(())
 }
 
-fn answer(
+pub(super) fn answer(
     shared: &Shared,
     submission: Submission,
     result: impl FnOnce(Record) -> Result<Committed, StoreError>,

@@ -74,9 +74,37 @@ pub enum StoreError {
     /// An index operation failed. The index repairs itself, at the latest on the next start.
     #[error("the index failed: {0}")]
     Index(Arc<str>),
+    /// Another broker has taken the log. A pending change may or may not be in it.
+    #[error("another broker has taken over the log")]
+    Fenced,
+    /// The payload at this log position is not in the cache. Fetch it and read again.
+    #[error("the message at log position {0} must be fetched from the object store")]
+    Away(u64),
+    /// The object store does not respond. Nothing was changed; try again.
+    #[error("the object store is unavailable: {0}")]
+    ObjectStore(Arc<str>),
+    /// An object of the log is damaged or missing. Its messages must not be skipped.
+    #[error("the object {name} {reason}")]
+    BadObject {
+        /// The object's name within the log.
+        name: Arc<str>,
+        /// The problem and its remedy.
+        reason: Arc<str>,
+    },
+    /// Using this object store or directory is impossible or could lose messages.
+    #[error("{0}")]
+    Unusable(Arc<str>),
 }
 
 impl StoreError {
+    pub(super) fn missing_object(name: &str) -> Self {
+        Self::BadObject { name: name.into(), reason: "is missing; restore it".into() }
+    }
+
+    pub(super) fn damaged_object(name: &str) -> Self {
+        Self::BadObject { name: name.into(), reason: "is damaged; restore it".into() }
+    }
+
     /// Wraps an error from the operating system.
     pub(crate) fn io(what: impl AsRef<str>, error: std::io::Error) -> Self {
         Self::Io { what: what.as_ref().into(), error: Arc::new(error) }

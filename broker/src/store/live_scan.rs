@@ -18,7 +18,7 @@ impl Store {
     /// Searches the log for the first message whose topic still exists.
     ///
     /// `position` is 0 or comes from an earlier call. The search stops after about `bytes`, and
-    /// before the active segment.
+    /// before the active segment. It makes no progress while the next records are being fetched.
     ///
     /// # Errors
     /// [`StoreError::Io`].
@@ -28,6 +28,13 @@ impl Store {
         bytes: u64,
         topic_exists: impl Fn(u32) -> bool,
     ) -> Result<LiveScan, StoreError> {
+        let (position, bytes) = match &self.shared().link {
+            None => (position, bytes),
+            Some(link) => match link.next_records(self.shared(), position) {
+                Some(cached) => (cached.start, bytes.min(cached.end - cached.start)),
+                None => return Ok(LiveScan { position, topic: None }),
+            },
+        };
         let segments = self.shared().segments.all();
         let Some((last, closed)) = segments.split_last() else {
             return Ok(LiveScan { position, topic: None });
@@ -55,8 +62,11 @@ impl Store {
                     }
                     position = header.position + header.record_len();
                 }
+                // In a cache, blank bytes are damage or an eviction, not the end.
                 ScanStep::End(end)
-                    if end.segment + 1 == closed.len() && end.reason == NOTHING_WRITTEN =>
+                    if !self.has_objects()
+                        && end.segment + 1 == closed.len()
+                        && end.reason == NOTHING_WRITTEN =>
                 {
                     return Ok(LiveScan { position: last.base, topic: None });
                 }

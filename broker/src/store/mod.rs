@@ -19,7 +19,8 @@
 //! ```
 //!
 //! On disk: `lock`, `log/<base position>.log` (see `log/segment.rs` and `log/record.rs`), and
-//! `index/` (see `rows/index.rs`).
+//! `index/` (see `rows/index.rs`). With [`Options::objects`] these are only a cache, and the log is
+//! in an object store (see `objects/`).
 
 // The public interface.
 mod api;
@@ -44,6 +45,9 @@ mod checkpoint;
 mod index;
 mod log;
 
+// In an object store.
+mod objects;
+
 // Opening.
 mod lock;
 mod recovery;
@@ -58,6 +62,10 @@ pub use commit::{Commit, Committed};
 pub use error::StoreError;
 pub use live_scan::LiveScan;
 pub use log::disk::{Disk, DiskUsage, RealDisk};
+pub use objects::{
+    Creation, LogStatus, MemoryObjects, ObjectError, ObjectFuture, ObjectInfo, ObjectOptions,
+    ObjectStats, Objects, Ownership, observe, probe,
+};
 pub use options::{Drive, Flush, Options};
 pub use stats::Stats;
 pub use truncate::{OldestParked, Truncation, TruncationPlan};

@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 
 use super::error::StoreError;
 use super::log::disk::{Disk, RealDisk};
+use super::objects::ObjectOptions;
 
 const MIB: u64 = 1024 * 1024;
 
@@ -34,7 +35,7 @@ pub enum Drive {
     /// [`Store::checkpoint`](super::Store::checkpoint) at any time. Dropping the store without
     /// closing it leaves the directory as a killed process would. Requires [`Flush::Sync`].
     Manual {
-        /// Notified when a batch is queued.
+        /// Notified when a batch is queued, or its chunk is confirmed.
         bell: Arc<Notify>,
     },
 }
@@ -70,6 +71,8 @@ pub struct Options {
     pub disk: Arc<dyn Disk>,
     /// Selects how background work runs. Default: threads.
     pub drive: Drive,
+    /// The object store that has the log, which makes `dir` a cache. Default: none.
+    pub objects: Option<ObjectOptions>,
 }
 
 impl Options {
@@ -89,6 +92,7 @@ impl Options {
             refused_is_fatal: false,
             disk: Arc::new(RealDisk),
             drive: Drive::Threads,
+            objects: None,
         }
     }
 
@@ -115,6 +119,9 @@ impl Options {
         if matches!(self.drive, Drive::Manual { .. }) && self.flush == Flush::Async {
             return wrong("drive", "manual drive requires flush: sync");
         }
-        Ok(())
+        if self.objects.is_some() && self.flush == Flush::Async {
+            return wrong("flush", "an object store requires flush: sync");
+        }
+        self.objects.as_ref().map_or(Ok(()), ObjectOptions::validate)
     }
 }

@@ -32,22 +32,17 @@ use crate::rows;
 use crate::rows::index::AppliedPosition;
 use crate::rows::parked::ParkedMessage;
 
-/// A store that is ready to run.
-pub(super) struct RecoveredStore {
-    /// Kept for as long as the directory is in use.
-    pub(super) lock: DirLock,
-    pub(super) shared: Shared,
-    pub(super) writer: Writer,
-}
-
-/// Opens the directory and recovers the store in it.
-pub(super) fn recover(options: Options) -> Result<RecoveredStore, StoreError> {
+/// Validates the options, and creates and locks the directory.
+pub(super) fn lock(options: &Options) -> Result<DirLock, StoreError> {
     options.validate()?;
-    let dir = options.dir.clone();
     let log_dir = options.log_dir();
     fs::create_dir_all(&log_dir).map_err(|error| io_error("creating", &log_dir, error))?;
-    let lock = DirLock::acquire(&dir)?;
+    DirLock::acquire(&options.dir)
+}
 
+/// Recovers the store in a locked directory that has the whole log.
+pub(super) fn recover_volume(options: Options) -> Result<(Shared, Writer), StoreError> {
+    let (dir, log_dir) = (options.dir.clone(), options.log_dir());
     let mut segments = list_segments(&log_dir)?;
     if segments.is_empty() {
         let (segment, _) = Segment::create(&log_dir, 0, options.segment_bytes, &*options.disk)
@@ -57,13 +52,33 @@ pub(super) fn recover(options: Options) -> Result<RecoveredStore, StoreError> {
         segment::sync_dir(&dir).map_err(|error| io_error("syncing", &dir, error))?;
         let _ = dir.parent().map(segment::sync_dir);
     }
-    let valid = open_index(&dir, &segments)?;
+    recover_segments(options, segments, None)
+}
+
+/// Recovers a store from its segments.
+///
+/// In a cache, the log is known to end at `restored_end`, and the indexed part may be absent.
+pub(super) fn recover_segments(
+    options: Options,
+    mut segments: Vec<Arc<Segment>>,
+    restored_end: Option<u64>,
+) -> Result<(Shared, Writer), StoreError> {
+    let (dir, log_dir) = (options.dir.clone(), options.log_dir());
+    let valid = open_index(&dir, &segments, restored_end.is_some())?;
     let start = match &valid {
         Some(valid) => valid.start,
         None => ReplayStart { applied: beginning(&segments), segment: 0 },
     };
 
     let ScannedLog { end, durable, torn, log_start } = check(&log_dir, &segments, start)?;
+    let durable = match restored_end {
+        None => durable,
+        Some(restored) if restored == end.position => u64::MAX,
+        Some(_) => {
+            let (position, reason) = (end.position, end.reason.into());
+            return Err(StoreError::Corrupt { file: log_dir, position, reason });
+        }
+    };
     let indexed_start = valid.as_ref().map_or(0, |valid| valid.log_start);
     check_beginning(&segments, log_start.max(indexed_start))?;
     let tail = repair::repair(
@@ -106,7 +121,7 @@ pub(super) fn recover(options: Options) -> Result<RecoveredStore, StoreError> {
     let writer = Writer::new(options.disk.clone(), tail.current, end.position);
     let segments = Segments::new(segments, end.position);
     let shared = Shared::new(options, segments, space, state, index, &writer, indexed);
-    Ok(RecoveredStore { lock, shared, writer })
+    Ok((shared, writer))
 }
 
 /// Lists the segments, checking that they are valid and contiguous.
@@ -174,7 +189,11 @@ struct ValidIndex {
 }
 
 /// Opens the index if it matches this log. Returns `None` if it must be rebuilt.
-fn open_index(dir: &Path, segments: &[Arc<Segment>]) -> Result<Option<ValidIndex>, StoreError> {
+fn open_index(
+    dir: &Path,
+    segments: &[Arc<Segment>],
+    is_restored: bool,
+) -> Result<Option<ValidIndex>, StoreError> {
     let loaded = Index::open(dir).and_then(|index| {
         let applied = load_applied(&index)?;
         let queues = load_queues(&index)?;
@@ -193,6 +212,10 @@ fn open_index(dir: &Path, segments: &[Arc<Segment>]) -> Result<Option<ValidIndex
     };
     let start = match applied {
         None => Some(ReplayStart { applied: beginning(segments), segment: 0 }),
+        Some((applied, _)) if is_restored => segments
+            .iter()
+            .rposition(|segment| segment.base <= applied.last_record)
+            .map(|segment| ReplayStart { applied, segment }),
         Some((applied, _)) => {
             find(segments, applied).map_err(|error| io_error("reading the log in", dir, error))?
         }
@@ -205,6 +228,14 @@ fn open_index(dir: &Path, segments: &[Arc<Segment>]) -> Result<Option<ValidIndex
     }
     let log_start = applied.map_or(0, |(_, log_start)| log_start);
     Ok(start.map(|start| ValidIndex { index, queues, segment_stats, delayed, start, log_start }))
+}
+
+/// Returns the end of the records in the index under `dir`, or `None` if it is empty or damaged.
+pub(super) fn indexed_position(dir: &Path) -> Result<Option<u64>, StoreError> {
+    match Index::open(dir).and_then(|index| load_applied(&index)) {
+        Err(IndexError::Damaged(_)) => Ok(None),
+        applied => Ok(applied?.map(|(applied, _)| applied.position)),
+    }
 }
 
 fn load_applied(index: &Index) -> Result<Option<(AppliedPosition, u64)>, IndexError> {
@@ -399,6 +430,6 @@ fn replay(
     Ok(indexed)
 }
 
-fn io_error(what: &str, path: &Path, error: std::io::Error) -> StoreError {
+pub(super) fn io_error(what: &str, path: &Path, error: std::io::Error) -> StoreError {
     StoreError::io(format!("{what} {}", path.display()), error)
 }

@@ -1,6 +1,7 @@
 //! The state shared by the store's threads and handles.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::RwLock;
@@ -14,6 +15,7 @@ use super::log::segment::SEGMENT_HEADER;
 use super::log::segments::Segments;
 use super::log::space::Space;
 use super::log::writer::Writer;
+use super::objects::link::Link;
 use super::options::{Drive, Options};
 use super::state::{Snapshot, State};
 use super::stats::{Counter, Counters};
@@ -55,6 +57,8 @@ pub(super) struct Shared {
     overlay_bytes: Counter,
     /// True while a truncation is being planned or carried out.
     pub(super) truncating: AtomicBool,
+    /// Set if the log is in an object store.
+    pub(super) link: Option<Arc<Link>>,
 }
 
 impl fmt::Debug for Shared {
@@ -93,6 +97,7 @@ impl Shared {
             indexed_start: Counter::default(),
             overlay_bytes: Counter::default(),
             truncating: AtomicBool::new(false),
+            link: None,
         };
         shared.segment_end.set(writer.segment_end());
         shared.indexed.set(indexed.position);
@@ -121,7 +126,10 @@ impl Shared {
                 Err(StoreError::DiskFull)
             }
             _ if pending > self.options.max_pending_bytes => Err(StoreError::Busy),
-            _ => Ok(()),
+            _ => match &self.link {
+                Some(link) => link.admit(kind),
+                None => Ok(()),
+            },
         }
     }
 
@@ -133,7 +141,21 @@ impl Shared {
     /// Fails the store, which rejects all further changes.
     pub(super) fn fail(&self, reason: &str) {
         tracing::error!(reason, "the store has failed and rejects changes until it is reopened");
-        self.commit_queue.fail(reason.into());
+        self.stop(StoreError::Failed(reason.into()));
+    }
+
+    /// Fails the store for good, because another broker has sealed its epoch.
+    pub(super) fn fence(&self) {
+        tracing::warn!(dir = %self.options.dir.display(), "another broker has taken over the log");
+        self.stop(StoreError::Fenced);
+    }
+
+    fn stop(&self, reason: StoreError) {
+        self.commit_queue.fail(reason);
+        if let Some(link) = &self.link {
+            link.stop();
+            self.commit_queue.wake();
+        }
         // Wake the threads that wait for space or for a sync.
         self.space.stop();
         self.alarm.ring();
@@ -162,6 +184,10 @@ impl Shared {
         grown >= self.options.index_checkpoint_bytes
             || self.overlay_bytes.get() >= self.options.index_overlay_bytes
             || self.start.get() > self.indexed_start.get()
+            || self
+                .link
+                .as_ref()
+                .is_some_and(|link| link.checkpoint_is_due(self.segments.committed()))
     }
 
     /// Publishes the figures of a changed state that threads read without the lock.

@@ -43,4 +43,6 @@ pub enum Health {
     DiskFull,
     /// The log failed for this reason. All changes are rejected until the store is reopened.
     Failed(String),
+    /// Another broker has taken the log. All changes are rejected, and reopening does not help.
+    Fenced,
 }

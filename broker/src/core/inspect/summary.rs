@@ -29,6 +29,7 @@ impl Core {
                 Health::Ok => None,
                 Health::DiskFull => Some("the disk is full".to_owned()),
                 Health::Failed(reason) => Some(reason),
+                Health::Fenced => Some("another broker has taken over the log".to_owned()),
             },
             ..Summary::default()
         };

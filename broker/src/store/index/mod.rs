@@ -3,6 +3,7 @@
 //! Each checkpoint adds one sorted table atomically.
 
 pub(super) mod blocks;
+pub(super) mod files;
 pub(super) mod range;
 
 use std::fs;

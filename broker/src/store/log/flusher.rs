@@ -58,6 +58,12 @@ impl Flusher {
         self.durable.load(Ordering::Acquire)
     }
 
+    /// Records that an object store has the log up to `end`. The files need no sync.
+    pub(in crate::store) fn set_durable(&self, end: u64) {
+        self.written.lock().files.clear();
+        self.durable.store(end, Ordering::Release);
+    }
+
     /// Returns the number of file syncs.
     pub(in crate::store) fn syncs(&self) -> u64 {
         self.syncs.load(Ordering::Relaxed)

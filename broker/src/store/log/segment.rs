@@ -56,7 +56,7 @@ impl Segment {
     ) -> io::Result<(Self, File)> {
         let unfinished = dir.join(UNFINISHED);
         let segment = Self {
-            path: dir.join(format!("{base:020}.{EXTENSION}")),
+            path: path(dir, base),
             base,
             size,
             seed: RandomState::new().hash_one(base) as u32,
@@ -85,7 +85,7 @@ impl Segment {
         }
     }
 
-    fn header(&self) -> [u8; SEGMENT_HEADER as usize] {
+    pub(in crate::store) fn header(&self) -> [u8; SEGMENT_HEADER as usize] {
         let mut out = [0; SEGMENT_HEADER as usize];
         out[0..4].copy_from_slice(&MAGIC.to_le_bytes());
         out[4..8].copy_from_slice(&VERSION.to_le_bytes());
@@ -112,6 +112,11 @@ impl Segment {
         };
         Ok(read())
     }
+}
+
+/// Returns the path of the segment at `base`.
+pub(in crate::store) fn path(dir: &Path, base: u64) -> PathBuf {
+    dir.join(format!("{base:020}.{EXTENSION}"))
 }
 
 /// A file that is named like a segment.

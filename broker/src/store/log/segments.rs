@@ -75,12 +75,17 @@ impl Segments {
             list.remove(0);
             first
         };
-        self.files.lock().retain(|(base, _)| *base != first.base);
+        self.close_file(first.base);
         if let Err(error) = disk.remove(&first.path) {
             self.list.write().insert(0, first);
             return Some(Err(error));
         }
         Some(Ok(first))
+    }
+
+    /// Closes the file of the segment at `base`, so that the next read opens it again.
+    pub(in crate::store) fn close_file(&self, base: u64) {
+        self.files.lock().retain(|(open, _)| *open != base);
     }
 
     /// Makes the log readable up to `position`.
@@ -140,7 +145,7 @@ impl Segments {
     }
 
     /// Returns the segment that contains `position`.
-    fn find(&self, position: u64) -> Option<Arc<Segment>> {
+    pub(in crate::store) fn find(&self, position: u64) -> Option<Arc<Segment>> {
         let list = self.list.read();
         let after = list.partition_point(|segment| segment.base <= position);
         list.get(after.checked_sub(1)?)
@@ -181,12 +186,34 @@ pub(in crate::store) fn base_of(segments: &[Arc<Segment>], position: u64) -> u64
     after.checked_sub(1).and_then(|at| segments.get(at)).map_or(0, |segment| segment.base)
 }
 
+/// Like [`Segments::read`], for `bytes` that reach from `position` to the end of a record.
+pub(in crate::store) fn payload_in(
+    bytes: &[u8],
+    segment: &Segment,
+    position: u64,
+) -> Result<Bytes, StoreError> {
+    let operation =
+        record::payload_len(bytes).and_then(|len| bytes.get(..APPEND_HEAD + len as usize));
+    let (stored, covered) =
+        operation.and_then(<[u8]>::split_first_chunk).ok_or(StoreError::NotFound(position))?;
+    if crc32c::crc32c(covered) ^ record::seal(segment.seed, position) != u32::from_le_bytes(*stored)
+    {
+        let reason = "the checksum does not match".into();
+        return Err(StoreError::Corrupt { file: segment.path.clone(), position, reason });
+    }
+    Ok(Bytes::copy_from_slice(covered.get(APPEND_HEAD - stored.len()..).unwrap_or_default()))
+}
+
 fn read_error(segment: &Segment, error: io::Error) -> StoreError {
     StoreError::io(format!("reading {}", segment.path.display()), error)
 }
 
 /// Reads until `buffer` is full or the file ends.
-fn read_up_to(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+pub(in crate::store) fn read_up_to(
+    file: &File,
+    buffer: &mut [u8],
+    offset: u64,
+) -> io::Result<usize> {
     let mut filled = 0;
     while let Some(rest) = buffer.get_mut(filled..).filter(|rest| !rest.is_empty()) {
         match file.read_at(rest, offset + filled as u64) {

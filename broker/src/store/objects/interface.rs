@@ -1,0 +1,61 @@
+//! The requests to an object store, behind a trait so that tests can inject failures.
+
+use std::fmt::Debug;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+
+/// One request to an object store. It may take effect even if it fails or is dropped.
+pub type ObjectFuture<'a, T> = BoxFuture<'a, Result<T, ObjectError>>;
+
+/// The objects of one log, by names relative to its prefix.
+///
+/// Each call is one attempt: retries and timeouts are the caller's. Reads and listings must show
+/// every object that was created before they began.
+pub trait Objects: Debug + Send + Sync {
+    /// Names the object store and the prefix in messages.
+    fn location(&self) -> String;
+
+    /// Creates an object atomically, unless its name is in use.
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> ObjectFuture<'a, Creation>;
+
+    /// Reads a whole object. Returns `None` if it does not exist.
+    fn read<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, Option<Bytes>>;
+
+    /// Lists, in any order, the objects under `prefix` whose names sort after `after`.
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> ObjectFuture<'a, Vec<ObjectInfo>>;
+
+    /// Removes an object. A missing object is not an error.
+    fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()>;
+}
+
+/// The outcome of [`Objects::create`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Creation {
+    /// This request created the object.
+    Created,
+    /// The object exists, or another request is creating it.
+    Exists,
+}
+
+/// An entry of a listing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ObjectInfo {
+    /// The name, including the listed prefix.
+    pub name: String,
+    /// The size in bytes.
+    pub size: u64,
+    /// The time of creation, in Unix milliseconds.
+    pub modified_ms: i64,
+}
+
+/// The reason why a request to an object store failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ObjectError {
+    /// The object store is unreachable or overloaded.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The credentials, the bucket or the request are unacceptable.
+    #[error("{0}")]
+    Rejected(String),
+}

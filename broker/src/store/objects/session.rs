@@ -1,0 +1,135 @@
+//! Opens a store on an acquired log, runs its tasks, and ends its epoch.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::DropGuard;
+
+use super::acquire::{AcquiredLog, acquire};
+use super::clean;
+use super::link::Link;
+use super::options::{ObjectOptions, Ownership};
+use super::pipeline::Pipeline;
+use super::ship::Shipper;
+use super::tasks::{Tasks, blocking};
+use crate::store::error::StoreError;
+use crate::store::lock::DirLock;
+use crate::store::options::{Drive, Options};
+use crate::store::recovery;
+use crate::store::shared::Shared;
+
+/// The interval between checks of the cache's size.
+const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The tasks of an open store. Dropping it stops them.
+pub(in crate::store) struct Session {
+    pub(in crate::store) shared: Arc<Shared>,
+    link: Arc<Link>,
+    _guard: DropGuard,
+}
+
+impl Session {
+    /// Recovers the store, after acquiring its log if the caller has not.
+    pub(in crate::store) fn open(
+        mut store: Options,
+        options: ObjectOptions,
+    ) -> Result<(Self, Pipeline, DirLock), StoreError> {
+        let acquired = options.ownership.0.lock().acquired.take();
+        let log = match (acquired, &store.drive) {
+            (Some(log), _) => log,
+            (None, Drive::Threads) => Tasks::new(&store.drive)?
+                .block_on(acquire(store.clone(), options.clone()))
+                .ok_or(StoreError::Closed)??,
+            (None, Drive::Manual { .. }) => {
+                let reason = "manual drive requires that the log is acquired first";
+                return Err(StoreError::Options { name: "drive", reason });
+            }
+        };
+        // A stale handle of this store must not keep a later acquisition alive.
+        store.objects = Some(ObjectOptions { ownership: Ownership::default(), ..options });
+        store.validate()?;
+        let AcquiredLog { link, guard, lock, checkpoint, previous_seal, segments } = log;
+        let segments = segments.into_iter().map(|id| Arc::new(link.files.segment(id))).collect();
+        let end = link.progress().durable;
+        let (mut shared, writer) = recovery::recover_segments(store, segments, Some(end))?;
+        shared.link = Some(link.clone());
+        let shared = Arc::new(shared);
+
+        let (cleaner, shipped) = mpsc::channel(clean::BACKLOG);
+        link.tasks.spawn(Shipper::new(link.clone(), checkpoint, previous_seal).run(cleaner));
+        link.tasks.spawn(clean::run(link.clone(), shipped));
+        link.tasks.spawn(relay_progress(shared.clone(), link.clone()));
+        link.tasks.spawn(limit_cache(shared.clone(), link.clone()));
+        let pipeline = Pipeline::new(shared.clone(), link.clone(), writer);
+        Ok((Self { shared, link, _guard: guard }, pipeline, lock))
+    }
+
+    /// Fails the store unless it has closed in time, which ends all waits for the object store.
+    pub(in crate::store) fn start_close_timer(&self) {
+        let (shared, link) = (self.shared.clone(), self.link.clone());
+        self.link.tasks.spawn(async move {
+            sleep(link.options.close_timeout).await;
+            shared.fail(&link.client.unavailable().to_string());
+        });
+    }
+
+    /// Steps a pipeline without a thread until it is idle.
+    pub(in crate::store) async fn drain(&self, pipeline: &mut Pipeline) {
+        loop {
+            let confirmed = self.link.progress().confirmed;
+            pipeline.step();
+            if pipeline.is_idle() {
+                return;
+            }
+            let next = self.link.wait_until(|progress| progress.confirmed > confirmed);
+            self.link.tasks.stop.run_until_cancelled(next).await;
+        }
+    }
+
+    /// Ships the last checkpoint and seals the epoch, unless the store fails. Then stops the tasks.
+    pub(in crate::store) fn finish(&self) -> impl Future<Output = ()> + use<> {
+        let link = self.link.clone();
+        async move {
+            let seal = async {
+                // The checkpoint only speeds up the successor, so it must leave time for the seal.
+                let shipped = link.wait_until(|now| now.finished_snapshots == now.snapshots);
+                let _ = timeout(link.options.close_timeout / 2, shipped).await;
+                link.outbox.close();
+                link.wait_until(|progress| progress.sealed).await
+            };
+            link.tasks.stop.run_until_cancelled(seal).await;
+            link.tasks.shut_down().await;
+        }
+    }
+
+    /// Blocks for [`Session::finish`]. Requires [`Drive::Threads`].
+    pub(in crate::store) fn finish_blocking(&self) {
+        self.link.tasks.block_on(self.finish());
+    }
+}
+
+/// Wakes the store's threads when chunks are confirmed, and fails the store when it is fenced.
+async fn relay_progress(shared: Arc<Shared>, link: Arc<Link>) {
+    let mut confirmed = 0;
+    loop {
+        let progress = link.wait_until(|now| now.confirmed > confirmed || now.fenced).await;
+        if progress.fenced {
+            return shared.fence();
+        }
+        confirmed = progress.confirmed;
+        if progress.durable > shared.segments.committed() {
+            shared.commit_queue.wake();
+        } else if shared.checkpoint_is_due() {
+            shared.alarm.ring();
+        }
+    }
+}
+
+async fn limit_cache(shared: Arc<Shared>, link: Arc<Link>) {
+    loop {
+        sleep(EVICTION_INTERVAL).await;
+        blocking(|| link.evict(&shared));
+    }
+}
