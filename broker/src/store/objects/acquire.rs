@@ -23,6 +23,7 @@ use super::tasks::{blocking, concurrently};
 use super::{moving, names, restore, upload};
 use crate::store::error::StoreError;
 use crate::store::lock::DirLock;
+use crate::store::log::disk::is_full;
 use crate::store::options::Options;
 use crate::store::recovery;
 
@@ -60,12 +61,12 @@ pub(super) async fn acquire(
     let client = Client::new(options.objects.clone(), options.request_timeout);
     let claimant = Claimant { store: &store, options: &options, client: &client };
     let (claim, checkpoint) = claimant.claim().await?;
-    let Claim { epoch, log_id, .. } = claim;
+    let epoch = claim.epoch;
     let link = Link::new(&store, &options, client.clone(), claim)?;
     let guard = link.tasks.stop.clone().drop_guard();
     // Heartbeats start now, or peers would take a slow takeover for a dead one.
     link.tasks.spawn(upload::run(link.clone()));
-    blocking(|| marker::write(&store, Marker { log_id, epoch }))?;
+    blocking(|| mark_cache(&link, &store))?;
 
     let restored = async {
         let (mut checkpoint, tails) = seal_older_epochs(&link, checkpoint).await?;
@@ -90,6 +91,18 @@ pub(super) async fn acquire(
     client.stats().acquire_time = took;
     info!(store = options.objects.location(), epoch, ?took, "acquired the log");
     Ok(AcquiredLog { link, guard, lock, checkpoint, previous_seal, segments })
+}
+
+/// Records the epoch in the directory. A full disk costs the cached segments, not the start.
+fn mark_cache(link: &Link, store: &Options) -> Result<(), StoreError> {
+    let marker = Marker { log_id: link.claim.log_id, epoch: link.claim.epoch };
+    match marker::write(store, marker) {
+        Err(StoreError::Io { error, .. }) if is_full(&error) => {
+            link.files.retain(|_| false)?;
+            marker::write(store, marker)
+        }
+        result => result,
+    }
 }
 
 /// The steps up to the claim. A refusal among them leaves the log and its owner undisturbed.
@@ -175,7 +188,7 @@ impl Claimant<'_> {
         let dir = self.store.dir.display();
         let reason = match directory {
             _ if newest.cluster != self.options.cluster => format!(
-                "the log belongs to cluster {}, not {}; correct objectStoreUrl or brokerClusterName",
+                "the log belongs to cluster {}, not {}; check objectStoreUrl and brokerClusterName",
                 newest.cluster, self.options.cluster
             ),
             Directory::Volume if newest.moved_out => return Ok(()),
