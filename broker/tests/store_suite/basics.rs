@@ -9,7 +9,7 @@ use waybill_broker::store::{
 use crate::support::*;
 
 #[test]
-fn committed_data_is_readable() {
+pub(crate) fn committed_data_is_readable() {
     let dir = disk_dir();
     let store = open(dir.path());
     let mut model = Model::default();
@@ -63,7 +63,7 @@ fn positions_grow_across_segments_and_invalid_ones_are_rejected() {
 }
 
 #[test]
-fn a_parked_message_is_written_once_and_in_no_queue_until_linked() {
+pub(crate) fn a_parked_message_is_written_once_and_in_no_queue_until_linked() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = Model::default();
@@ -110,7 +110,7 @@ fn a_parked_message_is_written_once_and_in_no_queue_until_linked() {
 }
 
 #[test]
-fn a_payload_that_looks_like_a_message_is_not_one() {
+pub(crate) fn a_payload_that_looks_like_a_message_is_not_one() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = Model::default();
@@ -126,7 +126,7 @@ fn a_payload_that_looks_like_a_message_is_not_one() {
 }
 
 #[test]
-fn a_dropped_topic_is_forgotten_before_and_after_a_checkpoint() {
+pub(crate) fn a_dropped_topic_is_forgotten_before_and_after_a_checkpoint() {
     let dir = temp_dir();
     let mut model = Model::default();
     for close_between in [false, true] {
@@ -158,7 +158,7 @@ fn a_dropped_topic_is_forgotten_before_and_after_a_checkpoint() {
 }
 
 #[test]
-fn a_failed_commit_changes_nothing() {
+pub(crate) fn a_failed_commit_changes_nothing() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = Model::default();
@@ -233,7 +233,7 @@ fn options_that_cannot_work_are_refused() {
 }
 
 #[test]
-fn another_segment_size_is_used_from_the_next_segment_on() {
+pub(crate) fn another_segment_size_is_used_from_the_next_segment_on() {
     let dir = temp_dir();
     let mut model = Model::default();
     for size in [64, 256, 128] {
@@ -273,7 +273,7 @@ fn async_commits_are_synced_in_the_background() {
 }
 
 #[test]
-fn checkpoints_come_by_size_by_memory_and_by_time() {
+pub(crate) fn checkpoints_come_by_size_by_memory_and_by_time() {
     let by: [fn(&mut waybill_broker::store::Options); 3] = [
         |options| options.index_checkpoint_bytes = 20_000,
         |options| options.index_overlay_bytes = 2000,
@@ -299,7 +299,7 @@ fn checkpoints_come_by_size_by_memory_and_by_time() {
 }
 
 #[test]
-fn a_queue_of_many_blocks_is_read_from_anywhere() {
+pub(crate) fn a_queue_of_many_blocks_is_read_from_anywhere() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = Model::default();
@@ -321,7 +321,7 @@ fn a_queue_of_many_blocks_is_read_from_anywhere() {
 }
 
 #[test]
-fn rows_added_and_removed_between_checkpoints_never_reach_the_index() {
+pub(crate) fn rows_added_and_removed_between_checkpoints_never_reach_the_index() {
     let dir = temp_dir();
     let store = open(dir.path());
     for at in 0..2000u32 {

@@ -62,7 +62,7 @@ fn only_durable_data_is_visible() {
 }
 
 #[test]
-fn the_order_of_submits_is_the_order_of_the_log() {
+pub(crate) fn the_order_of_submits_is_the_order_of_the_log() {
     let dir = temp_dir();
     let store = open(dir.path());
     let log = parking_lot::Mutex::new((0u64, Vec::new()));
@@ -95,7 +95,7 @@ fn the_order_of_submits_is_the_order_of_the_log() {
 }
 
 #[test]
-fn work_continues_when_nobody_waits_for_it() {
+pub(crate) fn work_continues_when_nobody_waits_for_it() {
     let dir = temp_dir();
     let store = open(dir.path());
     drop(store.submit(put_batch("dropped", "x")));
@@ -107,7 +107,7 @@ fn work_continues_when_nobody_waits_for_it() {
 }
 
 #[test]
-fn short_writes_are_continued() {
+pub(crate) fn short_writes_are_continued() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::default());
     disk.short_writes.store(true, Ordering::SeqCst);
@@ -202,7 +202,7 @@ fn opening_rewrites_data_that_a_failed_sync_may_have_lost() {
 }
 
 #[test]
-fn readers_see_whole_batches_while_others_commit() {
+pub(crate) fn readers_see_whole_batches_while_others_commit() {
     let dir = temp_dir();
     let mut options = options(dir.path());
     options.index_checkpoint_bytes = 50_000;

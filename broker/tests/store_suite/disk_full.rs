@@ -8,7 +8,7 @@ use waybill_broker::store::{Admit, Batch, EntryMeta, Health, Keyspace, Store, St
 use crate::support::*;
 
 #[test]
-fn a_full_disk_rejects_messages_accepts_state_changes_and_recovers() {
+pub(crate) fn a_full_disk_rejects_messages_accepts_state_changes_and_recovers() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::default());
     let store = open_on(dir.path(), &disk);
@@ -48,7 +48,7 @@ fn a_full_disk_rejects_messages_accepts_state_changes_and_recovers() {
 }
 
 #[test]
-fn a_batch_without_disk_space_changes_and_blocks_nothing() {
+pub(crate) fn a_batch_without_disk_space_changes_and_blocks_nothing() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::default());
     let store = open_on(dir.path(), &disk);
@@ -128,7 +128,7 @@ fn a_fatal_rejection_also_fails_all_later_batches() {
 }
 
 #[test]
-fn obsolete_rows_are_removed_in_several_batches() {
+pub(crate) fn obsolete_rows_are_removed_in_several_batches() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = Model::default();

@@ -14,5 +14,6 @@ mod disk_full;
 mod files;
 mod kill;
 mod model;
+mod objects;
 mod support;
 mod truncate;

@@ -90,95 +90,107 @@ fn kept_before(history: &History, position: u64) -> usize {
     history.iter().rposition(|(end, _)| *end <= position).unwrap()
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 96, failure_persistence: None, ..ProptestConfig::default() })]
-
-    #[test]
-    fn the_store_matches_the_model(
+#[test]
+pub(crate) fn the_store_matches_the_model() {
+    let cases = if crate::objects::second_run::is_active() { 24 } else { 96 };
+    let config = ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() };
+    proptest!(config, |(
         steps in prop::collection::vec(step(), 1..60),
         checkpoint_bytes in prop_oneof![Just(u64::MAX), Just(1), 5000..100_000u64],
-    ) {
-        let mut dir = temp_dir();
-        let mut store = Store::open(store_options(dir.path(), checkpoint_bytes)).unwrap();
-        let mut history: History = vec![(store.stats().log_end, Model::default())];
-        for step in steps {
-            let (_, mut model) = history.last().unwrap().clone();
-            match step {
-                Step::Commit(changes) => {
-                    model.commit(&store, &changes);
-                    // A batch of only links writes no record if nothing is parked.
-                    let end = store.stats().log_end;
-                    if end > history.last().unwrap().0 {
-                        history.push((end, model));
-                    }
+    )| run(steps, checkpoint_bytes));
+}
+
+fn run(steps: Vec<Step>, checkpoint_bytes: u64) {
+    let mut dir = temp_dir();
+    let mut store = Store::open(store_options(dir.path(), checkpoint_bytes)).unwrap();
+    let mut history: History = vec![(store.stats().log_end, Model::default())];
+    for step in steps {
+        let (_, mut model) = history.last().unwrap().clone();
+        match step {
+            // Damage to a cache has its own tests.
+            Step::Cut(_) | Step::CutBetweenRecords(_) | Step::Flip(..) if store.has_objects() => {}
+            Step::Commit(changes) => {
+                model.commit(&store, &changes);
+                // A batch of only links writes no record if nothing is parked.
+                let end = store.stats().log_end;
+                if end > history.last().unwrap().0 {
+                    history.push((end, model));
                 }
-                Step::DropTopic(topic) => {
-                    model.drop_topic(&store, topic);
-                    history.push((store.stats().log_end, model));
+            }
+            Step::DropTopic(topic) => {
+                model.drop_topic(&store, topic);
+                history.push((store.stats().log_end, model));
+            }
+            Step::Truncate(at) => {
+                let end = store.stats().log_end;
+                model.truncate(&store, model.start + (end - model.start) * at / 1000);
+                model.check(&store, 0..0);
+                // No crash can lose the current log: it was synced before the segments were
+                // removed.
+                history = vec![(store.stats().log_end, model)];
+            }
+            Step::Reopen => {
+                store.close().unwrap();
+                store = Store::open(store_options(dir.path(), checkpoint_bytes)).unwrap();
+                model.check(&store, 0..0);
+                let end = store.stats().log_end;
+                if end > history.last().unwrap().0 {
+                    history.push((end, model));
                 }
-                Step::Truncate(at) => {
-                    let end = store.stats().log_end;
-                    model.truncate(&store, model.start + (end - model.start) * at / 1000);
-                    model.check(&store, 0..0);
-                    // No crash can lose the current log: it was synced before the segments were
-                    // removed.
-                    history = vec![(store.stats().log_end, model)];
+            }
+            Step::Crash | Step::CrashWithoutIndex => {
+                let image = crash_image(dir.path());
+                if matches!(step, Step::CrashWithoutIndex) {
+                    let _ = std::fs::remove_dir_all(image.path().join("index"));
                 }
-                Step::Reopen => {
-                    store.close().unwrap();
-                    store = Store::open(store_options(dir.path(), checkpoint_bytes)).unwrap();
-                    model.check(&store, 0..0);
-                    let end = store.stats().log_end;
-                    if end > history.last().unwrap().0 {
-                        history.push((end, model));
-                    }
-                }
-                Step::Crash | Step::CrashWithoutIndex => {
-                    let image = crash_image(dir.path());
-                    if matches!(step, Step::CrashWithoutIndex) {
+                store = Store::open(store_options(image.path(), checkpoint_bytes)).unwrap();
+                dir = image;
+                model.check(&store, 0..0);
+            }
+            Step::Cut(_) | Step::CutBetweenRecords(_) => {
+                let ends: Vec<_> = history.iter().map(|(end, _)| *end).collect();
+                let image = crash_image(dir.path());
+                let position = match step {
+                    Step::CutBetweenRecords(at) => ends[ends.len() * at / 1000],
+                    Step::Cut(at) => {
                         let _ = std::fs::remove_dir_all(image.path().join("index"));
+                        ends[0] + (ends[ends.len() - 1] - ends[0]) * at / 1000
                     }
-                    store = Store::open(store_options(image.path(), checkpoint_bytes)).unwrap();
-                    dir = image;
-                    model.check(&store, 0..0);
-                }
-                Step::Cut(_) | Step::CutBetweenRecords(_) => {
-                    let ends: Vec<_> = history.iter().map(|(end, _)| *end).collect();
-                    let image = crash_image(dir.path());
-                    let position = match step {
-                        Step::CutBetweenRecords(at) => ends[ends.len() * at / 1000],
-                        Step::Cut(at) => {
-                            let _ = std::fs::remove_dir_all(image.path().join("index"));
-                            ends[0] + (ends[ends.len() - 1] - ends[0]) * at / 1000
-                        }
-                        _ => unreachable!(),
-                    };
-                    let kept = cut(image.path(), position, &ends);
-                    store = Store::open(store_options(image.path(), checkpoint_bytes)).unwrap();
-                    dir = image;
-                    history.truncate(kept + 1);
-                    history.last().unwrap().1.check(&store, 0..0);
-                }
-                Step::Flip(at, bits) => {
-                    let (start, end) = (history[0].0, history.last().unwrap().0);
-                    let position = start + (end - start) * at / 1000;
-                    let image = crash_image(dir.path());
-                    edit(image.path(), position, |bytes| bytes[0] ^= bits);
-                    let before = log_contents(image.path());
-                    match Store::open(store_options(image.path(), checkpoint_bytes)) {
-                        Ok(found) => {
-                            // The byte was already indexed, or in a last record not yet marked
-                            // durable, or unused.
-                            let kept = if found.stats().log_end == end { history.len() - 1 } else { kept_before(&history, position) };
-                            prop_assert!(kept + 2 >= history.len());
-                            history[kept].1.check(&found, position.saturating_sub(30_000)..position + 1);
-                        }
-                        Err(StoreError::Corrupt { .. }) => prop_assert_eq!(log_contents(image.path()), before),
-                        Err(error) => panic!("{error}"),
+                    _ => unreachable!(),
+                };
+                let kept = cut(image.path(), position, &ends);
+                store = Store::open(store_options(image.path(), checkpoint_bytes)).unwrap();
+                dir = image;
+                history.truncate(kept + 1);
+                history.last().unwrap().1.check(&store, 0..0);
+            }
+            Step::Flip(at, bits) => {
+                let (start, end) = (history[0].0, history.last().unwrap().0);
+                let position = start + (end - start) * at / 1000;
+                let image = crash_image(dir.path());
+                edit(image.path(), position, |bytes| bytes[0] ^= bits);
+                let before = log_contents(image.path());
+                match Store::open(store_options(image.path(), checkpoint_bytes)) {
+                    Ok(found) => {
+                        // The byte was already indexed, or in a last record not yet marked
+                        // durable, or unused.
+                        let kept = if found.stats().log_end == end {
+                            history.len() - 1
+                        } else {
+                            kept_before(&history, position)
+                        };
+                        assert!(kept + 2 >= history.len());
+                        history[kept]
+                            .1
+                            .check(&found, position.saturating_sub(30_000)..position + 1);
                     }
+                    Err(StoreError::Corrupt { .. }) => {
+                        assert_eq!(log_contents(image.path()), before)
+                    }
+                    Err(error) => panic!("{error}"),
                 }
             }
         }
-        history.last().unwrap().1.check(&store, 0..0);
     }
+    history.last().unwrap().1.check(&store, 0..0);
 }

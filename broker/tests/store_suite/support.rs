@@ -16,6 +16,8 @@ use waybill_broker::store::{
 };
 
 pub(crate) use super::files::temp_dir;
+use crate::objects::second_run;
+
 /// Creates a temporary directory on a real disk.
 pub(crate) fn disk_dir() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
@@ -31,6 +33,7 @@ pub(crate) fn options(dir: &Path) -> Options {
     options.index_checkpoint_interval = Duration::from_secs(3600);
     options.space_retry_interval = Duration::from_millis(5);
     options.disk = Arc::new(TestDisk::without_sync());
+    options.objects = second_run::object_options(dir);
     options
 }
 
@@ -463,7 +466,11 @@ impl Model {
 }
 
 fn check_payload(store: &Store, position: u64, expected: &[u8], harmed: &std::ops::Range<u64>) {
-    match store.read(position) {
+    let read = match store.read(position) {
+        Err(StoreError::Away(_)) => block_on(store.read_or_fetch(position)),
+        read => read,
+    };
+    match read {
         Ok(payload) => assert_eq!(&payload[..], expected),
         Err(StoreError::Corrupt { .. } | StoreError::NotFound(_)) if harmed.contains(&position) => {
         }
@@ -475,6 +482,7 @@ fn check_payload(store: &Store, position: u64, expected: &[u8], harmed: &std::op
 pub(crate) fn crash_image(dir: &Path) -> TempDir {
     let image = temp_dir();
     super::files::copy(dir, image.path());
+    second_run::copy_objects(dir, image.path());
     image
 }
 
@@ -484,6 +492,8 @@ pub(crate) fn log_files(dir: &Path) -> Vec<(u64, PathBuf)> {
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .filter_map(|path| Some((path.file_stem()?.to_str()?.parse().ok()?, path)))
+        // This file only marks a cache.
+        .filter(|(base, _)| *base != u64::MAX)
         .collect();
     files.sort();
     files

@@ -83,7 +83,7 @@ fn only_truncated_records_are_missing_with_or_without_the_index() {
 }
 
 #[test]
-fn repeated_truncation_loses_nothing() {
+pub(crate) fn repeated_truncation_loses_nothing() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = fill(&store);
@@ -212,7 +212,7 @@ fn park(keyspace: Keyspace, time_ms: u64, payload: &[u8]) -> Change {
 }
 
 #[test]
-fn parked_messages_are_kept_and_deleted_with_their_queue() {
+pub(crate) fn parked_messages_are_kept_and_deleted_with_their_queue() {
     for keyspace in [Keyspace::Timer, Keyspace::Half] {
         let dir = temp_dir();
         let store = open(dir.path());
@@ -261,7 +261,7 @@ fn parked_messages_are_kept_and_deleted_with_their_queue() {
 }
 
 #[test]
-fn a_parked_message_whose_row_moves_during_the_scan_is_kept() {
+pub(crate) fn a_parked_message_whose_row_moves_during_the_scan_is_kept() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = Model::default();
@@ -314,7 +314,7 @@ fn nothing_is_dropped_while_the_index_cannot_be_written() {
 }
 
 #[test]
-fn a_message_parked_after_the_scan_is_kept() {
+pub(crate) fn a_message_parked_after_the_scan_is_kept() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = fill(&store);
@@ -332,7 +332,7 @@ fn a_message_parked_after_the_scan_is_kept() {
 }
 
 #[test]
-fn unknown_rows_among_parked_ones_prevent_truncation() {
+pub(crate) fn unknown_rows_among_parked_ones_prevent_truncation() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = fill(&store);
@@ -343,7 +343,7 @@ fn unknown_rows_among_parked_ones_prevent_truncation() {
 }
 
 #[test]
-fn rows_that_change_meanwhile_keep_their_last_value() {
+pub(crate) fn rows_that_change_meanwhile_keep_their_last_value() {
     let dir = temp_dir();
     let store = open(dir.path());
     let mut model = fill(&store);
@@ -482,7 +482,7 @@ fn rows_that_change_at_any_step_keep_their_last_value() {
 }
 
 #[test]
-fn only_one_truncation_runs_at_a_time() {
+pub(crate) fn only_one_truncation_runs_at_a_time() {
     let dir = temp_dir();
     let store = open(dir.path());
     let parked = block_on(store.oldest_parked()).unwrap();
@@ -492,7 +492,7 @@ fn only_one_truncation_runs_at_a_time() {
 }
 
 #[test]
-fn truncation_fails_without_disk_space_and_works_again_later() {
+pub(crate) fn truncation_fails_without_disk_space_and_works_again_later() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::without_sync());
     let store = open_on(dir.path(), &disk);

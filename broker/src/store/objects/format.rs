@@ -435,3 +435,6 @@ fn write_text(out: &mut Vec<u8>, text: &str) {
 fn read_text(body: &mut Bytes) -> Option<String> {
     String::from_utf8(read_list(body, |body| body.try_get_u8().ok())?).ok()
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,8 @@
+//! The log in an object store.
+
+mod cache;
+mod faults;
+mod identity;
+mod rig;
+pub(crate) mod second_run;
+mod takeover;
