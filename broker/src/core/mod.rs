@@ -8,6 +8,7 @@ mod dead_letters;
 pub mod delay;
 pub mod delivery;
 mod inspect;
+mod objects;
 mod open;
 pub mod retention;
 pub mod topics;

@@ -56,7 +56,7 @@ async fn view(broker: &Broker, command: &Command) -> HandlerResult {
         MessagesQuery::NAME => ok_json(&core.message_page(&command.json()?).await?),
         MessageQuery::NAME => ok_json(&core.message_history(&command.json()?).await?),
         IdQuery::NAME => ok_json(&Box::pin(core.find_id(&command.json()?)).await?),
-        PAYLOAD_VIEW => ok().with_body(core.payload(&command.json()?)?.0),
+        PAYLOAD_VIEW => ok().with_body(core.payload(&command.json()?).await?.0),
         other => return Err(BrokerError::InvalidParameter(format!("unknown view {other:?}"))),
     })
 }

@@ -12,6 +12,7 @@ mod key_values;
 mod leases;
 mod listener;
 mod offsets;
+mod ownership;
 mod paging;
 mod pop;
 mod pull;
@@ -125,8 +126,12 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         // Boxed, so that these handlers do not enlarge the future of every send and ack.
         _ => Box::pin(dispatch_client_request(broker, peer, command)).await,
     };
-    let answer = answer.unwrap_or_else(|error| error.to_response());
-    broker.metrics.request(canonical(command.code), answer.code);
+    let mut answer = answer.unwrap_or_else(|error| error.to_response());
+    let code = canonical(command.code);
+    if ownership::needs_proof(code, answer.code) {
+        Box::pin(ownership::prove(broker, command, &mut answer)).await;
+    }
+    broker.metrics.request(code, answer.code);
     answer.reply_to(command)
 }
 

@@ -119,7 +119,7 @@ impl Core {
                 handle.queue, handle.offset
             )));
         };
-        let payload = self.store.read(entry.position)?;
+        let payload = self.read_body(entry.position).await?;
         let (outcome, commit) = {
             let gone = || BrokerError::StaleHandle(format!("{} was deleted", forward.topic));
             let mut ledger = group_topic.open_ledger().ok_or_else(gone)?;
@@ -151,10 +151,7 @@ impl Core {
                 Ok(())
             }
             // The original of this repeated request may not be durable yet.
-            AckOutcome::AlreadyDone => {
-                self.store.barrier().await?;
-                Ok(())
-            }
+            AckOutcome::AlreadyDone => self.wait_durable(None, true).await,
             AckOutcome::Stale => {
                 Err(BrokerError::StaleHandle("the message has since been redelivered".into()))
             }

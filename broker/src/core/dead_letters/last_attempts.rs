@@ -144,7 +144,13 @@ impl Core {
             filter: Filter::All,
             group_topic: Arc::clone(&group_topic),
         };
-        let Some((moved, commit)) = self.end_exhausted(&resolved) else {
+        let mut source = LogCandidates::new(self, &resolved, self.payload_bytes_max());
+        let Some((moved, commit)) = self.end_exhausted(&resolved, &mut source) else {
+            if let Some(position) = source.away() {
+                // If this fails, the ledger's own retry is already scheduled.
+                self.fetch_body(position).await?;
+                self.last_attempts.note((group_topic.group, group_topic.topic), self.now());
+            }
             return Ok(DeliveryStep::Moved(0));
         };
         commit.done().await?;
@@ -156,8 +162,11 @@ impl Core {
         Ok(DeliveryStep::Moved(moved))
     }
 
-    fn end_exhausted(&self, resolved: &ResolvedPop) -> Option<(usize, PendingCommit)> {
-        let mut source = LogCandidates::new(self, resolved, self.payload_bytes_max());
+    fn end_exhausted(
+        &self,
+        resolved: &ResolvedPop,
+        source: &mut LogCandidates<'_>,
+    ) -> Option<(usize, PendingCommit)> {
         let mut changes = Vec::new();
         let mut ledger = resolved.group_topic.open_ledger()?;
         let now = self.now();
@@ -165,7 +174,7 @@ impl Core {
             now,
             max_attempts(&resolved.group),
             LETTERS_MAX,
-            &mut source,
+            source,
             &mut changes,
         );
         if let Some(next_ms) = ended.next_ms {
@@ -178,7 +187,7 @@ impl Core {
         }
         let mut batch = Batch::new();
         record_changes(&mut batch, resolved.group.id, resolved.topic.id, &changes);
-        let dead = letters(&mut source, &ended.dead);
+        let dead = letters(source, &ended.dead);
         Some((
             ended.dead.len(),
             self.submit_with_dead_letters(&resolved.group.config.group_name, dead, batch),

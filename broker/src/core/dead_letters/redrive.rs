@@ -58,18 +58,28 @@ impl Core {
         if !redrive.dry_run {
             self.store.admit(Admit::Append)?;
         }
-        let (answer, sent) = {
+        let (mut away, mut fetches) = (None, 0);
+        let (answer, sent) = loop {
+            if let Some(position) = away {
+                self.refetch_body(position, &mut fetches).await?;
+            }
             // Keep the lock until the batch is submitted, so that two redrives cannot move the same
             // message.
             let mut marks = self.redrive_marks.0.lock();
             let mut answer = RedriveAnswer { now: self.date(), ..RedriveAnswer::default() };
-            let ready = self.dead_letters_for(redrive, &dead, &marks, &mut answer)?;
+            let ready = match self.dead_letters_for(redrive, &dead, &marks, &mut answer) {
+                Err(StoreError::Away(position)) => {
+                    away = Some(position);
+                    continue;
+                }
+                ready => ready?,
+            };
             if redrive.dry_run || ready.is_empty() {
                 answer.moved = ready.into_iter().map(|ready| ready.letter).collect();
                 return Ok(answer);
             }
             let sent = self.submit_redrive(group.id, ready, &dead, &mut marks, &mut answer);
-            (answer, sent)
+            break (answer, sent);
         };
         let (commit, arrivals) = sent;
         commit.await?;
@@ -88,7 +98,7 @@ impl Core {
         dead: &TopicInfo,
         marks: &MarkTable,
         answer: &mut RedriveAnswer,
-    ) -> Result<Vec<RedriveCandidate>, BrokerError> {
+    ) -> Result<Vec<RedriveCandidate>, StoreError> {
         let (mut ready, mut bytes) = (Vec::new(), 0);
         let most = self.payload_bytes_max().min(limits::REDRIVE_BYTES_MAX);
         let queues = u32::try_from(dead.config.read_queue_nums.max(dead.config.write_queue_nums))
@@ -128,6 +138,12 @@ impl Core {
                                 answer.refused.push(letter);
                             }
                             continue;
+                        }
+                        // The dead letters of one request need not fit into the cache together.
+                        Err(StoreError::Away(_)) if bytes > 0 => {
+                            answer.looked_at -= 1;
+                            answer.next = Some((queue, entry.offset));
+                            return Ok(ready);
                         }
                         payload => payload?,
                     };

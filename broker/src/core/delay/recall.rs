@@ -154,7 +154,7 @@ impl Core {
                 break;
             }
             bytes += u64::from(row.len);
-            if self.has_id(&row, &handle.message_id)? {
+            if self.has_id(&row, &handle.message_id).await? {
                 copies.push(row);
             }
             tokio::task::yield_now().await;
@@ -162,8 +162,8 @@ impl Core {
         Ok(copies)
     }
 
-    fn has_id(&self, row: &ParkedMessage, id: &str) -> Result<bool, BrokerError> {
-        let payload = match self.store.read(row.position) {
+    async fn has_id(&self, row: &ParkedMessage, id: &str) -> Result<bool, BrokerError> {
+        let payload = match self.read_body(row.position).await {
             // The message was unparked in the meantime and its segment dropped.
             Err(StoreError::NotFound(_)) => return Ok(false),
             payload => payload?,

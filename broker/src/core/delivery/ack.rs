@@ -43,6 +43,7 @@ impl Core {
         handles: &[DeliveryRef],
     ) -> Result<Vec<AckOutcome>, BrokerError> {
         let Some(group_topic) = self.group_topic_by_name(group, topic)? else {
+            self.prove_ownership().await?;
             return Ok(vec![AckOutcome::Unknown; handles.len()]);
         };
         self.store.admit(Admit::State)?;
@@ -96,6 +97,7 @@ impl Core {
         entries: &[ChangeEntry],
     ) -> Result<Vec<ChangeOutcome>, BrokerError> {
         let Some(group_topic) = self.group_topic_by_name(group, topic)? else {
+            self.prove_ownership().await?;
             return Ok(vec![ChangeOutcome::Unknown; entries.len()]);
         };
         self.store.admit(Admit::State)?;
@@ -112,9 +114,15 @@ impl Core {
     /// Waits until the outcome is durable.
     ///
     /// A repeated request writes nothing but still reports success, so it waits for the original.
-    async fn wait_durable(&self, commit: Option<Commit>, repeats: bool) -> Result<(), BrokerError> {
+    pub(in crate::core) async fn wait_durable(
+        &self,
+        commit: Option<Commit>,
+        repeats: bool,
+    ) -> Result<(), BrokerError> {
         match commit {
             Some(commit) => drop(commit.await?),
+            // The handle may come from a broker that has taken over the log.
+            None if self.store.has_objects() => self.prove_ownership().await?,
             None if repeats => drop(self.store.barrier().await?),
             None => {}
         }

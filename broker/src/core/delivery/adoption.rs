@@ -27,7 +27,7 @@ impl Core {
         body: &ConfirmedDeliveries,
     ) -> Result<(), BrokerError> {
         let Some(group_topic) = self.group_topic_by_name(&body.group, &body.topic)? else {
-            return Ok(());
+            return Ok(self.prove_ownership().await?);
         };
         self.store.admit(Admit::State)?;
         let commit = group_topic.open_ledger().and_then(|mut ledger| {
@@ -37,10 +37,7 @@ impl Core {
             }
             self.submit_if_any(&group_topic, &changes)
         });
-        if let Some(commit) = commit {
-            commit.await?;
-        }
-        Ok(())
+        self.wait_durable(commit, false).await
     }
 
     /// Lists the most urgent leases to adopt and sets each client's `has_leases`. Scans all leases.

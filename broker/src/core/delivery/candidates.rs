@@ -55,6 +55,8 @@ pub(in crate::core) struct LogCandidates<'a> {
     bytes: usize,
     /// At most [`limits::POP_MAX_BYTES`], and small enough for one batch of dead letters.
     bytes_max: usize,
+    /// The position of a body that the cache lacks. It ends the scan.
+    away: Option<u64>,
 }
 
 impl<'a> LogCandidates<'a> {
@@ -88,7 +90,20 @@ impl<'a> LogCandidates<'a> {
             found,
             bytes: 0,
             bytes_max,
+            away: None,
         }
+    }
+
+    /// Returns the position to fetch, outside the ledger's lock, before the next scan.
+    pub(in crate::core) fn away(&self) -> Option<u64> {
+        self.away
+    }
+
+    #[cold]
+    fn note_away(&mut self, position: u64) {
+        // The request may end with the messages so far, and the next one then need not wait.
+        self.store.prefetch(position);
+        self.away = Some(position);
     }
 
     /// Takes the entry and payload of a message that was examined and found deliverable.
@@ -152,9 +167,16 @@ impl Source for LogCandidates<'_> {
     }
 
     fn examine(&mut self, queue: u32, offset: u64) -> Verdict {
+        if self.is_waiting() {
+            return Verdict::Stop;
+        }
         match self.judge(queue, offset) {
             Ok(verdict) => verdict,
             Err(StoreError::NotFound(_)) => Verdict::Gone,
+            Err(StoreError::Away(position)) => {
+                self.note_away(position);
+                Verdict::Stop
+            }
             Err(damage @ StoreError::Corrupt { .. }) => {
                 // The queue would be stuck otherwise. The metric and the log report the loss.
                 self.metrics.damaged_message();
@@ -194,6 +216,14 @@ impl Source for LogCandidates<'_> {
             return group_of(payload);
         }
         let entry = self.entry(queue, offset).ok().flatten()?;
-        group_of(&self.store.read(entry.position).ok()?)
+        let read = self.store.read(entry.position);
+        if let Err(StoreError::Away(position)) = read {
+            self.note_away(position);
+        }
+        group_of(&read.ok()?)
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.away.is_some()
     }
 }

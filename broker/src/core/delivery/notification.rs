@@ -91,6 +91,8 @@ impl Core {
         let mut ledger = resolved.open_ledger()?;
         let now = self.now();
         let found = ledger.rest(now, resolved.queues.clone(), limit, &mut source) > 0;
+        // Only a pop fetches the message and finds out.
+        let found = found || source.away().is_some();
         Ok((found, ledger.next_deadline(now, resolved.queues.clone())))
     }
 }

@@ -96,6 +96,8 @@ enum PopAttempt {
     OnlyDead(PendingCommit),
     /// The scan limit was reached without a match; more messages may follow.
     ScanOn,
+    /// The next message is at this position, which the cache lacks.
+    Away(u64),
     Nothing {
         next_deadline_ms: Option<i64>,
     },
@@ -278,14 +280,18 @@ impl Core {
         // stops.
         let poll_end = pop.born_ms.saturating_add(pop.poll_ms.max(0));
         let scan_end = poll_end.max(self.now().saturating_add(limits::SCAN_MS_MAX));
+        let is_over = || gone.is_cancelled() || self.stop.is_cancelled() || self.now() > scan_end;
         loop {
             match self.attempt(pop, resolved)? {
                 PopAttempt::Nothing { next_deadline_ms } => return Ok((None, next_deadline_ms)),
-                PopAttempt::ScanOn
-                    if gone.is_cancelled() || self.stop.is_cancelled() || self.now() > scan_end =>
-                {
-                    return Err(BrokerError::PollingTimeout);
+                PopAttempt::Away(position) => {
+                    self.fetch_body(position).await?;
+                    // A lease for a client that has stopped waiting would cost an attempt.
+                    if is_over() {
+                        return Err(BrokerError::PollingTimeout);
+                    }
                 }
+                PopAttempt::ScanOn if is_over() => return Err(BrokerError::PollingTimeout),
                 PopAttempt::ScanOn => tokio::task::yield_now().await,
                 PopAttempt::OnlyDead(pending) => pending.done().await?,
                 PopAttempt::Found { popped, commit, payloads } => {
@@ -352,16 +358,17 @@ impl Core {
             .iter()
             .filter_map(|taken| source.take(taken.queue, taken.offset))
             .collect();
+        let empty = |away| match away {
+            Some(position) => PopAttempt::Away(position),
+            None if popped.more => PopAttempt::ScanOn,
+            None => PopAttempt::Nothing { next_deadline_ms },
+        };
         if changes.is_empty() {
             if !batch.is_empty() {
                 // The number of a new holder must be stored even if nothing was delivered.
                 drop(self.store.submit(batch));
             }
-            return Ok(if popped.more {
-                PopAttempt::ScanOn
-            } else {
-                PopAttempt::Nothing { next_deadline_ms }
-            });
+            return Ok(empty(source.away()));
         }
         record_changes(&mut batch, resolved.group.id, resolved.topic.id, &changes);
         self.note_last_attempts(&resolved.group_topic, &changes);
@@ -376,7 +383,7 @@ impl Core {
         }
         // The batch only records progress past filtered messages, so there is no need to wait for
         // it.
-        Ok(if popped.more { PopAttempt::ScanOn } else { PopAttempt::Nothing { next_deadline_ms } })
+        Ok(empty(source.away()))
     }
 
     /// Counts and logs that the in-flight limit kept messages from a client.

@@ -69,6 +69,8 @@ pub(crate) struct PullAnswer {
     pub(crate) min: u64,
     pub(crate) end: u64,
     pub(crate) body: Bytes,
+    /// The position of the message at `next`, if the cache lacks it.
+    away: Option<u64>,
 }
 
 impl Core {
@@ -84,7 +86,7 @@ impl Core {
         if pull.mode != PullMode::Browse {
             self.group_for_pop(&pull.group).await?;
         }
-        let mut commit = pull.commit;
+        let (mut commit, mut fetches) = (pull.commit, 0);
         loop {
             let topic = self.topic_for_pull(pull)?;
             let queues = topic.as_ref().map(|topic| self.topic_queues(topic.id));
@@ -95,6 +97,10 @@ impl Core {
                 None if pull.offset == 0 => PullAnswer::default(),
                 None => PullAnswer { status: PullStatus::Moved, ..PullAnswer::default() },
             };
+            if let (PullStatus::Nothing, Some(position)) = (answer.status, answer.away) {
+                self.refetch_body(position, &mut fetches).await?;
+                continue;
+            }
             if answer.status != PullStatus::Nothing || Instant::now() >= deadline {
                 return Ok(answer);
             }
@@ -186,6 +192,13 @@ impl Core {
         for (entry, payload) in payloads {
             Match { queue, entry, payload }.append_delivered(&mut body)?;
         }
-        Ok(PullAnswer { status, next, min, end: end.max(next), body: body.freeze() })
+        Ok(PullAnswer {
+            status,
+            next,
+            min,
+            end: end.max(next),
+            body: body.freeze(),
+            away: source.away(),
+        })
     }
 }

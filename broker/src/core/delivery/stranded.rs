@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tracing::warn;
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 use waybill_protocol::names::RETRY_PREFIX;
 
@@ -44,7 +45,7 @@ impl Core {
                 while moved.len() < limits::REDRIVE_SCAN_MAX
                     && bytes < limits::REDRIVE_BYTES_MAX
                     && self.store.admit(Admit::Append).is_ok()
-                    && let Some((destination, size)) = self.move_retry(&retries, queue)
+                    && let Some((destination, size)) = self.fetch_and_move(&retries, queue).await
                 {
                     moved.push(destination);
                     bytes += size;
@@ -70,8 +71,30 @@ impl Core {
         remain && self.group_topics_of(retries.group).iter().any(is_popped)
     }
 
+    /// Runs [`Core::move_retry`], a second time if the cache lacked the retry.
+    async fn fetch_and_move(
+        &self,
+        retries: &GroupTopic,
+        queue: u32,
+    ) -> Option<(Option<u32>, usize)> {
+        let mut away = None;
+        if let Some(moved) = self.move_retry(retries, queue, &mut away) {
+            return Some(moved);
+        }
+        if let Err(error) = self.fetch_body(away?).await {
+            warn!(group = retries.group_name, %error, "cannot fetch a stranded retry, retrying");
+            return None;
+        }
+        self.move_retry(retries, queue, &mut away)
+    }
+
     /// Moves the next retry, if any. Returns the id of the topic that received it, and its size.
-    fn move_retry(&self, retries: &GroupTopic, queue: u32) -> Option<(Option<u32>, usize)> {
+    fn move_retry(
+        &self,
+        retries: &GroupTopic,
+        queue: u32,
+        away: &mut Option<u64>,
+    ) -> Option<(Option<u32>, usize)> {
         let (group, all) = (&retries.group_name, Filter::All);
         let mut source = LogCandidates::of_topic(self, retries.topic, group, &all, 0);
         let mut ledger = retries.open_ledger()?;
@@ -82,6 +105,7 @@ impl Core {
             ledger.commit(now_ms, queue, next, &mut changes);
         }
         if changes.is_empty() {
+            *away = source.away();
             return None;
         }
         let mut batch = Batch::new();

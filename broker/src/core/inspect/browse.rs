@@ -68,9 +68,17 @@ impl Core {
         topic: &TopicInfo,
         query: &Query,
     ) -> Result<MessagePage, BrokerError> {
-        let (mut messages, mut bytes, mut stopped_at) = (Vec::new(), 0, None);
+        let mut rows = Vec::new();
         let collect = |due_ms: u64, position: u64| {
-            let Ok(payload) = self.store.read(position) else { return true };
+            rows.push((due_ms, position));
+            // The spare rows make up for unreadable messages.
+            query.wanted != MessageSelector::Any || rows.len() < 2 * query.max
+        };
+        let mut cut_at = self.scan_delayed(topic, query.since_ms, query.until_ms, collect).await?;
+        let (mut messages, mut bytes) = (Vec::new(), 0);
+        for (due_ms, position) in rows {
+            tokio::task::coop::consume_budget().await;
+            let Some(payload) = self.search_body(position, &mut bytes).await? else { continue };
             bytes += payload.len();
             if query
                 .wanted
@@ -78,11 +86,13 @@ impl Core {
             {
                 messages.extend(self.parked_row(&payload, position, Some(due_ms)).ok());
             }
-            stopped_at = (bytes >= limits::QUERY_BYTES_MAX).then_some(due_ms.cast_signed());
-            messages.len() < query.max && stopped_at.is_none()
-        };
-        let cut_at = self.scan_delayed(topic, query.since_ms, query.until_ms, collect).await?;
-        Ok(MessagePage { messages, oldest_first: true, cut_at: cut_at.or(stopped_at) })
+            let stopped_at = (bytes >= limits::QUERY_BYTES_MAX).then_some(due_ms.cast_signed());
+            if messages.len() >= query.max || stopped_at.is_some() {
+                cut_at = stopped_at;
+                break;
+            }
+        }
+        Ok(MessagePage { messages, oldest_first: true, cut_at })
     }
 
     /// Visits (due time, position) of a topic's delayed messages while `visit` returns true.

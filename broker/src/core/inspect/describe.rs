@@ -79,9 +79,16 @@ impl Core {
         answer: &mut DescribeAnswer,
     ) -> Result<(), BrokerError> {
         for (keyspace, state) in [(Keyspace::Timer, "Timing"), (Keyspace::Half, "Half")] {
+            let mut fetched = 0;
             for row in self.first_parked(keyspace, topic.id, answer).await? {
                 tokio::task::yield_now().await;
-                let Ok(payload) = self.store.read(row.position) else { continue };
+                if fetched >= limits::QUERY_BYTES_MAX {
+                    answer.held_cut = true;
+                    break;
+                }
+                let Some(payload) = self.search_body(row.position, &mut fetched).await? else {
+                    continue;
+                };
                 if !query
                     .wanted
                     .names(&payload, || offset_msg_id(self.store_host, row.position.cast_signed()))

@@ -23,12 +23,12 @@ const CLOCKS_APART_MS: i64 = 2_000;
 
 impl Core {
     /// Reads the message at a position, provided that it was stored in the topic.
-    pub(crate) fn payload(
+    pub(crate) async fn payload(
         &self,
         query: &MessageQuery,
     ) -> Result<(Bytes, StoredMessage), BrokerError> {
         self.topic(&query.topic)?;
-        let payload = match self.store.read(query.position) {
+        let payload = match self.read_body(query.position).await {
             Err(StoreError::NotFound(_) | StoreError::Corrupt { .. }) => {
                 return Err(missing(query));
             }
@@ -43,7 +43,7 @@ impl Core {
         &self,
         query: &MessageQuery,
     ) -> Result<MessageHistory, BrokerError> {
-        let (payload, message) = self.payload(query)?;
+        let (payload, message) = self.payload(query).await?;
         let (position, property) =
             (query.position, |name| properties::get(&message.properties, name));
         let id = property(properties::UNIQ_KEY).unwrap_or_default();

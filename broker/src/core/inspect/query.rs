@@ -147,7 +147,9 @@ impl Core {
                 tokio::task::yield_now().await;
             }
             // Skip messages that are damaged, or that retention dropped after the entry was read.
-            let Ok(payload) = self.store.read(entry.position) else { continue };
+            let Some(payload) = self.search_body(entry.position, &mut bytes).await? else {
+                continue;
+            };
             if query.wanted.is(peek_properties(&payload).unwrap_or_default()) {
                 answer.matches.push(Match { queue, entry, payload });
             }
@@ -190,7 +192,7 @@ impl Core {
         &self,
         position: u64,
     ) -> Result<Option<(Arc<TopicInfo>, Match)>, BrokerError> {
-        let Ok(payload) = self.store.read(position) else { return Ok(None) };
+        let Some(payload) = self.search_body(position, &mut 0).await? else { return Ok(None) };
         let Ok(message) = StoredMessage::decode(&mut payload.clone()) else { return Ok(None) };
         let Some(topic) = self.catalog.topic(&message.topic) else { return Ok(None) };
         let queues = u32::try_from(topic.config.read_queue_nums.max(topic.config.write_queue_nums))

@@ -40,7 +40,7 @@ impl Retention<'_> {
     pub(crate) async fn forecast_unread(&self) -> Result<Vec<UnreadCount>, BrokerError> {
         let core = &*self.core;
         let store = core.store();
-        let policy = policy(&core.config.load());
+        let policy = policy(core);
         let uptime = self.uptime(core);
         let segments = self.segments_to_judge(core, &uptime).await?;
         let disk = if policy.disk_max_percent < 100 { Some(store.disk_usage()?) } else { None };

@@ -9,7 +9,6 @@ use tracing::{debug, info, warn};
 
 use super::plan::{Pin, PinReason, Plan, Policy, TruncationCause, arrival, plan};
 use super::state::{RetentionReport, RetentionState};
-use crate::config::BrokerConfig;
 use crate::core::Core;
 use crate::error::BrokerError;
 use crate::rows::meta::Uptime;
@@ -95,7 +94,7 @@ impl Retention<'_> {
         if matches!(store.health(), Health::Failed(_)) {
             return Ok(RetentionReport::default());
         }
-        let policy = policy(&core.config.load());
+        let policy = policy(core);
         let disk = if policy.disk_max_percent < 100 { Some(store.disk_usage()?) } else { None };
         let uptime = self.uptime(core);
         let segments = self.segments_to_judge(core, &uptime).await?;
@@ -113,7 +112,7 @@ impl Retention<'_> {
             let by = if keyspace == Keyspace::Half { PinReason::Half } else { PinReason::Timer };
             Pin { position, by }
         });
-        let is_full = store.health() == Health::DiskFull;
+        let is_full = store.health() == Health::DiskFull && !store.has_objects();
         let of_store = of_store.into_iter().chain(arrival(uptime.now(), is_full, &segments)).min();
         let restated_bytes = self.state.lock().restated_bytes;
         let is_little = |plan: &Plan| {
@@ -266,11 +265,17 @@ impl Retention<'_> {
 }
 
 /// Derives the retention policy from the configuration.
-pub(super) fn policy(config: &BrokerConfig) -> Policy {
+pub(super) fn policy(core: &Core) -> Policy {
+    let config = core.config.load();
     Policy {
         age_ms: i64::try_from(config.file_reserved_time.saturating_mul(3_600_000))
             .unwrap_or(i64::MAX),
-        disk_max_percent: config.disk_max_used_space_ratio,
+        // A full cache drops files, never messages.
+        disk_max_percent: if core.store.has_objects() {
+            100
+        } else {
+            config.disk_max_used_space_ratio
+        },
         log_bytes_max: config.log_bytes_max,
     }
 }

@@ -21,7 +21,7 @@ use crate::config::BrokerConfig;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::decision::{self, Decision, DecisionRow};
-use crate::store::{Admit, Batch, Committed, Keyspace, ParkedMessage, QueueKey};
+use crate::store::{Admit, Batch, Committed, Keyspace, ParkedMessage, QueueKey, StoreError};
 use state::{CheckPolicy, DueAction, EndOutcome, TransactionChange, Transactions};
 
 /// A producer's decision on a half message.
@@ -130,7 +130,7 @@ impl Core {
         let Some(row) = self.open_half(end.position) else {
             return self.repeat_decision(end).await;
         };
-        let message = decode(self.store.read(row.position)?)?;
+        let message = decode(self.read_body(row.position).await?)?;
         check_owner(&message, end)?;
         if end.decision != Decision::Commit {
             return match self.discard_half(row, end.decision).await? {
@@ -198,21 +198,27 @@ impl Core {
         let mut due_checks = Vec::new();
         for due in due {
             let (DueAction::Check(row, checks) | DueAction::GiveUp(row, checks)) = due;
-            let message =
-                match self.store.read(row.position).map_err(BrokerError::from).and_then(decode) {
-                    Ok(message) => message,
-                    Err(error @ (BrokerError::NotFound(_) | BrokerError::Internal(_))) => {
-                        self.metrics.damaged_message();
-                        warn!(
-                            position = row.position,
-                            %error,
-                            "giving up a transaction: cannot read its half message"
-                        );
-                        self.discard_half(row, Decision::GivenUp).await?;
-                        continue;
-                    }
-                    Err(error) => return Err(error),
-                };
+            let read = self.read_body(row.position).await;
+            if let Err(error @ StoreError::BadObject { .. }) = &read {
+                // The object may be restored, and must not block the other checks until then.
+                warn!(position = row.position, %error, "cannot fetch a half message, retrying");
+                self.transactions.lock().postpone(self.date(), row.position);
+                continue;
+            }
+            let message = match read.map_err(BrokerError::from).and_then(decode) {
+                Ok(message) => message,
+                Err(error @ (BrokerError::NotFound(_) | BrokerError::Internal(_))) => {
+                    self.metrics.damaged_message();
+                    warn!(
+                        position = row.position,
+                        %error,
+                        "giving up a transaction: cannot read its half message"
+                    );
+                    self.discard_half(row, Decision::GivenUp).await?;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
             if self.catalog.topic(&message.topic).is_none_or(|topic| topic.id != row.queue.topic) {
                 info!(topic = message.topic, "giving up a transaction: its topic was deleted");
                 self.discard_half(row, Decision::GivenUp).await?;
@@ -323,7 +329,7 @@ impl Core {
         let decided = self.transactions.lock().decided(end.position).is_some();
         if decided {
             // The message stays in the log after any decision, until retention drops it.
-            check_owner(&decode(self.store.read(end.position)?)?, end)?;
+            check_owner(&decode(self.read_body(end.position).await?)?, end)?;
         }
         let (first, commit) = {
             let (transactions, mut batch) = (self.transactions.lock(), Batch::new());

@@ -102,12 +102,22 @@ impl Ledger {
 
     /// Looks up the message groups of rows leased while consumption was unordered.
     pub(super) fn find_groups(&mut self, source: &mut dyn Source) {
-        for (id, offset) in std::mem::take(&mut self.groupless) {
+        if self.groupless.is_empty() {
+            return;
+        }
+        let mut rows = std::mem::take(&mut self.groupless).into_iter();
+        while let Some((id, offset)) = rows.next() {
             let Some(queue) = self.queues.get_mut(&id) else { continue };
-            if queue.get(offset).is_some_and(|lease| lease.order_group.is_none())
-                && let Some((mut lease, _)) = queue.remove(offset)
-            {
-                lease.order_group = Some(source.message_group(id, offset).unwrap_or(NO_GROUP));
+            if queue.get(offset).is_none_or(|lease| lease.order_group.is_some()) {
+                continue;
+            }
+            let group = source.message_group(id, offset);
+            if source.is_waiting() {
+                self.groupless = std::iter::once((id, offset)).chain(rows).collect();
+                return;
+            }
+            if let Some((mut lease, _)) = queue.remove(offset) {
+                lease.order_group = Some(group.unwrap_or(NO_GROUP));
                 queue.put(offset, lease);
             }
         }

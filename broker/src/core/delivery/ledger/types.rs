@@ -158,6 +158,11 @@ pub trait Source {
     fn message_group(&mut self, _queue: u32, _offset: u64) -> Option<u32> {
         None
     }
+    /// Returns whether a message must be fetched first. From then on, `message_group` is
+    /// meaningless and `examine` returns [`Verdict::Stop`].
+    fn is_waiting(&self) -> bool {
+        false
+    }
 }
 
 /// A client's number of leases, and the limit that suspects among them impose.
