@@ -16,6 +16,7 @@ mod client;
 mod interface;
 mod memory;
 mod probe;
+mod s3;
 
 // The objects of a log.
 mod epochs;
@@ -49,4 +50,5 @@ pub use memory::MemoryObjects;
 pub use observe::{LogStatus, observe};
 pub use options::{ObjectOptions, Ownership};
 pub use probe::probe;
+pub use s3::{S3Credentials, S3Objects, S3Options};
 pub use stats::ObjectStats;
