@@ -40,6 +40,8 @@ pub struct Broker {
     overrides: Mutex<Overrides>,
     /// Cleared by `mqadmin wipeWritePerm`: routes then lead producers to other brokers.
     pub(crate) routes_writable: AtomicBool,
+    /// Cleared by a host, which reopens a failed store itself, without blocking its other logs.
+    pub(crate) reopens: AtomicBool,
     pub(crate) rates: Mutex<Rates>,
     /// One permit per running request of a tool.
     pub(crate) tool_requests: Semaphore,
@@ -110,6 +112,7 @@ impl Broker {
         let broker = Self {
             overrides: Mutex::new(Overrides::load(core.store(), (*config).clone())?),
             routes_writable: AtomicBool::new(true),
+            reopens: AtomicBool::new(true),
             rates: Mutex::new(Rates::new(core.now())),
             tool_requests: Semaphore::new(crate::limits::TOOL_REQUESTS_MAX),
             port: AtomicU16::new(config.listen_port),
@@ -184,6 +187,7 @@ impl Broker {
             "needsRestart": self.config().needs_restart(&file.get()),
             "file": file.status(),
             "users": self.access.status(),
+            "diskFull": self.core().store().health() == Health::DiskFull,
             "overrides": self.overrides.lock().keys,
         })
     }
@@ -367,6 +371,13 @@ impl Broker {
         handover
     }
 
+    /// Lets sidecars adopt again the leases that they gave up renewing during an outage.
+    pub(crate) fn offer_leases_again(&self) {
+        if let Some(liveness) = &self.liveness {
+            liveness.lock().offer_again();
+        }
+    }
+
     /// Releases the leases of clients that no sidecar vouches for any more. Returns their number.
     ///
     /// # Errors
@@ -440,13 +451,22 @@ impl Broker {
 
     /// Reopens the store if it has failed or its directory has disappeared.
     pub(crate) fn reopen_if_failed(&self) {
+        if self.reopens.load(Ordering::Relaxed)
+            && let Some(reason) = self.store_failure()
+        {
+            self.reopen(&reason);
+        }
+    }
+
+    /// Returns the reason why the store needs reopening. A fenced store must stay closed.
+    pub(crate) fn store_failure(&self) -> Option<String> {
         match self.core().store().health() {
-            Health::Failed(reason) => self.reopen(&reason),
+            Health::Failed(reason) => Some(reason),
             // Writes to unlinked files would be lost.
             Health::Ok | Health::DiskFull if !self.store_options.store_exists() => {
-                self.reopen("its directory is gone")
+                Some("its directory is gone".into())
             }
-            Health::Ok | Health::DiskFull | Health::Fenced => {}
+            Health::Ok | Health::DiskFull | Health::Fenced => None,
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Imports run from top to bottom:
 //!
+//! - [`hosting`]: with an object store, the logs of one process and their moves between peers
 //! - `run`, `scrape`: startup, periodic work and shutdown; metrics read at each scrape
 //! - [`server`]: remoting requests, one file per family
 //! - [`Broker`]: a core, the clients and the effective configuration
@@ -18,6 +19,7 @@ mod clients;
 pub mod config;
 pub mod core;
 mod error;
+pub mod hosting;
 pub mod limits;
 mod metrics;
 mod overrides;

@@ -9,13 +9,15 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::{CommandFactory, Parser};
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use tracing::{error, warn};
+use tracing::{error, info, warn};
+use waybill_broker::hosting::{self, Host, HostError};
 use waybill_broker::{Broker, BrokerConfig, FlushDiskType};
 use waybill_net::listen::listen;
 use waybill_ops::address::to_listen_on;
 use waybill_ops::admin::Admin;
-use waybill_ops::config::{self, ConfigError, Live, Validate};
+use waybill_ops::config::{self, ConfigError, Invalid, Live, Validate};
 use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal;
 
@@ -33,7 +35,7 @@ Exit codes:
   0   stopped on request
   1   runtime failure, such as a port in use or a store that cannot be opened
   2   wrong usage
-  64  the configuration cannot be used";
+  64  the configuration or its object store cannot be used";
 
 /// Waybill broker: stores messages and delivers them under leases.
 #[derive(Debug, Parser)]
@@ -61,6 +63,9 @@ struct Args {
     /// When to confirm writes: sync (once on disk) or async (once passed to the operating system)
     #[arg(long, value_parser = ["sync", "async"])]
     flush: Option<String>,
+    /// Move the log from its object store back into the directory of the store, and exit
+    #[arg(long)]
+    move_out: bool,
     /// Log lines as text or json
     #[arg(long, default_value_t)]
     log_format: LogFormat,
@@ -69,6 +74,7 @@ struct Args {
 fn main() -> ExitCode {
     let args = Args::parse();
     logs::init(args.log_format, "info");
+    let moves_out = args.move_out;
     let file = match read_config(args) {
         Ok(file) => Arc::new(file),
         Err(reason) => {
@@ -95,11 +101,21 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let ended = runtime.block_on(run(file));
+    let ended = runtime.block_on(async {
+        match (moves_out, file.get().has_object_store()) {
+            (true, _) => move_out(&file.get()).await,
+            (false, true) => run_host(file).await,
+            (false, false) => run(file).await.map_err(HostError::Failed),
+        }
+    });
     // Do not wait for a store that is still opening.
     runtime.shutdown_background();
     match ended {
         Ok(()) => ExitCode::SUCCESS,
+        Err(HostError::Unusable(reason)) => {
+            error!("{reason}; see docs/object-store.md");
+            ExitCode::from(BAD_CONFIG)
+        }
         Err(reason) => {
             error!("{reason}");
             ExitCode::FAILURE
@@ -152,11 +168,46 @@ fn overlay(args: &Args, config: &mut BrokerConfig) {
     }
 }
 
-async fn run(file: Arc<Live<BrokerConfig>>) -> Result<(), String> {
-    let config = (*file.get()).clone();
+/// Returns the listeners of the remoting port and the admin port.
+fn bind(config: &BrokerConfig) -> Result<(TcpListener, Option<TcpListener>), String> {
     let bind = |address| listen(address).map_err(|error| error.to_string());
     let listener = bind(SocketAddr::new(config.bind_address, config.listen_port))?;
     let admin = config.admin_listen.map(bind).transpose()?;
+    Ok((listener, admin))
+}
+
+async fn move_out(config: &BrokerConfig) -> Result<(), HostError> {
+    tokio::select! {
+        moved = hosting::move_out(config) => moved?,
+        () = signal::shutdown_requested() => {
+            return Err(HostError::Failed("the move was interrupted; repeat it".into()));
+        }
+    }
+    info!("the log is on the volume; start the broker without objectStoreUrl");
+    Ok(())
+}
+
+/// Runs with an object store. The admin port comes first, so that probes pass during an outage.
+async fn run_host(file: Arc<Live<BrokerConfig>>) -> Result<(), HostError> {
+    let host = Host::new((*file.get()).clone())?;
+    let (listener, admin) = bind(&file.get()).map_err(HostError::Failed)?;
+    let (asked_to_stop, stop) = (signal::shutdown_requested(), CancellationToken::new());
+    if let Some(listener) = admin {
+        tokio::spawn(host.admin(Arc::clone(&file)).serve(listener, CancellationToken::new()));
+    }
+    let serving = host.serve(listener, stop.clone());
+    tokio::spawn(Arc::clone(&file).watch(stop.clone()));
+    tokio::spawn(follow(file, move |config| host.reconfigure(config)));
+    tokio::spawn(async move {
+        asked_to_stop.await;
+        stop.cancel();
+    });
+    serving.await
+}
+
+async fn run(file: Arc<Live<BrokerConfig>>) -> Result<(), String> {
+    let config = (*file.get()).clone();
+    let (listener, admin) = bind(&config)?;
     // Install the handler first: PID 1 of a container ignores signals that it does not handle.
     let mut asked_to_stop = pin!(signal::shutdown_requested());
     let mut opening = tokio::task::spawn_blocking(move || Broker::open(config));
@@ -174,7 +225,8 @@ async fn run(file: Arc<Live<BrokerConfig>>) -> Result<(), String> {
         tokio::spawn(admin_of(&broker, &file).serve(listener, admin_stop.clone()));
     }
     tokio::spawn(Arc::clone(&file).watch(stop.clone()));
-    tokio::spawn(follow(Arc::clone(&file), Arc::clone(&broker)));
+    let configured = Arc::clone(&broker);
+    tokio::spawn(follow(Arc::clone(&file), move |config| configured.reconfigure(config)));
     let serving = tokio::spawn({
         let (broker, stop) = (Arc::clone(&broker), stop.clone());
         async move { broker.serve(listener, stop).await }
@@ -187,10 +239,13 @@ async fn run(file: Arc<Live<BrokerConfig>>) -> Result<(), String> {
 }
 
 /// Applies the dynamic keys whenever the configuration file changes.
-async fn follow(file: Arc<Live<BrokerConfig>>, broker: Arc<Broker>) {
+async fn follow(
+    file: Arc<Live<BrokerConfig>>,
+    reconfigure: impl Fn(&BrokerConfig) -> Result<Vec<String>, Invalid>,
+) {
     let mut generations = file.subscribe();
     while generations.changed().await.is_ok() {
-        match broker.reconfigure(&file.get()) {
+        match reconfigure(&file.get()) {
             Ok(waiting) => {
                 waiting.iter().for_each(|key| warn!(key, "new value takes effect after a restart"))
             }

@@ -12,8 +12,16 @@ use crate::rows::meta::{OVERRIDES, Override, OverridesRow};
 use crate::store::{Batch, Commit, Keyspace, Store};
 
 /// Prefixes of the keys that decide whom the broker trusts, or that the operator relies on.
-const FILE_ONLY: [&str; 6] =
-    ["auth", "tls", "users", "brokerCredentials", "clusterBrokers", "readOnlyBrokers"];
+const FILE_ONLY: [&str; 8] = [
+    "auth",
+    "tls",
+    "users",
+    "brokerCredentials",
+    "clusterBrokers",
+    "readOnlyBrokers",
+    "takeover",
+    "handBack",
+];
 
 /// The file's configuration and the overrides of its keys.
 #[derive(Debug, Clone)]

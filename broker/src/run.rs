@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -27,7 +28,7 @@ const HOUSEKEEPING: Duration = Duration::from_secs(1);
 const STRANDED_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Interval between checks for a new certificate.
-const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval between retention checks, which are nearly free.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -96,14 +97,9 @@ impl Broker {
                 "broker listens"
             );
         }
-        let housekeeping = tokio::spawn(Arc::clone(&self).run_housekeeping());
-        let sampling = tokio::spawn(Arc::clone(&self).run_sampling());
+        let tasks = self.spawn_periodic_work(&stop);
         if let Some(tls) = self.tls().cloned() {
             tokio::spawn(tls.watch(CERTIFICATE_INTERVAL, stop.clone()));
-        }
-        tokio::spawn(self.access.clone().watch(stop.clone()));
-        if let Some(credentials) = self.credentials.clone() {
-            tokio::spawn(credentials.watch(stop.clone()));
         }
         let accepting = CancellationToken::new();
         let grace = Duration::from_secs(self.config().shutdown_grace_seconds);
@@ -117,9 +113,22 @@ impl Broker {
         if let Err(error) = serving.await {
             error!(%error, "the listener failed");
         }
-        housekeeping.abort();
-        sampling.abort();
+        tasks.iter().for_each(JoinHandle::abort);
         self.close();
+    }
+
+    /// Reloads the files of access control until `stop`. Abort the returned tasks before closing.
+    pub(crate) fn spawn_periodic_work(
+        self: &Arc<Self>,
+        stop: &CancellationToken,
+    ) -> [JoinHandle<()>; 2] {
+        let housekeeping = tokio::spawn(Arc::clone(self).run_housekeeping());
+        let sampling = tokio::spawn(Arc::clone(self).run_sampling());
+        tokio::spawn(self.access.clone().watch(stop.clone()));
+        if let Some(credentials) = self.credentials.clone() {
+            tokio::spawn(credentials.watch(stop.clone()));
+        }
+        [housekeeping, sampling]
     }
 
     /// Runs the periodic work until the broker stops.

@@ -107,9 +107,70 @@ impl Collector for StoreMetrics {
                 .encode(family.encode_family(&labels)?)?;
         }
         encode_log(&broker, &mut encoder)?;
+        encode_objects(&broker, &mut encoder)?;
         encode_groups(&broker, &mut encoder)?;
         encode_delays(&broker, &mut encoder)
     }
+}
+
+/// Encodes the traffic to the object store, if there is one.
+fn encode_objects(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+    let Some(stats) = broker.core().store().object_stats() else { return Ok(()) };
+    for (name, help, value) in [
+        ("waybill_objects_puts", "Puts sent to the object store", stats.puts),
+        ("waybill_objects_put_bytes", "Bytes sent to the object store", stats.put_bytes),
+        (
+            "waybill_objects_put_retries",
+            "Requests to the object store that failed or were sent twice",
+            stats.failures + stats.hedges,
+        ),
+        ("waybill_objects_reads", "Reads from the object store", stats.reads),
+        ("waybill_objects_fetched_bytes", "Bytes read from the object store", stats.read_bytes),
+        ("waybill_objects_lists", "Listings of the object store", stats.lists),
+        (
+            "waybill_objects_chunks",
+            "Chunks of the log that the object store has confirmed",
+            stats.chunks,
+        ),
+        (
+            "waybill_objects_cache_misses",
+            "Reads that the cache could not serve",
+            stats.cache_misses,
+        ),
+        ("waybill_objects_damaged", "Objects found damaged or missing", stats.damaged_objects),
+    ] {
+        let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        ConstCounter::new(value).encode(metric)?;
+    }
+    for (name, help, value) in [
+        (
+            "waybill_objects_epoch",
+            "Epoch of the log, which grows with each owner",
+            stats.epoch as f64,
+        ),
+        ("waybill_objects_cache_bytes", "Size of the cached segments", stats.cache_bytes as f64),
+        (
+            "waybill_objects_tail_bytes",
+            "Log after the last checkpoint, which a takeover must read",
+            stats.tail_bytes as f64,
+        ),
+        (
+            "waybill_objects_stalled_seconds",
+            "Time for which a put has been waiting",
+            stats.stalled_for.as_secs_f64(),
+        ),
+        (
+            "waybill_objects_acquire_seconds",
+            "Time that claiming and fetching the log took",
+            stats.acquire_time.as_secs_f64(),
+        ),
+    ] {
+        let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        ConstGauge::new(value).encode(metric)?;
+    }
+    let (name, help) = ("waybill_objects_chunk_seconds", "Time spent storing the confirmed chunks");
+    let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+    ConstCounter::new(stats.chunk_time.as_secs_f64()).encode(metric)
 }
 
 /// Encodes the backlog of each consumer group.

@@ -215,6 +215,14 @@ impl Liveness {
         })
     }
 
+    /// Treats every client as if it had just arrived at its sidecars.
+    pub(crate) fn offer_again(&mut self) {
+        for client in self.clients.values_mut() {
+            client.moved = true;
+            client.vouchers.iter_mut().for_each(|voucher| voucher.is_new = true);
+        }
+    }
+
     /// Spares further scans for the clients that have no leases from other sidecars left.
     pub(crate) fn settle(&mut self, clients: &[MovedClient]) {
         for client in clients.iter().filter(|client| !client.has_leases) {

@@ -9,7 +9,7 @@ use super::Peer;
 use crate::Broker;
 
 /// Handles a request if its user is permitted to make it.
-pub(super) async fn handle(broker: &Broker, peer: &Peer, mut request: Command) -> Option<Command> {
+pub(crate) async fn handle(broker: &Broker, peer: &Peer, mut request: Command) -> Option<Command> {
     let admitted = match is_probe(&request) {
         // Probes are never signed, and would fill the log with rejections.
         true => Err(RequestError::Denied(AccessError::Unsigned)),

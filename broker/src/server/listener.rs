@@ -14,7 +14,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
 use waybill_net::accept::{NewConnection, Overflow, accept_loop};
 use waybill_net::remoting::server::{self, Handler, Limits, Peer};
-use waybill_net::tls::{Stream, TlsDetector, first_byte};
+use waybill_net::tls::{Acceptor, Stream, TlsDetector, first_byte};
 use waybill_ops::logs::LogLimiter;
 use waybill_protocol::remoting::codes::{own, request};
 use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME};
@@ -22,6 +22,7 @@ use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME};
 use crate::broker::Broker;
 use crate::config::TlsServerMode;
 use crate::limits;
+use crate::metrics::Metrics;
 
 const CONNECTION_LIMITS: Limits = Limits {
     frame_bytes: DEFAULT_MAX_FRAME,
@@ -32,6 +33,43 @@ const CONNECTION_LIMITS: Limits = Limits {
 };
 /// Time limit of a TLS handshake, including the wait for other handshakes.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A broker, or a port whose broker comes and goes.
+pub(crate) trait Service: Handler {
+    fn acceptor(&self) -> Option<&Acceptor>;
+    fn tls_mode(&self) -> TlsServerMode;
+    fn has_vip_port(&self) -> bool;
+    fn count(&self, event: impl FnOnce(&Metrics));
+}
+
+impl Service for Broker {
+    fn acceptor(&self) -> Option<&Acceptor> {
+        self.tls()
+    }
+
+    fn tls_mode(&self) -> TlsServerMode {
+        self.effective_config().tls_server_mode
+    }
+
+    fn has_vip_port(&self) -> bool {
+        self.config().vip_channel_enabled
+    }
+
+    fn count(&self, event: impl FnOnce(&Metrics)) {
+        event(&self.metrics);
+    }
+}
+
+/// Returns whether a request must finish before the next one of its connection starts.
+pub(crate) fn is_ordered(request: &Command) -> bool {
+    // Of two reports about a client the later one wins, so it must not overtake the earlier.
+    // A query must see the one-way commit before it, and a lock the one-way unlock.
+    match request.code {
+        own::VOUCH_FOR_CLIENTS => true,
+        request::UPDATE_CONSUMER_OFFSET | request::UNLOCK_BATCH_MQ => request.is_oneway(),
+        _ => false,
+    }
+}
 
 impl Handler for Broker {
     fn handle(
@@ -48,13 +86,7 @@ impl Handler for Broker {
     }
 
     fn is_ordered(&self, request: &Command) -> bool {
-        // Of two reports about a client the later one wins, so it must not overtake the earlier.
-        // A query must see the one-way commit before it, and a lock the one-way unlock.
-        match request.code {
-            own::VOUCH_FOR_CLIENTS => true,
-            request::UPDATE_CONSUMER_OFFSET | request::UNLOCK_BATCH_MQ => request.is_oneway(),
-            _ => false,
-        }
+        is_ordered(request)
     }
 
     fn on_malformed_frame(&self) {
@@ -69,25 +101,25 @@ impl Handler for Broker {
 
 /// Serves remoting requests until `stop`, then waits at most `grace` for requests in progress.
 pub(crate) async fn serve(
-    broker: Arc<Broker>,
+    broker: Arc<impl Service>,
     listener: TcpListener,
     stop: CancellationToken,
     grace: Duration,
 ) {
     let (tasks, limit) = (TaskTracker::new(), limits::CONNECTIONS_MAX);
     let admission = Arc::new(Admission {
-        detector: TlsDetector::new(broker.tls().cloned(), limits::HANDSHAKES_MAX),
+        detector: TlsDetector::new(broker.acceptor().cloned(), limits::HANDSHAKES_MAX),
         log: Mutex::default(),
     });
     let reject = |address: SocketAddr| {
-        broker.metrics.connection_refused();
+        broker.count(Metrics::connection_refused);
         warn!(%address, limit, "too many connections, closing the new one");
     };
     let spawn = |NewConnection { socket, peer, permit }| {
         let (broker, admission, stop) = (Arc::clone(&broker), Arc::clone(&admission), stop.clone());
         tasks.spawn(async move {
             // Boxed, or the connection would keep the memory of a TLS handshake.
-            let admitting = Box::pin(admission.admit(&broker, socket, peer));
+            let admitting = Box::pin(admission.admit(&*broker, socket, peer));
             let admitted = stop.run_until_cancelled(admitting).await;
             if let Some(stream) = admitted.flatten() {
                 server::serve(stream, peer, broker, CONNECTION_LIMITS, stop).await;
@@ -95,7 +127,7 @@ pub(crate) async fn serve(
             drop(permit);
         });
     };
-    let vip = broker.config().vip_channel_enabled.then(|| listen_vip(&listener)).flatten();
+    let vip = broker.has_vip_port().then(|| listen_vip(&listener)).flatten();
     let listeners: Vec<_> = vip.into_iter().chain([listener]).collect();
     let mut loops = Vec::new();
     for listener in &listeners {
@@ -129,18 +161,18 @@ impl Admission {
     /// Returns the stream to serve, or `None` after closing the connection.
     async fn admit(
         &self,
-        broker: &Broker,
+        broker: &impl Service,
         socket: TcpStream,
         address: SocketAddr,
     ) -> Option<Stream> {
-        let mode = broker.effective_config().tls_server_mode;
-        if broker.tls().is_none() || mode == TlsServerMode::Disabled {
+        let mode = broker.tls_mode();
+        if broker.acceptor().is_none() || mode == TlsServerMode::Disabled {
             return Some(Stream::Plain(socket));
         }
         // A peer that sends nothing is usually a port check, which is not worth a log line.
         let first = timeout(CONNECTION_LIMITS.idle, first_byte(&socket)).await.ok()?.ok()?;
         let reject = |refusal: &'static str, cause: &dyn fmt::Display| {
-            broker.metrics.tls_refused(refusal);
+            broker.count(|metrics| metrics.tls_refused(refusal));
             if let Some(suppressed) = self.log.lock().record(Instant::now()) {
                 warn!(%address, refusal, suppressed, "connection rejected: {cause}");
             }
@@ -148,7 +180,7 @@ impl Admission {
         };
         match timeout(HANDSHAKE_TIMEOUT, self.detector.accept(socket, first)).await {
             Ok(Ok(stream)) if stream.is_tls() => {
-                broker.metrics.tls_connection();
+                broker.count(Metrics::tls_connection);
                 Some(stream)
             }
             Ok(Ok(_plain)) if mode == TlsServerMode::Enforcing => {

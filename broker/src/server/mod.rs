@@ -31,7 +31,9 @@ mod topics;
 mod transaction;
 mod users;
 
-pub(crate) use listener::serve;
+pub(crate) use access::handle as handle_guarded;
+pub(crate) use listener::{Service, is_ordered, serve};
+pub(crate) use route::call_others;
 pub use waybill_net::remoting::server::{Channel, Peer};
 
 use futures::future::BoxFuture;
@@ -168,7 +170,7 @@ async fn dispatch_client_request(broker: &Broker, peer: &Peer, command: &Command
 ///
 /// Waybill's programs query every broker themselves, and expect errors about topics that do not
 /// exist yet.
-fn is_from_rocketmq(command: &Command) -> bool {
+pub(crate) fn is_from_rocketmq(command: &Command) -> bool {
     command.language != Language::Rust
 }
 

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use futures::future::join_all;
 use tracing::info;
+use waybill_net::remoting::Transport;
 use waybill_net::remoting::cluster::{THIS_BROKER_ONLY, merge};
 use waybill_ops::config::sidecar::addresses;
 use waybill_protocol::remoting::codes::response;
@@ -15,6 +16,7 @@ use waybill_protocol::remoting::{
 
 use super::{HandlerResult, is_from_rocketmq, ok, ok_json, required_field};
 use crate::Broker;
+use crate::config::BrokerConfig;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -39,11 +41,22 @@ pub(super) async fn with_cluster(
 
 /// Passes a client's request to the other brokers. As in a name server, a silent one is left out.
 pub(super) async fn call_cluster(broker: &Broker, command: &Command) -> Vec<Command> {
+    let (config, address) = (broker.effective_config(), broker.announced_address());
+    call_others(&*broker.cluster, &config, &address, command).await
+}
+
+/// Like [`call_cluster`], for the process at `own_address`.
+pub(crate) async fn call_others(
+    transport: &dyn Transport,
+    config: &BrokerConfig,
+    own_address: &str,
+    command: &Command,
+) -> Vec<Command> {
     if !is_from_rocketmq(command) || command.ext.get(THIS_BROKER_ONLY).is_some() {
         return Vec::new();
     }
-    let mut others = addresses(&broker.effective_config().cluster_brokers);
-    others.retain(|address| *address != broker.announced_address());
+    let mut others = addresses(&config.cluster_brokers);
+    others.retain(|address| address != own_address);
     let mut request = Command { flag: 0, ..command.clone() };
     request.ext.set(THIS_BROKER_ONLY, "true");
     // One field too many would make the other broker close the connection. Signing adds two.
@@ -51,7 +64,7 @@ pub(super) async fn call_cluster(broker: &Broker, command: &Command) -> Vec<Comm
         return Vec::new();
     }
     let limit = limits::CLUSTER_CALL_TIMEOUT;
-    let calls = others.iter().map(|address| broker.cluster.call(address, request.clone(), limit));
+    let calls = others.iter().map(|address| transport.call(address, request.clone(), limit));
     join_all(calls).await.into_iter().flatten().collect()
 }
 

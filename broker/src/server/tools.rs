@@ -1,7 +1,7 @@
 //! Routes the requests of mqadmin, the dashboard and the exporter, and bounds their cost.
 
 use waybill_protocol::remoting::Command;
-use waybill_protocol::remoting::codes::{canonical, request};
+use waybill_protocol::remoting::codes::{canonical, own, request};
 
 use super::{
     HandlerResult, broker_config, connections, counts, groups, is_from_rocketmq, key_values, query,
@@ -100,6 +100,7 @@ fn advice(code: i32) -> &'static str {
         }
         request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST => "use updateSubGroup or waybill import",
         request::QUERY_CONSUME_QUEUE => "use printMsgByQueue",
+        own::LIST_LOGS..=own::RELEASE_LOG => "this broker has no objectStoreUrl",
         request::POP_ROLLBACK => "use waybill lease list",
         _ => "docs/rocketmq-tools.md lists the supported commands",
     }

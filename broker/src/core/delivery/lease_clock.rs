@@ -20,6 +20,8 @@ const DRIFT_MS: i64 = 200;
 pub(in crate::core) struct LeaseClock {
     clock: Arc<dyn Clock>,
     anchor_ms: i64,
+    /// The lease time of the previous owner's last write to the object store.
+    pub(super) inherited_ms: Option<i64>,
     written: Mutex<Option<LeaseClockRow>>,
 }
 
@@ -36,8 +38,14 @@ impl LeaseClock {
         let row = store.get(Keyspace::Meta, LEASE_CLOCK)?;
         // An unreadable row comes from a later version; fall back to the wall clock.
         let row: Option<LeaseClockRow> = row.and_then(|row| serde_json::from_slice(&row).ok());
+        let stamp = store.object_stats().map(|stats| stats.inherited_time_ms).filter(|ms| *ms > 0);
+        let inherited_ms = stamp.zip(row.as_ref()).map(|(ms, row)| ms.saturating_add(row.ahead_ms));
+        // Another machine's date may be behind the previous owner's.
+        let is_same_boot =
+            row.as_ref().is_some_and(|row| !row.boot.is_empty() && row.boot == clock.boot());
+        let latest_ms = latest_ms.max(inherited_ms.filter(|_| !is_same_boot).unwrap_or(0));
         let anchor_ms = anchor(&*clock, row.as_ref(), latest_ms, idle);
-        Ok(Self { clock, anchor_ms, written: Mutex::new(row) })
+        Ok(Self { clock, anchor_ms, inherited_ms, written: Mutex::new(row) })
     }
 
     pub(in crate::core) fn now(&self) -> i64 {

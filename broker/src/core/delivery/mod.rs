@@ -7,6 +7,7 @@ pub(super) mod ack;
 mod adoption;
 pub(super) mod candidates;
 pub(super) mod filter;
+mod grace;
 pub(super) mod group_topic;
 pub(super) mod holders;
 pub(super) mod journal;

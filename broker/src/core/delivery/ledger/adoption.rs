@@ -49,6 +49,30 @@ impl Ledger {
         }
     }
 
+    /// Moves the deadlines after `since_ms`, up to `until_ms`, for which `deadline` has a new one.
+    ///
+    /// Unlike a change, this revives expired leases, skips released ones and counts nothing.
+    pub fn prolong(
+        &mut self,
+        since_ms: i64,
+        until_ms: i64,
+        deadline: impl Fn(&Lease) -> Option<i64>,
+    ) -> Vec<LedgerChange> {
+        let prolonged = self.expiring(since_ms, until_ms).filter_map(|(delivery, lease)| {
+            let lease = Lease { invisible_ms: deadline(lease)? - lease.pop_time_ms, ..*lease };
+            Some(LedgerChange::Put(delivery.queue, delivery.offset, lease))
+        });
+        let changes: Vec<_> = prolonged.collect();
+        for change in &changes {
+            if let LedgerChange::Put(id, offset, lease) = *change
+                && let Some(queue) = self.queues.get_mut(&id)
+            {
+                queue.put(offset, lease);
+            }
+        }
+        changes
+    }
+
     /// Returns the latest time at which a holder can have acked or nacked an adoptable lease.
     #[must_use]
     pub fn last_completion_ms(&self, holder: u32) -> i64 {

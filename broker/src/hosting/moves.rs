@@ -1,0 +1,187 @@
+//! Moves logs between processes: at the start, on request, and at shutdown.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{info, warn};
+use waybill_protocol::remoting::codes::own;
+use waybill_protocol::remoting::{Command, HostStatus, HostedLog, LOG_NAME, LogState};
+
+use super::peers::{check_puts, monotonic_ms};
+use super::tenure::{Reason, Tenure};
+use super::watch::succession_key;
+use super::{Host, HostError};
+use crate::store::probe;
+
+/// The field of TAKE_LOG with the epoch that the sender has sealed.
+pub(super) const SEALED_EPOCH: &str = "epoch";
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+const START_RETRY: Duration = Duration::from_secs(1);
+/// A new pod's name may resolve to the old pod for this long.
+const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(30);
+const VISIBILITY_INTERVAL: Duration = Duration::from_millis(200);
+/// Time that a peer gets to release a log, or all peers together to take one.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn request(code: i32, log: &str) -> Command {
+    let mut command = Command::request(code);
+    command.ext.set(LOG_NAME, log);
+    command
+}
+
+impl Host {
+    /// Takes the own log, retrying while the object store is unreachable.
+    pub(super) async fn start(self: &Arc<Self>) -> Result<(), HostError> {
+        let mut lost_races = 0;
+        loop {
+            match self.try_start().await {
+                // Only another process of the same name keeps taking the log while it opens.
+                Err(HostError::Fenced) if lost_races < 2 => lost_races += 1,
+                Err(HostError::Unavailable(error)) => warn!(error, "cannot open the log, retrying"),
+                outcome => return outcome,
+            }
+            sleep(START_RETRY).await;
+        }
+    }
+
+    async fn try_start(self: &Arc<Self>) -> Result<(), HostError> {
+        probe((self.objects)(&self.name), PROBE_TIMEOUT).await?;
+        let deadline = Instant::now() + VISIBILITY_TIMEOUT;
+        loop {
+            self.poll_all().await;
+            let reason = match self.owner(&self.name) {
+                // Sidecars are unlikely to reach a process that its peer cannot reach.
+                Some((host, _)) if !self.is_visible_to(&host) && Instant::now() < deadline => {
+                    sleep(VISIBILITY_INTERVAL).await;
+                    continue;
+                }
+                Some(_) => Reason::HandBack,
+                None => Reason::Start,
+            };
+            return self.take_from_anyone(&self.name, reason).await.map(drop);
+        }
+    }
+
+    fn is_visible_to(&self, host: &HostStatus) -> bool {
+        host.peers.iter().any(|peer| peer.instance == self.instance)
+    }
+
+    /// Takes a log in an orderly way if its owner responds, and by fencing otherwise.
+    pub(super) async fn take_from_anyone(
+        self: &Arc<Self>,
+        log: &str,
+        reason: Reason,
+    ) -> Result<HostedLog, HostError> {
+        self.check_can_take(log)?;
+        if let (None, Some((owner, _))) = (self.tenure(log), self.owner(log)) {
+            check_puts(&(self.objects)(log)).await?;
+            if let Err(error) = self.request_release(&owner, log).await {
+                warn!(log, owner = owner.name, %error, "a peer did not release a log, fencing it");
+            }
+        }
+        self.take(log, reason, None).await
+    }
+
+    async fn request_release(&self, owner: &HostStatus, log: &str) -> Result<(), HostError> {
+        let answer = self.call(&owner.address, request(own::RELEASE_LOG, log), MOVE_TIMEOUT).await;
+        answer.map(drop).map_err(HostError::Unavailable)
+    }
+
+    /// Asks for the own log some time after it was taken. Never fences its owner.
+    pub(super) async fn ask_back_if_due(self: &Arc<Self>) {
+        let is_due =
+            self.hand_back.lock().is_due(monotonic_ms(), self.config.load().hand_back_after);
+        let Some((owner, log)) = self.owner(&self.name).filter(|_| is_due) else { return };
+        if log.state != LogState::Serving
+            || !self.is_visible_to(&owner)
+            || check_puts(&(self.objects)(&self.name)).await.is_err()
+        {
+            return;
+        }
+        let asking = async {
+            self.request_release(&owner, &self.name).await?;
+            self.take(&self.name, Reason::HandBack, Some(log.epoch)).await
+        };
+        if let Err(error) = asking.await {
+            warn!(owner = owner.name, %error, "cannot get this broker's log back, retrying");
+            self.record_own_loss();
+        }
+    }
+
+    pub(super) fn record_own_loss(&self) {
+        self.hand_back.lock().record_loss(monotonic_ms(), self.config.load().hand_back_after);
+    }
+
+    fn check_can_take(&self, log: &str) -> Result<(), HostError> {
+        let name = &self.name;
+        if log != name && !(self.may_host(log) && self.is_member()) {
+            return Err(HostError::Unusable(format!(
+                "{name} does not host {log:.127}; list both in takeoverPeers, which needs no restart"
+            )));
+        }
+        if self.stopping.is_cancelled() || (log != name && !self.started.load(Ordering::Relaxed)) {
+            let reason = format!("{name} is starting or stopping; retry, or use another broker");
+            return Err(HostError::Unavailable(reason));
+        }
+        Ok(())
+    }
+
+    /// Hosts a log, unless it has an epoch above `after_epoch`. Goes on if the future is dropped.
+    pub(super) async fn take(
+        self: &Arc<Self>,
+        log: &str,
+        reason: Reason,
+        after_epoch: Option<u64>,
+    ) -> Result<HostedLog, HostError> {
+        if let Some(ending) = self.tenure(log).filter(|tenure| tenure.release.is_cancelled()) {
+            ending.removed.cancelled().await;
+        }
+        let tenure = {
+            // Checked under the lock, so that a shutdown finds every log.
+            let mut tenures = self.tenures.write();
+            self.check_can_take(log)?;
+            let begin = || Tenure::begin(self, log, reason, after_epoch);
+            Arc::clone(tenures.entry(log.to_owned()).or_insert_with(begin))
+        };
+        tenure.opened().await
+    }
+
+    /// Seals all logs and offers each to its successors.
+    pub(super) async fn hand_over_all(&self) {
+        self.stopping.cancel();
+        join_all(self.all_tenures().into_iter().map(|tenure| self.hand_over(tenure))).await;
+    }
+
+    async fn hand_over(&self, tenure: Arc<Tenure>) {
+        // A log that is already leaving has a successor.
+        let is_leaving = tenure.release.is_cancelled();
+        if let Ok(epoch) = tenure.close().await
+            && !is_leaving
+            && timeout(MOVE_TIMEOUT, self.offer(&tenure.name, epoch)).await.is_err()
+        {
+            warn!(log = tenure.name, "no peer has opened the log yet, stopping anyway");
+        }
+        tenure.removed.cancelled().await;
+    }
+
+    async fn offer(&self, log: &str, epoch: u64) {
+        let config = self.config.load_full();
+        let mut peers = config.peers();
+        peers.retain(|(peer, _)| *peer != self.name);
+        peers.sort_by_cached_key(|(peer, _)| {
+            (self.instance_of(peer).is_none(), succession_key(log, peer))
+        });
+        let mut command = request(own::TAKE_LOG, log);
+        command.ext.set_number(SEALED_EPOCH, epoch);
+        for (peer, address) in peers {
+            match self.call(address, command.clone(), MOVE_TIMEOUT).await {
+                Ok(_) => return info!(log, peer, "handed the log over"),
+                Err(error) => info!(log, peer, error, "a peer did not take the log"),
+            }
+        }
+    }
+}

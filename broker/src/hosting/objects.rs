@@ -1,0 +1,77 @@
+//! Connects the configuration to the object store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use waybill_ops::clock::{Clock, SystemClock};
+use waybill_ops::config::Invalid;
+
+use super::HostError;
+use crate::config::BrokerConfig;
+use crate::core::store_options;
+use crate::store::{ObjectOptions, Objects, Options, S3Credentials, S3Objects, S3Options, Store};
+
+/// Returns the objects of the log with the given broker name.
+pub type ObjectSource = Arc<dyn Fn(&str) -> Arc<dyn Objects> + Send + Sync>;
+
+pub(super) fn s3(config: &BrokerConfig) -> Result<ObjectSource, Invalid> {
+    if !config.has_object_store() {
+        let reason = "is not set; use the configuration that names the log's object store";
+        return Err(Invalid::new("objectStoreUrl", reason));
+    }
+    let authorities = config.object_store_ca_path.clone();
+    let bucket = S3Objects::new(&S3Options {
+        url: config.object_store_url.clone(),
+        endpoint: config.object_store_endpoint.clone(),
+        region: config.object_store_region.clone(),
+        credentials: match config.object_store_credentials.as_str() {
+            "instance" => S3Credentials::Instance,
+            _ => S3Credentials::Path(config.object_store_credentials_path.clone()),
+        },
+        ca_path: (!authorities.as_os_str().is_empty()).then_some(authorities),
+    })?;
+    Ok(Arc::new(move |log| Arc::new(bucket.below(log))))
+}
+
+/// Stamps chunks with the date, from which the next owner derives the lease time.
+struct WallClock(Arc<dyn Clock>);
+
+impl Clock for WallClock {
+    fn now_ms(&self) -> i64 {
+        self.0.wall_ms()
+    }
+}
+
+/// Returns the options for taking the existing log of `config` from any owner.
+pub(super) fn options(
+    config: &BrokerConfig,
+    source: &ObjectSource,
+    clock: Arc<dyn Clock>,
+) -> ObjectOptions {
+    let defaults = ObjectOptions::new(source(&config.broker_name), &config.broker_cluster_name);
+    ObjectOptions {
+        owner: config.broker_name.clone(),
+        clock: Arc::new(WallClock(clock)),
+        create: false,
+        put_interval: Duration::from_millis(config.object_put_interval),
+        puts_in_flight: config.object_puts_in_flight,
+        heartbeat: Duration::from_millis(config.owner_heartbeat),
+        cache_bytes_max: match config.cache_bytes_max {
+            0 => defaults.cache_bytes_max,
+            bytes => bytes,
+        },
+        close_timeout: Duration::from_secs(config.shutdown_grace_seconds.clamp(1, 10)),
+        ..defaults
+    }
+}
+
+/// Fetches the whole log into `storePathRootDir` and retires it in the object store.
+///
+/// A peer that hosts the log is fenced. The call can be repeated.
+///
+/// # Errors
+/// The directory is in use or too small, or the object store is unusable or unreachable.
+pub async fn move_out(config: &BrokerConfig) -> Result<(), HostError> {
+    let objects = options(config, &s3(config)?, Arc::new(SystemClock::new()));
+    Ok(Store::move_out(&Options { objects: Some(objects), ..store_options(config) }).await?)
+}

@@ -1,0 +1,240 @@
+//! The remoting port of one log. It answers for the whole process as a name server, even while the
+//! log is elsewhere.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use waybill_net::remoting::client::is_probe;
+use waybill_net::remoting::cluster::{THIS_BROKER_ONLY, merge};
+use waybill_net::remoting::server::{Handler, Peer};
+use waybill_net::tls::Acceptor;
+use waybill_ops::access::remoting as access;
+use waybill_protocol::remoting::codes::{canonical, own, request, response};
+use waybill_protocol::remoting::{Command, LOG_EPOCHS, LOG_MOVED_TO, LOG_NAME, UNLESS_TAG};
+
+use super::moves::SEALED_EPOCH;
+use super::tenure::{Reason, stats};
+use super::{Host, HostError};
+use crate::config::TlsServerMode;
+use crate::metrics::Metrics;
+use crate::server::{self, Service, is_from_rocketmq};
+
+/// The longest wait of LIST_LOGS for a change.
+const LIST_WAIT: Duration = Duration::from_secs(20);
+
+pub(super) struct Port {
+    host: Arc<Host>,
+    log: String,
+}
+
+impl Handler for Port {
+    async fn handle(&self, peer: &Peer, request: Command) -> Option<Command> {
+        // After any error code, a 4.x client would skip to the end of the queue.
+        let fails_silently =
+            request.code == request::QUERY_CONSUMER_OFFSET && is_from_rocketmq(&request);
+        let answer = self.respond(peer, request, self.host.access.is_enabled()).await?;
+        let is_passing =
+            matches!(answer.code, response::SERVICE_NOT_AVAILABLE | response::SYSTEM_BUSY);
+        (!(fails_silently && is_passing)).then_some(answer)
+    }
+
+    fn is_ordered(&self, request: &Command) -> bool {
+        server::is_ordered(request)
+    }
+
+    fn on_malformed_frame(&self) {
+        self.count(Metrics::malformed_frame);
+    }
+
+    fn on_close(&self, peer: &Peer, by_peer: bool) {
+        let Some(tenure) = self.host.tenure(&self.log) else { return };
+        tenure.connections.lock().remove(&peer.connection);
+        if let Some(broker) = tenure.broker() {
+            broker.on_close(peer, by_peer);
+        }
+    }
+}
+
+impl Service for Port {
+    fn acceptor(&self) -> Option<&Acceptor> {
+        self.host.tls.as_ref()
+    }
+
+    fn tls_mode(&self) -> TlsServerMode {
+        self.host.config.load().tls_server_mode
+    }
+
+    fn has_vip_port(&self) -> bool {
+        self.log == self.host.name && self.host.config.load().vip_channel_enabled
+    }
+
+    fn count(&self, event: impl FnOnce(&Metrics)) {
+        if let Some(broker) = self.host.broker(&self.log) {
+            event(broker.metrics());
+        }
+    }
+}
+
+/// Returns whether the response is merged from all logs of the process.
+fn is_for_name_server(command: &Command) -> bool {
+    match command.code {
+        request::GET_ROUTEINFO_BY_TOPIC | request::GET_BROKER_CLUSTER_INFO => true,
+        request::QUERY_ASSIGNMENT
+        | request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER
+        | request::GET_TOPICS_BY_CLUSTER
+        | request::GET_SYSTEM_TOPIC_LIST_FROM_NS
+        | request::WIPE_WRITE_PERM_OF_BROKER
+        | request::ADD_WRITE_PERM_OF_BROKER => is_from_rocketmq(command),
+        _ => false,
+    }
+}
+
+impl Port {
+    pub(super) fn new(host: &Arc<Host>, log: &str) -> Self {
+        Self { host: Arc::clone(host), log: log.to_owned() }
+    }
+
+    /// Handles a request, with access control if `guarded`.
+    pub(super) async fn respond(
+        &self,
+        peer: &Peer,
+        request: Command,
+        guarded: bool,
+    ) -> Option<Command> {
+        if self.is_for_log(&request)
+            && let Some(tenure) = self.host.tenure(&self.log)
+        {
+            // Counted first, so that a drain cannot miss a request that has found the broker.
+            let _running = tenure.requests.token();
+            if let Some(broker) = tenure.broker() {
+                if peer.connection != 0 && !peer.closed.is_cancelled() {
+                    tenure
+                        .connections
+                        .lock()
+                        .entry(peer.connection)
+                        .or_insert_with(|| peer.closed.clone());
+                }
+                return match guarded {
+                    true => Box::pin(server::handle_guarded(&broker, peer, request)).await,
+                    false => broker.handle_boxed(peer, request).await,
+                };
+            }
+        }
+        self.respond_as_host(peer, request, guarded).await
+    }
+
+    fn is_for_log(&self, command: &Command) -> bool {
+        // A reordered `takeoverPeers`, or the VIP channel, leads a client to another log's port.
+        let names_another =
+            |field| command.ext.get(field).is_some_and(|it| !it.is_empty() && it != self.log);
+        !matches!(canonical(command.code), own::LIST_LOGS | own::TAKE_LOG | own::RELEASE_LOG)
+            && !is_for_name_server(command)
+            && (self.log == self.host.name || !["bname", "n"].into_iter().any(names_another))
+    }
+
+    /// Boxed, because taking a log starts another port, and to keep ordinary requests small.
+    fn respond_as_host<'a>(
+        &'a self,
+        peer: &'a Peer,
+        mut command: Command,
+        guarded: bool,
+    ) -> BoxFuture<'a, Option<Command>> {
+        async move {
+            let answer = if is_probe(&command) {
+                Command::response(response::SUCCESS, "")
+            } else if guarded
+                && let Err(error) = self.host.access.admit(access::Port::Broker, &mut command)
+            {
+                error.to_response()
+            } else {
+                match canonical(command.code) {
+                    own::LIST_LOGS => self.list(peer, &command).await,
+                    own::TAKE_LOG | own::RELEASE_LOG => {
+                        self.move_log(&command).await.unwrap_or_else(rejection)
+                    }
+                    _ if is_for_name_server(&command) => self.merge_logs(peer, &command).await,
+                    _ => self.redirection(),
+                }
+            };
+            Some(answer.reply_to(&command))
+        }
+        .boxed()
+    }
+
+    async fn list(&self, peer: &Peer, command: &Command) -> Command {
+        let mut version = self.host.version.subscribe();
+        if command.ext.get(UNLESS_TAG).is_some_and(|tag| tag == self.host.status().tag()) {
+            tokio::select! {
+                _changed = tokio::time::timeout(LIST_WAIT, version.changed()) => {}
+                () = peer.closed.cancelled() => {}
+                () = self.host.stopped.cancelled() => {}
+            }
+        }
+        Command::response(response::SUCCESS, "").with_json(&self.host.status())
+    }
+
+    async fn move_log(&self, command: &Command) -> Result<Command, HostError> {
+        let invalid = |reason: &str| HostError::Unusable(reason.to_owned());
+        let (host, ok) = (&self.host, Command::response(response::SUCCESS, ""));
+        let log = command.ext.get(LOG_NAME).ok_or_else(|| invalid("the field log is missing"))?;
+        if canonical(command.code) == own::RELEASE_LOG {
+            if let Some(tenure) = host.tenure(log) {
+                tenure.close().await?;
+            }
+            return Ok(ok);
+        }
+        let hosted = match command.ext.get(SEALED_EPOCH).map(str::parse) {
+            Some(Ok(epoch)) => host.take(log, Reason::HandOver, Some(epoch)).await?,
+            Some(Err(_)) => return Err(invalid("the field epoch is not a number")),
+            None => {
+                host.poll_all().await;
+                host.take_from_anyone(log, Reason::Manual).await?
+            }
+        };
+        Ok(ok.with_json(&hosted))
+    }
+
+    async fn merge_logs(&self, peer: &Peer, command: &Command) -> Command {
+        let host = &self.host;
+        let mut local = Command { flag: 0, ..command.clone() };
+        local.ext.set(THIS_BROKER_ONLY, "true");
+        let mut responses = Vec::new();
+        for broker in host.brokers() {
+            if let Some(mut answer) = broker.handle_boxed(peer, local.clone()).await {
+                answer.ext.set(LOG_EPOCHS, format!("{}={}", broker.name(), stats(&broker).epoch));
+                responses.push(answer);
+            }
+        }
+        let (config, address) = (host.config.load_full(), host.address());
+        responses.extend(server::call_others(&*host.transport, &config, &address, command).await);
+        merge(command.code, responses).unwrap_or_else(|| {
+            let mut answer = self.redirection();
+            answer.ext.set(LOG_EPOCHS, "");
+            answer
+        })
+    }
+
+    fn redirection(&self) -> Command {
+        let address = self.host.owner(&self.log).map(|(_, log)| log.address).unwrap_or_default();
+        let remark = match address.as_str() {
+            "" => {
+                format!("broker[{}] is not served here now, refresh the route and retry", self.log)
+            }
+            _ => format!("broker[{}] has moved to {address}, refresh the route", self.log),
+        };
+        let mut answer = Command::response(response::SERVICE_NOT_AVAILABLE, remark);
+        answer.ext.set(LOG_MOVED_TO, address);
+        answer
+    }
+}
+
+fn rejection(error: HostError) -> Command {
+    let code = match error {
+        HostError::Unusable(_) => response::INVALID_PARAMETER,
+        HostError::Fenced | HostError::Unavailable(_) => response::SERVICE_NOT_AVAILABLE,
+        HostError::Failed(_) => response::SYSTEM_ERROR,
+    };
+    Command::response(code, error.to_string())
+}

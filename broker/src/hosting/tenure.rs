@@ -1,0 +1,358 @@
+//! One stay of a log in this process: one task claims, serves and seals it.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tracing::{error, info, warn};
+use waybill_net::listen::listen;
+use waybill_protocol::remoting::{HostedLog, LogState};
+
+use super::port::Port;
+use super::{Host, HostError, PORT_GRACE, objects};
+use crate::config::BrokerConfig;
+use crate::core::store_options;
+use crate::store::{ObjectOptions, ObjectStats, Options, Store};
+use crate::{Broker, server};
+
+/// The folder below `storePathRootDir` with the caches of peers' logs.
+const HOSTED: &str = "hosted";
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A put this old is an outage: by default, a sidecar has given up on its request.
+const STALL: Duration = Duration::from_secs(2);
+/// Pauses before reopening a failed cache. They outgrow `takeoverAfter`, so that a peer with a
+/// working disk gets the log.
+const REOPEN_PAUSE_MIN: Duration = Duration::from_millis(500);
+const REOPEN_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// The cause of a log's arrival.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reason {
+    Start,
+    Takeover,
+    HandOver,
+    HandBack,
+    Manual,
+}
+
+impl Reason {
+    pub(super) const ALL: [Self; 5] =
+        [Self::Start, Self::Takeover, Self::HandOver, Self::HandBack, Self::Manual];
+
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Self::Start => "start",
+            Self::Takeover => "takeover",
+            Self::HandOver => "handOver",
+            Self::HandBack => "handBack",
+            Self::Manual => "manual",
+        }
+    }
+}
+
+#[derive(Clone)]
+enum Phase {
+    Opening,
+    Serving(Arc<Broker>),
+    Closing(Arc<Broker>),
+    /// Has the last epoch if the log was released.
+    Ended(Result<u64, HostError>),
+}
+
+pub(super) struct Tenure {
+    pub(super) name: String,
+    reason: Reason,
+    since_ms: i64,
+    phase: watch::Sender<Phase>,
+    pub(super) requests: TaskTracker,
+    /// Closes the connections that have used the log, by their number.
+    pub(super) connections: Mutex<HashMap<u64, CancellationToken>>,
+    /// Ends the stay. Also cancelled when it ends for another reason.
+    pub(super) release: CancellationToken,
+    /// Cancelled when the port and the directory are free for the next stay.
+    pub(super) removed: CancellationToken,
+}
+
+pub(super) fn stats(broker: &Broker) -> ObjectStats {
+    broker.core().store().object_stats().unwrap_or_default()
+}
+
+fn failed(error: impl std::fmt::Display) -> HostError {
+    HostError::Failed(error.to_string())
+}
+
+fn interrupted() -> HostError {
+    HostError::Unavailable("the log was released while it opened; retry".into())
+}
+
+impl Tenure {
+    pub(super) fn begin(
+        host: &Arc<Host>,
+        log: &str,
+        reason: Reason,
+        after_epoch: Option<u64>,
+    ) -> Arc<Self> {
+        let tenure = Arc::new(Self {
+            name: log.to_owned(),
+            reason,
+            since_ms: host.clock.wall_ms(),
+            phase: watch::Sender::new(Phase::Opening),
+            requests: TaskTracker::new(),
+            connections: Mutex::default(),
+            release: CancellationToken::new(),
+            removed: CancellationToken::new(),
+        });
+        // A closed tracker still counts requests, and can be waited for.
+        tenure.requests.close();
+        tokio::spawn(Arc::clone(&tenure).run(Arc::clone(host), after_epoch));
+        tenure
+    }
+
+    /// Returns the broker while it accepts requests.
+    pub(super) fn broker(&self) -> Option<Arc<Broker>> {
+        match &*self.phase.borrow() {
+            Phase::Serving(broker) => Some(Arc::clone(broker)),
+            _ => None,
+        }
+    }
+
+    pub(super) fn describe(&self) -> Option<HostedLog> {
+        let phase = self.phase.borrow().clone();
+        let (state, broker) = match &phase {
+            Phase::Opening => (LogState::Opening, None),
+            Phase::Serving(it) if stats(it).stalled_for >= STALL => (LogState::Stalled, Some(it)),
+            Phase::Serving(it) => (LogState::Serving, Some(it)),
+            Phase::Closing(it) => (LogState::Closing, Some(it)),
+            Phase::Ended(_) => return None,
+        };
+        Some(HostedLog {
+            name: self.name.clone(),
+            address: broker.map(|broker| broker.announced_address()).unwrap_or_default(),
+            epoch: broker.map_or(0, |broker| stats(broker).epoch),
+            state,
+            since_ms: self.since_ms,
+            reason: self.reason.label().to_owned(),
+        })
+    }
+
+    /// Waits until the log is served.
+    pub(super) async fn opened(&self) -> Result<HostedLog, HostError> {
+        match self.wait_for(|phase| matches!(phase, Phase::Serving(_) | Phase::Ended(_))).await {
+            Some(Phase::Ended(Err(error))) => Err(error),
+            _ => self.describe().ok_or_else(interrupted),
+        }
+    }
+
+    /// Drains and seals the log, and returns its epoch.
+    pub(super) async fn close(&self) -> Result<u64, HostError> {
+        self.release.cancel();
+        match self.wait_for(|phase| matches!(phase, Phase::Ended(_))).await {
+            Some(Phase::Ended(outcome)) => outcome,
+            _ => Err(interrupted()),
+        }
+    }
+
+    async fn wait_for(&self, is_reached: fn(&Phase) -> bool) -> Option<Phase> {
+        self.phase.subscribe().wait_for(is_reached).await.ok().map(|phase| phase.clone())
+    }
+
+    fn enter(&self, host: &Host, phase: Phase) {
+        self.phase.send_replace(phase);
+        host.announce_change();
+    }
+
+    async fn run(self: Arc<Self>, host: Arc<Host>, after_epoch: Option<u64>) {
+        let config = BrokerConfig::clone(&host.config.load());
+        let end = |outcome| {
+            self.release.cancel();
+            self.enter(&host, Phase::Ended(outcome));
+        };
+        if self.name == host.name {
+            end(self.keep_open(&host, config, after_epoch).await);
+        } else {
+            match self.bind(&host, config) {
+                Err(error) => end(Err(failed(error))),
+                Ok((listener, config)) => {
+                    let (cache, stop) =
+                        (config.store_path_root_dir.clone(), CancellationToken::new());
+                    let port = Arc::new(Port::new(&host, &self.name));
+                    let serving =
+                        tokio::spawn(server::serve(port, listener, stop.clone(), PORT_GRACE));
+                    end(self.keep_open(&host, config, after_epoch).await);
+                    stop.cancel();
+                    let _ended = tokio::join!(serving, remove_cache(cache));
+                }
+            }
+        }
+        host.tenures.write().remove(&self.name);
+        self.removed.cancel();
+    }
+
+    /// Returns the listener and the configuration of a peer's log.
+    fn bind(&self, host: &Host, own: BrokerConfig) -> std::io::Result<(TcpListener, BrokerConfig)> {
+        // A port never serves two logs, so a client with an old route cannot reach the wrong one.
+        let index = host.peer_index(&self.name).filter(|_| own.takeover_port != 0);
+        let port = index.and_then(|index| own.takeover_port.checked_add(index.try_into().ok()?));
+        let listen_on = |port| listen(SocketAddr::new(own.bind_address, port));
+        let listener = listen_on(port.unwrap_or(0)).or_else(|error| {
+            warn!(log = self.name, %error, "cannot use takeoverPort, picking a free port");
+            listen_on(0)
+        })?;
+        let config = BrokerConfig {
+            broker_name: self.name.clone(),
+            listen_port: listener.local_addr()?.port(),
+            announced_port: 0,
+            store_path_root_dir: own.store_path_root_dir.join(HOSTED).join(&self.name),
+            ..own
+        };
+        Ok((listener, config))
+    }
+
+    /// Serves the log until it is released or fenced, and reopens it if its cache fails.
+    async fn keep_open(
+        &self,
+        host: &Host,
+        config: BrokerConfig,
+        after_epoch: Option<u64>,
+    ) -> Result<u64, HostError> {
+        let first = ObjectOptions {
+            owner: host.name.clone(),
+            address: host.address(),
+            create: self.reason == Reason::Start,
+            after_epoch,
+            probe: false,
+            ..objects::options(&config, &host.objects, Arc::clone(&host.clock))
+        };
+        // The shared `ownership` rejects these options once another broker has claimed the log.
+        let again = ObjectOptions { create: false, after_epoch: None, ..first.clone() };
+        let opened = self.open(host, &config, first).await;
+        host.metrics.record_attempt(self.reason, opened.as_ref().err());
+        let (mut opened, mut pause) = (Ok(opened?), REOPEN_PAUSE_MIN);
+        loop {
+            let began = Instant::now();
+            let outcome = match opened {
+                Ok(broker) => self.serve(host, broker).await,
+                Err(error) => Err(error),
+            };
+            match outcome {
+                Err(HostError::Fenced) => {
+                    warn!(log = self.name, "fenced: another broker has taken the log");
+                    host.metrics.fenced.inc();
+                    if self.name == host.name {
+                        host.record_own_loss();
+                    }
+                    return outcome;
+                }
+                Err(error) if !self.release.is_cancelled() => {
+                    error!(log = self.name, %error, "the store failed, reopening it");
+                }
+                outcome => return outcome,
+            }
+            self.enter(host, Phase::Opening);
+            if began.elapsed() > REOPEN_PAUSE_MAX {
+                pause = REOPEN_PAUSE_MIN;
+            }
+            self.release.run_until_cancelled(sleep(pause)).await;
+            pause = REOPEN_PAUSE_MAX.min(pause * 2);
+            opened = self.open(host, &config, again.clone()).await;
+            opened.iter().for_each(|broker| broker.metrics().store_reopened());
+        }
+    }
+
+    async fn open(
+        &self,
+        host: &Host,
+        config: &BrokerConfig,
+        objects: ObjectOptions,
+    ) -> Result<Arc<Broker>, HostError> {
+        let options = Options { objects: Some(objects), ..store_options(config) };
+        self.release
+            .run_until_cancelled(Store::acquire(&options))
+            .await
+            .ok_or_else(interrupted)??;
+        let (config, clock) =
+            (config.with_dynamic_keys_of(&host.config.load()), host.clock.clone());
+        let opening = spawn_blocking(|| Broker::open_with(config, clock, |all| *all = options));
+        let broker = opening.await.map_err(failed)?.map_err(failed)?;
+        broker.reopens.store(false, Ordering::Relaxed);
+        broker.core().prolong_inherited_leases();
+        if self.name == host.name {
+            broker.set_port(host.port.load(Ordering::Relaxed));
+            host.hand_back.lock().record_return();
+            if !host.started.load(Ordering::Relaxed) {
+                // The store's lock now shows that no other process uses these leftovers.
+                remove_cache(broker.config().store_path_root_dir.join(HOSTED)).await;
+                host.started.store(true, Ordering::Relaxed);
+            }
+        }
+        Ok(broker)
+    }
+
+    async fn serve(&self, host: &Host, broker: Arc<Broker>) -> Result<u64, HostError> {
+        let (core, epoch) = (broker.core(), stats(&broker).epoch);
+        let tasks = broker.spawn_periodic_work(broker.stopping());
+        self.enter(host, Phase::Serving(Arc::clone(&broker)));
+        // The file may have changed while the log opened.
+        if let Err(invalid) = broker.reconfigure(&host.config.load()) {
+            error!(log = self.name, key = invalid.key, "{}", invalid.reason);
+        }
+        let (address, reason) = (broker.announced_address(), self.reason.label());
+        info!(log = self.name, epoch, address, reason, "hosting a log");
+        let outcome = tokio::select! {
+            biased;
+            () = core.store().fenced() => Err(HostError::Fenced),
+            () = self.release.cancelled() => Ok(epoch),
+            reason = supervise(&broker) => Err(HostError::Failed(reason)),
+        };
+        self.enter(host, Phase::Closing(Arc::clone(&broker)));
+        core.stop_polls();
+        if outcome.is_err() {
+            self.connections.lock().drain().for_each(|(_, closed)| closed.cancel());
+        } else if stats(&broker).stalled_for < STALL {
+            let grace = Duration::from_secs(broker.config().shutdown_grace_seconds);
+            if timeout(grace, self.requests.wait()).await.is_err() {
+                warn!(log = self.name, "grace period expired with requests in progress");
+            }
+        }
+        tasks.iter().for_each(tokio::task::JoinHandle::abort);
+        spawn_blocking(move || broker.close()).await.map_err(failed)?;
+        outcome
+    }
+}
+
+/// Keeps leases alive through outages of the object store. Returns the reason if the cache fails.
+async fn supervise(broker: &Broker) -> String {
+    let (core, mut outage_ms) = (broker.core(), None);
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        if let Some(reason) = broker.store_failure() {
+            return reason;
+        }
+        let stalled_for = stats(broker).stalled_for;
+        if stalled_for >= STALL {
+            let stalled_ms = i64::try_from(stalled_for.as_millis()).unwrap_or(i64::MAX);
+            core.prolong_leases(*outage_ms.get_or_insert(core.now() - stalled_ms), false);
+        } else if let Some(since_ms) = outage_ms.take() {
+            core.prolong_leases(since_ms, true);
+            broker.offer_leases_again();
+        }
+    }
+}
+
+async fn remove_cache(dir: PathBuf) {
+    if let Err(error) = tokio::fs::remove_dir_all(&dir).await
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
+        warn!(dir = %dir.display(), %error, "cannot remove the cache of a log that has left");
+    }
+}
