@@ -73,6 +73,14 @@ impl MessageService {
             if passed_over.contains(queue.broker_name.as_str()) {
                 continue;
             }
+            // Another broker is quicker than waiting for the next owner of this one's log.
+            if self.inner.routes.is_vacant(&queue.broker_name)
+                && group.is_none()
+                && queues.iter().any(|other| !self.inner.routes.is_vacant(&other.broker_name))
+            {
+                passed_over.insert(&queue.broker_name);
+                continue;
+            }
             match self.send_to(queue, request, command.clone()).await {
                 // A message group cannot fail over: another queue would break its order.
                 Err(no_response) if no_response.not_sent && group.is_none() => {

@@ -143,7 +143,8 @@ impl MessageService {
                 return Err(NoResponse { error, not_sent: true });
             }
         };
-        match self.inner.transport.call(&address, request, timeout).await {
+        let Inner { routes, transport, .. } = &*self.inner;
+        match routes.call_broker(&**transport, (broker, &address), request, timeout).await {
             Ok(answer) => {
                 self.inner.metrics.count(code, Outcome::of(answer.code));
                 self.inner.features.record_response(broker, &address, answer.language);

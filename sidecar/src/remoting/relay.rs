@@ -131,7 +131,8 @@ impl Relay {
         let routes = &self.port.routes;
         let name = match to {
             Destination::NameServers => {
-                let sources = addresses(&self.port.config.get().namesrv_addr);
+                let mut sources = addresses(&self.port.config.get().namesrv_addr);
+                sources.retain(|source| !routes.is_down(source));
                 return self.call_all(sources, request).await.map(|route| self.redirect(route));
             }
             Destination::AllBrokers => {
@@ -152,7 +153,7 @@ impl Relay {
             let queued = self.brokers.oneway(&address, request, RELAY_TIMEOUT).await;
             queued.map(|()| Command::response(response::SUCCESS, ""))
         } else {
-            self.brokers.call(&address, request, RELAY_TIMEOUT).await
+            routes.call_broker(&*self.brokers, (&name, &address), request, RELAY_TIMEOUT).await
         };
         Ok(answer.inspect_err(|_| routes.suspect(&name, ""))?)
     }

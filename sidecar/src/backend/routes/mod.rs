@@ -3,16 +3,24 @@
 mod cache;
 mod cluster;
 mod duplicate_names;
+mod locations;
+mod moving_logs;
 mod sources;
 mod topic;
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use futures::future::join_all;
 use parking_lot::RwLock;
+use waybill_net::remoting::{TransportError, cluster::drop_deposed};
 use waybill_ops::config::Live;
 use waybill_protocol::remoting::{
-    BrokerData, ClusterInfo, Command, GetRouteInfoRequestHeader, JsonBody, TopicRouteData,
+    BrokerData, ClusterInfo, Command, GetRouteInfoRequestHeader, JsonBody, LOG_EPOCHS,
+    TopicRouteData,
     codes::{request, response},
 };
 
@@ -21,7 +29,7 @@ pub(crate) use self::{
     cache::{Cache, CacheAges},
     cluster::Cluster,
 };
-use self::{duplicate_names::DuplicateNames, sources::Sources};
+use self::{duplicate_names::DuplicateNames, locations::Locations, sources::Sources};
 use crate::{
     backend::{BackendError, BackendMetrics, Outcome, Subject, Transport, from_response},
     config::Config,
@@ -48,6 +56,16 @@ struct Inner {
     cluster: Cache<Cluster>,
     brokers: RwLock<HashMap<String, BrokerAddress>>,
     duplicate_names: DuplicateNames,
+    logs_can_move: AtomicBool,
+    locations: RwLock<Locations>,
+}
+
+/// The outcome of one request to all sources.
+struct Lookup<B> {
+    /// The results by source. They include an error if a log is missing.
+    results: Vec<(String, Result<B, BackendError>)>,
+    /// The logs that are between two owners.
+    missing: Vec<BrokerData>,
 }
 
 struct BrokerAddress {
@@ -77,6 +95,8 @@ impl Routes {
             cluster,
             brokers,
             duplicate_names,
+            logs_can_move: AtomicBool::new(false),
+            locations: RwLock::default(),
         });
         tokio::spawn(sources::follow(Arc::downgrade(&inner), generations));
         Self { inner }
@@ -108,6 +128,7 @@ impl Routes {
             Ok(cluster) if cluster.has(name) => None,
             Ok(cluster) => match &cluster.silent {
                 Some(error) => Some(error.clone()),
+                None if self.inner.locations.read().names().contains(name) => Some(no_owner(name)),
                 None => {
                     // The broker has left the cluster.
                     self.inner.brokers.write().remove(name);
@@ -164,6 +185,10 @@ impl Routes {
 
     /// Records a failed connection to a broker, whose address may have changed.
     pub(crate) fn suspect(&self, broker: &str, topic: &str) {
+        // The next owner of such a log reports itself, and a lookup would wait for the last one.
+        if self.location(broker).is_some() {
+            return;
+        }
         if let Some(known) = self.inner.brokers.write().get_mut(broker) {
             known.suspect = true;
         }
@@ -186,7 +211,8 @@ impl Routes {
         let request = Command::request(request::GET_ROUTEINFO_BY_TOPIC).with_header(&header);
         let mut found: Vec<TopicRouteData> = Vec::new();
         let (mut failures, mut without) = (Vec::new(), 0);
-        for (source, answer) in self.call_all(&request, Subject::topic(topic)).await {
+        let Lookup { results, missing } = self.call_all(&request, Subject::topic(topic)).await;
+        for (source, answer) in results {
             match answer {
                 Ok(route) => found.push(route),
                 Err(BackendError::TopicNotFound(_)) => without += 1,
@@ -210,9 +236,12 @@ impl Routes {
             _ if found.is_empty() => Err(BackendError::TopicNotFound(topic.to_owned())),
             _ => {
                 self.log_duplicate_names(found.iter().flat_map(|route| &route.broker_datas));
+                let older = self.inner.topics.peek(topic);
+                // Dropping the queues of a moving log would send message groups to other queues.
+                found.extend(older.as_ref().map(|older| older.part_of(&missing)));
                 let mut route = TopicRoute::merge(found);
                 route.is_partial = !failures.is_empty();
-                if let Some(older) = self.inner.topics.peek(topic) {
+                if let Some(older) = older {
                     route.continue_from(&older);
                 }
                 if route.left_out() > 0 {
@@ -234,7 +263,8 @@ impl Routes {
         let request = Command::request(request::GET_BROKER_CLUSTER_INFO);
         let mut found: Vec<ClusterInfo> = Vec::new();
         let mut silent = None;
-        for (_source, answer) in self.call_all(&request, Subject::topic("")).await {
+        let Lookup { results, missing } = self.call_all(&request, Subject::topic("")).await;
+        for (_source, answer) in results {
             match answer {
                 Ok(info) => found.push(info),
                 Err(error) => silent = Some(error),
@@ -246,6 +276,11 @@ impl Routes {
                 self.log_duplicate_names(
                     found.iter().flat_map(|info| info.broker_addr_table.values()),
                 );
+                let moving = missing.into_iter().map(|log| (log.broker_name.clone(), log));
+                found.push(ClusterInfo {
+                    broker_addr_table: moving.collect(),
+                    ..ClusterInfo::default()
+                });
                 let cluster = Cluster::merge(found, silent);
                 self.learn(&cluster.brokers);
                 Ok(cluster)
@@ -254,15 +289,35 @@ impl Routes {
     }
 
     /// Sends a request to every source and returns all results.
-    async fn call_all<B: JsonBody>(
-        &self,
-        request: &Command,
-        subject: Subject<'_>,
-    ) -> Vec<(String, Result<B, BackendError>)> {
+    async fn call_all<B: JsonBody>(&self, request: &Command, subject: Subject<'_>) -> Lookup<B> {
         let sources = self.inner.all_sources();
-        let answers =
-            join_all(sources.iter().map(|source| self.call(source, request, subject))).await;
-        sources.into_iter().zip(answers).collect()
+        let mut answers = join_all(sources.iter().map(|source| self.call(source, request))).await;
+        let responded = drop_deposed(request.code, answers.iter_mut().flatten());
+        let mut results = Vec::new();
+        for (source, answer) in sources.into_iter().zip(answers) {
+            if answer.is_err() && self.logs_can_move() {
+                moving_logs::follow(&self.inner, &source);
+            }
+            let result = answer.map_err(Into::into).and_then(|it| decode(&source, &it, subject));
+            // A process that is down hides nothing once a peer responds for its log.
+            let is_replaced = result.as_ref().is_err_and(BackendError::is_retryable)
+                && self
+                    .inner
+                    .locations
+                    .read()
+                    .own_log(&source)
+                    .is_some_and(|log| responded.contains_key(log));
+            if !is_replaced {
+                results.push((source, result));
+            }
+        }
+        let missing = self.missing_logs(&responded);
+        if results.iter().all(|(_, result)| !result.as_ref().is_err_and(BackendError::is_retryable))
+        {
+            let names = missing.iter().map(|log| &log.broker_name);
+            results.extend(names.map(|name| (name.clone(), Err(no_owner(name)))));
+        }
+        Lookup { results, missing }
     }
 
     /// Warns of shared broker names: messages on the other brokers cannot be reached by name.
@@ -281,35 +336,29 @@ impl Routes {
         }
     }
 
-    async fn call<B: JsonBody>(
-        &self,
-        source: &str,
-        request: &Command,
-        subject: Subject<'_>,
-    ) -> Result<B, BackendError> {
+    async fn call(&self, source: &str, request: &Command) -> Result<Command, TransportError> {
+        if self.is_down(source) {
+            return Err(TransportError::Unreachable(format!("{source} does not respond")));
+        }
         let answer = self.inner.transport.call(source, request.clone(), LOOKUP).await;
         let outcome = answer.as_ref().map_or(Outcome::NoAnswer, |answer| Outcome::of(answer.code));
         self.inner.metrics.count(request.code, outcome);
         if answer.is_err() {
             self.inner.sources.silent(&self.inner, source);
         }
-        let answer = answer?;
-        if answer.code != response::SUCCESS {
-            return Err(from_response(&answer, subject));
+        if answer.as_ref().is_ok_and(|answer| answer.ext.get(LOG_EPOCHS).is_some()) {
+            moving_logs::follow(&self.inner, source);
         }
-        B::from_json(&answer.body).map_err(|error| {
-            tracing::warn!(source, topic = subject.topic, %error, "cannot decode a route response");
-            BackendError::Other {
-                code: response::SYSTEM_ERROR,
-                remark: format!("answer of {source}: {error}"),
-            }
-        })
+        answer
     }
 
     fn learn(&self, found: &[BrokerData]) {
         let mut brokers = self.inner.brokers.write();
         for broker in found {
             let Some(address) = topic::address_of(broker) else { continue };
+            // A slow lookup may name a former owner.
+            let location = self.location(&broker.broker_name);
+            let address = location.as_ref().map_or(address, |location| &location.address);
             match brokers.get_mut(&broker.broker_name) {
                 Some(known) => {
                     if known.address != address {
@@ -330,6 +379,27 @@ impl Routes {
             }
         }
     }
+}
+
+fn decode<B: JsonBody>(
+    source: &str,
+    answer: &Command,
+    subject: Subject<'_>,
+) -> Result<B, BackendError> {
+    if answer.code != response::SUCCESS {
+        return Err(from_response(answer, subject));
+    }
+    B::from_json(&answer.body).map_err(|error| {
+        tracing::warn!(source, topic = subject.topic, %error, "cannot decode a route response");
+        BackendError::Other {
+            code: response::SYSTEM_ERROR,
+            remark: format!("answer of {source}: {error}"),
+        }
+    })
+}
+
+fn no_owner(log: &str) -> BackendError {
+    BackendError::Unavailable(format!("no broker in namesrvAddr hosts {log} at the moment"))
 }
 
 pub(crate) fn seconds(value: i64) -> Duration {

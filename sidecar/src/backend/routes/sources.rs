@@ -5,7 +5,7 @@
 
 use std::{
     collections::HashSet,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use waybill_protocol::remoting::{Command, codes::request};
 
-use super::{Inner, LOOKUP};
+use super::{Inner, LOOKUP, moving_logs};
 use crate::{backend::Outcome, config::addresses};
 
 /// The interval between probes of an unresponsive source.
@@ -49,6 +49,9 @@ pub(super) async fn follow(routes: Weak<Inner>, mut generations: watch::Receiver
         let now = routes.all_sources();
         if now != asked {
             tracing::info!(sources = now.join(";"), "route sources changed");
+            if routes.logs_can_move.load(Ordering::Relaxed) {
+                now.iter().for_each(|source| moving_logs::follow(&routes, source));
+            }
             asked = now;
             routes.topics.outdate_all();
         }

@@ -156,6 +156,18 @@ impl TopicRoute {
         self.round_robin = Arc::clone(&older.round_robin);
     }
 
+    /// Returns the entries of these brokers.
+    pub(super) fn part_of(&self, brokers: &[BrokerData]) -> TopicRouteData {
+        let is_wanted = |name: &str| brokers.iter().any(|broker| broker.broker_name == name);
+        let queues = self.queues.iter().filter(|queues| is_wanted(&queues.broker_name));
+        let addresses = self.brokers.iter().filter(|broker| is_wanted(&broker.broker_name));
+        TopicRouteData {
+            queue_datas: queues.cloned().collect(),
+            broker_datas: addresses.cloned().collect(),
+            ..TopicRouteData::default()
+        }
+    }
+
     /// Returns whether both routes have the same writable queues and readable brokers.
     pub(crate) fn has_same_queues(&self, other: &Self) -> bool {
         self.write_queues == other.write_queues && self.readable == other.readable
