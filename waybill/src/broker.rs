@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use waybill_net::remoting::client::{RemoteOptions, RemoteTransport, TlsProvider};
 use waybill_net::remoting::{Transport, TransportError};
 use waybill_net::tls::{Connector, Trust};
-use waybill_protocol::remoting::codes::response;
-use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME, JsonBody};
+use waybill_protocol::remoting::codes::{own, response};
+use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME, HostStatus, JsonBody, LOG_MOVED_TO};
 
 use crate::address;
 use crate::credentials::{self, signed};
@@ -16,6 +17,8 @@ use crate::failure::{Failure, Protocol};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// A process reports its logs from memory, and a frozen one should not hold up a list for long.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum pages fetched for one list. A page has hundreds of entries.
 const PAGES_MAX: usize = 1_000;
 
@@ -46,6 +49,8 @@ pub(crate) struct TlsOptions {
 pub(crate) struct Broker {
     transport: Arc<dyn Transport>,
     pub(crate) address: String,
+    /// The address of the broker's log while a peer hosts it.
+    pub(crate) moved_to: Mutex<Option<String>>,
     uses_tls: bool,
 }
 
@@ -79,7 +84,7 @@ impl TlsOptions {
         };
         let transport = RemoteTransport::new(options).with_tls(self.tls());
         let uses_tls = self.uses_tls();
-        Broker { transport: signed(transport), address: address.to_owned(), uses_tls }
+        Broker { uses_tls, ..Broker::local(signed(transport), address.to_owned()) }
     }
 
     fn uses_tls(&self) -> bool {
@@ -96,27 +101,62 @@ impl TlsOptions {
 impl Broker {
     /// Returns a client for a broker in this process.
     pub(crate) fn local(transport: Arc<dyn Transport>, address: String) -> Self {
-        Self { transport, address, uses_tls: false }
+        Self { transport, address, moved_to: Mutex::default(), uses_tls: false }
     }
 
-    /// Sends a request and returns the response, whatever its code.
+    /// Sends a request to the broker's log, wherever it is, and returns any response.
     pub(crate) async fn call(&self, request: Command) -> Result<Command, Failure> {
+        let address = self.moved_to.lock().clone().unwrap_or_else(|| self.address.clone());
+        let answer = self.call_at(&address, request.clone(), ANSWER_TIMEOUT).await?;
+        match answer.ext.get(LOG_MOVED_TO).filter(|moved| !moved.is_empty()) {
+            Some(moved) => self.call_at(moved, request, ANSWER_TIMEOUT).await,
+            None => Ok(answer),
+        }
+    }
+
+    /// Returns the logs that the process hosts.
+    pub(crate) async fn host_status(&self) -> Result<HostStatus, Failure> {
+        body(&self.call_host(Command::request(own::LIST_LOGS), STATUS_TIMEOUT).await?)
+    }
+
+    /// Like [`Self::call_ok`], for the process instead of its log.
+    pub(crate) async fn call_host(
+        &self,
+        request: Command,
+        limit: Duration,
+    ) -> Result<Command, Failure> {
+        let answer = self.call_at(&self.address, request, limit).await?;
+        match answer.code {
+            response::SUCCESS => Ok(answer),
+            response::REQUEST_CODE_NOT_SUPPORTED => {
+                let message = format!("the broker at {} has no object store", self.address);
+                Err(Failure::failed(message).hint("set objectStoreUrl; see docs/object-store.md"))
+            }
+            _other => Err(self.refused(&answer)),
+        }
+    }
+
+    async fn call_at(
+        &self,
+        address: &str,
+        request: Command,
+        limit: Duration,
+    ) -> Result<Command, Failure> {
         let failure = |error| match error {
-            TransportError::Timeout | TransportError::Silent(_) => Failure::unavailable(format!(
-                "the broker at {} does not answer in time",
-                self.address
-            ))
-            .hint("it may be starting or overloaded: see its log"),
+            TransportError::Timeout | TransportError::Silent(_) => {
+                Failure::unavailable(format!("the broker at {address} does not answer in time"))
+                    .hint("it may be starting or overloaded: see its log")
+            }
             TransportError::Connection(_) if !self.uses_tls => {
-                Failure::unavailable(format!("no broker at {}: {error}", self.address))
+                Failure::unavailable(format!("no broker at {address}: {error}"))
                     .hint("--tls, if the broker requires TLS")
             }
-            error => Failure::unavailable(format!("no broker at {}: {error}", self.address)).hint(
+            error => Failure::unavailable(format!("no broker at {address}: {error}")).hint(
                 "is it running there? `waybill standalone` starts one; --broker names another",
             ),
         };
-        let answered = self.transport.call(&self.address, request, ANSWER_TIMEOUT).await;
-        answered.map_err(|error| failure(error).expecting(&self.address, Protocol::Remoting))
+        let answered = self.transport.call(address, request, limit).await;
+        answered.map_err(|error| failure(error).expecting(address, Protocol::Remoting))
     }
 
     /// Sends a request and fails unless the response is SUCCESS.

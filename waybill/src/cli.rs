@@ -38,6 +38,9 @@ enum Command {
     /// List, release and extend the leases on delivered messages
     #[command(subcommand, arg_required_else_help = true)]
     Lease(commands::lease::Command),
+    /// List and move the logs of brokers with an object store
+    #[command(subcommand, arg_required_else_help = true)]
+    Broker(commands::broker::Command),
     /// Put load on an endpoint and measure it
     #[command(subcommand, arg_required_else_help = true)]
     Bench(bench::Command),
@@ -59,6 +62,7 @@ impl Cli {
             Command::Import(args) => commands::import::run(args, self.output).await,
             Command::Message(command) => command.run(self.output).await,
             Command::Lease(command) => command.run(self.output).await,
+            Command::Broker(command) => command.run(self.output).await,
             Command::Bench(command) => command.run(self.output).await,
         }
     }

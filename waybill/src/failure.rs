@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use serde_json::json;
+use waybill_broker::hosting::HostError;
 
 /// Shown in the program's `--help`.
 pub(crate) const EXIT_CODES: &str = "\
@@ -131,6 +132,16 @@ impl Failure {
             }
             (Format::Text, Some(hint)) => format!("error: {}\n  try: {hint}\n", self.message),
             (Format::Text, None) => format!("error: {}\n", self.message),
+        }
+    }
+}
+
+impl From<HostError> for Failure {
+    fn from(error: HostError) -> Self {
+        match error {
+            HostError::Unusable(reason) => Self::config(reason),
+            HostError::Unavailable(reason) => Self::unavailable(reason),
+            error => Self::failed(error.to_string()),
         }
     }
 }

@@ -41,10 +41,7 @@ where
     F: Fn(&Command) -> Result<Command, TransportError> + Send + Sync + 'static,
 {
     let transport = Arc::new(ScriptedTransport { requests: Mutex::default(), answer });
-    (
-        Broker { transport: transport.clone(), address: "broker:1".to_owned(), uses_tls: false },
-        transport,
-    )
+    (Broker::local(transport.clone(), "broker:1".to_owned()), transport)
 }
 
 /// Returns a page of two names from a list of `total`.

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use waybill_protocol::remoting::Command;
+use futures::future::join_all;
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::inspect::{COST_MICROS, VIEW, View};
+use waybill_protocol::remoting::{Command, HostStatus};
 
 use crate::address;
 use crate::broker::{Broker, TlsOptions};
@@ -42,6 +43,20 @@ impl From<Brokers> for Cluster {
 impl Cluster {
     pub(crate) fn single(broker: Broker) -> Self {
         Self { brokers: vec![Arc::new(broker)], tls: TlsOptions::default() }
+    }
+
+    /// Points the client of a broker that failed at the peer that hosts its log, or back home.
+    ///
+    /// The peers know the broker by its address in `takeoverPeers`. Returns whether it moved.
+    pub(super) async fn relocate(&self, failed: &Broker) -> bool {
+        let others = self.brokers.iter().filter(|other| other.address != failed.address);
+        let calls: Vec<_> = others.map(|other| other.host_status()).collect();
+        let hosts: Vec<_> = join_all(calls).await.into_iter().flatten().collect();
+        let peer =
+            hosts.iter().flat_map(|host| &host.peers).find(|it| it.address == failed.address);
+        let owner = peer.and_then(|peer| HostStatus::owner(&hosts, &peer.name));
+        let address = owner.map(|(_, log)| log.address.clone());
+        std::mem::replace(&mut *failed.moved_to.lock(), address.clone()) != address
     }
 }
 

@@ -21,7 +21,8 @@ pub(crate) use cluster::{Brokers, Cluster, request};
 pub(crate) use figures::{Metric, Subject, compact, counted, exact, span};
 pub(crate) use snapshot::Snapshot;
 
-use crate::broker::body;
+use crate::broker::{Broker, body};
+use crate::failure::Failure;
 use history::History;
 use reading::{Reading, Sample, drop_aliases};
 
@@ -59,14 +60,19 @@ impl Monitor {
         Arc::clone(&self.snapshot.lock())
     }
 
+    async fn read(&self, broker: &Broker) -> Result<Sample, Failure> {
+        let (answer, cost) = broker.inspect(request(&SummaryQuery {})).await?;
+        let summary = answer.as_ref().map(body).transpose()?.unwrap_or_default();
+        Ok(Sample { at: self.started.elapsed(), cost, summary })
+    }
+
     /// Samples every broker once. Returns the highest CPU time that this cost a broker.
     pub(crate) async fn sample(&self) -> Duration {
         let reads = self.cluster.brokers.iter().map(|broker| async move {
-            let sample =
-                broker.inspect(request(&SummaryQuery {})).await.and_then(|(answer, cost)| {
-                    let summary = answer.as_ref().map(body).transpose()?.unwrap_or_default();
-                    Ok(Sample { at: self.started.elapsed(), cost, summary })
-                });
+            let mut sample = self.read(broker).await;
+            if sample.is_err() && self.cluster.relocate(broker).await {
+                sample = self.read(broker).await;
+            }
             let sample = sample.map_err(|failure| failure.message().to_owned());
             Reading { address: broker.address.clone(), sample }
         });

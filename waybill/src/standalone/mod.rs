@@ -1,6 +1,7 @@
 //! `waybill standalone`: a broker and a sidecar in one process, connected by function calls.
 
 mod banner;
+mod embedded;
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -9,11 +10,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use waybill_broker::{Broker, BrokerConfig, BrokerError, Channel, FlushDiskType, Peer};
+use waybill_broker::{BrokerConfig, FlushDiskType};
 use waybill_net::listen::listen;
 use waybill_ops::address::to_listen_on;
 use waybill_ops::admin::Admin;
@@ -21,12 +21,10 @@ use waybill_ops::clock::SystemClock;
 use waybill_ops::config::{ConfigError, Invalid, Live, Validate};
 use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal::shutdown_requested;
-use waybill_protocol::remoting::Command;
-use waybill_protocol::remoting::codes::response;
-use waybill_sidecar::backend::{IncomingRequests, LocalTransport};
 use waybill_sidecar::config::Config as SidecarConfig;
 use waybill_sidecar::{App, BuildError, Listeners, ShutdownOutcome};
 
+use self::embedded::EmbeddedBroker;
 use crate::address::reachable;
 use crate::console::{self, Console};
 use crate::failure::Failure;
@@ -141,31 +139,31 @@ impl Args {
         let addresses = ports.addresses()?;
         let sidecar_config = Arc::new(self.sidecar_config(&addresses)?);
         let broker_config = self.broker_config(&addresses, sidecar_config.get())?;
-        let broker = open((*broker_config.get()).clone(), &self.data_dir)?;
-        tokio::spawn(follow_authorization(Arc::clone(&sidecar_config), Arc::clone(&broker)));
+        let broker = EmbeddedBroker::open((*broker_config.get()).clone(), &self.data_dir)?;
+        tokio::spawn(follow_authorization(
+            Arc::clone(&sidecar_config),
+            broker_config.get(),
+            broker.clone(),
+        ));
 
         let console = self.console(&broker, &sidecar_config.get(), &addresses)?;
         let console_url = console.as_ref().map(Console::url);
 
         let listeners = Listeners { grpc: ports.clients, admin: None };
-        let transport = Arc::new(local(Arc::clone(&broker)));
+        let transport = Arc::new(broker.transport());
         let app = App::build(sidecar_config, transport, Arc::new(SystemClock::new()), listeners)
             .await
             .map_err(|error| match error {
                 BuildError::Users(error) => Failure::config(error.to_string()),
                 error => Failure::failed(error.to_string()),
             })?;
-        let admin = Admin::joined([
-            ("broker", broker_admin(&broker, broker_config)),
-            ("sidecar", app.admin()),
-        ]);
+        let admin =
+            Admin::joined([("broker", broker.admin(broker_config)), ("sidecar", app.admin())]);
 
         // Listen for signals before serving: one may arrive as soon as the server is up.
         let mut asked_to_stop = pin!(shutdown_requested());
         let [sidecar_stop, broker_stop, admin_stop] = [(); 3].map(|()| CancellationToken::new());
-        let broker_stopped = broker_stop.clone();
-        let broker_runs =
-            tokio::spawn(async move { broker.serve(ports.broker, broker_stopped).await });
+        let mut broker_runs = tokio::spawn(broker.serve(ports.broker, broker_stop.clone()));
         let sidecar_runs = tokio::spawn(app.run(sidecar_stop.clone()));
         let admin_runs = tokio::spawn(admin.clone().serve(ports.admin, admin_stop.clone()));
         let console_runs = console.map(|console| tokio::spawn(console.serve(sidecar_stop.clone())));
@@ -189,6 +187,9 @@ impl Args {
                 asked_to_stop.await;
             }
             () = &mut asked_to_stop => {}
+            ended = &mut broker_runs => {
+                return Ok(ended.map_err(|error| Failure::failed(error.to_string()))??);
+            }
         }
         output::progress(format, "stopping: finishing current requests …");
         let drained = async {
@@ -203,7 +204,7 @@ impl Args {
             let _served = admin_runs.await;
             closed.map_err(|error| {
                 Failure::failed(format!("the broker did not stop cleanly: {error}"))
-            })?;
+            })??;
             ended.map_err(|error| {
                 Failure::failed(format!("the sidecar did not stop cleanly: {error}"))
             })
@@ -220,14 +221,14 @@ impl Args {
     /// Binds the console, which asks for credentials whenever the sidecar does.
     fn console(
         &self,
-        broker: &Arc<Broker>,
+        broker: &EmbeddedBroker,
         sidecar: &SidecarConfig,
         addresses: &Addresses,
     ) -> Result<Option<Console>, Failure> {
         if self.no_console {
             return Ok(None);
         }
-        let transport = Arc::new(local(Arc::clone(broker)));
+        let transport = Arc::new(broker.transport());
         let client =
             crate::broker::Broker::local(transport, reachable(addresses.broker).to_string());
         let options = console::Options {
@@ -279,6 +280,7 @@ impl Args {
         };
         let mut fixed_keys = invalid(&BROKER_FIXED_KEYS);
         fixed_keys.extend(self.auto_create_keys());
+        fixed_keys.push(Invalid::new("takeoverPeers", "standalone runs alone; use waybill-broker"));
         load(
             self.broker_config.as_ref(),
             "docs/configuration-broker.md lists all keys",
@@ -398,76 +400,21 @@ where
     }
 }
 
-fn open(config: BrokerConfig, data_dir: &std::path::Path) -> Result<Arc<Broker>, Failure> {
-    let failed = |reason: String| {
-        Failure::failed(format!("the store in {} cannot be opened: {reason}", data_dir.display()))
-    };
-    waybill_broker::config::tls_acceptor(&config).map_err(|error| {
-        Failure::config(error.to_string())
-            .hint("tlsServerCertPath and tlsServerKeyPath in the file of --broker-config")
-    })?;
-    waybill_broker::config::check_access_files(&config)
-        .map_err(|error| Failure::config(error.to_string()))?;
-    Broker::open(config).map_err(|error| match error {
-        // At startup this error is permanent: the system denies access to the directory or a file
-        // in it.
-        BrokerError::Unavailable(reason) => {
-            failed(reason).hint("check the owner of the directory, or --data-dir with another one")
-        }
-        error => failed(error.to_string())
-            .hint("is another waybill using it? --data-dir with another directory"),
-    })
-}
-
 /// Keeps the broker's `authorizationEnabled` equal to the sidecar's.
-async fn follow_authorization(sidecar: Arc<Live<SidecarConfig>>, broker: Arc<Broker>) {
+async fn follow_authorization(
+    sidecar: Arc<Live<SidecarConfig>>,
+    file: Arc<BrokerConfig>,
+    broker: EmbeddedBroker,
+) {
     let mut generations = sidecar.subscribe();
-    while broker.config().authentication_enabled && generations.changed().await.is_ok() {
+    while file.authentication_enabled && generations.changed().await.is_ok() {
         // The effective configuration would look like a changed file, which ends overrides.
-        let mut config = BrokerConfig::clone(broker.config());
+        let mut config = BrokerConfig::clone(&file);
         config.authorization_enabled = sidecar.get().authorization_enabled;
         if let Err(invalid) = broker.reconfigure(&config) {
             tracing::error!(key = invalid.key, "{}", invalid.reason);
         }
     }
-}
-
-/// Returns a transport that passes the sidecar's requests straight to the broker.
-fn local(broker: Arc<Broker>) -> LocalTransport {
-    let from_broker = IncomingRequests::default();
-    let incoming = from_broker.clone();
-    let peer =
-        Arc::new(Peer::local_with(Channel::new(move |request| incoming.dispatch("", request))));
-    LocalTransport::new(move |request: Command| {
-        let (broker, peer) = (Arc::clone(&broker), Arc::clone(&peer));
-        async move {
-            // The response to a one-way request is never read.
-            broker
-                .handle_boxed(&peer, request)
-                .await
-                .unwrap_or_else(|| Command::response(response::SUCCESS, ""))
-        }
-        .boxed()
-    })
-    .with_requests(from_broker)
-}
-
-fn broker_admin(broker: &Arc<Broker>, file: Live<BrokerConfig>) -> Admin {
-    let (ready, broker) = (Arc::clone(broker), Arc::clone(broker));
-    Admin::new(
-        broker.metrics().registry(),
-        move || ready.ready(),
-        move || {
-            let mut page = broker.config_page(&file);
-            // Scripts written for 0.1.0 read the keys at the top level, so they appear there too.
-            if let Some(page) = page.as_object_mut()
-                && let Some(serde_json::Value::Object(keys)) = page.get("config").cloned()
-            {
-                page.extend(keys);
-            }
-            page
-        },
-    )
 }
 
 /// Waits until broker and sidecar are ready, and reports the reason if that takes long.

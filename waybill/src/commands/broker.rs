@@ -1,0 +1,164 @@
+//! `waybill broker`: logs in an object store, and the processes that host them.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::Serialize;
+use serde_json::json;
+use waybill_broker::BrokerConfig;
+use waybill_broker::hosting;
+use waybill_ops::config::{self, Validate};
+use waybill_protocol::remoting::codes::own;
+use waybill_protocol::remoting::{Command as Request, HostStatus, HostedLog, LOG_NAME};
+
+use crate::broker::{Address, body};
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::timestamp;
+
+/// Taking a log includes fetching its index.
+const TAKE_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Show which process hosts which log, for a broker and its takeoverPeers
+    #[command(after_help = "Example:\n  waybill broker list --broker broker-0.brokers:10911")]
+    List(Address),
+    /// Make the process at --broker host a log
+    #[command(after_help = "\
+Example:
+  waybill broker take broker-1 --broker broker-0.brokers:10911
+
+An owner that responds finishes its requests first; any other is fenced. No confirmed message is
+lost either way. The log returns to its own broker when that restarts or takes it.")]
+    Take {
+        /// The log's broker name, from takeoverPeers
+        log: String,
+        #[command(flatten)]
+        address: Address,
+    },
+    /// Move a log out of its object store, back to a volume
+    #[command(after_help = "\
+Example:
+  waybill broker move-out --config broker.yaml
+
+Stop the broker first. The directory must have space for the whole log. A peer that hosts the log
+loses it, and none can take it afterwards. Then start the broker without objectStoreUrl,
+objectStoreEndpoint and takeoverPeers. An interrupted move can be repeated.")]
+    MoveOut {
+        /// The broker's configuration file, still with objectStoreUrl
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+        /// Directory of the store, instead of storePathRootDir
+        #[arg(long, value_name = "DIRECTORY")]
+        store: Option<PathBuf>,
+        /// Name of the broker, instead of brokerName
+        #[arg(long)]
+        name: Option<String>,
+    },
+}
+
+#[derive(Serialize)]
+struct Row {
+    host: String,
+    #[serde(flatten)]
+    log: HostedLog,
+}
+
+#[derive(Default, Serialize)]
+struct Listing {
+    logs: Vec<Row>,
+    unhosted: Vec<String>,
+    unreachable: Vec<String>,
+}
+
+impl Command {
+    pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
+        match self {
+            Self::List(address) => output::print(format, &list(&address).await?, Listing::text),
+            Self::Take { log, address } => {
+                output::print(format, &take(&address, &log).await?, |Row { host, log }| {
+                    format!("{host} hosts {} at {}, epoch {}", log.name, log.address, log.epoch)
+                })
+            }
+            Self::MoveOut { config: path, store, name } => {
+                let mut config: BrokerConfig =
+                    config::read(&path).map_err(|error| Failure::config(error.to_string()))?;
+                config.store_path_root_dir = store.unwrap_or(config.store_path_root_dir);
+                config.broker_name = name.unwrap_or(config.broker_name);
+                config
+                    .validate()
+                    .map_err(|it| Failure::usage(format!("{} {}", it.key, it.reason)))?;
+                let (name, directory) =
+                    (&config.broker_name, config.store_path_root_dir.display().to_string());
+                output::progress(format, &format!("fetching the log of {name} …"));
+                hosting::move_out(&config).await?;
+                output::print(format, &json!({ "name": name, "directory": directory }), |_| {
+                    format!("the log of {name} is in {directory}; start it without objectStoreUrl")
+                })
+            }
+        }
+    }
+}
+
+async fn take(address: &Address, log: &str) -> Result<Row, Failure> {
+    let broker = address.broker();
+    let host = broker.host_status().await?.name;
+    let mut request = Request::request(own::TAKE_LOG);
+    request.ext.set(LOG_NAME, log);
+    Ok(Row { host, log: body(&broker.call_host(request, TAKE_TIMEOUT).await?)? })
+}
+
+async fn list(address: &Address) -> Result<Listing, Failure> {
+    let first = address.broker().host_status().await?;
+    let peers: Vec<_> = first.peers.iter().filter(|it| it.name != first.name).cloned().collect();
+    let calls = peers.iter().map(async |peer| address.broker_at(&peer.address).host_status().await);
+    let mut names = BTreeSet::from([first.name.clone()]);
+    let (mut listing, mut hosts) = (Listing::default(), vec![first]);
+    for (peer, status) in peers.iter().zip(join_all(calls).await) {
+        names.insert(peer.name.clone());
+        match status {
+            Ok(status) => hosts.push(status),
+            Err(_) => listing.unreachable.push(peer.name.clone()),
+        }
+    }
+    for name in names {
+        let moving = || hosts.iter().find_map(|host| Some((host, host.log(&name)?)));
+        match HostStatus::owner(&hosts, &name).or_else(moving) {
+            Some((host, log)) => {
+                listing.logs.push(Row { host: host.name.clone(), log: log.clone() })
+            }
+            None => listing.unhosted.push(name),
+        }
+    }
+    Ok(listing)
+}
+
+impl Listing {
+    fn text(&self) -> String {
+        let rows = self.logs.iter().map(|Row { host, log }| {
+            [
+                log.name.clone(),
+                host.clone(),
+                log.address.clone(),
+                log.epoch.to_string(),
+                format!("{:?}", log.state).to_lowercase(),
+                timestamp::text(log.since_ms),
+                log.reason.clone(),
+            ]
+        });
+        let mut text =
+            output::table(["LOG", "HOST", "ADDRESS", "EPOCH", "STATE", "SINCE", "REASON"], rows);
+        for (title, names) in [
+            ("brokers that do not answer", &self.unreachable),
+            ("logs that no answering broker hosts", &self.unhosted),
+        ] {
+            if !names.is_empty() {
+                text.push_str(&format!("{title}: {}\n", names.join(", ")));
+            }
+        }
+        text
+    }
+}
