@@ -42,3 +42,4 @@ mod support;
 mod timer;
 mod tls;
 mod transactions;
+mod watch;

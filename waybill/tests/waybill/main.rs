@@ -12,4 +12,5 @@ mod console;
 mod lifecycle;
 mod program;
 mod support;
+mod takeover;
 mod transactions;

@@ -6,5 +6,5 @@ mod cut;
 mod gates;
 mod grpc;
 mod mixed;
-mod rig;
+pub(crate) mod rig;
 mod switches;

@@ -1,0 +1,6 @@
+//! Broker processes that host each other's logs, with objects in memory and a real sidecar.
+
+mod commands;
+mod leases;
+mod moves;
+mod rig;
