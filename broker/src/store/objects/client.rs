@@ -1,6 +1,7 @@
 //! Requests to the object store, with retries, hedging and timeouts.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -93,7 +94,8 @@ impl Client {
         bytes: Bytes,
         hedge_after: Option<Duration>,
     ) -> Result<Option<Bytes>, StoreError> {
-        let attempt = &|| self.create_or_compare(name, &bytes).boxed();
+        let exists = AtomicBool::new(false);
+        let attempt = &|| self.create_or_compare(name, &bytes, &exists).boxed();
         let request = Request { verb: "put", name, bytes: bytes.len() as u64, attempt };
         self.send(request, hedge_after).await
     }
@@ -173,19 +175,26 @@ impl Client {
         Ok(found)
     }
 
+    /// Once the object `exists`, only the read is repeated. MinIO closes the connection after a
+    /// conflict, so a read that directly follows the put may fail every time.
     async fn create_or_compare(
         &self,
         name: &str,
         bytes: &Bytes,
+        exists: &AtomicBool,
     ) -> Result<Option<Bytes>, ObjectError> {
-        if self.create_once(name, bytes).await? == Creation::Created {
+        if !exists.load(Ordering::Relaxed)
+            && self.create_once(name, bytes).await? == Creation::Created
+        {
             return Ok(None);
         }
+        exists.store(true, Ordering::Relaxed);
+        let Some(found) = self.read_once(name).await? else {
+            exists.store(false, Ordering::Relaxed);
+            return Err(ObjectError::Unavailable("another put of this name is pending".into()));
+        };
         // The object may be from an earlier attempt whose response was lost.
-        match self.read_once(name).await? {
-            Some(found) => Ok((found != *bytes).then_some(found)),
-            None => Err(ObjectError::Unavailable("another put of this name is pending".into())),
-        }
+        Ok((found != *bytes).then_some(found))
     }
 
     /// Retries a request, and a duplicate if it is slow. Returns the first response.

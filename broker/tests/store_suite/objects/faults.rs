@@ -169,6 +169,18 @@ fn the_threads_end_when_fenced_or_closed_during_an_outage() {
     assert!(matches!(wait(commit), Err(StoreError::Failed(_))));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_connection_that_closes_after_each_conflict_hides_no_seal() {
+    let (bucket, mut old) = new_log(1).await;
+    Host::new(&bucket).open().await;
+    let mut is_closed = false;
+    old.host.network.script(move |verb, _| {
+        std::mem::replace(&mut is_closed, verb == "put").then_some(Fate::Throttle)
+    });
+    let result = tokio::time::timeout(Duration::from_secs(1), old.submit()).await;
+    assert!(matches!(result, Ok(Err(StoreError::Fenced))));
+}
+
 /// The gate on cost, at 1,000 messages a second and 30 ms a request.
 #[tokio::test(start_paused = true)]
 async fn a_thousand_messages_take_at_most_21_puts() {
