@@ -8,6 +8,9 @@ use crate::api::Proxy;
 /// The annotation that marks the mirror of a static pod.
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
+/// The pod annotation with the reason why the webhook left the sidecar out.
+pub(crate) const OMITTED: &str = "waybill.dev/sidecar-omitted";
+
 /// Checks that the pod can run a sidecar.
 pub(crate) fn check_pod(pod: &Value) -> Result<(), String> {
     if pod["spec"]["hostNetwork"] == true {

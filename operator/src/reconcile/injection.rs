@@ -15,7 +15,7 @@ use super::proxy_sources::ProxyContext;
 use super::{ApiError, Context, list_permitted, status, while_doing};
 use super::{broker_access, shared_users};
 use crate::api::{FIELD_MANAGER, InjectedStatus, PodState, Proxy, Reason};
-use crate::manifests::injectable::{check_pod, check_ports};
+use crate::manifests::injectable::{OMITTED, check_pod, check_ports};
 use crate::manifests::{
     self, INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, Object, PROXY_NAMESPACE, SIDECAR,
     Sources, UNUSED_SINCE,
@@ -29,6 +29,8 @@ const UNUSED_MS: i64 = 60_000;
 const NAMED_MAX: usize = 100;
 /// Maximum pods without their sidecar listed in a status.
 const MISSED_MAX: usize = 20;
+/// Maximum characters quoted from a pod.
+const QUOTED_MAX: usize = 500;
 
 /// The observed state of a Proxy's injected sidecars.
 pub(super) struct InjectionReport {
@@ -112,7 +114,10 @@ pub(super) async fn reconcile(
 fn explain_missed(pod: &Pod, proxy: &Proxy) -> String {
     let manifest = json!(pod);
     match check_pod(&manifest).and_then(|()| check_ports(&manifest, proxy)) {
-        Ok(()) => key(pod),
+        Ok(()) => match pod.annotations().get(OMITTED) {
+            Some(reason) => format!("{} ({reason:.QUOTED_MAX$})", key(pod)),
+            None => key(pod),
+        },
         Err(reason) => format!("{}, which must be changed first: {reason}", key(pod)),
     }
 }

@@ -7,6 +7,7 @@
 mod certificate_secret;
 mod limits;
 mod patch;
+mod quota;
 mod resources;
 mod review;
 mod server;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::manifests::injectable::has;
+use crate::manifests::injectable::{OMITTED, has};
 use crate::manifests::{ENDPOINTS, SIDECAR, Sidecar};
 
 const PULL_SECRETS: &str = "/spec/imagePullSecrets";
@@ -45,6 +45,16 @@ pub fn patch(pod: &Value, sidecar: &Sidecar) -> Vec<Value> {
         }
     }
     changes
+}
+
+/// Returns the operation that records on `pod` why it has no sidecar.
+pub(super) fn record_omission(pod: &Value, reason: &str) -> Value {
+    if pod["metadata"]["annotations"].is_object() {
+        let path = format!("/metadata/annotations/{}", OMITTED.replace('/', "~1"));
+        json!({ "op": "add", "path": path, "value": reason })
+    } else {
+        json!({ "op": "add", "path": "/metadata/annotations", "value": { OMITTED: reason } })
+    }
 }
 
 /// Adds an item to a list, creating the list if necessary.

@@ -109,7 +109,7 @@ fn is_fixed(pod: &Value, name: &str) -> bool {
 }
 
 /// Amounts may be written as numbers.
-fn amount(value: &Value) -> Option<i128> {
+pub(super) fn amount(value: &Value) -> Option<i128> {
     match value {
         Value::String(text) => quantity::parse(text),
         Value::Number(number) => quantity::parse(&number.to_string()),

@@ -1,17 +1,21 @@
 //! Answers admission reviews. Every pod is admitted, with a warning if it cannot get its sidecar.
 
+use std::fmt::Debug;
+
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::core::v1::LimitRange;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tracing::{info, warn};
 
-use super::patch::patch;
+use super::patch::{patch, record_omission};
+use super::quota;
 use super::resources::{ranged, resources};
 use crate::api::Proxy;
-use crate::manifests::injectable::{check_pod, check_ports};
+use crate::manifests::injectable::{check_pod, check_ports, has};
 use crate::manifests::{self, INJECT, INJECT_NAMESPACE, SIDECAR, Sidecar};
 use crate::metrics::Admission;
 use crate::reconcile::{Context, provide};
@@ -25,14 +29,21 @@ pub async fn answer(review: &Value, context: &Context, scope: &Scope) -> Result<
     let request = &review["request"];
     let uid = request["uid"].as_str().ok_or("there is no request.uid")?;
     let mut response = json!({ "uid": uid, "allowed": true });
-    match changes(request, context, scope).await {
-        Ok(changes) if changes.is_empty() => context.metrics.admission(Admission::Unchanged),
-        Ok(changes) => {
-            context.metrics.admission(Admission::Injected);
-            response["patchType"] = json!("JSONPatch");
-            response["patch"] = json!(STANDARD.encode(json!(changes).to_string()));
+    let (changes, omission) = match changes(request, context, scope).await {
+        Ok(Decision::Inject(changes)) => (changes, None),
+        Ok(Decision::Omit(reason)) => {
+            (vec![record_omission(&request["object"], &reason)], Some(reason))
         }
-        Err(reason) => {
+        Err(reason) => (Vec::new(), Some(reason)),
+    };
+    if !changes.is_empty() {
+        response["patchType"] = json!("JSONPatch");
+        response["patch"] = json!(STANDARD.encode(json!(changes).to_string()));
+    }
+    match omission {
+        None if changes.is_empty() => context.metrics.admission(Admission::Unchanged),
+        None => context.metrics.admission(Admission::Injected),
+        Some(reason) => {
             let name =
                 request["object"]["metadata"]["generateName"].as_str().or(request["name"].as_str());
             context.metrics.admission(Admission::Missed);
@@ -49,8 +60,15 @@ pub async fn answer(review: &Value, context: &Context, scope: &Scope) -> Result<
     )
 }
 
+/// The answer for a pod that may have a sidecar.
+enum Decision {
+    Inject(Vec<Value>),
+    /// The sidecar would keep the pod from starting, for a reason that the pod does not show.
+    Omit(String),
+}
+
 /// Returns the patch for the pod, or the reason it cannot get a sidecar.
-async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Vec<Value>, String> {
+async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Decision, String> {
     let pod = &request["object"];
     if pod["kind"] != "Pod" || !pod["spec"]["containers"].is_array() {
         return Err("the object under review is not a pod".to_owned());
@@ -58,7 +76,7 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
     let namespace = request["namespace"].as_str().ok_or("the request has no namespace")?;
     let label = |name: &str| pod["metadata"]["labels"][name].as_str();
     // The webhook configuration selects on this label; without it there is nothing to do.
-    let Some(name) = label(INJECT) else { return Ok(Vec::new()) };
+    let Some(name) = label(INJECT) else { return Ok(Decision::Inject(Vec::new())) };
     let home = label(INJECT_NAMESPACE).unwrap_or(namespace);
     // The API server validates labels only after admission, and these values go into a request
     // path.
@@ -68,7 +86,16 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
     check_pod(pod)?;
     let proxy = proxy(home, name, namespace, context, scope).await?;
     check_ports(pod, &proxy)?;
-    let sidecar = sidecar(&proxy, namespace, pod, context).await?;
+    let (ranges, quotas) = tokio::join!(
+        list_or_empty(Api::namespaced(context.client.clone(), namespace)),
+        list_or_empty(Api::namespaced(context.client.clone(), namespace)),
+    );
+    let sidecar = sidecar(&proxy, namespace, pod, &ranges, context)?;
+    if !has(&pod["spec"]["initContainers"], SIDECAR)
+        && let Err(reason) = quota::check(pod, &sidecar.container, &quotas, &ranges)
+    {
+        return Ok(Decision::Omit(reason));
+    }
     let changes = patch(pod, &sidecar);
     // The sidecar could not start without its configuration, and the pod would wait.
     let is_new = |change: &Value| {
@@ -78,7 +105,7 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
         provide(&proxy, namespace, context).await?;
         info!(namespace, proxy = name, "injecting a sidecar");
     }
-    Ok(changes)
+    Ok(Decision::Inject(changes))
 }
 
 /// Returns whether `text` is a valid Proxy or namespace name.
@@ -118,22 +145,25 @@ async fn proxy(
     Ok(proxy)
 }
 
+async fn list_or_empty<K: Clone + Debug + DeserializeOwned>(api: Api<K>) -> Vec<K> {
+    match api.list(&ListParams::default()).await {
+        Ok(listed) => listed.items,
+        Err(error) => {
+            warn!(%error, "cannot list the quotas or limit ranges, injecting without");
+            Vec::new()
+        }
+    }
+}
+
 /// Builds the sidecar for this pod and namespace.
-async fn sidecar(
+fn sidecar(
     proxy: &Proxy,
     namespace: &str,
     pod: &Value,
+    ranges: &[LimitRange],
     context: &Context,
 ) -> Result<Sidecar, String> {
-    let ranges: Api<LimitRange> = Api::namespaced(context.client.clone(), namespace);
-    let ranges = match ranges.list(&ListParams::default()).await {
-        Ok(ranges) => ranges.items,
-        Err(error) => {
-            warn!(%error, namespace, "cannot list LimitRanges, injecting without");
-            Vec::new()
-        }
-    };
-    let resources = resources(&proxy.spec.injection.resources, pod, &ranged(&ranges));
+    let resources = resources(&proxy.spec.injection.resources, pod, &ranged(ranges));
     let user = pod["spec"]["securityContext"]["runAsUser"].as_i64();
     manifests::sidecar(proxy, namespace, &context.images, &resources, user)
         .map_err(|invalid| format!("the Proxy {} cannot be used: {invalid}", proxy.name_any()))

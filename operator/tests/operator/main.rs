@@ -19,6 +19,7 @@ mod generated_proxies;
 mod group_counts;
 mod injection;
 mod injection_hostile;
+mod injection_obstacles;
 mod leader_election;
 mod locked_down;
 mod metrics;
