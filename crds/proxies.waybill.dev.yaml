@@ -590,6 +590,30 @@ spec:
                       x-kubernetes-list-map-keys:
                         - name
                       x-kubernetes-list-type: map
+                    pullFailures:
+                      description: "Workloads whose new pods get no sidecar for now, because its image cannot be pulled."
+                      items:
+                        description: A workload with a pod that could not pull its sidecar's image.
+                        properties:
+                          image:
+                            description: The image.
+                            type: string
+                          message:
+                            description: The kubelet's error.
+                            type: string
+                          owner:
+                            description: UID of the pod's controller.
+                            type: string
+                          until:
+                            description: When injection resumes.
+                            type: string
+                        required:
+                          - image
+                          - message
+                          - owner
+                          - until
+                        type: object
+                      type: array
                   type: object
                 observedGeneration:
                   default: 0

@@ -29,7 +29,7 @@ pub use consumer_group::{
 pub use pods::{ImagePullPolicy, PodOverrides, PodState, Resources};
 pub use proxy::{
     Autoscaling, Batch, InjectedStatus, Injection, Proxy, ProxyService, ProxySpec, ProxyStatus,
-    ProxyTls, Renewal, ServiceType, Shutdown, ShutdownPolicy,
+    ProxyTls, PullFailure, Renewal, ServiceType, Shutdown, ShutdownPolicy,
 };
 pub use rollout_window::{RolloutWindow, Weekday};
 pub use topic::{MessageType, Permission, Topic, TopicRetention, TopicSpec};

@@ -399,6 +399,22 @@ pub struct InjectedStatus {
     /// The first few pods that lack their sidecar, as `namespace/name`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missed_pods: Vec<String>,
+    /// Workloads whose new pods get no sidecar for now, because its image cannot be pulled.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pull_failures: Vec<PullFailure>,
+}
+
+/// A workload with a pod that could not pull its sidecar's image.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct PullFailure {
+    /// UID of the pod's controller.
+    pub owner: String,
+    /// The image.
+    pub image: String,
+    /// The kubelet's error.
+    pub message: String,
+    /// When injection resumes.
+    pub until: String,
 }
 
 fn replicas() -> i32 {

@@ -318,6 +318,9 @@ fn injection_outcome(injected: &InjectionReport) -> Option<Outcome> {
             *reason,
             format!("injected sidecars keep their current configuration: {}", summary(&detail)),
         )
+    } else if !injected.unpulled.is_empty() {
+        let pods = summary(&injected.unpulled);
+        (Reason::RolloutStopped, format!("pods cannot pull the image of their sidecar: {pods}"))
     } else if *missed > 0 {
         let message = format!(
             "{missed} pods started without their sidecar; recreate them: {}",

@@ -41,3 +41,44 @@ async fn a_pod_that_fits_its_quota_only_without_a_sidecar_starts_without() {
     api.edit("resourcequotas", "team", |quota| quota["spec"]["scopes"] = json!(["Terminating"]));
     assert!(has_sidecar(&webhook, &pod).await);
 }
+
+#[tokio::test]
+async fn a_pod_that_cannot_pull_its_sidecar_is_replaced_by_one_without() {
+    let webhook = Webhook::new(json!({}));
+    let rig = &webhook.rig.rig;
+    let owned_by = |kind: &str| {
+        let mut pod = plain();
+        pod["metadata"]["ownerReferences"] = json!([
+            { "apiVersion": "v1", "kind": kind, "name": "app", "uid": kind, "controller": true },
+        ]);
+        pod
+    };
+    let (replica, job) = (owned_by("ReplicaSet"), owned_by("Job"));
+    for (name, pod) in [("app", &replica), ("job", &job), ("bare", &plain())] {
+        webhook.runs("default", name, &webhook.ask("default", pod).await.0, "10.2.0.1");
+        rig.api.edit("pods", name, |pod| {
+            pod["status"]["phase"] = json!("Pending");
+            pod["status"]["startTime"] = json!("2027-01-15T08:00:00Z");
+            let sidecar = &mut pod["status"]["initContainerStatuses"][0];
+            sidecar["image"] = json!("waybill-sidecar:1");
+            sidecar["state"] = json!({ "waiting": { "reason": "ErrImagePull", "message": "401" } });
+        });
+    }
+    webhook.rig.reconcile().await;
+    assert!(webhook.rig.reported().1.contains("default/app: 401"));
+    assert!(has_sidecar(&webhook, &replica).await, "the registry may recover");
+
+    rig.clock.advance(120_000);
+    webhook.rig.reconcile().await;
+    assert_eq!(rig.api.all("pods").len(), 3, "the webhook must know before the pod is deleted");
+    webhook.rig.reconcile().await;
+    assert_eq!((rig.api.get("pods", "app"), rig.api.all("pods").len()), (None, 2));
+    assert!(has_sidecar(&webhook, &job).await, "other workloads are not affected");
+    webhook.runs("default", "next", &webhook.ask("default", &replica).await.0, "10.2.0.2");
+    rig.api.delete("pods", "job");
+    rig.api.delete("pods", "bare");
+    webhook.rig.reconcile().await;
+    assert!(webhook.rig.reported().1.contains("default/next (its image cannot be pulled: 401)"));
+    rig.clock.advance(180_000);
+    assert!(has_sidecar(&webhook, &replica).await);
+}
