@@ -23,6 +23,8 @@ pub struct EffectiveConfig {
     pub needs_restart: Vec<String>,
     /// Whether the program would reject the key `clusterBrokers`, as brokers of 0.1.0 do.
     pub lacks_cluster_brokers: bool,
+    /// Whether a broker rejects sends for lack of space.
+    pub disk_full: bool,
 }
 
 /// The fields of a broker's or sidecar's `/config` response that the operator uses.
@@ -34,6 +36,8 @@ struct ConfigResponse {
     file: FileState,
     #[serde(default)]
     config: KnownKeys,
+    #[serde(default)]
+    disk_full: bool,
 }
 
 #[derive(Default, Deserialize)]
@@ -61,6 +65,7 @@ pub async fn configuration(address: &str) -> Result<EffectiveConfig, String> {
         error: answer.file.error,
         needs_restart: answer.needs_restart,
         lacks_cluster_brokers: answer.config.cluster_brokers.is_none(),
+        disk_full: answer.disk_full,
     })
 }
 

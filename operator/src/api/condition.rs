@@ -72,6 +72,8 @@ pub enum Reason {
     ProxyNotFound,
     /// Pods that requested a sidecar have none.
     InjectionMissed,
+    /// A broker rejects sends because its disk is full.
+    DiskFull,
     /// A value that another operator version wrote. This version only reads it.
     #[serde(other)]
     Unrecognized,
@@ -79,7 +81,7 @@ pub enum Reason {
 
 impl Reason {
     /// All reasons that the operator reports.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Applied,
         Self::BrokerNotFound,
         Self::BrokerUnreachable,
@@ -98,6 +100,7 @@ impl Reason {
         Self::CredentialsMissing,
         Self::ProxyNotFound,
         Self::InjectionMissed,
+        Self::DiskFull,
     ];
 
     /// Returns whether this reason makes `condition` true.
@@ -121,6 +124,7 @@ impl Reason {
             | Self::CredentialsMissing
             | Self::ProxyNotFound
             | Self::InjectionMissed
+            | Self::DiskFull
             | Self::Unrecognized => ConditionType::Degraded,
         };
         active == condition

@@ -78,14 +78,12 @@ pub async fn reconcile_broker(
     Ok(match result.outcome.reason {
         // No event signals that the wait is over, so poll.
         Reason::PodsReady
-            if result.secondary.is_some() || matches!(result.delay, Some(RolloutDelay::Window)) =>
+            if matches!(result.delay, Some(RolloutDelay::Upgrade(_))) || !result.grown =>
         {
-            Action::requeue(intervals.retry_max)
-        }
-        Reason::PodsReady if result.delay.is_some() || !result.grown => {
             Action::requeue(intervals.progress_poll * 5)
         }
-        Reason::PodsReady => intervals.resync(&key(&*broker)),
+        // Nor does one signal a full disk.
+        Reason::PodsReady => Action::requeue(intervals.retry_max),
         Reason::DrainingBroker => Action::requeue(intervals.progress_poll),
         Reason::RollingOut | Reason::PodsNotReady | Reason::ConfigurationPending => {
             Action::requeue(status::poll_interval(broker.conditions(), &context))
@@ -188,7 +186,7 @@ struct BrokerOutcome {
     delay: Option<RolloutDelay>,
     /// Whether all volumes have the desired size.
     grown: bool,
-    /// A problem with the backups or the console.
+    /// A problem with the disks, the backups or the console.
     secondary: Option<Outcome>,
 }
 
@@ -253,7 +251,7 @@ async fn converge(
     // A new Broker has no volumes to take snapshots of yet.
     let volumes = if before.ready > 0 { before.desired } else { 0 };
     let backup = backups::reconcile(broker, volumes, context).await?;
-    let secondary = backup.or(console::reconcile(broker, context).await?);
+    let secondary = full_disks(&pods).or(backup).or(console::reconcile(broker, context).await?);
     // Parsing text reuses kube's deserializer; another one for pod specs would bloat the program.
     let counts = StatefulSetState::of(serde_json::from_str(&live.to_string()).ok().as_ref());
     delete_stuck_pod(context, &namespace, &pods, &counts).await?;
@@ -280,6 +278,17 @@ async fn converge(
         delay,
         grown,
         secondary,
+    })
+}
+
+fn full_disks(pods: &[ObservedPod]) -> Option<Outcome> {
+    let full = pods.iter().filter(|pod| pod.effective().is_some_and(|it| it.disk_full));
+    let names = full.map(ObservedPod::name).collect::<Vec<_>>().join(", ");
+    (!names.is_empty()).then(|| Outcome {
+        reason: Reason::DiskFull,
+        message: format!(
+            "{names}: the disk is full; raise spec.storage.size, or lower spec.retention"
+        ),
     })
 }
 

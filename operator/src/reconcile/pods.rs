@@ -61,14 +61,19 @@ impl ObservedPod {
         self.pod.metadata.deletion_timestamp.is_some()
     }
 
+    /// Returns the response of the pod's admin port.
+    pub(super) fn effective(&self) -> Option<&EffectiveConfig> {
+        self.configuration.as_ref()?.as_ref().ok()
+    }
+
     /// Returns the hash of the effective configuration.
     pub(super) fn hash(&self) -> Option<&str> {
-        self.configuration.as_ref()?.as_ref().ok().map(|effective| effective.hash.as_str())
+        self.effective().map(|effective| effective.hash.as_str())
     }
 
     /// Returns why the pod rejects its current configuration file.
     pub(super) fn refusal(&self) -> Option<&str> {
-        self.configuration.as_ref()?.as_ref().ok()?.error.as_deref()
+        self.effective()?.error.as_deref()
     }
 
     /// Explains a wait for the pod's node: only the node can confirm that a pod runs or has ended.

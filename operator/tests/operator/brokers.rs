@@ -541,3 +541,20 @@ async fn claims_grow_to_the_size_in_the_spec() {
     rig.broker().await;
     assert_eq!(reported(&rig).0, Reason::ObjectRefused);
 }
+
+#[tokio::test]
+async fn a_full_disk_is_reported_within_a_minute() {
+    let rig = rig(&json!({ "replicas": 2 }));
+    assert_eq!(rig.settle().await, after(60));
+    let hash = status(&rig)["configuration"].as_str().expect("a hash").to_owned();
+    let full = EffectiveConfig { hash, disk_full: true, ..EffectiveConfig::default() };
+    rig.pod_faults.lock().configuration.insert(admin_of(1), Ok(full));
+    rig.broker().await;
+    let (condition, reason, message) = rig.reported("brokers", "main");
+    assert_eq!((condition, reason), (ConditionType::Degraded, Reason::DiskFull));
+    assert!(message.starts_with("main-broker-1: the disk is full"), "{message}");
+    assert_eq!(status(&rig)["conditions"][0]["status"], "True", "the broker still delivers");
+    rig.pod_faults.lock().configuration.clear();
+    rig.broker().await;
+    assert_eq!(reported(&rig).0, Reason::PodsReady);
+}
