@@ -26,6 +26,7 @@ pub use injected::{
     ENDPOINTS, INJECT, INJECT_NAMESPACE, INJECTION, PROXY_NAMESPACE, SIDECAR, Sidecar,
     UNUSED_SINCE, injected, proxy_of, sidecar,
 };
+pub(crate) use policies::{EGRESS, egress};
 pub use policies::{Policies, uses};
 pub use proxy::{PROXY, ProxyObjects, proxy};
 pub use proxy_configuration::{

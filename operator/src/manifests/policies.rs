@@ -3,12 +3,12 @@
 //! Each policy is owned by its resource, so it exists in any namespace and outlives the operator.
 
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kube::ResourceExt;
+use kube::{Resource, ResourceExt};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::console::CONSOLE;
-use super::{INJECT, INJECT_NAMESPACE, Object, PROXY, labels, metadata, object};
+use super::{INJECT, INJECT_NAMESPACE, MANAGED_BY, Object, PROXY, labels, metadata, object};
 use crate::api::{Broker, FIELD_MANAGER, Proxy};
 use crate::names::{
     BROKER_ADMIN_PORT, REMOTING_PORT, SIDECAR_ADMIN_PORT, SIDECAR_PORT, broker_set, proxy_name,
@@ -16,6 +16,9 @@ use crate::names::{
 
 /// The label that Kubernetes gives each namespace.
 const NAMESPACE: &str = "kubernetes.io/metadata.name";
+
+/// The label of the egress policies.
+pub(crate) const EGRESS: &str = "waybill.dev/egress";
 
 /// Network policy settings. Peers have the format of a policy's `from` field.
 #[derive(Debug, Clone, PartialEq, Default, Deserialize)]
@@ -98,6 +101,37 @@ impl Policies {
         from.extend_from_slice(&self.monitoring_from);
         port(number, &from)
     }
+}
+
+/// Builds the policies that let Waybill's pods and injected pods reach brokers and DNS.
+///
+/// An egress policy isolates the pods that it selects. So these belong to the policy that already
+/// isolates all pods, and Kubernetes deletes them with it.
+pub(crate) fn egress(default_deny: &NetworkPolicy) -> [Object; 2] {
+    // The ingress policy of each Broker limits the peers and ports.
+    let brokers = json!({ "app.kubernetes.io/name": "waybill-broker", MANAGED_BY: FIELD_MANAGER });
+    let dns = |namespace: &str, port: u16| {
+        let ports = ["UDP", "TCP"].map(|protocol| json!({ "port": port, "protocol": protocol }));
+        let namespace = json!({ "matchLabels": { NAMESPACE: namespace } });
+        json!({ "to": [{ "namespaceSelector": namespace }], "ports": ports })
+    };
+    let rules = [
+        json!({ "to": [peer(None, &brokers)] }),
+        dns("kube-system", 53),
+        dns("openshift-dns", 5353),
+    ];
+    let own = json!({ "matchLabels": { MANAGED_BY: FIELD_MANAGER } });
+    let injected = json!({ "matchExpressions": [{ "key": INJECT, "operator": "Exists" }] });
+    [("waybill-egress", own), ("waybill-egress-injected", injected)].map(|(name, pods)| {
+        let metadata = json!({
+            "name": name,
+            "namespace": default_deny.namespace(),
+            "labels": { MANAGED_BY: FIELD_MANAGER, EGRESS: "true" },
+            "ownerReferences": [default_deny.owner_ref(&())],
+        });
+        let spec = json!({ "podSelector": pods, "policyTypes": ["Egress"], "egress": rules });
+        object::<NetworkPolicy>(&metadata, json!({ "spec": spec }))
+    })
 }
 
 /// Returns whether a Proxy connects to a Broker, by reference or by its brokers' host names.

@@ -13,7 +13,7 @@ use super::objects::{self, ApplyError};
 use super::pods::{self, ObservedPod};
 use super::proxy_sources::ProxyContext;
 use super::{ApiError, Context, list_permitted, status, while_doing};
-use super::{broker_access, shared_users, sidecar_pulls};
+use super::{broker_access, egress, shared_users, sidecar_pulls};
 use crate::api::{FIELD_MANAGER, InjectedStatus, PodState, Proxy, Reason};
 use crate::manifests::injectable::{OMITTED, check_pod, check_ports};
 use crate::manifests::{
@@ -64,6 +64,7 @@ pub(super) async fn reconcile(
     let (mut hash, mut unapplied) = (String::new(), Vec::new());
     let namespaces: BTreeSet<String> = has.iter().filter_map(ResourceExt::namespace).collect();
     for namespace in &namespaces {
+        egress::reconcile(context, namespace).await?;
         // The configuration is the same in every namespace.
         let (object, configuration) = manifests::injected(proxy, namespace, sources)
             .map_err(|invalid| ApplyError::Refused(invalid.to_string()))?;
@@ -278,13 +279,14 @@ async fn ensure(proxy: &Proxy, namespace: &str, context: &Context) -> Result<(),
     Ok(())
 }
 
-/// Deletes the ConfigMaps that no pod has used for a minute, including those of deleted Proxies.
+/// Deletes the ConfigMaps that no pod has used for a minute, including those of deleted Proxies,
+/// and the egress policies that are no longer needed.
 ///
 /// # Errors
 /// An API request failed. A failure for one ConfigMap does not stop the sweep.
 pub async fn sweep(context: &Context, scope: &Scope) -> Result<(), ApiError> {
     let selector = format!("app.kubernetes.io/component={INJECTION},{MANAGED_BY}={FIELD_MANAGER}");
-    let mut failed = Ok(());
+    let mut failed = egress::sweep(context, scope).await;
     let apis = scope.apis::<ConfigMap>(&context.client);
     for config_map in list_permitted(apis, &selector, "list ConfigMaps").await? {
         if let Err(error) = sweep_one(context, &config_map).await {

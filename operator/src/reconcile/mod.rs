@@ -13,6 +13,7 @@ mod console;
 mod consumer_group;
 mod credentials;
 mod drain;
+mod egress;
 mod events;
 mod finalizer;
 mod group_counts;

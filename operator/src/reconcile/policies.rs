@@ -2,15 +2,15 @@
 //!
 //! If the cluster forbids that, the operator publishes a warning and continues without them.
 
-use kube::Resource;
+use kube::{Resource, ResourceExt};
 use tracing::warn;
 
 use super::objects::{self, ApplyError};
-use super::{ApiError, Context};
+use super::{ApiError, Context, egress};
 use crate::manifests::Object;
 use crate::names::key;
 
-/// Applies the policy of `owner`, or deletes it if it is not wanted.
+/// Applies the policy of `owner` and the egress policies, or deletes an unwanted policy.
 ///
 /// # Errors
 /// An API request failed.
@@ -20,6 +20,9 @@ pub(super) async fn reconcile(
     policy: &Object,
     wanted: bool,
 ) -> Result<(), ApiError> {
+    if wanted {
+        egress::reconcile(context, &owner.namespace().unwrap_or_default()).await?;
+    }
     let done = match wanted {
         true => objects::apply_all(owner, context, std::slice::from_ref(policy)).await.map(drop),
         false => objects::remove(&context.client, policy).await.map(drop).map_err(ApplyError::Api),

@@ -113,3 +113,36 @@ async fn the_service_offers_remoting_without_taking_a_port_of_applications() {
     rig.reconcile().await;
     assert!(rig.reported().1.contains("spec.service.remotingPort is 8082"));
 }
+
+#[tokio::test]
+async fn egress_is_allowed_only_where_all_pods_are_already_isolated() {
+    let rig = protected();
+    let deny = |pods: Value, direction: &str| {
+        rig.rig.api.put(&json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+            "metadata": { "name": "deny" },
+            "spec": { "podSelector": pods, "policyTypes": [direction] },
+        }));
+    };
+    let egress =
+        || ["waybill-egress", "waybill-egress-injected"].map(|it| rig.rig.api.get(POLICIES, it));
+    let some_pods = json!({ "matchLabels": { "app": "other" } });
+    rig.put(json!({}));
+    for (pods, direction) in [(json!({}), "Ingress"), (some_pods.clone(), "Egress")] {
+        deny(pods, direction);
+        rig.reconcile().await;
+        assert_eq!(egress(), [None, None]);
+    }
+    deny(json!({}), "Egress");
+    rig.reconcile().await;
+    rig.sweep().await;
+    rig.assert_no_writes().await;
+    for policy in egress().map(|policy| policy.expect("a policy")) {
+        assert_eq!(policy["metadata"]["ownerReferences"][0]["name"], "deny");
+        assert!(policy["spec"]["egress"][0].to_string().contains("waybill-broker"));
+        assert_eq!(policy["spec"]["egress"][1]["ports"][0]["port"], 53);
+    }
+    deny(some_pods, "Egress");
+    rig.sweep().await;
+    assert_eq!(egress(), [None, None]);
+}
