@@ -73,6 +73,9 @@ rbac:
   create: true
   # Add Waybill's resources to the cluster roles view, edit and admin
   aggregate: true
+  # With watchNamespaces: let the operator read Brokers and change Topics and ConsumerGroups in all
+  # namespaces, so that it can remove its finalizers after a deleted namespace has lost its Roles
+  finalizeClusterWide: false
 
 webhook:
   # Inject sidecars into pods labelled waybill.dev/inject. If false, the operator gets no

@@ -232,3 +232,17 @@ async fn the_broker_crd_may_be_deleted_before_a_topic() {
     assert!(rig.api.get(TOPICS, "orders").is_none(), "the resource goes");
     assert_eq!(rig.api.faults_left(), 0);
 }
+
+#[tokio::test]
+async fn a_topic_in_a_deleted_namespace_needs_only_the_cluster_wide_permissions() {
+    let broker = TestBroker::start().await;
+    let rig = Rig::new([broker.address.as_str()]);
+    applied(&rig, json!({ "deletionPolicy": "Delete" })).await;
+    for (method, path) in [("GET", "/api/v1/"), ("POST", "/"), ("PATCH", "/status")] {
+        rig.api.fail(Fault { method, path, code: 403, times: 100 });
+    }
+    rig.api.delete("brokers", "main");
+    rig.api.delete(TOPICS, "orders");
+    rig.topic("orders").await;
+    assert_eq!(rig.api.get(TOPICS, "orders"), None);
+}

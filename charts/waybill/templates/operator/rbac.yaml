@@ -33,6 +33,36 @@ subjects:
   {{- $subjects | nindent 2 }}
 ---
 {{- end }}
+{{- if .Values.rbac.finalizeClusterWide }}
+# A namespace that is being deleted loses its Roles while its resources still have finalizers.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $clusterName }}-finalize
+  labels:
+    {{- $labels | nindent 4 }}
+rules:
+  - apiGroups: [waybill.dev]
+    resources: [topics, consumergroups]
+    verbs: [list, watch, patch]
+  - apiGroups: [waybill.dev]
+    resources: [brokers]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $clusterName }}-finalize
+  labels:
+    {{- $labels | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: {{ $clusterName }}-finalize
+subjects:
+  {{- $subjects | nindent 2 }}
+---
+{{- end }}
 {{- else }}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
