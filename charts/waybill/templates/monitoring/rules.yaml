@@ -7,5 +7,10 @@ metadata:
   labels:
     {{- include "waybill.monitoringLabels" . | nindent 4 }}
 spec:
-  {{- .Files.Get "files/alerts/waybill.yaml" | replace "runbook_url: docs/" (printf "runbook_url: %sdocs/" .Values.monitoring.rules.runbookPrefix) | nindent 2 }}
+  {{- /* Alertmanager cannot follow a relative link. */}}
+  {{- $runbook := "runbook: Waybill's docs/" }}
+  {{- with .Values.monitoring.rules.runbookPrefix }}
+  {{- $runbook = printf "runbook_url: %sdocs/" . }}
+  {{- end }}
+  {{- .Files.Get "files/alerts/waybill.yaml" | replace "runbook_url: docs/" $runbook | nindent 2 }}
 {{- end }}
