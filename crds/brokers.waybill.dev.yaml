@@ -422,6 +422,64 @@ spec:
                       x-kubernetes-validations:
                         - message: ephemeral cannot be changed
                           rule: self == oldSelf
+                    objects:
+                      description: "Keep the logs in an object store, so that they survive a zone and brokers take over for each\nother. Pods then have a cache instead of a volume. Existing volumes move in first."
+                      nullable: true
+                      properties:
+                        caSecretName:
+                          description: "A Secret in this namespace whose `ca.crt` has the server's CAs. HTTPS needs it, because\nWaybill's images contain no CAs."
+                          maxLength: 253
+                          minLength: 1
+                          nullable: true
+                          type: string
+                        cacheSize:
+                          default: 2Gi
+                          description: >-
+                            Disk space on the node for the cached messages of each hosted log
+                            (cacheBytesMax).
+                          maxLength: 32
+                          minLength: 1
+                          pattern: "^[0-9]+(Mi|Gi|Ti|M|G|T)$"
+                          type: string
+                        endpoint:
+                          description: "An S3-compatible server, as `https://host:port` or `http://host:port`. If absent, Amazon S3."
+                          maxLength: 512
+                          nullable: true
+                          pattern: "^https?://[^/@]+/?$"
+                          type: string
+                        instanceIdentity:
+                          default: false
+                          description: "Ask the cloud for the identity of the pod or its node, instead of reading a Secret."
+                          type: boolean
+                        moveOut:
+                          default: false
+                          description: >-
+                            Move the logs back to volumes. Remove `objects` once `status.storage` is
+                            `Volumes`.
+                          type: boolean
+                        region:
+                          description: Region of the bucket. Defaults to us-east-1.
+                          maxLength: 63
+                          minLength: 1
+                          nullable: true
+                          type: string
+                        secretName:
+                          description: "A Secret in this namespace with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally\n`AWS_SESSION_TOKEN`. New keys take effect without a restart."
+                          maxLength: 253
+                          minLength: 1
+                          nullable: true
+                          type: string
+                        url:
+                          description: "`s3://bucket` or `s3://bucket/prefix`. Cannot be changed while logs are stored there."
+                          maxLength: 512
+                          pattern: "^s3://[^/]+(/[^/]+)*/?$"
+                          type: string
+                      required:
+                        - url
+                      type: object
+                      x-kubernetes-validations:
+                        - message: set either secretName or instanceIdentity
+                          rule: has(self.secretName) != self.instanceIdentity
                     reclaim:
                       default: Retain
                       description: What happens to a volume when the Broker is deleted or scaled down.
@@ -545,6 +603,11 @@ spec:
                 credentials:
                   description: UID of the Secret with the generated credentials; absent without access control.
                   type: string
+                objectStoreUrl:
+                  description: "The URL at which logs are stored, if any are."
+                  maxLength: 512
+                  nullable: true
+                  type: string
                 observedGeneration:
                   default: 0
                   description: The generation of the resource that this status describes.
@@ -554,7 +617,7 @@ spec:
                   default: []
                   description: The state of each broker pod.
                   items:
-                    description: The state of one pod.
+                    description: The state of one broker pod.
                     properties:
                       appliedGeneration:
                         description: >-
@@ -567,6 +630,36 @@ spec:
                         description: "Hash of the effective configuration, as reported on the pod's admin port. Absent while\nunknown."
                         nullable: true
                         type: string
+                      logs:
+                        description: The logs in the object store that the pod hosts.
+                        items:
+                          description: A log in the object store that a pod hosts.
+                          properties:
+                            epoch:
+                              description: Increases whenever the log is opened.
+                              format: int64
+                              type: integer
+                            name:
+                              description: The name of the broker that the log belongs to.
+                              type: string
+                            port:
+                              description: The pod's remoting port for this log.
+                              format: int32
+                              type: integer
+                            since:
+                              description: When the pod began to host the log.
+                              type: string
+                            state:
+                              description: "`opening`, `serving`, `stalled` (the object store accepts no writes) or `closing`."
+                              type: string
+                          required:
+                            - epoch
+                            - name
+                            - port
+                            - since
+                            - state
+                          type: object
+                        type: array
                       name:
                         default: ""
                         description: The name.
@@ -598,6 +691,15 @@ spec:
                   default: ""
                   description: "Label selector of the pods, for `kubectl get pods -l`."
                   type: string
+                storage:
+                  description: Where the logs are kept.
+                  enum:
+                    - Volumes
+                    - MovingIn
+                    - Objects
+                    - MovingOut
+                  nullable: true
+                  type: string
                 tls:
                   default: false
                   description: "Whether all brokers support TLS. If so, the operator and sidecars connect with TLS."
@@ -625,6 +727,9 @@ spec:
             - fieldPath: .spec.storage.size
               message: size cannot be made smaller than the volumes are
               rule: "!has(oldSelf.status) || !has(oldSelf.status.volumeSize) || quantity(self.spec.storage.size).compareTo(quantity(oldSelf.status.volumeSize)) >= 0"
+            - fieldPath: .spec.storage.objects
+              message: "the logs are stored at this url: set moveOut and wait until status.storage is Volumes"
+              rule: "!has(oldSelf.status) || !has(oldSelf.status.objectStoreUrl) || (has(self.spec.storage.objects) && self.spec.storage.objects.url == oldSelf.status.objectStoreUrl)"
       served: true
       storage: true
       subresources:

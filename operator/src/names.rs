@@ -7,6 +7,12 @@ use crate::api::Broker;
 /// The remoting port of a broker.
 pub const REMOTING_PORT: u16 = 10911;
 
+/// The port at which a peer hosts the log of broker 0. Each further log has the next port.
+pub const TAKEOVER_PORT: u16 = 10920;
+
+/// The port of the last log in a Broker with the maximum number of replicas.
+pub const LAST_TAKEOVER_PORT: u16 = TAKEOVER_PORT + 99;
+
 /// The admin port of a broker.
 pub const BROKER_ADMIN_PORT: u16 = 10915;
 
@@ -20,6 +26,11 @@ pub fn broker_set(broker: &str) -> String {
 #[must_use]
 pub fn broker_name(broker: &str, number: i32) -> String {
     format!("{}-{number}", broker_set(broker))
+}
+
+/// The number at the end of a pod's name.
+pub(crate) fn number_of(pod: &str) -> i32 {
+    pod.rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(-1)
 }
 
 /// Returns the host name of broker `number`, which is stable across pod restarts.

@@ -12,7 +12,7 @@
   resources: [brokers/finalizers, proxies/finalizers, users/finalizers]
   verbs: [update]
 # The objects of Brokers and Proxies. Kubernetes garbage-collects them, so the operator deletes only
-# optional parts that are no longer wanted.
+# optional parts that are no longer wanted, and a StatefulSet that gains or loses its claims.
 - apiGroups: [apps]
   resources: [statefulsets, deployments]
   verbs: [get, list, watch, create, patch]
@@ -20,7 +20,7 @@
   resources: [services, serviceaccounts]
   verbs: [get, list, watch, create, patch]
 - apiGroups: [apps]
-  resources: [deployments]
+  resources: [statefulsets, deployments]
   verbs: [delete]
 - apiGroups: [""]
   resources: [services]

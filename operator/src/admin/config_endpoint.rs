@@ -25,6 +25,24 @@ pub struct EffectiveConfig {
     pub lacks_cluster_brokers: bool,
     /// Whether a broker rejects sends for lack of space.
     pub disk_full: bool,
+    /// The logs in an object store that a broker hosts.
+    pub logs: Vec<LogReport>,
+}
+
+/// A broker's report of one hosted log. Unknown states of newer brokers are passed on.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LogReport {
+    /// The name of the broker that the log belongs to.
+    pub name: String,
+    /// The announced address, as host:port.
+    pub address: String,
+    /// The epoch that the host has claimed.
+    pub epoch: i64,
+    /// `opening`, `serving`, `stalled` or `closing`.
+    pub state: String,
+    /// When the broker began to host the log, in Unix milliseconds.
+    pub since_ms: i64,
 }
 
 /// The fields of a broker's or sidecar's `/config` response that the operator uses.
@@ -38,6 +56,12 @@ struct ConfigResponse {
     config: KnownKeys,
     #[serde(default)]
     disk_full: bool,
+    hosting: Option<Hosting>,
+}
+
+#[derive(Deserialize)]
+struct Hosting {
+    logs: Vec<LogReport>,
 }
 
 #[derive(Default, Deserialize)]
@@ -66,6 +90,7 @@ pub async fn configuration(address: &str) -> Result<EffectiveConfig, String> {
         needs_restart: answer.needs_restart,
         lacks_cluster_brokers: answer.config.cluster_brokers.is_none(),
         disk_full: answer.disk_full,
+        logs: answer.hosting.map(|hosting| hosting.logs).unwrap_or_default(),
     })
 }
 

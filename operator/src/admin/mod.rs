@@ -11,7 +11,7 @@ pub(crate) mod group;
 pub(crate) mod topic;
 mod unresponsive;
 
-pub use config_endpoint::{EffectiveConfig, configuration};
+pub use config_endpoint::{EffectiveConfig, LogReport, configuration};
 pub use connection::{BrokerConnector, Connection, Limits};
 pub(crate) use counts::counts;
 pub(crate) use drain_report::{drain_report, summary};

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{
-    Condition, Console, HasConditions, ImagePullPolicy, PodOverrides, PodState, Resources,
-    RolloutWindow,
+    Condition, Console, HasConditions, HostedLog, ImagePullPolicy, ObjectStore, PodOverrides,
+    PodState, Resources, RolloutWindow, StorageMode,
 };
 
 /// Brokers that share their topics and groups, each a pod with its own volume.
@@ -27,6 +27,8 @@ use super::{
     // Compares with the actual volumes, so a size that the storage class rejected can be reverted.
     validation = Rule::new("!has(oldSelf.status) || !has(oldSelf.status.volumeSize) || quantity(self.spec.storage.size).compareTo(quantity(oldSelf.status.volumeSize)) >= 0")
         .message("size cannot be made smaller than the volumes are").field_path(".spec.storage.size"),
+    validation = Rule::new("!has(oldSelf.status) || !has(oldSelf.status.objectStoreUrl) || (has(self.spec.storage.objects) && self.spec.storage.objects.url == oldSelf.status.objectStoreUrl)")
+        .message("the logs are stored at this url: set moveOut and wait until status.storage is Volumes").field_path(".spec.storage.objects"),
     scale(
         spec_replicas_path = ".spec.replicas",
         status_replicas_path = ".status.replicas",
@@ -134,6 +136,10 @@ pub struct Storage {
     #[serde(default)]
     #[x_kube(validation = Rule::new("self == oldSelf").message("ephemeral cannot be changed"))]
     pub ephemeral: bool,
+    /// Keep the logs in an object store, so that they survive a zone and brokers take over for each
+    /// other. Pods then have a cache instead of a volume. Existing volumes move in first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub objects: Option<ObjectStore>,
 }
 
 /// Snapshots of all broker volumes. The storage must support snapshots, which outlive the Broker.
@@ -282,6 +288,13 @@ pub struct BrokerStatus {
         regex(pattern = r"^[0-9]+(\.[0-9]+)?(Ki|Mi|Gi|Ti|Pi|Ei|k|M|G|T|P|E)?$")
     )]
     pub volume_size: Option<String>,
+    /// Where the logs are kept; absent without `spec.storage.objects`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub storage: Option<StorageMode>,
+    /// The URL at which logs are stored, if any are.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 512))]
+    pub object_store_url: Option<String>,
     /// Hash of the desired broker configuration.
     pub configuration: String,
     /// Whether all brokers support TLS. If so, the operator and sidecars connect with TLS.
@@ -290,11 +303,22 @@ pub struct BrokerStatus {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub credentials: String,
     /// The state of each broker pod.
-    #[schemars(schema_with = "super::schema::pods")]
-    pub pods: Vec<PodState>,
+    #[schemars(schema_with = "super::schema::broker_pods")]
+    pub pods: Vec<BrokerPod>,
     /// Ready, Progressing and Degraded.
     #[schemars(schema_with = "super::schema::conditions")]
     pub conditions: Vec<Condition>,
+}
+
+/// The state of one broker pod.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct BrokerPod {
+    /// The fields that all pods have.
+    #[serde(flatten)]
+    pub state: PodState,
+    /// The logs in the object store that the pod hosts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub logs: Vec<HostedLog>,
 }
 
 fn replicas() -> i32 {
@@ -321,6 +345,7 @@ impl Default for Storage {
             reclaim: Reclaim::default(),
             restore: None,
             ephemeral: false,
+            objects: None,
         }
     }
 }

@@ -74,6 +74,12 @@ pub enum Reason {
     InjectionMissed,
     /// A broker rejects sends because its disk is full.
     DiskFull,
+    /// The logs are moving between volumes and an object store.
+    MovingStorage,
+    /// A peer serves the log of a broker that is not ready.
+    LogTakenOver,
+    /// Brokers cannot write to their object store.
+    ObjectStoreUnavailable,
     /// A value that another operator version wrote. This version only reads it.
     #[serde(other)]
     Unrecognized,
@@ -81,7 +87,7 @@ pub enum Reason {
 
 impl Reason {
     /// All reasons that the operator reports.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 22] = [
         Self::Applied,
         Self::BrokerNotFound,
         Self::BrokerUnreachable,
@@ -101,6 +107,9 @@ impl Reason {
         Self::ProxyNotFound,
         Self::InjectionMissed,
         Self::DiskFull,
+        Self::MovingStorage,
+        Self::LogTakenOver,
+        Self::ObjectStoreUnavailable,
     ];
 
     /// Returns whether this reason makes `condition` true.
@@ -112,6 +121,8 @@ impl Reason {
             | Self::RollingOut
             | Self::PodsNotReady
             | Self::ConfigurationPending
+            | Self::MovingStorage
+            | Self::LogTakenOver
             | Self::DrainingBroker => ConditionType::Progressing,
             Self::BrokerNotFound
             | Self::BrokerRefused
@@ -125,6 +136,7 @@ impl Reason {
             | Self::ProxyNotFound
             | Self::InjectionMissed
             | Self::DiskFull
+            | Self::ObjectStoreUnavailable
             | Self::Unrecognized => ConditionType::Degraded,
         };
         active == condition

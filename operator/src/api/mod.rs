@@ -8,6 +8,7 @@ mod broker;
 mod condition;
 mod console;
 mod consumer_group;
+mod object_store;
 mod pods;
 mod proxy;
 mod rollout_window;
@@ -17,8 +18,8 @@ mod user;
 
 pub use applied::{AppliedStatus, BrokerRef, DeletionPolicy};
 pub use broker::{
-    AccessMode, Backup, Broker, BrokerAccessControl, BrokerSpec, BrokerStatus, BrokerTls, Flush,
-    Reclaim, Restore, Retention, Storage, TlsMode,
+    AccessMode, Backup, Broker, BrokerAccessControl, BrokerPod, BrokerSpec, BrokerStatus,
+    BrokerTls, Flush, Reclaim, Restore, Retention, Storage, TlsMode,
 };
 pub use condition::{Condition, ConditionStatus, ConditionType, HasConditions, Reason};
 pub use console::Console;
@@ -26,6 +27,7 @@ pub use consumer_group::{
     ConsumerGroup, ConsumerGroupSpec, GroupCounts, GroupDeletionPolicy, GroupStatus, Leases, Retry,
     RetryExponential,
 };
+pub use object_store::{HostedLog, ObjectStore, StorageMode};
 pub use pods::{ImagePullPolicy, PodOverrides, PodState, Resources};
 pub use proxy::{
     Autoscaling, Batch, InjectedStatus, Injection, Proxy, ProxyService, ProxySpec, ProxyStatus,

@@ -2,7 +2,7 @@
 
 use schemars::{Schema, SchemaGenerator, json_schema};
 
-use super::{Condition, PodState};
+use super::{BrokerPod, Condition, PodState};
 
 /// Conditions are a map by type for server-side apply and for `kubectl`.
 pub(super) fn conditions(generator: &mut SchemaGenerator) -> Schema {
@@ -17,7 +17,15 @@ pub(super) fn conditions(generator: &mut SchemaGenerator) -> Schema {
 
 /// Pods are a map by name.
 pub(super) fn pods(generator: &mut SchemaGenerator) -> Schema {
-    let items = generator.subschema_for::<PodState>();
+    map_by_name(&generator.subschema_for::<PodState>())
+}
+
+/// Like [`pods`], with the hosted logs.
+pub(super) fn broker_pods(generator: &mut SchemaGenerator) -> Schema {
+    map_by_name(&generator.subschema_for::<BrokerPod>())
+}
+
+fn map_by_name(items: &Schema) -> Schema {
     json_schema!({
         "type": "array",
         "items": items,

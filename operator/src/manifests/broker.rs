@@ -14,9 +14,10 @@ use super::broker_keys::{self, SHUTDOWN_GRACE};
 use super::users::{CREDENTIALS_FILE, USERS_FILE, access_secret};
 use super::{
     ACCESS_MODE, Authorities, BROKER_AUTHORITIES, BROKER_LABEL, IP_FAMILIES, Images, InvalidSpec,
-    Object, RESTART_CONFIGURATION, labels, labels_without_owner, metadata, object, pods,
+    Object, RESTART_CONFIGURATION, STORAGE_STATE, StorageState, labels, labels_without_owner,
+    metadata, object, object_store, pods,
 };
-use crate::api::{Broker, Flush, ImagePullPolicy, Reclaim, TlsMode};
+use crate::api::{Broker, Flush, ImagePullPolicy, ObjectStore, Reclaim, StorageMode, TlsMode};
 use crate::names::{
     BROKER_ADMIN_PORT, REMOTING_PORT, broker_certificate, broker_host, broker_name, broker_set,
     cluster_name, remoting,
@@ -70,6 +71,8 @@ pub struct ObservedBroker {
     pub cluster_routes: bool,
     /// How brokers that enforce TLS verify each other.
     pub authorities: Option<Authorities>,
+    /// Where the logs are.
+    pub storage: StorageState,
 }
 
 /// Returns the names of the brokers to drain, given the current number of `pods`.
@@ -98,10 +101,19 @@ pub fn broker(
     let set = broker_set(&broker.name_any());
     let labels = labels("broker", &broker.name_any());
     let metadata = metadata(&set, &labels, broker);
-    let configuration = configuration(broker, observed)?;
-    let text = text_of(&configuration);
+    let mut configuration = configuration(broker, observed)?;
+    let mut files = json!({ CONFIGURATION_FILE: text_of(&configuration) });
+    let mut with_state = metadata.clone();
+    if let Some(objects) = &storage.objects {
+        let extended = with_object_store(configuration.clone(), broker, objects, observed)?;
+        files[object_store::FILE] = json!(text_of(&extended));
+        with_state["annotations"][STORAGE_STATE] = json!(json!(observed.storage).to_string());
+        if matches!(observed.storage.mode, StorageMode::MovingIn | StorageMode::Objects) {
+            configuration = extended;
+        }
+    }
     let stateful_set = stateful_set(broker, images, observed, replicas, &configuration)?;
-    let service = json!({ "spec": {
+    let mut service = json!({ "spec": {
         "clusterIP": "None",
         "ipFamilyPolicy": IP_FAMILIES,
         // A broker's name must resolve before it is ready, because clients wait for it under that
@@ -114,19 +126,19 @@ pub fn broker(
         ],
     } });
     let budget = pods::budget(&labels, &broker.spec.pod, !broker.spec.storage.ephemeral);
-    let mut files = json!({ CONFIGURATION_FILE: text });
+    object_store::add_ports(&mut service, observed.storage.brokers);
     if let Some(Authorities::Pem(authorities)) = &observed.authorities {
         files[BROKER_AUTHORITIES] = json!(authorities);
     }
     Ok(BrokerObjects {
-        configuration: hash::of(&text),
+        configuration: hash::of(&text_of(&configuration)),
         supporting: vec![
             object::<ServiceAccount>(&metadata, json!({ "automountServiceAccountToken": false })),
-            object::<ConfigMap>(&metadata, json!({ "data": files })),
+            object::<ConfigMap>(&with_state, json!({ "data": files })),
             object::<Service>(&metadata, service),
             object::<PodDisruptionBudget>(&metadata, budget),
         ],
-        set: object::<StatefulSet>(&metadata, json!({ "spec": stateful_set })),
+        set: object::<StatefulSet>(&with_state, json!({ "spec": stateful_set })),
     })
 }
 
@@ -202,6 +214,29 @@ fn add_cluster(all: &mut BTreeMap<String, Value>, broker: &Broker, observed: &Ob
     }
     let addresses: Vec<String> = (0..pods).map(|number| remoting(broker, number)).collect();
     all.entry("clusterBrokers".to_owned()).or_insert(json!(addresses.join(";")));
+    add_peer_authorities(all, observed);
+}
+
+/// Builds the configuration of pods that use the object store.
+fn with_object_store(
+    mut all: BTreeMap<String, Value>,
+    broker: &Broker,
+    objects: &ObjectStore,
+    observed: &ObservedBroker,
+) -> Result<BTreeMap<String, Value>, InvalidSpec> {
+    // A peer hosts the log of a removed broker for a moment, and must not accept messages for it.
+    let removed = leaving(broker, observed.storage.brokers.max(observed.pods));
+    all.insert("readOnlyBrokers".to_owned(), json!(removed));
+    add_peer_authorities(&mut all, observed);
+    let peers = match observed.authorities {
+        Some(Authorities::Missing(_)) => 0,
+        _ => broker.spec.replicas.max(observed.pods),
+    };
+    object_store::add_keys(&mut all, broker, objects, peers)?;
+    Ok(all)
+}
+
+fn add_peer_authorities(all: &mut BTreeMap<String, Value>, observed: &ObservedBroker) {
     if matches!(observed.authorities, Some(Authorities::Pem(_))) {
         let path = format!("{CONFIGURATION_DIR}/{BROKER_AUTHORITIES}");
         all.entry("tlsClientTrustCertPath".to_owned()).or_insert(json!(path));
@@ -263,6 +298,9 @@ fn stateful_set(
     let set = broker_set(&broker.name_any());
     let labels = labels("broker", &broker.name_any());
     let grace = configuration.get(SHUTDOWN_GRACE).and_then(Value::as_i64).unwrap_or(GRACE_SECONDS);
+    let mode = observed.storage.mode;
+    // Sealing and handing over the logs may take as long as draining the requests.
+    let grace = if mode == StorageMode::Volumes { grace } else { grace * 2 };
     let mut template = json!({
         "metadata": { "labels": labels, "annotations": { RESTART_CONFIGURATION: restart_hash(configuration) } },
         "spec": {
@@ -312,7 +350,12 @@ fn stateful_set(
         "selector": { "matchLabels": labels },
         "template": template,
     });
-    if !spec.storage.ephemeral {
+    if let Some(objects) = spec.storage.objects.as_ref().filter(|_| mode != StorageMode::Volumes) {
+        object_store::adapt_pod(&mut stateful_set["template"], objects, mode);
+        // Without this, a pod that is deleted during a move may return in the previous mode.
+        stateful_set["updateStrategy"]["rollingUpdate"] = json!({ "partition": 0 });
+    }
+    if !spec.storage.ephemeral && mode != StorageMode::Objects {
         let reclaim = match spec.storage.reclaim {
             Reclaim::Retain => "Retain",
             Reclaim::Delete => "Delete",
@@ -395,7 +438,7 @@ fn container(
         // Puts a broker's last log lines, such as a rejected key, into the pod status.
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "startupProbe": pods::probe("/readyz", 1, STARTUP_FAILURES),
-        // A full disk or a reopening store makes a broker unready, but is no reason to kill it.
+        // A reopening store makes a broker unready, but is no reason to kill it.
         "livenessProbe": pods::probe("/healthz", 10, 6),
         "readinessProbe": pods::probe("/readyz", 5, 2),
         "volumeMounts": [

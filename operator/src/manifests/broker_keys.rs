@@ -33,6 +33,10 @@ fn reserved_hint(name: &str) -> Option<&'static str> {
         | "authorizationEnabled"
         | "usersFilePath"
         | "brokerCredentialsPath" => "use spec.accessControl",
+        "cacheBytesMax" => "use spec.storage.objects.cacheSize",
+        "takeoverPeers" => "the operator lists the brokers there",
+        "takeoverPort" => "it is always 10920",
+        _ if name.starts_with("objectStore") => "use spec.storage.objects",
         _ => return None,
     })
 }

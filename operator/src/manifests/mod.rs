@@ -7,10 +7,12 @@ pub(crate) mod console;
 pub(crate) mod injectable;
 mod injected;
 mod merge;
+mod object_store;
 pub(crate) mod pods;
 mod policies;
 mod proxy;
 mod proxy_configuration;
+mod storage_state;
 pub mod users;
 
 use std::collections::BTreeMap;
@@ -26,12 +28,15 @@ pub use injected::{
     ENDPOINTS, INJECT, INJECT_NAMESPACE, INJECTION, PROXY_NAMESPACE, SIDECAR, Sidecar,
     UNUSED_SINCE, injected, proxy_of, sidecar,
 };
+pub(crate) use object_store::STORAGE_MODE;
 pub(crate) use policies::{EGRESS, egress};
 pub use policies::{Policies, uses};
 pub use proxy::{PROXY, ProxyObjects, proxy};
 pub use proxy_configuration::{
     Authorities, BROKER_AUTHORITIES, Configuration, Role, Sources, configuration,
 };
+pub(crate) use storage_state::STORAGE_STATE;
+pub use storage_state::StorageState;
 
 /// The label that marks an object as created by the operator.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";

@@ -11,7 +11,8 @@ use super::console::CONSOLE;
 use super::{INJECT, INJECT_NAMESPACE, MANAGED_BY, Object, PROXY, labels, metadata, object};
 use crate::api::{Broker, FIELD_MANAGER, Proxy};
 use crate::names::{
-    BROKER_ADMIN_PORT, REMOTING_PORT, SIDECAR_ADMIN_PORT, SIDECAR_PORT, broker_set, proxy_name,
+    BROKER_ADMIN_PORT, LAST_TAKEOVER_PORT, REMOTING_PORT, SIDECAR_ADMIN_PORT, SIDECAR_PORT,
+    TAKEOVER_PORT, broker_set, proxy_name,
 };
 
 /// The label that Kubernetes gives each namespace.
@@ -58,11 +59,17 @@ impl Policies {
         let labels = labels("broker", &broker.name_any());
         from.push(peer(broker.namespace().as_deref(), &json!(labels)));
         from.extend_from_slice(&self.brokers_from);
+        let mut ingress = vec![port(REMOTING_PORT, &from), self.admin(BROKER_ADMIN_PORT)];
+        if broker.spec.storage.objects.is_some() {
+            let mut hosted = port(TAKEOVER_PORT, &from);
+            hosted["ports"][0]["endPort"] = json!(LAST_TAKEOVER_PORT);
+            ingress.push(hosted);
+        }
         let spec = json!({
             "podSelector": { "matchLabels": labels },
             // Egress stays open for other containers in the pod, such as the proxy of a mesh.
             "policyTypes": ["Ingress"],
-            "ingress": [port(REMOTING_PORT, &from), self.admin(BROKER_ADMIN_PORT)],
+            "ingress": ingress,
         });
         object::<NetworkPolicy>(
             &metadata(&broker_set(&broker.name_any()), &labels, broker),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action;
 use kube::{Api, ResourceExt};
@@ -18,11 +19,15 @@ use super::rollouts::{self, RolloutDelay};
 use super::status::{self, Outcome};
 use super::{
     ApiError, Context, backups, broker_access, broker_certificate, broker_tls, cluster_routes,
-    console, list_permitted, policies, quotas, volume_claims, while_doing,
+    console, hosted_logs, list_permitted, policies, quotas, storage_moves, volume_claims,
+    while_doing,
 };
-use crate::api::{Broker, BrokerStatus, HasConditions, Proxy, Reason, TlsMode};
-use crate::manifests::{self, ObservedBroker, Policies};
-use crate::names::{BROKER_ADMIN_PORT, broker_set, key};
+use crate::api::{
+    Broker, BrokerPod, BrokerStatus, ConditionType, HasConditions, Proxy, Reason, StorageMode,
+    TlsMode,
+};
+use crate::manifests::{self, InvalidSpec, ObservedBroker, Policies, StorageState};
+use crate::names::{BROKER_ADMIN_PORT, broker_set, key, number_of};
 
 /// Reconciles a Broker's pods and updates its status.
 ///
@@ -51,7 +56,7 @@ pub async fn reconcile_broker(
         before.desired = broker.status.as_ref().map_or(0, |status| status.replicas);
     }
     let (credentials, converged) = match credentials {
-        Ok(uid) => (uid, converge(&broker, &context, &before).await),
+        Ok(uid) => (uid, converge(&broker, &context, set.as_ref(), &before).await),
         Err(error) => (String::new(), Err(error.into())),
     };
     let result = match converged {
@@ -76,6 +81,12 @@ pub async fn reconcile_broker(
         return Ok(Action::requeue(intervals.progress_poll));
     }
     Ok(match result.outcome.reason {
+        Reason::DrainingBroker | Reason::MovingStorage => Action::requeue(intervals.progress_poll),
+        // Logs change their host without an event, and topics and groups follow the status.
+        reason if broker.spec.storage.objects.is_some() => {
+            let rounds = if reason.holds(ConditionType::Progressing) { 1 } else { 5 };
+            Action::requeue(intervals.progress_poll * rounds)
+        }
         // No event signals that the wait is over, so poll.
         Reason::PodsReady
             if matches!(result.delay, Some(RolloutDelay::Upgrade(_))) || !result.grown =>
@@ -84,7 +95,6 @@ pub async fn reconcile_broker(
         }
         // Nor does one signal a full disk.
         Reason::PodsReady => Action::requeue(intervals.retry_max),
-        Reason::DrainingBroker => Action::requeue(intervals.progress_poll),
         Reason::RollingOut | Reason::PodsNotReady | Reason::ConfigurationPending => {
             Action::requeue(status::poll_interval(broker.conditions(), &context))
         }
@@ -169,6 +179,12 @@ impl From<ApplyError> for Interruption {
     }
 }
 
+impl From<InvalidSpec> for Interruption {
+    fn from(invalid: InvalidSpec) -> Self {
+        Self::Invalid(invalid.to_string())
+    }
+}
+
 impl From<ApiError> for Interruption {
     fn from(error: ApiError) -> Self {
         Self::ApplyError(ApplyError::Api(error))
@@ -188,6 +204,8 @@ struct BrokerOutcome {
     grown: bool,
     /// A problem with the disks, the backups or the console.
     secondary: Option<Outcome>,
+    /// `None` keeps the reported state.
+    storage: Option<StorageState>,
 }
 
 impl BrokerOutcome {
@@ -200,16 +218,18 @@ impl BrokerOutcome {
             delay: None,
             grown: false,
             secondary: None,
+            storage: None,
         }
     }
 }
 
-/// Validates the spec, builds and applies the objects, and drains surplus brokers.
-async fn converge(
+/// Reads the cluster state that the desired objects depend on.
+async fn observe(
     broker: &Broker,
     context: &Context,
+    set: Option<&StatefulSet>,
     before: &StatefulSetState,
-) -> Result<BrokerOutcome, Interruption> {
+) -> Result<ObservedBroker, Interruption> {
     let namespace = broker.namespace().unwrap_or_default();
     // A pod without a request is the first to be evicted when its node runs out of memory.
     let quotas = quotas::required(context, &namespace, &["requests.memory"]).await?;
@@ -218,11 +238,29 @@ async fn converge(
         Some(TlsMode::Enforcing) => broker_tls::read_authorities(broker, context).await?,
         _ => None,
     };
-    let cluster_routes = cluster_routes::is_configured(broker, context).await?;
-    let mut observed = ObservedBroker { quotas, authorities, cluster_routes, ..before.observed() };
+    let configs: Api<ConfigMap> = Api::namespaced(context.client.clone(), &namespace);
+    let config = configs
+        .get_opt(&broker_set(&broker.name_any()))
+        .await
+        .map_err(while_doing("read a ConfigMap"))?;
+    let cluster_routes = cluster_routes::is_configured(broker, config.as_ref());
+    let storage = storage_moves::read_state(broker, context, config.as_ref(), set)
+        .await?
+        .follow_spec(broker)?;
+    Ok(ObservedBroker { quotas, authorities, cluster_routes, storage, ..before.observed() })
+}
+
+/// Validates the spec, builds and applies the objects, and drains surplus brokers.
+async fn converge(
+    broker: &Broker,
+    context: &Context,
+    set: Option<&StatefulSet>,
+    before: &StatefulSetState,
+) -> Result<BrokerOutcome, Interruption> {
+    let namespace = broker.namespace().unwrap_or_default();
+    let mut observed = observe(broker, context, set, before).await?;
     let build = |observed: &ObservedBroker, replicas| {
         manifests::broker(broker, &context.images, observed, replicas)
-            .map_err(|invalid| Interruption::Invalid(invalid.to_string()))
     };
     let wanted = broker.spec.replicas;
     let mut objects = build(&observed, wanted.max(before.desired))?;
@@ -230,28 +268,50 @@ async fn converge(
     reconcile_policy(broker, context).await?;
     let selector = manifests::selector("broker", &broker.name_any());
     let pods = pods::observe(context, &namespace, &selector, Some(BROKER_ADMIN_PORT)).await?;
-    observed.cluster_routes = cluster_routes::is_supported(broker, &pods, cluster_routes);
-    if observed.cluster_routes != cluster_routes && wanted.max(observed.pods) > 1 {
-        objects = build(&observed, wanted.max(before.desired))?;
+    observed.cluster_routes = cluster_routes::is_supported(broker, &pods, observed.cluster_routes);
+    observed.storage = storage_moves::advance(broker, &observed.storage, set, &pods);
+    let mode = observed.storage.mode;
+    let revised = build(&observed, wanted.max(before.desired))?;
+    if revised != objects {
+        objects = revised;
         objects::apply_all(broker, context, &objects.supporting).await?;
     }
     pods::trigger_sync(context, &pods, &objects.configuration).await?;
-    let drained = drain::step(broker, context, before.desired).await;
+    storage_moves::replace_lost_pods(broker, context, &pods).await?;
+    let outdated_peer = pods.iter().find(|pod| {
+        mode != StorageMode::Volumes && pod.ready() && pod.hash() != Some(&objects.configuration)
+    });
+    let drained =
+        drain::step(broker, context, before.desired, outdated_peer.map(ObservedPod::name)).await;
     let set = match drained.replicas {
         replicas if replicas == wanted.max(before.desired) => objects.set,
         fewer => build(&observed, fewer)?.set,
     };
     let live = objects::live(&context.client, &set).await?;
-    if live.is_none() {
-        backups::restore(broker, context).await?;
+    match &live {
+        None if matches!(mode, StorageMode::Volumes | StorageMode::MovingIn) => {
+            backups::restore(broker, context).await?;
+        }
+        Some(live)
+            if mode != StorageMode::Volumes
+                && storage_moves::replace_set(context, &set, live).await? =>
+        {
+            let message = "the StatefulSet is being replaced; its pods keep running".to_owned();
+            return Ok(BrokerOutcome::stopped(before.clone(), Reason::MovingStorage, message));
+        }
+        _ => {}
     }
     let failing = is_failing(broker, &pods, before);
     let (live, delay) = rollouts::apply(broker, context, set, live, failing).await?;
-    let grown = volume_claims::reconcile(broker, context).await?;
+    if matches!(mode, StorageMode::MovingIn | StorageMode::MovingOut) {
+        storage_moves::replace_pod_without_claim(context, &namespace, &pods).await?;
+    }
+    let grown = mode == StorageMode::Objects || volume_claims::reconcile(broker, context).await?;
     // A new Broker has no volumes to take snapshots of yet.
-    let volumes = if before.ready > 0 { before.desired } else { 0 };
+    let volumes = if before.ready > 0 && mode == StorageMode::Volumes { before.desired } else { 0 };
     let backup = backups::reconcile(broker, volumes, context).await?;
-    let secondary = full_disks(&pods).or(backup).or(console::reconcile(broker, context).await?);
+    let secondary =
+        full_disks(&pods, mode).or(backup).or(console::reconcile(broker, context).await?);
     // Parsing text reuses kube's deserializer; another one for pod specs would bloat the program.
     let counts = StatefulSetState::of(serde_json::from_str(&live.to_string()).ok().as_ref());
     delete_stuck_pod(context, &namespace, &pods, &counts).await?;
@@ -263,6 +323,7 @@ async fn converge(
         false => None,
     };
     let mut outcome = outcome(&pods, &counts, &drained, &objects.configuration, refused.as_deref());
+    hosted_logs::explain(&mut outcome, mode, &pods);
     match &delay {
         Some(RolloutDelay::Window) => outcome.message += "; a rollout waits for spec.rolloutWindow",
         Some(RolloutDelay::Upgrade(other)) => {
@@ -278,17 +339,20 @@ async fn converge(
         delay,
         grown,
         secondary,
+        storage: Some(observed.storage),
     })
 }
 
-fn full_disks(pods: &[ObservedPod]) -> Option<Outcome> {
+fn full_disks(pods: &[ObservedPod], mode: StorageMode) -> Option<Outcome> {
+    let advice = match mode {
+        StorageMode::Objects => "free space on the node",
+        _ => "raise spec.storage.size, or lower spec.retention",
+    };
     let full = pods.iter().filter(|pod| pod.effective().is_some_and(|it| it.disk_full));
     let names = full.map(ObservedPod::name).collect::<Vec<_>>().join(", ");
     (!names.is_empty()).then(|| Outcome {
         reason: Reason::DiskFull,
-        message: format!(
-            "{names}: the disk is full; raise spec.storage.size, or lower spec.retention"
-        ),
+        message: format!("{names}: the disk is full; {advice}"),
     })
 }
 
@@ -340,17 +404,15 @@ async fn delete_stuck_pod(
         return Ok(());
     }
     let stuck = |seen: &&ObservedPod| {
-        !updated(seen) && !seen.ready() && !seen.is_terminating() && seen.failure().is_some()
+        // A broker waits for an unreachable object store without ever failing.
+        let may_hang = seen.failure().is_some()
+            || seen.pod.annotations().contains_key(manifests::STORAGE_MODE);
+        !updated(seen) && !seen.ready() && !seen.is_terminating() && may_hang
     };
     match pods.iter().filter(stuck).max_by_key(|seen| number_of(&seen.name())) {
         Some(seen) => objects::delete_pod(&context.client, namespace, &seen.pod).await,
         None => Ok(()),
     }
-}
-
-/// The number at the end of a pod's name.
-fn number_of(pod: &str) -> i32 {
-    pod.rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(-1)
 }
 
 /// Picks the most important state to report. `refused` is why a missing pod cannot be created.
@@ -439,20 +501,37 @@ async fn update_status(
             let mut pods: Vec<&ObservedPod> =
                 pods.iter().filter(|pod| !pod.is_terminating()).collect();
             pods.sort_by_key(|pod| number_of(&pod.name()));
-            let reported_for = |name: &str| reported.iter().find(|reported| reported.name == name);
+            let reported_for = |name: &str| {
+                reported.iter().map(|pod| &pod.state).find(|reported| reported.name == name)
+            };
             pods.iter()
-                .map(|pod| pod.state(reported_for(&pod.name()), &configuration, generation))
+                .map(|pod| BrokerPod {
+                    state: pod.state(reported_for(&pod.name()), &configuration, generation),
+                    logs: hosted_logs::of_pod(pod),
+                })
                 .collect()
         }
     };
+    let (storage, object_store_url) = match &result.storage {
+        Some(state) => (
+            broker.spec.storage.objects.as_ref().and(Some(state.mode)),
+            state.stored_at().map(str::to_owned),
+        ),
+        None => before.map(|it| (it.storage, it.object_store_url.clone())).unwrap_or_default(),
+    };
     let volume_size = match result.grown {
+        _ if storage == Some(StorageMode::Objects) => None,
         true => Some(broker.spec.storage.size.clone()),
         false => before.and_then(|before| before.volume_size.clone()),
     };
+    // Sidecars and topics follow `replicas`, and a draining log is served even without its pod.
+    let logs = if storage.is_some() { result.counts.desired } else { 0 };
     let now = BrokerStatus {
         observed_generation: generation,
         volume_size,
-        replicas: result.counts.current,
+        storage,
+        object_store_url,
+        replicas: result.counts.current.max(logs),
         ready_replicas: result.counts.ready,
         updated_replicas: result.counts.updated,
         selector: manifests::selector("broker", &broker.name_any()),
@@ -470,6 +549,7 @@ async fn update_status(
     };
     if before != Some(&now) && status::write(broker, context, &now).await? {
         status::announce(broker, context, status::ready(old), &result.outcome).await;
+        hosted_logs::announce(broker, context, reported, &now.pods).await;
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use tracing::warn;
 
 use super::pause::is_paused;
 use super::status::{self, Outcome};
-use super::{ApiError, Context, KindContext, broker_tls, finalizer};
+use super::{ApiError, Context, KindContext, broker_tls, finalizer, hosted_logs};
 use crate::admin::{AdminError, ApplyOutcome, BrokerConnector, Connection, DeleteOutcome};
 use crate::api::{
     AppliedStatus, BrokerRef, ConditionStatus, DeletionPolicy, HasConditions, Reason,
@@ -276,7 +276,7 @@ pub(super) async fn brokers<K: BrokerResource>(
     let Some(broker) = broker else { return Ok(None) };
     let existing = broker.status.as_ref().map_or(0, |status| status.replicas);
     let numbers = 0..broker.spec.replicas.max(existing);
-    let addresses = numbers.map(|number| (context.address)(&broker, number)).collect();
+    let addresses = numbers.map(|number| hosted_logs::address(&broker, number, context)).collect();
     let staying = usize::try_from(broker.spec.replicas).unwrap_or(0);
     Ok(Some(BrokerTargets {
         addresses,

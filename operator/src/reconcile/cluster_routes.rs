@@ -1,22 +1,16 @@
 //! Decides whether brokers get the key `clusterBrokers`, with which 0.1.0 does not start.
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::{Api, ResourceExt};
 
 use super::pods::ObservedPod;
-use super::{ApiError, Context, while_doing};
 use crate::api::Broker;
-use crate::names::broker_set;
 
 /// Returns the previous decision. A new Broker with the operator's own image knows the key.
-pub(super) async fn is_configured(broker: &Broker, context: &Context) -> Result<bool, ApiError> {
-    let api: Api<ConfigMap> =
-        Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
-    let live = api.get_opt(&broker_set(&broker.name_any())).await;
-    Ok(match live.map_err(while_doing("read a ConfigMap"))?.and_then(|map| map.data) {
+pub(super) fn is_configured(broker: &Broker, live: Option<&ConfigMap>) -> bool {
+    match live.and_then(|map| map.data.as_ref()) {
         Some(files) => files.values().any(|text| text.contains("\"clusterBrokers\"")),
         None => broker.spec.image.is_none(),
-    })
+    }
 }
 
 /// Returns whether all pods know the key. Where a pod gives no evidence, `before` applies.

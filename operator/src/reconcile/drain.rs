@@ -7,7 +7,7 @@ use kube::ResourceExt;
 use tracing::{info, warn};
 use waybill_protocol::remoting::LeftBody;
 
-use super::{Context, broker_tls};
+use super::{Context, broker_tls, hosted_logs};
 use crate::admin::{AdminError, drain_report, summary};
 use crate::api::Broker;
 use crate::names::{broker_name, key};
@@ -25,7 +25,14 @@ pub(super) struct DrainState {
 }
 
 /// Decides whether the last of the `running` brokers can be removed, if it is surplus.
-pub(super) async fn step(broker: &Broker, context: &Context, running: i32) -> DrainState {
+///
+/// `outdated_peer` could take over its log, and does not know yet that the log is read-only.
+pub(super) async fn step(
+    broker: &Broker,
+    context: &Context,
+    running: i32,
+    outdated_peer: Option<String>,
+) -> DrainState {
     let wanted = broker.spec.replicas;
     if running <= wanted {
         return DrainState { replicas: wanted, waits: None };
@@ -43,7 +50,10 @@ pub(super) async fn step(broker: &Broker, context: &Context, running: i32) -> Dr
         context.events.warning(broker, "BrokerAbandoned", note).await;
         return scale_down(last, wanted, &name);
     }
-    let address = (context.address)(broker, last);
+    if let Some(peer) = outdated_peer {
+        return stays(format!("waits for {peer} to confirm the configuration"));
+    }
+    let address = hosted_logs::address(broker, last, context);
     for round in 0..2 {
         if round > 0 {
             // The second check catches messages that were arriving when the broker became

@@ -163,6 +163,15 @@ pub(super) async fn drift(
 /// # Errors
 /// An API request failed.
 pub(super) async fn remove(client: &Client, object: &Object) -> Result<bool, ApiError> {
+    remove_with(client, object, DeleteParams::background()).await
+}
+
+/// Like [`remove`], with the given propagation policy.
+pub(super) async fn remove_with(
+    client: &Client,
+    object: &Object,
+    params: DeleteParams,
+) -> Result<bool, ApiError> {
     let (api, name) = api_of(client, object);
     let Some(live) = api.get_opt(name).await.map_err(while_doing("read an object"))? else {
         return Ok(false);
@@ -175,7 +184,7 @@ pub(super) async fn remove(client: &Client, object: &Object) -> Result<bool, Api
     }
     // The UID protects a new object created under the same name meanwhile.
     let preconditions = Preconditions { uid: live.metadata.uid, resource_version: None };
-    let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::background() };
+    let params = DeleteParams { preconditions: Some(preconditions), ..params };
     match api.delete(name, &params).await {
         Ok(_deleted) => Ok(true),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(false),
@@ -192,9 +201,19 @@ pub(super) async fn delete_pod(
     namespace: &str,
     pod: &Pod,
 ) -> Result<(), ApiError> {
+    delete_pod_with(client, namespace, pod, DeleteParams::default()).await
+}
+
+/// Like [`delete_pod`], with the given grace period.
+pub(super) async fn delete_pod_with(
+    client: &Client,
+    namespace: &str,
+    pod: &Pod,
+    params: DeleteParams,
+) -> Result<(), ApiError> {
     let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let preconditions = Preconditions { uid: pod.uid(), resource_version: None };
-    let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() };
+    let params = DeleteParams { preconditions: Some(preconditions), ..params };
     match api.delete(&pod.name_any(), &params).await {
         Ok(_deleted) => Ok(()),
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(()),

@@ -31,8 +31,9 @@ const ADVICE: [(&str, &str); 13] = [
     ("secret \"", "create the Secret, or name another"),
 ];
 
-/// Errors that a controller gets while an old pod with the same name is still terminating.
-const TRANSIENT: [&str; 2] = ["already exists", "object is being deleted"];
+/// Errors that a controller gets while an old pod with the same name is being replaced.
+const TRANSIENT: [&str; 3] =
+    ["pod updates may not change", "already exists", "object is being deleted"];
 
 /// Returns `detail` with its remedy appended, if one is known.
 pub(super) fn with_advice(detail: &str) -> String {

@@ -23,7 +23,7 @@ const USERS_VERSION: &str = "waybill.dev/users";
 const RETRIGGER_MS: i64 = 5_000;
 /// Milliseconds that a pod may wait for a node or volume before a failure is reported.
 const SCHEDULING_MS: i64 = 30_000;
-/// Milliseconds that a terminating pod may exceed its grace period.
+/// Milliseconds that a terminating pod may exceed its grace period, or a node may be lost.
 const ENDING_MS: i64 = 30_000;
 /// Maximum pods whose events are read in one reconciliation.
 const EXPLAINED_MAX: usize = 3;
@@ -105,9 +105,26 @@ impl ObservedPod {
             && conditions.any(|it| it.type_ == "ContainersReady" && it.status == "True")
     }
 
+    /// Returns whether the pod does not respond and only its silent node keeps it from ending.
+    pub(super) fn is_lost(&self) -> bool {
+        let mut conditions = self.pod.status.iter().flat_map(|it| it.conditions.iter().flatten());
+        let unready = conditions.find(|it| it.type_ == "Ready" && self.has_lost_its_node());
+        let since = unready.and_then(|it| it.last_transition_time.as_ref()).or(self
+            .pod
+            .metadata
+            .deletion_timestamp
+            .as_ref());
+        self.effective().is_none()
+            && self.pod.finalizers().is_empty()
+            && since.is_some_and(|since| self.at_ms - since.0.as_millisecond() >= ENDING_MS)
+    }
+
+    pub(super) fn node(&self) -> &str {
+        self.pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or("NODE")
+    }
+
     fn node_advice(&self) -> String {
-        let node =
-            self.pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or("NODE");
+        let node = self.node();
         format!(
             "its node {node} does not report. The wait ends when the node is back. If the node is \
              certainly off: \

@@ -15,7 +15,7 @@ use super::objects::{self, ApplyError};
 use super::{ApiError, Context, list_permitted};
 use crate::api::Broker;
 use crate::hash;
-use crate::manifests::{ACCESS_MODE, INSTANCE, Object, RESTART};
+use crate::manifests::{ACCESS_MODE, INSTANCE, Object, RESTART, STORAGE_MODE};
 
 /// The StatefulSet annotation with the hash of its pod template.
 const TEMPLATE: &str = "waybill.dev/template";
@@ -87,15 +87,23 @@ fn replaces_pods(live: &Value, desired: &Value) -> bool {
 }
 
 /// Returns whether the change corrects a rollout in progress, is a requested restart, or changes
-/// the certificate or access control, which the configuration and the sidecars follow at once.
+/// the certificate, access control or storage, which the configuration follows at once.
 fn is_urgent(live: &Value, desired: &Value) -> bool {
     let urgent_parts = |set: &Value| {
         let template = &set["spec"]["template"];
-        let mut volumes = template["spec"]["volumes"].as_array().into_iter().flatten();
-        let tls = volumes.find(|volume| volume["name"] == "tls");
-        let secret = tls.map(|volume| volume["secret"]["secretName"].clone());
+        let secret = |name: &str| {
+            let mut volumes = template["spec"]["volumes"].as_array().into_iter().flatten();
+            volumes
+                .find(|volume| volume["name"] == name)
+                .map(|volume| volume["secret"]["secretName"].clone())
+        };
         let annotations = &template["metadata"]["annotations"];
-        (annotations[RESTART].clone(), annotations[ACCESS_MODE].clone(), secret)
+        let store = ["objects", "objects-ca"].map(secret);
+        (
+            [RESTART, ACCESS_MODE, STORAGE_MODE].map(|key| annotations[key].clone()),
+            secret("tls"),
+            store,
+        )
     };
     is_rolling(live) || is_upgrading(live) || urgent_parts(live) != urgent_parts(desired)
 }

@@ -59,6 +59,14 @@ pub(super) async fn reconcile(broker: &Broker, context: &Context) -> Result<bool
     Ok(grown)
 }
 
+/// Returns whether an earlier Broker of this name, or a restore, has left claims.
+pub(super) async fn exist(broker: &Broker, context: &Context) -> Result<bool, ApplyError> {
+    let api: Api<PersistentVolumeClaim> =
+        Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
+    let listed = api.list(&ListParams::default()).await.map_err(while_doing("list the claims"))?;
+    Ok(listed.items.iter().any(|claim| belongs_to(claim, broker)))
+}
+
 /// Returns the storage's message if it cannot expand the volume.
 fn refused(claim: &PersistentVolumeClaim) -> Option<String> {
     let conditions = claim.status.as_ref()?.conditions.iter().flatten();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use waybill_operator::admin::EffectiveConfig;
+use waybill_operator::admin::{EffectiveConfig, LogReport};
 use waybill_operator::hash;
 use waybill_operator::reconcile::ConfigQuery;
 
@@ -22,6 +22,8 @@ pub(crate) type SharedPodFaults = Arc<Mutex<PodFaults>>;
 pub(crate) struct PodFaults {
     /// The API server refuses new pods.
     pub(crate) refused: bool,
+    /// The hosted logs, by pod. By default, a pod with an object store serves its own.
+    pub(crate) logs: BTreeMap<String, Vec<LogReport>>,
     /// The container status of failing pods, by image.
     pub(crate) images: BTreeMap<String, Value>,
     /// The configuration that outdated pods report, by admin address.
@@ -39,11 +41,18 @@ impl Cluster {
     pub(crate) fn asked(&self) -> ConfigQuery {
         let Self { api, pod_faults } = self.clone();
         Arc::new(move |address| {
-            let text =
-                api.get("configmaps", SET).expect("the object exists")["data"]["broker.yaml"]
-                    .clone();
+            let number = address.trim_start_matches("10.0.0.").trim_end_matches(":10915");
+            let name = format!("{SET}-{number}");
+            let pod = api.get("pods", &name).unwrap_or_default();
+            let has_objects =
+                pod["spec"]["containers"][0]["args"][1] == "/etc/waybill/objects.yaml";
+            let file = if has_objects { "objects.yaml" } else { "broker.yaml" };
+            let text = api.get("configmaps", SET).expect("the object exists")["data"][file].clone();
+            let own = has_objects.then(|| serving(&name, "host:10911", 1));
+            let logs = pod_faults.lock().logs.get(&name).cloned();
             let newest = EffectiveConfig {
-                hash: hash::of(text.as_str().expect("text")),
+                logs: logs.unwrap_or_else(|| own.into_iter().collect()),
+                hash: hash::of(text.as_str().unwrap_or_default()),
                 ..EffectiveConfig::default()
             };
             let said = pod_faults.lock().configuration.get(&address).cloned().unwrap_or(Ok(newest));
@@ -80,9 +89,15 @@ impl Cluster {
         let is_updated = |pod: &Value| {
             pod["metadata"]["labels"]["controller-revision-hash"] == revision.as_str()
         };
+        // The controller fails to add a claim to a running pod, and gets no further.
+        let lacks_claim = |pod: &Value| {
+            spec["volumeClaimTemplates"].is_array()
+                && pod["metadata"]["annotations"]["waybill.dev/storage"] == "Objects"
+        };
         // Since Kubernetes 1.35, an unready pod blocks the rollout even if it is outdated itself.
         if !acted
             && pods.values().all(is_ready)
+            && !pods.values().any(lacks_claim)
             && let Some((number, _)) = pods.iter().rev().find(|(_, pod)| !is_updated(pod))
         {
             self.api.delete("pods", &format!("{SET}-{number}"));
@@ -119,7 +134,8 @@ impl Cluster {
             .map_or_else(|| json!({ "running": {} }), |waiting| json!({ "waiting": waiting }));
         self.api.put_whole(&json!({
             "apiVersion": "v1", "kind": "Pod",
-            "metadata": { "name": format!("{SET}-{number}"), "namespace": "default", "labels": labels },
+            "metadata": { "name": format!("{SET}-{number}"), "namespace": "default",
+                          "labels": labels, "annotations": template["metadata"]["annotations"] },
             "spec": { "containers": [container] },
             "status": {
                 "podIP": format!("10.0.0.{number}"),
@@ -139,4 +155,15 @@ fn is_ready(pod: &Value) -> bool {
 /// Returns the admin address of pod `number`.
 pub(crate) fn admin_of(number: i32) -> String {
     format!("10.0.0.{number}:10915")
+}
+
+/// Returns a pod's report of a log that it serves.
+pub(crate) fn serving(name: &str, address: &str, epoch: i64) -> LogReport {
+    LogReport {
+        name: name.into(),
+        address: address.into(),
+        epoch,
+        state: "serving".into(),
+        since_ms: 0,
+    }
 }

@@ -23,6 +23,7 @@ mod injection_obstacles;
 mod leader_election;
 mod locked_down;
 mod metrics;
+mod object_store;
 mod policies;
 mod proxies;
 mod proxy_rig;

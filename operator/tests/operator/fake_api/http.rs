@@ -123,6 +123,7 @@ impl FakeApi {
                     if meta.is_object() && !(met("uid") && met("resourceVersion")) {
                         return failure(409, "Conflict");
                     }
+                    state.deletions.push((key.name.clone(), body.clone()));
                     found(state.delete(&key, now))
                 })
             }

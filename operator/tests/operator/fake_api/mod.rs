@@ -112,6 +112,11 @@ impl FakeApi {
             .collect()
     }
 
+    /// Returns the name and the options of each deletion that the operator requested.
+    pub(crate) fn deletions(&self) -> Vec<(String, Value)> {
+        self.state.lock().deletions.clone()
+    }
+
     /// Reason and note of all events.
     pub(crate) fn events(&self) -> Vec<(String, String)> {
         let text = |event: &Value, key: &str| event[key].as_str().unwrap_or_default().to_owned();

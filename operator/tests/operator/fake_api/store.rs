@@ -52,6 +52,7 @@ pub(super) struct State {
     /// Increases when watches must close.
     pub(super) epoch: u64,
     pub(super) writes: Vec<String>,
+    pub(super) deletions: Vec<(String, Value)>,
     pub(super) faults: Vec<Fault>,
     /// The last manifest applied, by object, manager and whether it was for the status.
     applied: BTreeMap<(Key, String, bool), Value>,

@@ -1,0 +1,77 @@
+//! The parts of a Broker that concern logs in an object store.
+
+use kube::KubeSchema;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// A bucket that keeps the brokers' logs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
+#[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("has(self.secretName) != self.instanceIdentity")
+    .message("set either secretName or instanceIdentity"))]
+pub struct ObjectStore {
+    /// `s3://bucket` or `s3://bucket/prefix`. Cannot be changed while logs are stored there.
+    #[schemars(length(max = 512), regex(pattern = r"^s3://[^/]+(/[^/]+)*/?$"))]
+    pub url: String,
+    /// An S3-compatible server, as `https://host:port` or `http://host:port`. If absent, Amazon S3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 512), regex(pattern = r"^https?://[^/@]+/?$"))]
+    pub endpoint: Option<String>,
+    /// Region of the bucket. Defaults to us-east-1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 63))]
+    pub region: Option<String>,
+    /// A Secret in this namespace with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally
+    /// `AWS_SESSION_TOKEN`. New keys take effect without a restart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub secret_name: Option<String>,
+    /// Ask the cloud for the identity of the pod or its node, instead of reading a Secret.
+    #[serde(default)]
+    pub instance_identity: bool,
+    /// A Secret in this namespace whose `ca.crt` has the server's CAs. HTTPS needs it, because
+    /// Waybill's images contain no CAs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub ca_secret_name: Option<String>,
+    /// Disk space on the node for the cached messages of each hosted log (cacheBytesMax).
+    #[serde(default = "cache_size")]
+    #[schemars(length(min = 1, max = 32), regex(pattern = r"^[0-9]+(Mi|Gi|Ti|M|G|T)$"))]
+    pub cache_size: String,
+    /// Move the logs back to volumes. Remove `objects` once `status.storage` is `Volumes`.
+    #[serde(default)]
+    pub move_out: bool,
+}
+
+/// Where the logs are kept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub enum StorageMode {
+    /// On volumes alone.
+    #[default]
+    Volumes,
+    /// The brokers upload their volumes, one by one.
+    MovingIn,
+    /// In the object store. The pods have only a cache.
+    Objects,
+    /// The brokers download their logs to volumes, one by one.
+    MovingOut,
+}
+
+/// A log in the object store that a pod hosts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct HostedLog {
+    /// The name of the broker that the log belongs to.
+    pub name: String,
+    /// The pod's remoting port for this log.
+    pub port: i32,
+    /// Increases whenever the log is opened.
+    pub epoch: i64,
+    /// `opening`, `serving`, `stalled` (the object store accepts no writes) or `closing`.
+    pub state: String,
+    /// When the pod began to host the log.
+    pub since: String,
+}
+
+fn cache_size() -> String {
+    "2Gi".to_owned()
+}
