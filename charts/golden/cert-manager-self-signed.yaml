@@ -120,6 +120,7 @@ rules:
 - apiGroups:
   - apps
   resources:
+  - statefulsets
   - deployments
   verbs:
   - delete

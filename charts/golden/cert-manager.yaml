@@ -96,6 +96,7 @@ rules:
 - apiGroups:
   - apps
   resources:
+  - statefulsets
   - deployments
   verbs:
   - delete

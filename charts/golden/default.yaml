@@ -72,6 +72,7 @@ rules:
 - apiGroups:
   - apps
   resources:
+  - statefulsets
   - deployments
   verbs:
   - delete

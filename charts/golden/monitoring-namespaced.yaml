@@ -522,6 +522,7 @@ rules:
 - apiGroups:
   - apps
   resources:
+  - statefulsets
   - deployments
   verbs:
   - delete

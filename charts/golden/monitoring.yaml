@@ -72,6 +72,7 @@ rules:
 - apiGroups:
   - apps
   resources:
+  - statefulsets
   - deployments
   verbs:
   - delete
@@ -747,6 +748,43 @@ spec:
         summary: Broker {{ $labels.pod }} rejects connections because it is at its limit
         description: Rejected sidecars cannot reach this broker.
         runbook_url: https://git.example/waybill/docs/alerts.md#waybillbrokerconnectionsrefused
+  - name: waybill-objects
+    rules:
+    - alert: WaybillObjectStoreStalled
+      expr: waybill_objects_stalled_seconds > 10
+      for: 1m
+      labels:
+        severity: critical
+      annotations:
+        summary: Broker {{ $labels.pod }} cannot write to its object store
+        description: Sends, receives and acknowledgements fail until it can. No confirmed data is lost.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybillobjectstorestalled
+    - alert: WaybillLogNotAtItsBroker
+      expr: waybill_broker_own_log_hosted == 0
+      for: 15m
+      labels:
+        severity: warning
+      annotations:
+        summary: Broker {{ $labels.pod }} runs without its log
+        description: A peer serves the log, or the log cannot be opened.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybilllognotatitsbroker
+    - alert: WaybillTakeoverFails
+      expr: increase(waybill_broker_takeover_failures_total[5m]) > 0
+      for: 6m
+      labels:
+        severity: critical
+      annotations:
+        summary: Broker {{ $labels.pod }} fails to take over a peer's log
+        description: The log's messages wait until a broker opens it.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybilltakeoverfails
+    - alert: WaybillBrokerFenced
+      expr: increase(waybill_broker_fenced_total[1h]) > 1
+      labels:
+        severity: warning
+      annotations:
+        summary: Peers keep taking over logs from the running broker {{ $labels.pod }}
+        description: Each takeover pauses the log for some seconds.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybillbrokerfenced
   - name: waybill-groups
     rules:
     - alert: WaybillNobodyConsumes

@@ -436,6 +436,7 @@ rules:
 - apiGroups:
   - apps
   resources:
+  - statefulsets
   - deployments
   verbs:
   - delete
@@ -613,6 +614,7 @@ rules:
 - apiGroups:
   - apps
   resources:
+  - statefulsets
   - deployments
   verbs:
   - delete
