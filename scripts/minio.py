@@ -5,6 +5,7 @@ import dataclasses
 import hashlib
 import hmac
 import http.client
+import os
 import secrets
 import shutil
 import subprocess
@@ -36,6 +37,15 @@ def program() -> str | None:
     return shutil.which(ROOT / ".cache/tools/minio/bin/minio") or shutil.which("minio")
 
 
+def memory_folder(needed: int) -> str | None:
+    """Returns a folder in memory with `needed` free bytes, if there is one.
+
+    MinIO syncs several files per put, so on a busy disk a put can take seconds.
+    """
+    path = "/dev/shm"
+    return path if os.access(path, os.W_OK) and shutil.disk_usage(path).free > needed else None
+
+
 @dataclasses.dataclass(frozen=True)
 class Bucket:
     """A bucket at `address` (host:port, plain HTTP), and the keys for it."""
@@ -52,7 +62,7 @@ class Bucket:
         path = quote(f"/{self.name}/{key}")
         parameters = urlencode(sorted((query or {}).items()), quote_via=quote)
         with contextlib.closing(http.client.HTTPConnection(self.address, timeout=LIMIT_S)) as link:
-            link.request(method, f"{path}?{parameters}", body, self._sign(method, path, parameters))
+            link.request(method, f"{path}?{parameters}", body, self.sign(method, path, parameters))
             response = link.getresponse()
             content = response.read()
         if response.status >= 300:
@@ -71,7 +81,7 @@ class Bucket:
                 return found
             query["continuation-token"] = token
 
-    def _sign(self, method: str, path: str, parameters: str) -> dict[str, str]:
+    def sign(self, method: str, path: str, parameters: str) -> dict[str, str]:
         """Returns the headers of Signature Version 4."""
         now, payload = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), "UNSIGNED-PAYLOAD"
         headers = {"host": self.address, "x-amz-content-sha256": payload, "x-amz-date": now}

@@ -1,0 +1,130 @@
+"""Checks brokers with their log in a real S3 server. See README.md."""
+
+import argparse
+import os
+import signal
+import sys
+import tempfile
+import time
+import traceback
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import house  # First, because it makes the other suites' modules importable.
+
+# isort: split
+import fencing
+import logs
+import minio
+import outages
+import settings
+import takeovers
+import volumes
+from deployment import Deployment
+
+Check = Callable[[Deployment], str]
+KEPT_LOGS = house.SUITE / ".cache" / "logs" / "objects"
+SOAK_CLIENTS = ["python", "node", "java"]
+# The longest come first.
+QUICK: dict[str, Check] = {
+    "stopped": takeovers.stopped,
+    "killed": takeovers.killed,
+    "outage": partial(outages.outage, kind="away"),
+    "unreliable": outages.unreliable,
+    "bad-cache": volumes.bad_cache,
+    "moving": volumes.moving,
+    "lost-zone": takeovers.lost_zone,
+    "remoting": takeovers.remoting_client,
+    "restarted": takeovers.restarted,
+    "fence-busy": fencing.busy_owner,
+    "fence-unaware": fencing.unaware_owner,
+    "cannot-fence": settings.cannot_fence,
+    "bad-configuration": settings.bad_configuration,
+    "puts": settings.puts,
+}
+
+
+def soak_checks(rounds: int, outage_s: int) -> dict[str, Check]:
+    checks: dict[str, Check] = {}
+    for kind in SOAK_CLIENTS:
+        checks[f"stopped-{kind}"] = partial(takeovers.stopped, rounds=rounds, kind=kind)
+        checks[f"killed-{kind}"] = partial(takeovers.killed, rounds=rounds, kind=kind)
+    for kind in outages.OUTAGES:
+        checks[f"outage-{kind}"] = partial(outages.outage, kind=kind, seconds=outage_s)
+    return checks | {
+        "unreliable": partial(outages.unreliable, messages=40),
+        "remoting-direct": partial(takeovers.remoting_client, direct=True),
+        "closing": outages.closing,
+        "cut-off": takeovers.cut_off,
+        "lost-zone": takeovers.lost_zone,
+        "rotting-cache": volumes.rotting_cache,
+        "bad-objects": volumes.bad_objects,
+        "credentials": settings.credentials,
+        "restarted": partial(takeovers.restarted, rounds=5),
+    }
+
+
+def run_check(check: Check, folder: Path, bucket: minio.Bucket, timed: bool) -> bool:
+    """Prints the result, and returns whether the check passed."""
+    began, passed = time.monotonic(), False
+    try:
+        with Deployment(folder, bucket, timed) as site:
+            note = check(site)
+            plain = [path for broker in site.brokers for path in broker.proxy.unconditional]
+            house.expect(not plain, f"puts without a condition: {plain[:5]}")
+        passed = not site.missed_target
+    except Exception as error:  # One check must not end the others.
+        note = f"{error}\n{''.join(traceback.format_tb(error.__traceback__))}"
+    logs.drop_stores(folder)
+    mark = "✓" if passed else "FAIL"
+    print(f"{time.monotonic() - began:6.1f}s {folder.name:18} {mark} {note}\n", end="", flush=True)
+    return passed
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="run", description=__doc__)
+    parser.add_argument("names", nargs="*", help="only checks that begin with one of these")
+    parser.add_argument("--soak", action="store_true", help="the long checks, with time targets")
+    parser.add_argument("--rounds", type=int, default=20, help="soak: takeovers per check")
+    parser.add_argument("--outage", type=int, default=45, help="soak: seconds of each outage")
+    parser.add_argument("--parallel", type=int, help="checks at once: 4, or 6 with --soak")
+    parser.add_argument("--keep-logs", action="store_true", help="also when nothing failed")
+    options = parser.parse_args()
+    options.parallel = options.parallel or (6 if options.soak else 4)
+    if min(options.rounds, options.outage, options.parallel) < 1:
+        parser.error("numbers must be at least 1")
+    known = soak_checks(options.rounds, options.outage) if options.soak else QUICK
+    for wanted in options.names:
+        if not any(name.startswith(wanted) for name in known):
+            parser.error(f"unknown check {wanted}: use {', '.join(known)}")
+    names = [name for name in known if name.startswith(tuple(options.names) or "")]
+    if not minio.program():
+        print(f"{minio.MISSING}\nobjects: 0 passed, 0 failed, {len(names)} skipped")
+        return 0
+    for kind in SOAK_CLIENTS:
+        if any(name.endswith(kind) for name in names):
+            house.clients.CLIENTS[kind].install()
+    if any(name.startswith("remoting") for name in names):
+        takeovers.packages.go()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        signal.signal(number, lambda *_: house.end_all())
+    parent = minio.memory_folder(2 * 10**9)
+    with tempfile.TemporaryDirectory(prefix="waybill-objects-", dir=parent) as temporary:
+        folder = Path(temporary)
+        server = minio.running(folder / "minio", house.address())
+        with server as bucket, ThreadPoolExecutor(options.parallel) as pool:
+            run = partial(run_check, bucket=bucket, timed=options.soak)
+            passed = sum(pool.map(lambda name: run(known[name], folder / name), names))
+        if passed < len(names) or options.keep_logs:
+            logs.keep(folder, KEPT_LOGS)
+    print(f"objects: {passed} passed, {len(names) - passed} failed, 0 skipped")
+    return int(passed < len(names))
+
+
+if __name__ == "__main__":
+    code = main()
+    sys.stdout.flush()
+    # Threads that still wait for killed clients must not delay the exit.
+    os._exit(code)
