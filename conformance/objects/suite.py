@@ -56,6 +56,7 @@ def soak_checks(rounds: int, outage_s: int) -> dict[str, Check]:
     return checks | {
         "unreliable": partial(outages.unreliable, messages=40),
         "remoting-direct": partial(takeovers.remoting_client, direct=True),
+        "slow-takeover": takeovers.slow_store,
         "closing": outages.closing,
         "cut-off": takeovers.cut_off,
         "lost-zone": takeovers.lost_zone,

@@ -98,6 +98,17 @@ def cut_off(site: Deployment) -> str:
     return f"{load.finish()}; pause {pause:.1f} s"
 
 
+def slow_store(site: Deployment) -> str:
+    """A dead owner is replaced even while every put takes seconds."""
+    owner, peer = site.start_pair(**SMALL)
+    site.inject(Faults(put_delay_s=3))
+    owner.destroy()
+    wait_for("the peer claims the log", LIMIT_S, lambda: len(site.objects("epoch/")) > 1, every=1)
+    site.inject(LIKE_S3)
+    peer.wait_until_host()
+    return ""
+
+
 def remoting_client(site: Deployment, direct: bool = False) -> str:
     """The Go remoting client follows the log, through the sidecar or by the peer's routes."""
     command, name, relay = packages.go(), "classic", address()
