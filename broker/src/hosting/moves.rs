@@ -120,7 +120,7 @@ impl Host {
         let name = &self.name;
         if log != name && !(self.may_host(log) && self.is_member()) {
             return Err(HostError::Unusable(format!(
-                "{name} does not host {log:.127}; list both in takeoverPeers, which needs no restart"
+                "{name} does not host {log:.127}; list both in takeoverPeers first"
             )));
         }
         if self.stopping.is_cancelled() || (log != name && !self.started.load(Ordering::Relaxed)) {

@@ -47,7 +47,7 @@ impl Watch {
         sighting.began_ms.saturating_sub(since_ms) >= doubled(patience_ms.max(1), self.failures)
     }
 
-    /// Records a failed takeover. The next one waits twice as long, so that another peer goes first.
+    /// Records a failed takeover. The next one waits twice as long, so another peer goes first.
     pub fn record_failure(&mut self) {
         *self = Self { latest: None, failures: self.failures.saturating_add(1) };
     }
