@@ -185,7 +185,10 @@ impl Broker {
                     Duration::from_millis(at.saturating_sub(now)).min(HOUSEKEEPING)
                 }
                 Err(error) => {
-                    if !self.is_stopping() {
+                    // The store logs an outage itself, and not every second.
+                    let stats = core.store().object_stats();
+                    let is_outage = stats.is_some_and(|stats| stats.stalled_for > HOUSEKEEPING);
+                    if !self.is_stopping() && !is_outage {
                         warn!(%error, "cannot deliver delayed messages, retrying");
                     }
                     HOUSEKEEPING
