@@ -19,7 +19,7 @@ use crate::store::probe;
 /// The field of TAKE_LOG with the epoch that the sender has sealed.
 pub(super) const SEALED_EPOCH: &str = "epoch";
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 const START_RETRY: Duration = Duration::from_secs(1);
 /// A new pod's name may resolve to the old pod for this long.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,11 +9,12 @@ use futures::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
+use waybill_ops::logs::LogLimiter;
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, HostStatus, HostedLog, JsonBody, LogState};
 
 use super::tenure::Reason;
-use super::watch::{GAP_MS, Sighting, Watch, patience_ms, succession_key};
+use super::watch::{Sighting, Watch, patience_ms, succession_key};
 use super::{Host, HostError};
 use crate::limits::CLUSTER_CALL_TIMEOUT;
 use crate::store::{Objects, observe};
@@ -24,7 +25,7 @@ const REPORT_AGE_MAX: Duration = Duration::from_millis(800);
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between looks at a log that is absent or moved out. Each look is billed.
 const ABSENT_INTERVAL: Duration = Duration::from_secs(2);
-const LOOK_TIMEOUT: Duration = Duration::from_millis(GAP_MS);
+const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A peer's status and the time of its arrival.
 pub(super) type Report = (Arc<HostStatus>, Instant);
@@ -157,13 +158,20 @@ impl Host {
 
     async fn watch_log(self: Arc<Self>, log: String) {
         let (objects, mut watch) = ((self.objects)(&log), Watch::default());
+        let mut limiter = LogLimiter::default();
         loop {
             sleep(WATCH_INTERVAL).await;
             let Some(patience_ms) = self.patience_for(&log) else {
                 watch.reset();
                 continue;
             };
-            let Some(sighting) = look(&objects).await else { continue };
+            let looked = look(&objects).await;
+            if let Err(error) = &looked
+                && limiter.record(Instant::now().into_std()).is_some()
+            {
+                warn!(log, %error, "cannot tell whether the owner of a log lives, retrying");
+            }
+            let Ok(Some(sighting)) = looked else { continue };
             if !watch.record(sighting, patience_ms) {
                 continue;
             }
@@ -180,16 +188,21 @@ impl Host {
     }
 }
 
-async fn look(objects: &Arc<dyn Objects>) -> Option<Sighting> {
+async fn look(objects: &Arc<dyn Objects>) -> Result<Option<Sighting>, HostError> {
     let began_ms = monotonic_ms();
-    let status = observe(Arc::clone(objects), LOOK_TIMEOUT).await.ok()?;
+    let status = observe(Arc::clone(objects), LOOK_TIMEOUT).await?;
     let Some(status) = status.filter(|status| !status.moved_out) else {
         sleep(ABSENT_INTERVAL).await;
-        return None;
+        return Ok(None);
     };
     // A log that stands still says nothing about its owner while the object store rejects puts.
-    check_puts(objects).await.ok()?;
-    Some(Sighting { began_ms, ended_ms: monotonic_ms(), epoch: status.epoch, chunk: status.chunk })
+    check_puts(objects).await?;
+    Ok(Some(Sighting {
+        began_ms,
+        ended_ms: monotonic_ms(),
+        epoch: status.epoch,
+        chunk: status.chunk,
+    }))
 }
 
 /// Checks that this process can write next to a log.

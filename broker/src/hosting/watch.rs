@@ -6,6 +6,8 @@ use siphasher::sip::SipHasher13;
 
 /// After a longer gap between two sightings, the object store or the watcher itself was away.
 pub const GAP_MS: u64 = 2_500;
+/// Further gaps mean that the object store is slow, which does not excuse an unchanged log.
+const GAPS_EXCUSED: u32 = 2;
 /// Waits double at most this often.
 const DOUBLINGS_MAX: u32 = 6;
 
@@ -27,6 +29,8 @@ pub struct Sighting {
 pub struct Watch {
     /// The latest sighting, and the time since which the log is known to be unchanged.
     latest: Option<(Sighting, u64)>,
+    /// Gaps since the log last changed.
+    gaps: u32,
     failures: u32,
 }
 
@@ -38,18 +42,25 @@ impl Watch {
 
     /// Records a sighting. Returns whether to take the log from the sighted epoch.
     pub fn record(&mut self, sighting: Sighting, patience_ms: u64) -> bool {
-        let unchanged = self.latest.filter(|(latest, _)| {
-            (latest.epoch, latest.chunk) == (sighting.epoch, sighting.chunk)
-                && sighting.ended_ms.saturating_sub(latest.ended_ms) <= GAP_MS
-        });
-        let since_ms = unchanged.map_or(sighting.ended_ms, |(_, since_ms)| since_ms);
+        let unchanged = self
+            .latest
+            .filter(|(latest, _)| (latest.epoch, latest.chunk) == (sighting.epoch, sighting.chunk));
+        let is_gap = |latest: Sighting| sighting.ended_ms.saturating_sub(latest.ended_ms) > GAP_MS;
+        let since_ms;
+        (since_ms, self.gaps) = match unchanged {
+            None => (sighting.ended_ms, 0),
+            Some((latest, _)) if is_gap(latest) && self.gaps < GAPS_EXCUSED => {
+                (sighting.ended_ms, self.gaps + 1)
+            }
+            Some((_, since_ms)) => (since_ms, self.gaps),
+        };
         self.latest = Some((sighting, since_ms));
         sighting.began_ms.saturating_sub(since_ms) >= doubled(patience_ms.max(1), self.failures)
     }
 
     /// Records a failed takeover. The next one waits twice as long, so another peer goes first.
     pub fn record_failure(&mut self) {
-        *self = Self { latest: None, failures: self.failures.saturating_add(1) };
+        *self = Self { latest: None, gaps: 0, failures: self.failures.saturating_add(1) };
     }
 }
 

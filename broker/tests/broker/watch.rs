@@ -59,6 +59,13 @@ proptest! {
     }
 
     #[test]
+    fn a_dead_owner_is_replaced_however_slow_the_object_store_is(
+        steps in vec((250..300_u64, 1_000..9_000_u64), 16),
+    ) {
+        prop_assert!(taken_at(Watch::default(), &sightings(&steps, |_| 7), 4_000).is_some());
+    }
+
+    #[test]
     fn successors_act_one_after_the_other(log in 0..8_u8, after in 150..60_000_u64) {
         let mut names: Vec<_> = (0..8).map(|number: u8| number.to_string()).collect();
         names.sort_by_key(|name| succession_key(&log.to_string(), name));
