@@ -16,6 +16,7 @@ import house  # First, because it makes the other suites' modules importable.
 
 # isort: split
 import fencing
+import hosting
 import logs
 import minio
 import outages
@@ -59,6 +60,9 @@ def soak_checks(rounds: int, outage_s: int) -> dict[str, Check]:
         "slow-takeover": takeovers.slow_store,
         "closing": outages.closing,
         "cut-off": takeovers.cut_off,
+        "long-work-outage": partial(hosting.long_work, kill=False),
+        "long-work-takeover": partial(hosting.long_work, kill=True),
+        "standalone": hosting.standalone,
         "lost-zone": takeovers.lost_zone,
         "rotting-cache": volumes.rotting_cache,
         "bad-objects": volumes.bad_objects,
