@@ -19,7 +19,8 @@ impl Core {
     /// Counts everything but the members of groups. Scans the rows of queues that changed.
     pub(crate) fn summary(&self, expiring: &[UnreadCount]) -> Result<Summary, BrokerError> {
         let config = self.config.load();
-        let disk = self.store.disk_usage().ok();
+        // A cache may fill its disk without harm.
+        let disk = self.store.disk_usage().ok().filter(|_| !self.store.has_objects());
         let mut summary = Summary {
             broker_name: config.broker_name.clone(),
             disk_percent: disk
