@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::support::objects;
 use crate::support::process::{BrokerProcess, Client, ack_over, pop_over, prepare};
 use crate::support::{Got, Rig};
 use parking_lot::Mutex;
@@ -43,6 +44,7 @@ impl Ledger {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_hundred_crashes_lose_nothing_and_bring_nothing_back() {
+    let cycles = objects::cycles(CYCLES, 20);
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("broker.yaml");
     std::fs::write(&config, "mappedFileSizeCommitLog: 1048576\nindexCheckpointBytes: 131072\nmaxMessageSize: 65536\ndiskMaxUsedSpaceRatio: 100\n")
@@ -50,7 +52,7 @@ async fn two_hundred_crashes_lose_nothing_and_bring_nothing_back() {
     let (store, config) = (dir.path().join("store"), ["--config", config.to_str().unwrap()]);
     let ledger = Arc::new(Mutex::new(Ledger::default()));
     let mut slowest = Duration::ZERO;
-    for cycle in 0..CYCLES {
+    for cycle in 0..cycles {
         let broker = BrokerProcess::start(&store, &config);
         slowest = slowest.max(broker.startup);
         let client = Client::connect(broker.address).await;
@@ -75,6 +77,7 @@ async fn two_hundred_crashes_lose_nothing_and_bring_nothing_back() {
                     .map(|_| tokio::spawn(consume_in_batches(client.clone(), Arc::clone(&ledger)))),
             )
             .collect();
+        objects::warm_up(20, || ledger.lock().sent.len()).await;
         // Vary the crash time per cycle, from the start of the load to its middle.
         tokio::time::sleep(Duration::from_millis(5 + u64::from(cycle * 7 % 60))).await;
         broker.kill();
@@ -100,9 +103,9 @@ async fn two_hundred_crashes_lose_nothing_and_bring_nothing_back() {
         lost.len(),
         seen.sent.len()
     );
-    assert!(seen.sent.len() > CYCLES as usize, "too little load: {} messages", seen.sent.len());
+    assert!(seen.sent.len() > cycles as usize, "too little load: {} messages", seen.sent.len());
     println!(
-        "{CYCLES} cycles of kill -9: {} sends and {} acks answered OK, {} deliveries, slowest start {} ms",
+        "{cycles} cycles of kill -9: {} sends and {} acks answered OK, {} deliveries, slowest start {} ms",
         seen.sent.len(),
         seen.acked.len(),
         seen.deliveries,

@@ -29,7 +29,7 @@ async fn rig_with(queues: i32, precision_ms: u64) -> Rig {
     rig
 }
 
-fn send_with(id: &str, more: &[(&str, &str)]) -> Command {
+pub(crate) fn send_with(id: &str, more: &[(&str, &str)]) -> Command {
     let command = Rig::send_command("t", id, Some("tag"), id);
     let mut header = SendMessageRequestHeader::decode_v2(&command.ext).unwrap();
     for (name, value) in more {
@@ -50,7 +50,7 @@ async fn arrived(rig: &Rig) -> Vec<String> {
     rig.drain_in_order("g", "t").await
 }
 
-fn recall_command(topic: &str, handle: &str) -> Command {
+pub(crate) fn recall_command(topic: &str, handle: &str) -> Command {
     Command::request(request::RECALL_MESSAGE).with_header(&RecallMessageRequestHeader {
         producer_group: Some("p".into()),
         topic: topic.into(),

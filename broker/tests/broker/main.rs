@@ -23,6 +23,7 @@ mod inspect;
 mod kv_defects;
 mod leases;
 mod ledger;
+mod objects;
 mod order;
 mod polls;
 mod query;

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::support::{Got, Rig, START_MS};
+use crate::support::{Got, Rig, START_MS, objects};
 use waybill_broker::core::delivery::ledger::Counts;
 use waybill_broker::core::retention::{PinReason, RetentionReport};
 use waybill_broker::store::{Batch, Disk, DiskUsage, EntryMeta, Keyspace, ParkedMessage, QueueKey};
-use waybill_broker::{Broker, BrokerConfig, Peer};
+use waybill_broker::{BrokerConfig, Peer};
 use waybill_ops::clock::ManualClock;
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::{request, response};
@@ -174,8 +174,7 @@ async fn a_filling_disk_drops_the_oldest_unpinned_messages() {
     small(&mut config);
     config.disk_max_used_space_ratio = 50;
     let fake = disk.clone();
-    let broker =
-        Broker::open_with(config, clock.clone(), move |options| options.disk = fake).unwrap();
+    let broker = objects::open(config, &clock, move |options| options.disk = fake);
     let rig = Rig { dir, clock, broker, peer: Peer::local() };
     rig.topic("t", 1).await;
     rig.group("g").await;
@@ -184,6 +183,10 @@ async fn a_filling_disk_drops_the_oldest_unpinned_messages() {
     assert_eq!(rig.broker.truncate_log().await.unwrap(), RetentionReport::default());
     fill(&rig, "t", 75, 40).await;
     let went = rig.broker.truncate_log().await.unwrap();
+    if objects::is_on() {
+        assert_eq!(went, RetentionReport::default(), "a full cache costs no message");
+        return assert_eq!(rig.drain_ids("g", "t").await.len(), 115);
+    }
     assert!(went.dropped >= 2 && went.pinned == 0, "{went:?}");
     assert_eq!(
         metric(&rig, "waybill_retention_segments_dropped_total{cause=\"disk\"}"),
@@ -237,8 +240,14 @@ async fn the_log_is_truncated_automatically() {
     tokio::time::timeout(crate::support::LIMIT, short).await.expect("the log is truncated");
     until_removed(&rig).await;
     assert!(metric(&rig, "waybill_store_segments") <= 4);
-    let files = std::fs::read_dir(rig.dir.path().join("log")).unwrap().count();
-    assert!(files <= 5, "{files} files, including the reserved one");
+    // Files are unlinked after their segments are forgotten.
+    let unlinked = async {
+        while std::fs::read_dir(rig.dir.path().join("log")).unwrap().count() > 5 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let unlinked = tokio::time::timeout(crate::support::LIMIT, unlinked).await;
+    unlinked.expect("at most 5 files remain, including the reserved one");
     let (min, next) = bounds(&rig, "t").await;
     assert!(min > 50 && next == 100, "{min} {next}");
     rig.broker.close();

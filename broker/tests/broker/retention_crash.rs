@@ -8,11 +8,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::support::objects;
 use crate::support::process::{BrokerProcess, Client, ack_over, pop_over, prepare};
 use crate::support::{Got, Rig};
 use parking_lot::Mutex;
-use waybill_protocol::remoting::SendMessageResponseHeader;
-use waybill_protocol::remoting::codes::response;
+use waybill_protocol::remoting::codes::{request, response};
+use waybill_protocol::remoting::{Command, SendMessageResponseHeader};
 
 const CYCLES: u32 = 25;
 const SEGMENT: u64 = 1 << 20;
@@ -32,6 +33,7 @@ struct Seen {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn crashes_while_messages_are_dropped_break_no_invariant() {
+    let cycles = objects::cycles(CYCLES, 12);
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("broker.yaml");
     std::fs::write(
@@ -45,7 +47,7 @@ async fn crashes_while_messages_are_dropped_break_no_invariant() {
     let (store, config) = (dir.path().join("store"), ["--config", config.to_str().unwrap()]);
     let seen = Arc::new(Mutex::new(Seen::default()));
     let (mut held, mut index_lost) = (None, 0);
-    for cycle in 0..CYCLES {
+    for cycle in 0..cycles {
         // Now and then the index is lost as well.
         if cycle % 5 == 4 {
             std::fs::remove_dir_all(store.join("index")).unwrap();
@@ -56,6 +58,8 @@ async fn crashes_while_messages_are_dropped_break_no_invariant() {
         if cycle == 0 {
             prepare(&client, 4, &["g", "holder"]).await;
         }
+        let sends = objects::warm_up(150, || seen.lock().offsets.values().map(HashSet::len).sum());
+        let acks = objects::warm_up(10, || seen.lock().acked.len());
         let load: Vec<_> = (0..4)
             .map(|task| {
                 tokio::spawn(send_many(
@@ -69,14 +73,15 @@ async fn crashes_while_messages_are_dropped_break_no_invariant() {
                     .map(|_| tokio::spawn(consume_without_end(client.clone(), Arc::clone(&seen)))),
             )
             .collect();
+        tokio::join!(sends, acks);
         // Wait long enough for a retention pass, and vary the time per cycle.
         tokio::time::sleep(Duration::from_millis(1_000 + u64::from(cycle * 13 % 200))).await;
         // For a while, lease the oldest message available to a group.
-        if cycle == CYCLES / 2 {
+        if cycle == cycles / 2 {
             held = pop(&client, "holder", 3_600_000, 1).await.unwrap_or_default().pop();
             assert!(held.is_some());
         }
-        if cycle == CYCLES / 2 + 5 {
+        if cycle == cycles / 2 + 5 {
             let got: Got = held.take().expect("the message is leased");
             assert_eq!(
                 ack_over(&client, "holder", "t", &got.handle).await,
@@ -93,19 +98,33 @@ async fn crashes_while_messages_are_dropped_break_no_invariant() {
     }
     // The log size so far depends on timing: leases that were open at a start last ten seconds.
     let broker = BrokerProcess::start(&store, &config);
-    until_short(&store).await;
+    let client = Client::connect(broker.address).await;
+    until_short(&store, &client).await;
+    let (start, _) = measure(&store, &client).await;
     broker.kill();
-    let start = start_of_log(&store);
     let seen = seen.lock();
     let sent: usize = seen.offsets.values().map(HashSet::len).sum();
     println!(
-        "{CYCLES} cycles of kill -9, {index_lost} of them without the index: {sent} sends and {} acks answered OK, {} deliveries; \
+        "{cycles} cycles of kill -9, {index_lost} of them without the index: {sent} sends and {} acks answered OK, {} deliveries; \
          {start} bytes of log dropped",
         seen.acked.len(),
         seen.deliveries
     );
     assert!(start > 10 * SEGMENT, "little was dropped: {start} bytes");
     assert!(seen.acked.len() > 100 && sent > 1_000);
+}
+
+/// Returns the start and the size of the log.
+async fn measure(store: &Path, client: &Client) -> (u64, u64) {
+    if !objects::is_on() {
+        return (start_of_log(store), log_bytes(store));
+    }
+    // The files of a cache say nothing about the log.
+    let answer = client.call(Command::request(request::GET_BROKER_RUNTIME_INFO)).await.unwrap();
+    let info: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
+    let [start, end] = ["commitLogMinOffset", "commitLogMaxOffset"]
+        .map(|name| info["table"][name].as_str().unwrap().parse::<u64>().unwrap());
+    (start, end - start)
 }
 
 /// Returns the start of the log.
@@ -117,16 +136,16 @@ fn start_of_log(store: &Path) -> u64 {
 }
 
 /// Waits until the log is within its size limit.
-async fn until_short(store: &Path) {
+async fn until_short(store: &Path, client: &Client) {
     let short = async {
-        while log_bytes(store) > 4 * LOG_MAX {
+        while measure(store, client).await.1 > 4 * LOG_MAX {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
     assert!(
         tokio::time::timeout(Duration::from_secs(90), short).await.is_ok(),
         "the log stays at {} bytes",
-        log_bytes(store)
+        measure(store, client).await.1
     );
 }
 

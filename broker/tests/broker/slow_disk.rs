@@ -6,11 +6,12 @@ use std::fs::File;
 use std::io;
 use std::sync::Arc;
 
+use crate::support::objects::{self, Bucket};
 use crate::support::{LIMIT, Rig, START_MS, config};
 use futures::future::join_all;
 use parking_lot::{Condvar, Mutex};
+use waybill_broker::Peer;
 use waybill_broker::store::{Disk, RealDisk};
-use waybill_broker::{Broker, Peer};
 use waybill_ops::clock::ManualClock;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::response;
@@ -18,15 +19,20 @@ use waybill_protocol::remoting::codes::response;
 const LEASE_MS: i64 = 10_000;
 const PENDING_MAX: u64 = 64 << 10;
 
-/// A disk whose syncs can be blocked.
+/// A disk whose syncs can be blocked. On objects, the puts are blocked instead.
 #[derive(Debug, Default)]
 struct SlowDisk {
     held: Mutex<bool>,
     released: Condvar,
+    bucket: Option<Arc<Bucket>>,
 }
 
 impl SlowDisk {
     fn hold(&self, held: bool) {
+        if let Some(bucket) = &self.bucket {
+            bucket.puts_blocked.send_replace(held);
+            return;
+        }
         *self.held.lock() = held;
         self.released.notify_all();
     }
@@ -46,13 +52,14 @@ impl Disk for SlowDisk {
 /// Creates one queue with `count` messages on a disk that can be blocked.
 async fn rig_with(count: usize) -> (Arc<Rig>, Arc<SlowDisk>) {
     let dir = Arc::new(tempfile::tempdir().unwrap());
-    let (clock, disk) = (Arc::new(ManualClock::new(START_MS)), Arc::new(SlowDisk::default()));
+    let disk = SlowDisk { bucket: objects::bucket_of(dir.path()), ..SlowDisk::default() };
+    let (clock, disk) = (Arc::new(ManualClock::new(START_MS)), Arc::new(disk));
     let of_store = disk.clone();
-    let broker = Broker::open_with(config(dir.path()), clock.clone(), |options| {
+    let broker = objects::open(config(dir.path()), &clock, |options| {
         options.disk = of_store;
         options.max_pending_bytes = PENDING_MAX;
     });
-    let rig = Rig { dir, clock, broker: broker.unwrap(), peer: Peer::local() };
+    let rig = Rig { dir, clock, broker, peer: Peer::local() };
     rig.topic("t", 1).await;
     rig.group("g").await;
     for n in 0..count {

@@ -24,7 +24,7 @@ struct Client {
 }
 
 /// Builds a request about queue 0 of topic "t" in group "g"; `fields` add to that or replace it.
-fn command(code: i32, fields: &[(&str, &str)]) -> Command {
+pub(crate) fn command(code: i32, fields: &[(&str, &str)]) -> Command {
     let usual = [("consumerGroup", "g"), ("group", "g"), ("topic", "t"), ("queueId", "0")];
     Command { ext: usual.iter().chain(fields).copied().collect(), ..Command::request(code) }
 }
@@ -33,13 +33,13 @@ fn with_json(code: i32, body: &Value) -> Command {
     Command::request(code).with_body(body.to_string())
 }
 
-fn pull(offset: u64, fields: &[(&str, &str)]) -> Command {
+pub(crate) fn pull(offset: u64, fields: &[(&str, &str)]) -> Command {
     let offset = offset.to_string();
     let usual = [("queueOffset", offset.as_str()), ("maxMsgNums", "32"), ("sysFlag", "0")];
     command(request::PULL_MESSAGE, &[&usual, fields].concat())
 }
 
-fn messages(answer: &Command) -> Vec<StoredMessage> {
+pub(crate) fn messages(answer: &Command) -> Vec<StoredMessage> {
     StoredMessage::decode_all(answer.body.clone()).unwrap()
 }
 

@@ -9,7 +9,9 @@
 )]
 
 pub(crate) mod files;
+pub(crate) mod objects;
 pub(crate) mod process;
+pub(crate) mod s3;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +83,7 @@ impl Rig {
         let clock = Arc::new(ManualClock::new(START_MS));
         let mut config = config(dir.path());
         change(&mut config);
-        let broker = Broker::open_with_clock(config, clock.clone()).unwrap();
+        let broker = objects::open(config, &clock, |_| {});
         Self { dir, clock, broker, peer: Peer::local() }
     }
 
@@ -105,7 +107,7 @@ impl Rig {
         self.broker.close();
         let config = self.broker.config().clone();
         drop(self.broker);
-        let broker = Broker::open_with_clock(config, self.clock.clone()).unwrap();
+        let broker = objects::open(config, &self.clock, |_| {});
         Self { broker, ..self }
     }
 

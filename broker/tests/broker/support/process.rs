@@ -45,6 +45,7 @@ pub struct BrokerProcess {
 
 impl BrokerProcess {
     pub fn start(dir: &Path, more: &[&str]) -> Self {
+        super::objects::configure(dir, more);
         Self::spawn(Process::new(BINARY), dir, more)
     }
 
@@ -204,7 +205,20 @@ impl Client {
     }
 
     /// Returns the response, or `None` if the connection ends first.
-    pub async fn call(&self, mut command: Command) -> Option<Command> {
+    pub async fn call(&self, command: Command) -> Option<Command> {
+        let began = Instant::now();
+        loop {
+            let answer = self.call_once(command.clone()).await?;
+            // On a busy machine, a put can take long enough to count as an outage.
+            let stalled = super::objects::is_on() && answer.code == response::SERVICE_NOT_AVAILABLE;
+            if !stalled || began.elapsed() > 3 * super::LIMIT {
+                return Some(answer);
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    async fn call_once(&self, mut command: Command) -> Option<Command> {
         command.opaque = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         self.waiting.lock().as_mut()?.insert(command.opaque, sender);

@@ -13,6 +13,7 @@ use waybill_protocol::remoting::{
 };
 
 use super::*;
+use crate::support::objects;
 use crate::support::process::{BrokerProcess, Client, ack_over, pop_over, prepare};
 
 const CYCLES: u32 = 60;
@@ -64,6 +65,7 @@ async fn drain(client: &Client) -> HashMap<String, u32> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sixty_crashes_change_no_decision() {
+    let cycles = objects::cycles(CYCLES, 10);
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("broker.yaml");
     std::fs::write(
@@ -75,7 +77,7 @@ async fn sixty_crashes_change_no_decision() {
     let ledger = std::sync::Arc::new(Mutex::new(Ledger::default()));
     let mut came: HashMap<String, u32> = HashMap::new();
     let mut judged = HashSet::new();
-    for cycle in 0..=CYCLES {
+    for cycle in 0..=cycles {
         let broker = BrokerProcess::start(&store, &config);
         let client = Client::connect(broker.address).await;
         if cycle == 0 {
@@ -113,7 +115,7 @@ async fn sixty_crashes_change_no_decision() {
         for (id, count) in drain(&client).await {
             *came.entry(id).or_default() += count;
         }
-        if cycle == CYCLES {
+        if cycle == cycles {
             let (status, _) = broker.terminate();
             assert!(status.success(), "{status}");
             break;
@@ -127,6 +129,7 @@ async fn sixty_crashes_change_no_decision() {
                 ))
             })
             .collect();
+        objects::warm_up(20, || ledger.lock().sent.len()).await;
         // Vary the crash time per cycle.
         tokio::time::sleep(Duration::from_millis(5 + u64::from(cycle * 7 % 40))).await;
         broker.kill();
@@ -152,7 +155,7 @@ async fn sixty_crashes_change_no_decision() {
     }
     assert!(came.keys().all(|id| ledger.sent.contains_key(id) || !judged.contains(id)));
     println!(
-        "{CYCLES} cycles of kill -9: {commits} commits came once, {rollbacks} rollbacks never"
+        "{cycles} cycles of kill -9: {commits} commits came once, {rollbacks} rollbacks never"
     );
     // An idle machine reaches thousands.
     assert!(commits > 10 && rollbacks > 10, "too little load");

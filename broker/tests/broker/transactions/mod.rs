@@ -11,7 +11,7 @@ use waybill_protocol::remoting::{
     Command, EndTransactionRequestHeader, SendMessageRequestHeader, SendMessageResponseHeader,
 };
 
-const COMMIT: i32 = sys_flag::TRANSACTION_COMMIT;
+pub(crate) const COMMIT: i32 = sys_flag::TRANSACTION_COMMIT;
 const ROLLBACK: i32 = sys_flag::TRANSACTION_ROLLBACK;
 /// The producer group of all half messages.
 const GROUP: &str = "p";
@@ -28,7 +28,7 @@ fn half_with(id: &str, name: &str, value: &str) -> Command {
     Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(plain.body)
 }
 
-fn half(id: &str) -> Command {
+pub(crate) fn half(id: &str) -> Command {
     half_with(id, "colour", "blue")
 }
 
@@ -36,7 +36,7 @@ fn position(sent: &SendMessageResponseHeader) -> i64 {
     offset_of_msg_id(&sent.msg_id).expect("an id with a log position")
 }
 
-fn end(sent: &SendMessageResponseHeader, decision: i32) -> Command {
+pub(crate) fn end(sent: &SendMessageResponseHeader, decision: i32) -> Command {
     let id = sent.transaction_id.clone().expect("a transaction id");
     Command::request(request::END_TRANSACTION).with_header(&EndTransactionRequestHeader {
         topic: Some("t".into()),

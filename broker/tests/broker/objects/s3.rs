@@ -1,0 +1,192 @@
+//! The S3 adapter, against a server on loopback.
+
+use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::PrivatePkcs8KeyDer;
+use tempfile::TempDir;
+use waybill_broker::store::{
+    Creation, MemoryObjects, ObjectError, Objects, S3Credentials, S3Objects, S3Options,
+};
+
+use crate::support::LIMIT;
+use crate::support::s3::{PAGE, S3Server, write_keys};
+
+fn setup() -> (S3Server, TempDir, S3Options) {
+    let (server, dir) = (S3Server::start(MemoryObjects::default()), tempfile::tempdir().unwrap());
+    write_keys(dir.path(), "tester");
+    let options = S3Options {
+        url: "s3://bucket/logs/".into(),
+        endpoint: server.endpoint(),
+        region: String::new(),
+        credentials: S3Credentials::Path(dir.path().into()),
+        ca_path: None,
+    };
+    (server, dir, options)
+}
+
+async fn signs_as(server: &S3Server, objects: &S3Objects, id: &str) -> bool {
+    objects.read("any").await.unwrap();
+    server.headers.lock()["authorization"].contains(&format!("Credential={id}/"))
+}
+
+async fn until(condition: impl AsyncFn() -> bool) {
+    let met = async {
+        while !condition().await {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(LIMIT, met).await.expect("the file is reloaded");
+}
+
+#[tokio::test]
+async fn an_object_is_created_once_and_a_lost_response_is_no_conflict() {
+    let (server, _dir, options) = setup();
+    let objects = S3Objects::new(&options).unwrap().below("a");
+    assert!(matches!(objects.create("x/1", "one".into()).await, Ok(Creation::Created)));
+    assert!(matches!(objects.create("x/1", "two".into()).await, Ok(Creation::Exists)));
+    assert_eq!(objects.read("x/1").await.unwrap().unwrap(), "one");
+    assert_eq!(server.objects.names(""), ["logs/a/x/1"]);
+    for _ in 0..2 {
+        objects.remove("x/1").await.unwrap();
+    }
+    assert_eq!(objects.read("x/1").await.unwrap(), None);
+    *server.failure.lock() = Some((0, ""));
+    assert!(matches!(objects.create("x/2", "".into()).await, Err(ObjectError::Unavailable(_))));
+    *server.failure.lock() = Some((409, "ConditionalRequestConflict"));
+    assert!(matches!(objects.create("x/3", "".into()).await, Ok(Creation::Exists)));
+}
+
+#[tokio::test]
+async fn a_listing_has_all_pages_and_only_its_own_folder() {
+    let (server, _dir, options) = setup();
+    let names: Vec<_> = (0..2 * PAGE + 9).map(|n| format!("x/{n:04}")).collect();
+    for name in
+        names.iter().map(|name| format!("a/{name}")).chain(["a/xy/1".into(), "ab/x/1".into()])
+    {
+        server.objects.set(&format!("logs/{name}"), Some("abc".into()));
+    }
+    let objects = S3Objects::new(&options).unwrap().below("a");
+    for (after, skipped) in [("", 0), ("x/", 0), ("x/0004", 5), ("y", names.len())] {
+        let listed = objects.list("x/", after).await.unwrap();
+        assert!(listed.iter().all(|object| object.size == 3));
+        assert!(listed.iter().map(|object| &object.name).eq(&names[skipped..]), "{after}");
+    }
+}
+
+#[tokio::test]
+async fn errors_name_their_remedy_and_no_key() {
+    let (server, _dir, options) = setup();
+    let objects = S3Objects::new(&options).unwrap();
+    for (status, code, remedy) in [
+        (404, "NoSuchBucket", Some("create the bucket")),
+        (404, "", Some("objectStoreEndpoint")),
+        (403, "SignatureDoesNotMatch", Some("objectStoreCredentialsPath")),
+        (403, "AccessDenied", Some("grant the broker s3:")),
+        (303, "", Some("objectStoreRegion")),
+        (501, "NotImplemented", Some("If-None-Match")),
+        (400, "RequestTimeout", None),
+        (429, "", None),
+        (503, "SlowDown", None),
+    ] {
+        for call in 0..4 {
+            *server.failure.lock() = Some((status, code));
+            let error = match call {
+                0 => objects.create("x/1", "".into()).await.err(),
+                1 => objects.read("x/1").await.err(),
+                2 => objects.list("x/", "").await.err(),
+                _ => objects.remove("x/1").await.err(),
+            };
+            let text = format!("{error:?} {objects:?}");
+            assert_eq!(matches!(error, Some(ObjectError::Rejected(_))), remedy.is_some(), "{text}");
+            assert!(
+                text.contains(&format!("{status} ")) && text.contains(remedy.unwrap_or(code)),
+                "{text}"
+            );
+            assert!(!text.contains("tester") && !text.contains("hush"), "{text}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn keys_are_read_as_tools_save_them() {
+    let (server, _dir, options) = setup();
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("credentials");
+    for text in [
+        "[other]\naws_access_key_id = no\n[default]\naws_access_key_id = id\naws_secret_access_key = s\n",
+        "[only]\r\naws_access_key_id=id\r\naws_secret_access_key=s==\r\n",
+        "# keys\nexport AWS_ACCESS_KEY_ID=\"id\"\nexport AWS_SECRET_ACCESS_KEY='s'",
+        "accessKey: id # ours\nsecretKey: s\n",
+        "\u{feff}Access key ID,Secret access key\r\nid,s\r\n",
+        r#"{"Credentials": {"AccessKeyId": "id", "SecretAccessKey": "s", "SessionToken": "t="}}"#,
+    ] {
+        fs::write(&file, text).unwrap();
+        for path in [&file, dir.path()] {
+            let credentials = S3Credentials::Path(path.into());
+            let objects = S3Objects::new(&S3Options { credentials, ..options.clone() }).unwrap();
+            assert!(signs_as(&server, &objects, "id").await, "{text}");
+        }
+    }
+    assert_eq!(server.headers.lock()["x-amz-security-token"], "t=");
+}
+
+#[test]
+fn bad_options_are_rejected_by_key() {
+    let (_server, dir, options) = setup();
+    let rejects = |key: &str, options: S3Options| {
+        let invalid = S3Objects::new(&options).unwrap_err();
+        assert!(invalid.key == key && !invalid.reason.contains("hush"), "{invalid:?}");
+    };
+    for url in ["", "bucket", "s3://", "s3://a b", "s3://id:hush@bucket", "s3://bucket/a/../b"] {
+        rejects("objectStoreUrl", S3Options { url: url.into(), ..options.clone() });
+    }
+    for endpoint in ["localhost:1", "http://", "http://id:hush@localhost", "http://a{b"] {
+        rejects("objectStoreEndpoint", S3Options { endpoint: endpoint.into(), ..options.clone() });
+    }
+    rejects("objectStoreRegion", S3Options { region: "a\nb".into(), ..options.clone() });
+    let file = dir.path().join("file");
+    for text in [
+        None,
+        Some(""),
+        Some("secretKey: hush"),
+        Some("accessKey: a\u{1}\nsecretKey: hush"),
+        Some("[a]\naccessKey=a\nsecretKey=hush\n[b]\naccessKey=b"),
+    ] {
+        text.inspect(|text| fs::write(&file, text).unwrap());
+        let credentials = S3Credentials::Path(file.clone());
+        rejects("objectStoreCredentialsPath", S3Options { credentials, ..options.clone() });
+        rejects("objectStoreCaPath", S3Options { ca_path: Some(file.clone()), ..options.clone() });
+    }
+}
+
+#[tokio::test]
+async fn changed_keys_take_effect_unless_they_are_invalid() {
+    let (server, dir, options) = setup();
+    let objects = S3Objects::new(&options).unwrap();
+    write_keys(dir.path(), "");
+    tokio::time::sleep(Duration::from_millis(1_100)).await;
+    assert!(signs_as(&server, &objects, "tester").await);
+    write_keys(dir.path(), "next");
+    until(async || signs_as(&server, &objects, "next").await).await;
+}
+
+#[tokio::test]
+async fn only_the_authority_in_the_file_is_trusted() {
+    let (_plain, dir, options) = setup();
+    let [own, other] =
+        [(); 2].map(|()| rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap());
+    let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
+    let tls = rustls::ServerConfig::builder().with_no_client_auth();
+    let tls = tls.with_single_cert(vec![own.cert.der().clone()], key.into()).unwrap();
+    let server = S3Server::start_with(MemoryObjects::default(), Some(Arc::new(tls)));
+    let (file, endpoint) = (dir.path().join("ca.crt"), format!("https://{}", server.address));
+    fs::write(&file, other.cert.pem()).unwrap();
+    let objects =
+        S3Objects::new(&S3Options { endpoint, ca_path: Some(file.clone()), ..options }).unwrap();
+    let error = format!("{:?}", objects.read("any").await);
+    assert!(error.contains("objectStoreCaPath"), "{error}");
+    fs::write(&file, own.cert.pem()).unwrap();
+    until(async || objects.read("any").await.is_ok()).await;
+}
