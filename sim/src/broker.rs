@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
@@ -26,7 +27,7 @@ use crate::audit::message_name;
 use crate::clock::{HOUR_MS, MachineClock, ProcessClock};
 use crate::disk::SimDisk;
 use crate::known_bugs::{Bug, BugInjector, housekeeping_without_dead_letters};
-use crate::plan::{GROUPS, PARKED_TOPIC, RETRY_DELAY_MAX_MS, Scenario, TOPIC};
+use crate::plan::{GROUPS, PARKED_TOPIC, Plan, RETRY_DELAY_MAX_MS, Scenario, TOPIC};
 use crate::sim::Sim;
 use crate::stored::stored_messages;
 
@@ -34,7 +35,7 @@ use crate::stored::stored_messages;
 pub const SLOW_SYNC_MS: RangeInclusive<i64> = 200..=2_000;
 
 /// Log segment size, small enough that a run spans many segments.
-const SEGMENT: u64 = 64 << 10;
+pub(crate) const SEGMENT: u64 = 64 << 10;
 /// Interval between a broker's checks for free space.
 const SPACE_RETRY: Duration = Duration::from_secs(2);
 
@@ -213,22 +214,6 @@ impl BrokerNode {
         }
     }
 
-    /// Leases a group's next messages for an hour, bypassing the network.
-    pub async fn pop(self: &Arc<Self>, group: &str, topic: &str) -> Option<Vec<StoredMessage>> {
-        let header = PopMessageRequestHeader {
-            consumer_group: group.into(),
-            topic: topic.into(),
-            queue_id: -1,
-            max_msg_nums: 32,
-            invisible_time: HOUR_MS,
-            init_mode: 0,
-            ..Default::default()
-        };
-        let answer = self.call(Command::request(request::POP_MESSAGE).with_header(&header)).await?;
-        (answer.code == response::SUCCESS)
-            .then(|| StoredMessage::decode_all(answer.body).unwrap_or_default())
-    }
-
     /// Returns the number of the running process, starting at 1, or `None` if it is down.
     #[must_use]
     pub fn process(&self) -> Option<u64> {
@@ -313,37 +298,70 @@ impl BrokerNode {
         answer.await.ok()
     }
 
-    fn in_order(&self) -> bool {
-        self.sim.plan.message_groups > 0
-    }
-
     /// Creates the topics and the consumer groups.
     pub async fn prepare(self: &Arc<Self>, groups: &[&str]) {
-        let topic = CreateTopicRequestHeader {
-            attributes: self.in_order().then(|| "+message.type=FIFO".to_owned()),
-            ..CreateTopicRequestHeader::new(TOPIC, self.sim.plan.queues)
-        };
-        let promised = CreateTopicRequestHeader {
-            topic: PARKED_TOPIC.into(),
-            attributes: None,
-            ..topic.clone()
-        };
-        let mut commands: Vec<_> = [topic, promised]
-            .iter()
-            .map(|topic| Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(topic))
-            .collect();
-        for group in groups {
-            commands.push(make_group(
-                group,
-                self.sim.plan.attempts,
-                self.in_order() && GROUPS.contains(group),
-            ));
-        }
-        for command in commands {
+        for command in preparations(&self.sim.plan, groups) {
             let answer = self.call(command).await.map(|answer| answer.code);
             assert_eq!(answer, Some(response::SUCCESS), "the run cannot begin");
         }
     }
+}
+
+/// A broker as a client without a sidecar sees it.
+#[async_trait]
+pub trait Endpoint: Sync {
+    /// The broker's name.
+    fn name(&self) -> &str;
+
+    /// Sends a request. Returns `None` if no response arrives.
+    async fn request(&self, command: Command) -> Option<Command>;
+
+    /// Leases a group's next messages for an hour.
+    async fn pop(&self, group: &str, topic: &str) -> Option<Vec<StoredMessage>> {
+        let header = PopMessageRequestHeader {
+            consumer_group: group.into(),
+            topic: topic.into(),
+            queue_id: -1,
+            max_msg_nums: 32,
+            invisible_time: HOUR_MS,
+            init_mode: 0,
+            ..Default::default()
+        };
+        let answer =
+            self.request(Command::request(request::POP_MESSAGE).with_header(&header)).await?;
+        (answer.code == response::SUCCESS)
+            .then(|| StoredMessage::decode_all(answer.body).unwrap_or_default())
+    }
+}
+
+#[async_trait]
+impl Endpoint for Arc<BrokerNode> {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    async fn request(&self, command: Command) -> Option<Command> {
+        self.call(command).await
+    }
+}
+
+/// Returns the requests that create the topics and the consumer groups.
+pub(crate) fn preparations(plan: &Plan, groups: &[&str]) -> Vec<Command> {
+    let in_order = plan.message_groups > 0;
+    let topic = CreateTopicRequestHeader {
+        attributes: in_order.then(|| "+message.type=FIFO".to_owned()),
+        ..CreateTopicRequestHeader::new(TOPIC, plan.queues)
+    };
+    let promised =
+        CreateTopicRequestHeader { topic: PARKED_TOPIC.into(), attributes: None, ..topic.clone() };
+    let mut commands: Vec<_> = [topic, promised]
+        .iter()
+        .map(|topic| Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(topic))
+        .collect();
+    for group in groups {
+        commands.push(make_group(group, plan.attempts, in_order && GROUPS.contains(group)));
+    }
+    commands
 }
 
 /// Commits pending batches after a random delay.

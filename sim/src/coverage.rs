@@ -51,6 +51,35 @@ const REQUIRED_EVENTS: [&str; 45] = [
     "slow_disks",
 ];
 
+/// The events that a thousand seeds on objects must cover.
+const REQUIRED_ON_OBJECTS: &[&str] = &[
+    "acks_after_takeover",
+    "broker_kills",
+    "cache_misses",
+    "committed",
+    "cuts",
+    "damaged_caches",
+    "dead_letters",
+    "delayed",
+    "empty_conflicts",
+    "evictions",
+    "fenced_owners",
+    "forced_takeovers",
+    "freezes",
+    "hand_overs",
+    "in_order_again",
+    "late_requests",
+    "late_responses",
+    "lost_responses",
+    "lost_takeovers",
+    "outages",
+    "recalled",
+    "removed_parts",
+    "requests_to_old_owners",
+    "rolled_back",
+    "throttled_requests",
+];
+
 /// The number of seeds in which each event occurred.
 #[derive(Debug, Default)]
 pub(crate) struct Coverage(BTreeMap<String, u64>);
@@ -69,7 +98,8 @@ impl Coverage {
     }
 
     /// Returns the required events that no seed covered.
-    pub(crate) fn missed(&self) -> Vec<&'static str> {
-        REQUIRED_EVENTS.into_iter().filter(|what| !self.0.contains_key(*what)).collect()
+    pub(crate) fn missed(&self, on_objects: bool) -> Vec<&'static str> {
+        let required = if on_objects { REQUIRED_ON_OBJECTS } else { &REQUIRED_EVENTS };
+        required.iter().copied().filter(|what| !self.0.contains_key(*what)).collect()
     }
 }

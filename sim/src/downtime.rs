@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::broker::BrokerNode;
+use crate::broker::{BrokerNode, Endpoint};
 use crate::clock::HOUR_MS;
 use crate::known_bugs::Bug;
 use crate::plan::TOPIC;

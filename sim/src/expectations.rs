@@ -18,7 +18,7 @@ use waybill_protocol::remoting::{
     SendMessageResponseHeader,
 };
 
-use crate::broker::BrokerNode;
+use crate::broker::Endpoint;
 use crate::plan::PARKED_TOPIC;
 use crate::rng::Rng;
 use crate::sim::Sim;
@@ -57,20 +57,20 @@ pub struct Promise {
 pub type Promises = BTreeMap<String, Promise>;
 
 /// Sends delayed and half messages during the faults. Returns the guarantee for each.
-pub async fn send_parked(sim: Arc<Sim>, brokers: Vec<Arc<BrokerNode>>, seed: u64) -> Promises {
+pub async fn send_parked(sim: Arc<Sim>, brokers: Vec<impl Endpoint>, seed: u64) -> Promises {
     let mut rng = Rng::new(seed);
     let count = sim.plan.promises;
     let pause = sim.plan.chaos_ms / i64::try_from(count).unwrap_or(1).max(1);
     let mut promises = Promises::new();
     for number in 0..count {
         sim.sleep(rng.within(0..=2 * pause)).await;
-        let broker = rng.pick(&brokers).clone();
+        let broker = rng.pick(&brokers);
         let body = format!("p{number}");
         let promised = match rng.chance(500) {
-            true => send_delayed(&sim, &broker, &mut rng, &body).await,
-            false => send_half(&sim, &broker, &mut rng, &body).await,
+            true => send_delayed(&sim, broker, &mut rng, &body).await,
+            false => send_half(&sim, broker, &mut rng, &body).await,
         };
-        sim.log("promiser", format_args!("{body} at {}: {promised:?}", broker.name));
+        sim.log("promiser", format_args!("{body} at {}: {promised:?}", broker.name()));
         promises.insert(body, promised);
     }
     promises
@@ -110,9 +110,9 @@ fn decided(answer: Option<&Command>) -> Option<i32> {
     answer.map(|answer| answer.code).filter(|code| HOW_IT_ENDED.contains(code))
 }
 
-async fn send_delayed(sim: &Sim, broker: &Arc<BrokerNode>, rng: &mut Rng, body: &str) -> Promise {
+async fn send_delayed(sim: &Sim, broker: &impl Endpoint, rng: &mut Rng, body: &str) -> Promise {
     let delay = rng.within(1..=DELAY_MAX_MS).to_string();
-    let answer = broker.call(send(sim, body, &[(properties::TIMER_DELAY_MS, &delay)], 0)).await;
+    let answer = broker.request(send(sim, body, &[(properties::TIMER_DELAY_MS, &delay)], 0)).await;
     let handle = answer
         .filter(|answer| answer.code == response::SUCCESS)
         .and_then(|answer| answer.header::<SendMessageResponseHeader>().ok()?.recall_handle);
@@ -129,7 +129,8 @@ async fn send_delayed(sim: &Sim, broker: &Arc<BrokerNode>, rng: &mut Rng, body: 
         recall_handle: handle,
         broker_name: None,
     };
-    let answer = broker.call(Command::request(request::RECALL_MESSAGE).with_header(&header)).await;
+    let answer =
+        broker.request(Command::request(request::RECALL_MESSAGE).with_header(&header)).await;
     let comes = match decided(answer.as_ref()) {
         Some(response::SUCCESS) => {
             sim.audit().note("recalled");
@@ -143,9 +144,9 @@ async fn send_delayed(sim: &Sim, broker: &Arc<BrokerNode>, rng: &mut Rng, body: 
     Promise { comes, due_ms }
 }
 
-async fn send_half(sim: &Sim, broker: &Arc<BrokerNode>, rng: &mut Rng, body: &str) -> Promise {
+async fn send_half(sim: &Sim, broker: &impl Endpoint, rng: &mut Rng, body: &str) -> Promise {
     let answer = broker
-        .call(send(sim, body, &[(properties::TRAN_MSG, "true")], sys_flag::TRANSACTION_PREPARED))
+        .request(send(sim, body, &[(properties::TRAN_MSG, "true")], sys_flag::TRANSACTION_PREPARED))
         .await;
     let sent = answer
         .filter(|answer| answer.code == response::SUCCESS)
@@ -174,7 +175,7 @@ async fn send_half(sim: &Sim, broker: &Arc<BrokerNode>, rng: &mut Rng, body: &st
     let mut comes = Arrivals::AtMostOnce;
     for _ in 0..TRIES {
         sim.sleep(rng.within(0..=3_000)).await;
-        match decided(broker.call(end(decision)).await.as_ref()) {
+        match decided(broker.request(end(decision)).await.as_ref()) {
             Some(response::SUCCESS) => {
                 let committed = decision == sys_flag::TRANSACTION_COMMIT;
                 sim.audit().note(if committed { "committed" } else { "rolled_back" });
@@ -192,7 +193,7 @@ async fn send_half(sim: &Sim, broker: &Arc<BrokerNode>, rng: &mut Rng, body: &st
     }
     if comes != Arrivals::AtMostOnce && rng.chance(500) {
         sim.sleep(rng.within(0..=5_000)).await;
-        if decided(broker.call(end(otherwise)).await.as_ref()) == Some(response::SUCCESS) {
+        if decided(broker.request(end(otherwise)).await.as_ref()) == Some(response::SUCCESS) {
             sim.audit().violation(format!("{body}: decided, and another decision is answered OK"));
         }
     }
@@ -200,11 +201,8 @@ async fn send_half(sim: &Sim, broker: &Arc<BrokerNode>, rng: &mut Rng, body: &st
 }
 
 /// Reads the topic after the faults and compares the arrivals with the guarantees.
-pub async fn check_arrivals(sim: &Arc<Sim>, brokers: &[Arc<BrokerNode>], promises: Promises) {
+pub async fn check_arrivals(sim: &Arc<Sim>, brokers: &[impl Endpoint], promises: Promises) {
     let mut came: BTreeMap<String, u32> = BTreeMap::new();
-    for broker in brokers {
-        broker.clock.catch_up();
-    }
     let end = sim.now() + DELAY_MAX_MS + LATE_MS;
     loop {
         for broker in brokers {

@@ -15,6 +15,7 @@ pub mod faults;
 pub mod known_bugs;
 pub mod maintenance;
 pub mod net;
+mod objects;
 pub mod plan;
 pub mod rng;
 pub mod run;

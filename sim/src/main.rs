@@ -27,6 +27,9 @@ struct Args {
     /// Run the seeds from A up to but excluding B.
     #[arg(long, value_parser = range, value_name = "A..B")]
     seeds: Option<std::ops::Range<u64>>,
+    /// Run two brokers that share one log in an object store.
+    #[arg(long)]
+    objects: bool,
     /// A known bug to inject.
     #[arg(long)]
     bug: Option<Bug>,
@@ -67,7 +70,7 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
     let base = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
     // Not named by the process id: a killed run leaves its stores behind, and ids are reused.
     let dir = tempfile::TempDir::with_prefix_in("waybill-sim-", base).expect("a directory");
-    let report = run(seed, args.bug, dir.path());
+    let report = run(seed, args.objects, args.bug, dir.path());
     let mut out = std::io::stdout().lock();
     let mut text = if args.quiet { String::new() } else { report.trace };
     for violation in &report.violations {
@@ -116,7 +119,7 @@ fn run_seeds(seeds: std::ops::Range<u64>, args: &Args) -> ExitCode {
     let coverage = coverage.into_inner();
     println!("seeds that saw: {}", coverage.summary());
     let missed = if args.bug.is_none() && ran >= FULL_COVERAGE_SEEDS {
-        coverage.missed()
+        coverage.missed(args.objects)
     } else {
         Vec::new()
     };
@@ -131,6 +134,7 @@ fn run_seeds(seeds: std::ops::Range<u64>, args: &Args) -> ExitCode {
 fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>) -> bool {
     let mut command = Command::new(program);
     command.args(["--seed", &seed.to_string()]).stdin(Stdio::null());
+    command.args(args.objects.then_some("--objects"));
     if let Some(name) = args.bug.and_then(|bug| bug.to_possible_value()) {
         command.args(["--bug", name.get_name()]);
     }
@@ -142,7 +146,8 @@ fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>)
         return true;
     }
     std::fs::create_dir_all(&args.traces).expect("a directory for traces");
-    let file = args.traces.join(format!("seed-{seed}.trace"));
+    let family = if args.objects { "objects-" } else { "" };
+    let file = args.traces.join(format!("{family}seed-{seed}.trace"));
     std::fs::write(&file, [output.stdout.as_slice(), output.stderr.as_slice()].concat())
         .expect("a trace");
     let text = String::from_utf8_lossy(&output.stdout);

@@ -183,6 +183,20 @@ impl Plan {
         }
     }
 
+    /// Draws a plan for two brokers on one log. Delay and loss concern the object store.
+    pub(crate) fn on_objects(rng: &mut Rng) -> Self {
+        Self {
+            messages: 48,
+            fault_every_ms: rng.within(3_000..=12_000),
+            delay_ms: *rng.pick(&[2, 15, 80]),
+            loss: *rng.pick(&[0, 5, 20, 50]),
+            work_ms: *rng.pick(&[500, 4_000]),
+            attempts: *rng.pick(&[2, 3, DEFAULT_ATTEMPTS]),
+            sidecars: 0,
+            ..Self::mixed(rng)
+        }
+    }
+
     fn mixed(rng: &mut Rng) -> Self {
         let calm = rng.chance(150);
         Self {

@@ -36,12 +36,22 @@ pub struct Report {
     pub counted: String,
 }
 
+impl Report {
+    pub(crate) fn of(sim: &Sim) -> Self {
+        let mut audit = sim.audit();
+        audit.conclude();
+        let (violations, counted) = (audit.violations().to_vec(), audit.counts());
+        drop(audit);
+        Self { trace: sim.trace(), violations, counted }
+    }
+}
+
 /// Runs a seed on a new thread. `dir` stores the disks and is removed afterwards.
 ///
 /// # Panics
 /// If the run cannot be set up.
 #[must_use]
-pub fn run(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
+pub fn run(seed: u64, on_objects: bool, bug: Option<Bug>, dir: &Path) -> Report {
     let dir = dir.to_owned();
     let thread = std::thread::spawn(move || {
         crate::entropy::seed(seed);
@@ -50,7 +60,10 @@ pub fn run(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
             .start_paused(true)
             .build()
             .expect("a runtime");
-        let report = runtime.block_on(live(seed, bug, &dir));
+        let report = match on_objects {
+            true => runtime.block_on(crate::objects::live(seed, bug, &dir)),
+            false => runtime.block_on(live(seed, bug, &dir)),
+        };
         drop(runtime);
         // The directory is in memory, so leftovers disappear at the next reboot.
         let _ = std::fs::remove_dir_all(&dir);
@@ -102,6 +115,7 @@ async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     let _ = slowing.await;
     settle(&sim).await;
     if let Ok(promises) = promising.await {
+        net.brokers().iter().for_each(|broker| broker.clock.catch_up());
         check_arrivals(&sim, net.brokers(), promises).await;
     }
     watching.abort();
@@ -113,15 +127,11 @@ async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
         }
         read_after_downtime(&sim, net.brokers()).await;
     }
-    let mut audit = sim.audit();
-    audit.conclude();
-    let (violations, counted) = (audit.violations().to_vec(), audit.counts());
-    drop(audit);
-    Report { trace: sim.trace(), violations, counted }
+    Report::of(&sim)
 }
 
 /// Waits until every message is finished. Taking too long is a violation.
-async fn settle(sim: &Sim) {
+pub(crate) async fn settle(sim: &Sim) {
     let plan = &sim.plan;
     let lease =
         CONSUME_TIMEOUT_MS.max(RENEW_MAX_MS + plan.renewal_ms).max(*plan.invisible_ms.end());

@@ -67,7 +67,8 @@ const BROKEN_PROMISES: [(&str, &str, u64); 13] = [
 ];
 
 /// Whether a seed below `within` reports `violation` with the bug, and passes without it.
-fn is_caught(bug: &str, violation: &str, first: u64, within: u64) -> bool {
+fn is_caught(family: &[&str], bug: &str, violation: &str, first: u64, within: u64) -> bool {
+    let sim = |args: &[&str]| sim(&[family, args].concat());
     let caught = (first..within).chain(0..first).find(|seed| {
         let seed = seed.to_string();
         let (output, _) = sim(&["--quiet", "--seed", &seed, "--bug", bug]);
@@ -80,14 +81,36 @@ fn is_caught(bug: &str, violation: &str, first: u64, within: u64) -> bool {
 #[test]
 fn every_known_bug_is_caught_in_time() {
     let mut missed = CAUGHT_WITHIN.to_vec();
-    missed.retain(|&(bug, within, first)| !is_caught(bug, "BROKEN", first, within));
+    missed.retain(|&(bug, within, first)| !is_caught(&[], bug, "BROKEN", first, within));
     assert!(missed.is_empty(), "not caught: {missed:?}");
 }
 
 #[test]
 fn every_broken_promise_is_named_within_200_seeds() {
     let mut missed = BROKEN_PROMISES.to_vec();
-    missed
-        .retain(|&(bug, promise, first)| !is_caught(bug, &format!(" ms: {promise}: "), first, 200));
+    missed.retain(|&(bug, promise, first)| {
+        !is_caught(&[], bug, &format!(" ms: {promise}: "), first, 200)
+    });
     assert!(missed.is_empty(), "not caught: {missed:?}");
+}
+
+#[test]
+fn a_seed_on_objects_gives_the_same_trace_byte_for_byte() {
+    for seed in 0..8 {
+        let [first, second] = [(); 2].map(|()| sim(&["--objects", "--seed", &seed.to_string()]).0);
+        assert!(first.contains("seal log/"), "the log changes hands: {first}");
+        assert!(first == second, "seed {seed} gave two traces");
+    }
+}
+
+#[test]
+fn every_known_bug_on_objects_is_caught_within_100_seeds() {
+    for (bug, violation) in [
+        ("seal-overwritten", "is in the log 0 times"),
+        ("conflict-taken-for-own-put", "is in the log 0 times"),
+        ("failed-put-ignored", "is in the log 0 times"),
+        ("old-owner-rejects-handles", "the live handle"),
+    ] {
+        assert!(is_caught(&["--objects"], bug, violation, 0, 100), "not caught: {bug}");
+    }
 }

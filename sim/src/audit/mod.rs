@@ -199,7 +199,11 @@ impl Audit {
             now: 0,
             step: 0,
             plan: plan.clone(),
-            gone_after_ms: if plan.moving { NEVER_MS } else { plan.gone_after_ms },
+            gone_after_ms: if plan.moving || plan.sidecars == 0 {
+                NEVER_MS
+            } else {
+                plan.gone_after_ms
+            },
             clocks: BTreeMap::new(),
             stored_at: BTreeMap::new(),
             receives: BTreeMap::new(),

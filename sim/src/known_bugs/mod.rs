@@ -98,6 +98,14 @@ pub enum Bug {
     DowntimeCountsAsAge,
     /// No sidecar adopts the leases that another one delivered.
     RenewalEndsWithSidecar,
+    /// With `--objects`: a put replaces a seal, as if a lifecycle rule had removed it.
+    SealOverwritten,
+    /// With `--objects`: a conflict is taken for the broker's own earlier put.
+    ConflictTakenForOwnPut,
+    /// With `--objects`: a put without a response counts as stored.
+    FailedPutIgnored,
+    /// With `--objects`: an owner that has lost its log judges receipt handles from memory.
+    OldOwnerRejectsHandles,
 }
 
 /// A message of a group: group, queue, offset.
