@@ -104,7 +104,7 @@ pub(super) fn is_endpoint(url: &str) -> bool {
 }
 
 pub(super) fn are_peers(list: &str) -> bool {
-    let mut seen = std::collections::HashSet::new();
+    let mut seen = std::collections::BTreeSet::new();
     entries(list).count() <= PEERS_MAX
         && entries(list).all(|entry| {
             entry.split_once('=').is_some_and(|(name, at)| {
