@@ -240,14 +240,10 @@ async fn the_log_is_truncated_automatically() {
     tokio::time::timeout(crate::support::LIMIT, short).await.expect("the log is truncated");
     until_removed(&rig).await;
     assert!(metric(&rig, "waybill_store_segments") <= 4);
-    // Files are unlinked after their segments are forgotten.
-    let unlinked = async {
-        while std::fs::read_dir(rig.dir.path().join("log")).unwrap().count() > 5 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    let unlinked = tokio::time::timeout(crate::support::LIMIT, unlinked).await;
-    unlinked.expect("at most 5 files remain, including the reserved one");
+    let files = std::fs::read_dir(rig.dir.path().join("log")).unwrap().count();
+    // A cache also has an empty file, which keeps older releases from opening it.
+    let files = files - usize::from(objects::is_on());
+    assert!(files <= 5, "{files} files, including the reserved one");
     let (min, next) = bounds(&rig, "t").await;
     assert!(min > 50 && next == 100, "{min} {next}");
     rig.broker.close();
