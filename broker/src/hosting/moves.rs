@@ -77,13 +77,19 @@ impl Host {
         reason: Reason,
     ) -> Result<HostedLog, HostError> {
         self.check_can_take(log)?;
-        if let (None, Some((owner, _))) = (self.tenure(log), self.owner(log)) {
+        let previous = self.owner(log).filter(|_| self.tenure(log).is_none());
+        if let Some((owner, _)) = &previous {
             check_puts(&(self.objects)(log)).await?;
-            if let Err(error) = self.request_release(&owner, log).await {
+            if let Err(error) = self.request_release(owner, log).await {
                 warn!(log, owner = owner.name, %error, "a peer did not release a log, fencing it");
             }
         }
-        self.take(log, reason, None).await
+        let taken = self.take(log, reason, None).await;
+        if let (Err(_), Some((_, released))) = (&taken, previous) {
+            // Otherwise the log would wait for `takeoverAfter`, in each round of a crash loop.
+            let _offered = timeout(MOVE_TIMEOUT, self.offer(log, released.epoch)).await;
+        }
+        taken
     }
 
     async fn request_release(&self, owner: &HostStatus, log: &str) -> Result<(), HostError> {
