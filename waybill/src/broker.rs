@@ -19,6 +19,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A process reports its logs from memory, and a frozen one should not hold up a list for long.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// A log between two owners has no address yet; a command waits two seconds for one.
+const MOVE_RETRIES: usize = 8;
+const MOVE_PAUSE: Duration = Duration::from_millis(250);
 /// Maximum pages fetched for one list. A page has hundreds of entries.
 const PAGES_MAX: usize = 1_000;
 
@@ -107,7 +110,14 @@ impl Broker {
     /// Sends a request to the broker's log, wherever it is, and returns any response.
     pub(crate) async fn call(&self, request: Command) -> Result<Command, Failure> {
         let address = self.moved_to.lock().clone().unwrap_or_else(|| self.address.clone());
-        let answer = self.call_at(&address, request.clone(), ANSWER_TIMEOUT).await?;
+        let mut answer = self.call_at(&address, request.clone(), ANSWER_TIMEOUT).await?;
+        for _retry in 0..MOVE_RETRIES {
+            if answer.ext.get(LOG_MOVED_TO) != Some("") {
+                break;
+            }
+            tokio::time::sleep(MOVE_PAUSE).await;
+            answer = self.call_at(&address, request.clone(), ANSWER_TIMEOUT).await?;
+        }
         match answer.ext.get(LOG_MOVED_TO).filter(|moved| !moved.is_empty()) {
             Some(moved) => self.call_at(moved, request, ANSWER_TIMEOUT).await,
             None => Ok(answer),

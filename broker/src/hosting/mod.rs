@@ -45,6 +45,11 @@ use crate::run::CERTIFICATE_INTERVAL;
 use crate::server::{self, Peer};
 use crate::{Broker, store::StoreError};
 
+/// Ext field of a response to INSPECT: the process that hosts the log, unless that is its own.
+pub const HOSTED_BY: &str = "hostedBy";
+/// Ext field of a response to INSPECT, present while the object store accepts no writes.
+pub const STALLED: &str = "stalled";
+
 /// Time for writing the last responses of a port whose log has been drained.
 const PORT_GRACE: Duration = Duration::from_secs(1);
 

@@ -15,8 +15,8 @@ use waybill_protocol::remoting::codes::{canonical, own, request, response};
 use waybill_protocol::remoting::{Command, LOG_EPOCHS, LOG_MOVED_TO, LOG_NAME, UNLESS_TAG};
 
 use super::moves::SEALED_EPOCH;
-use super::tenure::{Reason, stats};
-use super::{Host, HostError};
+use super::tenure::{Reason, STALL, stats};
+use super::{HOSTED_BY, Host, HostError, STALLED};
 use crate::config::TlsServerMode;
 use crate::metrics::Metrics;
 use crate::server::{self, Service, is_from_rocketmq};
@@ -116,10 +116,18 @@ impl Port {
                         .entry(peer.connection)
                         .or_insert_with(|| peer.closed.clone());
                 }
-                return match guarded {
+                let is_inspection = canonical(request.code) == own::INSPECT;
+                let mut answer = match guarded {
                     true => Box::pin(server::handle_guarded(&broker, peer, request)).await,
                     false => broker.handle_boxed(peer, request).await,
-                };
+                }?;
+                if is_inspection && self.log != self.host.name {
+                    answer.ext.set(HOSTED_BY, &self.host.name);
+                }
+                if is_inspection && stats(&broker).stalled_for >= STALL {
+                    answer.ext.set(STALLED, "true");
+                }
+                return Some(answer);
             }
         }
         self.respond_as_host(peer, request, guarded).await

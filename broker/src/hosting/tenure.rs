@@ -29,7 +29,7 @@ use crate::{Broker, server};
 const HOSTED: &str = "hosted";
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A put this old is an outage: by default, a sidecar has given up on its request.
-const STALL: Duration = Duration::from_secs(2);
+pub(super) const STALL: Duration = Duration::from_secs(2);
 /// Pauses before reopening a failed cache. They outgrow `takeoverAfter`, so that a peer with a
 /// working disk gets the log.
 const REOPEN_PAUSE_MIN: Duration = Duration::from_millis(500);

@@ -6,7 +6,7 @@ use serde::Serialize;
 use waybill_protocol::remoting::inspect::{SubscriptionSummary, Summary};
 
 use super::figures::counted;
-use super::reading::Reading;
+use super::reading::{Reading, Sample};
 
 /// A disk is reported this many percent before retention starts to drop messages early.
 const DISK_MARGIN_PERCENT: u64 = 5;
@@ -54,6 +54,19 @@ impl Notice {
     }
 }
 
+fn check_hosting(sample: &Sample, notices: &mut Vec<Notice>) {
+    let name = &sample.summary.broker_name;
+    if let Some(host) = &sample.hosted_by {
+        let reason = "Its own process is down or has lost the log; see waybill broker list.";
+        notices.push(Notice::new(Severity::Warning, format!("{name} is hosted by {host}"), reason));
+    }
+    if sample.is_stalled {
+        let title = format!("{name} cannot write to its object store");
+        let reason = "Sends, receives and acks fail until it can. The broker's log has the cause.";
+        notices.push(Notice::new(Severity::Critical, title, reason));
+    }
+}
+
 pub(super) fn notices(readings: &[Reading], members: &HashMap<String, usize>) -> Vec<Notice> {
     let mut notices = Vec::new();
     let mut subscriptions: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -61,7 +74,10 @@ pub(super) fn notices(readings: &[Reading], members: &HashMap<String, usize>) ->
     let (mut names, mut paused) = (HashMap::new(), BTreeSet::new());
     for Reading { address, sample } in readings {
         let summary = match sample {
-            Ok(sample) => &sample.summary,
+            Ok(sample) => {
+                check_hosting(sample, &mut notices);
+                &sample.summary
+            }
             Err(error) => {
                 let mut reason = format!("Its figures are missing; retrying. Cause: {error}.");
                 if let Some(advice) = crate::credentials::advice(&reason) {

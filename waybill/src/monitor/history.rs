@@ -127,7 +127,7 @@ mod tests {
                 topics: vec![("t".into(), queued, 0)],
                 ..Summary::default()
             });
-            let sample = summary.map(|summary| Sample { at, cost: Duration::ZERO, summary });
+            let sample = summary.map(|summary| Sample { at, summary, ..Sample::default() });
             let readings =
                 vec![Reading { address: "b:1".into(), sample: sample.ok_or(String::new()) }];
             history.record(at, &Snapshot::new(0, &readings, &previous));

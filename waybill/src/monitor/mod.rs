@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use waybill_broker::hosting::{HOSTED_BY, STALLED};
 use waybill_ops::clock;
 use waybill_protocol::remoting::inspect::SummaryQuery;
 
@@ -63,7 +64,9 @@ impl Monitor {
     async fn read(&self, broker: &Broker) -> Result<Sample, Failure> {
         let (answer, cost) = broker.inspect(request(&SummaryQuery {})).await?;
         let summary = answer.as_ref().map(body).transpose()?.unwrap_or_default();
-        Ok(Sample { at: self.started.elapsed(), cost, summary })
+        let field = |name| answer.as_ref()?.ext.get(name).map(str::to_owned);
+        let (hosted_by, is_stalled) = (field(HOSTED_BY), field(STALLED).is_some());
+        Ok(Sample { at: self.started.elapsed(), cost, summary, hosted_by, is_stalled })
     }
 
     /// Samples every broker once. Returns the highest CPU time that this cost a broker.

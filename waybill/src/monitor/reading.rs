@@ -5,11 +5,16 @@ use std::time::Duration;
 
 use waybill_protocol::remoting::inspect::Summary;
 
+#[derive(Default)]
 pub(super) struct Sample {
     /// The steady time since the monitor started.
     pub(super) at: Duration,
     pub(super) cost: Duration,
     pub(super) summary: Summary,
+    /// The peer that hosts the broker's log.
+    pub(super) hosted_by: Option<String>,
+    /// The object store accepts no writes.
+    pub(super) is_stalled: bool,
 }
 
 /// The result of sampling one broker.

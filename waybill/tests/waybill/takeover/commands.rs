@@ -61,7 +61,7 @@ async fn a_log_is_taken_by_hand_and_commands_follow_it() {
         assert_eq!(metrics.matches(sample).count(), 1, "{sample} in {metrics}");
     }
     drop(a);
-    retry(async || shows("\"name\": \"a\"", &["top", "--broker", &pair.address("b")])).await;
+    retry(async || shows("a is hosted by b", &["top", "--broker", &pair.address("b")])).await;
 }
 
 #[tokio::test]

@@ -129,6 +129,7 @@ async fn nobody_takes_over_while_the_object_store_rejects_puts() {
     a.reaches("a", Some(LogState::Stalled)).await;
     until("b has looked long enough", || b.link.rejected_probes.load(Ordering::SeqCst) > 5).await;
     assert_eq!((a.host.ready(), b.host.status().log("a")), (Ok(()), None));
+    assert!(pair.run("a", &["top"]).ok().out.contains("a cannot write to its object store"));
 
     // Now only the owner is cut off.
     b.reject_puts(false);
@@ -163,9 +164,11 @@ async fn a_cache_that_disappears_is_fetched_again() {
 }
 
 #[tokio::test]
-async fn a_log_of_another_cluster_ends_the_start() {
+async fn a_log_of_another_cluster_ends_the_start_and_stays_with_its_peer() {
     let mut pair = Pair::new();
-    pair.start("a").await.terminate().await;
+    let (a, b, ..) = busy(&pair).await;
+    a.terminate().await;
+    b.hosts("a").await;
     pair.config.broker_cluster_name = "other".into();
     let mut a = pair.spawn("a", Arc::new(SystemClock::new()));
     let ended = (&mut a.serving).await.unwrap();
@@ -173,5 +176,5 @@ async fn a_log_of_another_cluster_ends_the_start() {
         matches!(&ended, Err(HostError::Unusable(why)) if why.contains("DefaultCluster")),
         "{ended:?}"
     );
-    assert_eq!(pair.epochs("a"), 1);
+    b.hosts("a").await;
 }
