@@ -128,7 +128,8 @@ pub(super) fn recover_segments(
 fn list_segments(log_dir: &Path) -> Result<Vec<Arc<Segment>>, StoreError> {
     let mut segments: Vec<Arc<Segment>> = Vec::new();
     let found = segment::list(log_dir).map_err(|error| io_error("listing", log_dir, error))?;
-    for found in found {
+    // A volume has the guard if it repeats an interrupted move with another object store.
+    for found in found.into_iter().filter(|found| found.base != segment::GUARD_BASE) {
         let position = found.base;
         let corrupt = |file: PathBuf, reason: &str| StoreError::Corrupt {
             file,

@@ -20,6 +20,8 @@ use crate::rows::{u32_at, u64_at};
 
 /// Bytes before the first record.
 pub(in crate::store) const SEGMENT_HEADER: u64 = 32;
+/// The base in the name of the empty file that keeps older releases out of a cache.
+pub(in crate::store) const GUARD_BASE: u64 = u64::MAX;
 const MAGIC: u32 = u32::from_le_bytes(*b"WBs1");
 const VERSION: u32 = 1;
 const EXTENSION: &str = "log";

@@ -9,10 +9,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::format::{Extent, SegmentId};
-use super::marker::GUARD_BASE;
 use crate::store::error::StoreError;
 use crate::store::log::disk::{Disk, write_all};
-use crate::store::log::segment::{self, Segment};
+use crate::store::log::segment::{self, GUARD_BASE, Segment};
 use crate::store::options::Options;
 use crate::store::recovery::io_error;
 

@@ -14,14 +14,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::store::error::StoreError;
 use crate::store::log::record::HEADER;
-use crate::store::log::segment::{self, SEGMENT_HEADER};
+use crate::store::log::segment::{self, GUARD_BASE, SEGMENT_HEADER};
 use crate::store::options::Options;
 use crate::store::recovery::io_error;
 
 const MARKER: &str = "cache.json";
 const UNFINISHED: &str = "cache.tmp";
-/// The base in the name of the file that keeps older releases out.
-pub(super) const GUARD_BASE: u64 = u64::MAX;
 
 /// Names the log that a directory caches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,10 +49,12 @@ pub(super) fn inspect(options: &Options) -> Result<Directory, StoreError> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             bytes => serde_json::from_slice::<Marker>(&bytes?).ok(),
         };
+        let is_guarded = guard(options).try_exists()?;
         Ok(match marker {
-            Some(marker) if marker.epoch > 0 || has_records(options)? => Directory::Cache(marker),
-            None if guard(options).try_exists()? => Directory::UnknownCache,
-            None if has_records(options)? => Directory::Volume,
+            Some(marker) if marker.epoch > 0 || is_guarded => Directory::Cache(marker),
+            None if is_guarded => Directory::UnknownCache,
+            // Without the guard, an older release may have added to what a move has shipped.
+            _ if has_records(options)? => Directory::Volume,
             _ => Directory::Empty,
         })
     };
@@ -82,7 +82,7 @@ pub(super) fn write(options: &Options, marker: Marker) -> Result<(), StoreError>
         file.sync_all()?;
         fs::rename(unfinished, options.dir.join(MARKER))?;
         segment::sync_dir(&options.dir)?;
-        if marker.epoch > 0 && !guard(options).try_exists()? {
+        if !guard(options).try_exists()? && (marker.epoch > 0 || has_records(options)?) {
             File::create(guard(options))?;
             segment::sync_dir(&options.log_dir())?;
         }

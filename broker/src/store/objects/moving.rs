@@ -126,7 +126,8 @@ pub(super) async fn move_out(store: Options, options: ObjectOptions) -> Result<(
         let interrupted =
             newest.map(|last| Marker { log_id: last.log_id, epoch: last.epoch.saturating_sub(1) });
         match marker::inspect(&store)? {
-            Directory::Volume => return Ok(()),
+            // A move in may have left its marker without the guard.
+            Directory::Volume => return marker::remove(&store),
             Directory::Cache(marker) if Some(marker) == interrupted => {
                 return marker::remove(&store);
             }

@@ -137,6 +137,35 @@ async fn moving_in_survives_a_crash_after_any_request() {
     }
 }
 
+/// Returns a host that has shipped its volume, but not claimed the log.
+async fn almost_moved_in() -> Host {
+    let host = volume(&MemoryObjects::default()).await;
+    host.network
+        .script(|verb, name| (verb == "put" && name.starts_with("epoch/")).then_some(Fate::Deny));
+    host.assert_refused(host.options(|_| {}), "AccessDenied").await;
+    host.network.heal();
+    host
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rollback_during_a_move_loses_nothing() {
+    let host = almost_moved_in().await;
+    let (marker, hidden) = (host.dir().join("cache.json"), host.dir().join("hidden"));
+    // An older release ignores the marker. Only a crash just before the guard lets it in.
+    std::fs::remove_file(host.dir().join(format!("log/{}.log", u64::MAX))).unwrap();
+    std::fs::rename(&marker, &hidden).unwrap();
+    host.open_volume().await.send(1).await;
+    std::fs::rename(&hidden, &marker).unwrap();
+    host.open().await.assert_has(0..151).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_interrupted_move_can_continue_with_another_bucket() {
+    let (host, other) = (almost_moved_in().await, MemoryObjects::default());
+    host.try_open(host.options(|it| it.objects = Arc::new(other.clone()))).await.unwrap();
+    Host::new(&other).open().await.assert_has(0..150).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn moving_out_survives_a_crash_after_any_request() {
     let (original, owner) = new_log(150).await;
