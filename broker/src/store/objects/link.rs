@@ -41,6 +41,8 @@ pub(in crate::store) struct Link {
     pub(super) cache: Mutex<Cache>,
     /// The effective size limit of the cache, which a full disk lowers.
     pub(super) cache_limit: Counter,
+    /// Counts the starts and ends of the committer's writes, so it is odd during one.
+    pub(super) write_steps: Counter,
     /// The fetches in progress, by the position of their extent.
     pub(super) downloads: Mutex<BTreeMap<u64, Download>>,
     pub(super) download_permits: Semaphore,
@@ -105,6 +107,7 @@ impl Link {
             files: SegmentFiles::new(store),
             cache: Mutex::default(),
             cache_limit,
+            write_steps: Counter::default(),
             downloads: Mutex::default(),
             download_permits: Semaphore::new(DOWNLOADS),
             snapshot: Mutex::default(),

@@ -46,6 +46,8 @@ pub struct ObjectOptions {
     pub request_timeout: Duration,
     /// The longest time that closing waits for the object store. Default: 10 s.
     pub close_timeout: Duration,
+    /// The store fails if one write to the cache takes this long. Default: 10 s.
+    pub disk_timeout: Duration,
     /// Keeps a store that is reopened from taking its log back from another broker.
     pub ownership: Ownership,
 }
@@ -84,6 +86,7 @@ impl ObjectOptions {
             stall_limit: Duration::from_secs(3),
             request_timeout: Duration::from_secs(30),
             close_timeout: Duration::from_secs(10),
+            disk_timeout: Duration::from_secs(10),
             ownership: Ownership::default(),
         }
     }

@@ -168,7 +168,9 @@ impl Pipeline {
             return Ok(group);
         }
         let started = Instant::now();
+        self.link.write_steps.add(1);
         let unwritten = self.write_to_cache(&mut group).map(|written| group.split_off(written));
+        self.link.write_steps.add(1);
         self.shared.counters.log_nanos.add(started.elapsed().as_nanos() as u64);
         if unwritten.is_ok() {
             // Truncation stops short of uncommitted records, so every segment is found.

@@ -22,6 +22,8 @@ use crate::store::shared::Shared;
 
 /// The interval between checks of the cache's size.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of checks for a hanging write within `disk_timeout`.
+const DISK_CHECKS: u32 = 10;
 
 /// The tasks of an open store. Dropping it stops them.
 pub(in crate::store) struct Session {
@@ -62,6 +64,9 @@ impl Session {
         link.tasks.spawn(clean::run(link.clone(), shipped));
         link.tasks.spawn(relay_progress(shared.clone(), link.clone()));
         link.tasks.spawn(limit_cache(shared.clone(), link.clone()));
+        if matches!(shared.options.drive, Drive::Threads) {
+            link.tasks.spawn(watch_disk(shared.clone(), link.clone()));
+        }
         let pipeline = Pipeline::new(shared.clone(), link.clone(), writer);
         Ok((Self { shared, link, _guard: guard }, pipeline, lock))
     }
@@ -132,4 +137,19 @@ async fn limit_cache(shared: Arc<Shared>, link: Arc<Link>) {
         sleep(EVICTION_INTERVAL).await;
         blocking(|| link.evict(&shared));
     }
+}
+
+/// Fails the store when a write hangs. That ends its heartbeats, so that a peer takes over.
+async fn watch_disk(shared: Arc<Shared>, link: Arc<Link>) {
+    let limit = link.options.disk_timeout;
+    // Counting checks instead of time keeps a pause of the whole process from blaming the disk.
+    let (mut previous, mut checks) = (0, 0);
+    while checks < DISK_CHECKS {
+        sleep(limit / DISK_CHECKS).await;
+        let step = link.write_steps.get();
+        checks = if step == previous && step % 2 == 1 { checks + 1 } else { 0 };
+        previous = step;
+    }
+    let dir = shared.options.dir.display();
+    shared.fail(&format!("a write to {dir} has not finished in {limit:?}; check its disk"));
 }

@@ -1,6 +1,7 @@
 //! The log in an object store.
 
 mod cache;
+mod disk;
 mod faults;
 mod identity;
 mod rig;

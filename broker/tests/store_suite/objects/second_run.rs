@@ -34,6 +34,7 @@ pub(crate) fn object_options(dir: &Path) -> Option<ObjectOptions> {
         stall_limit: Duration::from_secs(600),
         request_timeout: Duration::from_secs(600),
         close_timeout: Duration::from_secs(600),
+        disk_timeout: Duration::from_secs(600),
         ..ObjectOptions::new(Arc::new(bucket), "test")
     })
 }
