@@ -1,10 +1,14 @@
 //! The files of the index, for copying it to and from an object store.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use super::{DAMAGED, DIR};
+use lsm_tree::AbstractTree;
+use lsm_tree::checksum::ChecksummedWriter;
+
+use super::{DAMAGED, DIR, Index};
+use crate::store::error::StoreError;
 
 const TABLES: &str = "tables/";
 
@@ -14,6 +18,8 @@ pub(in crate::store) struct IndexFile {
     /// The path within the directory of the index.
     pub(in crate::store) path: String,
     pub(in crate::store) file: File,
+    /// The checksum with which a table was written, if known.
+    checksum: Option<u128>,
 }
 
 impl IndexFile {
@@ -21,6 +27,34 @@ impl IndexFile {
     pub(in crate::store) fn is_table(&self) -> bool {
         self.path.starts_with(TABLES)
     }
+
+    /// Checks the contents of the file against its checksum, if it has one.
+    pub(in crate::store) fn verify(&self, bytes: &[u8]) -> Result<(), StoreError> {
+        let Some(expected) = self.checksum else { return Ok(()) };
+        let mut hasher = ChecksummedWriter::new(io::sink());
+        let is_intact =
+            hasher.write_all(bytes).is_ok() && hasher.checksum().into_u128() == expected;
+        if is_intact { Ok(()) } else { Err(bad_table(&self.path)) }
+    }
+}
+
+/// Adds the checksums of the tables in use to `files`. Fails if one of these tables is missing.
+pub(in crate::store) fn add_checksums(
+    index: &Index,
+    files: &mut [IndexFile],
+) -> Result<(), StoreError> {
+    let version = index.with(|tree| Ok(tree.tree.current_version()))?;
+    for table in version.iter_tables() {
+        let path = format!("{TABLES}{}", table.id());
+        let file = files.iter_mut().find(|file| file.path == path);
+        file.ok_or_else(|| bad_table(&path))?.checksum = Some(table.checksum().into_u128());
+    }
+    Ok(())
+}
+
+fn bad_table(path: &str) -> StoreError {
+    let reason = format!("{DIR}/{path} is damaged or missing; if this repeats, remove {DIR}/");
+    StoreError::Index(reason.into())
 }
 
 /// Returns false for a temporary file, and for a path that could lead out of the index.
@@ -50,7 +84,7 @@ pub(in crate::store) fn open_all(dir: &Path) -> io::Result<Vec<IndexFile>> {
                 continue;
             }
             match File::open(entry.path()) {
-                Ok(file) => files.push(IndexFile { path, file }),
+                Ok(file) => files.push(IndexFile { path, file, checksum: None }),
                 // The last reader of an obsolete table removes it.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),

@@ -60,7 +60,8 @@ impl Session {
         let shared = Arc::new(shared);
 
         let (cleaner, shipped) = mpsc::channel(clean::BACKLOG);
-        link.tasks.spawn(Shipper::new(link.clone(), checkpoint, previous_seal).run(cleaner));
+        let shipper = Shipper::new(link.clone(), checkpoint, previous_seal);
+        link.tasks.spawn(shipper.run(shared.clone(), cleaner));
         link.tasks.spawn(clean::run(link.clone(), shipped));
         link.tasks.spawn(relay_progress(shared.clone(), link.clone()));
         link.tasks.spawn(limit_cache(shared.clone(), link.clone()));

@@ -38,10 +38,12 @@ impl IndexSnapshot {
         let (start, position) = (shared.indexed_start(), shared.indexed());
         let all = shared.segments.all();
         let covered = all.iter().filter(|segment| segment.end() > start && segment.base < position);
+        let mut files = files::open_all(&shared.options.dir).map_err(index_error)?;
+        files::add_checksums(&shared.index, &mut files)?;
         Ok(Self {
             position,
             segments: covered.map(|segment| SegmentId::of(segment)).collect(),
-            files: files::open_all(&shared.options.dir).map_err(index_error)?,
+            files,
         })
     }
 }
@@ -56,12 +58,21 @@ impl Link {
         match IndexSnapshot::take(shared) {
             Ok(_) if shared.index.is_damaged() => {}
             Ok(snapshot) => *self.snapshot.lock() = Some(snapshot),
-            Err(error) => warn!(%error, "cannot ship a checkpoint, retrying"),
+            Err(error) => report(shared, &error),
         }
         self.update(|progress| {
             progress.last_snapshot = Some((progress.confirmed, position));
             progress.snapshots += 1;
         });
+    }
+}
+
+/// Fails the store if its index is damaged. Reopening it fetches the last one that was shipped.
+fn report(shared: &Shared, error: &StoreError) {
+    if matches!(error, StoreError::Index(_)) {
+        shared.fail(&error.to_string());
+    } else {
+        warn!(%error, "cannot ship a checkpoint, retrying");
     }
 }
 
@@ -105,6 +116,7 @@ impl ShippedIndex {
         if let Some((object, _)) = known.filter(|(object, _)| object.crc == crc) {
             return Ok((object.clone(), modified));
         }
+        local.verify(&bytes)?;
         let object = IndexObject { epoch, len, crc, path: local.path.clone() };
         client.store(&object.name(), bytes.into()).await?;
         Ok((object, modified))
@@ -137,7 +149,11 @@ impl Shipper {
     }
 
     /// Ships each snapshot that is not overtaken by a newer one, and tells the cleaner.
-    pub(super) async fn run(mut self, cleaner: mpsc::Sender<(Removal, Arc<Checkpoint>)>) {
+    pub(super) async fn run(
+        mut self,
+        shared: Arc<Shared>,
+        cleaner: mpsc::Sender<(Removal, Arc<Checkpoint>)>,
+    ) {
         let link = self.link.clone();
         loop {
             let number =
@@ -147,7 +163,7 @@ impl Shipper {
                 match self.ship(snapshot, number).await {
                     // If the cleaner is this far behind, a later sweep finds the objects.
                     Ok(removal) => drop(cleaner.try_send((removal, self.last.clone()))),
-                    Err(error) => warn!(%error, "cannot ship a checkpoint, retrying"),
+                    Err(error) => report(&shared, &error),
                 }
             }
             link.update(|progress| progress.finished_snapshots = number);
