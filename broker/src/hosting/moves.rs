@@ -14,7 +14,7 @@ use super::peers::{check_puts, monotonic_ms};
 use super::tenure::{Reason, Tenure};
 use super::watch::succession_key;
 use super::{Host, HostError};
-use crate::store::probe;
+use crate::store::{observe, probe};
 
 /// The field of TAKE_LOG with the epoch that the sender has sealed.
 pub(super) const SEALED_EPOCH: &str = "epoch";
@@ -90,6 +90,23 @@ impl Host {
             let _offered = timeout(MOVE_TIMEOUT, self.offer(log, released.epoch)).await;
         }
         taken
+    }
+
+    /// Checks that this process is configured to find a log that a peer serves.
+    pub(super) async fn check_shared(&self, log: &str) -> Result<(), HostError> {
+        let objects = (self.objects)(log);
+        let location = objects.location();
+        let found = observe(objects, PROBE_TIMEOUT).await?;
+        let cluster = self.config.load().broker_cluster_name.clone();
+        let problem = match found {
+            Some(status) if status.cluster == cluster => return Ok(()),
+            Some(status) => format!("it belongs to cluster {}, not {cluster}", status.cluster),
+            None => format!("{location} has no log"),
+        };
+        Err(HostError::Unusable(format!(
+            "a peer serves {log}, but {problem}; give all peers the same objectStoreUrl and \
+             brokerClusterName"
+        )))
     }
 
     async fn request_release(&self, owner: &HostStatus, log: &str) -> Result<(), HostError> {

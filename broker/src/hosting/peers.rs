@@ -49,10 +49,29 @@ impl Host {
             for (name, address) in config.peers() {
                 tasks.spawn(Arc::clone(self).keep_polling(name.to_owned(), address.to_owned()));
                 tasks.spawn(Arc::clone(self).watch_log(name.to_owned()));
+                tasks.spawn(Arc::clone(self).warn_unless_shared(name.to_owned()));
             }
             while self.config.load().takeover_peers == config.takeover_peers {
                 sleep(WATCH_INTERVAL).await;
                 self.ask_back_if_due().await;
+            }
+        }
+    }
+
+    /// Reports settings that differ from a peer's, which would otherwise show only when it dies.
+    async fn warn_unless_shared(self: Arc<Self>, log: String) {
+        loop {
+            sleep(ABSENT_INTERVAL).await;
+            if self.owner(&log).is_none() {
+                continue;
+            }
+            match self.check_shared(&log).await {
+                Ok(()) => return,
+                Err(HostError::Unusable(error)) => {
+                    warn!(log, error, "this broker will not be able to take over a log");
+                    return;
+                }
+                Err(_) => {}
             }
         }
     }
