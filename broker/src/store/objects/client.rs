@@ -12,6 +12,7 @@ use tracing::warn;
 
 use super::format::{Chunk, Extent, Format};
 use super::interface::{Creation, ObjectError, ObjectFuture, ObjectInfo, Objects};
+use super::names;
 use super::stats::ObjectStats;
 use crate::store::error::StoreError;
 
@@ -227,7 +228,13 @@ impl Client {
                 Ok(Err(error)) => error,
                 Err(_) => ObjectError::Unavailable("no response".into()),
             };
-            self.on_failure(request.verb, request.name, error)?;
+            // The probe provokes conflicts, after which MinIO closes connections unannounced.
+            let is_expected = request.name.starts_with(names::PROBES)
+                && pause <= 4 * FIRST_PAUSE
+                && matches!(error, ObjectError::Unavailable(_));
+            if !is_expected {
+                self.on_failure(request.verb, request.name, error)?;
+            }
             sleep(pause).await;
             pause = LONGEST_PAUSE.min(2 * pause);
         }
