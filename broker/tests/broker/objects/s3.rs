@@ -120,6 +120,8 @@ async fn keys_are_read_as_tools_save_them() {
         "# keys\nexport AWS_ACCESS_KEY_ID=\"id\"\nexport AWS_SECRET_ACCESS_KEY='s'",
         "accessKey: id # ours\nsecretKey: s\n",
         "\u{feff}Access key ID,Secret access key\r\nid,s\r\n",
+        "Access key ID;Secret access key\rid;s\r",
+        r#"{"accessKey": "id", "secretKey": "s",} // ours"#,
         r#"{"Credentials": {"AccessKeyId": "id", "SecretAccessKey": "s", "SessionToken": "t="}}"#,
     ] {
         fs::write(&file, text).unwrap();
@@ -189,4 +191,22 @@ async fn only_the_authority_in_the_file_is_trusted() {
     assert!(error.contains("objectStoreCaPath"), "{error}");
     fs::write(&file, own.cert.pem()).unwrap();
     until(async || objects.read("any").await.is_ok()).await;
+}
+
+#[tokio::test]
+async fn files_may_be_indented_and_in_utf_16() {
+    let (server, dir, options) = setup();
+    let save = |name: &str, text: &str| {
+        let text = format!("\u{feff}{}", text.replace('\n', "\r\n  "));
+        let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        fs::write(dir.path().join(name), bytes).unwrap();
+        dir.path().join(name)
+    };
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let credentials = S3Credentials::Path(save("keys", "accessKey: id\nsecretKey: s\n"));
+    let ca_path = Some(save("ca.crt", &made.cert.pem()));
+    let options = S3Options { credentials, ca_path, ..options };
+    assert!(signs_as(&server, &S3Objects::new(&options).unwrap(), "id").await);
+    fs::write(dir.path().join("ca.crt"), &made.cert.der()[..]).unwrap();
+    assert!(S3Objects::new(&options).unwrap_err().reason.contains("convert it to PEM"));
 }

@@ -5,9 +5,12 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use serde_json::Value;
+use waybill_ops::text::{decode, standard_json};
 
 /// A system's bundle of authorities has about a quarter of this.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The first bytes of a binary certificate.
+const DER_START: &[u8] = &[0x30, 0x82];
 
 // Names in the form that `normalize` gives them.
 const ID: &[&str] = &["accesskeyid", "accesskey"];
@@ -53,7 +56,7 @@ impl AccessKeys {
     }
 }
 
-/// Reads a small text file, without its byte order mark and surrounding white space.
+/// Reads a small text file, without its byte order mark and the white space around its lines.
 pub(super) fn read_text(path: &Path) -> Result<String, String> {
     let read = || {
         // Opening a pipe would block.
@@ -61,10 +64,17 @@ pub(super) fn read_text(path: &Path) -> Result<String, String> {
         if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {
             return Err(io::Error::other("expected a file of at most 1 MiB"));
         }
-        io::read_to_string(File::open(path)?.take(FILE_BYTES_MAX))
+        let mut bytes = Vec::new();
+        File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+        Ok(bytes)
     };
-    let text = read().map_err(|error| unreadable(path, &error))?;
-    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+    let bytes = read().map_err(|error| unreadable(path, &error))?;
+    if bytes.starts_with(DER_START) {
+        return Err(format!("{} is binary (DER); convert it to PEM", path.display()));
+    }
+    let text = decode(bytes).map_err(|why| format!("{} {why}", path.display()))?;
+    let lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches('\u{feff}').trim());
+    Ok(lines.filter(|line| !line.is_empty()).collect::<Vec<_>>().join("\n"))
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> String {
@@ -90,7 +100,7 @@ fn normalize(name: &str) -> String {
 }
 
 fn parse(text: &str) -> Fields {
-    if let Ok(json) = serde_json::from_str(text) {
+    if let Ok(json) = serde_json::from_str(&standard_json(text)) {
         return flatten("", &json);
     }
     let field = |(name, value): (&str, &str)| (normalize(name), unquote(value).to_owned());
@@ -99,7 +109,8 @@ fn parse(text: &str) -> Fields {
     if let [names, values] = lines[..]
         && !names.contains(['=', ':'])
     {
-        return names.split(',').zip(values.split(',')).map(field).collect();
+        let separator = [';', '\t'].into_iter().find(|it| names.contains(*it)).unwrap_or(',');
+        return names.split(separator).zip(values.split(separator)).map(field).collect();
     }
     if let Some(default) = lines.iter().position(|line| *line == "[default]") {
         lines =
