@@ -210,3 +210,21 @@ async fn files_may_be_indented_and_in_utf_16() {
     fs::write(dir.path().join("ca.crt"), &made.cert.der()[..]).unwrap();
     assert!(S3Objects::new(&options).unwrap_err().reason.contains("convert it to PEM"));
 }
+
+#[tokio::test]
+async fn a_server_certificate_that_is_a_ca_is_explained() {
+    let (_plain, dir, options) = setup();
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let key = rcgen::KeyPair::generate().unwrap();
+    let certificate = params.self_signed(&key).unwrap();
+    let key = PrivatePkcs8KeyDer::from(key.serialize_der());
+    let tls = rustls::ServerConfig::builder().with_no_client_auth();
+    let tls = tls.with_single_cert(vec![certificate.der().clone()], key.into()).unwrap();
+    let server = S3Server::start_with(MemoryObjects::default(), Some(Arc::new(tls)));
+    let (file, endpoint) = (dir.path().join("ca.crt"), format!("https://{}", server.address));
+    fs::write(&file, certificate.pem()).unwrap();
+    let objects = S3Objects::new(&S3Options { endpoint, ca_path: Some(file), ..options }).unwrap();
+    let error = format!("{:?}", objects.read("any").await);
+    assert!(error.contains("CA:FALSE"), "{error}");
+}

@@ -172,6 +172,13 @@ pub(super) fn explain(error: &object_store::Error, permission: &str) -> ObjectEr
     let cause = root_cause(error);
     if causes(error).any(|cause| cause.is::<IdentityError>()) {
         ObjectError::Unavailable(cause)
+    } else if cause.contains("CaUsedAsEndEntity") {
+        let reason = "the server's own certificate is marked as a CA; issue it again with \
+                      basicConstraints=CA:FALSE";
+        ObjectError::Rejected(reason.to_owned())
+    } else if cause.contains("InvalidContentType") {
+        let reason = "the server does not speak TLS; check the scheme of objectStoreEndpoint";
+        ObjectError::Unavailable(reason.to_owned())
     } else if cause.contains("certificate") {
         let remedy = "check objectStoreCaPath and the host name in objectStoreEndpoint";
         ObjectError::Rejected(format!("{cause}; {remedy}"))
