@@ -96,6 +96,9 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         request::CONSUMER_SEND_MSG_BACK => send::send_back(broker, command).await,
         request::END_TRANSACTION => transaction::end(broker, command).await,
         request::POP_MESSAGE => pop::pop(broker, peer, command).await,
+        request::PULL_MESSAGE | request::LITE_PULL_MESSAGE => {
+            pull::pull(broker, peer, command).await
+        }
         request::NOTIFICATION => pop::notification(broker, peer, command).await,
         request::POLLING_INFO => pop::polling_info(broker, command),
         request::ACK_MESSAGE => ack::ack(broker, command).await,
@@ -145,9 +148,6 @@ async fn dispatch_client_request(broker: &Broker, peer: &Peer, command: &Command
         request::GET_BROKER_CLUSTER_INFO => merged(Ok(route::cluster_info(broker))).await,
         request::HEART_BEAT => clients::heartbeat(broker, peer, command).await,
         request::UNREGISTER_CLIENT => clients::unregister(broker, peer, command),
-        request::PULL_MESSAGE | request::LITE_PULL_MESSAGE => {
-            pull::pull(broker, peer, command).await
-        }
         request::CHECK_CLIENT_CONFIG => pull::check_subscription(command),
         request::QUERY_CONSUMER_OFFSET => offsets::query(broker, peer, command),
         request::UPDATE_CONSUMER_OFFSET => offsets::update(broker, command).await,
@@ -161,7 +161,7 @@ async fn dispatch_client_request(broker: &Broker, peer: &Peer, command: &Command
         request::QUERY_SUBSCRIPTION_BY_CONSUMER => connections::subscription(broker, command),
         request::GET_CONSUMER_RUNNING_INFO => connections::running_info(broker, command).await,
         request::CONSUME_MESSAGE_DIRECTLY => connections::consume_directly(broker, command).await,
-        // Boxed again, so that a waiting pull stays small.
+        // Boxed again, so that heartbeats and commits stay cheap.
         _ => Box::pin(tools::dispatch(broker, command)).await,
     }
 }

@@ -205,7 +205,8 @@ impl Core {
                     group_name: name.to_owned(),
                     ..SubscriptionGroupConfig::default()
                 };
-                self.put_group(name, |old| Ok(old.cloned().unwrap_or(fresh))).await
+                // Boxed, so that waiting pops and pulls stay small.
+                Box::pin(self.put_group(name, |old| Ok(old.cloned().unwrap_or(fresh)))).await
             }
             found => found,
         }
