@@ -222,7 +222,11 @@ impl Host {
         *self.serving.lock() = Some((epoch, port));
         let calls = UnboundedReceiverStream::new(calls);
         let hand_over = async {
-            self.must_hand_over.notified().await;
+            tokio::select! {
+                () = self.must_hand_over.notified() => {}
+                () = self.drive(&store, bell) => return Ok(()),
+            }
+            // The store drives itself from here on, and may fail if the bucket is out of reach.
             store.hand_over().await
         };
         let fenced = async {
@@ -234,7 +238,6 @@ impl Host {
         tokio::select! {
             () = calls.for_each_concurrent(None, |call| self.handle(&broker, epoch, call)) => {}
             () = housekeeping => {}
-            () = self.drive(&store, bell) => {}
             () = fenced => self.sim.audit().note("fenced_owners"),
             _ = hand_over => {}
         }
@@ -257,9 +260,7 @@ impl Host {
                 // A failure shows in the health.
                 let _ = store.checkpoint();
             }
-            if let Health::Failed(reason) = store.health()
-                && reason != "closed"
-            {
+            if let Health::Failed(reason) = store.health() {
                 return self.fail(&format!("failed: {reason}"));
             }
         }

@@ -33,7 +33,7 @@ use host::Host;
 
 /// The name of the log, under which the auditor knows both brokers.
 const LOG: &str = "log";
-/// A topic that fills the first segments and is deleted during the faults, so that they are dropped.
+/// A topic that fills the first segments. Its deletion during the faults truncates the log.
 const SCRAP_TOPIC: &str = "scrap";
 /// The time for which a client waits for a response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -115,7 +115,8 @@ async fn keys_are_read_as_tools_save_them() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("credentials");
     for text in [
-        "[other]\naws_access_key_id = no\n[default]\naws_access_key_id = id\naws_secret_access_key = s\n",
+        "[other]\naws_access_key_id = no\n\
+         [default]\naws_access_key_id = id\naws_secret_access_key = s\n",
         "[only]\r\naws_access_key_id=id\r\naws_secret_access_key=s==\r\n",
         "# keys\nexport AWS_ACCESS_KEY_ID=\"id\"\nexport AWS_SECRET_ACCESS_KEY='s'",
         "accessKey: id # ours\nsecretKey: s\n",

@@ -83,7 +83,8 @@ impl S3Server {
                 None => response,
             };
             let head = format!(
-                "HTTP/1.1 {status} -\r\ncontent-length: {}\r\netag: \"1\"\r\nlocation: /bucket\r\n\r\n",
+                "HTTP/1.1 {status} -\r\ncontent-length: {}\r\n\
+                 etag: \"1\"\r\nlocation: /bucket\r\n\r\n",
                 body.len()
             );
             stream.get_mut().write_all(&[head.as_bytes(), &body].concat())?;
