@@ -56,6 +56,7 @@ def soak_checks(rounds: int, outage_s: int) -> dict[str, Check]:
         checks[f"outage-{kind}"] = partial(outages.outage, kind=kind, seconds=outage_s)
     return checks | {
         "unreliable": partial(outages.unreliable, messages=40),
+        "remoting": takeovers.remoting_client,
         "remoting-direct": partial(takeovers.remoting_client, direct=True),
         "slow-takeover": takeovers.slow_store,
         "closing": outages.closing,

@@ -139,4 +139,6 @@ def remoting_client(site: Deployment, direct: bool = False) -> str:
     pass_messages("after")
     # A redelivery repeats its line: the client commits its offsets only every few seconds.
     expect(len({line for line in lines if line.startswith(LOG)}) == 16, f"received {lines}")
-    return f"received again after {time.monotonic() - began:.1f} s"
+    # Without a sidecar, the client first refreshes its routes, and then sends a heartbeat.
+    target_s = TAKEOVER_S + (2 * 30 if direct else 0)
+    return site.judge("received again after", [time.monotonic() - began], target_s)

@@ -27,6 +27,8 @@ use crate::limits;
 const RELAY_TIMEOUT: Duration = Duration::from_secs(35);
 /// Fields that the sidecar may add: its credentials and [`THIS_BROKER_ONLY`].
 const ADDED_FIELDS: usize = 3;
+/// The largest body of a heartbeat that is kept for repeating.
+const KEPT_HEARTBEAT_BYTES: usize = 64 * 1024;
 
 pub(super) struct Relay {
     port: Arc<RemotingPort>,
@@ -35,6 +37,8 @@ pub(super) struct Relay {
     brokers: Arc<dyn Transport>,
     /// The client and its user, known from its latest heartbeat.
     client: Mutex<Option<(Channel, Arc<CallerIdentity>)>>,
+    /// The latest accepted heartbeat, until the client unregisters.
+    heartbeat: Mutex<Option<Command>>,
     /// Recent transaction checks with their broker's address. Go's decisions name no broker.
     checks: Mutex<VecDeque<(String, String)>>,
     renewal: Renewal,
@@ -46,8 +50,8 @@ fn half_key(command: &Command) -> String {
 }
 
 impl Handler for Relay {
-    async fn handle(&self, peer: &Peer, mut request: Command) -> Option<Command> {
-        let answer = match self.respond(peer, &mut request).await {
+    async fn handle(&self, peer: &Peer, request: Command) -> Option<Command> {
+        let answer = match self.respond_as_member(peer, &request).await {
             Ok(answer) => answer,
             // After any error code, a 4.x client would skip to the end of the queue.
             Err(_) if request.code == request::QUERY_CONSUMER_OFFSET => return None,
@@ -78,6 +82,7 @@ impl Relay {
             local,
             brokers,
             client: Mutex::default(),
+            heartbeat: Mutex::default(),
             checks: Mutex::default(),
             renewal: Renewal::default(),
         });
@@ -90,9 +95,37 @@ impl Relay {
         relay
     }
 
-    async fn respond(&self, peer: &Peer, request: &mut Command) -> Result<Command, BackendError> {
+    /// Repeats the heartbeat for a broker that has restarted or taken over a log since. Otherwise
+    /// pulls would fail until the client's next one, for up to 30 s.
+    async fn respond_as_member(
+        &self,
+        peer: &Peer,
+        request: &Command,
+    ) -> Result<Command, BackendError> {
+        if request.code == request::UNREGISTER_CLIENT {
+            *self.heartbeat.lock() = None;
+        }
+        let answer = self.respond(peer, request.clone()).await?;
+        match (request.code, answer.code) {
+            (request::HEART_BEAT, response::SUCCESS) => {
+                let fits = request.body.len() <= KEPT_HEARTBEAT_BYTES;
+                *self.heartbeat.lock() = fits.then(|| request.clone());
+            }
+            (request::PULL_MESSAGE, response::SUBSCRIPTION_NOT_EXIST) => {
+                let heartbeat = self.heartbeat.lock().clone();
+                if let Some(heartbeat) = heartbeat {
+                    self.respond(peer, heartbeat).await?;
+                    return self.respond(peer, request.clone()).await;
+                }
+            }
+            _ => {}
+        }
+        Ok(answer)
+    }
+
+    async fn respond(&self, peer: &Peer, mut request: Command) -> Result<Command, BackendError> {
         let access = &self.port.access;
-        let (caller, plan) = match access.admit(Port::Sidecar, request) {
+        let (caller, plan) = match access.admit(Port::Sidecar, &mut request) {
             Ok(admitted) => admitted,
             Err(error) => return Ok(error.to_response()),
         };
@@ -102,7 +135,7 @@ impl Relay {
         if request.code == request::HEART_BEAT {
             *self.client.lock() = Some((peer.channel.clone(), Arc::new(caller.clone())));
         }
-        let mut relayed = Command { code: canonical(request.code), ..request.clone() };
+        let mut relayed = Command { code: canonical(request.code), ..request };
         if !matches!(plan.destination, Destination::Broker(_)) {
             // Brokers outside `namesrvAddr` could not be found by name afterwards.
             relayed.ext.set(THIS_BROKER_ONLY, "true");
