@@ -172,6 +172,7 @@ impl Queue {
     }
 
     /// Removes a row. Returns it and whether its group became available.
+    #[inline(always)]
     pub(super) fn remove(&mut self, offset: u64) -> Option<(Lease, bool)> {
         let lease = self.open.remove(&offset)?;
         self.census.valid_until_ms = 0;
