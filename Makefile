@@ -1,6 +1,6 @@
 # `make run` starts a demo and `make test` runs the tests. Both install missing tools.
 .DEFAULT_GOAL := help
-.PHONY: help setup build binaries release run demo test check soak unit conformance conformance-release lint fmt docs bench sim e2e
+.PHONY: help setup build binaries cross-binaries release run demo test check soak unit conformance conformance-release lint fmt docs bench sim e2e
 
 help: ## Show this list
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 22
@@ -14,7 +14,16 @@ build: ## Build everything once, tests included
 binaries: ## Build the release binaries
 	cargo build --locked --release --bins
 
-release: binaries ## Pack images, chart and manifests into target/dist (docs/releases.md)
+OTHER_MACHINE = $(if $(filter aarch64,$(shell uname -m)),x86_64,aarch64)
+IMAGES ?= target/cross-images
+
+cross-binaries: ## Build the release binaries for the other of amd64 and arm64
+	scripts/cross $(OTHER_MACHINE) --release
+
+target/cross-images: cross-binaries
+	scripts/images --from target/$(OTHER_MACHINE)-unknown-linux-gnu/release --out $@
+
+release: binaries $(IMAGES) ## Pack images, chart and manifests into target/dist (docs/releases.md)
 	scripts/images --from target/release --out target/images
 	rm -rf target/dist
 	scripts/release --out target/dist --registry "$(REGISTRY)" target/images $(IMAGES)

@@ -9,7 +9,6 @@ import tempfile
 import unittest
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 SCRIPTS = Path(__file__).resolve().parent.parent / "scripts"
 sys.path.append(str(SCRIPTS))
@@ -25,8 +24,7 @@ class Release(unittest.TestCase):
         folder.mkdir()
         layer = layers.Layer()
         layer.text("waybill", machine)
-        with mock.patch("platform.machine", return_value=machine):
-            layers.write(folder / "waybill.tar", f"waybill:{tag}", layer, {})
+        layers.write(folder / "waybill.tar", f"waybill:{tag}", layer, {}, machine)
         return folder
 
     def pack(self, name: str, *images: Path) -> str:

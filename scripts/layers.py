@@ -10,6 +10,8 @@ import subprocess
 import tarfile
 
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+# The field e_machine of an ELF header.
+ELF_MACHINES = {62: "x86_64", 183: "aarch64"}
 
 
 class Layer:
@@ -53,10 +55,23 @@ class Layer:
         return self.bytes.getvalue()
 
 
+def machine_of(binary):
+    """Returns the machine that a program runs on, as `uname -m` names it."""
+    with open(binary, "rb") as file:
+        return ELF_MACHINES.get(int.from_bytes(file.read(20)[18:], "little"), platform.machine())
+
+
+def run_tool(machine, name, *arguments):
+    """Returns the output of a tool from the C toolchain for that machine."""
+    prefix = "" if machine == platform.machine() else f"{machine}-linux-gnu-"
+    environment = os.environ | {"LC_ALL": "C"}
+    return subprocess.check_output([prefix + name, *arguments], text=True, env=environment)
+
+
 def stripped(binary, folder):
     """A copy of the program in `folder`, without what only a debugger reads."""
     copy = pathlib.Path(folder) / binary.name
-    subprocess.run(["strip", "-o", copy, binary], check=True)
+    run_tool(machine_of(binary), "strip", "-o", copy, binary)
     return copy
 
 
@@ -65,6 +80,8 @@ def libraries(binary):
 
     Raises ValueError when one of them is missing here.
     """
+    if machine_of(binary) != platform.machine():
+        return foreign_libraries(binary)
     listed = subprocess.run(["ldd", binary], capture_output=True, text=True)
     if listed.returncode != 0 and "not a dynamic executable" in listed.stderr:
         return []
@@ -78,11 +95,29 @@ def libraries(binary):
     return found
 
 
-def write(out, reference, layer, configuration):
+def foreign_libraries(binary):
+    """Like `libraries`, from the cross compiler's files: ldd would have to run the program."""
+    machine, found, unread = machine_of(binary), {}, [binary]
+    while unread:
+        headers = run_tool(machine, "readelf", "--program-headers", "--dynamic", unread.pop())
+        for needed in re.findall(r"(?:interpreter: |Shared library: \[)(\S+)\]", headers):
+            name = os.path.basename(needed)
+            if name in found:
+                continue
+            file = run_tool(machine, "gcc", f"-print-file-name={name}").strip()
+            if not os.path.isabs(file):
+                raise ValueError(f"{binary} needs {name}: run scripts/setup {machine}")
+            # The loader has an absolute path, which join keeps.
+            found[name] = (file, os.path.join("/lib", needed).lstrip("/"))
+            unread.append(file)
+    return list(found.values())
+
+
+def write(out, reference, layer, configuration, machine=None):
     """Writes the archive of an image with this one layer; the layer's size in bytes."""
-    data = layer.finish()
+    data, machine = layer.finish(), machine or platform.machine()
     image = json.dumps({
-        "architecture": ARCHITECTURES.get(platform.machine(), platform.machine()), "os": "linux", "config": configuration,
+        "architecture": ARCHITECTURES.get(machine, machine), "os": "linux", "config": configuration,
         "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(data).hexdigest()}"]},
         "history": [{"created_by": "scripts/images"}],
     }, sort_keys=True).encode()
