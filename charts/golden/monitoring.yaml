@@ -965,7 +965,7 @@ spec:
         runbook_url: https://git.example/waybill/docs/alerts.md#waybillresourcestuck
     - alert: WaybillResourceDegraded
       expr: sum by (namespace, kind, reason) (waybill_operator_resources{state="degraded",kind!="Broker"}) > 0
-      for: 5m
+      for: 3m
       labels:
         severity: warning
       annotations:

@@ -268,7 +268,7 @@ groups:
           runbook_url: docs/alerts.md#waybillresourcestuck
       - alert: WaybillResourceDegraded
         expr: sum by (namespace, kind, reason) (waybill_operator_resources{state="degraded",kind!="Broker"}) > 0
-        for: 5m
+        for: 3m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} resources of kind {{ $labels.kind }} are degraded: {{ $labels.reason }}"
