@@ -12,7 +12,6 @@ failCgroupV1: false
 clusterDNS: ["@NODE_ADDRESS@"]
 clusterDomain: cluster.local
 resolvConf: "@STATE@/no-resolv.conf"
-podLogsDir: "@STATE@/pod-logs"
 volumePluginDir: "@STATE@/flexvolume"
 makeIPTablesUtilChains: false
 nodeStatusUpdateFrequency: 4s
