@@ -1,4 +1,3 @@
-use std::fmt::Write;
 use std::net::{IpAddr, SocketAddr};
 
 /// Computes Java's `String.hashCode`, which consume queues store for each tag.
@@ -13,10 +12,8 @@ pub fn java_hash(text: &str) -> i32 {
 pub fn offset_msg_id(host: SocketAddr, physical_offset: i64) -> String {
     let mut id = String::with_capacity(56);
     let mut hex = |bytes: &[u8]| {
-        for byte in bytes {
-            // Writing to a String cannot fail.
-            let _ = write!(id, "{byte:02X}");
-        }
+        let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xF]);
+        id.extend(digits.map(|n| char::from(if n < 10 { b'0' + n } else { b'A' + n - 10 })));
     };
     match host.ip() {
         IpAddr::V4(ip) => hex(&ip.octets()),

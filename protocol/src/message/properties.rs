@@ -175,8 +175,7 @@ pub enum PropertyError {
 /// Returns the value of a property, or the last value if the name is repeated.
 pub fn get<'a>(raw: &'a str, name: &str) -> Option<&'a str> {
     raw.rsplit(PROPERTY_SEPARATOR)
-        .filter_map(|property| property.split_once(NAME_VALUE_SEPARATOR))
-        .find_map(|(n, value)| (n == name).then_some(value))
+        .find_map(|property| property.strip_prefix(name)?.strip_prefix(NAME_VALUE_SEPARATOR))
 }
 
 /// Iterates over the properties in order, skipping entries without a name or separator.
@@ -195,7 +194,8 @@ where
     N: AsRef<str>,
     V: AsRef<str>,
 {
-    let mut raw = String::new();
+    // Enough for an id, a host and a tag.
+    let mut raw = String::with_capacity(128);
     for (name, value) in pairs {
         let (name, value) = (name.as_ref(), value.as_ref());
         if name.is_empty() {

@@ -134,15 +134,8 @@ fn delivered(raw: &str, names: &[&str], numbers: &[(&str, i64)]) -> String {
     for name in names {
         properties::remove(&mut properties, name);
     }
-    if !properties.is_empty() && !properties.ends_with(properties::PROPERTY_SEPARATOR) {
-        properties.push(properties::PROPERTY_SEPARATOR);
-    }
-    // Unlike `properties::add`, this spares constants and digits the search for separators.
     for (name, number) in numbers {
-        properties.push_str(name);
-        properties.push(properties::NAME_VALUE_SEPARATOR);
-        properties.push_str(&number.to_string());
-        properties.push(properties::PROPERTY_SEPARATOR);
+        properties::add(&mut properties, name, &number.to_string());
     }
     properties
 }
