@@ -116,6 +116,12 @@ pub const HTTP2_HEADER_BYTES: u32 = 64 * 1024;
 /// Time for which a client gets one message per receive after resetting a stream.
 pub const SINGLE_DELIVERY_MS: i64 = 60_000;
 
+/// Maximum calls whose messages share a request, and therefore a queue.
+pub const SENDS_PER_BATCH: usize = 32;
+/// A larger message goes alone: copying it would cost more than a request of its own.
+pub const BATCHED_SEND_BYTES: usize = 16 * 1024;
+/// A message can join only this many of the newest open batches.
+pub const SEND_BATCHES_SEARCHED: usize = 32;
 /// Maximum batches in flight per broker, group and topic. Further leases queue for the next batch.
 pub const BATCHES_IN_FLIGHT_PER_TARGET: usize = 4;
 /// Maximum batches in flight per broker.

@@ -29,6 +29,7 @@ mod remote;
 mod replaced_handles;
 pub mod routes;
 mod send;
+mod send_batches;
 mod service;
 mod transactions;
 mod types;

@@ -36,14 +36,19 @@ impl MessageService {
     /// `TopicNotFound`, `NoPermission` (no writable queue), `Illegal` (content rejected) or a
     /// retryable error. After `Timeout` or `Unavailable` the messages may have been stored.
     pub async fn send(&self, request: SendRequest) -> Result<SendResult, BackendError> {
-        let command = command(&request)?;
+        // Boxed, because the futures of all callers would otherwise be copied at this size.
+        Box::pin(self.store(&request)).await
+    }
+
+    pub(super) async fn store(&self, request: &SendRequest) -> Result<SendResult, BackendError> {
+        let command = command(request)?;
         let route = self.route(&request.topic).await?;
-        let refusal = match self.send_along(&route, &request, command.clone()).await {
+        let refusal = match self.send_along(&route, request, &command).await {
             Err(refusal) => refusal,
             sent => return sent,
         };
         match self.newer_route(&request.topic, &route, &refusal).await? {
-            Some(newer) => self.send_along(&newer, &request, command).await,
+            Some(newer) => self.send_along(&newer, request, &command).await,
             None => Err(refusal),
         }
     }
@@ -52,7 +57,7 @@ impl MessageService {
         &self,
         route: &TopicRoute,
         request: &SendRequest,
-        command: Command,
+        command: &Command,
     ) -> Result<SendResult, BackendError> {
         let queues = route.write_queues();
         if queues.is_empty() {

@@ -13,6 +13,7 @@ use super::{
     leases::PendingLease,
     metrics::{BackendMetrics, Outcome},
     replaced_handles::ReplacedHandles,
+    send_batches::OpenSends,
 };
 use crate::{
     backend::routes::{Cache, Routes, TopicRoute},
@@ -39,6 +40,7 @@ pub(super) struct Inner {
     pub(super) replaced_handles: ReplacedHandles,
     /// Receives that wait for messages on any of several brokers.
     pub(super) arrivals: AllArrivals,
+    pub(super) open_sends: OpenSends,
     /// Queued acks and lease changes.
     pub(super) batcher: Batcher<PendingLease>,
 }
@@ -74,6 +76,7 @@ impl MessageService {
             features: BrokerFeatures::default(),
             replaced_handles: ReplacedHandles::default(),
             arrivals: AllArrivals::default(),
+            open_sends: OpenSends::default(),
             batcher: Batcher::new(Limits {
                 per_broker: limits::LEASES_WAITING_PER_BROKER,
                 total: limits::LEASES_WAITING,

@@ -1,7 +1,7 @@
 //! Decodes the remoting requests that the auditor follows.
 
 use waybill_protocol::handle::ReceiptHandle;
-use waybill_protocol::message::properties;
+use waybill_protocol::message::{decode_batch, properties};
 use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::{
     AckMessageRequestHeader, BatchAckBody, BatchChangeInvisibleBody, BatchChangeInvisibleEntry,
@@ -23,7 +23,7 @@ pub(super) struct Target {
 
 #[derive(Debug)]
 pub(super) enum RequestKind {
-    Send { topic: String, body: String, message_group: Option<String> },
+    Send { topic: String, bodies: Vec<String>, message_group: Option<String> },
     Pop { group: String, topic: String, client: Option<String>, wanted_ms: i64 },
     Ack { targets: Vec<Target>, batch: bool },
     Change { targets: Vec<Target>, batch: bool },
@@ -43,7 +43,7 @@ fn target(broker: &str, group: &str, topic: &str, handle: &str) -> Option<Target
 
 pub(super) fn read(broker: &str, command: &Command) -> Option<RequestKind> {
     Some(match command.code {
-        request::SEND_MESSAGE_V2 => {
+        request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE => {
             let header = SendMessageRequestHeader::decode_v2(&command.ext).ok()?;
             // Delayed and half messages are in no queue yet.
             if header.topic == PARKED_TOPIC {
@@ -53,10 +53,16 @@ pub(super) fn read(broker: &str, command: &Command) -> Option<RequestKind> {
                 .properties
                 .as_deref()
                 .and_then(|raw| properties::get(raw, properties::SHARDING_KEY));
+            let bodies = if command.code == request::SEND_BATCH_MESSAGE {
+                let items = decode_batch(command.body.clone()).ok()?;
+                items.iter().map(|item| message_name(&item.body)).collect()
+            } else {
+                vec![message_name(&command.body)]
+            };
             RequestKind::Send {
                 message_group: message_group.map(str::to_owned),
                 topic: header.topic,
-                body: message_name(&command.body),
+                bodies,
             }
         }
         request::POP_MESSAGE => {

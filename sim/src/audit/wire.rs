@@ -82,8 +82,8 @@ impl Audit {
                 let _ = write!(line, " {}@{}", target.location, target.pop_time);
                 self.history(&target.location, &target.group).forward_asked();
             }
-            RequestKind::Send { body, .. } => {
-                let _ = write!(line, " {body}");
+            RequestKind::Send { bodies, .. } => {
+                let _ = write!(line, " {}", bodies.join(" "));
             }
             RequestKind::Forward(None) | RequestKind::Other => {}
         }
@@ -114,12 +114,12 @@ impl Audit {
         let step = self.next_step();
         let mut line = format!("-> {}", answer.code);
         match &asked.what {
-            RequestKind::Send { topic, body, message_group }
+            RequestKind::Send { topic, bodies, message_group }
                 if answer.code == response::SUCCESS =>
             {
-                if let Ok(header) = answer.header::<SendMessageResponseHeader>() {
-                    let location =
-                        location(&asked.broker, topic, header.queue_id, header.queue_offset);
+                let Ok(header) = answer.header::<SendMessageResponseHeader>() else { return line };
+                for (offset, body) in (header.queue_offset..).zip(bodies) {
+                    let location = location(&asked.broker, topic, header.queue_id, offset);
                     let _ = write!(line, " {location}");
                     if let Some(message_group) = message_group {
                         self.order.record_message(&location, message_group);

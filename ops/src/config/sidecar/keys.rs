@@ -211,6 +211,8 @@ keys! {
     channel_expired_timeout_ms: i64 =
         "channelExpiredTimeout", 120 * SECOND, Number(SECOND, DAY), "ms", Dynamic;
 
+    /// Combine up to 32 simultaneous sends of normal messages into one request, and one queue.
+    enable_batch_send: bool = "enableBatchSend", true, Bool, "", Dynamic;
     /// Send acks in batches to brokers that report a result per entry.
     enable_batch_ack: bool = "enableBatchAck", false, Bool, "", Dynamic;
     /// Send changes of invisible durations in batches. Brokers without support get single requests.

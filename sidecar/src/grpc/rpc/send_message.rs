@@ -39,14 +39,20 @@ pub(in crate::grpc) async fn answer(
     }
 
     let ids = messages.iter().map(|message| system(message).message_id.clone()).collect::<Vec<_>>();
+    let mut ids = ids.into_iter();
     let mut entries = Vec::with_capacity(sizes.len());
     let mut failure = None;
-    for request in requests(context, messages, &topic, now_ms, peer)? {
+    let one_by_one = messages.iter().any(|message| goes_alone(system(message)));
+    for request in requests(context, messages, one_by_one, &topic, now_ms, peer)? {
         let count = request.messages.len();
         let half = request.sys_flag & sys_flag::TRANSACTION == sys_flag::TRANSACTION_PREPARED;
         let half_of = half.then_some(topic.as_str());
-        let ids = ids.iter().skip(entries.len()).take(count).cloned();
-        match context.messages.send(request).await {
+        let ids = ids.by_ref().take(count);
+        let result = match one_by_one {
+            true => context.messages.send(request).await,
+            false => context.messages.send_plain(request).await,
+        };
+        match result {
             Ok(result) => {
                 entries.extend(ids.enumerate().map(|(at, id)| stored(&result, at, id, half_of)))
             }
@@ -81,22 +87,22 @@ pub(in crate::grpc) async fn answer(
     }
 }
 
+/// Returns whether a message is transactional, has a message group (which selects its queue) or is
+/// delayed (and needs its own recall handle).
+fn goes_alone(system: &SystemProperties) -> bool {
+    let transaction = system.message_type() == MessageType::Transaction;
+    transaction || !system.message_group().is_empty() || system.delivery_timestamp.is_some()
+}
+
 /// Builds the broker requests, normally a single batch.
-///
-/// Messages go one by one if any is transactional, has a message group (which selects its queue) or
-/// is delayed (and needs its own recall handle).
 fn requests(
     context: &ServiceContext,
     messages: Vec<Message>,
+    one_by_one: bool,
     topic: &str,
     now_ms: i64,
     peer: &str,
 ) -> Result<Vec<SendRequest>, Problem> {
-    let alone = |system: &SystemProperties| {
-        let transaction = system.message_type() == MessageType::Transaction;
-        transaction || !system.message_group().is_empty() || system.delivery_timestamp.is_some()
-    };
-    let one_by_one = messages.iter().any(|message| alone(system(message)));
     let mut requests: Vec<SendRequest> = Vec::new();
     for message in messages {
         let (sys_flag, born_timestamp) =

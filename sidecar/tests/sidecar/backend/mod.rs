@@ -12,6 +12,7 @@ mod recall;
 mod remote;
 mod routes;
 mod scripted;
+mod send_batches;
 mod serve;
 mod service;
 mod switches;
