@@ -43,7 +43,7 @@ impl MessageService {
     /// Acks leases that share a broker, group and real topic. The request is idempotent.
     pub(super) async fn ack_batch(&self, leases: &[&LeaseRef]) -> BatchAnswer {
         let Some(first) = leases.first() else { return BatchAnswer::Each(Vec::new()) };
-        let Some(acks) = leases.iter().map(|lease| ack_entry(lease)).collect() else {
+        let Some(acks) = ack_entries(leases) else {
             return BatchAnswer::TooLarge;
         };
         let body = BatchAckBody { broker_name: first.handle.broker_name.clone(), acks };
@@ -97,11 +97,22 @@ pub(super) fn bit_of(lease: &LeaseRef) -> Option<usize> {
     usize::try_from(distance).ok().filter(|_| distance < limits::BATCH_ACK_SPAN)
 }
 
-/// Builds one ack per message, so that results come back in entry order.
-fn ack_entry(lease: &LeaseRef) -> Option<BatchAck> {
-    let handle = &lease.handle;
+/// Builds one ack per ascending run from one pop and queue, so that results keep the entry order.
+fn ack_entries(leases: &[&LeaseRef]) -> Option<Vec<BatchAck>> {
+    let pop = |LeaseRef { handle: it, .. }: &LeaseRef| {
+        (it.queue_id, it.start_offset, it.pop_time, it.invisible_time, it.revive_queue_id)
+    };
+    let runs = leases.chunk_by(|a, b| pop(a) == pop(b) && a.handle.offset < b.handle.offset);
+    runs.map(ack_entry).collect()
+}
+
+fn ack_entry(run: &[&LeaseRef]) -> Option<BatchAck> {
     let mut bit_set = BitSet::new();
-    bit_set.set(bit_of(lease)?).ok()?;
+    for lease in run {
+        bit_set.set(bit_of(lease)?).ok()?;
+    }
+    let lease = run.first()?;
+    let handle = &lease.handle;
     Some(BatchAck {
         consumer_group: lease.group.to_string(),
         topic: lease.topic.to_string(),

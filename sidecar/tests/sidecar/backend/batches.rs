@@ -38,7 +38,12 @@ pub(crate) fn willing(command: &Command) -> Answer {
         request::CHANGE_MESSAGE_INVISIBLETIME => Ok(changed()),
         request::BATCH_ACK_MESSAGE => {
             let body = BatchAckBody::from_json(&command.body).expect("acks");
-            let entries = body.acks.iter().map(|_| EntryCode { code: 0 }).collect();
+            let entries = body
+                .acks
+                .iter()
+                .flat_map(|ack| ack.offsets())
+                .map(|_| EntryCode { code: 0 })
+                .collect();
             Ok(ok().with_body(EntryCodes { entries }.to_json()))
         }
         _ => Ok(ok()),
