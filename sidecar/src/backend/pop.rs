@@ -72,6 +72,8 @@ impl MessageService {
         let (sender, answer) = oneshot::channel();
         let waiting = PopGuard { answer, service: self.clone(), request: Arc::clone(request) };
         let (service, asked) = (self.clone(), Arc::clone(request));
+        // Unboxed, the waiting task would hold room for this future twice.
+        let popping = Box::pin(popping);
         tokio::spawn(async move {
             if let Err(unwanted) = sender.send(popping.await) {
                 service.release_undelivered(&asked, unwanted).await;

@@ -145,8 +145,8 @@ impl TransactionChecks {
                 transaction_id: check.id.to_string(),
             };
             let command = telemetry_command::Command::RecoverOrphanedTransactionCommand(command);
-            permit
-                .send(Ok(TelemetryCommand { status: Some(errors::ok()), command: Some(command) }));
+            let command = TelemetryCommand { status: Some(errors::ok()), command: Some(command) };
+            permit.send(Ok(command.into()));
             return DispatchOutcome::Now;
         }
         tracing::debug!(topic, ?outcome, "no producer is available for a transaction check");

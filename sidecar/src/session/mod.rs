@@ -31,8 +31,8 @@ use crate::limits;
 use crate::receipts::Receipts;
 use crate::serve::Link;
 
-/// Sends commands to a client's telemetry stream.
-pub type CommandSender = mpsc::Sender<Result<TelemetryCommand, tonic::Status>>;
+/// Sends commands to a client's telemetry stream. Boxed, as even an empty channel has 32 slots.
+pub type CommandSender = mpsc::Sender<Result<Box<TelemetryCommand>, tonic::Status>>;
 
 /// The registered clients. Cheap to clone.
 #[derive(Clone)]
@@ -176,10 +176,7 @@ impl Sessions {
         link: Option<&Arc<Link>>,
     ) -> bool {
         let now_ms = self.inner.clock.steady_ms();
-        let mut unconfigured = self.inner.unconfigured.lock();
-        let call = unconfigured.record_activity(now_ms, client_id, group);
-        unconfigured.record_link(client_id, link);
-        drop(unconfigured);
+        let call = self.inner.unconfigured.lock().record_activity(now_ms, client_id, group, link);
         match call {
             Call::Since(first_ms) => {
                 now_ms.saturating_sub(first_ms) >= limits::IMPLICIT_SETTINGS_AFTER_MS
@@ -231,7 +228,7 @@ impl Sessions {
     pub fn settings_changed(&self, client_id: &str, merged: Arc<Settings>) {
         let mut registry = self.inner.registry.lock();
         if let Some(sender) = registry.update_settings(client_id, merged.clone())
-            && sender.try_send(Ok(settings_command(&merged))).is_err()
+            && sender.try_send(Ok(settings_command(&merged).into())).is_err()
         {
             tracing::debug!(client_id, "the client does not read its telemetry stream");
         }

@@ -40,8 +40,14 @@ pub(super) struct UnconfiguredClients {
 }
 
 impl UnconfiguredClients {
-    /// Records a call.
-    pub(super) fn record_activity(&mut self, now_ms: i64, client_id: &str, group: &str) -> Call {
+    /// Records a call and its connection.
+    pub(super) fn record_activity(
+        &mut self,
+        now_ms: i64,
+        client_id: &str,
+        group: &str,
+        link: Option<&Arc<Link>>,
+    ) -> Call {
         if self
             .left
             .get(client_id)
@@ -51,6 +57,7 @@ impl UnconfiguredClients {
         }
         if let Some(client) = self.known.get_mut(client_id) {
             client.active_ms = now_ms;
+            client.link = link.cloned();
             return Call::Since(client.first_ms);
         }
         if self.known.len() < limits::CLIENTS {
@@ -60,18 +67,11 @@ impl UnconfiguredClients {
                     group: group.to_owned(),
                     first_ms: now_ms,
                     active_ms: now_ms,
-                    link: None,
+                    link: link.cloned(),
                 },
             );
         }
         Call::First
-    }
-
-    /// Records the connection of a client's last call.
-    pub(super) fn record_link(&mut self, client_id: &str, link: Option<&Arc<Link>>) {
-        if let Some(client) = self.known.get_mut(client_id) {
-            client.link = link.cloned();
-        }
     }
 
     /// Returns whether a client has called recently.
@@ -133,12 +133,16 @@ mod tests {
     #[test]
     fn an_unconfigured_client_is_remembered_while_it_calls() {
         let mut unconfigured = UnconfiguredClients::default();
-        assert_eq!(unconfigured.record_activity(1_000, "c", "g"), Call::First);
-        assert_eq!(unconfigured.record_activity(11_000, "c", "g"), Call::Since(1_000));
+        assert_eq!(unconfigured.record_activity(1_000, "c", "g", None), Call::First);
+        assert_eq!(unconfigured.record_activity(11_000, "c", "g", None), Call::Since(1_000));
         unconfigured.sweep(11_000 + limits::STREAMLESS_GRACE_MS - 1);
         assert_eq!(unconfigured.names().collect::<Vec<_>>(), ["c"]);
         unconfigured.sweep(11_000 + limits::STREAMLESS_GRACE_MS);
-        assert_eq!(unconfigured.record_activity(90_000, "c", "g"), Call::First, "it came anew");
+        assert_eq!(
+            unconfigured.record_activity(90_000, "c", "g", None),
+            Call::First,
+            "it came anew"
+        );
         unconfigured.forget("c");
         assert_eq!(unconfigured.names().count(), 0);
     }
@@ -147,21 +151,21 @@ mod tests {
     fn a_call_in_flight_at_termination_is_not_a_sign_of_life() {
         let mut unconfigured = UnconfiguredClients::default();
         assert!(!unconfigured.terminate(1_000, "c"), "it was known");
-        assert_eq!(unconfigured.record_activity(1_001, "c", "g"), Call::Late);
+        assert_eq!(unconfigured.record_activity(1_001, "c", "g", None), Call::Late);
         unconfigured.sweep(1_000 + limits::TERMINATION_GRACE_MS - 1);
         assert_eq!(
-            unconfigured.record_activity(1_000 + limits::TERMINATION_GRACE_MS - 1, "c", "g"),
+            unconfigured.record_activity(1_000 + limits::TERMINATION_GRACE_MS - 1, "c", "g", None),
             Call::Late
         );
         assert_eq!(
-            unconfigured.record_activity(1_000 + limits::TERMINATION_GRACE_MS, "c", "g"),
+            unconfigured.record_activity(1_000 + limits::TERMINATION_GRACE_MS, "c", "g", None),
             Call::First,
             "the client is back"
         );
         assert!(unconfigured.terminate(8_000, "c"));
         unconfigured.forget("c");
         assert_eq!(
-            unconfigured.record_activity(8_001, "c", "g"),
+            unconfigured.record_activity(8_001, "c", "g", None),
             Call::First,
             "the client has sent settings since"
         );
@@ -173,11 +177,11 @@ mod tests {
     fn capacity_is_never_exceeded() {
         let mut unconfigured = UnconfiguredClients::default();
         for n in 0..limits::CLIENTS + 10 {
-            assert_eq!(unconfigured.record_activity(0, &n.to_string(), "g"), Call::First);
+            assert_eq!(unconfigured.record_activity(0, &n.to_string(), "g", None), Call::First);
             assert!(!unconfigured.terminate(0, &format!("left {n}")));
         }
         assert_eq!(unconfigured.names().count(), limits::CLIENTS);
         assert_eq!(unconfigured.left.len(), limits::CLIENTS);
-        assert_eq!(unconfigured.record_activity(1, "7", "g"), Call::Since(0));
+        assert_eq!(unconfigured.record_activity(1, "7", "g", None), Call::Since(0));
     }
 }

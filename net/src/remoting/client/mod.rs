@@ -160,7 +160,8 @@ impl RemoteTransport {
         {
             return Err(TransportError::Unreachable(reason.clone()));
         }
-        match self.connect(endpoint, address).await {
+        // Boxed, or the future of every request would have room for this rare step.
+        match Box::pin(self.connect(endpoint, address)).await {
             Ok(connection) => {
                 if backoff.failures > 0 {
                     tracing::info!(address, "connected again");

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures::{TryStreamExt as _, stream::BoxStream};
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,7 +25,8 @@ use crate::limits;
 use crate::session::{CommandSender, Profile, carry_over, merge, settings_command};
 
 /// The server's side of the stream.
-pub(in crate::grpc) type TelemetryStream = ReceiverStream<Result<TelemetryCommand, tonic::Status>>;
+pub(in crate::grpc) type TelemetryStream =
+    BoxStream<'static, Result<TelemetryCommand, tonic::Status>>;
 
 /// Responds immediately, because some clients wait for the headers before sending anything.
 pub(in crate::grpc) fn answer(
@@ -36,7 +38,7 @@ pub(in crate::grpc) fn answer(
     let stream = context.sessions.next_stream();
     let session = TelemetrySession { context: context.clone(), caller, stream, sender };
     tokio::spawn(session.run(inbound));
-    ReceiverStream::new(receiver)
+    Box::pin(ReceiverStream::new(receiver).map_ok(|command| *command))
 }
 
 struct TelemetrySession {
@@ -76,9 +78,9 @@ impl TelemetrySession {
             // Ignore replies to commands: the server sends none that expects a reply.
             let Some(Command::Settings(settings)) = command.command else { continue };
             let began = Instant::now();
-            let answer = self.settings(settings).await.map(|(own, told)| {
+            let answer = Box::pin(self.settings(settings)).await.map(|(own, told)| {
                 known = Some(own);
-                told
+                Box::new(told)
             });
             let code = answer.as_ref().map_or_else(Problem::code, |_| Code::Ok);
             self.context.metrics.call("Telemetry", code.into(), began.elapsed());
@@ -95,7 +97,7 @@ impl TelemetrySession {
     fn send_keepalive(&self) {
         if let Some(profile) = self.context.sessions.profile(&self.caller.client_id) {
             // A stream with a full queue needs no keepalive.
-            let _full = self.sender.try_send(Ok(settings_command(&profile.merged)));
+            let _full = self.sender.try_send(Ok(settings_command(&profile.merged).into()));
         }
     }
 
