@@ -21,6 +21,9 @@ use waybill_ops::config::{self, ConfigError, Invalid, Live, Validate};
 use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The hint appended to configuration errors.
 const KEYS: &str = "docs/configuration-broker.md lists all keys";
 

@@ -320,11 +320,7 @@ async fn serve(
         health.set_service_status("", tonic_health::ServingStatus::NotServing).await;
         health.set_service_status(grpc::SERVICE, tonic_health::ServingStatus::NotServing).await;
     });
-    if let Err(error) =
-        router.serve_with_incoming_shutdown(connections, stop.cancelled_owned()).await
-    {
-        tracing::error!(%error, "the gRPC server ended");
-    }
+    router.serve(connections, stop).await;
 }
 
 fn tls(config: &Config) -> Result<Tls, CertificateError> {

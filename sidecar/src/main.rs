@@ -10,6 +10,9 @@ mod command_line;
 
 use self::command_line::{CommandLine, start};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The configuration is invalid. For an invalid command line, clap exits with 2.
 const EXIT_CONFIG: u8 = 64;
 /// An external failure, such as a port in use or an unreadable file.

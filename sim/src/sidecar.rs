@@ -162,14 +162,8 @@ impl SidecarNode {
         let served =
             router(Messaging::new(parts), &config).await.expect("the services are built in");
         let (incoming, connections) = mpsc::channel::<Incoming>(64);
-        let ends = calls_stop.clone().cancelled_owned();
-        let serving = tokio::spawn(async move {
-            // The server's result does not matter.
-            let _ = served
-                .router
-                .serve_with_incoming_shutdown(ReceiverStream::new(connections), ends)
-                .await;
-        });
+        let serving =
+            tokio::spawn(served.router.serve(ReceiverStream::new(connections), calls_stop.clone()));
         let watching = tokio::spawn(sessions.run(calls_stop.clone()));
         let following = tokio::spawn(follow(self.sim.clone(), self.name.clone(), live.clone()));
         let reading = tokio::spawn(live.watch(stop.clone()));

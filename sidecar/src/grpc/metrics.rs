@@ -1,5 +1,6 @@
 //! Metrics for client calls.
 
+use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
 use prometheus_client::encoding::EncodeLabelSet;
@@ -16,17 +17,30 @@ const LATENCY_MS: [f64; 12] =
     [0.5, 1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 500.0, 1_000.0, 5_000.0, 20_000.0];
 
 /// A method and its result. Both come from fixed sets, so the number of series is bounded.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+#[derive(Debug, Clone, PartialEq, Eq, EncodeLabelSet)]
 struct RpcLabels {
     protocol_type: &'static str,
     request_code: &'static str,
     response_code: &'static str,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+// Every call looks up both label sets. Their few values differ well enough in length.
+impl Hash for RpcLabels {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_usize(self.request_code.len() * 64 + self.response_code.len());
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, EncodeLabelSet)]
 struct MethodLabels {
     protocol_type: &'static str,
     request_code: &'static str,
+}
+
+impl Hash for MethodLabels {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_usize(self.request_code.len());
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]

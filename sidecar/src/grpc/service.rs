@@ -174,7 +174,10 @@ impl MessagingService for Messaging {
             .get::<ClientInfo>()
             .map(|info| info.peer)
             .or_else(|| request.remote_addr());
-        let peer = peer.map(|address| address.ip().to_string()).unwrap_or_default();
+        // The address only stands in for a missing born host, and formatting it is slow.
+        let mut systems = request.get_ref().messages.iter().flat_map(|it| &it.system_properties);
+        let needed = systems.any(|system| system.born_host.is_empty());
+        let peer = peer.filter(|_| needed).map(|it| it.ip().to_string()).unwrap_or_default();
         let answer = |context, _caller, request| send_message::answer(context, request, &peer);
         unary!(self, request, "SendMessage", Producer, answer)
     }

@@ -5,14 +5,14 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
 };
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, ReadBuf};
 use tonic::transport::server::Connected;
 use waybill_net::tls::Stream;
 
-use super::{coalescer::WriteCoalescer, link::Link, slot::ConnectionSlot};
+use super::{link::Link, slot::ConnectionSlot};
 
 /// The first bytes from every HTTP/2 client.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -32,7 +32,6 @@ pub struct ClientIo {
     /// Bytes of the consumed preface that must still be replayed to the server.
     preface_left: usize,
     info: ClientInfo,
-    coalescer: WriteCoalescer,
     /// Counts against the connection limit and signals an abort.
     slot: ConnectionSlot,
 }
@@ -47,13 +46,7 @@ impl ClientIo {
     ) -> io::Result<Self> {
         read_preface(&mut seen.chain(&mut socket)).await?;
         let info = ClientInfo { peer, link: Arc::new(Link::new(peer)) };
-        Ok(Self {
-            socket,
-            preface_left: PREFACE.len(),
-            info,
-            coalescer: WriteCoalescer::default(),
-            slot,
-        })
+        Ok(Self { socket, preface_left: PREFACE.len(), info, slot })
     }
 
     /// Admits a connection of a simulated network, where no limit applies.
@@ -120,7 +113,6 @@ impl AsyncWrite for ClientIo {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.coalescer.poll(context));
         let written = self.as_mut().write_half().poll_write(context, bytes);
         self.record_failure(written)
     }
@@ -130,7 +122,6 @@ impl AsyncWrite for ClientIo {
         context: &mut Context<'_>,
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        ready!(self.coalescer.poll(context));
         let written = self.as_mut().write_half().poll_write_vectored(context, bytes);
         self.record_failure(written)
     }
@@ -141,9 +132,7 @@ impl AsyncWrite for ClientIo {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = self.as_mut().write_half().poll_flush(context);
-        ready!(self.record_failure(flushed))?;
-        self.coalescer.flushed();
-        Poll::Ready(Ok(()))
+        self.record_failure(flushed)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {

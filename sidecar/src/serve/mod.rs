@@ -4,7 +4,7 @@
 //! only after it has sent the HTTP/2 preface.
 
 mod accept;
-mod coalescer;
+mod http2;
 mod io;
 mod link;
 mod proxy;
@@ -13,6 +13,7 @@ mod tls;
 
 pub use self::{
     accept::{Limits, ServeMetrics, incoming},
+    http2::{Http2Server, ResponseFuture},
     io::{ClientInfo, ClientIo},
     link::{Link, LinkState},
     tls::Tls,

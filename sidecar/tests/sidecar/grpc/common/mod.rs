@@ -88,10 +88,7 @@ impl World {
         let served = router(Messaging::new(parts), &config.get()).await.expect("services");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = format!("http://{}", listener.local_addr().expect("an address"));
-        let shutdown = stop.clone().cancelled_owned();
-        tokio::spawn(
-            served.router.serve_with_incoming_shutdown(TcpListenerStream::new(listener), shutdown),
-        );
+        tokio::spawn(served.router.serve(TcpListenerStream::new(listener), stop.clone()));
         let world = Self {
             brokers,
             clock,

@@ -1,0 +1,149 @@
+//! Serves HTTP/2 on admitted connections.
+//!
+//! tonic's server would wrap every call in several boxed layers and poll a connection once per
+//! response. `grpc-timeout` starts no timer here: clients cancel their own calls, and every wait
+//! of a handler is bounded.
+
+use std::{convert::Infallible, io, pin::pin, sync::Arc, task::Poll, time::Duration};
+
+use futures::{Stream, StreamExt as _, future::BoxFuture};
+use hyper::{Request, Response, body::Incoming, server::conn::http2::Builder, service::Service};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tonic::{body::Body, transport::server::Connected};
+
+use crate::{config::Config, limits};
+
+/// The time a client has to answer an HTTP/2 ping.
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The response to one call, as tonic's generated servers return it.
+pub type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+type Handler = Arc<dyn Fn(Request<Incoming>) -> ResponseFuture + Send + Sync>;
+
+/// Passes the calls of all connections to one handler, each call in a task of its own.
+pub struct Http2Server {
+    builder: Builder<TokioExecutor>,
+    handler: Handler,
+}
+
+impl Http2Server {
+    /// Creates a server with the configured limits.
+    pub fn new(
+        config: &Config,
+        handler: impl Fn(Request<Incoming>) -> ResponseFuture + Send + Sync + 'static,
+    ) -> Self {
+        let calls = config.grpc_max_concurrent_calls_per_connection;
+        let idle = u64::try_from(config.grpc_client_idle_time_ms).ok().map(Duration::from_millis);
+        let mut builder = Builder::new(TokioExecutor::new());
+        builder
+            .timer(TokioTimer::new())
+            .auto_date_header(false)
+            .max_concurrent_streams(u32::try_from(calls).ok())
+            // After a stall of this process, all calls that clients cancelled arrive at once.
+            .max_pending_accept_reset_streams(usize::try_from(calls).ok())
+            // Late frames of cancelled calls count as errors, and connections live for months.
+            .max_local_error_reset_streams(None)
+            .initial_stream_window_size(limits::HTTP2_STREAM_WINDOW)
+            .initial_connection_window_size(limits::HTTP2_CONNECTION_WINDOW)
+            .max_header_list_size(limits::HTTP2_HEADER_BYTES)
+            .keep_alive_interval(idle)
+            .keep_alive_timeout(PING_TIMEOUT);
+        Self { builder, handler: Arc::new(handler) }
+    }
+
+    /// Serves until `stop` or the end of `connections`, then waits for the calls in progress.
+    pub async fn serve<C>(
+        self,
+        connections: impl Stream<Item = io::Result<C>>,
+        stop: CancellationToken,
+    ) where
+        C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+    {
+        let (tasks, closing) = (TaskTracker::new(), stop.child_token());
+        let close = closing.clone().drop_guard();
+        let mut connections = Box::pin(connections.take_until(stop.cancelled_owned()));
+        while let Some(connection) = connections.next().await {
+            let Ok(connection) = connection else { continue };
+            let service = ConnectionService {
+                info: connection.connect_info(),
+                handler: Arc::clone(&self.handler),
+            };
+            let mut connection =
+                Box::pin(self.builder.serve_connection(TokioIo::new(connection), service));
+            let closing = closing.clone();
+            tasks.spawn(async move {
+                let ended = match closing.run_until_cancelled(after_others(&mut connection)).await {
+                    Some(ended) => ended,
+                    None => {
+                        connection.as_mut().graceful_shutdown();
+                        connection.await
+                    }
+                };
+                if let Err(error) = ended {
+                    tracing::debug!(%error, "a client connection failed");
+                }
+            });
+        }
+        drop((connections, close));
+        tasks.close();
+        tasks.wait().await;
+    }
+}
+
+/// Attaches the details of one connection to each of its calls.
+struct ConnectionService<I> {
+    info: I,
+    handler: Handler,
+}
+
+impl<I: Clone + Send + Sync + 'static> Service<Request<Incoming>> for ConnectionService<I> {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = ResponseFuture;
+
+    fn call(&self, mut request: Request<Incoming>) -> ResponseFuture {
+        request.extensions_mut().insert(self.info.clone());
+        (self.handler)(request)
+    }
+}
+
+/// Polls a woken future only after the other runnable tasks have run.
+///
+/// Every response wakes its connection. This way a burst of them shares one poll and one system
+/// call, and an idle server adds no delay.
+async fn after_others<F: Future>(future: F) -> F::Output {
+    let mut future = pin!(future);
+    loop {
+        if let Poll::Ready(output) = futures::poll!(&mut future) {
+            return output;
+        }
+        futures::pending!();
+        tokio::task::yield_now().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_burst_of_wakeups_is_served_by_one_poll() {
+        let (sender, mut receiver) = mpsc::unbounded_channel();
+        let reader = tokio::spawn(after_others(async move {
+            receiver.recv_many(&mut Vec::new(), usize::MAX).await
+        }));
+        tokio::spawn(async move {
+            sender.send(()).expect("a reader");
+            // These tasks are queued behind the woken reader.
+            for sender in vec![sender; 19] {
+                tokio::spawn(async move { sender.send(()) });
+            }
+        });
+        assert_eq!(reader.await.expect("no panic"), 20);
+    }
+}
