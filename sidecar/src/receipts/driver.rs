@@ -8,7 +8,7 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     changer::{Change, ChangeError, Changer},
-    core::{Batch, BatchItem, ChangePurpose, Invisibility, Limits, Step},
+    core::{Batch, BatchItem, ChangePurpose, Invisibility, Limits, RenewalStep},
     shared::Shared,
 };
 use crate::batching::Initiator;
@@ -24,17 +24,17 @@ pub(super) async fn run(shared: Arc<Shared>, changer: Arc<dyn Changer>, stop: Ca
         );
         let (step, next) = shared.step(Limits { entries: &entries, work_ms: &work_ms });
         match step {
-            Step::Send(batch) => {
+            RenewalStep::Send(batch) => {
                 let limit = shared.read(|core, _| core.policy().request_timeout_ms);
                 let limit = Duration::from_millis(u64::try_from(limit).unwrap_or(0));
                 tokio::spawn(request(InFlight::new(shared.clone(), batch), changer.clone(), limit));
                 continue;
             }
-            Step::Again => {
+            RenewalStep::Again => {
                 tokio::task::yield_now().await;
                 continue;
             }
-            Step::Idle => {}
+            RenewalStep::Idle => {}
         }
         let woken = shared.wake.notified();
         tokio::select! {

@@ -13,7 +13,7 @@ use super::{
     changer::ChangeError,
     core::{
         BatchItem, Core, Id, Intent, Limits, Lookup, OutlivedLease, OverloadReport,
-        PendingOperation, Step,
+        PendingOperation, RenewalStep,
     },
     metrics::Metrics,
     policy::Policy,
@@ -162,16 +162,16 @@ impl Shared {
     }
 
     /// Runs one step and returns it with the next wake time.
-    pub(super) fn step(&self, limits: Limits<'_>) -> (Step, Option<i64>) {
+    pub(super) fn step(&self, limits: Limits<'_>) -> (RenewalStep, Option<i64>) {
         let mut state = self.state.lock();
         let now = self.now();
         let lag = state.core.lag(now);
         let step = state.core.step(now, limits);
         let next = state.core.next_wake(now);
         state.asleep_until =
-            if matches!(step, Step::Idle) { next.unwrap_or(i64::MAX) } else { i64::MIN };
+            if matches!(step, RenewalStep::Idle) { next.unwrap_or(i64::MAX) } else { i64::MIN };
         drop(state);
-        if let Step::Send(batch) = &step {
+        if let RenewalStep::Send(batch) = &step {
             self.metrics.batch(batch.items.len(), lag);
         }
         self.progress.notify_waiters();

@@ -95,7 +95,7 @@ impl AckTicket {
 
     /// Returns whether this sidecar tracks the lease.
     #[must_use]
-    pub fn is_held(&self) -> bool {
+    pub fn is_tracked(&self) -> bool {
         self.0.tracked.is_some()
     }
 
@@ -130,7 +130,7 @@ impl ChangeTicket {
 
     /// Returns whether this sidecar tracks the lease.
     #[must_use]
-    pub fn is_held(&self) -> bool {
+    pub fn is_tracked(&self) -> bool {
         self.ticket.tracked.is_some()
     }
 

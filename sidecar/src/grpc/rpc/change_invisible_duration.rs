@@ -67,7 +67,8 @@ pub(in crate::grpc) async fn answer(
         .await
         .pop()
         .unwrap_or(Err(BackendError::Timeout));
-    if may_be_nack && !ticket.is_held() && result.as_ref().is_err_and(BackendError::is_retryable) {
+    if may_be_nack && !ticket.is_tracked() && result.as_ref().is_err_and(BackendError::is_retryable)
+    {
         context.receipts.adopt_nack(holder, ticket.handle(), invisible_ms);
     }
     // The client has chosen when the message becomes visible, so renewal stops.

@@ -76,7 +76,7 @@ pub(super) enum QueueState {
 }
 
 /// A tracked handle. Names are interned, so that a million entries stay small.
-pub(super) struct Entry {
+pub(super) struct TrackedLease {
     // These fields, with `queue_id`, `revive_queue_id` and `target`, make up the newest handle.
     pub(super) offset: i64,
     start_offset: i64,
@@ -125,7 +125,7 @@ pub(super) struct Entry {
     pub(super) may_be_shed: bool,
 }
 
-impl Entry {
+impl TrackedLease {
     /// Creates an unlinked, unscheduled entry for a new handle.
     pub(super) fn new(
         order: DeliveryOrder,
@@ -229,7 +229,7 @@ const CHUNK: usize = 1_024;
 
 /// All entries, in chunks that never move: growing costs one allocation and no copy.
 pub(super) struct Slab {
-    chunks: Vec<Vec<Entry>>,
+    chunks: Vec<Vec<TrackedLease>>,
     free: u32,
     len: u32,
 }
@@ -254,7 +254,7 @@ impl Slab {
         self.len < crate::receipts::MAX_HANDLES
     }
 
-    pub(super) fn insert(&mut self, mut entry: Entry) -> u32 {
+    pub(super) fn insert(&mut self, mut entry: TrackedLease) -> u32 {
         self.len += 1;
         let slot = self.free;
         if let Some(vacant) = self.slot_mut(slot) {
@@ -288,7 +288,7 @@ impl Slab {
         self.len -= 1;
     }
 
-    pub(super) fn get(&self, slot: u32) -> Option<&Entry> {
+    pub(super) fn get(&self, slot: u32) -> Option<&TrackedLease> {
         let slot = slot as usize;
         self.chunks
             .get(slot / CHUNK)?
@@ -296,11 +296,11 @@ impl Slab {
             .filter(|entry| entry.queue_state != QueueState::Vacant)
     }
 
-    pub(super) fn get_mut(&mut self, slot: u32) -> Option<&mut Entry> {
+    pub(super) fn get_mut(&mut self, slot: u32) -> Option<&mut TrackedLease> {
         self.slot_mut(slot).filter(|entry| entry.queue_state != QueueState::Vacant)
     }
 
-    fn slot_mut(&mut self, slot: u32) -> Option<&mut Entry> {
+    fn slot_mut(&mut self, slot: u32) -> Option<&mut TrackedLease> {
         let slot = slot as usize;
         self.chunks.get_mut(slot / CHUNK)?.get_mut(slot % CHUNK)
     }

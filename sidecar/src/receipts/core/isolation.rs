@@ -7,7 +7,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use super::{
     Core, Id,
-    entry::{DueAction, Entry},
+    entry::{DueAction, TrackedLease},
 };
 use crate::receipts::types::{Holder, Offer, ReceivedLease};
 
@@ -55,7 +55,7 @@ impl Core {
         let limits = isolation.iter().flat_map(|it| &it.limits).map(|(_, max)| *max);
         let Some(max) = limits.chain(offer.held_max).min() else { return true };
         // A broker knows its own leases better: it sees acks through other sidecars, for example.
-        let is_known_to_broker = |entry: &Entry| {
+        let is_known_to_broker = |entry: &TrackedLease| {
             self.names.targets.get(entry.target).is_some_and(|it| *it.broker == *offer.broker)
         };
         let fits = self.unfinished(client).count() + offer.messages <= max
@@ -88,13 +88,13 @@ impl Core {
     }
 
     /// Returns the messages that a client has received, and neither acked nor nacked.
-    fn unfinished(&self, client: &str) -> impl Iterator<Item = &Entry> {
+    fn unfinished(&self, client: &str) -> impl Iterator<Item = &TrackedLease> {
         let client = self.names.find_client(client).and_then(|it| self.names.clients.get(it));
         let ids = client.map(|client| self.entries_of(&client.owners)).unwrap_or_default();
         ids.into_iter().filter_map(|id| self.unfinished_entry(id))
     }
 
-    fn unfinished_entry(&self, id: Id) -> Option<&Entry> {
+    fn unfinished_entry(&self, id: Id) -> Option<&TrackedLease> {
         self.entries.get(self.slot_of(id)?).filter(|entry| {
             entry.operations == 0
                 && matches!(entry.action, DueAction::Renew | DueAction::Keep | DueAction::GaveUp)

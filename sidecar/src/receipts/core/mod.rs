@@ -44,11 +44,11 @@ pub use self::{
     ack::{Intent, PendingOperation},
     counters::{Counters, DropReason},
     overload::{Limit, OverloadReport},
-    renew::{Batch, BatchItem, ChangePurpose, Invisibility, Limits, OutlivedLease, Step},
+    renew::{Batch, BatchItem, ChangePurpose, Invisibility, Limits, OutlivedLease, RenewalStep},
 };
 use self::{
     completions::DeliveryOrder,
-    entry::{DueAction, Entry, NONE, QueueState, Slab},
+    entry::{DueAction, NONE, QueueState, Slab, TrackedLease},
     interner::Names,
     isolation::IsolatedClients,
     overload::Overload,
@@ -312,7 +312,7 @@ impl Core {
 
 /// Returns a due entry's priority, which is constant while it is scheduled because its action and
 /// deadline are.
-fn due_by(entry: &Entry) -> i64 {
+fn due_by(entry: &TrackedLease) -> i64 {
     match entry.action {
         DueAction::Return | DueAction::Nack => {
             entry.deadline.min(entry.at.saturating_add(RETURN_WITHIN_MS))

@@ -4,7 +4,7 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     Core, DropReason,
-    entry::{DueAction, Entry, NONE, Target},
+    entry::{DueAction, NONE, Target, TrackedLease},
 };
 use crate::receipts::types::{ChannelKind, DrainPolicy, Holder, Mode, ReceivedLease, Registration};
 
@@ -70,7 +70,8 @@ impl Core {
         let owner = self.names.owner(client, holder.group);
         let target = self.target(holder, &item.handle);
         self.order = self.order.next(now);
-        let mut entry = Entry::new(self.order, owner, target, &item.handle, mode_of(kind, item));
+        let mut entry =
+            TrackedLease::new(self.order, owner, target, &item.handle, mode_of(kind, item));
         entry.message = self.message_hash(&item.message_id);
         entry.reconsume_times = i16::try_from(item.reconsume_times).unwrap_or(i16::MAX);
         if returned {
@@ -137,7 +138,7 @@ impl Core {
     }
 
     /// Adds an entry to all lists and indexes, but not to the schedule.
-    fn insert(&mut self, mut entry: Entry) -> u32 {
+    fn insert(&mut self, mut entry: TrackedLease) -> u32 {
         let (target, owner, action) = (entry.target, entry.owner, entry.action);
         let delivery = self.names.hash((target, entry.queue_id, entry.offset));
         let message = self.names.hash((owner, entry.message));

@@ -109,7 +109,7 @@ pub struct Limits<'a> {
 
 /// The result of [`Core::step`].
 #[derive(Debug)]
-pub enum Step {
+pub enum RenewalStep {
     /// Send this request, then step again.
     Send(Batch),
     /// More work may remain; step again.
@@ -123,9 +123,9 @@ impl Core {
     pub fn next_batch(&mut self, now: i64) -> Option<Batch> {
         loop {
             match self.step(now, Limits { entries: &|_| usize::MAX, work_ms: &|_| None }) {
-                Step::Send(batch) => return Some(batch),
-                Step::Again => {}
-                Step::Idle => return None,
+                RenewalStep::Send(batch) => return Some(batch),
+                RenewalStep::Again => {}
+                RenewalStep::Idle => return None,
             }
         }
     }
@@ -133,7 +133,7 @@ impl Core {
     /// Like [`Self::next_batch`], but in short steps, so that the lock can be released in between.
     ///
     /// A partial batch waits until all due entries are examined, because topics are interleaved.
-    pub fn step(&mut self, now: i64, limits: Limits<'_>) -> Step {
+    pub fn step(&mut self, now: i64, limits: Limits<'_>) -> RenewalStep {
         self.forget_gone_clients(now);
         let mut again = false;
         for lane in 0..self.schedule.lanes() {
@@ -146,12 +146,12 @@ impl Core {
                 }
                 self.look_up_work_limit(target, limits);
                 if let Some(batch) = self.batch(now, lane, target, max) {
-                    return Step::Send(batch);
+                    return RenewalStep::Send(batch);
                 }
             }
             again |= more && self.schedule.has_capacity(lane, self.policy.max_requests_per_broker);
         }
-        if again { Step::Again } else { Step::Idle }
+        if again { RenewalStep::Again } else { RenewalStep::Idle }
     }
 
     /// Returns the batch size limit for a target.

@@ -208,7 +208,7 @@ async fn an_ack_waits_for_a_moving_handle_but_not_for_a_stable_one() {
         pass(49_500).await;
         let began = Instant::now();
         let ticket = world.receipts.resolve_for_ack(HOLDER, first.clone()).await;
-        assert!(ticket.is_held());
+        assert!(ticket.is_tracked());
         assert_eq!(began.elapsed() > Duration::ZERO, waits);
         assert!(began.elapsed() <= Duration::from_secs(1));
         let expected =
@@ -243,7 +243,7 @@ async fn a_change_waits_and_is_applied_last() {
     world.hold(&first, Mode::Renew);
     pass(50_100).await;
     let ticket = world.receipts.resolve_for_change(HOLDER, first.clone(), 90_000).await;
-    assert!(ticket.is_held());
+    assert!(ticket.is_tracked());
     assert_eq!(*ticket.handle(), extended(&first, 60_000));
     let changed = extended(ticket.handle(), 90_000);
     ticket.done(ChangeOutcome::Extended(changed.clone()));
@@ -296,10 +296,9 @@ async fn a_change_that_waits_for_an_ack_continues_when_the_message_is_acked() {
     pass(50_000).await;
     let ack = world.receipts.resolve_for_ack(HOLDER, first.clone()).await;
     let receipts = world.receipts.clone();
-    let waiting =
-        tokio::spawn(
-            async move { receipts.resolve_for_change(HOLDER, first, 1_000).await.is_held() },
-        );
+    let waiting = tokio::spawn(async move {
+        receipts.resolve_for_change(HOLDER, first, 1_000).await.is_tracked()
+    });
     settled().await;
     assert!(!waiting.is_finished());
     ack.done(AckOutcome::Done);
@@ -357,11 +356,11 @@ async fn a_call_cancelled_while_it_waits_leaves_nothing_behind() {
 async fn an_unknown_handle_is_passed_through() {
     let world = World::new(Policy::default());
     let ticket = world.receipts.resolve_for_forward(HOLDER, handle(1, 77)).await;
-    assert!(!ticket.is_held());
+    assert!(!ticket.is_tracked());
     assert_eq!(*ticket.handle(), handle(1, 77));
     ticket.done(AckOutcome::Done);
     let ticket = world.receipts.resolve_for_change(HOLDER, handle(1, 77), 1).await;
-    assert!(!ticket.is_held());
+    assert!(!ticket.is_tracked());
     ticket.done(ChangeOutcome::LetGo(handle(1, 77)));
     assert_eq!(world.receipts.stats().held, 0);
 }

@@ -65,7 +65,7 @@ impl World {
         {
             return None;
         }
-        let held = self.live.iter().copied().filter(|&live| self.is_held(live)).map(|live| {
+        let held = self.live.iter().copied().filter(|&live| self.is_tracked(live)).map(|live| {
             let delivery = &self.deliveries[live];
             let busy = delivery.request_id.is_some() || delivery.operations > 0;
             let may_be_shed = !busy && delivery.ending().is_none();
@@ -81,7 +81,7 @@ impl World {
         Some(Before { held })
     }
 
-    fn is_held(&self, delivery: usize) -> bool {
+    fn is_tracked(&self, delivery: usize) -> bool {
         let delivery = &self.deliveries[delivery];
         self.core
             .newest(holder(delivery.client, delivery.place), Lookup::Handle(delivery.first()))
@@ -126,7 +126,7 @@ impl World {
         }
         let as_it_was = |way: &Way| {
             way.refused == outcome.refused
-                && way.held.iter().all(|held| held.delivery.is_none_or(|it| self.is_held(it)))
+                && way.held.iter().all(|held| held.delivery.is_none_or(|it| self.is_tracked(it)))
         };
         let way = ways
             .into_iter()
@@ -187,7 +187,8 @@ impl World {
         let mut ways = Vec::new();
         for (index, held) in way.held.iter().enumerate() {
             let ends_last = scope.has(held) && held.may_be_shed && held.deadline == latest;
-            let Some(gone) = held.delivery.filter(|delivery| ends_last && !self.is_held(*delivery))
+            let Some(gone) =
+                held.delivery.filter(|delivery| ends_last && !self.is_tracked(*delivery))
             else {
                 continue;
             };
