@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::objects::{are_peers, is_endpoint, is_url};
+use super::syntax::{are_peers, is_endpoint, is_name, is_url};
 use crate::address;
 use crate::config::key::Allowed::{
     self, Any, Bool, Number, Numbers, OneOf, Text, Unsigned, ZeroOr,
@@ -242,12 +242,6 @@ pub enum TlsServerMode {
     Permissive,
     /// TLS only.
     Enforcing,
-}
-
-/// Receipt handles contain the name and use spaces as separators.
-pub(super) fn is_name(name: &str) -> bool {
-    (1..=127).contains(&name.len())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
 /// Clients must be able to parse the host in a route.

@@ -3,6 +3,7 @@
 mod keys;
 mod objects;
 mod rocketmq;
+mod syntax;
 
 use std::path::PathBuf;
 

@@ -1,12 +1,8 @@
-//! The keys of a log in an object store: their syntax, and the checks that span several.
+//! The checks that span several keys of a log in an object store.
 
-use super::keys::is_name;
+use super::syntax::{entries, is_segment};
 use super::{BrokerConfig, FlushDiskType};
-use crate::address;
 use crate::config::Invalid;
-
-/// Every peer polls every other, so the traffic grows with the square of this number.
-const PEERS_MAX: usize = 256;
 
 impl BrokerConfig {
     /// Returns whether the log is kept in an object store.
@@ -77,41 +73,4 @@ impl BrokerConfig {
         }
         Ok(())
     }
-}
-
-fn entries(list: &str) -> impl Iterator<Item = &str> {
-    list.split([';', ',']).map(str::trim).filter(|entry| !entry.is_empty())
-}
-
-/// Returns whether a name is safe as one step of a path.
-fn is_segment(name: &str) -> bool {
-    is_name(name) && name != "." && name != ".."
-}
-
-pub(super) fn is_url(url: &str) -> bool {
-    let is_path = |path: &str| path.strip_suffix('/').unwrap_or(path).split('/').all(is_segment);
-    url.is_empty() || (url.len() <= 512 && url.strip_prefix("s3://").is_some_and(is_path))
-}
-
-pub(super) fn is_endpoint(url: &str) -> bool {
-    let is_server = |server: &str| {
-        let server = server.strip_suffix('/').unwrap_or(server);
-        !server.contains(['@', '/'])
-            && (address::check(server).is_ok() || address::check(&format!("{server}:1")).is_ok())
-    };
-    url.is_empty()
-        || url.strip_prefix("https://").or(url.strip_prefix("http://")).is_some_and(is_server)
-}
-
-pub(super) fn are_peers(list: &str) -> bool {
-    let mut seen = std::collections::BTreeSet::new();
-    entries(list).count() <= PEERS_MAX
-        && entries(list).all(|entry| {
-            entry.split_once('=').is_some_and(|(name, at)| {
-                is_segment(name)
-                    && address::check(at).is_ok()
-                    && seen.insert(name)
-                    && seen.insert(at)
-            })
-        })
 }
