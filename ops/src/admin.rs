@@ -151,7 +151,14 @@ async fn readyz(State(admin): State<Admin>) -> Response {
 
 async fn metrics(State(admin): State<Admin>) -> Response {
     const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    match admin.metrics_text() {
+    // With many topics this takes long enough to stall requests. One extra thread is enough.
+    static RENDERING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let rendering = RENDERING.lock().await;
+    let text = tokio::task::spawn_blocking(move || {
+        let _rendering = rendering;
+        admin.metrics_text()
+    });
+    match text.await.unwrap_or(Err(fmt::Error)) {
         Ok(body) => ([(header::CONTENT_TYPE, OPEN_METRICS)], body).into_response(),
         Err(error) => {
             (StatusCode::INTERNAL_SERVER_ERROR, format!("cannot write metrics: {error}\n"))
