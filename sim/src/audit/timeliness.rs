@@ -49,6 +49,12 @@ impl Audit {
         self.slow_until = self.now + for_ms;
     }
 
+    /// Whether a disk has been slow at any time from `since` on.
+    #[must_use]
+    pub fn disk_was_slow(&self, since: i64) -> bool {
+        self.slow_until >= since
+    }
+
     /// Records that the network dropped a long poll from a connection that may live on.
     ///
     /// TCP never does that, so a sidecar notices only when the poll times out.

@@ -221,7 +221,9 @@ impl Consumer {
                 }
                 return sim.audit().check_ack(&self.client.id, &delivery);
             }
-            if draining && calm && sim.audit().is_draining(&sidecar) {
+            // An ack behind two slow syncs outlasts the sidecar's timeout, draining or not.
+            let late = code == i32::from(Code::ProxyTimeout) && sim.audit().disk_was_slow(began);
+            if draining && calm && !late && sim.audit().is_draining(&sidecar) {
                 sim.audit().violation(format!(
                     "{sidecar} did not take the ack of {} while it drains: {code}",
                     delivery.location
