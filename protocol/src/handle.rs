@@ -155,8 +155,7 @@ impl FromStr for ReceiptHandle {
     fn from_str(text: &str) -> Result<Self, HandleError> {
         let mut words = [""; 9];
         let mut count = 0;
-        // For short words, a set of characters is faster than the search for a single one.
-        for (slot, word) in words.iter_mut().zip(text.split([' '])) {
+        for (slot, word) in words.iter_mut().zip(text.split(' ')) {
             *slot = word;
             count += 1;
         }
