@@ -92,7 +92,7 @@ def start_broker(folder, flush, at, admin, auto_create=False):
     config = pathlib.Path(folder) / "broker.json"
     # As many leases as a stage likes, which is Apache's default.
     config.write_text(json.dumps({"autoCreateTopicEnable": auto_create, "autoCreateSubscriptionGroup": auto_create,
-                                  "popInflightMessageThreshold": 0}))
+                                  "popInflightMessageThreshold": 0, "popPollingSize": 100_000}))
     return Server("waybill-broker", ["--config", config, "--store", f"{folder}/data", "--listen", at, "--admin-listen", admin,
                                      "--host", "127.0.0.1", "--flush", flush], folder)
 
@@ -109,16 +109,16 @@ def broker(name, flush, within=None):
 
 
 @contextlib.contextmanager
-def waybill(flush):
-    """Broker and sidecar, two processes."""
-    with tempfile.TemporaryDirectory(prefix="waybill-bench-") as folder, start_pair(folder, flush) as pair:
+def waybill(flush, settings=None):
+    """Broker and sidecar, two processes. `settings`: the sidecar's."""
+    with tempfile.TemporaryDirectory(prefix="waybill-bench-") as folder, start_pair(folder, flush, settings=settings) as pair:
         yield pair.ready()
 
 
 @contextlib.contextmanager
-def standalone(flush):
-    """Broker and sidecar in one process."""
-    with servers.standalone("--flush", flush) as state:
+def standalone(flush, settings=None):
+    """Broker and sidecar in one process. `settings`: the sidecar's."""
+    with servers.standalone("--flush", flush, settings=settings) as state:
         yield Peer("Waybill standalone", state["endpoint"], {"standalone": state["pid"]}, state["broker"])
 
 
@@ -145,7 +145,7 @@ def apache_broker(pop="rocksdb"):
 
 def build():
     """Builds what is measured, once."""
-    programs = [word for name in ("waybill-broker", "waybill-sidecar", "waybill") for word in ("-p", name)]
+    programs = [word for name in ("waybill-broker", "waybill-sidecar", "waybill", "waybill-empty-call") for word in ("-p", name)]
     cargo("--release", *programs, "--bins")
     cargo("--release", "-p", "waybill-broker", "--example", "store_bench")
     cargo("--release", "-p", "waybill-sidecar", "--example", "held_bench", "--example", "receipts_bench")

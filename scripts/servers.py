@@ -80,9 +80,9 @@ class Server:
         return ServerError(f"{self.name} {what}\n" + "\n".join(f"  | {line}" for line in lines))
 
 
-def patient(folder):
+def patient(folder, settings=None):
     """A configuration file of such a sidecar."""
-    return configuration(pathlib.Path(folder) / "sidecar.yaml", PATIENT)
+    return configuration(pathlib.Path(folder) / "sidecar.yaml", PATIENT | (settings or {}))
 
 
 def configuration(file, settings):
@@ -113,11 +113,11 @@ def stopping(*servers):
 
 
 @contextlib.contextmanager
-def standalone(*options):
+def standalone(*options, settings=None):
     """`waybill standalone`; gives what it says about itself: endpoint, broker, admin, pid."""
     with tempfile.TemporaryDirectory(prefix="waybill-") as folder:
         server = Server("waybill", ["standalone", "--output", "json", "--data-dir", f"{folder}/data", "--listen", "127.0.0.1:0",
-                                    "--broker-listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0", "--sidecar-config", patient(folder),
+                                    "--broker-listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0", "--sidecar-config", patient(folder, settings),
                                     *options], folder)
         with stopping(server):
             yield json.loads(server.first_line())

@@ -38,9 +38,7 @@ pub fn main() -> ExitCode {
 }
 
 fn run(cli: cli::Cli) -> Result<(), failure::Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
+    let runtime = waybill_ops::runtime::build()
         .map_err(|error| failure::Failure::failed(format!("cannot start the runtime: {error}")))?;
     runtime.block_on(async {
         match cli.run().await {

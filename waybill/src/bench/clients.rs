@@ -1,10 +1,13 @@
 //! The connections of a measurement.
 
-use futures::future::try_join_all;
+use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::options::Options;
 use crate::client::{CallError, Client, Identity, Session};
 use crate::failure::{Failure, Protocol};
+
+/// Maximum concurrent connects. Thousands at once would overflow the server's backlog.
+const CONNECTING_MAX: usize = 128;
 
 /// Connected clients with open sessions.
 pub(crate) struct Clients {
@@ -35,12 +38,15 @@ impl Clients {
         session: impl AsyncFn(&Client) -> Result<Session, CallError>,
     ) -> Result<Self, Failure> {
         let session = &session;
-        let pairs = try_join_all((0..options.load.connections as usize).map(|number| async move {
-            let client =
-                Client::connect(&options.endpoint.endpoint, Identity::new(purpose, number)).await?;
-            let session = session(&client).await?;
-            Ok::<_, Failure>((client, session))
-        }));
+        let pairs =
+            futures::stream::iter(0..options.load.connections as usize).map(|number| async move {
+                let client =
+                    Client::connect(&options.endpoint.endpoint, Identity::new(purpose, number))
+                        .await?;
+                let session = session(&client).await?;
+                Ok::<_, Failure>((client, session))
+            });
+        let pairs = pairs.buffered(CONNECTING_MAX).try_collect::<Vec<_>>();
         let expected_server =
             |failure: Failure| failure.expecting(&options.endpoint.endpoint, Protocol::Grpc);
         let (clients, sessions) = pairs.await.map_err(expected_server)?.into_iter().unzip();

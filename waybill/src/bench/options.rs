@@ -26,7 +26,7 @@ pub(crate) struct Load {
     #[arg(long, default_value = "waybill-bench")]
     pub(crate) group: String,
     /// Number of connections, each a separate client
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=65536))]
     pub(crate) connections: u32,
     /// Maximum concurrent calls across all connections
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65536))]

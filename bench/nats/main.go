@@ -1,0 +1,157 @@
+// NATS JetStream as a peer of bench/run: its server, and a load like that of `waybill bench`.
+//
+//	nats serve -port 4222 -store DIR [-sync]
+//	nats send|receive -port 4222 -pid SERVER [-seconds 8] [-messages 100000]
+//
+// A load prints one JSON object, with the fields of `waybill bench` that bench/run reads.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+const (
+	name        = "bench"
+	connections = 4
+	publishers  = 64
+	receivers   = 16
+	batch       = 32
+	size        = 1024
+	warmUp      = time.Second
+)
+
+var (
+	port     = flag.Int("port", 4222, "port of the server on 127.0.0.1")
+	store    = flag.String("store", "", "serve: directory of the streams")
+	synced   = flag.Bool("sync", false, "serve: sync every write before the answer")
+	pid      = flag.Int("pid", 0, "process id of the server")
+	seconds  = flag.Int("seconds", 8, "send: how long to measure")
+	messages = flag.Int64("messages", 100_000, "receive: size of the backlog")
+	ctx      = context.Background()
+)
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		log.Fatal(err)
+	}
+	return value
+}
+
+func main() {
+	commands := map[string]func(){"serve": serve, "send": send, "receive": receive}
+	if len(os.Args) < 2 || commands[os.Args[1]] == nil {
+		log.Fatal("usage: nats serve|send|receive [options]")
+	}
+	must(0, flag.CommandLine.Parse(os.Args[2:]))
+	commands[os.Args[1]]()
+}
+
+func serve() {
+	running := must(server.NewServer(&server.Options{
+		Host: "127.0.0.1", Port: *port, JetStream: true, StoreDir: *store, SyncAlways: *synced,
+	}))
+	running.Start()
+	if !running.ReadyForConnections(time.Minute) {
+		log.Fatal("the server does not start")
+	}
+	fmt.Println(server.VERSION)
+	running.WaitForShutdown()
+}
+
+// connect returns the clients, and a new stream on files in place of the last one.
+func connect() []jetstream.JetStream {
+	var clients []jetstream.JetStream
+	for range connections {
+		address := fmt.Sprintf("nats://127.0.0.1:%d", *port)
+		clients = append(clients, must(jetstream.New(must(nats.Connect(address)))))
+	}
+	_ = clients[0].DeleteStream(ctx, name)
+	must(clients[0].CreateStream(ctx, jetstream.StreamConfig{Name: name, Subjects: []string{name}}))
+	return clients
+}
+
+// publish keeps 64 confirmed sends in flight for as long as more returns true.
+func publish(clients []jetstream.JetStream, done *atomic.Int64, more func() bool) {
+	var workers sync.WaitGroup
+	body := make([]byte, size)
+	for number := range publishers {
+		workers.Go(func() {
+			for more() {
+				must(clients[number%connections].Publish(ctx, name, body))
+				done.Add(1)
+			}
+		})
+	}
+	workers.Wait()
+}
+
+func send() {
+	var done atomic.Int64
+	go publish(connect(), &done, func() bool { return true })
+	time.Sleep(warmUp)
+	measure(&done, func() { time.Sleep(time.Duration(*seconds) * time.Second) })
+}
+
+// receive fetches a backlog 32 at a time, and has each ack confirmed.
+func receive() {
+	var sent, started, done atomic.Int64
+	clients := connect()
+	must(clients[0].CreateConsumer(ctx, name, jetstream.ConsumerConfig{
+		Durable: name, AckPolicy: jetstream.AckExplicitPolicy, AckWait: time.Minute, MaxAckPending: -1,
+	}))
+	publish(clients, &sent, func() bool { return started.Add(1) <= *messages })
+	finished := make(chan struct{})
+	work := func(consumer jetstream.Consumer) {
+		for {
+			var acks sync.WaitGroup
+			for message := range must(consumer.Fetch(batch, jetstream.FetchMaxWait(5*time.Second))).Messages() {
+				acks.Go(func() {
+					must(0, message.DoubleAck(ctx))
+					if done.Add(1) == *messages {
+						close(finished)
+					}
+				})
+			}
+			acks.Wait()
+		}
+	}
+	measure(&done, func() {
+		for number := range receivers {
+			go work(must(clients[number%connections].Consumer(ctx, name, name)))
+		}
+		<-finished
+	})
+}
+
+// measure prints what was done, and the server's CPU time, while wait ran.
+func measure(done *atomic.Int64, wait func()) {
+	count, cpu, began := done.Load(), cpuSeconds(), time.Now()
+	wait()
+	count = done.Load() - count
+	must(0, json.NewEncoder(os.Stdout).Encode(map[string]any{
+		"messages":          count,
+		"messagesPerSecond": float64(count) / time.Since(began).Seconds(),
+		"server":            map[string]any{"cpuSeconds": cpuSeconds() - cpu},
+	}))
+}
+
+func cpuSeconds() float64 {
+	stat := string(must(os.ReadFile(fmt.Sprintf("/proc/%d/stat", *pid))))
+	fields := strings.Fields(stat[strings.LastIndex(stat, ")")+1:])
+	// Linux counts user and system time in hundredths of a second.
+	return float64(must(strconv.Atoi(fields[11]))+must(strconv.Atoi(fields[12]))) / 100
+}

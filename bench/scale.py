@@ -1,0 +1,133 @@
+"""What Waybill costs with many consumers, topics, groups and messages."""
+
+import resource
+import tempfile
+import time
+from collections.abc import Iterable, Sequence
+
+import against
+import limit
+import load
+import peers
+import servers
+import usage
+from effort import Effort, say
+from limit import Report, Reports, Stage
+from rows import Bar, Row
+
+import remoting
+
+PIPELINE = 500
+
+
+def exchange_all(address: str, requests: Iterable[bytes]) -> None:
+    """Sends requests to a broker, many at a time. Fails unless all succeed."""
+    frames = list(requests)
+    with remoting.Connection(*address.split(":"), 60) as connection:
+        for start in range(0, len(frames), PIPELINE):
+            part = frames[start : start + PIPELINE]
+            connection.sock.sendall(b"".join(part))
+            for _ in part:
+                if (response := connection.receive()).code != remoting.SUCCESS:
+                    raise load.LoadError(f"the broker rejects a request: {response}")
+
+
+def create_groups(address: str, names: Sequence[str]) -> None:
+    """Creates consumer groups."""
+    code = remoting.UPDATE_AND_CREATE_SUBSCRIPTIONGROUP
+    exchange_all(address, (remoting.encode_json(code, {}, remoting.group_body(n)) for n in names))
+
+
+def waiting(effort: Effort) -> Stage:
+    """Measures a sidecar whose consumers each have a connection, a session and a long poll."""
+    files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
+    count = effort.consumers
+    with peers.waybill("async") as server:
+        server.create("bench-waiting", load.GROUP)
+        before = usage.resident_mib(server.pids["sidecar"])
+        options = ["--topic", "bench-waiting", "--in-flight", count, "--receivers", count]
+        options += ["--warmup", f"{effort.settle_s}s"]
+        report = load.run(server, "idle", effort.idle_s, *options, connections=count)
+    [sidecar] = [p for p in report["server"]["processes"] if p["pid"] == server.pids["sidecar"]]
+    kib = (sidecar["residentBytesAfter"] / 1024 - before * 1024) / count
+    share = 100 * sidecar["cpuSeconds"] / report["seconds"]
+    name = f"waiting: {count:,} consumers"
+    rows = [
+        Row(f"{name}, sidecar's memory for each", "KiB", [kib], None, Bar(15)),
+        Row(f"{name}, sidecar's CPU", "% of a core", [share], None, Bar(3)),
+        Row(f"{name}, errors", "", [sum(report["errors"].values())], None, Bar(0)),
+    ]
+    return rows, report
+
+
+def catalog(effort: Effort) -> Stage:
+    """Measures a broker with many topics and groups against one with a single topic."""
+    topics, groups = 10 * effort.consumers, effort.consumers
+    with tempfile.TemporaryDirectory(prefix="waybill-bench-") as folder:
+        at, admin = (f"127.0.0.1:{port}" for port in servers.free_ports(2))
+        with servers.stopping(broker := peers.start_broker(folder, "async", at, admin)):
+            broker.wait_ready(admin)
+            headers = (remoting.topic_header(f"topic-{n}", queues=8) for n in range(topics))
+            code = remoting.UPDATE_AND_CREATE_TOPIC
+            exchange_all(at, (remoting.encode_json(code, header) for header in headers))
+            create_groups(at, [f"group-{n}" for n in range(groups)])
+        began = time.monotonic()
+        with peers.start_pair(folder, "async") as pair:
+            many = pair.ready()
+            start_s = time.monotonic() - began
+            say(f"  started after {start_s:.2f} s")
+            with peers.waybill("async") as one:
+                both = [limit.prepared(many, "many"), limit.prepared(one, "one")]
+                sent: Reports = against.alternate(
+                    effort.rounds, both, lambda server: limit.send(server, effort.send_s // 2)
+                )
+            memory = sum(map(usage.resident_mib, many.pids.values()))
+    p99 = [[report["latenciesMs"]["send"]["p99"] for report in sent[n]] for n in ("many", "one")]
+    name = f"catalog: {topics:,} topics, {groups:,} groups"
+    rows = [
+        Row(f"{name}, start", "s", [start_s], None, Bar(2)),
+        Row(f"{name}, memory of broker and sidecar", "MiB", [memory], None, Bar(250)),
+        Row(f"{name}, send p99 against one topic", "ms", p99[0], p99[1], Bar(1.2, of_ratio=True)),
+    ]
+    return rows, sent
+
+
+def subscribe(server: peers.Peer, topic: str, count: int) -> None:
+    """Creates a topic that so many groups have received from."""
+    server.create(topic)
+    names = [f"{topic}-{number}" for number in range(count - 1)]
+    create_groups(server.admin.brokers[0], names)
+    server.admin.send(topic, "0" * 32, b"x")
+    pop = {"topic": topic, "queueId": -1, "maxMsgNums": 1, "invisibleTime": 3_600_000}
+    pop |= {"pollTime": 0, "bornTime": int(time.time() * 1000), "initMode": 0}
+    pops = (remoting.encode_json(remoting.POP_MESSAGE, pop | {"consumerGroup": n}) for n in names)
+    exchange_all(server.admin.brokers[0], pops)
+
+
+def tenfold(effort: Effort) -> Stage:
+    """Measures the CPU per message with ten times the load, the backlog and the groups."""
+    seconds, backlog = effort.send_s // 2, limit.BACKLOG * effort.receive_s // 4
+    seen: dict[tuple[str, int], list[Report]] = {}
+    with peers.waybill("async", limit.BATCHES) as server:
+        limit.prepared(server, "Waybill")
+        for factor in (1, 10):
+            subscribe(server, f"sent-{factor}", 10 * factor)
+            subscribe(server, f"received-{factor}", 10 * factor)
+        for _ in range(effort.rounds):
+            for factor in (1, 10):
+                reports = {
+                    "send, 640 in flight against 64":
+                        limit.send(server, seconds, "--in-flight", 64 * factor),
+                    f"receive and ack, a backlog of {10 * backlog:,} against {backlog:,}":
+                        limit.receive(server, backlog * factor),
+                    "send, 100 groups against 10":
+                        limit.send(server, seconds, topic=f"sent-{factor}"),
+                    "receive and ack, 100 groups against 10":
+                        limit.receive(server, 2 * backlog, f"received-{factor}"),
+                }
+                for name, report in reports.items():
+                    say(f"  × {factor:2} {name}: {against.micros(report):.1f} µs")
+                    seen.setdefault((name, factor), []).append(report)
+    rows = [limit.cpu(f"tenfold: {name}", seen[name, 10], seen[name, 1], 1.1) for name in reports]
+    return rows, list(seen.values())
