@@ -118,7 +118,7 @@ def waybill(flush, settings=None):
 @contextlib.contextmanager
 def standalone(flush, settings=None):
     """Broker and sidecar in one process. `settings`: the sidecar's."""
-    with servers.standalone("--flush", flush, settings=settings) as state:
+    with servers.standalone("--flush", flush, settings=settings, kind=Server) as state:
         yield Peer("Waybill standalone", state["endpoint"], {"standalone": state["pid"]}, state["broker"])
 
 
@@ -148,7 +148,7 @@ def build():
     programs = [word for name in ("waybill-broker", "waybill-sidecar", "waybill", "waybill-empty-call") for word in ("-p", name)]
     cargo("--release", *programs, "--bins")
     cargo("--release", "-p", "waybill-broker", "--example", "store_bench")
-    cargo("--release", "-p", "waybill-sidecar", "--example", "held_bench", "--example", "receipts_bench")
+    cargo("--release", "-p", "waybill-sidecar", "--example", "tracked_bench", "--example", "receipts_bench")
 
 
 def build_instructions(profile):

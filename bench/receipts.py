@@ -1,6 +1,6 @@
 """A sidecar that holds a million handles and renews 10,000 of them a second, and what its core alone costs.
 
-The broker and the clients are one program, `held_bench`, which costs little: what is measured is the sidecar's own process.
+The broker and the clients are one program, `tracked_bench`, which costs little: what is measured is the sidecar's own process.
 """
 
 import json
@@ -54,11 +54,11 @@ def held(handles, seconds):
         sidecar = Server("waybill-sidecar", ["--config", config, "--namesrv-addr", f"127.0.0.1:{broker}", "--listen",
                                              f"127.0.0.1:{endpoint}", "--admin-listen", f"127.0.0.1:{admin}"], folder)
         with servers.stopping(sidecar):
-            command = [paths.RELEASE / "examples" / "held_bench", broker, f"127.0.0.1:{endpoint}", f"127.0.0.1:{admin}",
+            command = [paths.RELEASE / "examples" / "tracked_bench", broker, f"127.0.0.1:{endpoint}", f"127.0.0.1:{admin}",
                        sidecar.process.pid, handles, seconds]
             code, out, errors = usage.run_first(command, LIMIT_S)
             if code != 0:
-                raise load.LoadError(f"held_bench ended with {code}:\n{out}{errors}")
+                raise load.LoadError(f"tracked_bench ended with {code}:\n{out}{errors}")
     report = json.loads(out)
     say(f"  {report['handles']:,} held, {report['renewedPerS']:,.0f} renewed a second, {report['cpuPercent']:.1f} % of a core, "
         f"{report['rssMiB']:.0f} MiB (at most {report['peakMiB']:.0f}), {report['entriesPerRequest']:.0f} handles a request, "

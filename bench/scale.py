@@ -68,7 +68,8 @@ def catalog(effort: Effort) -> Stage:
         at, admin = (f"127.0.0.1:{port}" for port in servers.free_ports(2))
         with servers.stopping(broker := peers.start_broker(folder, "async", at, admin)):
             broker.wait_ready(admin)
-            headers = (remoting.topic_header(f"topic-{n}", queues=8) for n in range(topics))
+            # Two more are created for the load, which reaches the broker's limit.
+            headers = (remoting.topic_header(f"topic-{n}", queues=8) for n in range(topics - 2))
             code = remoting.UPDATE_AND_CREATE_TOPIC
             exchange_all(at, (remoting.encode_json(code, header) for header in headers))
             create_groups(at, [f"group-{n}" for n in range(groups)])

@@ -113,10 +113,10 @@ def stopping(*servers):
 
 
 @contextlib.contextmanager
-def standalone(*options, settings=None):
+def standalone(*options, settings=None, kind=Server):
     """`waybill standalone`; gives what it says about itself: endpoint, broker, admin, pid."""
     with tempfile.TemporaryDirectory(prefix="waybill-") as folder:
-        server = Server("waybill", ["standalone", "--output", "json", "--data-dir", f"{folder}/data", "--listen", "127.0.0.1:0",
+        server = kind("waybill", ["standalone", "--output", "json", "--data-dir", f"{folder}/data", "--listen", "127.0.0.1:0",
                                     "--broker-listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0", "--sidecar-config", patient(folder, settings),
                                     *options], folder)
         with stopping(server):

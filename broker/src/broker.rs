@@ -361,12 +361,12 @@ impl Broker {
     }
 
     /// Returns the leases that a sidecar should adopt for the clients that it has just vouched for.
-    pub(crate) fn hand_over(&self, body: &VouchBody) -> Handover {
+    pub(crate) fn leases_to_adopt(&self, body: &VouchBody) -> Handover {
         let Some(liveness) = &self.liveness else { return Handover::default() };
         let now = self.now();
         let moved = |client: &String| liveness.lock().moved(now, &body.sidecar_id, client);
         let mut clients: Vec<_> = body.alive.iter().filter_map(moved).collect();
-        let handover = self.core().hand_over(&mut clients);
+        let handover = self.core().leases_to_adopt(&mut clients);
         liveness.lock().settle(&clients);
         handover
     }

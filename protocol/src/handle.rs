@@ -126,20 +126,20 @@ impl fmt::Display for ReceiptHandle {
         const NUMBERS: usize = 128;
         let mut text = String::with_capacity(NUMBERS + self.broker_name.len());
         let mut number = itoa::Buffer::new();
-        let mut word = |word: &str| {
-            text.push_str(word);
+        let mut field = |field: &str| {
+            text.push_str(field);
             text.push(' ');
         };
-        word(number.format(self.start_offset));
-        word(number.format(self.pop_time));
-        word(number.format(self.invisible_time));
-        word(number.format(self.revive_queue_id));
-        word(self.topic_type.marker());
-        word(&self.broker_name);
-        word(number.format(self.queue_id));
-        word(number.format(self.offset));
+        field(number.format(self.start_offset));
+        field(number.format(self.pop_time));
+        field(number.format(self.invisible_time));
+        field(number.format(self.revive_queue_id));
+        field(self.topic_type.marker());
+        field(&self.broker_name);
+        field(number.format(self.queue_id));
+        field(number.format(self.offset));
         if let Some(offset) = self.commit_log_offset {
-            word(number.format(offset));
+            field(number.format(offset));
         }
         f.write_str(text.strip_suffix(' ').unwrap_or(&text))
     }
@@ -153,13 +153,13 @@ impl FromStr for ReceiptHandle {
     /// If the ninth is negative or not a number, the commit log offset is unknown. Further fields
     /// are ignored.
     fn from_str(text: &str) -> Result<Self, HandleError> {
-        let mut words = [""; 9];
+        let mut fields = [""; 9];
         let mut count = 0;
-        for (slot, word) in words.iter_mut().zip(text.split(' ')) {
-            *slot = word;
+        for (slot, field) in fields.iter_mut().zip(text.split(' ')) {
+            *slot = field;
             count += 1;
         }
-        let [start, pop, invisible, revive, kind, broker, queue, offset, commit_log] = words;
+        let [start, pop, invisible, revive, kind, broker, queue, offset, commit_log] = fields;
         if count < 8 {
             return Err(HandleError::TooShort(count));
         }
@@ -180,6 +180,6 @@ impl FromStr for ReceiptHandle {
     }
 }
 
-fn number<N: FromStr>(word: &str, name: &'static str) -> Result<N, HandleError> {
-    word.parse().map_err(|_| HandleError::Malformed(name))
+fn number<N: FromStr>(field: &str, name: &'static str) -> Result<N, HandleError> {
+    field.parse().map_err(|_| HandleError::Malformed(name))
 }

@@ -61,16 +61,16 @@ impl FromStr for RecallHandle {
         }
         let bytes = URL_SAFE.decode(text).map_err(|_| RecallHandleError::NotText)?;
         let plain = String::from_utf8(bytes).map_err(|_| RecallHandleError::NotText)?;
-        let mut words = split(&plain).0.splitn(5, ' ');
-        if words.next() != Some(VERSION) {
+        let mut fields = split(&plain).0.splitn(5, ' ');
+        if fields.next() != Some(VERSION) {
             return Err(RecallHandleError::Version);
         }
-        let mut word = |name| {
-            words.next().filter(|word| !word.is_empty()).ok_or(RecallHandleError::Missing(name))
+        let mut field = |name| {
+            fields.next().filter(|field| !field.is_empty()).ok_or(RecallHandleError::Missing(name))
         };
-        let (topic, broker_name) = (word("topic")?.to_owned(), word("broker")?.to_owned());
-        let time_ms = word("time")?.parse().map_err(|_| RecallHandleError::Time)?;
-        let rest = word("message id")?;
+        let (topic, broker_name) = (field("topic")?.to_owned(), field("broker")?.to_owned());
+        let time_ms = field("time")?.parse().map_err(|_| RecallHandleError::Time)?;
+        let rest = field("message id")?;
         // An id may contain spaces, but a position cannot.
         let (message_id, position) =
             match rest.rsplit_once(' ').map(|(id, last)| (id, last.parse())) {
@@ -84,7 +84,7 @@ impl FromStr for RecallHandle {
 /// Splits a decoded handle into its fields and its optional signature.
 fn split(plain: &str) -> (&str, Option<&str>) {
     match plain.rsplit_once(SIGNATURE) {
-        Some((words, signature)) if !signature.contains(' ') => (words, Some(signature)),
+        Some((fields, signature)) if !signature.contains(' ') => (fields, Some(signature)),
         _ => (plain, None),
     }
 }
@@ -111,8 +111,8 @@ impl RecallHandle {
     #[must_use]
     pub fn signature(text: &str) -> Option<(String, u64)> {
         let plain = String::from_utf8(URL_SAFE.decode(text).ok()?).ok()?;
-        let (words, signature) = split(&plain);
-        Some((words.to_owned(), signature?.parse().ok()?))
+        let (fields, signature) = split(&plain);
+        Some((fields.to_owned(), signature?.parse().ok()?))
     }
 
     /// Encodes an unsigned handle from its fields.
@@ -136,11 +136,11 @@ impl RecallHandle {
     ) -> String {
         let mut plain =
             String::with_capacity(72 + topic.len() + broker_name.len() + message_id.len());
-        for word in [VERSION, topic, broker_name, itoa::Buffer::new().format(time_ms), message_id] {
+        for field in [VERSION, topic, broker_name, itoa::Buffer::new().format(time_ms), message_id] {
             if !plain.is_empty() {
                 plain.push(' ');
             }
-            plain.push_str(word);
+            plain.push_str(field);
         }
         if let Some(position) = position {
             plain.push(' ');

@@ -54,23 +54,23 @@ impl FromStr for TransactionId {
         }
         let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| TransactionIdError::NotText)?;
         let plain = String::from_utf8(bytes).map_err(|_| TransactionIdError::NotText)?;
-        let mut words = plain.split(' ');
-        if words.next() != Some(VERSION) {
+        let mut fields = plain.split(' ');
+        if fields.next() != Some(VERSION) {
             return Err(TransactionIdError::Version);
         }
-        let words: Vec<&str> = words.collect();
-        let [position, place, broker_name, topic] = words[..] else {
+        let fields: Vec<&str> = fields.collect();
+        let [position, index, broker_name, topic] = fields[..] else {
             return Err(TransactionIdError::Words);
         };
         if broker_name.is_empty() || topic.is_empty() {
             return Err(TransactionIdError::Words);
         }
-        let number = |word: &str| {
-            word.parse().ok().filter(|number| *number >= 0).ok_or(TransactionIdError::Number)
+        let number = |field: &str| {
+            field.parse().ok().filter(|number| *number >= 0).ok_or(TransactionIdError::Number)
         };
         Ok(Self {
             commit_log_offset: number(position)?,
-            tran_state_table_offset: number(place)?,
+            tran_state_table_offset: number(index)?,
             broker_name: broker_name.to_owned(),
             topic: topic.to_owned(),
         })

@@ -81,8 +81,8 @@ impl Bench {
             let holder =
                 Holder { client: &client, group: "orders-consumer-group", topic: "orders-topic" };
             let received = (first..count.min(first + 32)).map(|n| {
-                let place = if order == Order::Scattered { n * 7_919 % count } else { n };
-                let tick = first_tick + 1 + place as i64 * ticks / count as i64;
+                let location = if order == Order::Scattered { n * 7_919 % count } else { n };
+                let tick = first_tick + 1 + location as i64 * ticks / count as i64;
                 received(n, tick * tick_ms + AHEAD_MS)
             });
             let registered =
@@ -92,7 +92,7 @@ impl Bench {
         for _ in 0..first_tick + ticks {
             bench.tick();
         }
-        assert_eq!(bench.core.stats().held, count as u64, "nothing was late");
+        assert_eq!(bench.core.stats().tracked, count as u64, "nothing was late");
         bench
     }
 
@@ -143,9 +143,9 @@ fn memory(limit: usize) -> Bench {
     let before = resident();
     let bench = Bench::new(MANY, limit, 1_000_000, 1_000, Order::Scattered);
     let bytes = resident() - before;
-    let held = bench.core.stats().held;
+    let tracked = bench.core.stats().tracked;
     println!(
-        "memory: {} MiB for {held} handles of {limit} at most, {} bytes each",
+        "memory: {} MiB for {tracked} handles of {limit} at most, {} bytes each",
         bytes >> 20,
         bytes / MANY
     );
@@ -153,8 +153,8 @@ fn memory(limit: usize) -> Bench {
 }
 
 /// The median time of a tick in which [`DUE`] of `held` handles are due.
-fn ticks(held: usize, limit: usize, order: Order) -> Duration {
-    let mut bench = Bench::new(held, limit, (held / DUE) as i64 * 1_000, 1_000, order);
+fn ticks(tracked: usize, limit: usize, order: Order) -> Duration {
+    let mut bench = Bench::new(tracked, limit, (tracked / DUE) as i64 * 1_000, 1_000, order);
     let mut took = Vec::new();
     for _ in 0..TICKS {
         let began = Instant::now();
@@ -165,7 +165,7 @@ fn ticks(held: usize, limit: usize, order: Order) -> Duration {
     took.sort_unstable();
     let (median, p99) = (took[TICKS / 2], took[TICKS * 99 / 100]);
     println!(
-        "tick, {held} held of {limit} at most, {DUE} due, {order:?}: median {median:?}, p99 {p99:?}"
+        "tick, {tracked} held of {limit} at most, {DUE} due, {order:?}: median {median:?}, p99 {p99:?}"
     );
     median
 }
@@ -224,6 +224,6 @@ fn acks() {
         }
     }
     let took = began.elapsed() / ROUNDS as u32;
-    assert_eq!(bench.core.stats().held, MANY as u64);
+    assert_eq!(bench.core.stats().tracked, MANY as u64);
     println!("receive and ack with {MANY} held: {took:?} each");
 }

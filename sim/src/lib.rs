@@ -17,6 +17,7 @@ pub mod maintenance;
 pub mod net;
 mod objects;
 pub mod plan;
+pub mod report;
 pub mod rng;
 pub mod run;
 pub mod sidecar;

@@ -13,38 +13,12 @@ use crate::faults::World;
 use crate::known_bugs::Bug;
 use crate::maintenance::maintenance;
 use crate::net::Net;
-use crate::plan::{CONSUME_TIMEOUT_MS, GROUPS, Plan, RENEW_MAX_MS};
+use crate::plan::{GROUPS, Plan};
+use crate::report::{Report, settle};
 use crate::rng::Rng;
 use crate::sidecar::SidecarNode;
 use crate::sim::Sim;
 use crate::slow_disks::slow_disks;
-
-/// After the faults, every lease must end within the longest lease plus `clientGoneAfter` plus this
-/// margin.
-const BOUND_MS: i64 = 30_000;
-/// Further time per attempt of a lethal or oversized message, which fails after the faults too.
-const CULPRIT_ATTEMPT_MS: i64 = 20_000;
-
-/// The result of a run.
-#[derive(Debug)]
-pub struct Report {
-    /// Everything that happened, line by line.
-    pub trace: String,
-    /// Violated guarantees.
-    pub violations: Vec<String>,
-    /// The event counts.
-    pub counted: String,
-}
-
-impl Report {
-    pub(crate) fn of(sim: &Sim) -> Self {
-        let mut audit = sim.audit();
-        audit.conclude();
-        let (violations, counted) = (audit.violations().to_vec(), audit.counts());
-        drop(audit);
-        Self { trace: sim.trace(), violations, counted }
-    }
-}
 
 /// Runs a seed on a new thread. `dir` stores the disks and is removed afterwards.
 ///
@@ -128,30 +102,6 @@ async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
         read_after_downtime(&sim, net.brokers()).await;
     }
     Report::of(&sim)
-}
-
-/// Waits until every message is finished. Taking too long is a violation.
-pub(crate) async fn settle(sim: &Sim) {
-    let plan = &sim.plan;
-    let lease =
-        CONSUME_TIMEOUT_MS.max(RENEW_MAX_MS + plan.renewal_ms).max(*plan.invisible_ms.end());
-    let attempts = if plan.culprit.is_some() { i64::from(plan.attempts) } else { 0 };
-    let end = sim.now() + lease + plan.gone_after_ms + BOUND_MS + attempts * CULPRIT_ATTEMPT_MS;
-    loop {
-        let unfinished = sim.audit().unfinished(&GROUPS);
-        if unfinished.is_empty() || !sim.audit().violations().is_empty() {
-            return;
-        }
-        if sim.now() >= end {
-            for message in unfinished {
-                sim.audit().violation(format!(
-                    "{message}: neither delivered again nor among the dead letters"
-                ));
-            }
-            return;
-        }
-        sim.sleep(1_000).await;
-    }
 }
 
 /// Lets the auditor look for events that are overdue.

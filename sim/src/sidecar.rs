@@ -215,17 +215,17 @@ impl SidecarNode {
         // Wait for the streams to end before looking at the remaining leases.
         let _ = timeout_at(deadline - Duration::from_secs(1), self.calls_ended()).await;
         // Leases of clients that left earlier are released under either policy.
-        let on_the_way = receipts.stats().returning;
+        let in_flight = receipts.stats().returning;
         let report =
             receipts.drain(policy, deadline.saturating_duration_since(Instant::now())).await;
         if !is_here() {
             return false;
         }
         let stats = receipts.stats();
-        let held = stats.held - stats.let_go;
-        self.sim.log(&self.name, format_args!("DRAINED {report:?} held={held}"));
+        let tracked = stats.tracked - stats.let_go;
+        self.sim.log(&self.name, format_args!("DRAINED {report:?} held={tracked}"));
         let calm = calm && !self.sim.audit().anything_failed_but(cut, &self.name);
-        self.judge(policy, calm, held, (report.returned, on_the_way));
+        self.judge(policy, calm, tracked, (report.returned, in_flight));
         if let Some(running) = self.running.lock().take() {
             end(&running);
         }
@@ -245,8 +245,8 @@ impl SidecarNode {
         &self,
         policy: DrainPolicy,
         calm: bool,
-        held: u64,
-        (returned, on_the_way): (u64, u64),
+        tracked: u64,
+        (returned, in_flight): (u64, u64),
     ) {
         let mut audit = self.sim.audit();
         let name = &self.name;
@@ -257,16 +257,16 @@ impl SidecarNode {
             DrainPolicy::Release => {
                 audit.note("drains_release");
                 (0..returned).for_each(|_| audit.note("returned_by_drain"));
-                if calm && held > 0 {
+                if calm && tracked > 0 {
                     audit.violation(format!(
-                        "{name} ended with {held} messages that it was to return"
+                        "{name} ended with {tracked} messages that it was to return"
                     ));
                 }
             }
             DrainPolicy::LeaveToLease => {
                 audit.note("drains_leave");
-                (0..held).for_each(|_| audit.note("left_by_drain"));
-                if returned > on_the_way {
+                (0..tracked).for_each(|_| audit.note("left_by_drain"));
+                if returned > in_flight {
                     audit.violation(format!(
                         "{name} returned {returned} messages that it was to leave to their leases"
                     ));

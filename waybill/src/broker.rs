@@ -71,7 +71,7 @@ impl Address {
 
 impl TlsOptions {
     /// Returns the options as they were given on the command line.
-    pub(crate) fn words(&self) -> Vec<String> {
+    pub(crate) fn arguments(&self) -> Vec<String> {
         match &self.tls_ca {
             Some(file) => vec!["--tls-ca".to_owned(), file.display().to_string()],
             None => self.tls.then(|| "--tls".to_owned()).into_iter().collect(),

@@ -50,6 +50,11 @@ impl ParkedMessage {
         })
     }
 
+    /// Extracts the time from a key. Returns `None` if the key is malformed.
+    pub(crate) fn time_ms(key: &[u8]) -> Option<u64> {
+        key.first_chunk().copied().map(u64::from_be_bytes)
+    }
+
     /// Extracts the payload position from a key. Returns `None` if the key is malformed.
     pub(crate) fn position(key: &[u8]) -> Option<u64> {
         let (_time, position) = key.split_first_chunk::<8>()?;

@@ -80,7 +80,7 @@ pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerR
     broker.locate_clients(peer, &addresses);
     let client_gone_after = i64::try_from(broker.config().client_gone_after).unwrap_or(i64::MAX);
     let answer = VouchAnswer { elsewhere, client_gone_after };
-    Ok(ok_json(&Handover { answer, ..broker.hand_over(&body) }))
+    Ok(ok_json(&Handover { answer, ..broker.leases_to_adopt(&body) }))
 }
 
 pub(super) async fn confirm_deliveries(broker: &Broker, command: &Command) -> HandlerResult {

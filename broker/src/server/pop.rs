@@ -109,7 +109,7 @@ fn found(answer: &PopAnswer) -> Command {
     let mut found = Command::response(response::SUCCESS, "FOUND")
         .with_header(&header)
         .with_body(answer.body.clone());
-    if let Some(max) = answer.held_max {
+    if let Some(max) = answer.leases_max {
         found.ext.set(HELD_MAX, max.to_string());
     }
     found

@@ -59,9 +59,9 @@ impl Model {
         let count = |is: fn(&Open) -> bool| {
             self.open.values().filter(|open| open.until > now && is(open)).count() as u64
         };
-        let (held, waiting) = (count(|open| !open.given_back), count(|open| open.given_back));
+        let (leased, waiting) = (count(|open| !open.given_back), count(|open| open.given_back));
         let lag = self.fresh + self.open.len() as u64;
-        [lag, lag - held - waiting, held, waiting, self.dead]
+        [lag, lag - leased - waiting, leased, waiting, self.dead]
     }
 }
 

@@ -30,7 +30,7 @@ struct Seen {
     sent: HashSet<String>,
     recalled: HashSet<String>,
     /// The queues and offsets at which each message was seen.
-    places: HashMap<String, HashSet<(i32, i64)>>,
+    locations: HashMap<String, HashSet<(i32, i64)>>,
     wrong: Vec<String>,
 }
 
@@ -39,7 +39,7 @@ impl Seen {
     fn missing(&self) -> Vec<&String> {
         self.sent
             .iter()
-            .filter(|id| !self.recalled.contains(*id) && !self.places.contains_key(*id))
+            .filter(|id| !self.recalled.contains(*id) && !self.locations.contains_key(*id))
             .collect()
     }
 }
@@ -105,9 +105,9 @@ async fn each_delayed_message_is_in_its_queue_once() {
         lost.len(),
         seen.sent.len()
     );
-    let back: Vec<_> = seen.recalled.iter().filter(|id| seen.places.contains_key(*id)).collect();
+    let back: Vec<_> = seen.recalled.iter().filter(|id| seen.locations.contains_key(*id)).collect();
     assert!(back.is_empty(), "recalled messages arrived: {back:?}");
-    let twice: Vec<_> = seen.places.iter().filter(|(_, places)| places.len() > 1).collect();
+    let twice: Vec<_> = seen.locations.iter().filter(|(_, locations)| locations.len() > 1).collect();
     assert!(twice.is_empty(), "{} came twice: {twice:?}", twice.len());
     assert!(seen.sent.len() > CYCLES as usize && seen.recalled.len() > 10, "too little load");
     println!(
@@ -204,7 +204,7 @@ async fn consume(client: &Client, ledger: &Ledger) -> Option<usize> {
         if seen.recalled.contains(&id) {
             seen.wrong.push(format!("{id} was recalled"));
         }
-        seen.places.entry(id).or_default().insert((got.handle.queue_id, got.handle.offset));
+        seen.locations.entry(id).or_default().insert((got.handle.queue_id, got.handle.offset));
     }
     for got in &got {
         ack_over(client, "g", "t", &got.handle).await?;

@@ -113,9 +113,9 @@ async fn row(code: i32) -> bool {
             admin::clients(&rig, code).await;
         }
         own::CONFIRM_DELIVERIES => {
-            crate::gone_clients::confirm(&rig, &got[..2]).await;
-            crate::gone_clients::offer(&rig, "old", "client-1").await;
-            assert_eq!(crate::gone_clients::offer(&rig, "new", "client-1").await.leases.len(), 2);
+            crate::lost_clients::confirm(&rig, &got[..2]).await;
+            crate::lost_clients::offer(&rig, "old", "client-1").await;
+            assert_eq!(crate::lost_clients::offer(&rig, "new", "client-1").await.leases.len(), 2);
         }
         own::VOUCH_FOR_CLIENTS => {
             let vouch = |sidecar: &str, alive: &[&str], gone: &[&str]| {

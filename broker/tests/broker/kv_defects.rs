@@ -53,9 +53,9 @@ async fn ordered_with(count: usize) -> Rig {
 #[tokio::test]
 async fn a_lease_changed_to_its_own_deadline_is_kept_over_a_restart() {
     let rig = rig_with(1).await;
-    let held = rig.pop("g", "t", 1, 60_000).await.remove(0);
+    let leased = rig.pop("g", "t", 1, 60_000).await.remove(0);
     rig.clock.advance(20_000);
-    rig.change("g", "t", &held.handle, 40_000).await.unwrap();
+    rig.change("g", "t", &leased.handle, 40_000).await.unwrap();
     let rig = rig.reopen();
     rig.clock.advance(39_999);
     assert!(rig.pop("g", "t", 1, 60_000).await.is_empty(), "neither lost nor visible");
@@ -67,17 +67,17 @@ async fn a_lease_changed_to_its_own_deadline_is_kept_over_a_restart() {
 #[tokio::test]
 async fn an_ack_that_did_nothing_is_not_a_success() {
     let rig = rig_with(1).await;
-    let held = rig.pop("g", "t", 1, 60_000).await.remove(0);
+    let leased = rig.pop("g", "t", 1, 60_000).await.remove(0);
     for wrong in [
-        ReceiptHandle { pop_time: held.handle.pop_time + 1, ..held.handle.clone() },
-        ReceiptHandle { offset: 5, ..held.handle.clone() },
-        ReceiptHandle { queue_id: 3, ..held.handle.clone() },
+        ReceiptHandle { pop_time: leased.handle.pop_time + 1, ..leased.handle.clone() },
+        ReceiptHandle { offset: 5, ..leased.handle.clone() },
+        ReceiptHandle { queue_id: 3, ..leased.handle.clone() },
     ] {
         assert_ne!(rig.ack("g", "t", &wrong).await, response::SUCCESS, "{wrong}");
     }
     rig.broker.core().store().close().unwrap();
     assert_eq!(
-        rig.ack("g", "t", &held.handle).await,
+        rig.ack("g", "t", &leased.handle).await,
         response::SERVICE_NOT_AVAILABLE,
         "the store is gone"
     );
@@ -192,10 +192,10 @@ async fn concurrent_pops_never_share_a_message() {
 #[tokio::test]
 async fn a_waiting_poll_gets_a_released_message() {
     let rig = rig_with(1).await;
-    let held = rig.pop("g", "t", 1, 600_000).await.remove(0);
+    let leased = rig.pop("g", "t", 1, 600_000).await.remove(0);
     let (answer, changed) = tokio::join!(rig.poll("g", "t", 1), async {
         rig.until_waiting("g", "t", 1).await;
-        rig.change("g", "t", &held.handle, 0).await
+        rig.change("g", "t", &leased.handle, 0).await
     });
     assert!(changed.is_ok());
     assert_eq!(got(&answer)[0].attempt(), 2);
@@ -369,24 +369,24 @@ async fn a_poll_of_an_ordered_group_sleeps_while_the_head_is_leased() {
     let rig = Arc::new(ordered_with(2).await);
     rig.topic("elsewhere", 1).await;
     let head = rig.pop("g", "t", 1, 600_000).await.remove(0);
-    let turns = Arc::new(AtomicUsize::new(0));
+    let recipients = Arc::new(AtomicUsize::new(0));
     let waiting = tokio::spawn({
-        let (rig, turns) = (Arc::clone(&rig), Arc::clone(&turns));
+        let (rig, recipients) = (Arc::clone(&rig), Arc::clone(&recipients));
         async move {
             let mut poll = std::pin::pin!(rig.poll("g", "t", 1));
             std::future::poll_fn(|context| {
-                turns.fetch_add(1, Ordering::SeqCst);
+                recipients.fetch_add(1, Ordering::SeqCst);
                 poll.as_mut().poll(context)
             })
             .await
         }
     });
     rig.until_waiting("g", "t", 1).await;
-    turns.store(0, Ordering::SeqCst);
+    recipients.store(0, Ordering::SeqCst);
     for n in 0..200 {
         rig.send("elsewhere", &format!("e{n}")).await;
     }
-    assert_eq!(turns.load(Ordering::SeqCst), 0, "wakeups of the poll while others were served");
+    assert_eq!(recipients.load(Ordering::SeqCst), 0, "wakeups of the poll while others were served");
     assert_eq!(rig.ack("g", "t", &head.handle).await, response::SUCCESS);
     assert_eq!(got(&waiting.await.unwrap())[0].id(), "m1");
 }

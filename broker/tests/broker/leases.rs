@@ -112,10 +112,10 @@ async fn a_long_poll_is_answered_by_a_release() {
     rig.topic("t", 1).await;
     rig.group("g").await;
     rig.send("t", "m").await;
-    let held = rig.pop("g", "t", 1, 3_600_000).await.remove(0);
+    let leased = rig.pop("g", "t", 1, 3_600_000).await.remove(0);
     let (answer, changed) = tokio::join!(rig.poll("g", "t", 1), async {
         rig.until_waiting("g", "t", 1).await;
-        rig.change("g", "t", &held.handle, 0).await
+        rig.change("g", "t", &leased.handle, 0).await
     });
     assert!(changed.is_ok());
     let got = rig.got(&answer);

@@ -17,7 +17,7 @@ mod delay_crash;
 mod deletion;
 mod every_request;
 mod filters;
-mod gone_clients;
+mod lost_clients;
 mod hostile;
 mod inspect;
 mod kv_defects;

@@ -116,14 +116,14 @@ async fn order_is_kept_when_the_number_of_queues_changes() {
     for id in ["1", "2", "3"] {
         rig.send_in_group("t", id, "orders").await;
     }
-    let held = rig.pop("g", "t", 1, 60_000).await.remove(0);
+    let leased = rig.pop("g", "t", 1, 60_000).await.remove(0);
     for (queues, id) in [(1, "4"), (8, "5")] {
         rig.topic("t", queues).await;
         rig.send_in_group("t", id, "orders").await;
         rig = rig.reopen();
         assert!(rig.pop("g", "t", 32, 60_000).await.is_empty(), "{queues} queues");
     }
-    assert_eq!(rig.ack("g", "t", &held.handle).await, response::SUCCESS);
+    assert_eq!(rig.ack("g", "t", &leased.handle).await, response::SUCCESS);
     assert_eq!(rig.drain_in_order("g", "t").await, ["2", "3", "4", "5"]);
 }
 

@@ -44,16 +44,16 @@ async fn a_long_poll_is_answered_when_a_lease_expires() {
 async fn a_long_poll_is_answered_when_a_shortened_lease_expires() {
     let rig = Rig::new();
     one_message(&rig).await;
-    let held = rig.pop("g", "t", 1, 3_600_000).await.remove(0);
+    let leased = rig.pop("g", "t", 1, 3_600_000).await.remove(0);
     let (answer, ()) = tokio::join!(rig.poll("g", "t", 1), async {
         rig.until_waiting("g", "t", 1).await;
-        rig.change("g", "t", &held.handle, 300).await.unwrap();
+        rig.change("g", "t", &leased.handle, 300).await.unwrap();
         // Let the poll, which runs in the same task, reset its timer.
         tokio::task::yield_now().await;
         rig.clock.advance(300);
     });
     assert_second_attempt(&rig, &answer);
-    assert_eq!(rig.ack("g", "t", &held.handle).await, response::NO_MESSAGE);
+    assert_eq!(rig.ack("g", "t", &leased.handle).await, response::NO_MESSAGE);
 }
 
 #[tokio::test]
@@ -72,12 +72,12 @@ async fn a_poll_of_one_queue_is_woken_despite_an_earlier_deadline_in_another() {
     send_to(&rig, "other", 0).await;
     send_to(&rig, "m", 1).await;
     let other = rig.got(&rig.ok(of_queue(0, 0, 200)).await).remove(0);
-    let held = rig.got(&rig.ok(of_queue(1, 0, 3_600_000)).await).remove(0);
+    let leased = rig.got(&rig.ok(of_queue(1, 0, 3_600_000)).await).remove(0);
     let stays = rig.call(of_queue(0, POLL_MS, 10_000));
     let changes = async {
         rig.until_waiting("g", "t", 2).await;
         rig.change("g", "t", &other.handle, 3_600_000).await.unwrap();
-        rig.change("g", "t", &held.handle, 300).await.unwrap();
+        rig.change("g", "t", &leased.handle, 300).await.unwrap();
         tokio::task::yield_now().await;
         rig.clock.advance(300);
         std::future::pending::<()>().await;
@@ -149,11 +149,11 @@ async fn released_and_expired_leases_are_reported() {
     for given_back in [true, false] {
         let rig = Rig::new();
         one_message(&rig).await;
-        let held = rig.pop("g", "t", 1, 300).await.remove(0);
+        let leased = rig.pop("g", "t", 1, 300).await.remove(0);
         let (answer, ()) = tokio::join!(rig.woken(notification(-1, POLL_MS)), async {
             rig.until_waiting("g", "t", 1).await;
             if given_back {
-                rig.change("g", "t", &held.handle, 0).await.unwrap();
+                rig.change("g", "t", &leased.handle, 0).await.unwrap();
             } else {
                 rig.clock.advance(300);
             }
@@ -169,7 +169,7 @@ async fn an_advanced_deadline_is_reported_despite_an_earlier_one_in_another_queu
     rig.topic("t", 2).await;
     rig.group("g").await;
     send_to(&rig, "m", 0).await;
-    let held = rig.pop("g", "t", 1, 3_600_000).await.remove(0);
+    let leased = rig.pop("g", "t", 1, 3_600_000).await.remove(0);
     send_to(&rig, "n", 1).await;
     assert_eq!(rig.pop("g", "t", 1, 200).await.len(), 1);
     let header = PopMessageRequestHeader {
@@ -181,7 +181,7 @@ async fn an_advanced_deadline_is_reported_despite_an_earlier_one_in_another_queu
     let (answer, polled, ()) =
         tokio::join!(rig.woken(notification(0, POLL_MS)), rig.woken(poll), async {
             rig.until_waiting("g", "t", 2).await;
-            rig.change("g", "t", &held.handle, 300).await.unwrap();
+            rig.change("g", "t", &leased.handle, 300).await.unwrap();
             tokio::task::yield_now().await;
             rig.clock.advance(300);
         });
@@ -241,7 +241,7 @@ async fn no_request_waits_longer_than_the_bound() {
         for kind in [request::POP_MESSAGE, request::NOTIFICATION] {
             let rig = Rig::new();
             one_message(&rig).await;
-            let held = rig.pop("g", "t", 1, 2 * HOUR_MS).await.remove(0);
+            let leased = rig.pop("g", "t", 1, 2 * HOUR_MS).await.remove(0);
             let header = PopMessageRequestHeader {
                 poll_time: i64::MAX,
                 born_time,
@@ -252,7 +252,7 @@ async fn no_request_waits_longer_than_the_bound() {
                     rig.until_waiting("g", "t", 1).await;
                     rig.clock.advance(limits::POLL_MS_MAX);
                     // Wake the poll so that it reads the manual clock; its timer runs on real time.
-                    rig.change("g", "t", &held.handle, HOUR_MS).await.unwrap();
+                    rig.change("g", "t", &leased.handle, HOUR_MS).await.unwrap();
                 });
             match kind {
                 request::POP_MESSAGE => assert_eq!(answer.code, response::POLLING_TIMEOUT),

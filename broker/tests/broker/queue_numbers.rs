@@ -36,10 +36,10 @@ fn send_to(queue: i32, id: &str) -> Command {
     command
 }
 
-fn says(refusal: &Result<(), String>, words: &[&str]) {
+fn says(refusal: &Result<(), String>, parts: &[&str]) {
     let refusal = refusal.as_ref().expect_err("the change would hide messages");
-    for word in words {
-        assert!(refusal.contains(word), "{word:?} is missing: {refusal}");
+    for label in parts {
+        assert!(refusal.contains(label), "{label:?} is missing: {refusal}");
     }
 }
 

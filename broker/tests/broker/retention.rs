@@ -198,14 +198,14 @@ async fn a_filling_disk_drops_the_oldest_unpinned_messages() {
     assert_eq!(dropped(&rig).await, 0, "the disk has space again");
 
     // A lease on the oldest message pins the whole log.
-    let held = rig.pop("g", "t", 1, HOUR).await.remove(0);
+    let with_lease = rig.pop("g", "t", 1, HOUR).await.remove(0);
     disk.others.store(14 * SEGMENT, Ordering::SeqCst);
     let went = rig.broker.truncate_log().await.unwrap();
     assert_eq!((went.dropped, went.pinned_by), (0, Some(PinReason::Lease)));
     assert!(went.pinned >= 3);
     // When other files fill the disk, the log may still use a twentieth of it: two segments.
     disk.others.store(30 * SEGMENT, Ordering::SeqCst);
-    assert_eq!(rig.ack("g", "t", &held.handle).await, response::SUCCESS);
+    assert_eq!(rig.ack("g", "t", &with_lease.handle).await, response::SUCCESS);
     assert!(dropped(&rig).await >= 5);
     assert_eq!(rig.broker.core().store().segments().len(), 2);
     until_removed(&rig).await;
@@ -443,11 +443,11 @@ async fn the_space_of_deleted_topics_comes_back() {
     }
     rig.group("g").await;
     fill(&rig, "first", 0, 25).await;
-    let held = rig.pop("g", "first", 1, 100 * HOUR).await;
+    let with_lease = rig.pop("g", "first", 1, 100 * HOUR).await;
     fill(&rig, "second", 0, 25).await;
     fill(&rig, "stays", 0, 1).await;
     fill(&rig, "second", 25, 25).await;
-    assert_eq!((held.len(), dropped(&rig).await), (1, 0));
+    assert_eq!((with_lease.len(), dropped(&rig).await), (1, 0));
     let delete = async |topic: &str| {
         let header = DeleteTopicRequestHeader { topic: topic.into(), only_if_empty: None };
         rig.ok(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header)).await;

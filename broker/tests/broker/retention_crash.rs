@@ -46,7 +46,7 @@ async fn crashes_while_messages_are_dropped_break_no_invariant() {
     .unwrap();
     let (store, config) = (dir.path().join("store"), ["--config", config.to_str().unwrap()]);
     let seen = Arc::new(Mutex::new(Seen::default()));
-    let (mut held, mut index_lost) = (None, 0);
+    let (mut leased, mut index_lost) = (None, 0);
     for cycle in 0..cycles {
         // Now and then the index is lost as well.
         if cycle % 5 == 4 {
@@ -78,11 +78,11 @@ async fn crashes_while_messages_are_dropped_break_no_invariant() {
         tokio::time::sleep(Duration::from_millis(1_000 + u64::from(cycle * 13 % 200))).await;
         // For a while, lease the oldest message available to a group.
         if cycle == cycles / 2 {
-            held = pop(&client, "holder", 3_600_000, 1).await.unwrap_or_default().pop();
-            assert!(held.is_some());
+            leased = pop(&client, "holder", 3_600_000, 1).await.unwrap_or_default().pop();
+            assert!(leased.is_some());
         }
         if cycle == cycles / 2 + 5 {
-            let got: Got = held.take().expect("the message is leased");
+            let got: Got = leased.take().expect("the message is leased");
             assert_eq!(
                 ack_over(&client, "holder", "t", &got.handle).await,
                 Some(response::SUCCESS),

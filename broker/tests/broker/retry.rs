@@ -146,10 +146,10 @@ async fn fail(rig: &Rig, got: &Got, how: Failure) {
 #[tokio::test]
 async fn attempts_are_counted_the_same_however_they_fail() {
     use Failure::{Answer, DeadClient, DeadSidecar, TimeOut};
-    let ways = [Answer, TimeOut, DeadClient, DeadSidecar];
+    let endings = [Answer, TimeOut, DeadClient, DeadSidecar];
     let mixed =
         [[TimeOut, DeadSidecar, Answer, DeadClient], [DeadClient, Answer, DeadSidecar, TimeOut]];
-    for failures in ways.map(|way| [way; 4]).into_iter().chain(mixed) {
+    for failures in endings.map(|ending| [ending; 4]).into_iter().chain(mixed) {
         let mut rig = rig(group(3)).await;
         rig.send_tagged("t", "m", "tag").await;
         for (failure, attempt) in failures.into_iter().zip(1..) {
@@ -375,7 +375,7 @@ async fn a_group_cannot_send_back_messages_beyond_its_reach() {
     let rig = rig(group(16)).await;
     rig.topic("secret", 1).await;
     rig.group("h").await;
-    let place = |sent: &SendMessageResponseHeader| offset_of_msg_id(&sent.msg_id).expect("a place");
+    let location = |sent: &SendMessageResponseHeader| offset_of_msg_id(&sent.msg_id).expect("a place");
     let refused = async |position: i64, why: &str| {
         for delay_level in [-1, 3] {
             let back = ConsumerSendMsgBackRequestHeader {
@@ -394,9 +394,9 @@ async fn a_group_cannot_send_back_messages_beyond_its_reach() {
     let secret = rig.send("secret", "secret").await;
     let unread = rig.send("t", "unread").await;
     assert_eq!(rig.drain_ids("h", "secret").await, ["secret"]);
-    refused(place(&secret), "of a topic that another group reads").await;
-    refused(place(&unread), "not read yet").await;
-    refused(place(&unread) + 1, "no message").await;
+    refused(location(&secret), "of a topic that another group reads").await;
+    refused(location(&unread), "not read yet").await;
+    refused(location(&unread) + 1, "no message").await;
 
     let mut half =
         SendMessageRequestHeader::decode_v2(&Rig::send_command("t", "half", None, "half").ext)
@@ -420,7 +420,7 @@ async fn a_group_cannot_send_back_messages_beyond_its_reach() {
     refused(half_sent.queue_offset, "rolled back").await;
     // A group may send back a message it has received, regardless of the current holder.
     let back = ConsumerSendMsgBackRequestHeader {
-        offset: place(&unread),
+        offset: location(&unread),
         group: "g".into(),
         delay_level: -1,
         origin_topic: Some("t".into()),
@@ -451,17 +451,17 @@ async fn released_messages_return_unchanged_after_their_delay() {
     };
     let first = all(1).await;
     assert_eq!(first.len(), 100);
-    let mut held = first.clone();
+    let mut leased = first.clone();
     for (delay, attempt) in [(3_000, 2), (1_000, 3), (5_000, 4), (10_000, 5)] {
-        for got in &held {
+        for got in &leased {
             rig.change("g", "t", &got.handle, delay).await.expect("a live lease");
         }
         rig.clock.advance(delay - 1);
         assert!(all(attempt).await.is_empty(), "early");
         rig.clock.advance(1);
-        held = all(attempt).await;
+        leased = all(attempt).await;
         let identities = |got: &[Got]| got.iter().map(identity).collect::<Vec<_>>();
-        assert_eq!(identities(&held), identities(&first), "attempt {attempt}");
+        assert_eq!(identities(&leased), identities(&first), "attempt {attempt}");
     }
 }
 

@@ -22,29 +22,29 @@ const PENDING_MAX: u64 = 64 << 10;
 /// A disk whose syncs can be blocked. On objects, the puts are blocked instead.
 #[derive(Debug, Default)]
 struct SlowDisk {
-    held: Mutex<bool>,
+    blocked: Mutex<bool>,
     released: Condvar,
     bucket: Option<Arc<Bucket>>,
 }
 
 impl SlowDisk {
-    fn hold(&self, held: bool) {
+    fn hold(&self, blocked: bool) {
         if let Some(bucket) = &self.bucket {
-            bucket.puts_blocked.send_replace(held);
+            bucket.puts_blocked.send_replace(blocked);
             return;
         }
-        *self.held.lock() = held;
+        *self.blocked.lock() = blocked;
         self.released.notify_all();
     }
 }
 
 impl Disk for SlowDisk {
     fn sync(&self, file: &File) -> io::Result<()> {
-        let mut held = self.held.lock();
-        while *held {
-            self.released.wait(&mut held);
+        let mut blocked = self.blocked.lock();
+        while *blocked {
+            self.released.wait(&mut blocked);
         }
-        drop(held);
+        drop(blocked);
         RealDisk.sync(file)
     }
 }
@@ -82,12 +82,12 @@ async fn in_time<T>(work: impl Future<Output = T>) -> T {
 #[tokio::test]
 async fn a_lease_renewed_in_time_is_not_redelivered_however_slow_the_sync() {
     let (rig, disk) = rig_with(20).await;
-    let held = rig.pop("g", "t", 20, LEASE_MS).await;
-    assert_eq!(held.len(), 20);
+    let blocked = rig.pop("g", "t", 20, LEASE_MS).await;
+    assert_eq!(blocked.len(), 20);
     disk.hold(true);
     rig.clock.advance(LEASE_MS - 1_000);
     let before = rig.broker.core().store().stats();
-    let renewals: Vec<_> = held
+    let renewals: Vec<_> = blocked
         .iter()
         .cloned()
         .map(|got| {
@@ -164,12 +164,12 @@ async fn pending_writes_are_bounded_and_confirmed_ones_are_durable() {
 #[tokio::test]
 async fn a_request_takes_effect_even_if_its_caller_timed_out() {
     let (rig, disk) = rig_with(3).await;
-    let held = rig.pop("g", "t", 3, LEASE_MS).await;
+    let blocked = rig.pop("g", "t", 3, LEASE_MS).await;
     disk.hold(true);
     // The callers of an ack, a send and a renewal time out, as a sidecar would.
     let given_up: [tokio::task::JoinHandle<bool>; 3] = [
         tokio::spawn({
-            let (rig, handle) = (rig.clone(), held[0].handle.clone());
+            let (rig, handle) = (rig.clone(), blocked[0].handle.clone());
             async move { rig.ack("g", "t", &handle).await == response::SUCCESS }
         }),
         tokio::spawn({
@@ -179,7 +179,7 @@ async fn a_request_takes_effect_even_if_its_caller_timed_out() {
             }
         }),
         tokio::spawn({
-            let (rig, handle) = (rig.clone(), held[1].handle.clone());
+            let (rig, handle) = (rig.clone(), blocked[1].handle.clone());
             async move { rig.change("g", "t", &handle, 60_000).await.is_ok() }
         }),
     ];
@@ -191,7 +191,7 @@ async fn a_request_takes_effect_even_if_its_caller_timed_out() {
     disk.hold(false);
     // A later send proves that the earlier writes are durable. A repeated ack then succeeds.
     in_time(rig.send("t", "later")).await;
-    assert_eq!(in_time(rig.ack("g", "t", &held[0].handle)).await, response::SUCCESS);
+    assert_eq!(in_time(rig.ack("g", "t", &blocked[0].handle)).await, response::SUCCESS);
     rig.clock.advance(LEASE_MS + 1);
     let mut came: Vec<_> =
         rig.pop("g", "t", 10, LEASE_MS).await.iter().map(crate::support::Got::id).collect();
@@ -206,10 +206,10 @@ async fn a_request_takes_effect_even_if_its_caller_timed_out() {
 #[tokio::test]
 async fn a_repeated_ack_succeeds_only_when_the_first_is_durable() {
     let (rig, disk) = rig_with(1).await;
-    let held = rig.pop("g", "t", 1, LEASE_MS).await;
+    let blocked = rig.pop("g", "t", 1, LEASE_MS).await;
     disk.hold(true);
     let ack = || {
-        let (rig, handle) = (rig.clone(), held[0].handle.clone());
+        let (rig, handle) = (rig.clone(), blocked[0].handle.clone());
         tokio::spawn(async move { rig.ack("g", "t", &handle).await })
     };
     let first = ack();

@@ -75,9 +75,9 @@ async fn messages_too_large_for_one_file_are_dead_lettered_and_redriven_in_seque
     for n in 0..4 {
         send(&rig, &format!("m{n}")).await;
     }
-    let mut held = 0;
-    while held < 4 {
-        held += rig.pop("g", "t", 4, 1_000).await.len();
+    let mut leased = 0;
+    while leased < 4 {
+        leased += rig.pop("g", "t", 4, 1_000).await.len();
     }
     rig.clock.advance(1_000);
     for _ in 0..4 {
@@ -113,9 +113,9 @@ async fn with_many_leases() -> Rig {
         rig.ok(Command::request(request::SEND_BATCH_MESSAGE).with_header(&header).with_body(body))
             .await;
     }
-    let mut held = 0;
-    while held < 6_000 {
-        held += rig.pop("g", "t", 32, 3_600_000).await.len();
+    let mut leased = 0;
+    while leased < 6_000 {
+        leased += rig.pop("g", "t", 32, 3_600_000).await.len();
     }
     rig
 }
@@ -135,7 +135,7 @@ fn leases(rig: &Rig) -> usize {
 }
 
 /// Returns the group's numbers of unfinished and of leased messages.
-fn lag_and_held(rig: &Rig) -> (u64, u64) {
+fn lag_and_leased(rig: &Rig) -> (u64, u64) {
     let (_, _, counts) =
         rig.broker.core().group_counts().into_iter().find(|(topic, ..)| topic == "t").unwrap();
     (counts.lag, counts.in_flight)
@@ -146,13 +146,13 @@ fn lag_and_held(rig: &Rig) -> (u64, u64) {
 async fn many_leases_are_forgotten_in_more_than_one_step() {
     let rig = with_many_leases().await;
     rig.ok(reset("0")).await;
-    assert_eq!((lag_and_held(&rig), leases(&rig)), ((6_000, 0), 0));
+    assert_eq!((lag_and_leased(&rig), leases(&rig)), ((6_000, 0), 0));
     let rig = rig.reopen();
-    assert_eq!((lag_and_held(&rig), leases(&rig)), ((6_000, 0), 0));
+    assert_eq!((lag_and_leased(&rig), leases(&rig)), ((6_000, 0), 0));
     let got = rig.pop("g", "t", 1, 3_600_000).await.remove(0);
     assert_eq!((got.message.queue_offset, got.attempt()), (0, 1));
     let rig = rig.reopen();
-    assert_eq!((lag_and_held(&rig), leases(&rig)), ((6_000, 1), 1), "the new lease is kept");
+    assert_eq!((lag_and_leased(&rig), leases(&rig)), ((6_000, 1), 1), "the new lease is kept");
     let mut delete = Command::request(request::DELETE_SUBSCRIPTIONGROUP);
     delete.ext.set("groupName", "g");
     rig.ok(delete).await;
@@ -176,7 +176,7 @@ async fn a_reset_in_steps_is_atomic_across_a_crash() {
         copy(rig.dir.path(), dir.path());
         cut_log(dir.path(), end);
         let crashed = Rig::within(dir, small);
-        let whole = lag_and_held(&crashed);
+        let whole = lag_and_leased(&crashed);
         match whole {
             (6_000, 6_000) => {
                 assert_eq!((seen[1], leases(&crashed)), (0, 6_000), "{step}: nothing had begun")
@@ -186,7 +186,7 @@ async fn a_reset_in_steps_is_atomic_across_a_crash() {
         }
         seen[usize::from(whole.1 == 0)] += 1;
         let crashed = crashed.reopen();
-        assert_eq!(lag_and_held(&crashed), whole);
+        assert_eq!(lag_and_leased(&crashed), whole);
         assert_eq!(leases(&crashed) as u64, whole.1, "{step}");
     }
     assert!(seen[0] >= 1 && seen[1] >= 11, "{seen:?}");

@@ -34,11 +34,11 @@ async fn a_start_with_a_full_tail_and_a_hundred_thousand_leases_is_quick() {
     for n in 0..LEASES / BATCH {
         send_batch(&rig, n, BATCH, 16).await;
     }
-    let mut held = 0;
-    while held < LEASES {
+    let mut leased = 0;
+    while leased < LEASES {
         let got = rig.pop("g", "t", 32, 3_600_000).await.len();
-        assert!(got > 0, "only {held} messages could be leased");
-        held += got;
+        assert!(got > 0, "only {leased} messages could be leased");
+        leased += got;
     }
     let tail = || {
         let stats = rig.broker.core().store().stats();

@@ -94,8 +94,8 @@ fn run_and_kill(dir: &Path, answers: usize, acknowledged: &mut HashMap<u32, u64>
     for line in lines {
         // Ignore a torn last line.
         let Ok(line) = line else { break };
-        let words: Vec<_> = line.split(' ').collect();
-        let ["ok", worker, offset] = words[..] else { continue };
+        let parts: Vec<_> = line.split(' ').collect();
+        let ["ok", worker, offset] = parts[..] else { continue };
         let (Ok(worker), Ok(offset)) = (worker.parse(), offset.parse::<u64>()) else { continue };
         // A torn number has fewer digits, so it is lower.
         let last = acknowledged.entry(worker).or_insert(offset);

@@ -36,14 +36,14 @@ pub(crate) fn objects(broker: &Broker) -> (Object, Object) {
 /// Command-line arguments, and the Secrets with the files that they name.
 #[derive(Default)]
 struct Arguments {
-    words: Vec<String>,
+    arguments: Vec<String>,
     sources: Vec<Value>,
 }
 
 impl Arguments {
     /// Mounts only this key, because a Secret may also have the brokers' private key.
     fn add_file(&mut self, option: &str, secret: &str, key: &str) {
-        self.words.push(format!("{option}={}/{key}", names::CONFIGURATION_DIR));
+        self.arguments.push(format!("{option}={}/{key}", names::CONFIGURATION_DIR));
         let items = json!([{ "key": key, "path": key }]);
         self.sources.push(json!({ "secret": { "name": secret, "items": items } }));
     }
@@ -52,15 +52,15 @@ impl Arguments {
 fn arguments(broker: &Broker, console: &Console, tls: Option<&Authorities>) -> Arguments {
     let mut all = Arguments::default();
     let host = if console.proxy_ref.is_some() { "[::]" } else { "127.0.0.1" };
-    all.words.extend([CONSOLE.to_owned(), format!("--listen={host}:{PORT}")]);
+    all.arguments.extend([CONSOLE.to_owned(), format!("--listen={host}:{PORT}")]);
     // Draining brokers still have messages.
     let existing = broker.status.as_ref().map_or(0, |status| status.replicas);
     for number in 0..broker.spec.replicas.max(existing).max(1) {
-        all.words.push(format!("--broker={}", names::remoting(broker, number)));
+        all.arguments.push(format!("--broker={}", names::remoting(broker, number)));
     }
     match tls.zip(names::broker_certificate(broker)) {
         None => {}
-        Some((Authorities::Unverified, _)) => all.words.push("--tls".to_owned()),
+        Some((Authorities::Unverified, _)) => all.arguments.push("--tls".to_owned()),
         Some((_, secret)) => all.add_file("--tls-ca", &secret, "ca.crt"),
     }
     if let Some(proxy) = &console.proxy_ref {
@@ -86,12 +86,12 @@ pub(crate) fn deployment(
         let reason = "is absent, and the operator has no --console-image";
         return Err(InvalidSpec::new("spec.console.image", reason));
     }
-    let Arguments { words, sources } = arguments(broker, console, tls);
+    let Arguments { arguments, sources } = arguments(broker, console, tls);
     let mut container = json!({
         "name": CONSOLE,
         "image": image,
         "imagePullPolicy": broker.spec.image_pull_policy.unwrap_or(images.pull_policy).as_str(),
-        "args": words,
+        "args": arguments,
         "securityContext": pods::container_security(),
         "terminationMessagePolicy": "FallbackToLogsOnError",
     });

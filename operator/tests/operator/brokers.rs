@@ -251,15 +251,15 @@ async fn a_rejected_pod_shows_the_servers_message_and_a_remedy() {
     rig.pod_faults.lock().refused = true;
     rig.settle().await;
     assert_eq!(reported(&rig).0, Reason::RollingOut);
-    let words = "create Pod main-broker-0 in StatefulSet main-broker failed error: pods \"main-broker-0\" is forbidden: \
+    let text = "create Pod main-broker-0 in StatefulSet main-broker failed error: pods \"main-broker-0\" is forbidden: \
                  failed quota: all: must specify limits.cpu for: broker";
     event(&rig, ("StatefulSet", "other-broker"), "Warning", "of another one", 9);
     event(&rig, ("StatefulSet", SET), "Normal", "create Pod main-broker-0 successful", 1);
-    event(&rig, ("StatefulSet", SET), "Warning", words, 2);
+    event(&rig, ("StatefulSet", SET), "Warning", text, 2);
     rig.broker().await;
     let (condition, reason, message) = rig.reported("brokers", "main");
     assert_eq!((condition, reason), (ConditionType::Degraded, Reason::RolloutStopped));
-    assert!(message.contains(words) && message.contains("spec.resources"), "{message}");
+    assert!(message.contains(text) && message.contains("spec.resources"), "{message}");
     let writes = rig.api.writes().len();
     rig.broker().await;
     assert_eq!(rig.api.writes().len(), writes);

@@ -223,7 +223,7 @@ async fn a_pod_that_cannot_have_a_sidecar_is_admitted_with_a_warning() {
     let host = pod(wants(), json!({ "hostNetwork": true, "containers": [{ "name": "app" }] }));
     let windows =
         pod(wants(), json!({ "os": { "name": "windows" }, "containers": [{ "name": "app" }] }));
-    for (namespace, pod, words) in [
+    for (namespace, pod, wording) in [
         (
             "default",
             pod(
@@ -241,7 +241,7 @@ async fn a_pod_that_cannot_have_a_sidecar_is_admitted_with_a_warning() {
     ] {
         let (after, warnings) = webhook.ask(namespace, &pod).await;
         assert_eq!(after, pod, "the pod is unchanged");
-        assert!(warnings.len() == 1 && warnings[0].contains(words), "{words}: {warnings:?}");
+        assert!(warnings.len() == 1 && warnings[0].contains(wording), "{wording}: {warnings:?}");
     }
     assert!(!webhook.rig.rig.api.writes().iter().any(|write| write.contains("configmaps")));
     // An allowed namespace.

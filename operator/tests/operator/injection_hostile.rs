@@ -19,7 +19,7 @@ async fn a_pod_that_a_sidecar_would_break_is_admitted_unchanged() {
     mirror["metadata"]["annotations"] = json!({ "kubernetes.io/config.mirror": "hash" });
     let container =
         |name: &str, port: i32| json!([{ "name": name, "ports": [{ "containerPort": port }] }]);
-    for (pod, words) in [
+    for (pod, wording) in [
         (
             with(json!({ "containers": container("waybill-sidecar", 80) })),
             "one of its containers is called",
@@ -34,7 +34,7 @@ async fn a_pod_that_a_sidecar_would_break_is_admitted_unchanged() {
     ] {
         let (after, warnings) = webhook.ask("default", &pod).await;
         assert_eq!(after, pod, "the pod is unchanged");
-        assert!(warnings.len() == 1 && warnings[0].contains(words), "{words}: {warnings:?}");
+        assert!(warnings.len() == 1 && warnings[0].contains(wording), "{wording}: {warnings:?}");
     }
     assert_eq!(webhook.rig.rig.api.writes(), [] as [&str; 0]);
     webhook.rig.put(json!({ "injection": { "port": 9081, "adminPort": 9082 } }));

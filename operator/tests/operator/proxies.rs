@@ -177,17 +177,17 @@ async fn pods_that_the_server_refuses_show_its_message() {
     let rig = ProxyRig::new();
     rig.put(json!({}));
     rig.reconcile().await;
-    let words = "pods \"edge-proxy-1\" is forbidden: exceeded quota: all";
+    let wording = "pods \"edge-proxy-1\" is forbidden: exceeded quota: all";
     let generation = rig.made("deployments")["metadata"]["generation"].clone();
     rig.rig.api.edit("deployments", "edge-proxy", |deployment| {
-        let refused = json!({ "type": "ReplicaFailure", "status": "True", "message": words });
+        let refused = json!({ "type": "ReplicaFailure", "status": "True", "message": wording });
         deployment["status"] = json!({ "observedGeneration": generation, "conditions": [refused] });
     });
     rig.reconcile().await;
     let (reason, message) = rig.reported();
     assert!(
         reason == "RolloutStopped"
-            && message.contains(words)
+            && message.contains(wording)
             && message.contains("raise the quota"),
         "{message}"
     );

@@ -45,8 +45,8 @@ async fn requests_that_match_no_possible_pod_are_not_kept() {
     );
     let mut many = review("default", &plain());
     many["request"]["object"]["more"] = json!(vec![0; 100_000]);
-    let (code, words) = asked(many.to_string()).await.expect("an answer");
-    assert!(code == 400 && words.contains("too many parts"), "{code} {words}");
+    let (code, text) = asked(many.to_string()).await.expect("an answer");
+    assert!(code == 400 && text.contains("too many parts"), "{code} {text}");
     let mut larger = review("default", &plain());
     larger["request"]["object"]["metadata"]["annotations"]["big"] = json!("x".repeat(4 << 20));
     // A client that sends too much may see the connection close instead.

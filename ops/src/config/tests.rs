@@ -202,12 +202,12 @@ fn a_swapped_configmap_is_noticed() {
         std::fs::create_dir(at(name)).expect("create");
         std::fs::write(at(name).join("waybill.yaml"), text).expect("write");
     };
-    let turn = |name: &str| {
+    let switch_to = |name: &str| {
         std::os::unix::fs::symlink(name, at("..data_tmp")).expect("link");
         std::fs::rename(at("..data_tmp"), at("..data")).expect("swap");
     };
     fill("..1", "renewAheadMs: 1\n");
-    turn("..1");
+    switch_to("..1");
     std::os::unix::fs::symlink("..data/waybill.yaml", at("waybill.yaml")).expect("link");
 
     let path = at("waybill.yaml");
@@ -215,7 +215,7 @@ fn a_swapped_configmap_is_noticed() {
     let mut poller = Poller::default();
     live.poll(&path, &mut poller);
     fill("..2", "renewAheadMs: 2\n");
-    turn("..2");
+    switch_to("..2");
     live.poll(&path, &mut poller);
     live.poll(&path, &mut poller);
     assert_eq!(live.get().renew_ahead_ms, 2);

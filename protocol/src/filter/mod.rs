@@ -51,8 +51,8 @@ impl Condition {
         let at = |name: &str| self.names.binary_search_by(|known| known.as_str().cmp(name)).ok();
         let mut values = vec![None; self.names.len()];
         for (name, value) in properties {
-            if let Some(place) = at(name).and_then(|at| values.get_mut(at)) {
-                *place = Some(value);
+            if let Some(slot) = at(name).and_then(|at| values.get_mut(at)) {
+                *slot = Some(value);
             }
         }
         evaluate::node(&self.node, &|name| *values.get(at(name)?)?) == Some(true)

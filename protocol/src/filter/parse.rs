@@ -82,7 +82,7 @@ fn joined<'a>(
 ) -> ModalResult<Node> {
     let first = part(input)?;
     let mut parts: Vec<Node> =
-        repeat(0.., preceded(word(by), cut_err(&mut part))).parse_next(input)?;
+        repeat(0.., preceded(keyword(by), cut_err(&mut part))).parse_next(input)?;
     if parts.is_empty() {
         return Ok(first);
     }
@@ -91,7 +91,7 @@ fn joined<'a>(
 }
 
 fn negated(input: &mut Input<'_>, depth: usize) -> ModalResult<Node> {
-    if opt(word("NOT")).parse_next(input)?.is_none() {
+    if opt(keyword("NOT")).parse_next(input)?.is_none() {
         return simple(input, depth);
     }
     let deeper = below(input, depth)?;
@@ -130,11 +130,11 @@ fn simple(input: &mut Input<'_>, depth: usize) -> ModalResult<Node> {
         };
         return Ok(Node::Compare { left, by, right });
     }
-    let negated = opt(word("NOT")).parse_next(input)?.is_some();
-    let node = if opt(word("BETWEEN")).parse_next(input)?.is_some() {
+    let negated = opt(keyword("NOT")).parse_next(input)?.is_some();
+    let node = if opt(keyword("BETWEEN")).parse_next(input)?.is_some() {
         cut_err(|input: &mut Input<'_>| between(input, left.clone())).parse_next(input)?
     } else if let Operand::Property(name) = &left
-        && opt(word("IN")).parse_next(input)?.is_some()
+        && opt(keyword("IN")).parse_next(input)?.is_some()
     {
         let values = delimited(symbol("("), separated(1.., text, symbol(",")), symbol(")"));
         let values = cut_err(expecting(values, "strings in parentheses")).parse_next(input)?;
@@ -142,10 +142,10 @@ fn simple(input: &mut Input<'_>, depth: usize) -> ModalResult<Node> {
     } else if negated {
         return cut_err(expecting(not_there, "BETWEEN or IN")).parse_next(input);
     } else if let Operand::Property(name) = &left
-        && opt(word("IS")).parse_next(input)?.is_some()
+        && opt(keyword("IS")).parse_next(input)?.is_some()
     {
-        let there = opt(word("NOT")).parse_next(input)?.is_some();
-        cut_err(expecting(word("NULL"), "NULL or NOT NULL")).parse_next(input)?;
+        let there = opt(keyword("NOT")).parse_next(input)?.is_some();
+        cut_err(expecting(keyword("NULL"), "NULL or NOT NULL")).parse_next(input)?;
         return Ok(negate_if(there, Node::IsNull(name.clone())));
     } else {
         Node::Itself(left)
@@ -156,7 +156,7 @@ fn simple(input: &mut Input<'_>, depth: usize) -> ModalResult<Node> {
 fn between(input: &mut Input<'_>, value: Operand) -> ModalResult<Node> {
     let bound = || expecting(operand.verify(is_ordered), "a property or a number");
     let low = bound().parse_next(input)?;
-    expecting(word("AND"), "AND").parse_next(input)?;
+    expecting(keyword("AND"), "AND").parse_next(input)?;
     let high = bound().parse_next(input)?;
     Ok(Node::Between { value, low, high })
 }
@@ -189,8 +189,8 @@ fn operand(input: &mut Input<'_>) -> ModalResult<Operand> {
     alt((
         text.map(Operand::Text),
         number,
-        word("TRUE").value(Operand::Flag(true)),
-        word("FALSE").value(Operand::Flag(false)),
+        keyword("TRUE").value(Operand::Flag(true)),
+        keyword("FALSE").value(Operand::Flag(false)),
         name.map(Operand::Property),
     ))
     .parse_next(input)
@@ -232,7 +232,7 @@ fn number(input: &mut Input<'_>) -> ModalResult<Operand> {
 fn name(input: &mut Input<'_>) -> ModalResult<String> {
     let whole = (one_of(begins_name), take_while(0.., is_in_name)).take();
     let property =
-        whole.verify(|name: &str| !WORDS.iter().any(|word| word.eq_ignore_ascii_case(name)));
+        whole.verify(|name: &str| !WORDS.iter().any(|keyword| keyword.eq_ignore_ascii_case(name)));
     terminated(property, multispace0).map(str::to_owned).parse_next(input)
 }
 
@@ -245,9 +245,9 @@ fn is_in_name(c: char) -> bool {
 }
 
 /// Parses a keyword and the whitespace after it.
-fn word<'a>(word: &'static str) -> impl Parser<Input<'a>, &'a str, ErrMode<ContextError>> {
+fn keyword<'a>(keyword: &'static str) -> impl Parser<Input<'a>, &'a str, ErrMode<ContextError>> {
     let whole =
-        take_while(1.., is_in_name).verify(move |found: &str| found.eq_ignore_ascii_case(word));
+        take_while(1.., is_in_name).verify(move |found: &str| found.eq_ignore_ascii_case(keyword));
     terminated(whole, multispace0)
 }
 

@@ -102,13 +102,13 @@ pub fn encode_order_counts(entries: &[OrderCount]) -> String {
 /// # Errors
 /// An entry does not have three fields, or a field is not a number.
 pub fn decode_order_counts(text: &str) -> Result<Vec<OrderCount>, PopInfoError> {
-    entries(text, |[kind, place, count]| {
-        let (queue, offset) = match place.strip_prefix("qo") {
-            Some(place) => {
-                let (queue, offset) = place.split_once('%')?;
+    entries(text, |[kind, index, count]| {
+        let (queue, offset) = match index.strip_prefix("qo") {
+            Some(index) => {
+                let (queue, offset) = index.split_once('%')?;
                 (queue, Some(offset.parse().ok()?))
             }
-            None => (place, None),
+            None => (index, None),
         };
         Some(OrderCount {
             kind: TopicType::from_marker(kind)?,

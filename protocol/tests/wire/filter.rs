@@ -101,7 +101,7 @@ fn incomparable_values_yield_false_and_not_null() {
 
 #[test]
 fn an_error_is_reported_with_its_location() {
-    for (expression, place, expected) in [
+    for (expression, index, expected) in [
         ("a >>> 5", 4, "a property or a number"),
         ("", 1, "a property, a string"),
         ("a = ", 5, "a property, a string"),
@@ -126,7 +126,7 @@ fn an_error_is_reported_with_its_location() {
         match Condition::parse(expression) {
             Err(FilterError::Syntax { at, expected: told }) => {
                 assert!(told.contains(expected), "{expression}: told {told:?} at {at}");
-                assert_eq!(at, place, "{expression}: told {told:?}");
+                assert_eq!(at, index, "{expression}: told {told:?}");
             }
             other => assert!(other.is_err(), "{expression}: {other:?}"),
         }

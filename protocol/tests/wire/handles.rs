@@ -27,7 +27,7 @@ fn handles_have_eight_or_more_fields() {
 fn invalid_handles() {
     assert_eq!(read(""), Err(HandleError::TooShort(1)));
     assert_eq!(read("0 1 2 3 0 b 1"), Err(HandleError::TooShort(7)));
-    for (text, word) in [
+    for (text, field) in [
         ("x 1 2 3 0 b 1 7", "start offset"),
         ("0 1.5 2 3 0 b 1 7", "pop time"),
         ("0 1 99999999999999999999 3 0 b 1 7", "invisible time"),
@@ -37,7 +37,7 @@ fn invalid_handles() {
         ("0 1 2 3 0 b  7", "queue id"),
         ("0 1 2 3 0 b 1 7\n", "offset"),
     ] {
-        assert_eq!(read(text), Err(HandleError::Malformed(word)), "{text:?}");
+        assert_eq!(read(text), Err(HandleError::Malformed(field)), "{text:?}");
     }
 }
 

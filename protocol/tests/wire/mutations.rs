@@ -5,9 +5,9 @@ use crate::support::{seeds, targets};
 const ROUNDS: usize = 12_000;
 
 /// Xorshift: the same stream in every run.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn roll(&mut self, below: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -58,14 +58,14 @@ impl Dice {
 fn damaged_inputs_break_no_invariant() {
     for (name, target) in targets::ALL {
         let seeds = seeds::of(name);
-        let mut dice = Dice(0x9E37_79B9_7F4A_7C15);
+        let mut rng = Rng(0x9E37_79B9_7F4A_7C15);
         for seed in &seeds {
             target(seed);
         }
         for _ in 0..ROUNDS {
-            let mut input = seeds[dice.roll(seeds.len())].clone();
-            let other = &seeds[dice.roll(seeds.len())];
-            dice.damage(&mut input, other);
+            let mut input = seeds[rng.roll(seeds.len())].clone();
+            let other = &seeds[rng.roll(seeds.len())];
+            rng.damage(&mut input, other);
             target(&input);
         }
     }
@@ -75,10 +75,10 @@ fn damaged_inputs_break_no_invariant() {
 #[test]
 fn random_bytes_break_no_invariant() {
     for (_name, target) in targets::ALL {
-        let mut dice = Dice(0xD1B5_4A32_D192_ED03);
+        let mut rng = Rng(0xD1B5_4A32_D192_ED03);
         for _ in 0..ROUNDS {
-            let length = dice.roll(256);
-            let input: Vec<u8> = (0..length).map(|_| dice.roll(256) as u8).collect();
+            let length = rng.roll(256);
+            let input: Vec<u8> = (0..length).map(|_| rng.roll(256) as u8).collect();
             target(&input);
             // Some targets only get past their first check with valid UTF-8.
             target(String::from_utf8_lossy(&input).as_bytes());

@@ -32,16 +32,16 @@ fn handles_have_five_or_six_fields() {
         time_ms,
         &message_id,
         position.unwrap(),
-        |words| words.len() as u64,
+        |fields| fields.len() as u64,
     );
     assert_eq!(
         signed.parse(),
         Ok(handle()),
         "a reader that ignores signatures gets the same fields"
     );
-    let (words, signature) = RecallHandle::signature(&signed).unwrap();
-    assert_eq!(base64::engine::general_purpose::URL_SAFE.encode(&words), handle().to_string());
-    assert_eq!(words.len() as u64, signature);
+    let (fields, signature) = RecallHandle::signature(&signed).unwrap();
+    assert_eq!(base64::engine::general_purpose::URL_SAFE.encode(&fields), handle().to_string());
+    assert_eq!(fields.len() as u64, signature);
 }
 
 #[test]

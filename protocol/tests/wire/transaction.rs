@@ -37,8 +37,8 @@ fn invalid_ids() {
     );
     assert_eq!("a".repeat(1_025).parse::<TransactionId>(), Err(TransactionIdError::TooLong(1_025)));
     assert_eq!(read("t2 1 2 b t"), TransactionIdError::Version);
-    for words in ["t1", "t1 1 2 b", "t1 1 2 b t x", "t1 1 2  t", "t1 1 2 b "] {
-        assert_eq!(read(words), TransactionIdError::Words, "{words}");
+    for fields in ["t1", "t1 1 2 b", "t1 1 2 b t x", "t1 1 2  t", "t1 1 2 b "] {
+        assert_eq!(read(fields), TransactionIdError::Words, "{fields}");
     }
     for numbers in ["t1 x 2 b t", "t1 1 -2 b t", "t1 1 99999999999999999999 b t"] {
         assert_eq!(read(numbers), TransactionIdError::Number, "{numbers}");
@@ -47,8 +47,8 @@ fn invalid_ids() {
 
 proptest! {
     #[test]
-    fn round_trip(position in 0..i64::MAX, place in 0..i64::MAX, broker_name in "[a-zA-Z0-9._-]{1,127}", topic in "[%|a-zA-Z0-9_-]{1,127}") {
-        let id = TransactionId { commit_log_offset: position, tran_state_table_offset: place, broker_name, topic };
+    fn round_trip(position in 0..i64::MAX, index in 0..i64::MAX, broker_name in "[a-zA-Z0-9._-]{1,127}", topic in "[%|a-zA-Z0-9_-]{1,127}") {
+        let id = TransactionId { commit_log_offset: position, tran_state_table_offset: index, broker_name, topic };
         prop_assert_eq!(id.to_string().parse(), Ok(id));
     }
 

@@ -80,7 +80,7 @@ fn read_messages(
     }
     let header: PopMessageResponseHeader = answer.header().map_err(unreadable)?;
     let mut deliveries = Deliveries::read(&header).map_err(unreadable)?;
-    let held_max = answer.ext.get(HELD_MAX).and_then(|max| max.parse().ok());
+    let leases_max = answer.ext.get(HELD_MAX).and_then(|max| max.parse().ok());
     let stored = StoredMessage::decode_all(answer.body).map_err(unreadable)?;
     let queue_offsets = queue_offsets(&stored, &mut deliveries.starts);
     let mut messages = Vec::with_capacity(stored.len());
@@ -101,7 +101,7 @@ fn read_messages(
         }
     }
     let status = if messages.is_empty() { PopStatus::NoNewMessage } else { PopStatus::Found };
-    Ok(PopResult { status, messages, rest: u64::try_from(header.rest_num).unwrap_or(0), held_max })
+    Ok(PopResult { status, messages, rest: u64::try_from(header.rest_num).unwrap_or(0), leases_max })
 }
 
 fn queue_of(message: &StoredMessage) -> Queue {

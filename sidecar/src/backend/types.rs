@@ -158,12 +158,12 @@ pub struct PopResult {
     /// The broker's estimate of its remaining messages.
     pub rest: u64,
     /// The broker's limit on the client's total leases while it has these messages.
-    pub held_max: Option<usize>,
+    pub leases_max: Option<usize>,
 }
 
 impl PopResult {
     pub(super) fn empty(status: PopStatus) -> Self {
-        Self { status, messages: Vec::new(), rest: 0, held_max: None }
+        Self { status, messages: Vec::new(), rest: 0, leases_max: None }
     }
 }
 

@@ -82,7 +82,7 @@ impl Receipts {
                 return None;
             }
             let registered = core.register(now, holder, kind, received);
-            if let Some(max) = offer.held_max {
+            if let Some(max) = offer.leases_max {
                 core.limit_load(holder, received, max);
             }
             Some(registered)
@@ -253,7 +253,7 @@ impl Receipts {
 
     /// Waits up to `limit` for clients to finish all their messages. Renewals and acks continue.
     pub async fn wait_for_clients(&self, limit: Duration) {
-        self.wait_until(limit, |stats| stats.held == stats.let_go).await;
+        self.wait_until(limit, |stats| stats.tracked == stats.let_go).await;
     }
 
     /// Stops renewing and waits up to `limit` until all leases are released or left to expire.
@@ -276,7 +276,7 @@ impl Receipts {
         .await;
         self.shared.read(|core, _| DrainReport {
             returned: core.counters().dropped(DropReason::Returned).saturating_sub(before),
-            left: core.stats().held,
+            left: core.stats().tracked,
         })
     }
 
@@ -336,7 +336,7 @@ impl Receipts {
 
 fn is_drained(policy: DrainPolicy, stats: &Stats) -> bool {
     match policy {
-        DrainPolicy::Release => stats.held == stats.let_go,
+        DrainPolicy::Release => stats.tracked == stats.let_go,
         DrainPolicy::LeaveToLease => stats.in_flight == 0 && stats.returning == 0,
     }
 }

@@ -41,7 +41,7 @@ fn log_overload(report: &OverloadReport, limit: u32) {
         of_client,
         client = &**client,
         group = &**group,
-        "too many messages are held: some leases are not renewed, but can be acknowledged until \
+        "too many leases are tracked: some are not renewed, but can be acknowledged until \
          they expire. Make clients cache fewer messages, or raise the limit"
     );
 }

@@ -50,10 +50,10 @@ fn encode_gauges(
     requests: u64,
 ) -> Result<(), fmt::Error> {
     let gauges = [
-        ("waybill_sidecar_receipts_held", "Handles held", stats.held),
+        ("waybill_sidecar_receipts_held", "Handles tracked", stats.tracked),
         (
             "waybill_sidecar_receipts_kept",
-            "Handles held for the whole lease, not renewed",
+            "Handles tracked for the whole lease, not renewed",
             stats.kept,
         ),
         (

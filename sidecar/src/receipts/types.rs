@@ -48,7 +48,7 @@ pub struct ReceivedLease {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registration {
     /// The number of its messages that are now tracked.
-    pub held: usize,
+    pub tracked: usize,
     /// Indexes of the messages not tracked because of a limit, which the metrics count. They may
     /// still be delivered, but their leases are not renewed.
     pub refused: Vec<usize>,
@@ -107,7 +107,7 @@ pub struct DrainReport {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// All tracked handles.
-    pub held: u64,
+    pub tracked: u64,
     /// Handles in [`Mode::Keep`].
     pub kept: u64,
     /// Handles whose renewal failed permanently.
@@ -132,5 +132,5 @@ pub struct Offer<'a> {
     /// Their number.
     pub messages: usize,
     /// The broker's limit on the client's total leases, if suspects are involved.
-    pub held_max: Option<usize>,
+    pub leases_max: Option<usize>,
 }

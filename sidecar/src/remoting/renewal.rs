@@ -135,7 +135,7 @@ fn register(
     if registration.client_gone {
         return Err(BackendError::Unavailable("the consumer has left its group".into()));
     }
-    if registration.held > 0 {
+    if registration.tracked > 0 {
         answer.ext.set_number(DURATION, ANNOUNCED_MS);
     }
     Ok(answer)

@@ -173,7 +173,7 @@ async fn a_client_id_gives_no_access_to_the_leases_of_another_group() {
             left_ms: 60_000,
             ..AdoptableLease::default()
         }]);
-        assert_eq!(receipts.stats().held, tracked, "{client} in {group}");
+        assert_eq!(receipts.stats().tracked, tracked, "{client} in {group}");
     }
 }
 

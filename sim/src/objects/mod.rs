@@ -27,7 +27,7 @@ use crate::expectations::{READERS, check_arrivals, send_parked};
 use crate::known_bugs::Bug;
 use crate::plan::{GROUPS, Plan, TOPIC};
 use crate::rng::Rng;
-use crate::run::{Report, settle};
+use crate::report::{Report, settle};
 use crate::sim::Sim;
 use host::Host;
 

@@ -192,8 +192,7 @@ impl Core {
         }
         if let Some(next) = next {
             // The key starts with the due time, so this works even if the value is damaged.
-            let time = |key: &Bytes| key.first_chunk().copied().map(u64::from_be_bytes);
-            timer.set_next_due(next.first().and_then(|(key, _)| time(key)));
+            timer.set_next_due(next.first().and_then(|(key, _)| ParkedMessage::time_ms(key)));
         }
         Ok(Ok(DueRows { rows, damaged }))
     }

@@ -53,8 +53,8 @@ impl RecallKey {
         id: &str,
         position: u64,
     ) -> String {
-        RecallHandle::signed_text(topic, broker, time_ms, id, position, |words| {
-            self.key.hash(words)
+        RecallHandle::signed_text(topic, broker, time_ms, id, position, |fields| {
+            self.key.hash(fields)
         })
     }
 
@@ -65,7 +65,7 @@ impl RecallKey {
         mut rows: Vec<ParkedMessage>,
     ) -> Vec<ParkedMessage> {
         let signed = RecallHandle::signature(text);
-        if signed.is_none_or(|(words, signature)| self.key.hash(words.as_bytes()) != signature) {
+        if signed.is_none_or(|(fields, signature)| self.key.hash(fields.as_bytes()) != signature) {
             rows.retain(|row| row.position < self.since);
         }
         rows

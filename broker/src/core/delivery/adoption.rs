@@ -41,7 +41,7 @@ impl Core {
     }
 
     /// Lists the most urgent leases to adopt and sets each client's `has_leases`. Scans all leases.
-    pub(crate) fn hand_over(&self, clients: &mut [MovedClient]) -> Handover {
+    pub(crate) fn leases_to_adopt(&self, clients: &mut [MovedClient]) -> Handover {
         let mut by_holder: HashMap<u32, &mut MovedClient> = HashMap::new();
         for client in clients {
             let number = self.holders.numbers(std::slice::from_ref(&client.id)).into_iter().next();

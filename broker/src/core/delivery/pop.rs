@@ -83,7 +83,7 @@ pub struct PopAnswer {
     /// The encoded messages, concatenated.
     pub body: Bytes,
     /// Limit on the client's total leases while it has these messages.
-    pub held_max: Option<usize>,
+    pub leases_max: Option<usize>,
 }
 
 enum PopAttempt {
@@ -479,6 +479,6 @@ fn answer(
         rest: popped.rest,
         messages,
         body: body.freeze(),
-        held_max: popped.held_max,
+        leases_max: popped.leases_max,
     })
 }

@@ -353,10 +353,10 @@ fn template() -> ReceiptHandle {
 
 fn told(got: &[Got]) -> Vec<(String, i32, String)> {
     // Log positions differ, because a batch uses less of the log.
-    let place = |handle: &ReceiptHandle| {
+    let location = |handle: &ReceiptHandle| {
         ReceiptHandle { commit_log_offset: None, ..handle.clone() }.to_string()
     };
-    got.iter().map(|got| (got.id(), got.attempt(), place(&got.handle))).collect()
+    got.iter().map(|got| (got.id(), got.attempt(), location(&got.handle))).collect()
 }
 
 async fn leases(rig: &Rig, group: &str) -> String {

@@ -19,30 +19,30 @@ fn live(w: &mut World, cache: usize, threads: usize, killers: &[(u32, u64)]) -> 
     let mut outcome = Outcome::default();
     for client in 1.. {
         w.args.holder = client;
-        let mut held: Vec<DeliveryRef> = Vec::new();
+        let mut leased: Vec<DeliveryRef> = Vec::new();
         loop {
             loop {
-                let popped = w.pop_max(32.min(cache - held.len()));
+                let popped = w.pop_max(32.min(cache - leased.len()));
                 outcome.dead.extend(popped.dead.iter().map(|dead| (dead.queue, dead.offset)));
-                held.extend(refs(&popped));
-                if popped.messages.len() + popped.dead.len() == 0 || held.len() == cache {
+                leased.extend(refs(&popped));
+                if popped.messages.len() + popped.dead.len() == 0 || leased.len() == cache {
                     break;
                 }
             }
-            if held.is_empty() {
+            if leased.is_empty() {
                 return outcome;
             }
-            let working = held.len().min(threads);
-            if held[..working].iter().any(|lease| killers.contains(&(lease.queue, lease.offset))) {
+            let working = leased.len().min(threads);
+            if leased[..working].iter().any(|lease| killers.contains(&(lease.queue, lease.offset))) {
                 break;
             }
-            for lease in held.drain(..working).collect::<Vec<_>>() {
+            for lease in leased.drain(..working).collect::<Vec<_>>() {
                 w.ack(lease);
                 outcome.done.push((lease.queue, lease.offset));
             }
         }
         outcome.killed += 1;
-        let all = held.len() as u32;
+        let all = leased.len() as u32;
         w.with(|w, changes| {
             w.ledger.release_of_lost_holders(
                 w.now,
@@ -123,16 +123,16 @@ fn a_suspect_does_not_wait_forever_for_an_idle_client() {
     let mut w = World::new(Topic::with(&[4_000]), false);
     (w.args.max_attempts, w.args.invisible_ms, w.args.holder) = (2, 1_000_000, 3);
     w.pop_max(2);
-    let mut held = [Vec::new(), Vec::new()];
+    let mut leased = [Vec::new(), Vec::new()];
     let (start, mut suspects) = (w.now, 0);
     while suspects < 2 {
-        for (client, held) in (1..).zip(&mut held) {
+        for (client, leased) in (1..).zip(&mut leased) {
             w.args.holder = client;
-            let popped = w.pop_max(10 - held.len());
+            let popped = w.pop_max(10 - leased.len());
             suspects += offsets(&popped).iter().filter(|offset| **offset < 2).count();
-            held.extend(refs(&popped));
-            if !held.is_empty() {
-                w.ack(held.remove(0));
+            leased.extend(refs(&popped));
+            if !leased.is_empty() {
+                w.ack(leased.remove(0));
             }
         }
         if w.now == start {

@@ -131,7 +131,7 @@ impl Life {
     }
 
     /// Returns facts that only the ledger has: its next offset, and if the message is deferred.
-    fn place(&self, lease: DeliveryRef) -> (Option<u64>, bool) {
+    fn location(&self, lease: DeliveryRef) -> (Option<u64>, bool) {
         let ledger = &self.world.ledger;
         (
             ledger.next(lease.queue),
@@ -236,7 +236,7 @@ impl Life {
         let outcomes = self.world.with(|w, changes| w.ledger.ack_many(w.now, leases, changes));
         assert_eq!(outcomes.len(), leases.len());
         for (lease, outcome) in leases.iter().zip(&outcomes) {
-            let (next, deferred) = self.place(*lease);
+            let (next, deferred) = self.location(*lease);
             let expected = self.oracle.ack(*lease, next, deferred);
             assert!(
                 matches!(
@@ -254,7 +254,7 @@ impl Life {
         let outcomes = self.world.with(|w, changes| w.ledger.change_many(w.now, args, changes));
         assert_eq!(outcomes.len(), args.len());
         for (args, outcome) in args.iter().zip(&outcomes) {
-            let (next, deferred) = self.place(args.lease);
+            let (next, deferred) = self.location(args.lease);
             assert_eq!(self.oracle.change(self.world.now, *args, next, deferred), *outcome);
             let mut one: Vec<LedgerChange> = Vec::new();
             assert_eq!(copy.ledger.change(copy.now, *args, &mut one), *outcome);

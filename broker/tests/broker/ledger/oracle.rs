@@ -11,7 +11,7 @@ use waybill_broker::core::delivery::ledger::{
 };
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Held {
+pub(crate) struct ModelLease {
     pub(crate) pop_time: i64,
     pub(crate) deadline: i64,
     pub(crate) attempts: u32,
@@ -32,7 +32,7 @@ pub(crate) struct Held {
 pub(crate) enum State {
     /// The message was never delivered, or not since a reset.
     Fresh,
-    Open(Held),
+    Open(ModelLease),
     Done,
 }
 
@@ -52,9 +52,9 @@ impl Oracle {
         self.states.insert((queue, offset), State::Fresh);
     }
 
-    fn held(&self, queue: u32, offset: u64) -> Option<Held> {
+    fn model_leases(&self, queue: u32, offset: u64) -> Option<ModelLease> {
         match self.states.get(&(queue, offset)) {
-            Some(State::Open(held)) => Some(*held),
+            Some(State::Open(model_leases)) => Some(*model_leases),
             _ => None,
         }
     }
@@ -73,8 +73,8 @@ impl Oracle {
         next: Option<u64>,
         deferred: bool,
     ) -> AckOutcome {
-        match self.held(lease.queue, lease.offset) {
-            Some(held) if held.pop_time == lease.pop_time_ms => {
+        match self.model_leases(lease.queue, lease.offset) {
+            Some(model_leases) if model_leases.pop_time == lease.pop_time_ms => {
                 self.states.insert((lease.queue, lease.offset), State::Done);
                 AckOutcome::Acked { wake: false }
             }
@@ -94,18 +94,18 @@ impl Oracle {
         deferred: bool,
     ) -> ChangeOutcome {
         let id = (args.lease.queue, args.lease.offset);
-        match self.held(id.0, id.1) {
-            Some(held) if held.pop_time != args.lease.pop_time_ms => ChangeOutcome::Stale,
-            Some(held) if held.deadline <= now => ChangeOutcome::Expired,
-            Some(held) => {
+        match self.model_leases(id.0, id.1) {
+            Some(model_leases) if model_leases.pop_time != args.lease.pop_time_ms => ChangeOutcome::Stale,
+            Some(model_leases) if model_leases.deadline <= now => ChangeOutcome::Expired,
+            Some(model_leases) => {
                 let deadline = now + args.invisible_ms.clamp(0, MAX_MS);
                 let heard = args.by == ChangedBy::Extension;
                 let changed =
-                    Held { deadline, uncounted: !args.count, heard, released: false, ..held };
+                    ModelLease { deadline, uncounted: !args.count, heard, released: false, ..model_leases };
                 self.states.insert(id, State::Open(changed));
                 ChangeOutcome::Changed {
-                    pop_time_ms: held.pop_time,
-                    invisible_ms: deadline - held.pop_time,
+                    pop_time_ms: model_leases.pop_time,
+                    invisible_ms: deadline - model_leases.pop_time,
                 }
             }
             None if deferred => ChangeOutcome::Stale,
@@ -118,19 +118,19 @@ impl Oracle {
     pub(crate) fn release(&mut self, now: i64, holder: u32, with: u32, invisible: i64) -> usize {
         let mut changed = 0;
         for state in self.states.values_mut() {
-            if let State::Open(held) = state
-                && held.holder == holder
-                && held.deadline > now + invisible
-                && !held.released
+            if let State::Open(model_leases) = state
+                && model_leases.holder == holder
+                && model_leases.deadline > now + invisible
+                && !model_leases.released
             {
-                held.deadline = now + invisible;
-                (held.heard, held.released) = (false, true);
-                if with == 1 && !held.lethal {
-                    held.attempts += held.deaths;
-                    held.lethal = true;
+                model_leases.deadline = now + invisible;
+                (model_leases.heard, model_leases.released) = (false, true);
+                if with == 1 && !model_leases.lethal {
+                    model_leases.attempts += model_leases.deaths;
+                    model_leases.lethal = true;
                 }
-                held.deaths += 1;
-                held.uncounted = !held.lethal;
+                model_leases.deaths += 1;
+                model_leases.uncounted = !model_leases.lethal;
                 changed += 1;
             }
         }
@@ -168,8 +168,8 @@ impl Oracle {
         let before = self.clone();
         let mut lost = before.lost_answer(args, topic, ledger.is_ordered());
         // A suspect limits the load of its holder in a repeated receive too.
-        let is_suspect = |id: &Id| before.held(id.0, id.1).is_some_and(|held| held.deaths > 0);
-        if let Some(max) = popped.held_max
+        let is_suspect = |id: &Id| before.model_leases(id.0, id.1).is_some_and(|model_leases| model_leases.deaths > 0);
+        if let Some(max) = popped.leases_max
             && lost.iter().take(popped.messages.len()).any(is_suspect)
         {
             lost.truncate(max.max(popped.messages.len()));
@@ -183,7 +183,7 @@ impl Oracle {
                 "a repeated receive gets exactly the same messages"
             );
         }
-        let busy = before.busy_groups(topic, now, |held| again && is_of(held, args));
+        let busy = before.busy_groups(topic, now, |model_leases| again && is_of(model_leases, args));
         let ids: BTreeSet<Id> =
             popped.messages.iter().chain(&popped.dead).map(|m| (m.queue, m.offset)).collect();
         assert_eq!(
@@ -194,13 +194,13 @@ impl Oracle {
         assert!(ids.iter().all(|id| args.queues.contains(&id.0)), "a queue not asked for");
 
         for dead in &popped.dead {
-            let held = before
-                .held(dead.queue, dead.offset)
+            let model_leases = before
+                .model_leases(dead.queue, dead.offset)
                 .expect("only delivered messages can be dead-lettered");
-            assert!(args.dead_letter && held.deadline <= now && is_exhausted(&held, args));
+            assert!(args.dead_letter && model_leases.deadline <= now && is_exhausted(&model_leases, args));
             assert_eq!(
                 (verdict(topic, dead.queue, dead.offset), dead.attempts),
-                (Verdict::Deliver, held.attempts)
+                (Verdict::Deliver, model_leases.attempts)
             );
             self.states.insert((dead.queue, dead.offset), State::Done);
         }
@@ -208,16 +208,16 @@ impl Oracle {
         for taken in &popped.messages {
             let id = (taken.queue, taken.offset);
             assert_eq!(verdict(topic, id.0, id.1), Verdict::Deliver);
-            let held_before = before.held(id.0, id.1);
+            let held_before = before.model_leases(id.0, id.1);
             let attempts = match before.states[&id] {
                 State::Done => panic!("{id:?} was done"),
                 State::Fresh => 1,
-                State::Open(held) if again => held.attempts,
-                State::Open(held) => {
-                    assert!(held.deadline <= now, "{id:?} is already leased");
-                    assert!(!is_exhausted(&held, args), "one attempt too many");
-                    assert!(counted(&held) + 1 >= held.attempts, "the count fell");
-                    counted(&held) + 1
+                State::Open(model_leases) if again => model_leases.attempts,
+                State::Open(model_leases) => {
+                    assert!(model_leases.deadline <= now, "{id:?} is already leased");
+                    assert!(!is_exhausted(&model_leases, args), "one attempt too many");
+                    assert!(counted(&model_leases) + 1 >= model_leases.attempts, "the count fell");
+                    counted(&model_leases) + 1
                 }
             };
             assert_eq!(taken.attempts, attempts);
@@ -254,7 +254,7 @@ impl Oracle {
                 "pop time not later than before"
             );
             self.given.push(lease_ref(taken, popped.pop_time_ms));
-            let held = Held {
+            let model_leases = ModelLease {
                 pop_time: popped.pop_time_ms,
                 deadline: now + args.invisible_ms,
                 attempts,
@@ -263,10 +263,10 @@ impl Oracle {
                 attempt: args.attempt,
                 heard: false,
                 released: false,
-                deaths: held_before.map_or(0, |held| held.deaths),
-                lethal: held_before.is_some_and(|held| held.lethal),
+                deaths: held_before.map_or(0, |model_leases| model_leases.deaths),
+                lethal: held_before.is_some_and(|model_leases| model_leases.lethal),
             };
-            self.states.insert(id, State::Open(held));
+            self.states.insert(id, State::Open(model_leases));
         }
 
         for queue in args.queues.clone() {
@@ -300,12 +300,12 @@ impl Oracle {
             }
             let busy_now = self.busy_groups(topic, now, |_| false);
             for (offset, group) in self.waiting(topic, queue, now) {
-                let held = self.held(queue, offset);
+                let model_leases = self.model_leases(queue, offset);
                 let unread = ledger.next(queue).is_none_or(|next| offset >= next);
                 if unread && open >= args.in_flight_max {
                     continue;
                 }
-                let exhausted = held.is_some_and(|held| is_exhausted(&held, args));
+                let exhausted = model_leases.is_some_and(|model_leases| is_exhausted(&model_leases, args));
                 let blocked = ledger.is_ordered()
                     && (busy.contains(&(queue, group))
                         || busy_now.contains(&(queue, group))
@@ -328,7 +328,7 @@ impl Oracle {
         !args.dead_letter
             && (0..offset).any(|o| {
                 of(o) == of(offset)
-                    && self.held(queue, o).is_some_and(|held| is_exhausted(&held, args))
+                    && self.model_leases(queue, o).is_some_and(|model_leases| is_exhausted(&model_leases, args))
             })
     }
 
@@ -340,7 +340,7 @@ impl Oracle {
             if passed && !matches!(state, State::Done) && !answered.contains(id) {
                 assert_ne!(verdict(topic, id.0, id.1), Verdict::Deliver, "{id:?} is lost");
                 assert!(
-                    !matches!(state, State::Open(held) if held.deadline > now),
+                    !matches!(state, State::Open(model_leases) if model_leases.deadline > now),
                     "{id:?} was taken from its holder"
                 );
                 *state = State::Done;
@@ -357,19 +357,19 @@ impl Oracle {
         let open = |queue: u32| {
             self.states.range((queue, 0)..=(queue, u64::MAX)).filter_map(
                 |(id, state)| match state {
-                    State::Open(held) => Some((*id, *held)),
+                    State::Open(model_leases) => Some((*id, *model_leases)),
                     _ => None,
                 },
             )
         };
-        if args.queues.clone().flat_map(open).any(|(_, held)| is_of(&held, args) && held.heard) {
+        if args.queues.clone().flat_map(open).any(|(_, model_leases)| is_of(&model_leases, args) && model_leases.heard) {
             return lost;
         }
         let group = |id: Id| topic.queues[id.0 as usize].all[id.1 as usize].group;
         let mut examined = 0;
         for queue in args.queues.clone() {
             for (id, _) in
-                open(queue).filter(|(_, held)| is_of(held, args) && held.deadline > args.now_ms)
+                open(queue).filter(|(_, model_leases)| is_of(model_leases, args) && model_leases.deadline > args.now_ms)
             {
                 let jumps = |other: Id| {
                     other.1 < id.1 && group(other) == group(id) && !lost.contains(&other)
@@ -393,7 +393,7 @@ impl Oracle {
 
     /// Whether no delivery of the message failed so far.
     fn has_not_failed(&self, id: Id) -> bool {
-        self.held(id.0, id.1).is_none_or(|held| counted(&held) == 0 && held.deaths == 0)
+        self.model_leases(id.0, id.1).is_none_or(|model_leases| counted(&model_leases) == 0 && model_leases.deaths == 0)
     }
 
     /// Returns the (queue, group) pairs that have a live lease, ignoring the excluded leases.
@@ -401,7 +401,7 @@ impl Oracle {
         &self,
         topic: &Topic,
         now: i64,
-        but: impl Fn(&Held) -> bool,
+        but: impl Fn(&ModelLease) -> bool,
     ) -> BTreeSet<(u32, Option<u32>)> {
         let live = self
             .states
@@ -438,18 +438,18 @@ impl Oracle {
 }
 
 /// Returns true if the lease came from a receive with this attempt id and client.
-fn is_of(held: &Held, args: &PopArgs) -> bool {
+fn is_of(model_leases: &ModelLease, args: &PopArgs) -> bool {
     args.attempt != 0
         && args.holder != 0
-        && (held.attempt, held.holder) == (args.attempt, args.holder)
+        && (model_leases.attempt, model_leases.holder) == (args.attempt, args.holder)
 }
 
-fn is_exhausted(held: &Held, args: &PopArgs) -> bool {
-    counted(held) >= args.max_attempts || held.deaths >= 2 * args.max_attempts + 16
+fn is_exhausted(model_leases: &ModelLease, args: &PopArgs) -> bool {
+    counted(model_leases) >= args.max_attempts || model_leases.deaths >= 2 * args.max_attempts + 16
 }
 
-fn counted(held: &Held) -> u32 {
-    held.attempts - u32::from(held.uncounted)
+fn counted(model_leases: &ModelLease) -> u32 {
+    model_leases.attempts - u32::from(model_leases.uncounted)
 }
 
 fn verdict(topic: &Topic, queue: u32, offset: u64) -> Verdict {

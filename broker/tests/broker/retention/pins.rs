@@ -8,7 +8,7 @@ async fn a_leased_message_is_kept_and_can_be_acknowledged() {
     rig.topic("t", 1).await;
     rig.group("g").await;
     fill(&rig, "t", 0, 15).await;
-    let held: Got = rig.pop("g", "t", 1, 100 * HOUR).await.remove(0);
+    let leased: Got = rig.pop("g", "t", 1, 100 * HOUR).await.remove(0);
     fill(&rig, "t", 15, 30).await;
     rig.clock.advance(80 * HOUR);
     let RetentionReport { dropped, pinned, pinned_by, .. } =
@@ -27,7 +27,7 @@ async fn a_leased_message_is_kept_and_can_be_acknowledged() {
     );
     assert_eq!(metric(&rig, "waybill_retention_segments_held_back{promised=\"timer\"}"), 0);
     assert_eq!(bounds(&rig, "t").await, (0, 45));
-    let longer = rig.change("g", "t", &held.handle, 100 * HOUR).await.unwrap();
+    let longer = rig.change("g", "t", &leased.handle, 100 * HOUR).await.unwrap();
     assert_eq!(rig.ack("g", "t", &longer).await, response::SUCCESS);
     rig.clock.advance(2_000);
     let went = rig.broker.truncate_log().await.unwrap();
@@ -44,7 +44,7 @@ async fn no_group_starts_at_expired_messages() {
         rig.group(group).await;
     }
     fill(&rig, "t", 0, 45).await;
-    let held = rig.pop("holder", "t", 1, 100 * HOUR).await.remove(0);
+    let leased = rig.pop("holder", "t", 1, 100 * HOUR).await.remove(0);
     assert_eq!(rig.pop("before", "t", 1, HOUR).await.len(), 1, "nothing is decided yet");
     assert_eq!(rig.drain_ids("moved", "t").await.len(), 45);
     rig.clock.advance(80 * HOUR);
@@ -82,7 +82,7 @@ async fn no_group_starts_at_expired_messages() {
         "the oldest retained message"
     );
     assert_eq!(bounds(&rig, "t").await, (0, 46), "the message is still stored");
-    assert_eq!(rig.ack("holder", "t", &held.handle).await, response::SUCCESS);
+    assert_eq!(rig.ack("holder", "t", &leased.handle).await, response::SUCCESS);
     assert!(dropped(&rig).await >= 3, "no group pins the expired messages");
     assert_eq!(bounds(&rig, "t").await, (first.handle.offset, 46));
 }
@@ -94,11 +94,11 @@ async fn messages_before_a_leased_one_are_dropped() {
     rig.group("g").await;
     fill(&rig, "t", 0, 60).await;
     // All but one are done.
-    let mut held = None;
+    let mut leased = None;
     for n in 0..60 {
         let got = rig.pop("g", "t", 1, 100 * HOUR).await.remove(0);
         match n {
-            35 => held = Some(got),
+            35 => leased = Some(got),
             _ => assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS),
         }
     }
@@ -108,10 +108,10 @@ async fn messages_before_a_leased_one_are_dropped() {
     let (min, _) = bounds(&rig, "t").await;
     assert!(min > 15 && min <= 35, "{min}");
     // After a release, the message is redelivered unchanged.
-    let held = held.unwrap();
-    rig.change("g", "t", &held.handle, 0).await.unwrap();
+    let leased = leased.unwrap();
+    rig.change("g", "t", &leased.handle, 0).await.unwrap();
     let again = rig.pop("g", "t", 1, HOUR).await.remove(0);
-    assert_eq!((again.id(), again.attempt()), (held.id(), 2));
+    assert_eq!((again.id(), again.attempt()), (leased.id(), 2));
     assert_eq!(again.message.body.len(), BODY);
 }
 

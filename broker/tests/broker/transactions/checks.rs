@@ -203,13 +203,13 @@ async fn checks_rotate_among_the_producers_of_a_group() {
         Producer::new(&rig, "b", &[GROUP], true).await,
     ];
     send(&rig, half("m")).await;
-    let mut turns = Vec::new();
+    let mut recipients = Vec::new();
     for wait in [6_000, 30_000, 30_000, 30_000] {
         rig.clock.advance(wait);
         assert_eq!(check(&rig).await, 1);
-        turns.push(producers.iter().map(|producer| producer.take().len()).collect::<Vec<_>>());
+        recipients.push(producers.iter().map(|producer| producer.take().len()).collect::<Vec<_>>());
     }
-    assert_eq!(turns, [[1, 0], [0, 1], [1, 0], [0, 1]]);
+    assert_eq!(recipients, [[1, 0], [0, 1], [1, 0], [0, 1]]);
 }
 
 #[tokio::test]

@@ -23,7 +23,7 @@ enum Known {
     /// The decision was sent but got no response.
     Asked(i32),
     /// The broker confirmed the decision.
-    Held(i32),
+    ModelLease(i32),
 }
 
 #[derive(Default)]
@@ -47,7 +47,7 @@ async fn transact(client: Client, name: String, ledger: std::sync::Arc<Mutex<Led
         ledger.lock().decided.insert(id.clone(), Known::Asked(decision));
         let Some(answer) = client.call(end(&sent, decision)).await else { return };
         assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
-        ledger.lock().decided.insert(id, Known::Held(decision));
+        ledger.lock().decided.insert(id, Known::ModelLease(decision));
     }
 }
 
@@ -93,7 +93,7 @@ async fn sixty_crashes_change_no_decision() {
         for (id, sent, known) in pending {
             let again = client.call(end(&sent, COMMIT)).await.expect("an answer").code;
             match known {
-                Some(Known::Held(decision)) => {
+                Some(Known::ModelLease(decision)) => {
                     assert_eq!(
                         again == response::SUCCESS,
                         decision == COMMIT,
@@ -101,13 +101,13 @@ async fn sixty_crashes_change_no_decision() {
                     );
                 }
                 Some(Known::Asked(decision)) => {
-                    let held = if again == response::SUCCESS { COMMIT } else { ROLLBACK };
-                    assert!(held == decision || held == COMMIT, "{id}: an unrequested rollback");
-                    ledger.lock().decided.insert(id.clone(), Known::Held(held));
+                    let effective = if again == response::SUCCESS { COMMIT } else { ROLLBACK };
+                    assert!(effective == decision || effective == COMMIT, "{id}: an unrequested rollback");
+                    ledger.lock().decided.insert(id.clone(), Known::ModelLease(effective));
                 }
                 None => {
                     assert_eq!(again, response::SUCCESS, "{id} was open");
-                    ledger.lock().decided.insert(id.clone(), Known::Held(COMMIT));
+                    ledger.lock().decided.insert(id.clone(), Known::ModelLease(COMMIT));
                 }
             }
             judged.insert(id);
@@ -142,11 +142,11 @@ async fn sixty_crashes_change_no_decision() {
     for id in ledger.sent.keys() {
         let times = came.get(id).copied().unwrap_or(0);
         match ledger.decided.get(id) {
-            Some(Known::Held(COMMIT)) => {
+            Some(Known::ModelLease(COMMIT)) => {
                 assert_eq!(times, 1, "{id} was committed");
                 commits += 1;
             }
-            Some(Known::Held(ROLLBACK)) => {
+            Some(Known::ModelLease(ROLLBACK)) => {
                 assert_eq!(times, 0, "{id} was rolled back");
                 rollbacks += 1;
             }

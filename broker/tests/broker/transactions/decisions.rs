@@ -81,13 +81,13 @@ async fn the_first_decision_is_final_across_restarts() {
             assert_eq!(decide(&rig, &sent, first).await, response::SUCCESS);
             rig = restart(rig, 1);
             let answer = rig.call(end(&sent, second)).await;
-            let (code, word) = match first == second {
+            let (code, label) = match first == second {
                 true => (response::SUCCESS, ""),
                 false if first == COMMIT => (response::ILLEGAL_OPERATION, "already committed"),
                 false => (response::ILLEGAL_OPERATION, "already rolled back"),
             };
             assert_eq!(answer.code, code, "{first} {second} {restarts}");
-            assert!(answer.remark.unwrap_or_default().contains(word));
+            assert!(answer.remark.unwrap_or_default().contains(label));
             rig = restart(rig, 2);
             let wanted: &[&str] = if first == COMMIT { &["m"] } else { &[] };
             assert_eq!(delivered(&rig).await, wanted, "{first} {second} {restarts}");
@@ -111,14 +111,14 @@ async fn one_of_many_concurrent_decisions_wins() {
             (0..8).map(|n| if (n + round) % 3 == 0 { ROLLBACK } else { COMMIT }).collect();
         let answers =
             futures::future::join_all(wishes.iter().map(|wish| decide(&rig, &sent, *wish))).await;
-        let held: Vec<i32> = wishes
+        let leased: Vec<i32> = wishes
             .iter()
             .zip(&answers)
             .filter(|(_, code)| **code == response::SUCCESS)
             .map(|(wish, _)| *wish)
             .collect();
         assert!(
-            !held.is_empty() && held.iter().all(|wish| *wish == held[0]),
+            !leased.is_empty() && leased.iter().all(|wish| *wish == leased[0]),
             "one decision wins: {wishes:?} {answers:?}"
         );
         assert!(
@@ -126,7 +126,7 @@ async fn one_of_many_concurrent_decisions_wins() {
                 .iter()
                 .all(|code| [response::SUCCESS, response::ILLEGAL_OPERATION].contains(code))
         );
-        let wanted: &[String] = if held[0] == COMMIT { &[id] } else { &[] };
+        let wanted: &[String] = if leased[0] == COMMIT { &[id] } else { &[] };
         assert_eq!(delivered(&rig).await, wanted);
     }
 }
@@ -149,7 +149,7 @@ async fn only_the_owner_ends_a_transaction() {
     let normal = rig.send("t", "normal").await;
     assert_eq!(delivered(&rig).await, ["normal"]);
     let header: EndTransactionRequestHeader = end(&sent, COMMIT).header().unwrap();
-    let place = |position: i64| EndTransactionRequestHeader {
+    let location = |position: i64| EndTransactionRequestHeader {
         tran_state_table_offset: position,
         commit_log_offset: position,
         ..header.clone()
@@ -159,10 +159,10 @@ async fn only_the_owner_ends_a_transaction() {
         EndTransactionRequestHeader { msg_id: "other".into(), ..header.clone() },
         EndTransactionRequestHeader { msg_id: String::new(), ..header.clone() },
         EndTransactionRequestHeader { tran_state_table_offset: 0, ..header.clone() },
-        place(position(&normal)),
-        place(position(&sent) + 1),
-        place(-1),
-        place(i64::MAX),
+        location(position(&normal)),
+        location(position(&sent) + 1),
+        location(-1),
+        location(i64::MAX),
     ] {
         let answer =
             rig.call(Command::request(request::END_TRANSACTION).with_header(&forged)).await;

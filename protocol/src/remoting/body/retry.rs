@@ -54,9 +54,9 @@ impl RetrySchedule {
         let before = failures.saturating_sub(1);
         match self {
             Self::List(list) => {
-                let place =
+                let index =
                     usize::try_from(before).unwrap_or(usize::MAX).min(list.len().saturating_sub(1));
-                list.get(place).copied().unwrap_or_default()
+                list.get(index).copied().unwrap_or_default()
             }
             Self::Formula(formula) => formula
                 .initial

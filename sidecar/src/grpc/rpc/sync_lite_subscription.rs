@@ -5,7 +5,7 @@ use waybill_protocol::grpc::v2::{SyncLiteSubscriptionRequest, SyncLiteSubscripti
 use crate::grpc::{ServiceContext, errors::Problem, metadata::Caller, validate};
 
 pub(in crate::grpc) async fn sync_lite_subscription(
-    _room: &ServiceContext,
+    _context: &ServiceContext,
     _caller: &Caller,
     request: SyncLiteSubscriptionRequest,
 ) -> Result<SyncLiteSubscriptionResponse, Problem> {

@@ -44,23 +44,23 @@ impl Core {
 
     /// Returns whether a client may get these messages. Rejecting suspects reserves the client.
     pub fn admits(&mut self, now: i64, client: &str, offer: Offer<'_>) -> bool {
-        if offer.held_max.is_none() && self.isolated.is_empty() {
+        if offer.leases_max.is_none() && self.isolated.is_empty() {
             return true;
         }
         self.end_isolations(now);
         let isolation = self.isolated.get(client);
-        if offer.held_max.is_none() && isolation.is_some_and(|it| now < it.reserved_until) {
+        if offer.leases_max.is_none() && isolation.is_some_and(|it| now < it.reserved_until) {
             return false;
         }
         let limits = isolation.iter().flat_map(|it| &it.limits).map(|(_, max)| *max);
-        let Some(max) = limits.chain(offer.held_max).min() else { return true };
+        let Some(max) = limits.chain(offer.leases_max).min() else { return true };
         // A broker knows its own leases better: it sees acks through other sidecars, for example.
         let is_known_to_broker = |entry: &TrackedLease| {
             self.names.targets.get(entry.target).is_some_and(|it| *it.broker == *offer.broker)
         };
         let fits = self.unfinished(client).count() + offer.messages <= max
             || self.unfinished(client).all(is_known_to_broker);
-        if !fits && offer.held_max.is_some() {
+        if !fits && offer.leases_max.is_some() {
             self.isolated.entry(client.into()).or_default().reserved_until =
                 now.saturating_add(self.policy.clear_invisible_ms).saturating_add(RESERVED_MS);
         }

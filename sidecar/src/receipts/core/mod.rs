@@ -171,7 +171,7 @@ impl Core {
     pub fn stats(&self) -> Stats {
         let of = |action: DueAction| self.by_action.get(action as usize).copied().unwrap_or(0);
         Stats {
-            held: u64::from(self.entries.len()),
+            tracked: u64::from(self.entries.len()),
             kept: of(DueAction::Keep),
             gave_up: of(DueAction::GaveUp),
             let_go: of(DueAction::LetGo),

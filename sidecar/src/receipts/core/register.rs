@@ -25,11 +25,11 @@ impl Core {
         let returned = self.is_gone(holder) || self.draining == Some(DrainPolicy::Release);
         let mut outcome = Registration { client_gone: returned, ..Registration::default() };
         for (position, item) in received.iter().enumerate() {
-            if let Err(held) = self.supersede(holder, &item.handle) {
+            if let Err(existing) = self.supersede(holder, &item.handle) {
                 if !returned {
-                    self.receive_again(now, held, &item.handle, mode_of(kind, item));
+                    self.receive_again(now, existing, &item.handle, mode_of(kind, item));
                 }
-                outcome.held += 1;
+                outcome.tracked += 1;
                 continue;
             }
             let deadline = now.saturating_add(item.handle.invisible_time.max(0));
@@ -44,7 +44,7 @@ impl Core {
             }
             let slot = self.track(now, holder, kind, item, returned);
             self.schedule(now, slot);
-            outcome.held += 1;
+            outcome.tracked += 1;
         }
         outcome
     }
@@ -112,11 +112,11 @@ impl Core {
         holder: Holder<'_>,
         handle: &ReceiptHandle,
     ) -> Result<(), u32> {
-        let held = self
+        let existing = self
             .names
             .find_target(holder.group, holder.topic, &handle.broker_name, handle.topic_type)
             .and_then(|target| self.slot_at(target, handle.queue_id, handle.offset));
-        let Some(slot) = held else { return Ok(()) };
+        let Some(slot) = existing else { return Ok(()) };
         if self.entries.get(slot).is_some_and(|entry| entry.pop_time >= handle.pop_time) {
             return Err(slot);
         }

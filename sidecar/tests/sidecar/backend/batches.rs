@@ -149,7 +149,7 @@ async fn acks_and_changes_of_many_callers_gather_while_requests_are_in_flight() 
 async fn an_enqueued_entry_is_sent_even_if_its_caller_cancels() {
     let (transport, gate) = gated();
     let service = service(transport.clone(), both).service;
-    let held: Vec<_> = (0..4)
+    let leased: Vec<_> = (0..4)
         .map(|offset| {
             tokio::spawn({
                 let service = service.clone();
@@ -162,7 +162,7 @@ async fn an_enqueued_entry_is_sent_even_if_its_caller_cancels() {
     assert!(futures::poll!(gone.as_mut()).is_pending());
     drop(gone);
     gate.add_permits(1_000);
-    for caller in held {
+    for caller in leased {
         soon(caller).await.expect("no panic");
     }
     soon(async {

@@ -29,7 +29,7 @@ pub(crate) enum Out {
 pub(crate) type Reply = mpsc::UnboundedSender<Out>;
 
 /// Binds `COUNT` sockets to one address without listening, which reserves it for this test.
-pub(crate) fn places<const COUNT: usize>() -> (SocketAddr, [TcpSocket; COUNT]) {
+pub(crate) fn locations<const COUNT: usize>() -> (SocketAddr, [TcpSocket; COUNT]) {
     let mut address = SocketAddr::from(([127, 0, 0, 1], 0));
     let sockets = std::array::from_fn(|_| {
         let socket = TcpSocket::new_v4().expect("a socket");

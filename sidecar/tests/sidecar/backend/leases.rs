@@ -265,9 +265,9 @@ async fn changes_name_their_initiator() {
             said.extend(body.entries.into_iter().map(|entry| (entry.offset, entry.changed_by)));
         }
         said.sort();
-        let words = ["renewal", "client", "return", "return", "extension"]
-            .map(|word| Some(word.to_owned()));
-        assert_eq!(said, (1..).zip(words).collect::<Vec<_>>());
+        let text = ["renewal", "client", "return", "return", "extension"]
+            .map(|part| Some(part.to_owned()));
+        assert_eq!(said, (1..).zip(text).collect::<Vec<_>>());
     }
 }
 

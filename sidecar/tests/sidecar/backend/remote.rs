@@ -24,7 +24,7 @@ use waybill_protocol::remoting::{
 use waybill_sidecar::backend::{RemoteOptions, RemoteTransport, Transport, TransportError};
 
 use crate::backend::LONG;
-use crate::backend::fake_broker::{BACKLOG, FakeBroker, Out, Reply, echo, places};
+use crate::backend::fake_broker::{BACKLOG, FakeBroker, Out, Reply, echo, locations};
 
 const CODE: i32 = 7;
 
@@ -66,13 +66,13 @@ async fn until(mut what: impl FnMut() -> bool) {
 
 #[tokio::test]
 async fn answers_find_their_requests_in_any_order() {
-    let held: Arc<Mutex<Vec<Command>>> = Arc::default();
+    let tracked: Arc<Mutex<Vec<Command>>> = Arc::default();
     let broker = FakeBroker::start(move |command, reply: &Reply| {
-        let mut held = held.lock();
-        held.push(command);
-        if held.len() == 100 {
+        let mut tracked = tracked.lock();
+        tracked.push(command);
+        if tracked.len() == 100 {
             // Respond in reverse order.
-            for request in held.drain(..).rev() {
+            for request in tracked.drain(..).rev() {
                 reply.send(echo(&request)).expect("open");
             }
         }
@@ -313,13 +313,13 @@ async fn go_away_from_a_broker_ends_the_use_of_its_connection() {
 
 #[tokio::test]
 async fn an_unreachable_broker_is_found_again() {
-    let (address, [place]) = places();
+    let (address, [location]) = locations();
     let transport = transport();
     for _ in 0..3 {
         let result = transport.call(&address.to_string(), request("x"), LONG).await;
         assert!(matches!(result, Err(TransportError::Unreachable(_))), "{result:?}");
     }
-    let listener = place.listen(BACKLOG).expect("listen");
+    let listener = location.listen(BACKLOG).expect("listen");
     let broker = FakeBroker::start_on(listener, |command, reply: &Reply| {
         reply.send(echo(&command)).expect("open")
     });

@@ -35,9 +35,9 @@ fn requests(brokers: &Scripted) -> (usize, usize) {
 async fn concurrent_sends_share_a_request_and_get_their_own_offsets() {
     let brokers = two_brokers(|_, _| Ok(sent(3)));
     let results = send_all(&brokers, ["a", "b", "c"].map(message)).await;
-    let places: Vec<_> =
+    let locations: Vec<_> =
         results.iter().flatten().map(|it| (it.queue_offset, it.offset_msg_ids.concat())).collect();
-    assert_eq!(places, [(41, "ID0".into()), (42, "ID1".into()), (43, "ID2".into())]);
+    assert_eq!(locations, [(41, "ID0".into()), (42, "ID1".into()), (43, "ID2".into())]);
     assert_eq!(requests(&brokers), (0, 1));
     let (_, batch) = brokers.asked(request::SEND_BATCH_MESSAGE).remove(0);
     let items = decode_batch(batch.body).expect("a batch");

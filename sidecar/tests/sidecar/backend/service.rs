@@ -243,12 +243,12 @@ async fn every_broker_gets_liveness_reports_and_the_shortest_timeout_applies() {
     let setup = service(transport.clone(), |_| {});
     setup.service.route("T").await.expect("a route");
     let voucher = Voucher::new(setup.service.clone());
-    let words = LivenessReport {
+    let text = LivenessReport {
         alive: vec!["here".into()],
         gone: vec!["moved".into(), "dead".into()],
         ..LivenessReport::default()
     };
-    let heard = voucher.vouch(words.clone()).await;
+    let heard = voucher.vouch(text.clone()).await;
     assert_eq!(heard.elsewhere, ["moved".to_owned()].into());
     assert!(heard.silent.is_empty(), "a broker that does not watch clients reports that");
     assert_eq!(heard.gone_after_ms, Some(6_000));
@@ -262,10 +262,10 @@ async fn every_broker_gets_liveness_reports_and_the_shortest_timeout_applies() {
             .all(|body| !body.sidecar_id.is_empty() && body.sidecar_id == bodies[0].sidecar_id)
     );
     assert!(
-        bodies.iter().any(|body| body.alive == words.alive)
-            && bodies.iter().any(|body| body.gone == words.gone)
+        bodies.iter().any(|body| body.alive == text.alive)
+            && bodies.iter().any(|body| body.gone == text.gone)
     );
-    voucher.vouch(words).await;
+    voucher.vouch(text).await;
     let asked = transport.asked(own::VOUCH_FOR_CLIENTS);
     assert!(
         asked.len() == 6 && asked[4..].iter().all(|(address, _)| address == "b:10911"),

@@ -45,9 +45,9 @@ fn answer(command: &Command) -> Answer {
 /// A broker that needs a permit to answer each ack.
 fn gated() -> (Arc<Scripted>, Arc<Semaphore>) {
     let gate = Arc::new(Semaphore::new(0));
-    let held = Arc::clone(&gate);
+    let closed_gate = Arc::clone(&gate);
     let transport = Scripted::waiting(move |_, command| {
-        let gate = Arc::clone(&held);
+        let gate = Arc::clone(&closed_gate);
         async move {
             if [request::ACK_MESSAGE, request::BATCH_ACK_MESSAGE].contains(&command.code) {
                 gate.acquire().await.expect("open").forget();

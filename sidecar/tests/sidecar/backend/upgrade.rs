@@ -12,14 +12,14 @@ use waybill_sidecar::backend::{MessageService, RemoteOptions, RemoteTransport};
 use crate::backend::{
     LONG,
     batches::{both, willing},
-    fake_broker::{BACKLOG, FakeBroker, Out, Reply, places},
+    fake_broker::{BACKLOG, FakeBroker, Out, Reply, locations},
     leases::change,
     scripted::{lease, refuse, route_to, service},
 };
 
 /// Starts a broker with or without batch support.
-fn broker(place: TcpSocket, takes_batches: bool) -> FakeBroker {
-    let listener = place.listen(BACKLOG).expect("listen");
+fn broker(location: TcpSocket, takes_batches: bool) -> FakeBroker {
+    let listener = location.listen(BACKLOG).expect("listen");
     let address = listener.local_addr().expect("an address");
     FakeBroker::start_on(listener, move |command: Command, reply: &Reply| {
         let answer = match command.code {
@@ -52,7 +52,7 @@ async fn ask(service: &MessageService) -> bool {
 
 #[tokio::test]
 async fn a_broker_that_is_replaced_is_asked_for_batches_again() {
-    let (address, [first, second]) = places();
+    let (address, [first, second]) = locations();
     let old = broker(first, false);
     let options =
         RemoteOptions { connect_timeout: LONG, max_in_flight: 10_000, max_frame: 4 << 20 };

@@ -65,13 +65,13 @@ fn apache() -> Answers {
         else {
             continue;
         };
-        let words = answer
+        let wording = answer
             .split_once('\'')
             .and_then(|(_, rest)| rest.rsplit_once('\''))
-            .map_or("", |(words, _)| words);
-        let words = words.split_once("' entry[").map_or(words, |(words, _)| words);
-        let words = words.trim_start_matches("org.apache.rocketmq.proxy.common.ProxyException: ");
-        answers.insert(question.to_owned(), (code, words.to_owned()));
+            .map_or("", |(wording, _)| wording);
+        let wording = wording.split_once("' entry[").map_or(wording, |(wording, _)| wording);
+        let wording = wording.trim_start_matches("org.apache.rocketmq.proxy.common.ProxyException: ");
+        answers.insert(question.to_owned(), (code, wording.to_owned()));
     }
     assert!(answers.len() > 120, "only {} answers could be read", answers.len());
     answers
@@ -205,17 +205,17 @@ async fn the_same_requests_get_the_same_answers() {
 
     let apache = apache();
     let mut wrong = Vec::new();
-    for (question, (code, words)) in &asker.answers {
-        let Some((apache_code, apache_words)) = apache.get(question) else {
+    for (question, (code, wording)) in &asker.answers {
+        let Some((apache_code, apache_text)) = apache.get(question) else {
             panic!("Apache was not asked {question}")
         };
         let different = DIFFERENT.iter().find(|(name, ..)| name == question);
         let wanted = different.map_or(*apache_code, |(_, code, _)| *code);
-        let same_words =
-            words == apache_words || different.is_some() || OWN_WORDS.contains(&question.as_str());
-        if *code != wanted || !same_words {
+        let same_text =
+            wording == apache_text || different.is_some() || OWN_WORDS.contains(&question.as_str());
+        if *code != wanted || !same_text {
             wrong.push(format!(
-                "{question}: {code:?} '{words}', wanted {wanted:?} '{apache_words}'"
+                "{question}: {code:?} '{wording}', wanted {wanted:?} '{apache_text}'"
             ));
         }
         if different.is_some() && wanted == *apache_code {

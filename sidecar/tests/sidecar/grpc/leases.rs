@@ -106,10 +106,10 @@ async fn a_broker_that_is_busy_makes_an_ack_retryable() {
     ] {
         world.brokers.fail(request::ACK_MESSAGE, fault);
         assert_eq!(code(peer.ack(&handles).await.status), wanted);
-        assert_eq!(world.receipts.stats().held, 1, "the lease is still kept for the client");
+        assert_eq!(world.receipts.stats().tracked, 1, "the lease is still kept for the client");
     }
     assert_eq!(code(peer.ack(&handles).await.status), Code::Ok);
-    assert_eq!(world.receipts.stats().held, 0);
+    assert_eq!(world.receipts.stats().tracked, 0);
     assert_eq!(code(peer.ack(&handles).await.status), Code::Ok, "a repeated ack is harmless");
 }
 
@@ -183,7 +183,7 @@ async fn a_forwarded_message_is_dead_lettered_once() {
         .await
         .handles()
         .remove(0);
-    assert_eq!(world.receipts.stats().held, 1);
+    assert_eq!(world.receipts.stats().tracked, 1);
     let forward = v2::ForwardMessageToDeadLetterQueueRequest {
         group: Some(resource("g")),
         topic: Some(resource("t")),
@@ -201,7 +201,7 @@ async fn a_forwarded_message_is_dead_lettered_once() {
     let dead = world.brokers.stored("%DLQ%g");
     assert_eq!(dead.len(), 1);
     assert_eq!(dead[0].body, "body of M0");
-    assert_eq!((world.receipts.stats().held, world.brokers.leased("g")), (0, 0));
+    assert_eq!((world.receipts.stats().tracked, world.brokers.leased("g")), (0, 0));
 }
 
 #[tokio::test]

@@ -190,8 +190,8 @@ async fn an_invalid_namespace_is_rejected_and_nothing_is_leased() {
     for namespace in ["red%t", "a b", "größe", "a|b", &"n".repeat(121)] {
         let sent = peer.send(vec![message_in(namespace, "ID")]).await.status;
         assert_eq!(code(sent.clone()), Code::IllegalTopic, "{namespace}");
-        let words = sent.map(|status| status.message).unwrap_or_default();
-        assert!(words.starts_with(&format!("the namespace[{namespace}] of the topic ")), "{words}");
+        let text = sent.map(|status| status.message).unwrap_or_default();
+        assert!(text.starts_with(&format!("the namespace[{namespace}] of the topic ")), "{text}");
         assert_eq!(
             peer.receive(receive_in(namespace, "t")).await.code(),
             Code::IllegalTopic,

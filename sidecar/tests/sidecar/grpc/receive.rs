@@ -41,7 +41,7 @@ async fn the_status_comes_first_and_the_time_last() {
     assert_eq!((pop.consumer_group.as_str(), pop.topic.as_str(), pop.queue_id), ("g", "t", -1));
     assert_eq!((pop.max_msg_nums, pop.invisible_time, pop.poll_time), (32, 30_000, 5_000));
     assert_eq!((pop.client_id.as_deref(), pop.order), (Some("c"), Some(false)));
-    assert_eq!(world.receipts.stats().held, 0, "the client keeps its leases itself");
+    assert_eq!(world.receipts.stats().tracked, 0, "the client keeps its leases itself");
 }
 
 #[tokio::test]
@@ -53,9 +53,9 @@ async fn a_push_consumer_gets_the_servers_lease_and_it_is_kept() {
     let received = peer.receive(nonsense).await;
     assert_eq!((received.code(), received.messages.len()), (Code::Ok, 5));
     assert_eq!(last_pop(&world).invisible_time, 60_000);
-    assert_eq!(world.receipts.stats().held, 5);
+    assert_eq!(world.receipts.stats().tracked, 5);
     assert_eq!(code(peer.ack(&received.handles()).await.status), Code::Ok);
-    assert_eq!((world.receipts.stats().held, world.brokers.acked("g")), (0, 5));
+    assert_eq!((world.receipts.stats().tracked, world.brokers.acked("g")), (0, 5));
 }
 
 #[tokio::test]
@@ -74,7 +74,7 @@ async fn with_renewal_switched_off_the_lease_is_the_groups() {
     peer.send(messages(1)).await;
     peer.receive(auto_renew()).await;
     assert_eq!(last_pop(&world).invisible_time, 15 * 60_000);
-    assert_eq!(world.receipts.stats().held, 0);
+    assert_eq!(world.receipts.stats().tracked, 0);
     let asked = ReceiveMessageRequest { invisible_duration: Some(duration(1)), ..auto_renew() };
     assert_eq!(peer.receive(asked).await.code(), Code::IllegalInvisibleTime);
 }
@@ -309,7 +309,7 @@ async fn messages_of_an_answer_that_is_not_read_are_released() {
         drop(stream);
         let given_back = || world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).len() == 16;
         world.until("all leases are released", given_back).await;
-        world.until("nothing is kept", || world.receipts.stats().held == 0).await;
+        world.until("nothing is kept", || world.receipts.stats().tracked == 0).await;
         world.clock.advance(1_001);
         assert_eq!(peer.receive(receive()).await.messages.len(), 16);
     }
@@ -408,7 +408,7 @@ async fn a_cpp_client_keeps_the_messages_that_were_written() {
     drop(stream);
     let releases = || world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).len();
     world
-        .until("the rest is released", || releases() > 0 && world.receipts.stats().held == 0)
+        .until("the rest is released", || releases() > 0 && world.receipts.stats().tracked == 0)
         .await;
     assert!(releases() < 16);
 }

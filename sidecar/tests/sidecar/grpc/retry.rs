@@ -31,7 +31,7 @@ fn on_behalf_of(world: &World) -> Vec<String> {
 }
 
 /// Nacks each delivery with the next delay from `asks`.
-async fn give_back(world: &World, peer: &mut Peer, how: &ReceiveMessageRequest, asks: &[i64]) {
+async fn release(world: &World, peer: &mut Peer, how: &ReceiveMessageRequest, asks: &[i64]) {
     for (delivery, ms) in (1..).zip(asks) {
         let received = peer.receive(how.clone()).await;
         let system = received
@@ -52,7 +52,7 @@ async fn a_push_consumer_without_a_poll_time_uses_its_groups() {
     let world = World::new().await;
     let mut peer = world.client("c", push()).await;
     peer.send(vec![message("ID")]).await;
-    give_back(&world, &mut peer, &auto_renew(), &[0, 0, 0, 5_000]).await;
+    release(&world, &mut peer, &auto_renew(), &[0, 0, 0, 5_000]).await;
     assert_eq!(
         asked_for(&world),
         [10_000, 30_000, 60_000, 5_000],
@@ -70,7 +70,7 @@ async fn a_groups_policy_overrides_the_default_schedule() {
     world.brokers.group(SubscriptionGroupConfig { group_retry_policy, ..group("g") });
     let mut peer = world.client("c", push()).await;
     peer.send(vec![message("ID")]).await;
-    give_back(&world, &mut peer, &auto_renew(), &[0, 0, 0]).await;
+    release(&world, &mut peer, &auto_renew(), &[0, 0, 0]).await;
     assert_eq!(asked_for(&world), [1_000, 2_000, 2_000]);
 }
 
@@ -80,7 +80,7 @@ async fn a_simple_consumer_gets_its_requested_delay() {
     let world = World::new().await;
     let mut peer = world.client("c", simple()).await;
     peer.send(vec![message("ID")]).await;
-    give_back(&world, &mut peer, &receive(), &[0, 3_000]).await;
+    release(&world, &mut peer, &receive(), &[0, 3_000]).await;
     let mut pusher = world.client("p", push()).await;
     let foreign = peer.receive(receive()).await.handles().remove(0);
     assert_eq!(code(pusher.change(&foreign, 0).await.status), Code::Ok);

@@ -174,11 +174,11 @@ async fn messages_of_a_group_go_to_one_queue_in_their_order() {
         let of_group = world.brokers.stored("fifo").into_iter();
         let of_group =
             of_group.filter(|m| properties::get(&m.properties, "__SHARDINGKEY") == Some(group));
-        let places = of_group.map(|m| (m.queue_id, m.queue_offset)).collect::<Vec<_>>();
-        assert_eq!(places.len(), 10);
+        let locations = of_group.map(|m| (m.queue_id, m.queue_offset)).collect::<Vec<_>>();
+        assert_eq!(locations.len(), 10);
         assert!(
-            places.windows(2).all(|two| two[0].0 == two[1].0 && two[0].1 < two[1].1),
-            "{group}: {places:?}"
+            locations.windows(2).all(|two| two[0].0 == two[1].0 && two[0].1 < two[1].1),
+            "{group}: {locations:?}"
         );
     }
 }

@@ -76,9 +76,9 @@ async fn settings_that_are_refused_end_the_stream() {
     assert_eq!(nothing.message(), "there is no publishing or subscription data in settings");
     let group = refused(&world, consumer("bad group!", "t", v2::ClientType::SimpleConsumer)).await;
     assert_eq!(group.code(), tonic::Code::InvalidArgument);
-    let words = "process client telemetryCommand failed. the specified group[bad group!] contains illegal characters, \
+    let text = "process client telemetryCommand failed. the specified group[bad group!] contains illegal characters, \
                  allowing only ^[%|a-zA-Z0-9_-]+$";
-    assert_eq!(group.message(), words);
+    assert_eq!(group.message(), text);
     for settings in [
         producer(&["bad topic!"]),
         consumer("g", "bad topic!", v2::ClientType::SimpleConsumer),
@@ -377,7 +377,7 @@ async fn a_client_that_moved_to_another_sidecar_is_not_lost() {
         world.sessions.sweep().await;
     }
     assert_eq!(
-        world.receipts.stats().held,
+        world.receipts.stats().tracked,
         3,
         "also when it was silent for so long that it is forgotten"
     );
@@ -422,7 +422,7 @@ async fn a_client_that_the_broker_did_not_locate_is_queried_again() {
         world.sessions.recheck_undecided().await;
         if moved {
             assert_eq!(
-                (returned(), world.receipts.stats().returning, world.receipts.stats().held),
+                (returned(), world.receipts.stats().returning, world.receipts.stats().tracked),
                 (0, 0, 3)
             );
         } else {
@@ -485,7 +485,7 @@ async fn a_consumer_that_continues_without_settings_counts_as_alive_and_is_serve
     assert_eq!(world.brokers.seen(request::POP_MESSAGE).len(), 0);
     world.clock.advance(1);
     assert_eq!(peer.receive(request()).await.messages.len(), 1);
-    assert_eq!(world.receipts.stats().held, 1, "its leases are renewed as usual");
+    assert_eq!(world.receipts.stats().tracked, 1, "its leases are renewed as usual");
     assert_eq!(peer.heartbeat().await, Code::Ok);
     world.clock.advance(14_999);
     world.sessions.sweep().await;
@@ -508,7 +508,7 @@ async fn a_client_that_reopens_its_stream_in_time_keeps_its_leases() {
         world.clock.advance(4_000);
         world.sessions.sweep().await;
     }
-    assert_eq!(world.receipts.stats().held, 3);
+    assert_eq!(world.receipts.stats().tracked, 3);
     assert_eq!(world.brokers.seen(request::CHANGE_MESSAGE_INVISIBLETIME).len(), 0);
 }
 
@@ -527,7 +527,7 @@ async fn a_client_without_heartbeats_is_forgotten() {
     world.sessions.sweep().await;
     assert_eq!(world.sessions.len(), 0);
     assert_eq!(a.heartbeat().await, Code::UnrecognizedClientType);
-    world.until("its leases are no longer tracked", || world.receipts.stats().held == 0).await;
+    world.until("its leases are no longer tracked", || world.receipts.stats().tracked == 0).await;
 }
 
 #[tokio::test]

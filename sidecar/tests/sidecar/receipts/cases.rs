@@ -20,7 +20,7 @@ fn a_changed_message_is_acked_by_its_old_and_by_its_new_handle() {
             let begun = world.begin_ack(if use_old { &first } else { &changed });
             assert_eq!(begun.handle, changed);
             world.end_ack(&begun, AckOutcome::Done);
-            assert_eq!(world.held(), 0);
+            assert_eq!(world.tracked(), 0);
         }
     }
 }
@@ -84,7 +84,7 @@ fn a_handler_that_takes_longer_than_the_lease_acks_in_time() {
         }
         let begun = world.begin_ack(&first);
         world.end_ack(&begun, AckOutcome::Done);
-        assert_eq!((world.held(), world.dropped(DropReason::Late)), (0, 0));
+        assert_eq!((world.tracked(), world.dropped(DropReason::Late)), (0, 0));
     }
 }
 
@@ -98,7 +98,7 @@ fn a_failed_release_is_repeated_until_done() {
     let left = world.now;
     world.core.client_lost(world.now, HOLDER.client, None);
     let mut back = 0;
-    while world.held() > 0 {
+    while world.tracked() > 0 {
         for batch in world.batches() {
             for item in &batch.items {
                 assert_eq!(item.purpose, ChangePurpose::Return);
@@ -134,7 +134,7 @@ fn an_outage_shorter_than_the_lease_costs_nothing() {
         world.answer(&batch, &item, MINUTE, Err(ChangeError::Unavailable));
     }
     assert_eq!(
-        (world.core.counters().renewed, world.held(), world.core.stats().gave_up),
+        (world.core.counters().renewed, world.tracked(), world.core.stats().gave_up),
         (1, 1, 0)
     );
 }

@@ -149,7 +149,7 @@ impl World {
     fn hold(&self, handle: &ReceiptHandle, mode: Mode) {
         let registered =
             self.receipts.register(HOLDER, ChannelKind::Grpc, vec![received(handle.clone(), mode)]);
-        assert_eq!((registered.held, registered.client_gone), (1, false));
+        assert_eq!((registered.tracked, registered.client_gone), (1, false));
     }
 }
 
@@ -216,7 +216,7 @@ async fn an_ack_waits_for_a_moving_handle_but_not_for_a_stable_one() {
         assert_eq!(*ticket.handle(), expected);
         ticket.done(AckOutcome::Done);
         pass(10_000).await;
-        assert_eq!(world.receipts.stats().held, 0);
+        assert_eq!(world.receipts.stats().tracked, 0);
     }
 }
 
@@ -334,7 +334,7 @@ async fn a_nack_is_sent_even_if_its_call_is_cancelled() {
         let last = &calls.last().expect("a call").changes[0];
         assert!((8_000..=10_000).contains(&last.invisible_ms), "{last:?}");
         pass(60_000).await;
-        assert_eq!((world.brokers.calls().len(), world.receipts.stats().held), (calls.len(), 0));
+        assert_eq!((world.brokers.calls().len(), world.receipts.stats().tracked), (calls.len(), 0));
     }
 }
 
@@ -362,7 +362,7 @@ async fn an_unknown_handle_is_passed_through() {
     let ticket = world.receipts.resolve_for_change(HOLDER, handle(1, 77), 1).await;
     assert!(!ticket.is_tracked());
     ticket.done(ChangeOutcome::LetGo(handle(1, 77)));
-    assert_eq!(world.receipts.stats().held, 0);
+    assert_eq!(world.receipts.stats().tracked, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -373,7 +373,7 @@ async fn a_panic_and_a_short_answer_are_failures_like_others() {
     }
     world.brokers.behave(|b| b.panics = true);
     pass(50_000).await;
-    assert_eq!((world.receipts.stats().in_flight, world.receipts.stats().held), (0, 4));
+    assert_eq!((world.receipts.stats().in_flight, world.receipts.stats().tracked), (0, 4));
     world.brokers.behave(|b| (b.panics, b.at_most) = (false, 3));
     pass(2_000).await;
     world.brokers.behave(|b| b.at_most = usize::MAX);
@@ -448,7 +448,7 @@ async fn a_departed_clients_leases_are_released_after_an_outage() {
     pass(10_000).await;
     world.brokers.behave(|b| b.error = None);
     pass(5_000).await;
-    assert_eq!(world.receipts.stats().held, 0);
+    assert_eq!(world.receipts.stats().tracked, 0);
     assert!(
         world
             .brokers
@@ -477,7 +477,7 @@ async fn thousands_of_clients_dropped_at_once() {
         world.receipts.client_lost(client, None);
     }
     pass(1_000).await;
-    assert_eq!(world.receipts.stats().held, 0);
+    assert_eq!(world.receipts.stats().tracked, 0);
     assert_eq!(world.brokers.changes(), 15_000);
     assert!(world.brokers.calls().len() <= 30, "{}", world.brokers.calls().len());
 }
@@ -493,7 +493,7 @@ async fn the_work_limit_applies_the_groups_backoff() {
     assert_eq!((world.brokers.changes(), *world.brokers.asked_back_off.lock()), (10, 1));
     assert!(world.brokers.calls()[0].changes.iter().all(|change| change.invisible_ms == 10_000));
     pass(10_100).await;
-    assert_eq!(world.receipts.stats().held, 0);
+    assert_eq!(world.receipts.stats().tracked, 0);
     // With an unknown backoff, no request is sent and the lease expires.
     let world = World::new(policy);
     world.brokers.behave(|b| b.back_off = None);
@@ -501,7 +501,7 @@ async fn the_work_limit_applies_the_groups_backoff() {
     pass(59_000).await;
     assert_eq!((world.brokers.calls().len(), world.receipts.stats().gave_up), (0, 1));
     pass(1_100).await;
-    assert_eq!(world.receipts.stats().held, 0);
+    assert_eq!(world.receipts.stats().tracked, 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,8 +3,8 @@
 use crate::receipts::common::*;
 use waybill_sidecar::receipts::{AckOutcome, Mode, Offer};
 
-fn admits(world: &mut World, broker: &str, messages: usize, held_max: Option<usize>) -> bool {
-    world.core.admits(world.now, HOLDER.client, Offer { broker, messages, held_max })
+fn admits(world: &mut World, broker: &str, messages: usize, leases_max: Option<usize>) -> bool {
+    world.core.admits(world.now, HOLDER.client, Offer { broker, messages, leases_max })
 }
 
 #[test]

@@ -36,13 +36,13 @@ fn told(core: &mut Core) -> Vec<(Limit, u64, String, String, u64)> {
 fn one_clients_limit_sheds_its_own_latest_deadline() {
     let mut world = world(100, 3);
     let (short, long, middle) = (lease(1, 30_000), lease(2, 600_000), lease(3, 90_000));
-    assert_eq!(world.hold(&short, Mode::Renew).held, 1);
-    assert_eq!(world.hold(&long, Mode::Keep).held, 1);
-    assert_eq!(world.hold(&middle, Mode::Renew).held, 1);
+    assert_eq!(world.hold(&short, Mode::Renew).tracked, 1);
+    assert_eq!(world.hold(&long, Mode::Keep).tracked, 1);
+    assert_eq!(world.hold(&middle, Mode::Renew).tracked, 1);
     world.hold_for(B, &lease(4, 900_000), Mode::Keep);
     assert!(!world.core.has_overload_reports());
     let next = lease(5, 60_000);
-    assert_eq!(world.hold(&next, Mode::Renew).held, 1, "an earlier deadline is admitted");
+    assert_eq!(world.hold(&next, Mode::Renew).tracked, 1, "an earlier deadline is admitted");
     assert_eq!(
         (world.newest(&long), world.dropped(DropReason::Shed)),
         (None, 1),
@@ -54,7 +54,7 @@ fn one_clients_limit_sheds_its_own_latest_deadline() {
         "the newcomer is the latest: not earlier than all"
     );
     assert_eq!(world.hold(&lease(7, 90_001), Mode::Renew).refused, [0]);
-    assert_eq!((world.held(), world.core.counters().refused), (4, 2));
+    assert_eq!((world.tracked(), world.core.counters().refused), (4, 2));
     let told = told(&mut world.core);
     assert_eq!(told, [(Limit::PerClient, 3, "client-a".to_owned(), "group".to_owned(), 3)]);
     assert!(!world.core.has_overload_reports(), "told once");
@@ -78,7 +78,7 @@ fn the_global_limit_sheds_the_latest_deadline_of_any_client() {
     // An ack frees a slot.
     let begun = world.begin_ack(&lease(1, 60_000));
     world.end_ack(&begun, AckOutcome::Done);
-    assert_eq!(world.hold_for(C, &lease(5, 60_500), Mode::Renew).held, 1);
+    assert_eq!(world.hold_for(C, &lease(5, 60_500), Mode::Renew).tracked, 1);
 }
 
 /// A renewal moves a deadline, which changes the handle to shed.
@@ -132,10 +132,10 @@ fn busy_handles_are_not_shed() {
     assert_eq!(world.only_item().1.purpose, ChangePurpose::Return);
     // A handle is sheddable after a failed ack, and also while it is due and queued.
     world.end_ack(&ack, AckOutcome::Failed);
-    assert_eq!(world.hold(&lease(4, 1_000), Mode::Keep).held, 1);
+    assert_eq!(world.hold(&lease(4, 1_000), Mode::Keep).tracked, 1);
     assert_eq!(world.newest(&acked), None);
     world.settle(&batch, &item, 60_000, Err(ChangeError::Busy));
-    assert_eq!(world.hold(&lease(5, 500), Mode::Keep).held, 1);
+    assert_eq!(world.hold(&lease(5, 500), Mode::Keep).tracked, 1);
     assert_eq!(world.newest(&renewed), None);
 }
 
@@ -153,7 +153,7 @@ fn a_due_handle_can_be_shed_while_queued() {
     world.pass(55_000);
     let (batch, item) = world.only_item();
     assert_eq!(world.core.stats().due, 2);
-    assert_eq!(world.hold(&lease(4, 1_000), Mode::Keep).held, 1);
+    assert_eq!(world.hold(&lease(4, 1_000), Mode::Keep).tracked, 1);
     assert_eq!(world.newest(&lease(3, 60_003)), None);
     assert_eq!(world.core.stats().due, 1);
     world.answer(&batch, &item, 60_000, Ok(extended(&item.handle, 60_000)));
@@ -184,9 +184,9 @@ fn a_limit_that_was_lowered_is_reached_as_messages_come() {
     }
     world.core.set_policy(Policy { max_handles_per_client: 10, ..Policy::default() });
     let mut came = 0;
-    while world.held() > 10 {
+    while world.tracked() > 10 {
         came += 1;
-        assert_eq!(world.hold(&lease(1_000 + came, 50_000 - came), Mode::Keep).held, 1);
+        assert_eq!(world.hold(&lease(1_000 + came, 50_000 - came), Mode::Keep).tracked, 1);
     }
     assert_eq!(came, 90, "each registration sheds one extra handle");
     assert_eq!(world.hold(&lease(2_000, 50_000), Mode::Keep).refused, [0]);
@@ -207,7 +207,7 @@ fn a_flood_is_bounded_and_counted() {
     }
     let shed = world.dropped(DropReason::Shed);
     let counters = *world.core.counters();
-    assert_eq!((world.held(), counters.refused), (500, refused));
+    assert_eq!((world.tracked(), counters.refused), (500, refused));
     assert_eq!(counters.registered - shed, 500);
     assert!(shed > 0 && refused > 0);
     let told: u64 =
@@ -224,11 +224,11 @@ fn a_flood_keeps_the_earliest_deadlines() {
         let mode = if offset % 3 == 0 { Mode::Keep } else { Mode::Renew };
         world.hold_for(Holder { client: &client, ..HOLDER }, &lease(offset, *invisible_ms), mode);
     }
-    let held = (0..).zip(&all).filter(|(offset, ms)| world.newest(&lease(*offset, **ms)).is_some());
-    let mut held: Vec<i64> = held.map(|(_, ms)| *ms).collect();
-    held.sort_unstable();
+    let tracked = (0..).zip(&all).filter(|(offset, ms)| world.newest(&lease(*offset, **ms)).is_some());
+    let mut tracked: Vec<i64> = tracked.map(|(_, ms)| *ms).collect();
+    tracked.sort_unstable();
     all.sort_unstable();
-    assert_eq!(held, all[..300]);
+    assert_eq!(tracked, all[..300]);
 }
 
 /// Compares with a naive model while deadlines move and limits are approached, left, reached and
@@ -245,7 +245,7 @@ fn the_latest_deadline_is_shed_however_limits_are_approached() {
         (rng % sides as u64) as usize
     };
     // (client, handle, deadline), with distinct deadlines.
-    let mut held: Vec<(usize, ReceiptHandle, i64)> = Vec::new();
+    let mut tracked: Vec<(usize, ReceiptHandle, i64)> = Vec::new();
     let (mut limits, mut grows, mut sheds) = ((400, 120), 90, [0; 2]);
     for step in 0..60_000_i64 {
         if step % 151 == 0 {
@@ -261,18 +261,18 @@ fn the_latest_deadline_is_shed_however_limits_are_approached() {
             });
         }
         let ends = 1_000_000 + roll(1_000_000) as i64 * 100_000 + step;
-        if roll(100) < grows || held.is_empty() {
+        if roll(100) < grows || tracked.is_empty() {
             let client = roll(CLIENTS.len()) * roll(2);
             let handle = lease(step, ends);
             let mut room = true;
             for (scope, limit) in [limits.1, limits.0].into_iter().enumerate() {
                 let is_in = |it: &(usize, ReceiptHandle, i64)| scope == 1 || it.0 == client;
                 let mut shed = 0;
-                while room && held.iter().filter(|it| is_in(it)).count() >= limit as usize {
+                while room && tracked.iter().filter(|it| is_in(it)).count() >= limit as usize {
                     let latest =
-                        (0..held.len()).filter(|&n| is_in(&held[n])).max_by_key(|&n| held[n].2);
-                    match latest.filter(|&n| held[n].2 > ends && shed < 2) {
-                        Some(latest) => drop(held.swap_remove(latest)),
+                        (0..tracked.len()).filter(|&n| is_in(&tracked[n])).max_by_key(|&n| tracked[n].2);
+                    match latest.filter(|&n| tracked[n].2 > ends && shed < 2) {
+                        Some(latest) => drop(tracked.swap_remove(latest)),
                         None => {
                             room = shed > 0;
                             break;
@@ -284,28 +284,28 @@ fn the_latest_deadline_is_shed_however_limits_are_approached() {
             }
             let holder = Holder { client: CLIENTS[client], ..HOLDER };
             assert_eq!(
-                world.hold_for(holder, &handle, Mode::Keep).held,
+                world.hold_for(holder, &handle, Mode::Keep).tracked,
                 usize::from(room),
                 "step {step}"
             );
             if room {
-                held.push((client, handle, ends));
+                tracked.push((client, handle, ends));
             }
         } else if roll(3) == 0 {
-            let moved = roll(held.len());
-            let change = world.begin(&held[moved].1, Intent::Change).unwrap();
+            let moved = roll(tracked.len());
+            let change = world.begin(&tracked[moved].1, Intent::Change).unwrap();
             let newer = extended(&change.handle, ends);
             world.end_change(&change, ends, ChangeOutcome::Extended(newer));
-            held[moved].2 = ends;
+            tracked[moved].2 = ends;
         } else {
-            let (_, handle, _) = held.swap_remove(roll(held.len()));
+            let (_, handle, _) = tracked.swap_remove(roll(tracked.len()));
             let ack = world.begin_ack(&handle);
             world.end_ack(&ack, AckOutcome::Done);
         }
-        assert_eq!(world.held(), held.len() as u64, "step {step}");
+        assert_eq!(world.tracked(), tracked.len() as u64, "step {step}");
         if step % 50 == 0 {
             assert!(
-                held.iter().all(|(_, handle, _)| world.newest(handle).is_some()),
+                tracked.iter().all(|(_, handle, _)| world.newest(handle).is_some()),
                 "step {step}"
             );
         }
@@ -441,7 +441,7 @@ fn receipts(policy: Policy) -> Receipts {
 fn hold(receipts: &Receipts, offset: i64) -> usize {
     receipts
         .register(HOLDER, ChannelKind::Grpc, vec![received(lease(offset, 60_000), Mode::Renew)])
-        .held
+        .tracked
 }
 
 async fn pass(ms: u64) {

@@ -22,7 +22,7 @@ fn renew_concurrent_with_ack_uses_no_superseded_handle() {
         let newest = world.settle(&batch, &item, MINUTE, Ok(renewed.clone()));
         assert_eq!(newest, Some(renewed), "this is what the ack must use");
         world.end_ack(&begun, AckOutcome::Done);
-        assert_eq!(world.held(), 0);
+        assert_eq!(world.tracked(), 0);
     }
 }
 
@@ -42,7 +42,7 @@ fn an_ack_waits_for_no_renewal_where_handles_stay_valid() {
             world.end_ack(&begun, AckOutcome::Done);
             assert_eq!(world.settle(&batch, &item, MINUTE, Ok(shape(&item.handle, MINUTE))), None);
             assert_eq!(
-                (world.held(), world.core.counters().stale, world.core.stats().in_flight),
+                (world.tracked(), world.core.counters().stale, world.core.stats().in_flight),
                 (0, 1, 0)
             );
         }
@@ -96,7 +96,7 @@ fn a_late_renewal_overwrites_nothing_newer() {
         assert_eq!(world.newest(&first), Some(changed.clone()));
     }
     assert_eq!(
-        (world.core.counters().stale, world.core.stats().in_flight, world.held()),
+        (world.core.counters().stale, world.core.stats().in_flight, world.tracked()),
         (3, 0, 1)
     );
 }
@@ -110,7 +110,7 @@ fn an_answer_counts_once_and_only_for_its_own_entry() {
     let (batch, item) = world.next_item();
     world.answer(&batch, &item, MINUTE, Ok(extended(&first, MINUTE)));
     world.settle(&batch, &item, MINUTE, Err(ChangeError::Gone));
-    assert_eq!(world.held(), 1);
+    assert_eq!(world.tracked(), 1);
     let (batch, item) = world.next_item();
     let begun = world.begin_ack(&first);
     world.end_ack(&begun, AckOutcome::Done);
@@ -133,7 +133,7 @@ fn forward_removes_only_when_it_happened() {
     world.renew(extended);
     let begun = world.begin_ack(&first);
     world.end_ack(&begun, AckOutcome::Done);
-    assert_eq!((world.held(), world.core.next_wake(world.now)), (0, None));
+    assert_eq!((world.tracked(), world.core.next_wake(world.now)), (0, None));
 }
 
 /// An entry that is never acked is always dropped when its last lease expires.
@@ -155,13 +155,13 @@ fn no_handle_is_tracked_forever() {
                 None => break,
             }
         }
-        assert_eq!((world.held(), world.core.next_wake(world.now)), (0, None), "{error:?}");
+        assert_eq!((world.tracked(), world.core.next_wake(world.now)), (0, None), "{error:?}");
     }
     // Successful renewals last at most renewMaxTimeMillis plus the longest step.
     let mut world = World::new();
     let since = world.now;
     world.hold(&handle(1, 77), Mode::Renew);
-    while world.held() > 0 {
+    while world.tracked() > 0 {
         for batch in world.batches() {
             let item = batch.items[0].clone();
             let ms = match item.invisibility {
@@ -186,7 +186,7 @@ fn a_request_that_never_ends_blocks_no_ack() {
     let begun = world.begin_ack(&first);
     assert!(!begun.wait);
     world.end_ack(&begun, AckOutcome::Done);
-    assert_eq!(world.held(), 0);
+    assert_eq!(world.tracked(), 0);
 }
 
 /// A change that was refused because of flow control leaves the entry with its handle.
@@ -241,7 +241,7 @@ fn an_ack_races_with_a_release() {
         let returned = shape(&item.handle, 1_000);
         assert_eq!(world.settle(&batch, &item, 1_000, Ok(returned.clone())), Some(returned));
         world.end_ack(&begun, AckOutcome::Done);
-        assert_eq!((world.held(), world.dropped(DropReason::Returned)), (0, 1));
+        assert_eq!((world.tracked(), world.dropped(DropReason::Returned)), (0, 1));
     }
 }
 
@@ -255,7 +255,7 @@ fn a_client_that_leaves_during_its_negative_ack_keeps_its_back_off() {
     world.core.client_lost(world.now, HOLDER.client, None);
     world.end_change(&begun, 90_000, ChangeOutcome::LetGo(moved(&first, 90_000)));
     world.nothing_sent();
-    assert_eq!(world.held(), 0);
+    assert_eq!(world.tracked(), 0);
 }
 
 /// Equal queue, offset and message id in a topic and its retry topic are two distinct messages.
@@ -269,7 +269,7 @@ fn normal_and_retry_topic_do_not_collide() {
     for retry in &kinds {
         world.hold(retry, Mode::Renew);
     }
-    assert_eq!(world.held(), 3);
+    assert_eq!(world.tracked(), 3);
     assert_eq!(world.newest(&kinds[0]), Some(kinds[0].clone()));
     let begun = world.begin_ack(&normal);
     world.end_ack(&begun, AckOutcome::Done);
@@ -291,7 +291,7 @@ fn one_request_per_handle() {
     }
     world.answer(&batch, &item, MINUTE, Err(ChangeError::Timeout));
     world.nothing_sent();
-    assert_eq!((world.held(), world.dropped(DropReason::Late)), (0, 1));
+    assert_eq!((world.tracked(), world.dropped(DropReason::Late)), (0, 1));
 }
 
 /// A busy broker is no reason to abandon a lease.
@@ -304,7 +304,7 @@ fn a_busy_broker_costs_no_redelivery() {
         world.answer(&batch, &item, MINUTE, Err(ChangeError::Busy));
     }
     world.renew(extended);
-    assert_eq!((world.held(), world.dropped(DropReason::Late)), (1, 0));
+    assert_eq!((world.tracked(), world.dropped(DropReason::Late)), (1, 0));
 }
 
 /// The manager releases undelivered messages itself, so no renewal with a stale handle follows.
@@ -322,7 +322,7 @@ fn an_undelivered_message_is_released_once_and_not_renewed() {
             (ChangePurpose::Return, true, &newest)
         );
         world.answer(&batch, &item, 1_000, Ok(shape(&newest, 1_000)));
-        assert_eq!((world.held(), world.core.next_wake(world.now)), (0, None));
+        assert_eq!((world.tracked(), world.core.next_wake(world.now)), (0, None));
     }
 }
 
@@ -335,7 +335,7 @@ fn an_answer_of_zeros_means_the_lease_has_ended() {
     let (batch, item) = world.next_item();
     let zeros = ReceiptHandle { pop_time: 0, invisible_time: 0, revive_queue_id: 0, ..first };
     world.answer(&batch, &item, MINUTE, Ok(zeros));
-    assert_eq!((world.held(), world.dropped(DropReason::Gone)), (0, 1));
+    assert_eq!((world.tracked(), world.dropped(DropReason::Gone)), (0, 1));
 }
 
 /// A handle for a different message is ignored.

@@ -29,7 +29,7 @@ fn leases_are_released_at_once_when_a_client_leaves() {
         );
         world.settle(&batches[0], item, 1_500, Ok(extended(&item.handle, 1_500)));
     }
-    assert_eq!((world.held(), world.dropped(DropReason::Returned)), (1, 10));
+    assert_eq!((world.tracked(), world.dropped(DropReason::Returned)), (1, 10));
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn leases_of_many_topics_are_released_in_full_requests() {
     }
     world.core.client_lost(world.now, "client-a", None);
     let mut sizes = Vec::new();
-    while world.held() > 8 {
+    while world.tracked() > 8 {
         let batches = world.batches();
         assert!((1..=2).contains(&batches.len()), "only what may be under way");
         for batch in batches {
@@ -107,7 +107,7 @@ fn a_release_is_retried_until_done_or_expired() {
     assert!(pauses[6..].iter().all(|pause| *pause == 5_000), "{pauses:?}");
     world.now = deadline + 5_000;
     world.nothing_sent();
-    assert_eq!((world.held(), world.dropped(DropReason::ReturnExpired)), (0, 1));
+    assert_eq!((world.tracked(), world.dropped(DropReason::ReturnExpired)), (0, 1));
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn a_returning_client_keeps_its_unreleased_leases() {
     world.settle(&batch, &batch.items[1], 1_000, Err(ChangeError::Timeout));
     world.answer(&batch, &batch.items[2].clone(), 1_000, Err(ChangeError::Gone));
     assert_eq!(
-        (world.held(), world.dropped(DropReason::Returned), world.dropped(DropReason::Gone)),
+        (world.tracked(), world.dropped(DropReason::Returned), world.dropped(DropReason::Gone)),
         (1, 1, 1)
     );
     let (_, item) = world.next_item();
@@ -160,19 +160,19 @@ fn a_departure_is_remembered_for_as_long_as_a_poll_may_last() {
 #[test]
 fn unwritten_messages_are_released_whether_tracked_or_not() {
     let mut world = World::new();
-    let (held, unknown, older) = (handle(1, 77), handle(2, 77), handle(3, 60));
-    world.hold(&held, Mode::Renew);
+    let (tracked, unknown, older) = (handle(1, 77), handle(2, 77), handle(3, 60));
+    world.hold(&tracked, Mode::Renew);
     world.hold(&handle(3, 77), Mode::Renew);
     world.core.release_undelivered(
         world.now,
         HOLDER,
         ChannelKind::Grpc,
-        vec![held.clone(), unknown.clone(), older],
+        vec![tracked.clone(), unknown.clone(), older],
     );
     let batch = world.batches().remove(0);
     let mut handles: Vec<_> = batch.items.iter().map(|item| item.handle.clone()).collect();
     handles.sort_by_key(|handle| handle.offset);
-    assert_eq!(handles, [held, unknown], "the handle of a past delivery matches nothing");
+    assert_eq!(handles, [tracked, unknown], "the handle of a past delivery matches nothing");
     assert!(batch.items.iter().all(|item| item.purpose == ChangePurpose::Return && item.suspend));
     // A client that comes back does not get them: it never saw them.
     world.core.client_returned(world.now, HOLDER.client);
@@ -237,7 +237,7 @@ fn names_and_queues_are_forgotten_with_their_last_handle() {
         let begun =
             world.core.begin(holder, Lookup::Handle(&handle(1, 77)), Intent::Finish).unwrap();
         world.end_ack(&begun, AckOutcome::Done);
-        assert_eq!((world.core.stats().clients, world.core.stats().held), (0, 0));
+        assert_eq!((world.core.stats().clients, world.core.stats().tracked), (0, 0));
     }
     assert_eq!(world.core.next_wake(world.now), None);
     world.core.client_lost(world.now, "nobody", None);

@@ -68,7 +68,7 @@ fn releases_with_the_groups_backoff_at_the_time_limit() {
     );
     world.pass(30_100);
     world.nothing_sent();
-    assert_eq!((world.held(), world.dropped(DropReason::LetGo)), (0, 1));
+    assert_eq!((world.tracked(), world.dropped(DropReason::LetGo)), (0, 1));
 }
 
 /// One thread spends two minutes on each of five messages received together. The limit is three
@@ -97,7 +97,7 @@ fn time_in_the_clients_buffer_is_not_processing_time() {
         let ack = world.begin_ack(handle);
         world.end_ack(&ack, AckOutcome::Done);
     }
-    assert_eq!((world.held(), world.core.counters().outlived), (0, 0));
+    assert_eq!((world.tracked(), world.core.counters().outlived), (0, 0));
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_kept_handle_is_never_renewed_and_forgotten_when_its_lease_is_over() {
     }
     world.pass(160);
     world.nothing_sent();
-    assert_eq!((world.held(), world.dropped(DropReason::Expired)), (0, 1));
+    assert_eq!((world.tracked(), world.dropped(DropReason::Expired)), (0, 1));
     assert_eq!(world.core.next_wake(world.now), None, "nothing left to wake for");
 }
 
@@ -200,15 +200,15 @@ fn a_newer_delivery_replaces_the_older_of_any_holder() {
     world.hold(&old, Mode::Renew);
     let stale = world.begin_ack(&old);
     let other = Holder { client: "client-b", ..HOLDER };
-    assert_eq!(world.hold_for(other, &new, Mode::Renew).held, 1);
-    assert_eq!((world.held(), world.dropped(DropReason::Replaced)), (1, 1));
+    assert_eq!(world.hold_for(other, &new, Mode::Renew).tracked, 1);
+    assert_eq!((world.tracked(), world.dropped(DropReason::Replaced)), (1, 1));
     assert_eq!((world.newest(&old), world.newest(&new)), (None, Some(new.clone())));
     // The ack of the old delivery ends; the new one is untouched.
     world.end_ack(&stale, AckOutcome::Done);
     assert_eq!(world.newest(&new), Some(new.clone()));
     // A late registration of the old delivery has no effect.
-    assert_eq!(world.hold(&old, Mode::Renew).held, 1);
-    assert_eq!((world.held(), world.newest(&new)), (1, Some(new)));
+    assert_eq!(world.hold(&old, Mode::Renew).tracked, 1);
+    assert_eq!((world.tracked(), world.newest(&new)), (1, Some(new)));
 }
 
 #[test]
@@ -218,10 +218,10 @@ fn registering_a_tracked_delivery_again_changes_nothing() {
     world.hold(&first, Mode::Renew);
     let newest = world.renew(extended);
     let begun = world.begin_ack(&first);
-    assert_eq!(world.hold(&first, Mode::Keep).held, 1);
-    assert_eq!((world.held(), world.newest(&first)), (1, Some(newest)));
+    assert_eq!(world.hold(&first, Mode::Keep).tracked, 1);
+    assert_eq!((world.tracked(), world.newest(&first)), (1, Some(newest)));
     world.end_ack(&begun, AckOutcome::Done);
-    assert_eq!(world.held(), 0, "the ack that had begun before is that of this delivery");
+    assert_eq!(world.tracked(), 0, "the ack that had begun before is that of this delivery");
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn transient_failures_get_limited_retries_with_the_last_near_the_deadline() {
         assert_eq!(world.newest(&first), Some(first.clone()));
         world.now = deadline;
         world.nothing_sent();
-        assert_eq!((world.held(), world.dropped(DropReason::GaveUp)), (0, 1));
+        assert_eq!((world.tracked(), world.dropped(DropReason::GaveUp)), (0, 1));
     }
 }
 
@@ -266,7 +266,7 @@ fn a_success_forgives_earlier_failures() {
         }
         world.renew(extended);
     }
-    assert_eq!((world.held(), world.core.stats().gave_up), (1, 0));
+    assert_eq!((world.tracked(), world.core.stats().gave_up), (1, 0));
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn a_dead_handle_is_dropped_a_refused_one_is_only_not_renewed() {
     world.hold(&handle(1, 77), Mode::Renew);
     let (batch, item) = world.next_item();
     world.answer(&batch, &item, MINUTE, Err(ChangeError::Gone));
-    assert_eq!((world.held(), world.dropped(DropReason::Gone)), (0, 1));
+    assert_eq!((world.tracked(), world.dropped(DropReason::Gone)), (0, 1));
 
     world.hold(&handle(2, 77), Mode::Renew);
     let (batch, item) = world.next_item();
@@ -458,7 +458,7 @@ fn a_negative_ack_ends_renewal() {
     assert_eq!(world.newest(&first), Some(changed));
     world.pass(5_100);
     world.nothing_sent();
-    assert_eq!(world.held(), 0);
+    assert_eq!(world.tracked(), 0);
 }
 
 /// Despite a broker stall, the message is redelivered after the requested delay.
@@ -488,7 +488,7 @@ fn a_negative_ack_that_failed_is_repeated_and_nothing_renewed() {
     assert_eq!((world.core.stats().let_go, world.core.stats().returning), (1, 0));
     world.pass(left + 100);
     world.nothing_sent();
-    assert_eq!((world.held(), world.dropped(DropReason::LetGo)), (0, 1));
+    assert_eq!((world.tracked(), world.dropped(DropReason::LetGo)), (0, 1));
 }
 
 #[test]
@@ -502,7 +502,7 @@ fn a_failed_change_changes_nothing() {
     assert_eq!(world.newest(&first), Some(first.clone()));
     let begun = world.begin(&first, Intent::Change).unwrap();
     world.end_change(&begun, MINUTE, ChangeOutcome::Gone);
-    assert_eq!(world.held(), 0);
+    assert_eq!(world.tracked(), 0);
 }
 
 #[test]

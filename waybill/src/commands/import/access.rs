@@ -247,7 +247,7 @@ mod tests {
     /// Every combination of default, rule and action is decided as RocketMQ's broker decides it.
     #[test]
     fn a_rule_replaces_the_default_and_nothing_gets_wider() {
-        let permits = |perm: &str, action: &str| perm.split('|').any(|word| word == action);
+        let permits = |perm: &str, action: &str| perm.split('|').any(|granted| granted == action);
         let perms = ["DENY", "PUB", "SUB", "PUB|SUB", "SUB|PUB", "ANY", ""];
         for default in perms {
             for rule in perms {
@@ -257,12 +257,12 @@ mod tests {
                 });
                 let (user, _remarks) = account(&text.to_string());
                 for (name, perm) in [("ruled", rule), ("other", default)] {
-                    for (word, any_of) in [(PUB, OF_PUB), (SUB, OF_SUB)] {
+                    for (granted, any_of) in [(PUB, OF_PUB), (SUB, OF_SUB)] {
                         let may = user.may(Need { resource: Resource::Topic(name), any_of });
                         assert_eq!(
                             may,
-                            permits(perm, word),
-                            "{word} of {name}: default {default}, rule {rule}"
+                            permits(perm, granted),
+                            "{granted} of {name}: default {default}, rule {rule}"
                         );
                     }
                     let may = user.may(Need { resource: Resource::Group(name), any_of: OF_SUB });

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use waybill_protocol::remoting::inspect::LeasesQuery;
 
 use super::Plan;
-use super::step::Words;
+use super::step::CommandLine;
 use crate::console::access::Right;
 use crate::console::pages::leases::filters;
 use crate::console::problem::Problem;
@@ -44,7 +44,7 @@ pub(super) async fn change(visit: &Visit, action: &str) -> Result<Plan, Problem>
             live += page.live;
             waiting += page.waiting;
             last_attempts += page.last_attempts;
-            plan.steps.push(words(action, &query).option("by", &by).for_broker(visit, broker)?);
+            plan.steps.push(arguments(action, &query).option("by", &by).for_broker(visit, broker)?);
         }
     }
     let leases = counted(live, "lease");
@@ -96,15 +96,15 @@ fn parse_ticked(text: &str) -> Option<(Option<&str>, LeasesQuery)> {
     Some((Some(broker), LeasesQuery { group, topic, client, message, ..LeasesQuery::default() }))
 }
 
-fn words(action: &str, query: &LeasesQuery) -> Words {
+fn arguments(action: &str, query: &LeasesQuery) -> CommandLine {
     let LeasesQuery { group, topic, client, .. } = query;
     let all = if [group, topic, client].iter().all(|name| name.is_empty()) { " --all" } else { "" };
-    let words = Words::new(&format!("lease {action}{all}"))
+    let arguments = CommandLine::new(&format!("lease {action}{all}"))
         .option("group", group)
         .option("topic", topic)
         .option("client", client);
     match query.message {
-        Some((queue, offset)) => words.option("queue", queue).option("offset", offset),
-        None => words,
+        Some((queue, offset)) => arguments.option("queue", queue).option("offset", offset),
+        None => arguments,
     }
 }

@@ -3,7 +3,7 @@
 use waybill_protocol::names::{DLQ_PREFIX, dlq_topic};
 use waybill_protocol::remoting::inspect::{ResetPreview, ResetQuery, TopicQuery};
 
-use super::step::Words;
+use super::step::CommandLine;
 use super::{Plan, count};
 use crate::console::access::Right;
 use crate::console::pages::message;
@@ -34,15 +34,15 @@ pub(super) async fn reset(visit: &Visit) -> Result<Plan, Problem> {
             (ms, text.ok_or_else(|| Problem::invalid("The time is after the year 9999."))?)
         }
     };
-    let words =
-        Words::new("group reset").option("group", &group).option("topic", &topic).option("to", to);
+    let arguments =
+        CommandLine::new("group reset").option("group", &group).option("topic", &topic).option("to", to);
     let name = format!("{group} with a topic {topic}");
     let previews = visit.ask(&ResetQuery { group, topic, timestamp }).await?;
     if previews.is_empty() {
         return Err(visit.missing("group", &name));
     }
     for (broker, _) in &previews {
-        plan.steps.push(words.clone().for_broker(visit, broker)?);
+        plan.steps.push(arguments.clone().for_broker(visit, broker)?);
     }
     let sum = |count: fn(&ResetPreview) -> u64, noun| {
         counted(previews.iter().map(|(_, preview)| count(preview)).sum(), noun)
@@ -65,9 +65,9 @@ pub(super) async fn redrive_all(visit: &Visit) -> Result<Plan, Problem> {
     for (broker, counts) in count(visit, "consumerGroup", &group).await? {
         let letters: u64 = counts.groups.iter().map(|group| group.dead_letters).sum();
         if letters > 0 {
-            let words =
-                Words::new("message redrive").option("group", &group).option("max", letters);
-            plan.steps.push(words.for_broker(visit, &broker)?);
+            let arguments =
+                CommandLine::new("message redrive").option("group", &group).option("max", letters);
+            plan.steps.push(arguments.for_broker(visit, &broker)?);
             total += letters;
         }
     }
@@ -86,9 +86,9 @@ pub(super) async fn redrive(visit: &Visit) -> Result<Plan, Problem> {
     };
     plan.require(visit, Right::Group(group.to_owned()))?;
     if !history.message.redriven {
-        let words =
-            Words::new("message redrive").option("group", group).option("id", &letter.message_id);
-        plan.steps.push(words.option("max", 1).for_broker(visit, &broker)?);
+        let arguments =
+            CommandLine::new("message redrive").option("group", group).option("id", &letter.message_id);
+        plan.steps.push(arguments.option("max", 1).for_broker(visit, &broker)?);
     }
     Ok(describe_redrive(plan, group, u64::from(!history.message.redriven)))
 }
@@ -123,9 +123,9 @@ pub(super) async fn resend(visit: &Visit) -> Result<Plan, Problem> {
             counted(readers.unwrap_or(0) as u64, "group")
         ),
     ];
-    let words =
-        Words::new("message resend").option("topic", name).option("position", message.position);
-    plan.steps.push(words.for_broker(visit, &broker)?);
+    let arguments =
+        CommandLine::new("message resend").option("topic", name).option("position", message.position);
+    plan.steps.push(arguments.for_broker(visit, &broker)?);
     Ok(plan)
 }
 
@@ -144,8 +144,8 @@ pub(super) async fn recall(visit: &Visit) -> Result<Plan, Problem> {
     plan.effects =
         vec![format!("1 message that is due at {} will never be delivered.", timestamp::text(due))];
     let endpoint = visit.state.endpoint.as_deref().unwrap_or_default();
-    let words =
-        Words::new("message recall").option("topic", &message.topic).option("endpoint", endpoint);
-    plan.steps.push(words.operand(handle).parse(&broker)?);
+    let arguments =
+        CommandLine::new("message recall").option("topic", &message.topic).option("endpoint", endpoint);
+    plan.steps.push(arguments.operand(handle).parse(&broker)?);
     Ok(plan)
 }

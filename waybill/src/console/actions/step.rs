@@ -29,16 +29,16 @@ pub(super) enum Operation {
 
 /// The words of a command.
 #[derive(Clone)]
-pub(super) struct Words {
-    words: Vec<String>,
+pub(super) struct CommandLine {
+    arguments: Vec<String>,
     operand: Option<String>,
 }
 
-impl Words {
+impl CommandLine {
     /// Starts with the subcommands and flags in `fixed`, which must not come from a request.
     pub(super) fn new(fixed: &str) -> Self {
         Self {
-            words: ["waybill"].into_iter().chain(fixed.split(' ')).map(str::to_owned).collect(),
+            arguments: ["waybill"].into_iter().chain(fixed.split(' ')).map(str::to_owned).collect(),
             operand: None,
         }
     }
@@ -47,8 +47,8 @@ impl Words {
     pub(super) fn option(mut self, name: &str, value: impl ToString) -> Self {
         match value.to_string() {
             value if value.is_empty() => {}
-            value if value.starts_with('-') => self.words.push(format!("--{name}={value}")),
-            value => self.words.extend([format!("--{name}"), value]),
+            value if value.starts_with('-') => self.arguments.push(format!("--{name}={value}")),
+            value => self.arguments.extend([format!("--{name}"), value]),
         }
         self
     }
@@ -60,38 +60,38 @@ impl Words {
     /// Adds the options that select a broker, and parses the command.
     pub(super) fn for_broker(self, visit: &Visit, broker: &Arc<Broker>) -> Result<Step, Problem> {
         let mut command = self.option("broker", &broker.address);
-        command.words.extend(visit.state.monitor.cluster.tls.words());
+        command.arguments.extend(visit.state.monitor.cluster.tls.arguments());
         command.parse(broker)
     }
 
     pub(super) fn parse(self, broker: &Arc<Broker>) -> Result<Step, Problem> {
-        let Self { mut words, operand } = self;
+        let Self { mut arguments, operand } = self;
         match operand {
-            Some(operand) if operand.starts_with('-') => words.extend(["--".to_owned(), operand]),
+            Some(operand) if operand.starts_with('-') => arguments.extend(["--".to_owned(), operand]),
             // Operands read best right after the two subcommands.
-            Some(operand) => words.insert(3, operand),
+            Some(operand) => arguments.insert(3, operand),
             None => {}
         }
-        let operation = Operation::try_parse_from(&words).map_err(|error| {
+        let operation = Operation::try_parse_from(&arguments).map_err(|error| {
             let text = error.to_string();
             Problem::invalid(
                 text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: "),
             )
         })?;
-        let line = words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" ");
+        let line = arguments.iter().map(|argument| quote(argument)).collect::<Vec<_>>().join(" ");
         Ok(Step { broker: Arc::clone(broker), line, operation })
     }
 }
 
 /// Quotes a word for a shell. Clients choose their ids, and users paste these commands.
-fn quote(word: &str) -> String {
-    if word.chars().all(|c| c.is_ascii_alphanumeric() || "-_%@:./=".contains(c)) {
-        word.to_owned()
-    } else if word.contains(char::is_control) {
+fn quote(argument: &str) -> String {
+    if argument.chars().all(|c| c.is_ascii_alphanumeric() || "-_%@:./=".contains(c)) {
+        argument.to_owned()
+    } else if argument.contains(char::is_control) {
         // A terminal would act on pasted control characters even within quotes.
-        format!("$'{}'", word.as_bytes().escape_ascii())
+        format!("$'{}'", argument.as_bytes().escape_ascii())
     } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
+        format!("'{}'", argument.replace('\'', r"'\''"))
     }
 }
 
@@ -144,14 +144,14 @@ mod tests {
 
     #[test]
     fn a_shell_reads_quoted_words_unchanged() {
-        for word in ["pod@1", "a|b", "it's $(echo x) `echo y`", "line\n'\u{3}é\\"] {
-            assert!(!quote(word).contains(char::is_control));
-            let script = format!("printf %s {}", quote(word));
+        for argument in ["pod@1", "a|b", "it's $(echo x) `echo y`", "line\n'\u{3}é\\"] {
+            assert!(!quote(argument).contains(char::is_control));
+            let script = format!("printf %s {}", quote(argument));
             let printed = std::process::Command::new("bash")
                 .args(["-c", &script])
                 .output()
                 .expect("bash runs");
-            assert_eq!(printed.stdout, word.as_bytes());
+            assert_eq!(printed.stdout, argument.as_bytes());
         }
     }
 }

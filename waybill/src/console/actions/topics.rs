@@ -5,7 +5,7 @@ use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::inspect::{TopicDetail, TopicQuery};
 use waybill_protocol::remoting::{SearchOffsetRequestHeader, TopicConfig};
 
-use super::step::{Operation, Step, Words};
+use super::step::{Operation, Step, CommandLine};
 use super::{Plan, count};
 use crate::broker::Broker;
 use crate::commands::topic::{Command, settings};
@@ -30,9 +30,9 @@ fn begin(visit: &Visit, verb: &str) -> Result<(Plan, String), Problem> {
     Ok((plan, name))
 }
 
-fn words(visit: &Visit, command: &str, name: &str) -> Words {
-    FIELDS.iter().fold(Words::new(command).operand(name), |words, field| {
-        words.option(field, visit.get(field))
+fn arguments(visit: &Visit, command: &str, name: &str) -> CommandLine {
+    FIELDS.iter().fold(CommandLine::new(command).operand(name), |arguments, field| {
+        arguments.option(field, visit.get(field))
     })
 }
 
@@ -48,7 +48,7 @@ pub(super) async fn create(visit: &Visit) -> Result<Plan, Problem> {
     let existing = visit.ask(&TopicQuery { topic: name.clone() }).await?;
     for broker in &visit.brokers() {
         if existing.iter().all(|(owner, _)| owner.address != broker.address) {
-            let step = words(visit, "topic create", &name).for_broker(visit, broker)?;
+            let step = arguments(visit, "topic create", &name).for_broker(visit, broker)?;
             plan.effects.push(format!(
                 "On {}: {}.",
                 broker.address,
@@ -69,7 +69,7 @@ pub(super) async fn change(visit: &Visit) -> Result<Plan, Problem> {
     let (mut plan, name) = begin(visit, "Change")?;
     plan.back = link("/topic", &[("topic", &name)]);
     for (broker, detail) in fetch(visit, &name).await? {
-        let step = words(visit, "topic create --update", &name).for_broker(visit, &broker)?;
+        let step = arguments(visit, "topic create --update", &name).for_broker(visit, &broker)?;
         let (old, new) = (&detail.config, wanted(&step, Some(&detail.config)));
         if settings(old) == settings(&new) {
             continue;
@@ -124,7 +124,7 @@ pub(super) async fn delete(visit: &Visit) -> Result<Plan, Problem> {
     let (mut plan, name) = begin(visit, "Delete")?;
     let parts = fetch(visit, &name).await?;
     for (broker, _) in &parts {
-        plan.steps.push(Words::new("topic delete").operand(&name).for_broker(visit, broker)?);
+        plan.steps.push(CommandLine::new("topic delete").operand(&name).for_broker(visit, broker)?);
     }
     let counts = count(visit, "topic", &name).await?;
     let sum = |count: fn(&TopicDetail) -> u64, noun| {

@@ -109,14 +109,14 @@ fn members(group: &str, parts: &Answers<GroupDetail>) -> Markup {
                     @else { "connected" }
                 }
                 td data-label="Leases" { a href=(leases) { (exact(client.leases)) } }
-                td data-label="Longest held" { (client.longest_ms.map_or("–".to_owned(), span)) }
+                td data-label="Oldest lease" { (client.longest_ms.map_or("–".to_owned(), span)) }
             }
         }
     };
     let note = html! {
         @if parts.iter().any(|(_, detail)| detail.truncated) { "Not all holders are listed" }
     };
-    let headings = ["Client", "Connected from", "Last seen", "Leases", "Longest held"];
+    let headings = ["Client", "Connected from", "Last seen", "Leases", "Oldest lease"];
     card("Members", note, table(&headings, &[], rows, "No consumer is connected."))
 }
 

@@ -14,7 +14,7 @@ use crate::console::widgets::{
 use crate::monitor::{counted, exact, request, span};
 
 const ORDERS: [(&str, &str); 3] =
-    [("", "Expiring first"), ("age", "Held longest"), ("attempts", "Most attempts")];
+    [("", "Expiring first"), ("age", "Oldest first"), ("attempts", "Most attempts")];
 
 /// Returns the query for the filters in the address.
 pub(in crate::console) fn filters(visit: &Visit) -> LeasesQuery {

@@ -8,7 +8,7 @@ use waybill_sidecar::config::Config;
 
 use super::gates::Gate;
 use super::grpc::{Sidecar, ack};
-use super::rig::{BrokerRig, give_back, handles, introduce, send, stale, take};
+use super::rig::{BrokerRig, release, handles, introduce, send, stale, take};
 
 const COUNT: usize = 1_000;
 const STALE: usize = 10;
@@ -63,7 +63,7 @@ async fn acks_of_many_clients_are_batched() {
     let (single, batches) = rig.acks();
     let gathered = (COUNT - IN_FLIGHT).div_ceil(MOST);
     assert_eq!((single - before.0, batches - before.1), (IN_FLIGHT as u64, gathered as u64));
-    assert_eq!(give_back(&rig.service(rig.remote(), |_| {}), &handles).await, 0, "all are done");
+    assert_eq!(release(&rig.service(rig.remote(), |_| {}), &handles).await, 0, "all are done");
     sidecar.stop().await;
 }
 
@@ -77,6 +77,6 @@ async fn one_call_with_many_acks_costs_few_requests() {
     assert_eq!(ack(&mut client, &handles).await, (Code::MultipleResults, wanted()));
     let (single, batches) = rig.acks();
     assert_eq!((single - before.0, batches - before.1), (0, COUNT.div_ceil(MOST) as u64));
-    assert_eq!(give_back(&rig.service(rig.remote(), |_| {}), &handles).await, 0, "all are done");
+    assert_eq!(release(&rig.service(rig.remote(), |_| {}), &handles).await, 0, "all are done");
     sidecar.stop().await;
 }

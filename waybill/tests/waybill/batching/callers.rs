@@ -42,7 +42,7 @@ impl World {
     }
 
     /// Leases the messages to a client and has the sidecar track them.
-    async fn held(invisible_ms: i64) -> Self {
+    async fn leased(invisible_ms: i64) -> Self {
         let world = Self::start().await;
         // Create the group first, with one consumed message. Only later requests are counted.
         let mut first = pop_request("c", invisible_ms);
@@ -59,7 +59,7 @@ impl World {
             mode: Mode::Renew,
         });
         let registered = world.receipts.register(HOLDER, ChannelKind::Grpc, received.collect());
-        assert_eq!(registered.held, COUNT);
+        assert_eq!(registered.tracked, COUNT);
         assert_eq!(world.rig.changes(), (0, 0));
         world
     }
@@ -75,9 +75,9 @@ fn lease(message: PoppedMessage) -> waybill_sidecar::backend::LeaseRef {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_of_a_lost_client_are_released_in_batches() {
-    let world = World::held(600_000).await;
+    let world = World::leased(600_000).await;
     world.receipts.client_lost("c", None);
-    until("all leases are released", || world.receipts.stats().held == 0).await;
+    until("all leases are released", || world.receipts.stats().tracked == 0).await;
     assert_eq!(world.rig.changes(), (0, REQUESTS));
     let again = take(&world.service, "d", COUNT, 600_000).await;
     assert!(
@@ -97,7 +97,7 @@ async fn undelivered_messages_are_released_in_batches() {
     // The client does not ask for renewal, so the sidecar tracks no receipts.
     let handles = taken.into_iter().map(|message| message.handle).collect();
     world.receipts.release_undelivered(HOLDER, ChannelKind::Grpc, handles);
-    until("all is returned", || world.receipts.stats().held == 0).await;
+    until("all is returned", || world.receipts.stats().tracked == 0).await;
     assert_eq!(world.rig.changes(), (0, REQUESTS));
     let again = take(&world.service, "d", COUNT, 600_000).await;
     assert!(
@@ -108,12 +108,12 @@ async fn undelivered_messages_are_released_in_batches() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn due_leases_are_renewed_in_batches() {
-    let world = World::held(10_000).await;
+    let world = World::leased(10_000).await;
     until("half of the lease is over, and all is renewed", || world.rig.changes().1 >= REQUESTS)
         .await;
     until("no request is under way", || world.receipts.stats().in_flight == 0).await;
     assert_eq!(world.rig.changes(), (0, REQUESTS));
-    assert_eq!(world.receipts.stats().held, COUNT as u64);
+    assert_eq!(world.receipts.stats().tracked, COUNT as u64);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,15 +128,15 @@ async fn releases_are_batched_by_topic_and_group() {
     }
     let targets: Vec<_> =
         groups.iter().flat_map(|group| topics.map(|topic| (*group, topic))).collect();
-    let mut held = Vec::new();
+    let mut leased = Vec::new();
     for target in &targets {
-        held.push(
+        leased.push(
             take_of(&world.service, pop_of("c", *target, 600_000), OF_EACH).await.into_iter(),
         );
     }
     // A client receives from its topics in rotation.
-    while held.iter().any(|messages| messages.len() > 0) {
-        for ((group, topic), messages) in targets.iter().zip(&mut held) {
+    while leased.iter().any(|messages| messages.len() > 0) {
+        for ((group, topic), messages) in targets.iter().zip(&mut leased) {
             let received = messages.by_ref().take(32).map(|message| ReceivedLease {
                 handle: message.handle,
                 message_id: message.message_id,
@@ -148,9 +148,9 @@ async fn releases_are_batched_by_topic_and_group() {
             assert!(registered.refused.is_empty());
         }
     }
-    assert_eq!(world.receipts.stats().held, 8 * OF_EACH as u64);
+    assert_eq!(world.receipts.stats().tracked, 8 * OF_EACH as u64);
     world.receipts.client_lost("c", None);
-    until("all is returned", || world.receipts.stats().held == 0).await;
+    until("all is returned", || world.receipts.stats().tracked == 0).await;
     assert_eq!(world.rig.changes(), (0, 8 * OF_EACH.div_ceil(MOST) as u64));
 }
 

@@ -6,7 +6,7 @@ use waybill_sidecar::backend::MessageService;
 use waybill_sidecar::config::Config;
 
 use super::grpc::{Sidecar, ack, announce, receive};
-use super::rig::{BrokerRig, give_back, handles, introduce, pop_request, send, take};
+use super::rig::{BrokerRig, release, handles, introduce, pop_request, send, take};
 
 /// Returns the handle of a message that has since gone to another client.
 async fn overtaken(service: &MessageService) -> String {
@@ -54,7 +54,7 @@ async fn each_entry_is_judged_by_itself(batches: bool) {
     assert_eq!(acks, if batches { [(0, 1), (0, 1)] } else { [(4, 0), (5, 0)] });
 
     for (service, all) in services.iter().zip([a, b]) {
-        assert_eq!(give_back(service, &all).await, 1, "all but one are done");
+        assert_eq!(release(service, &all).await, 1, "all but one are done");
         let again = handles(&take(service, "d", 1, 600_000).await).remove(0);
         let offset = |handle: &str| handle.split(' ').nth(7).map(str::to_owned);
         assert_eq!(offset(&again), all.last().and_then(|handle| offset(handle)));

@@ -140,7 +140,7 @@ pub(crate) async fn introduce(service: &MessageService, groups: &[&str], topic: 
 }
 
 /// Releases leases of group `g` on topic `t`. Returns how many were still live.
-pub(crate) async fn give_back(service: &MessageService, handles: &[String]) -> usize {
+pub(crate) async fn release(service: &MessageService, handles: &[String]) -> usize {
     let entry = |handle: &String| ChangeEntry {
         lease: LeaseRef {
             group: "g".into(),
@@ -157,7 +157,7 @@ pub(crate) async fn give_back(service: &MessageService, handles: &[String]) -> u
 /// Returns unexpired handles whose messages have since gone to another client.
 pub(crate) async fn stale(service: &MessageService, count: usize) -> Vec<String> {
     let old: Vec<_> = handles(&take(service, "x", count, 600_000).await);
-    assert_eq!(give_back(service, &old).await, count);
+    assert_eq!(release(service, &old).await, count);
     take(service, "y", count, 600_000).await;
     old
 }

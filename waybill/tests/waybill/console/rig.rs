@@ -132,11 +132,11 @@ impl Shop {
     }
 
     pub(super) fn admin(&self, command: &str) -> Value {
-        self.waybill.admin(&words(command)).json()
+        self.waybill.admin(&arguments(command)).json()
     }
 
     pub(super) fn client(&self, command: &str) -> Value {
-        self.waybill.client(&words(command)).json()
+        self.waybill.client(&arguments(command)).json()
     }
 
     /// Returns the id of the message.
@@ -159,7 +159,7 @@ impl Shop {
     }
 }
 
-fn words(command: &str) -> Vec<&str> {
+fn arguments(command: &str) -> Vec<&str> {
     command.split_whitespace().chain(["--output", "json"]).collect()
 }
 
@@ -169,7 +169,7 @@ pub(super) struct Console(Child);
 impl Console {
     pub(super) fn start(options: &[&str]) -> (Self, Browser) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_waybill"));
-        command.args(words("console --listen 127.0.0.1:0")).args(options).env("RUST_LOG", "error");
+        command.args(arguments("console --listen 127.0.0.1:0")).args(options).env("RUST_LOG", "error");
         let mut console = Self(command.stdout(Stdio::piped()).spawn().expect("the program starts"));
         let mut line = String::new();
         BufReader::new(console.0.stdout.take().expect("piped"))

@@ -6,7 +6,7 @@ use crate::support::process::{Dir, Standalone};
 fn a_topic_is_created_changed_shown_and_deleted() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
-    let json = |words: &[&str]| waybill.admin(&[words, &["--output", "json"]].concat()).json();
+    let json = |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
 
     let made = json(&["topic", "create", "orders", "--type", "fifo", "--queues", "3"]);
     assert_eq!(
@@ -52,7 +52,7 @@ fn a_topic_is_created_changed_shown_and_deleted() {
 fn a_topic_can_have_its_own_retention_time() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
-    let json = |words: &[&str]| waybill.admin(&[words, &["--output", "json"]].concat()).json();
+    let json = |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
     let create = ["topic", "create", "orders", "--retention"];
     let describe = ["topic", "describe", "orders"];
 
@@ -101,7 +101,7 @@ fn a_topic_can_have_its_own_retention_time() {
 fn a_group_is_created_changed_shown_and_deleted() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
-    let json = |words: &[&str]| waybill.admin(&[words, &["--output", "json"]].concat()).json();
+    let json = |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
 
     waybill.admin(&["group", "describe", "billing"]).fails(1, &["there is no group billing"]);
     assert_eq!(
@@ -159,17 +159,17 @@ fn a_group_is_created_changed_shown_and_deleted() {
 
 /// Receives messages, with their receipt handles.
 fn receive(waybill: &Standalone, topic: &str, group: &str) -> Vec<serde_json::Value> {
-    let words = [
+    let arguments = [
         "message", "receive", "--topic", topic, "--group", group, "--max", "32", "--output", "json",
     ];
-    waybill.client(&words).json().as_array().cloned().unwrap_or_default()
+    waybill.client(&arguments).json().as_array().cloned().unwrap_or_default()
 }
 
 #[test]
 fn a_groups_offset_is_reset() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
-    let json = |words: &[&str]| waybill.admin(&[words, &["--output", "json"]].concat()).json();
+    let json = |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
     waybill.admin(&["topic", "create", "orders", "--queues", "1"]).ok();
     waybill.admin(&["group", "create", "billing"]).ok();
     for n in 0..3 {
@@ -217,7 +217,7 @@ fn a_groups_offset_is_reset() {
 
 #[test]
 fn invalid_names_are_rejected_before_anything_is_sent() {
-    for words in [
+    for arguments in [
         ["topic", "describe", "a b"].as_slice(),
         &["group", "create", "ä"],
         &["message", "send", "--topic", "a/b", "--body", "b"],
@@ -225,6 +225,6 @@ fn invalid_names_are_rejected_before_anything_is_sent() {
         &["lease", "list", "--group", "a b"],
         &["group", "reset", "--group", "g", "--topic", "", "--to", "latest"],
     ] {
-        crate::support::process::run(words).fails(2, &["letters, digits"]);
+        crate::support::process::run(arguments).fails(2, &["letters, digits"]);
     }
 }

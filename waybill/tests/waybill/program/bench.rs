@@ -4,13 +4,13 @@ use serde_json::Value;
 
 use crate::support::process::{Dir, Standalone, run, run_and_end};
 
-fn bench(waybill: &Standalone, words: &[&str]) -> Value {
+fn bench(waybill: &Standalone, arguments: &[&str]) -> Value {
     let common = ["--output", "json", "--in-flight", "8", "--connections", "2", "--size", "100"];
-    waybill.client(&[&["bench"], words, &common].concat()).json()
+    waybill.client(&[&["bench"], arguments, &common].concat()).json()
 }
 
 /// Returns the number of messages stored in a topic.
-fn held(waybill: &Standalone, topic: &str) -> i64 {
+fn leased(waybill: &Standalone, topic: &str) -> i64 {
     let shown = waybill.admin(&["topic", "describe", topic, "--output", "json"]).json();
     shown["queues"]
         .as_array()
@@ -32,7 +32,7 @@ fn send_counts_messages_and_the_servers_cpu() {
     assert_eq!(report["messages"], 200);
     assert_eq!(report["latenciesMs"]["send"]["count"], 200);
     assert_eq!(report["errors"], serde_json::json!({}));
-    assert_eq!(held(&waybill, "b"), 201, "and one before the measurement");
+    assert_eq!(leased(&waybill, "b"), 201, "and one before the measurement");
     let process = &report["server"]["processes"][0];
     assert_eq!(process["pid"].to_string(), pid);
     assert!(
@@ -56,7 +56,7 @@ fn receive_ack_consumes_exactly_its_own_messages() {
             "{report}"
         );
     }
-    assert_eq!(held(&waybill, "b"), 2 * (20 + 100));
+    assert_eq!(leased(&waybill, "b"), 2 * (20 + 100));
     let leases = waybill.admin(&["lease", "list", "--group", "g", "--output", "json"]).json();
     assert_eq!(leases["leases"], serde_json::json!([]), "everything is acknowledged");
 }
@@ -83,7 +83,7 @@ fn end_to_end_misses_nothing() {
     );
     assert_eq!(report["more"]["missing"], 0, "{report}");
     assert_eq!(report["more"]["sent"], report["more"]["received"]);
-    assert_eq!(report["more"]["sent"], held(&waybill, "b"));
+    assert_eq!(report["more"]["sent"], leased(&waybill, "b"));
     assert!(report["messages"].as_u64().is_some_and(|messages| messages > 0), "{report}");
 }
 
@@ -103,11 +103,11 @@ fn reported_changes_match_the_brokers_count() {
     let counted: u64 = counted.expect(&metrics).parse().unwrap();
     assert!(changes > 0 && counted >= changes, "{changes} reported, the broker counted {counted}");
     assert_eq!(report["errors"], serde_json::json!({}));
-    assert_eq!(held(&waybill, "b"), 8, "one for each call in flight");
+    assert_eq!(leased(&waybill, "b"), 8, "one for each call in flight");
 }
 
 /// Runs a scenario directly against the broker.
-fn direct(words: &[&str]) -> Value {
+fn direct(arguments: &[&str]) -> Value {
     let common = [
         "--topic",
         "b",
@@ -120,7 +120,7 @@ fn direct(words: &[&str]) -> Value {
         "--connections",
         "2",
     ];
-    run(&[&["--output", "json", "bench"], words, &common].concat()).json()
+    run(&[&["--output", "json", "bench"], arguments, &common].concat()).json()
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn a_signal_ends_long_commands() {
     let (pid, at) = (waybill.pid(), ["--endpoint", &waybill.endpoint]);
     let long = [&["bench", "idle", "--pid", &pid, "--duration", "10h"][..], &at].concat();
     let reading = [&["message", "send", "--topic", "t"][..], &at].concat();
-    for (words, signal) in [(&long, 15), (&long, 2), (&reading, 15)] {
-        assert_eq!(run_and_end(words, signal), Some(128 + signal as i32), "{words:?}");
+    for (arguments, signal) in [(&long, 15), (&long, 2), (&reading, 15)] {
+        assert_eq!(run_and_end(arguments, signal), Some(128 + signal as i32), "{arguments:?}");
     }
 }

@@ -20,20 +20,20 @@ impl Shop {
     }
 
     fn send(&self, more: &[&str]) -> String {
-        let words = [&["message", "send", "--topic", "orders", "--output", "json"], more].concat();
-        self.waybill.client(&words).json()["messageId"].as_str().expect("an id").to_owned()
+        let arguments = [&["message", "send", "--topic", "orders", "--output", "json"], more].concat();
+        self.waybill.client(&arguments).json()["messageId"].as_str().expect("an id").to_owned()
     }
 
     fn receive(&self, topic: &str, more: &[&str]) -> Vec<Value> {
-        let words = [
+        let arguments = [
             "message", "receive", "--topic", topic, "--group", "billing", "--max", "32",
             "--output", "json",
         ];
-        self.waybill.client(&[&words, more].concat()).json().as_array().cloned().expect("a list")
+        self.waybill.client(&[&arguments, more].concat()).json().as_array().cloned().expect("a list")
     }
 
-    fn json(&self, words: &[&str]) -> Value {
-        self.waybill.admin(&[words, &["--output", "json"]].concat()).json()
+    fn json(&self, arguments: &[&str]) -> Value {
+        self.waybill.admin(&[arguments, &["--output", "json"]].concat()).json()
     }
 
     /// Receives all messages and has them dead-lettered.
@@ -149,9 +149,9 @@ fn binary_bodies_are_flagged() {
     let path = shop._dir.path().join("bytes");
     std::fs::write(&path, b"a\xffb").expect("a file");
     shop.send(&["--file", &path.display().to_string()]);
-    let words = ["message", "receive", "--topic", "orders", "--group", "other"];
+    let arguments = ["message", "receive", "--topic", "orders", "--group", "other"];
     shop.waybill.admin(&["group", "create", "other"]).ok();
-    let text = shop.waybill.client(&words).ok().out;
+    let text = shop.waybill.client(&arguments).ok().out;
     assert!(text.contains("not UTF-8") && text.contains("bodyBase64"), "{text}");
     let received = shop.receive("orders", &["--ack"]);
     assert_eq!(
@@ -178,8 +178,8 @@ fn sql_filters_received_messages() {
         received.iter().map(|message| message["body"].clone()).collect::<Vec<_>>(),
         [json!("150")]
     );
-    let words =
+    let arguments =
         ["message", "receive", "--topic", "orders", "--group", "billing", "--sql", "amount >"];
-    shop.waybill.client(&words).fails(1, &["ILLEGAL_FILTER_EXPRESSION"]);
-    shop.waybill.client(&[&words[..], &["--tags", "a"]].concat()).fails(2, &["--tags"]);
+    shop.waybill.client(&arguments).fails(1, &["ILLEGAL_FILTER_EXPRESSION"]);
+    shop.waybill.client(&[&arguments[..], &["--tags", "a"]].concat()).fails(2, &["--tags"]);
 }

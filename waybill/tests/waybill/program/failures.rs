@@ -7,8 +7,8 @@ const TRIES_MAX: usize = 1_000;
 
 fn standalone(dir: &Dir, more: &[&str]) -> crate::support::process::CommandResult {
     let options = options(dir.path());
-    let words: Vec<&str> = options.iter().map(String::as_str).chain(more.iter().copied()).collect();
-    run(&words)
+    let arguments: Vec<&str> = options.iter().map(String::as_str).chain(more.iter().copied()).collect();
+    run(&arguments)
 }
 
 #[test]
@@ -150,10 +150,10 @@ fn a_port_or_a_store_that_is_taken() {
     standalone(&dir, &[]).fails(1, &["the store in", "cannot be opened", "--data-dir"]);
     let other = Dir::new();
     let mut options = options(other.path());
-    let at = options.iter().position(|word| word == "--listen").unwrap();
+    let at = options.iter().position(|argument| argument == "--listen").unwrap();
     options[at + 1].clone_from(&waybill.endpoint);
-    let words: Vec<&str> = options.iter().map(String::as_str).collect();
-    run(&words).fails(1, &["cannot listen on", &waybill.endpoint, "--listen with another address"]);
+    let arguments: Vec<&str> = options.iter().map(String::as_str).collect();
+    run(&arguments).fails(1, &["cannot listen on", &waybill.endpoint, "--listen with another address"]);
 }
 
 #[test]

@@ -31,13 +31,13 @@ fn the_commands_work_over_ipv6_alone() {
             .json()
     };
     let described = describe(id)[0].clone();
-    let place = described["offsetMessageId"].as_str().expect("an id");
+    let location = described["offsetMessageId"].as_str().expect("an id");
     assert_eq!(
-        (place.len(), &place[..32]),
+        (location.len(), &location[..32]),
         (56, "00000000000000000000000000000001"),
         "{described}"
     );
-    assert_eq!(describe(place)[0]["messageId"], id, "the message is also found by position");
+    assert_eq!(describe(location)[0]["messageId"], id, "the message is also found by position");
 
     assert_eq!(waybill.client(&RECEIVE).json()[0]["body"], "six");
     assert_eq!(waybill.get("/readyz"), "ready\n");

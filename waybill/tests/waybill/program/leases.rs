@@ -7,11 +7,11 @@ use crate::support::process::{Dir, Standalone, run, until};
 fn receive(waybill: &Standalone, topic: &str, wanted: usize) -> Vec<Value> {
     let mut received = Vec::new();
     while received.len() < wanted {
-        let words = [
+        let arguments = [
             "message", "receive", "--topic", topic, "--group", "billing", "--max", "32",
             "--output", "json",
         ];
-        received.extend(waybill.client(&words).json().as_array().expect("a list").iter().cloned());
+        received.extend(waybill.client(&arguments).json().as_array().expect("a list").iter().cloned());
     }
     received
 }
@@ -27,7 +27,7 @@ fn holding(waybill: &Standalone, topic: &str, count: usize) -> Vec<Value> {
 fn leases_are_listed_extended_and_released() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
-    let json = |words: &[&str]| waybill.admin(&[words, &["--output", "json"]].concat()).json();
+    let json = |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
     holding(&waybill, "orders", 2);
     let invoices = holding(&waybill, "invoices", 1);
 
@@ -107,7 +107,7 @@ fn failures_are_counted_and_exit_with_1() {
 
 #[test]
 fn only_selected_leases_are_changed() {
-    for words in [
+    for arguments in [
         &["lease", "release"][..],
         &["lease", "release", "--queue", "1"],
         &["lease", "release", "--all", "--client", "c"],
@@ -115,16 +115,16 @@ fn only_selected_leases_are_changed() {
         &["lease", "extend", "--all", "--by", "1s", "--for", "1s"],
         &["lease", "list", "--offset", "1"],
     ] {
-        run(words).fails(2, &["Usage"]);
+        run(arguments).fails(2, &["Usage"]);
     }
     // An empty value, such as an unset variable, must not match everything.
     for (option, why) in
         [("--group", "blank"), ("--topic", "blank"), ("--client", "a value is required")]
     {
-        for words in
+        for arguments in
             [&["lease", "list"][..], &["lease", "release"], &["lease", "extend", "--by", "1s"]]
         {
-            run(&[words, &[option, ""]].concat()).fails(2, &[option, why]);
+            run(&[arguments, &[option, ""]].concat()).fails(2, &[option, why]);
         }
         run(&["lease", "release", "--group", "g", option, ""]).fails(2, &[option]);
     }

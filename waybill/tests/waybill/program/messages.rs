@@ -36,14 +36,14 @@ fn a_message_travels_end_to_end() {
     assert_eq!(message["properties"], json!({"région": "eu=1"}));
     assert_eq!((&message["deliveryAttempt"], &message["acked"]), (&1.into(), &false.into()));
 
-    let held = leases(&waybill);
-    assert_eq!(held.as_array().map(Vec::len), Some(1), "{held}");
-    assert_eq!((&held[0]["topic"], &held[0]["attempts"]), (&"orders".into(), &1.into()));
+    let leased = leases(&waybill);
+    assert_eq!(leased.as_array().map(Vec::len), Some(1), "{leased}");
+    assert_eq!((&leased[0]["topic"], &leased[0]["attempts"]), (&"orders".into(), &1.into()));
     assert!(
-        held[0]["holder"].as_str().is_some_and(|holder| holder.starts_with("waybill-receive@")),
-        "{held}"
+        leased[0]["holder"].as_str().is_some_and(|holder| holder.starts_with("waybill-receive@")),
+        "{leased}"
     );
-    let ends_in = held[0]["deadline"].as_i64().unwrap() - held[0]["popTime"].as_i64().unwrap();
+    let ends_in = leased[0]["deadline"].as_i64().unwrap() - leased[0]["popTime"].as_i64().unwrap();
     assert_eq!(ends_in, 30_000);
     let text =
         waybill.admin(&["lease", "list", "--group", "billing", "--topic", "orders"]).ok().out;

@@ -104,8 +104,8 @@ fn a_backlog_moves_to_another_broker_and_back() {
         to.client(&["message", "send", "--topic", "t", "--body", body]).ok()
     };
     let receive = |at: &Standalone| {
-        let words = "message receive --topic t --group g --max 1 --ack --output json";
-        at.client(&words.split(' ').collect::<Vec<_>>()).json()[0]["body"].clone()
+        let wording = "message receive --topic t --group g --max 1 --ack --output json";
+        at.client(&wording.split(' ').collect::<Vec<_>>()).json()[0]["body"].clone()
     };
     let import = |from: &Standalone, to: &Standalone| {
         to.admin(&["import", "--from", &from.broker, "--output", "json"])

@@ -39,7 +39,7 @@ fn an_invalid_certificate_prevents_the_start() {
         "tlsServerCertPath: /nowhere/tls.crt\ntlsServerKeyPath: /nowhere/tls.key\n",
     );
     let data = dir.path().join("data");
-    let words = [
+    let arguments = [
         "standalone",
         "--data-dir",
         data.to_str().expect("text"),
@@ -54,6 +54,6 @@ fn an_invalid_certificate_prevents_the_start() {
         "--admin-listen",
         "127.0.0.1:0",
     ];
-    crate::support::process::run(&[&words[..], &free].concat())
+    crate::support::process::run(&[&arguments[..], &free].concat())
         .fails(64, &["/nowhere/tls.crt", "tlsServerCertPath"]);
 }

@@ -55,7 +55,7 @@ fn options_at(free: &str, dir: &Path) -> Vec<String> {
         "--data-dir",
     ]
     .iter()
-    .map(|word| (*word).to_owned())
+    .map(|argument| (*argument).to_owned())
     .chain([dir])
     .collect()
 }
@@ -134,13 +134,13 @@ impl Standalone {
     }
 
     /// Runs a command that talks to the broker.
-    pub(crate) fn admin(&self, words: &[&str]) -> CommandResult {
-        run(&[words, &["--broker", &self.broker]].concat())
+    pub(crate) fn admin(&self, arguments: &[&str]) -> CommandResult {
+        run(&[arguments, &["--broker", &self.broker]].concat())
     }
 
     /// Runs a command that talks to the endpoint.
-    pub(crate) fn client(&self, words: &[&str]) -> CommandResult {
-        run(&[words, &["--endpoint", &self.endpoint]].concat())
+    pub(crate) fn client(&self, arguments: &[&str]) -> CommandResult {
+        run(&[arguments, &["--endpoint", &self.endpoint]].concat())
     }
 
     /// The body of a page of the admin port.
@@ -199,11 +199,11 @@ pub(crate) struct CommandResult {
 
 /// Runs the program, signals it once it has a handler (as a container's first process must), and
 /// returns its exit code.
-pub(crate) fn run_and_end(words: &[&str], signal: u32) -> Option<i32> {
+pub(crate) fn run_and_end(arguments: &[&str], signal: u32) -> Option<i32> {
     let mut command = Command::new(PROGRAM);
     // Its standard input stays open and empty.
     let mut child = command
-        .args(words)
+        .args(arguments)
         .stdin(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
@@ -223,9 +223,9 @@ pub(crate) fn run_and_end(words: &[&str], signal: u32) -> Option<i32> {
 }
 
 /// Runs the program with nothing on its standard input.
-pub(crate) fn run(words: &[&str]) -> CommandResult {
+pub(crate) fn run(arguments: &[&str]) -> CommandResult {
     let Output { status, stdout, stderr } =
-        Command::new(PROGRAM).args(words).stdin(Stdio::null()).output().expect("the program runs");
+        Command::new(PROGRAM).args(arguments).stdin(Stdio::null()).output().expect("the program runs");
     let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
     CommandResult { code: status.code(), out: text(stdout), err: text(stderr) }
 }

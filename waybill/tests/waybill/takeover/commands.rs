@@ -41,8 +41,8 @@ async fn a_log_is_taken_by_hand_and_commands_follow_it() {
     a.reaches("a", None).await;
     let listed = &pair.run("a", &["broker", "list"]).json()["logs"][0];
     assert_eq!((&listed["host"], &listed["reason"]), (&json!("b"), &json!("manual")));
-    let shows = |text: &str, words: &[&str]| {
-        let ran = pair.run("a", words);
+    let shows = |text: &str, wording: &[&str]| {
+        let ran = pair.run("a", wording);
         ran.out.contains(text).then_some(()).ok_or(ran.out + &ran.err)
     };
     retry(async || shows("orders", &["topic", "list"])).await;
@@ -114,7 +114,7 @@ fn unusable_settings_end_with_64_and_name_the_key() {
         let file = dir.file("broker.yaml", &text);
         run(&["broker", "move-out", "--config", file.to_str().unwrap()]).fails(64, &[expected]);
     }
-    let mut words = options(dir.path());
-    words.extend(["--broker-config".into(), dir.file("broker.yaml", &keys).display().to_string()]);
-    run(&words.iter().map(String::as_str).collect::<Vec<_>>()).fails(64, &["/nowhere"]);
+    let mut wording = options(dir.path());
+    wording.extend(["--broker-config".into(), dir.file("broker.yaml", &keys).display().to_string()]);
+    run(&wording.iter().map(String::as_str).collect::<Vec<_>>()).fails(64, &["/nowhere"]);
 }

@@ -169,10 +169,10 @@ impl Pair {
     pub(super) fn run(
         &self,
         broker: &str,
-        words: &[&str],
+        arguments: &[&str],
     ) -> crate::support::process::CommandResult {
         crate::support::process::run(
-            &[words, &["--broker", &self.address(broker), "--output", "json"]].concat(),
+            &[arguments, &["--broker", &self.address(broker), "--output", "json"]].concat(),
         )
     }
 }

@@ -177,7 +177,7 @@ impl Ledger {
             rest: 0,
             more: pop.more,
             limited: pop.limited,
-            held_max: Some(pop.load.max).filter(|max| *max < usize::MAX),
+            leases_max: Some(pop.load.max).filter(|max| *max < usize::MAX),
         };
         for (id, offset, mut lease) in pop.taken {
             if pop.pop_time != lease.pop_time_ms {

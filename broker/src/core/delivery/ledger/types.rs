@@ -244,7 +244,7 @@ pub struct LeasedBatch {
     /// Whether the in-flight limit kept messages from being delivered.
     pub limited: bool,
     /// Limit on the holder's total leases while it has these messages.
-    pub held_max: Option<usize>,
+    pub leases_max: Option<usize>,
 }
 
 /// Messages whose last attempt has expired.

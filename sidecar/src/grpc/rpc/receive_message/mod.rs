@@ -338,7 +338,7 @@ impl MessageSorter<'_> {
         let offer = Offer {
             broker: &first.handle.broker_name,
             messages: messages.len(),
-            held_max: result.held_max,
+            leases_max: result.leases_max,
         };
         let delivery = Delivery::new(self.context.clone(), self.pop, self.keeps_written, &messages);
         match self.register(&messages, offer) {

@@ -178,8 +178,8 @@ impl World {
         self.core.newest(HOLDER, Lookup::Handle(handle))
     }
 
-    pub fn held(&self) -> u64 {
-        self.core.stats().held
+    pub fn tracked(&self) -> u64 {
+        self.core.stats().tracked
     }
 
     pub fn dropped(&self, why: DropReason) -> u64 {

@@ -46,7 +46,7 @@ async fn a_drain_that_keeps_leases_sends_nothing_more() {
     assert_eq!((report.returned, report.left), (0, 2));
     assert_eq!(began.elapsed(), Duration::from_millis(500), "the request under way is waited for");
     pass(LEASE as u64 * 2).await;
-    assert_eq!((world.brokers.changes(), world.receipts.stats().held), (1, 0));
+    assert_eq!((world.brokers.changes(), world.receipts.stats().tracked), (1, 0));
 }
 
 #[tokio::test(start_paused = true)]

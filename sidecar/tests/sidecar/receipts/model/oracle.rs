@@ -6,7 +6,7 @@ use waybill_sidecar::receipts::{Mode, core::ChangePurpose};
 /// One delivery that was registered.
 pub struct Delivery {
     pub client: usize,
-    pub place: usize,
+    pub location: usize,
     pub mode: Mode,
     /// Whether renewal was enabled at the pop.
     pub popped_in_renewal: bool,

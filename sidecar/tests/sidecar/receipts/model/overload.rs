@@ -10,7 +10,7 @@ const SHED_AT_ONCE: usize = 2;
 
 /// A tracked handle.
 #[derive(Clone)]
-struct Held {
+struct TrackedLease {
     /// `None` for a handle that has just arrived.
     delivery: Option<usize>,
     client: usize,
@@ -20,13 +20,13 @@ struct Held {
 
 /// The tracked handles before a registration that may reach a limit.
 pub struct Before {
-    held: Vec<Held>,
+    tracked: Vec<TrackedLease>,
 }
 
 /// One permitted outcome.
 #[derive(Clone)]
-struct Way {
-    held: Vec<Held>,
+struct ShedPlan {
+    tracked: Vec<TrackedLease>,
     /// Indexes of the rejected handles.
     refused: Vec<usize>,
     gone: Vec<(usize, Scope)>,
@@ -40,9 +40,9 @@ enum Scope {
 }
 
 impl Scope {
-    fn has(self, held: &Held) -> bool {
+    fn has(self, tracked: &TrackedLease) -> bool {
         match self {
-            Self::PerClient(client) => held.client == client,
+            Self::PerClient(client) => tracked.client == client,
             Self::Total => true,
         }
     }
@@ -59,32 +59,32 @@ impl World {
             .filter(known)
             .filter(|live| self.deliveries[**live].client == client)
             .count();
-        let of_all = self.core.stats().held as usize;
+        let of_all = self.core.stats().tracked as usize;
         if of_client + coming <= policy.max_handles_per_client as usize
             && of_all + coming <= policy.max_handles as usize
         {
             return None;
         }
-        let held = self.live.iter().copied().filter(|&live| self.is_tracked(live)).map(|live| {
+        let tracked = self.live.iter().copied().filter(|&live| self.is_tracked(live)).map(|live| {
             let delivery = &self.deliveries[live];
             let busy = delivery.request_id.is_some() || delivery.operations > 0;
             let may_be_shed = !busy && delivery.ending().is_none();
-            Held {
+            TrackedLease {
                 delivery: Some(live),
                 client: delivery.client,
                 deadline: delivery.deadline,
                 may_be_shed,
             }
         });
-        let held: Vec<_> = held.collect();
-        assert_eq!(held.len(), of_all, "the manager tracks an unregistered handle");
-        Some(Before { held })
+        let tracked: Vec<_> = tracked.collect();
+        assert_eq!(tracked.len(), of_all, "the manager tracks an unregistered handle");
+        Some(Before { tracked })
     }
 
     fn is_tracked(&self, delivery: usize) -> bool {
         let delivery = &self.deliveries[delivery];
         self.core
-            .newest(holder(delivery.client, delivery.place), Lookup::Handle(delivery.first()))
+            .newest(holder(delivery.client, delivery.location), Lookup::Handle(delivery.first()))
             .is_some()
     }
 
@@ -92,47 +92,47 @@ impl World {
     pub fn check_overload(
         &mut self,
         before: Option<Before>,
-        (client, place): (usize, usize),
+        (client, location): (usize, usize),
         received: &[ReceivedLease],
         outcome: &Registration,
     ) {
-        let Some(Before { held }) = before else {
+        let Some(Before { tracked }) = before else {
             return assert!(outcome.refused.is_empty(), "rejected despite free capacity");
         };
-        let mut ways = vec![Way { held, refused: Vec::new(), gone: Vec::new() }];
+        let mut plans = vec![ShedPlan { tracked, refused: Vec::new(), gone: Vec::new() }];
         for (position, item) in received.iter().enumerate() {
             let deadline = self.now + item.handle.invisible_time;
             let mut next = Vec::new();
-            for mut way in ways {
-                way.held.retain(|held| {
-                    !held.delivery.is_some_and(|old| self.is_replaced(old, place, item))
+            for mut plan in plans {
+                plan.tracked.retain(|tracked| {
+                    !tracked.delivery.is_some_and(|old| self.is_replaced(old, location, item))
                 });
-                for (mut way, room) in
-                    self.make_room(way, &[Scope::PerClient(client), Scope::Total], deadline)
+                for (mut plan, room) in
+                    self.free_capacity(plan, &[Scope::PerClient(client), Scope::Total], deadline)
                 {
                     match room {
-                        true => way.held.push(Held {
+                        true => plan.tracked.push(TrackedLease {
                             delivery: None,
                             client,
                             deadline,
                             may_be_shed: true,
                         }),
-                        false => way.refused.push(position),
+                        false => plan.refused.push(position),
                     }
-                    next.push(way);
+                    next.push(plan);
                 }
             }
-            ways = next;
+            plans = next;
         }
-        let as_it_was = |way: &Way| {
-            way.refused == outcome.refused
-                && way.held.iter().all(|held| held.delivery.is_none_or(|it| self.is_tracked(it)))
+        let as_it_was = |plan: &ShedPlan| {
+            plan.refused == outcome.refused
+                && plan.tracked.iter().all(|tracked| tracked.delivery.is_none_or(|it| self.is_tracked(it)))
         };
-        let way = ways
+        let plan = plans
             .into_iter()
             .find(as_it_was)
             .expect("only the latest deadlines are shed, and only at a limit");
-        for (shed, scope) in way.gone {
+        for (shed, scope) in plan.gone {
             match scope {
                 Scope::PerClient(_) => self.seen.shed_of_client += 1,
                 Scope::Total => self.seen.shed_of_all += 1,
@@ -144,63 +144,63 @@ impl World {
     }
 
     /// Returns whether a newer delivery of the same message replaces a tracked one.
-    fn is_replaced(&self, old: usize, place: usize, item: &ReceivedLease) -> bool {
+    fn is_replaced(&self, old: usize, location: usize, item: &ReceivedLease) -> bool {
         let old = &self.deliveries[old];
-        old.place == place
+        old.location == location
             && (old.first().offset, old.first().topic_type)
                 == (item.handle.offset, item.handle.topic_type)
     }
 
     /// Returns all permitted outcomes and whether each admits the handle. Ties may be broken either
     /// way.
-    fn make_room(&self, way: Way, scopes: &[Scope], deadline: i64) -> Vec<(Way, bool)> {
-        let Some((&scope, more)) = scopes.split_first() else { return vec![(way, true)] };
+    fn free_capacity(&self, plan: ShedPlan, scopes: &[Scope], deadline: i64) -> Vec<(ShedPlan, bool)> {
+        let Some((&scope, more)) = scopes.split_first() else { return vec![(plan, true)] };
         let mut ended = Vec::new();
-        let mut open = vec![(way, 0)];
-        while let Some((way, shed)) = open.pop() {
-            let latest = way
-                .held
+        let mut open = vec![(plan, 0)];
+        while let Some((plan, shed)) = open.pop() {
+            let latest = plan
+                .tracked
                 .iter()
-                .filter(|held| scope.has(held) && held.may_be_shed)
-                .map(|held| held.deadline)
+                .filter(|tracked| scope.has(tracked) && tracked.may_be_shed)
+                .map(|tracked| tracked.deadline)
                 .max();
-            if way.held.iter().filter(|held| scope.has(held)).count() < self.most(scope) {
-                ended.extend(self.make_room(way, more, deadline));
+            if plan.tracked.iter().filter(|tracked| scope.has(tracked)).count() < self.most(scope) {
+                ended.extend(self.free_capacity(plan, more, deadline));
             } else if let Some(latest) =
                 latest.filter(|latest| *latest > deadline && shed < SHED_AT_ONCE)
             {
                 open.extend(
-                    self.without_one(&way, scope, latest).into_iter().map(|way| (way, shed + 1)),
+                    self.without_one(&plan, scope, latest).into_iter().map(|plan| (plan, shed + 1)),
                 );
             } else if shed > 0 {
-                ended.extend(self.make_room(way, more, deadline));
+                ended.extend(self.free_capacity(plan, more, deadline));
             } else {
-                ended.push((way, false));
+                ended.push((plan, false));
             }
         }
         ended
     }
 
     /// Returns one outcome for each client that lost a handle with the deadline `latest`.
-    fn without_one(&self, way: &Way, scope: Scope, latest: i64) -> Vec<Way> {
+    fn without_one(&self, plan: &ShedPlan, scope: Scope, latest: i64) -> Vec<ShedPlan> {
         let mut of_clients = Vec::new();
-        let mut ways = Vec::new();
-        for (index, held) in way.held.iter().enumerate() {
-            let ends_last = scope.has(held) && held.may_be_shed && held.deadline == latest;
+        let mut plans = Vec::new();
+        for (index, tracked) in plan.tracked.iter().enumerate() {
+            let ends_last = scope.has(tracked) && tracked.may_be_shed && tracked.deadline == latest;
             let Some(gone) =
-                held.delivery.filter(|delivery| ends_last && !self.is_tracked(*delivery))
+                tracked.delivery.filter(|delivery| ends_last && !self.is_tracked(*delivery))
             else {
                 continue;
             };
-            if !of_clients.contains(&held.client) {
-                of_clients.push(held.client);
-                let mut way = way.clone();
-                way.held.swap_remove(index);
-                way.gone.push((gone, scope));
-                ways.push(way);
+            if !of_clients.contains(&tracked.client) {
+                of_clients.push(tracked.client);
+                let mut plan = plan.clone();
+                plan.tracked.swap_remove(index);
+                plan.gone.push((gone, scope));
+                plans.push(plan);
             }
         }
-        ways
+        plans
     }
 
     fn most(&self, scope: Scope) -> usize {

@@ -8,7 +8,7 @@ use waybill_sidecar::receipts::{
 
 use super::{
     broker::Shape,
-    world::{BACK_OFF, Operation, PLACES, Request, World, holder},
+    world::{BACK_OFF, Operation, LOCATIONS, Request, World, holder},
 };
 
 /// The largest renewal lead that the model configures.
@@ -53,13 +53,13 @@ impl World {
     }
 
     fn check_item(&mut self, batch: &Batch, item: &BatchItem) -> usize {
-        let place = PLACES.iter().position(|(group, topic, broker, ..)| {
+        let location = LOCATIONS.iter().position(|(group, topic, broker, ..)| {
             **group == *batch.group && **topic == *batch.topic && **broker == *batch.broker
         });
-        let place = place.expect("a known location");
+        let location = location.expect("a known location");
         let is = |delivery: &&usize| {
             let delivery = &self.deliveries[**delivery];
-            delivery.place == place && delivery.newest.as_ref() == Some(&item.handle)
+            delivery.location == location && delivery.newest.as_ref() == Some(&item.handle)
         };
         // Requests may carry only the newest handle of a tracked delivery.
         let found = *self
@@ -162,7 +162,7 @@ impl World {
         let done = match fate {
             Fate::Failed(_) => None,
             _ => {
-                Some(self.brokers[delivery.place].change(&item_of.handle, self.now, asked(item_of)))
+                Some(self.brokers[delivery.location].change(&item_of.handle, self.now, asked(item_of)))
             }
         };
         if let (Some(Err(_)), true) = (&done, delivery.newest.is_some()) {
@@ -302,14 +302,14 @@ impl World {
             true => self.rng.pick(&self.live).copied().unwrap_or(0),
             false => self.rng.below(self.deliveries.len()),
         };
-        let (place, client, known) = {
+        let (location, client, known) = {
             let delivery = &self.deliveries[any];
-            (delivery.place, delivery.client, delivery.known.len())
+            (delivery.location, delivery.client, delivery.known.len())
         };
         let handle = self.deliveries[any].known[self.rng.below(known)].clone();
         let intent = if self.rng.percent(65) { Intent::Finish } else { Intent::Change };
         let change = ([1_000, 15_000, 90_000][self.rng.below(3)], self.rng.percent(60));
-        let begun = self.core.begin(holder(client, place), Lookup::Handle(&handle), intent);
+        let begun = self.core.begin(holder(client, location), Lookup::Handle(&handle), intent);
         let delivery = &mut self.deliveries[any];
         match &begun {
             Some(begun) => {
@@ -320,7 +320,7 @@ impl World {
                     "not the newest handle, or {}",
                     delivery.forgotten
                 );
-                let moving = PLACES[place].3 == Shape::Moving;
+                let moving = LOCATIONS[location].3 == Shape::Moving;
                 let must = delivery.request_id.is_some() && (intent == Intent::Change || moving);
                 assert!(!must || begun.wait, "did not wait for a request whose answer matters");
                 assert!(
@@ -342,7 +342,7 @@ impl World {
         let handle = begun.as_ref().map_or(handle, |begun| begun.handle.clone());
         let delivery = begun.is_some().then_some(any);
         self.operations.push(Operation {
-            place,
+            location,
             delivery,
             begun,
             intent,
@@ -390,7 +390,7 @@ impl World {
         let fate = self.fate();
         let done = match fate {
             Fate::Failed(_) => None,
-            _ => Some(self.brokers[operation.place].ack(&operation.handle, self.now)),
+            _ => Some(self.brokers[operation.location].ack(&operation.handle, self.now)),
         };
         if let Some(delivery) = operation.delivery.filter(|_| operation.begun.is_some()) {
             let delivery = &mut self.deliveries[delivery];
@@ -425,7 +425,7 @@ impl World {
         let (invisible_ms, let_go) = operation.change;
         let done = match fate {
             Fate::Failed(_) => None,
-            _ => Some(self.brokers[operation.place].change(
+            _ => Some(self.brokers[operation.location].change(
                 &operation.handle,
                 self.now,
                 invisible_ms,
@@ -477,7 +477,7 @@ impl World {
         if done {
             for &live in &self.live {
                 let delivery = &mut self.deliveries[live];
-                if delivery.place == operation.place
+                if delivery.location == operation.location
                     && delivery.first().offset == operation.handle.offset
                 {
                     delivery.answer_lost = true;

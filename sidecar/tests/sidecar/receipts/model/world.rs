@@ -17,7 +17,7 @@ use super::{
 
 const CLIENTS: [&str; 4] = ["client-0", "client-1", "client-2", "client-3"];
 /// Message locations: group, topic and broker.
-pub const PLACES: [(&str, &str, &str, Shape, i64); 4] = [
+pub const LOCATIONS: [(&str, &str, &str, Shape, i64); 4] = [
     ("group-0", "topic-0", "ours", Shape::Stable, 3_600_000),
     ("group-0", "topic-0", "apache", Shape::Moving, 5_000),
     ("group-1", "topic-0", "ours", Shape::Stable, 3_600_000),
@@ -97,7 +97,7 @@ pub struct Request {
 
 /// An ack, forward or change in flight.
 pub struct Operation {
-    pub place: usize,
+    pub location: usize,
     /// The delivery, if the manager knew it.
     pub delivery: Option<usize>,
     pub begun: Option<PendingOperation>,
@@ -133,12 +133,12 @@ pub struct World {
     pub seen: Seen,
 }
 
-pub fn holder(client: usize, place: usize) -> Holder<'static> {
-    Holder { client: CLIENTS[client], group: PLACES[place].0, topic: PLACES[place].1 }
+pub fn holder(client: usize, location: usize) -> Holder<'static> {
+    Holder { client: CLIENTS[client], group: LOCATIONS[location].0, topic: LOCATIONS[location].1 }
 }
 
-fn group_of(place: usize) -> usize {
-    usize::from(PLACES[place].0 == "group-1")
+fn group_of(location: usize) -> usize {
+    usize::from(LOCATIONS[location].0 == "group-1")
 }
 
 fn policy(rng: &mut Rng) -> Policy {
@@ -168,10 +168,10 @@ impl World {
             draining: None,
             drains: [None, Some(DrainPolicy::Release), Some(DrainPolicy::LeaveToLease)]
                 [(seed % 3) as usize],
-            brokers: PLACES.iter().map(broker).collect(),
+            brokers: LOCATIONS.iter().map(broker).collect(),
             deliveries: Vec::new(),
             live: Vec::new(),
-            last: vec![[None; MESSAGES]; PLACES.len()],
+            last: vec![[None; MESSAGES]; LOCATIONS.len()],
             gone: [[false; 2]; CLIENTS.len()],
             gone_until: [0; CLIENTS.len()],
             requests: Vec::new(),
@@ -257,7 +257,7 @@ impl World {
     }
 
     fn receive(&mut self) {
-        let (client, place) = (self.rng.below(CLIENTS.len()), self.rng.below(PLACES.len()));
+        let (client, location) = (self.rng.below(CLIENTS.len()), self.rng.below(LOCATIONS.len()));
         let kind = if self.rng.percent(25) { ChannelKind::Remoting } else { ChannelKind::Grpc };
         let (mode, lease) = initial_lease(kind, &self.promises());
         let renewed = kind == ChannelKind::Remoting || self.renew;
@@ -270,40 +270,40 @@ impl World {
         let mut messages = Vec::new();
         for _ in 0..1 + self.rng.below(4) {
             let message = self.rng.below(MESSAGES);
-            if let Some(handle) = self.brokers[place].pop(message, self.now, lease) {
-                self.check_redelivery(place, message);
-                let message_id = format!("{place}-{message}");
+            if let Some(handle) = self.brokers[location].pop(message, self.now, lease) {
+                self.check_redelivery(location, message);
+                let message_id = format!("{location}-{message}");
                 // Pass the raw setting: the manager must exempt remoting clients itself.
                 let mode = if self.renew { Mode::Renew } else { Mode::Keep };
                 received.push(ReceivedLease { handle, message_id, reconsume_times: 0, mode });
                 messages.push(message);
             }
         }
-        let gone = self.gone[client][group_of(place)] && self.now < self.gone_until[client];
+        let gone = self.gone[client][group_of(location)] && self.now < self.gone_until[client];
         let gone = gone || self.draining == Some(DrainPolicy::Release);
         let before = if gone { None } else { self.before_register(client, received.len()) };
         let shed = self.core.counters().dropped(DropReason::Shed);
-        let outcome = self.core.register(self.now, holder(client, place), kind, &received);
+        let outcome = self.core.register(self.now, holder(client, location), kind, &received);
         assert_eq!(outcome.client_gone, gone);
         assert!(
             before.is_some() || self.core.counters().dropped(DropReason::Shed) == shed,
             "shed despite free capacity"
         );
-        self.check_overload(before, (client, place), &received, &outcome);
+        self.check_overload(before, (client, location), &received, &outcome);
         if self.draining == Some(DrainPolicy::Release) {
             self.seen.received_in_release += received.len() as u64;
         }
         self.seen.refused += outcome.refused.len() as u64;
         for (position, (item, message)) in received.into_iter().zip(messages).enumerate() {
-            let held = !outcome.refused.contains(&position);
+            let tracked = !outcome.refused.contains(&position);
             let delivery = Delivery {
                 client,
-                place,
+                location,
                 mode,
                 popped_in_renewal: self.renew,
                 known: vec![item.handle.clone()],
-                newest: held.then_some(item.handle),
-                forgotten: if held { "" } else { "refused" },
+                newest: tracked.then_some(item.handle),
+                forgotten: if tracked { "" } else { "refused" },
                 held_since: self.now,
                 deadline: self.now + lease,
                 operations: 0,
@@ -316,11 +316,11 @@ impl World {
                 renewals: 0,
                 failures: 0,
                 // An untracked lease is not renewed.
-                answer_lost: !held,
+                answer_lost: !tracked,
             };
             // On a Waybill broker a redelivery keeps its position, unless an ack made way for a new
             // message.
-            if let Some(old) = self.last[place][message].replace(self.deliveries.len()) {
+            if let Some(old) = self.last[location][message].replace(self.deliveries.len()) {
                 let of =
                     |delivery: &Delivery| (delivery.first().offset, delivery.first().topic_type);
                 if of(&self.deliveries[old]) == of(&delivery) {
@@ -335,15 +335,15 @@ impl World {
             self.live.retain(|&live| {
                 let delivery = &deliveries[live];
                 let find = Lookup::Handle(delivery.first());
-                let held = || core.newest(holder(delivery.client, delivery.place), find).is_some();
-                delivery.newest.is_some() && (!delivery.must_be_forgotten(now) || held())
+                let tracked = || core.newest(holder(delivery.client, delivery.location), find).is_some();
+                delivery.newest.is_some() && (!delivery.must_be_forgotten(now) || tracked())
             });
         }
     }
 
     /// Checks that a redelivered message is not still guaranteed to an earlier holder.
-    fn check_redelivery(&mut self, place: usize, message: usize) {
-        let Some(old) = self.last[place][message] else { return };
+    fn check_redelivery(&mut self, location: usize, message: usize) {
+        let Some(old) = self.last[location][message] else { return };
         let old = &self.deliveries[old];
         self.seen.redeliveries += 1;
         assert!(
@@ -435,7 +435,7 @@ impl World {
         }
         for &live in &self.live {
             let delivery = &mut self.deliveries[live];
-            let left = group.is_none_or(|group| group == group_of(delivery.place));
+            let left = group.is_none_or(|group| group == group_of(delivery.location));
             if delivery.client == client && left {
                 delivery.go_back();
             }
@@ -455,7 +455,7 @@ impl World {
         delivery.go_back();
         self.core.release_undelivered(
             self.now,
-            holder(delivery.client, delivery.place),
+            holder(delivery.client, delivery.location),
             ChannelKind::Grpc,
             vec![handle],
         );
@@ -463,7 +463,7 @@ impl World {
 
     /// Checks that the manager agrees with the oracle on one delivery.
     fn check(&self, delivery: &Delivery) {
-        let holder = holder(delivery.client, delivery.place);
+        let holder = holder(delivery.client, delivery.location);
         for handle in delivery.known.iter().chain(&delivery.newest) {
             let newest = self.core.newest(holder, Lookup::Handle(handle));
             match &delivery.newest {
@@ -499,16 +499,16 @@ impl World {
             if stats.due == 0 && delivery.must_be_forgotten(now) {
                 let find = Lookup::Handle(delivery.first());
                 assert_eq!(
-                    self.core.newest(holder(delivery.client, delivery.place), find),
+                    self.core.newest(holder(delivery.client, delivery.location), find),
                     None,
                     "tracked forever"
                 );
             }
         }
-        let held = self.live.iter().filter(|live| deliveries[**live].newest.is_some());
-        assert!(stats.held <= held.clone().count() as u64, "{stats:?}");
-        let must = held.filter(|live| !deliveries[**live].is_over(now)).count() as u64;
-        assert!(stats.held >= must, "{stats:?} {must}");
+        let tracked = self.live.iter().filter(|live| deliveries[**live].newest.is_some());
+        assert!(stats.tracked <= tracked.clone().count() as u64, "{stats:?}");
+        let must = tracked.filter(|live| !deliveries[**live].is_over(now)).count() as u64;
+        assert!(stats.tracked >= must, "{stats:?} {must}");
         let in_flight =
             self.requests.iter().map(|request| request.deliveries.len()).sum::<usize>() as u64;
         assert!(stats.in_flight <= in_flight, "{stats:?}");
@@ -525,13 +525,13 @@ impl World {
         self.now += 6_000;
         let stats = self.core.stats();
         assert_eq!(
-            (stats.held, stats.in_flight, stats.due, stats.returning),
+            (stats.tracked, stats.in_flight, stats.due, stats.returning),
             (stats.let_go, 0, 0, 0),
             "{stats:?}"
         );
         for &live in &self.live {
             let delivery = &self.deliveries[live];
-            let lease = self.brokers[delivery.place].deadline(delivery.first(), self.now);
+            let lease = self.brokers[delivery.location].deadline(delivery.first(), self.now);
             // After a slow change, the real deadline is later than the manager can know.
             let known = delivery.let_go || delivery.answer_lost || delivery.is_over(self.now);
             assert!(
@@ -544,7 +544,7 @@ impl World {
         self.now += 24 * 3_600_000;
         self.core.client_returned(self.now, CLIENTS[0]);
         let stats = self.core.stats();
-        assert_eq!((stats.held, stats.clients, self.core.requests()), (0, 0, 0), "{stats:?}");
+        assert_eq!((stats.tracked, stats.clients, self.core.requests()), (0, 0, 0), "{stats:?}");
         let counters = self.core.counters();
         let dropped: u64 = DropReason::ALL.iter().map(|why| counters.dropped(*why)).sum();
         assert_eq!(counters.registered, dropped, "every handle has one end");

@@ -131,12 +131,12 @@ impl Broker {
 
     /// Returns the invisible duration that makes the messages from `first` on fall due in sequence.
     fn lease(&self, first: usize, now: i64) -> i64 {
-        let in_turn = self.handles / 2;
-        if first >= in_turn {
+        let per_cycle = self.handles / 2;
+        if first >= per_cycle {
             return LONG_MS;
         }
-        let turn = i64::try_from(first * CYCLE_S * 1_000 / in_turn).unwrap_or(0);
-        self.first_due_ms + turn + AHEAD_MS - now
+        let phase_ms = i64::try_from(first * CYCLE_S * 1_000 / per_cycle).unwrap_or(0);
+        self.first_due_ms + phase_ms + AHEAD_MS - now
     }
 
     fn pop(&self) -> Result<Command, Failure> {
@@ -295,7 +295,7 @@ struct Look {
     cpu_s: f64,
     rss_kib: u64,
     peak_kib: u64,
-    held: f64,
+    tracked: f64,
     renewed: f64,
     late: f64,
     failed: f64,
@@ -341,7 +341,7 @@ async fn look(admin: &str, pid: &str) -> Result<Look, Failure> {
         cpu_s: waybill_ops::process::usage(pid.parse()?)?.cpu_seconds,
         rss_kib: kib("VmRSS:"),
         peak_kib: kib("VmHWM:"),
-        held: sum("waybill_sidecar_receipts_held"),
+        tracked: sum("waybill_sidecar_receipts_held"),
         renewed: sum("waybill_sidecar_receipts_renewed_total"),
         late: sum("waybill_sidecar_receipts_late_total"),
         failed: sum("waybill_sidecar_receipts_failed_total"),
@@ -391,11 +391,11 @@ async fn measure(arguments: &[String]) -> Result<(), Failure> {
             ended??;
         }
         let seen = look(admin, pid).await?;
-        if seen.held >= handles as f64 {
+        if seen.tracked >= handles as f64 {
             break began.elapsed();
         }
         if began.elapsed() > LOAD_LIMIT {
-            return Err(format!("only {} handles are held after {LOAD_LIMIT:?}", seen.held).into());
+            return Err(format!("only {} handles are held after {LOAD_LIMIT:?}", seen.tracked).into());
         }
         sleep(Duration::from_millis(500)).await;
     };
@@ -420,7 +420,7 @@ async fn measure(arguments: &[String]) -> Result<(), Failure> {
             "handles": handles, "loadedInS": loaded.as_secs_f64(), "seconds": took,
             "cpuPercent": (after.cpu_s - before.cpu_s) / took * 100.0,
             "renewedPerS": (after.renewed - before.renewed) / took,
-            "held": after.held, "late": after.late, "failed": after.failed, "dropped": after.dropped, "due": after.due,
+            "held": after.tracked, "late": after.late, "failed": after.failed, "dropped": after.dropped, "due": after.due,
             "rssMiB": after.rss_kib as f64 / 1024.0, "rssBeforeMiB": before.rss_kib as f64 / 1024.0,
             "peakMiB": after.peak_kib as f64 / 1024.0,
             "requestsPerS": requests as f64 / took, "entriesPerRequest": entries as f64 / (requests as f64).max(1.0),
@@ -444,7 +444,7 @@ fn main() -> ExitCode {
     match runtime.block_on(measure(&arguments)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("held_bench: {error}");
+            eprintln!("tracked_bench: {error}");
             ExitCode::FAILURE
         }
     }
