@@ -29,6 +29,9 @@ use super::stats::Stats;
 use super::types::{Admit, Health};
 use crate::rows::{self, Entry, Keyspace, QueueKey};
 
+/// Bytes that are read at first if a payload's length is unknown. Most payloads are shorter.
+const USUAL_PAYLOAD: u32 = 2048;
+
 /// A handle to an open store. Clones share the store.
 ///
 /// The store closes when the last handle is dropped, or on [`Store::close`].
@@ -373,10 +376,15 @@ impl Store {
     /// [`StoreError::NotFound`] if no message starts at `position`, [`StoreError::Corrupt`],
     /// [`StoreError::Io`], [`StoreError::Closed`], [`StoreError::Away`].
     pub fn read(&self, position: u64) -> Result<Bytes, StoreError> {
+        self.read_expecting(position, USUAL_PAYLOAD)
+    }
+
+    /// Like [`Store::read`], but copies no more than the payload if that has `len` bytes.
+    pub(crate) fn read_expecting(&self, position: u64, len: u32) -> Result<Bytes, StoreError> {
         self.check_open()?;
         match &self.shared().link {
-            None => self.shared().segments.read(position),
-            Some(link) => link.read(self.shared(), position),
+            None => self.shared().segments.read(position, len),
+            Some(link) => link.read(self.shared(), position, len),
         }
     }
 

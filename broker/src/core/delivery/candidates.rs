@@ -131,7 +131,7 @@ impl<'a> LogCandidates<'a> {
             return Ok(Verdict::Stop);
         }
         // Read before the ledger decides, so that it leases only intact messages.
-        let payload = self.store.read(entry.position)?;
+        let payload = self.store.read_expecting(entry.position, entry.len)?;
         if by_hash.is_none() && !peek_properties(&payload).is_ok_and(|raw| self.filter.matches(raw))
         {
             return Ok(Verdict::Filtered);
@@ -216,7 +216,7 @@ impl Source for LogCandidates<'_> {
             return group_of(payload);
         }
         let entry = self.entry(queue, offset).ok().flatten()?;
-        let read = self.store.read(entry.position);
+        let read = self.store.read_expecting(entry.position, entry.len);
         if let Err(StoreError::Away(position)) = read {
             self.note_away(position);
         }

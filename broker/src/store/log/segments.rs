@@ -6,19 +6,16 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use parking_lot::{Mutex, RwLock};
 
 use super::disk::Disk;
 use super::record::{self, APPEND_HEAD};
 use super::segment::Segment;
-use crate::rows::u32_at;
 use crate::store::error::StoreError;
 
 /// The maximum number of files kept open for reading.
 const OPEN_FILES: usize = 64;
-/// The size of the first read, which covers a small message entirely.
-const FIRST_READ: usize = 4096;
 
 /// The segments, by position.
 #[derive(Debug, Default)]
@@ -99,7 +96,9 @@ impl Segments {
     }
 
     /// Reads the payload that was appended or parked at `position`.
-    pub(in crate::store) fn read(&self, position: u64) -> Result<Bytes, StoreError> {
+    ///
+    /// A payload of up to `expected` bytes takes one system call, and a longer one two.
+    pub(in crate::store) fn read(&self, position: u64, expected: u32) -> Result<Bytes, StoreError> {
         let not_found = || StoreError::NotFound(position);
         let segment = self.find(position).ok_or_else(not_found)?;
         let file = self.file(&segment).map_err(|error| match self.has(&segment) {
@@ -107,41 +106,33 @@ impl Segments {
             false => not_found(),
         })?;
         let offset = position - segment.base;
+        let available = segment.end().min(self.committed()).saturating_sub(position);
+        let available = usize::try_from(available).unwrap_or(usize::MAX);
 
-        let mut first = [0; FIRST_READ];
+        let mut bytes = vec![0; (APPEND_HEAD + expected as usize).min(available)];
         let read =
-            read_up_to(&file, &mut first, offset).map_err(|error| read_error(&segment, error))?;
-        let first = first.get(..read).unwrap_or_default();
-        let payload_len = record::payload_len(first).ok_or_else(not_found)? as usize;
-        let len = APPEND_HEAD + payload_len;
-        if position.saturating_add(len as u64) > segment.end().min(self.committed()) {
+            read_up_to(&file, &mut bytes, offset).map_err(|error| read_error(&segment, error))?;
+        bytes.truncate(read);
+        let len = APPEND_HEAD + record::payload_len(&bytes).ok_or_else(not_found)? as usize;
+        if len > available {
             return Err(not_found());
         }
-        let stored = u32_at(first, 0).ok_or_else(not_found)? ^ record::seal(segment.seed, position);
         let corrupt = |reason: &str| StoreError::Corrupt {
             file: segment.path.clone(),
             position,
             reason: reason.into(),
         };
-        let head = first.get(4..APPEND_HEAD).ok_or_else(|| corrupt("the file is too short"))?;
-
-        let mut payload = BytesMut::with_capacity(payload_len);
-        payload.extend_from_slice(first.get(APPEND_HEAD..len.min(first.len())).unwrap_or_default());
-        let had = payload.len();
-        if had < payload_len {
-            payload.resize(payload_len, 0);
-            let rest = payload.get_mut(had..).unwrap_or_default();
-            file.read_exact_at(rest, offset + (APPEND_HEAD + had) as u64).map_err(|error| {
-                match error.kind() {
-                    io::ErrorKind::UnexpectedEof => corrupt("the file is too short"),
-                    _ => read_error(&segment, error),
-                }
+        bytes.resize(len, 0);
+        if let Some(rest) = bytes.get_mut(read..) {
+            file.read_exact_at(rest, offset + read as u64).map_err(|error| match error.kind() {
+                io::ErrorKind::UnexpectedEof => corrupt("the file is too short"),
+                _ => read_error(&segment, error),
             })?;
         }
-        if crc32c::crc32c_append(crc32c::crc32c(head), &payload) != stored {
-            return Err(corrupt("the checksum does not match"));
-        }
-        Ok(payload.freeze())
+        verified_payload(&bytes, &segment, position)?;
+        let mut payload = Bytes::from(bytes);
+        payload.advance(APPEND_HEAD);
+        Ok(payload)
     }
 
     /// Returns the segment that contains `position`.
@@ -192,6 +183,15 @@ pub(in crate::store) fn payload_in(
     segment: &Segment,
     position: u64,
 ) -> Result<Bytes, StoreError> {
+    verified_payload(bytes, segment, position).map(Bytes::copy_from_slice)
+}
+
+/// Verifies the operation that `bytes` start with, and returns its payload.
+fn verified_payload<'a>(
+    bytes: &'a [u8],
+    segment: &Segment,
+    position: u64,
+) -> Result<&'a [u8], StoreError> {
     let operation =
         record::payload_len(bytes).and_then(|len| bytes.get(..APPEND_HEAD + len as usize));
     let (stored, covered) =
@@ -201,7 +201,7 @@ pub(in crate::store) fn payload_in(
         let reason = "the checksum does not match".into();
         return Err(StoreError::Corrupt { file: segment.path.clone(), position, reason });
     }
-    Ok(Bytes::copy_from_slice(covered.get(APPEND_HEAD - stored.len()..).unwrap_or_default()))
+    Ok(covered.get(APPEND_HEAD - stored.len()..).unwrap_or_default())
 }
 
 fn read_error(segment: &Segment, error: io::Error) -> StoreError {

@@ -39,10 +39,11 @@ impl Link {
         self: &Arc<Self>,
         shared: &Arc<Shared>,
         position: u64,
+        expected: u32,
     ) -> Result<Bytes, StoreError> {
         let entry = self.locate(shared, position).ok_or(StoreError::NotFound(position))?;
         if entry.presence != Presence::Away {
-            if let Ok(payload) = shared.segments.read(position) {
+            if let Ok(payload) = shared.segments.read(position, expected) {
                 return Ok(payload);
             }
             // A damaged or evicted file looks like a missing message. Only verified bytes can tell.
