@@ -22,6 +22,11 @@ use crate::store::Admit;
 /// Both waits are rare, and a signal would make every ack more expensive.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Long waits end at multiples of this time, so that idle consumers wake the broker together.
+const ALIGNMENT_MS: u64 = 250;
+/// Shorter waits are exact.
+const ALIGNED_FROM: Duration = Duration::from_secs(10);
+
 /// The relation between a pull and its group's position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PullMode {
@@ -82,7 +87,7 @@ impl Core {
         pull: &Pull,
         gone: &CancellationToken,
     ) -> Result<PullAnswer, BrokerError> {
-        let deadline = Instant::now() + pull.wait;
+        let deadline = Instant::now() + aligned(pull.wait, self.now());
         if pull.mode != PullMode::Browse {
             self.group_for_pop(&pull.group).await?;
         }
@@ -200,5 +205,28 @@ impl Core {
             body: body.freeze(),
             away: source.away(),
         })
+    }
+}
+
+/// Extends a long wait that begins at `now_ms` to the next multiple of [`ALIGNMENT_MS`].
+fn aligned(wait: Duration, now_ms: i64) -> Duration {
+    if wait < ALIGNED_FROM {
+        return wait;
+    }
+    let end_ms = now_ms.unsigned_abs().saturating_add(wait.as_millis() as u64);
+    wait + Duration::from_millis((ALIGNMENT_MS - end_ms % ALIGNMENT_MS) % ALIGNMENT_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_waits_end_together_and_never_early() {
+        let (long, short) = (Duration::from_secs(15), Duration::from_secs(1));
+        for now_ms in 1_001..=1_250 {
+            assert_eq!(aligned(long, now_ms).as_millis() as i64 + now_ms, 16_250);
+            assert_eq!(aligned(short, now_ms), short);
+        }
     }
 }
