@@ -27,7 +27,9 @@ pub const CONNECTIONS_MAX: usize = 20_000;
 /// Concurrent TLS handshakes; further connections wait.
 pub const HANDSHAKES_MAX: usize = 256;
 /// Concurrent requests per connection. Reading pauses at the limit.
-pub const REQUESTS_PER_CONNECTION_MAX: usize = 8_192;
+///
+/// A sidecar's 20,000 long polls and 10,000 other calls must fit, or its renewals would stall.
+pub const REQUESTS_PER_CONNECTION_MAX: usize = 32_768;
 /// Unwritten response bytes per connection. Reading pauses at the limit.
 pub const RESPONSE_BYTES_PER_CONNECTION_MAX: usize = 64 * 1024 * 1024;
 /// Clients in the registry (HEART_BEAT).

@@ -107,7 +107,8 @@ async fn each_delayed_message_is_in_its_queue_once() {
     );
     let back: Vec<_> = seen.recalled.iter().filter(|id| seen.locations.contains_key(*id)).collect();
     assert!(back.is_empty(), "recalled messages arrived: {back:?}");
-    let twice: Vec<_> = seen.locations.iter().filter(|(_, locations)| locations.len() > 1).collect();
+    let twice: Vec<_> =
+        seen.locations.iter().filter(|(_, locations)| locations.len() > 1).collect();
     assert!(twice.is_empty(), "{} came twice: {twice:?}", twice.len());
     assert!(seen.sent.len() > CYCLES as usize && seen.recalled.len() > 10, "too little load");
     println!(

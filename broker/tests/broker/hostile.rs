@@ -67,6 +67,40 @@ async fn pop_and_ack(client: &Client, max: i32) -> usize {
     got.len()
 }
 
+/// A sidecar's waiting consumers share one connection with its acks and renewals.
+#[tokio::test]
+async fn twenty_thousand_waiting_polls_do_not_block_their_connection() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = BrokerProcess::start(dir.path(), &[]);
+    let groups: Vec<_> = (0..20).map(|number| format!("g{number}")).collect();
+    let names: Vec<_> = groups.iter().map(String::as_str).collect();
+    crate::support::process::prepare(&Client::connect(broker.address).await, 1, &names).await;
+    let mut frames = BytesMut::new();
+    for group in groups.iter().cycle().take(20_000) {
+        let header = PopMessageRequestHeader {
+            consumer_group: group.clone(),
+            topic: "t".into(),
+            queue_id: -1,
+            max_msg_nums: 1,
+            invisible_time: 60_000,
+            poll_time: 60_000,
+            ..Default::default()
+        };
+        remoting::encode(&Command::request(request::POP_MESSAGE).with_header(&header), &mut frames);
+    }
+    let last = Command { opaque: 7, ..Command::request(request::GET_BROKER_CLUSTER_INFO) };
+    remoting::encode(&last, &mut frames);
+    let mut socket = TcpStream::connect(broker.address).await.unwrap();
+    socket.write_all_buf(&mut frames).await.unwrap();
+    let first = loop {
+        match remoting::decode(&mut frames, remoting::DEFAULT_MAX_FRAME).unwrap() {
+            Some(response) => break response,
+            None => assert_ne!(socket.read_buf(&mut frames).await.unwrap(), 0),
+        }
+    };
+    assert_eq!((first.opaque, first.code), (7, response::SUCCESS), "{:?}", first.remark);
+}
+
 /// A small seeded generator, so that runs are repeatable.
 struct Random(u64);
 

@@ -386,7 +386,11 @@ async fn a_poll_of_an_ordered_group_sleeps_while_the_head_is_leased() {
     for n in 0..200 {
         rig.send("elsewhere", &format!("e{n}")).await;
     }
-    assert_eq!(recipients.load(Ordering::SeqCst), 0, "wakeups of the poll while others were served");
+    assert_eq!(
+        recipients.load(Ordering::SeqCst),
+        0,
+        "wakeups of the poll while others were served"
+    );
     assert_eq!(rig.ack("g", "t", &head.handle).await, response::SUCCESS);
     assert_eq!(got(&waiting.await.unwrap())[0].id(), "m1");
 }

@@ -375,7 +375,8 @@ async fn a_group_cannot_send_back_messages_beyond_its_reach() {
     let rig = rig(group(16)).await;
     rig.topic("secret", 1).await;
     rig.group("h").await;
-    let location = |sent: &SendMessageResponseHeader| offset_of_msg_id(&sent.msg_id).expect("a place");
+    let location =
+        |sent: &SendMessageResponseHeader| offset_of_msg_id(&sent.msg_id).expect("a place");
     let refused = async |position: i64, why: &str| {
         for delay_level in [-1, 3] {
             let back = ConsumerSendMsgBackRequestHeader {

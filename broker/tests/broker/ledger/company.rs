@@ -33,7 +33,8 @@ fn live(w: &mut World, cache: usize, threads: usize, killers: &[(u32, u64)]) -> 
                 return outcome;
             }
             let working = leased.len().min(threads);
-            if leased[..working].iter().any(|lease| killers.contains(&(lease.queue, lease.offset))) {
+            if leased[..working].iter().any(|lease| killers.contains(&(lease.queue, lease.offset)))
+            {
                 break;
             }
             for lease in leased.drain(..working).collect::<Vec<_>>() {

@@ -95,13 +95,20 @@ impl Oracle {
     ) -> ChangeOutcome {
         let id = (args.lease.queue, args.lease.offset);
         match self.model_leases(id.0, id.1) {
-            Some(model_leases) if model_leases.pop_time != args.lease.pop_time_ms => ChangeOutcome::Stale,
+            Some(model_leases) if model_leases.pop_time != args.lease.pop_time_ms => {
+                ChangeOutcome::Stale
+            }
             Some(model_leases) if model_leases.deadline <= now => ChangeOutcome::Expired,
             Some(model_leases) => {
                 let deadline = now + args.invisible_ms.clamp(0, MAX_MS);
                 let heard = args.by == ChangedBy::Extension;
-                let changed =
-                    ModelLease { deadline, uncounted: !args.count, heard, released: false, ..model_leases };
+                let changed = ModelLease {
+                    deadline,
+                    uncounted: !args.count,
+                    heard,
+                    released: false,
+                    ..model_leases
+                };
                 self.states.insert(id, State::Open(changed));
                 ChangeOutcome::Changed {
                     pop_time_ms: model_leases.pop_time,
@@ -168,7 +175,9 @@ impl Oracle {
         let before = self.clone();
         let mut lost = before.lost_answer(args, topic, ledger.is_ordered());
         // A suspect limits the load of its holder in a repeated receive too.
-        let is_suspect = |id: &Id| before.model_leases(id.0, id.1).is_some_and(|model_leases| model_leases.deaths > 0);
+        let is_suspect = |id: &Id| {
+            before.model_leases(id.0, id.1).is_some_and(|model_leases| model_leases.deaths > 0)
+        };
         if let Some(max) = popped.leases_max
             && lost.iter().take(popped.messages.len()).any(is_suspect)
         {
@@ -183,7 +192,8 @@ impl Oracle {
                 "a repeated receive gets exactly the same messages"
             );
         }
-        let busy = before.busy_groups(topic, now, |model_leases| again && is_of(model_leases, args));
+        let busy =
+            before.busy_groups(topic, now, |model_leases| again && is_of(model_leases, args));
         let ids: BTreeSet<Id> =
             popped.messages.iter().chain(&popped.dead).map(|m| (m.queue, m.offset)).collect();
         assert_eq!(
@@ -197,7 +207,11 @@ impl Oracle {
             let model_leases = before
                 .model_leases(dead.queue, dead.offset)
                 .expect("only delivered messages can be dead-lettered");
-            assert!(args.dead_letter && model_leases.deadline <= now && is_exhausted(&model_leases, args));
+            assert!(
+                args.dead_letter
+                    && model_leases.deadline <= now
+                    && is_exhausted(&model_leases, args)
+            );
             assert_eq!(
                 (verdict(topic, dead.queue, dead.offset), dead.attempts),
                 (Verdict::Deliver, model_leases.attempts)
@@ -305,7 +319,8 @@ impl Oracle {
                 if unread && open >= args.in_flight_max {
                     continue;
                 }
-                let exhausted = model_leases.is_some_and(|model_leases| is_exhausted(&model_leases, args));
+                let exhausted =
+                    model_leases.is_some_and(|model_leases| is_exhausted(&model_leases, args));
                 let blocked = ledger.is_ordered()
                     && (busy.contains(&(queue, group))
                         || busy_now.contains(&(queue, group))
@@ -328,7 +343,9 @@ impl Oracle {
         !args.dead_letter
             && (0..offset).any(|o| {
                 of(o) == of(offset)
-                    && self.model_leases(queue, o).is_some_and(|model_leases| is_exhausted(&model_leases, args))
+                    && self
+                        .model_leases(queue, o)
+                        .is_some_and(|model_leases| is_exhausted(&model_leases, args))
             })
     }
 
@@ -362,15 +379,20 @@ impl Oracle {
                 },
             )
         };
-        if args.queues.clone().flat_map(open).any(|(_, model_leases)| is_of(&model_leases, args) && model_leases.heard) {
+        if args
+            .queues
+            .clone()
+            .flat_map(open)
+            .any(|(_, model_leases)| is_of(&model_leases, args) && model_leases.heard)
+        {
             return lost;
         }
         let group = |id: Id| topic.queues[id.0 as usize].all[id.1 as usize].group;
         let mut examined = 0;
         for queue in args.queues.clone() {
-            for (id, _) in
-                open(queue).filter(|(_, model_leases)| is_of(model_leases, args) && model_leases.deadline > args.now_ms)
-            {
+            for (id, _) in open(queue).filter(|(_, model_leases)| {
+                is_of(model_leases, args) && model_leases.deadline > args.now_ms
+            }) {
                 let jumps = |other: Id| {
                     other.1 < id.1 && group(other) == group(id) && !lost.contains(&other)
                 };
@@ -393,7 +415,8 @@ impl Oracle {
 
     /// Whether no delivery of the message failed so far.
     fn has_not_failed(&self, id: Id) -> bool {
-        self.model_leases(id.0, id.1).is_none_or(|model_leases| counted(&model_leases) == 0 && model_leases.deaths == 0)
+        self.model_leases(id.0, id.1)
+            .is_none_or(|model_leases| counted(&model_leases) == 0 && model_leases.deaths == 0)
     }
 
     /// Returns the (queue, group) pairs that have a live lease, ignoring the excluded leases.

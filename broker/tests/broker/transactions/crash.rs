@@ -102,7 +102,10 @@ async fn sixty_crashes_change_no_decision() {
                 }
                 Some(Known::Asked(decision)) => {
                     let effective = if again == response::SUCCESS { COMMIT } else { ROLLBACK };
-                    assert!(effective == decision || effective == COMMIT, "{id}: an unrequested rollback");
+                    assert!(
+                        effective == decision || effective == COMMIT,
+                        "{id}: an unrequested rollback"
+                    );
                     ledger.lock().decided.insert(id.clone(), Known::ModelLease(effective));
                 }
                 None => {
