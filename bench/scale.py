@@ -4,6 +4,7 @@ import resource
 import tempfile
 import time
 from collections.abc import Iterable, Sequence
+from typing import Any
 
 import against
 import limit
@@ -42,23 +43,29 @@ def waiting(effort: Effort) -> Stage:
     """Measures a sidecar whose consumers each have a connection, a session and a long poll."""
     files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
-    count = effort.consumers
     with peers.waybill("async") as server:
         server.create("bench-waiting", load.GROUP)
-        before = usage.resident_mib(server.pids["sidecar"])
-        options = ["--topic", "bench-waiting", "--in-flight", count, "--receivers", count]
-        options += ["--warmup", f"{effort.settle_s}s"]
-        report = load.run(server, "idle", effort.idle_s, *options, connections=count)
-    [sidecar] = [p for p in report["server"]["processes"] if p["pid"] == server.pids["sidecar"]]
-    kib = (sidecar["residentBytesAfter"] / 1024 - before * 1024) / count
-    share = 100 * sidecar["cpuSeconds"] / report["seconds"]
-    name = f"waiting: {count:,} consumers"
+        kib, share, report = wait(effort, server, server.pids["sidecar"])
+    with limit.empty_call() as empty:
+        empty_kib, empty_share, _ = wait(effort, empty, empty.pids["empty"])
+    name = f"waiting: {effort.consumers:,} consumers"
     rows = [
-        Row(f"{name}, sidecar's memory for each", "KiB", [kib], None, Bar(15)),
-        Row(f"{name}, sidecar's CPU", "% of a core", [share], None, Bar(3)),
+        Row(f"{name}, memory each, against the empty server", "KiB", [kib], [empty_kib], Bar(15)),
+        Row(f"{name}, CPU, the same", "% of a core", [share], [empty_share], Bar(3)),
         Row(f"{name}, errors", "", [sum(report["errors"].values())], None, Bar(0)),
     ]
     return rows, report
+
+
+def wait(effort: Effort, server: Any, pid: int) -> tuple[float, float, Report]:
+    """Returns a process's KiB per waiting consumer and its percent of a core, and the report."""
+    count, before = effort.consumers, usage.resident_mib(pid)
+    options = ["--topic", "bench-waiting", "--in-flight", count, "--receivers", count]
+    options += ["--warmup", f"{effort.settle_s}s"]
+    report = load.run(server, "idle", effort.idle_s, *options, connections=count)
+    [process] = [one for one in report["server"]["processes"] if one["pid"] == pid]
+    kib = (process["residentBytesAfter"] / 1024 - before * 1024) / count
+    return kib, 100 * process["cpuSeconds"] / report["seconds"], report
 
 
 def catalog(effort: Effort) -> Stage:

@@ -136,7 +136,8 @@ impl RecallHandle {
     ) -> String {
         let mut plain =
             String::with_capacity(72 + topic.len() + broker_name.len() + message_id.len());
-        for field in [VERSION, topic, broker_name, itoa::Buffer::new().format(time_ms), message_id] {
+        for field in [VERSION, topic, broker_name, itoa::Buffer::new().format(time_ms), message_id]
+        {
             if !plain.is_empty() {
                 plain.push(' ');
             }

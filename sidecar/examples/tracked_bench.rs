@@ -395,7 +395,9 @@ async fn measure(arguments: &[String]) -> Result<(), Failure> {
             break began.elapsed();
         }
         if began.elapsed() > LOAD_LIMIT {
-            return Err(format!("only {} handles are held after {LOAD_LIMIT:?}", seen.tracked).into());
+            return Err(
+                format!("only {} handles are held after {LOAD_LIMIT:?}", seen.tracked).into()
+            );
         }
         sleep(Duration::from_millis(500)).await;
     };

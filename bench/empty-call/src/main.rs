@@ -1,7 +1,7 @@
 //! A server that does nothing, on the sidecar's stack: the least that a gRPC call can cost.
 //!
-//! It decodes each SendMessage and confirms it. `empty-call HOST:PORT` prints a line when it
-//! listens.
+//! It decodes each SendMessage and confirms it, and lets each ReceiveMessage wait in vain.
+//! `empty-call HOST:PORT` prints a line when it listens.
 #![allow(
     clippy::print_stdout,
     clippy::expect_used,
@@ -27,7 +27,7 @@ fn main() {
     waybill_ops::runtime::build().expect("a runtime").block_on(async {
         let listener = tokio::net::TcpListener::bind(&address).await.expect("a free port");
         let limits = Limits {
-            connections: 1024,
+            connections: 65_536,
             handshakes: 1,
             handshake_timeout: Duration::from_secs(10),
             proxy_protocol: false,
@@ -67,6 +67,14 @@ fn respond(request: Request<Incoming>) -> ResponseFuture {
         return Box::pin(
             async move { Ok(Grpc::new(Codec::default()).unary(confirm, request).await) },
         );
+    }
+    if request.uri().path().ends_with("/ReceiveMessage") {
+        let wait = service_fn(async |call: tonic::Request<v2::ReceiveMessageRequest>| {
+            let seconds = call.into_inner().long_polling_timeout.unwrap_or_default().seconds;
+            tokio::time::sleep(Duration::from_secs(seconds.unsigned_abs())).await;
+            Ok(Response::new(v2::ReceiveMessageResponse::default()))
+        });
+        return Box::pin(async move { Ok(Grpc::new(Codec::default()).unary(wait, request).await) });
     }
     // Routes, heartbeats and goodbyes: every response has its status in the same field.
     let accept = service_fn(|_: tonic::Request<()>| {

@@ -101,7 +101,12 @@ fn read_messages(
         }
     }
     let status = if messages.is_empty() { PopStatus::NoNewMessage } else { PopStatus::Found };
-    Ok(PopResult { status, messages, rest: u64::try_from(header.rest_num).unwrap_or(0), leases_max })
+    Ok(PopResult {
+        status,
+        messages,
+        rest: u64::try_from(header.rest_num).unwrap_or(0),
+        leases_max,
+    })
 }
 
 fn queue_of(message: &StoredMessage) -> Queue {

@@ -26,8 +26,8 @@ use crate::downtime::LATECOMERS;
 use crate::expectations::{READERS, check_arrivals, send_parked};
 use crate::known_bugs::Bug;
 use crate::plan::{GROUPS, Plan, TOPIC};
-use crate::rng::Rng;
 use crate::report::{Report, settle};
+use crate::rng::Rng;
 use crate::sim::Sim;
 use host::Host;
 

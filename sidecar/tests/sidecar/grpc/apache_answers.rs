@@ -70,7 +70,8 @@ fn apache() -> Answers {
             .and_then(|(_, rest)| rest.rsplit_once('\''))
             .map_or("", |(wording, _)| wording);
         let wording = wording.split_once("' entry[").map_or(wording, |(wording, _)| wording);
-        let wording = wording.trim_start_matches("org.apache.rocketmq.proxy.common.ProxyException: ");
+        let wording =
+            wording.trim_start_matches("org.apache.rocketmq.proxy.common.ProxyException: ");
         answers.insert(question.to_owned(), (code, wording.to_owned()));
     }
     assert!(answers.len() > 120, "only {} answers could be read", answers.len());

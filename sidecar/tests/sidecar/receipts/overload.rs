@@ -224,7 +224,8 @@ fn a_flood_keeps_the_earliest_deadlines() {
         let mode = if offset % 3 == 0 { Mode::Keep } else { Mode::Renew };
         world.hold_for(Holder { client: &client, ..HOLDER }, &lease(offset, *invisible_ms), mode);
     }
-    let tracked = (0..).zip(&all).filter(|(offset, ms)| world.newest(&lease(*offset, **ms)).is_some());
+    let tracked =
+        (0..).zip(&all).filter(|(offset, ms)| world.newest(&lease(*offset, **ms)).is_some());
     let mut tracked: Vec<i64> = tracked.map(|(_, ms)| *ms).collect();
     tracked.sort_unstable();
     all.sort_unstable();
@@ -269,8 +270,9 @@ fn the_latest_deadline_is_shed_however_limits_are_approached() {
                 let is_in = |it: &(usize, ReceiptHandle, i64)| scope == 1 || it.0 == client;
                 let mut shed = 0;
                 while room && tracked.iter().filter(|it| is_in(it)).count() >= limit as usize {
-                    let latest =
-                        (0..tracked.len()).filter(|&n| is_in(&tracked[n])).max_by_key(|&n| tracked[n].2);
+                    let latest = (0..tracked.len())
+                        .filter(|&n| is_in(&tracked[n]))
+                        .max_by_key(|&n| tracked[n].2);
                     match latest.filter(|&n| tracked[n].2 > ends && shed < 2) {
                         Some(latest) => drop(tracked.swap_remove(latest)),
                         None => {

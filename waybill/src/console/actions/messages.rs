@@ -34,8 +34,10 @@ pub(super) async fn reset(visit: &Visit) -> Result<Plan, Problem> {
             (ms, text.ok_or_else(|| Problem::invalid("The time is after the year 9999."))?)
         }
     };
-    let arguments =
-        CommandLine::new("group reset").option("group", &group).option("topic", &topic).option("to", to);
+    let arguments = CommandLine::new("group reset")
+        .option("group", &group)
+        .option("topic", &topic)
+        .option("to", to);
     let name = format!("{group} with a topic {topic}");
     let previews = visit.ask(&ResetQuery { group, topic, timestamp }).await?;
     if previews.is_empty() {
@@ -86,8 +88,9 @@ pub(super) async fn redrive(visit: &Visit) -> Result<Plan, Problem> {
     };
     plan.require(visit, Right::Group(group.to_owned()))?;
     if !history.message.redriven {
-        let arguments =
-            CommandLine::new("message redrive").option("group", group).option("id", &letter.message_id);
+        let arguments = CommandLine::new("message redrive")
+            .option("group", group)
+            .option("id", &letter.message_id);
         plan.steps.push(arguments.option("max", 1).for_broker(visit, &broker)?);
     }
     Ok(describe_redrive(plan, group, u64::from(!history.message.redriven)))
@@ -123,8 +126,9 @@ pub(super) async fn resend(visit: &Visit) -> Result<Plan, Problem> {
             counted(readers.unwrap_or(0) as u64, "group")
         ),
     ];
-    let arguments =
-        CommandLine::new("message resend").option("topic", name).option("position", message.position);
+    let arguments = CommandLine::new("message resend")
+        .option("topic", name)
+        .option("position", message.position);
     plan.steps.push(arguments.for_broker(visit, &broker)?);
     Ok(plan)
 }
@@ -144,8 +148,9 @@ pub(super) async fn recall(visit: &Visit) -> Result<Plan, Problem> {
     plan.effects =
         vec![format!("1 message that is due at {} will never be delivered.", timestamp::text(due))];
     let endpoint = visit.state.endpoint.as_deref().unwrap_or_default();
-    let arguments =
-        CommandLine::new("message recall").option("topic", &message.topic).option("endpoint", endpoint);
+    let arguments = CommandLine::new("message recall")
+        .option("topic", &message.topic)
+        .option("endpoint", endpoint);
     plan.steps.push(arguments.operand(handle).parse(&broker)?);
     Ok(plan)
 }

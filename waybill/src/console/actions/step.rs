@@ -67,7 +67,9 @@ impl CommandLine {
     pub(super) fn parse(self, broker: &Arc<Broker>) -> Result<Step, Problem> {
         let Self { mut arguments, operand } = self;
         match operand {
-            Some(operand) if operand.starts_with('-') => arguments.extend(["--".to_owned(), operand]),
+            Some(operand) if operand.starts_with('-') => {
+                arguments.extend(["--".to_owned(), operand])
+            }
             // Operands read best right after the two subcommands.
             Some(operand) => arguments.insert(3, operand),
             None => {}

@@ -5,7 +5,7 @@ use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::inspect::{TopicDetail, TopicQuery};
 use waybill_protocol::remoting::{SearchOffsetRequestHeader, TopicConfig};
 
-use super::step::{Operation, Step, CommandLine};
+use super::step::{CommandLine, Operation, Step};
 use super::{Plan, count};
 use crate::broker::Broker;
 use crate::commands::topic::{Command, settings};

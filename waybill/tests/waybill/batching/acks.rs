@@ -8,7 +8,7 @@ use waybill_sidecar::config::Config;
 
 use super::gates::Gate;
 use super::grpc::{Sidecar, ack};
-use super::rig::{BrokerRig, release, handles, introduce, send, stale, take};
+use super::rig::{BrokerRig, handles, introduce, release, send, stale, take};
 
 const COUNT: usize = 1_000;
 const STALE: usize = 10;

@@ -6,7 +6,7 @@ use waybill_sidecar::backend::MessageService;
 use waybill_sidecar::config::Config;
 
 use super::grpc::{Sidecar, ack, announce, receive};
-use super::rig::{BrokerRig, release, handles, introduce, pop_request, send, take};
+use super::rig::{BrokerRig, handles, introduce, pop_request, release, send, take};
 
 /// Returns the handle of a message that has since gone to another client.
 async fn overtaken(service: &MessageService) -> String {

@@ -169,7 +169,10 @@ pub(super) struct Console(Child);
 impl Console {
     pub(super) fn start(options: &[&str]) -> (Self, Browser) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_waybill"));
-        command.args(arguments("console --listen 127.0.0.1:0")).args(options).env("RUST_LOG", "error");
+        command
+            .args(arguments("console --listen 127.0.0.1:0"))
+            .args(options)
+            .env("RUST_LOG", "error");
         let mut console = Self(command.stdout(Stdio::piped()).spawn().expect("the program starts"));
         let mut line = String::new();
         BufReader::new(console.0.stdout.take().expect("piped"))

@@ -6,7 +6,8 @@ use crate::support::process::{Dir, Standalone};
 fn a_topic_is_created_changed_shown_and_deleted() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
-    let json = |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
+    let json =
+        |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
 
     let made = json(&["topic", "create", "orders", "--type", "fifo", "--queues", "3"]);
     assert_eq!(
@@ -52,7 +53,8 @@ fn a_topic_is_created_changed_shown_and_deleted() {
 fn a_topic_can_have_its_own_retention_time() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
-    let json = |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
+    let json =
+        |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
     let create = ["topic", "create", "orders", "--retention"];
     let describe = ["topic", "describe", "orders"];
 
@@ -101,7 +103,8 @@ fn a_topic_can_have_its_own_retention_time() {
 fn a_group_is_created_changed_shown_and_deleted() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
-    let json = |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
+    let json =
+        |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
 
     waybill.admin(&["group", "describe", "billing"]).fails(1, &["there is no group billing"]);
     assert_eq!(
@@ -169,7 +172,8 @@ fn receive(waybill: &Standalone, topic: &str, group: &str) -> Vec<serde_json::Va
 fn a_groups_offset_is_reset() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
-    let json = |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
+    let json =
+        |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
     waybill.admin(&["topic", "create", "orders", "--queues", "1"]).ok();
     waybill.admin(&["group", "create", "billing"]).ok();
     for n in 0..3 {

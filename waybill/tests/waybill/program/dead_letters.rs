@@ -20,7 +20,8 @@ impl Shop {
     }
 
     fn send(&self, more: &[&str]) -> String {
-        let arguments = [&["message", "send", "--topic", "orders", "--output", "json"], more].concat();
+        let arguments =
+            [&["message", "send", "--topic", "orders", "--output", "json"], more].concat();
         self.waybill.client(&arguments).json()["messageId"].as_str().expect("an id").to_owned()
     }
 
@@ -29,7 +30,12 @@ impl Shop {
             "message", "receive", "--topic", topic, "--group", "billing", "--max", "32",
             "--output", "json",
         ];
-        self.waybill.client(&[&arguments, more].concat()).json().as_array().cloned().expect("a list")
+        self.waybill
+            .client(&[&arguments, more].concat())
+            .json()
+            .as_array()
+            .cloned()
+            .expect("a list")
     }
 
     fn json(&self, arguments: &[&str]) -> Value {

@@ -7,7 +7,8 @@ const TRIES_MAX: usize = 1_000;
 
 fn standalone(dir: &Dir, more: &[&str]) -> crate::support::process::CommandResult {
     let options = options(dir.path());
-    let arguments: Vec<&str> = options.iter().map(String::as_str).chain(more.iter().copied()).collect();
+    let arguments: Vec<&str> =
+        options.iter().map(String::as_str).chain(more.iter().copied()).collect();
     run(&arguments)
 }
 
@@ -153,7 +154,8 @@ fn a_port_or_a_store_that_is_taken() {
     let at = options.iter().position(|argument| argument == "--listen").unwrap();
     options[at + 1].clone_from(&waybill.endpoint);
     let arguments: Vec<&str> = options.iter().map(String::as_str).collect();
-    run(&arguments).fails(1, &["cannot listen on", &waybill.endpoint, "--listen with another address"]);
+    run(&arguments)
+        .fails(1, &["cannot listen on", &waybill.endpoint, "--listen with another address"]);
 }
 
 #[test]

@@ -11,7 +11,8 @@ fn receive(waybill: &Standalone, topic: &str, wanted: usize) -> Vec<Value> {
             "message", "receive", "--topic", topic, "--group", "billing", "--max", "32",
             "--output", "json",
         ];
-        received.extend(waybill.client(&arguments).json().as_array().expect("a list").iter().cloned());
+        received
+            .extend(waybill.client(&arguments).json().as_array().expect("a list").iter().cloned());
     }
     received
 }
@@ -27,7 +28,8 @@ fn holding(waybill: &Standalone, topic: &str, count: usize) -> Vec<Value> {
 fn leases_are_listed_extended_and_released() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
-    let json = |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
+    let json =
+        |arguments: &[&str]| waybill.admin(&[arguments, &["--output", "json"]].concat()).json();
     holding(&waybill, "orders", 2);
     let invoices = holding(&waybill, "invoices", 1);
 

@@ -224,8 +224,11 @@ pub(crate) fn run_and_end(arguments: &[&str], signal: u32) -> Option<i32> {
 
 /// Runs the program with nothing on its standard input.
 pub(crate) fn run(arguments: &[&str]) -> CommandResult {
-    let Output { status, stdout, stderr } =
-        Command::new(PROGRAM).args(arguments).stdin(Stdio::null()).output().expect("the program runs");
+    let Output { status, stdout, stderr } = Command::new(PROGRAM)
+        .args(arguments)
+        .stdin(Stdio::null())
+        .output()
+        .expect("the program runs");
     let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
     CommandResult { code: status.code(), out: text(stdout), err: text(stderr) }
 }

@@ -115,6 +115,7 @@ fn unusable_settings_end_with_64_and_name_the_key() {
         run(&["broker", "move-out", "--config", file.to_str().unwrap()]).fails(64, &[expected]);
     }
     let mut wording = options(dir.path());
-    wording.extend(["--broker-config".into(), dir.file("broker.yaml", &keys).display().to_string()]);
+    wording
+        .extend(["--broker-config".into(), dir.file("broker.yaml", &keys).display().to_string()]);
     run(&wording.iter().map(String::as_str).collect::<Vec<_>>()).fails(64, &["/nowhere"]);
 }

@@ -126,7 +126,10 @@ impl World {
         }
         let as_it_was = |plan: &ShedPlan| {
             plan.refused == outcome.refused
-                && plan.tracked.iter().all(|tracked| tracked.delivery.is_none_or(|it| self.is_tracked(it)))
+                && plan
+                    .tracked
+                    .iter()
+                    .all(|tracked| tracked.delivery.is_none_or(|it| self.is_tracked(it)))
         };
         let plan = plans
             .into_iter()
@@ -153,7 +156,12 @@ impl World {
 
     /// Returns all permitted outcomes and whether each admits the handle. Ties may be broken either
     /// way.
-    fn free_capacity(&self, plan: ShedPlan, scopes: &[Scope], deadline: i64) -> Vec<(ShedPlan, bool)> {
+    fn free_capacity(
+        &self,
+        plan: ShedPlan,
+        scopes: &[Scope],
+        deadline: i64,
+    ) -> Vec<(ShedPlan, bool)> {
         let Some((&scope, more)) = scopes.split_first() else { return vec![(plan, true)] };
         let mut ended = Vec::new();
         let mut open = vec![(plan, 0)];

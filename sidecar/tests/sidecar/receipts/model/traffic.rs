@@ -8,7 +8,7 @@ use waybill_sidecar::receipts::{
 
 use super::{
     broker::Shape,
-    world::{BACK_OFF, Operation, LOCATIONS, Request, World, holder},
+    world::{BACK_OFF, LOCATIONS, Operation, Request, World, holder},
 };
 
 /// The largest renewal lead that the model configures.
@@ -161,9 +161,11 @@ impl World {
         let item_of = &batch.items[item];
         let done = match fate {
             Fate::Failed(_) => None,
-            _ => {
-                Some(self.brokers[delivery.location].change(&item_of.handle, self.now, asked(item_of)))
-            }
+            _ => Some(self.brokers[delivery.location].change(
+                &item_of.handle,
+                self.now,
+                asked(item_of),
+            )),
         };
         if let (Some(Err(_)), true) = (&done, delivery.newest.is_some()) {
             // This is allowed only if the lease expired or an ack came first.

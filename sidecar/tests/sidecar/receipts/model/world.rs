@@ -335,7 +335,8 @@ impl World {
             self.live.retain(|&live| {
                 let delivery = &deliveries[live];
                 let find = Lookup::Handle(delivery.first());
-                let tracked = || core.newest(holder(delivery.client, delivery.location), find).is_some();
+                let tracked =
+                    || core.newest(holder(delivery.client, delivery.location), find).is_some();
                 delivery.newest.is_some() && (!delivery.must_be_forgotten(now) || tracked())
             });
         }
