@@ -2,8 +2,10 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use bytes::Buf;
 use lsm_tree::AbstractTree;
 use lsm_tree::checksum::ChecksummedWriter;
 
@@ -11,6 +13,9 @@ use super::{DAMAGED, DIR, Index};
 use crate::store::error::StoreError;
 
 const TABLES: &str = "tables/";
+/// The file that names the manifest in use: `version u64 · checksum u128 · checksum type u8`.
+const CURRENT: &str = "current";
+const CURRENT_BYTES: usize = 25;
 
 /// A file of the index. It stays readable after a compaction removes it.
 #[derive(Debug)]
@@ -18,7 +23,7 @@ pub(in crate::store) struct IndexFile {
     /// The path within the directory of the index.
     pub(in crate::store) path: String,
     pub(in crate::store) file: File,
-    /// The checksum with which a table was written, if known.
+    /// The checksum with which a table or manifest was written, if known.
     checksum: Option<u128>,
 }
 
@@ -34,25 +39,37 @@ impl IndexFile {
         let mut hasher = ChecksummedWriter::new(io::sink());
         let is_intact =
             hasher.write_all(bytes).is_ok() && hasher.checksum().into_u128() == expected;
-        if is_intact { Ok(()) } else { Err(bad_table(&self.path)) }
+        if is_intact { Ok(()) } else { Err(bad_file(&self.path)) }
     }
 }
 
-/// Adds the checksums of the tables in use to `files`. Fails if one of these tables is missing.
+/// Adds the checksums of the manifest and the tables in use to `files`. Fails if one is missing.
 pub(in crate::store) fn add_checksums(
     index: &Index,
     files: &mut [IndexFile],
 ) -> Result<(), StoreError> {
     let version = index.with(|tree| Ok(tree.tree.current_version()))?;
-    for table in version.iter_tables() {
-        let path = format!("{TABLES}{}", table.id());
+    let current = files.iter().find(|file| file.path == CURRENT);
+    let checksum = current.and_then(|current| manifest_checksum(&current.file, version.id()));
+    let manifest = (format!("v{}", version.id()), checksum.ok_or_else(|| bad_file(CURRENT))?);
+    let tables = version.iter_tables();
+    let tables = tables.map(|it| (format!("{TABLES}{}", it.id()), it.checksum().into_u128()));
+    for (path, checksum) in tables.chain([manifest]) {
         let file = files.iter_mut().find(|file| file.path == path);
-        file.ok_or_else(|| bad_table(&path))?.checksum = Some(table.checksum().into_u128());
+        file.ok_or_else(|| bad_file(&path))?.checksum = Some(checksum);
     }
     Ok(())
 }
 
-fn bad_table(path: &str) -> StoreError {
+/// Returns the checksum in [`CURRENT`] if that names `version`. The library never verifies it.
+fn manifest_checksum(current: &File, version: u64) -> Option<u128> {
+    let mut bytes = [0; CURRENT_BYTES];
+    current.read_exact_at(&mut bytes, 0).ok()?;
+    let mut fields = &bytes[..];
+    (fields.get_u64_le() == version).then(|| fields.get_u128_le())
+}
+
+fn bad_file(path: &str) -> StoreError {
     let reason = format!("{DIR}/{path} is damaged or missing; if this repeats, remove {DIR}/");
     StoreError::Index(reason.into())
 }

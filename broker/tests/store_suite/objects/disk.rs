@@ -38,19 +38,24 @@ fn a_write_that_hangs_fails_the_store() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_or_missing_table_never_replaces_the_shipped_index() {
-    for remove in [false, true] {
+async fn a_damaged_or_missing_file_never_replaces_the_shipped_index() {
+    let files = [("index/tables", "", 60), ("index", "v", 3), ("index", "current", 0)];
+    for ((folder, prefix, at), remove) in files.into_iter().flat_map(|it| [(it, false), (it, true)])
+    {
         let (bucket, owner) = new_log(200).await;
         owner.checkpoint().await;
         let owner = owner.kill().open().await;
-        let mut tables = fs::read_dir(owner.host.dir().join("index/tables")).unwrap();
-        let table = tables.next().unwrap().unwrap().path();
+        let folder = owner.host.dir().join(folder);
+        let names = fs::read_dir(&folder).unwrap().map(|it| it.unwrap().file_name());
+        let names = names.filter(|name| name.to_str().unwrap().starts_with(prefix));
+        // Older manifests may remain, but are not in use.
+        let file = folder.join(names.max_by_key(|name| (name.len(), name.clone())).unwrap());
         if remove {
-            fs::remove_file(table).unwrap();
+            fs::remove_file(file).unwrap();
         } else {
-            let mut bytes = fs::read(&table).unwrap();
-            bytes[60] ^= 1;
-            fs::write(table, bytes).unwrap();
+            let mut bytes = fs::read(&file).unwrap();
+            bytes[at] ^= 1;
+            fs::write(file, bytes).unwrap();
         }
         let shipped = bucket.names("checkpoint/");
         owner.checkpoint().await;
