@@ -7,7 +7,7 @@ use futures::TryStreamExt;
 use futures::future::try_join;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::DropGuard;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::client::Client;
 use super::epochs::{self, EpochTail};
@@ -173,8 +173,13 @@ impl Claimant<'_> {
                 epochs::newest_epoch(&self.client.list(names::CHECKPOINTS).await?).unwrap_or(0);
             if used <= epoch {
                 let origin = Origin { epoch, number: self.origin_number(directory)? };
-                let log_id = newest.map_or(origin.number, |newest| newest.log_id);
-                let checkpoint = moving::move_in(self.store, self.client, log_id, origin).await?;
+                if newest.is_none() && directory == Directory::Empty {
+                    warn!(
+                        store = self.options.objects.location(),
+                        "creating an empty log; if this broker had messages, check objectStoreUrl"
+                    );
+                }
+                let checkpoint = moving::move_in(self.store, self.client, newest, origin).await?;
                 return Ok(Some((origin, checkpoint)));
             }
             used
@@ -260,7 +265,7 @@ impl Claimant<'_> {
 }
 
 /// Returns the newest checkpoint, without reading it again if it is `known`.
-async fn newest_checkpoint(
+pub(super) async fn newest_checkpoint(
     client: &Client,
     claim: &Claim,
     known: Option<Checkpoint>,

@@ -43,6 +43,8 @@ use crate::store::log::segment::Segment;
 
 /// The size of a seal. Every chunk is larger, so a listing tells them apart.
 pub(super) const SEAL_BYTES: u64 = 36;
+/// The size of a chunk without records.
+pub(super) const HEARTBEAT_BYTES: u64 = 88;
 /// The most bytes of records in a chunk or part, unless it is a single record.
 pub(super) const EXTENT_BYTES: u64 = 4 * 1024 * 1024;
 const VERSION: u32 = 1;

@@ -11,15 +11,17 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use tracing::info;
 
-use super::acquire::{AcquiredLog, acquire};
+use super::acquire::{AcquiredLog, acquire, newest_checkpoint};
 use super::client::Client;
-use super::format::{Checkpoint, Claim, EXTENT_BYTES, Extent, Format, Origin};
+use super::format::{
+    Checkpoint, Chunk, Claim, EXTENT_BYTES, Extent, Format, HEARTBEAT_BYTES, Origin,
+};
 use super::marker::{self, Directory, Marker};
 use super::observe::newest_claim;
 use super::options::ObjectOptions;
 use super::ship::{IndexSnapshot, ShippedIndex, UPLOADS};
 use super::tasks::{blocking, concurrently};
-use super::{names, restore};
+use super::{epochs, names, restore};
 use crate::store::checkpoint;
 use crate::store::error::StoreError;
 use crate::store::index::files;
@@ -30,10 +32,12 @@ use crate::store::options::Options;
 use crate::store::recovery::{self, io_error};
 
 /// Ships the volume, which may be empty, as `origin`. Claiming the next epoch completes the move.
+///
+/// `moved_out` is the claim with which the log left this object store, if it was there before.
 pub(super) async fn move_in(
     store: &Options,
     client: &Client,
-    log_id: u64,
+    moved_out: Option<Claim>,
     origin: Origin,
 ) -> Result<Checkpoint, StoreError> {
     let name = names::checkpoint(origin.epoch, origin.number);
@@ -46,6 +50,15 @@ pub(super) async fn move_in(
         checkpoint::take(&shared)?;
         Ok::<_, StoreError>((IndexSnapshot::take(&shared)?, shared.segments.all()))
     })?;
+    if let Some(claim) = &moved_out
+        && snapshot.position < last_end(client, claim).await?
+    {
+        return Err(client.unusable(&format!(
+            "{} lacks changes that the log had when it moved out, so it is an older copy; use the \
+             volume that the log moved to, or an unused objectStoreUrl to accept the loss",
+            store.dir.display()
+        )));
+    }
     let start = snapshot.segments.first().map_or(0, |first| first.base);
     segments.retain(|segment| segment.base >= start);
     let mut parts = Vec::new();
@@ -62,7 +75,7 @@ pub(super) async fn move_in(
     let checkpoint = Checkpoint {
         epoch: origin.epoch,
         number: origin.number,
-        log_id,
+        log_id: moved_out.map_or(origin.number, |claim| claim.log_id),
         time_ms: 0,
         position: snapshot.position,
         next_chunk: 1,
@@ -74,6 +87,27 @@ pub(super) async fn move_in(
     client.store(&name, checkpoint.encode()).await?;
     blocking(|| marker::write(store, Marker { log_id: origin.number, epoch: 0 }))?;
     Ok(checkpoint)
+}
+
+/// Returns the position at which a log ended when it moved out, as far as its objects remain.
+async fn last_end(client: &Client, moved_out: &Claim) -> Result<u64, StoreError> {
+    let checkpoint = match newest_checkpoint(client, moved_out, None).await {
+        Err(StoreError::BadObject { .. }) => return Ok(0),
+        checkpoint => checkpoint?,
+    };
+    for mut tail in epochs::tails(&checkpoint, moved_out.origin, moved_out.epoch).into_iter().rev()
+    {
+        tail.record(&client.list(&names::chunks_of(tail.epoch)).await?);
+        let Some((number, size)) = tail.chunks().filter(|at| at.1 > HEARTBEAT_BYTES).last() else {
+            continue;
+        };
+        return match client.load::<Chunk>(names::chunk(tail.epoch, number), size).await {
+            Ok(chunk) => Ok(chunk.position + chunk.records.len() as u64),
+            Err(StoreError::BadObject { .. }) => break,
+            Err(error) => Err(error),
+        };
+    }
+    Ok(checkpoint.position)
 }
 
 /// Divides a segment into parts of whole records.

@@ -118,6 +118,26 @@ async fn a_log_moves_in_and_out_repeatedly() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_older_copy_of_the_volume_cannot_move_in_after_a_move_out() {
+    for has_checkpoint in [false, true] {
+        let bucket = MemoryObjects::default();
+        let (host, copy) = (volume(&bucket).await, volume(&bucket).await);
+        let mut owner = host.open().await;
+        owner.send(1).await;
+        if has_checkpoint {
+            owner.checkpoint().await;
+        }
+        pass(3000).await;
+        Store::move_out(&owner.kill().options(|_| {})).await.unwrap();
+        let objects = bucket.names("");
+        copy.assert_refused(copy.options(|_| {}), "an older copy").await;
+        assert_eq!(bucket.names(""), objects);
+        copy.open_volume().await.assert_has(0..150).await;
+        host.open().await.assert_has(0..151).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn moving_in_survives_a_crash_after_any_request() {
     for step in 1.. {
         let bucket = MemoryObjects::default();

@@ -50,6 +50,8 @@ fn claims_chunks_and_seals_keep_their_format() {
     };
     check(&chunk, "log/00000000000000000001/00000000000000000006", 0x12a9_399d);
     assert!(Chunk::decode(&names::chunk(1, 7), &chunk.encode()).is_err());
+    let heartbeat = Chunk { records: Bytes::new(), ..chunk };
+    assert_eq!(heartbeat.encode().len() as u64, HEARTBEAT_BYTES);
     check(&Seal { writer: 1, by_epoch: 2 }, "", 0xee1d_19d3);
 }
 
