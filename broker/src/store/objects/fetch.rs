@@ -164,7 +164,9 @@ impl Link {
     ) -> Result<(), StoreError> {
         let CacheEntry { segment, extent, .. } = entry;
         let _permit = self.download_permits.acquire().await;
-        if blocking(|| self.files.read(segment, extent)).is_none() {
+        // Reading a hole would fill megabytes of the page cache with zeros.
+        let files = &self.files;
+        if !blocking(|| files.may_have(segment, extent) && files.read(segment, extent).is_some()) {
             let records = self.client.records(extent).await?;
             blocking(|| self.files.write(segment, extent.position, &records))?;
         }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::format::{Extent, SegmentId};
 use crate::store::error::StoreError;
 use crate::store::log::disk::{Disk, write_all};
+use crate::store::log::record::HEADER;
 use crate::store::log::segment::{self, GUARD_BASE, Segment};
 use crate::store::options::Options;
 use crate::store::recovery::io_error;
@@ -37,6 +38,13 @@ impl SegmentFiles {
         let mut records = vec![0; extent.len as usize];
         file.read_exact_at(&mut records, extent.position - id.base).ok()?;
         extent.matches(&records).then(|| records.into())
+    }
+
+    /// Returns false if the file has a hole or nothing where an extent starts.
+    pub(super) fn may_have(&self, id: SegmentId, extent: Extent) -> bool {
+        let mut header = [0; HEADER];
+        let read = |file: File| file.read_exact_at(&mut header, extent.position - id.base);
+        File::open(self.segment(id).path).and_then(read).is_ok() && header != [0; HEADER]
     }
 
     pub(super) fn write(
