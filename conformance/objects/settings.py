@@ -9,7 +9,7 @@ from house import expect, remoting, wait_for
 from store_proxy import Faults
 
 BAD_CONFIGURATION = 64
-PUT_INTERVAL_S = 0.05
+PUT_INTERVAL_S, EARLY_BYTES = 0.05, 250 * 1024
 
 
 def cannot_fence(site: Deployment) -> str:
@@ -72,7 +72,7 @@ def credentials(site: Deployment) -> str:
 
 
 def puts(site: Deployment) -> str:
-    """A thousand concurrent sends share their chunks, at most one per `objectPutInterval`."""
+    """A thousand concurrent sends share their chunks, one per interval or 250 KiB at most."""
     broker = site.broker()
     broker.start()
     site.admin.create_topic("burst")
@@ -85,6 +85,7 @@ def puts(site: Deployment) -> str:
     expect(set(codes) - {SERVICE_NOT_AVAILABLE} == {remoting.SUCCESS}, f"sends got {set(codes)}")
     paths = broker.proxy.puts[before:]
     chunks = len({path for path in paths if "/log/" in path})
-    allowed = 3 + (time.monotonic() - began) / PUT_INTERVAL_S
+    large = sum(map(len, frames)) // EARLY_BYTES
+    allowed = 3 + large + (time.monotonic() - began) / PUT_INTERVAL_S
     expect(chunks <= allowed, f"{chunks} chunks in the time for {allowed:.0f}")
     return f"{len(paths)} puts for {codes.count(remoting.SUCCESS):,} messages"

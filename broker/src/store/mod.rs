@@ -63,8 +63,9 @@ pub use error::StoreError;
 pub use live_scan::LiveScan;
 pub use log::disk::{Disk, DiskUsage, RealDisk};
 pub use objects::{
-    Creation, LogStatus, MemoryObjects, ObjectError, ObjectFuture, ObjectInfo, ObjectOptions,
-    ObjectStats, Objects, Ownership, S3Credentials, S3Objects, S3Options, observe, probe,
+    Creation, LogStatus, MemoryObjects, Moment, ObjectError, ObjectFuture, ObjectInfo,
+    ObjectOptions, ObjectStats, Objects, Ownership, S3Credentials, S3Objects, S3Options, observe,
+    probe,
 };
 pub use options::{Drive, Flush, Options};
 pub use stats::Stats;

@@ -14,6 +14,7 @@ use super::fetch::{DOWNLOADS, Download};
 use super::files::SegmentFiles;
 use super::format::Claim;
 use super::options::{ObjectOptions, Ownership};
+use super::proof::Checks;
 use super::ship::IndexSnapshot;
 use super::stats::ObjectStats;
 use super::tasks::Tasks;
@@ -73,6 +74,7 @@ pub(super) struct Progress {
     pub(super) finished_snapshots: u64,
     /// The position of the last shipped checkpoint.
     pub(super) shipped: u64,
+    pub(super) checks: Checks,
     pub(super) fenced: bool,
     /// True once the owner has ended the epoch itself.
     pub(super) sealed: bool,
@@ -103,7 +105,7 @@ impl Link {
             claim,
             client,
             tasks: Tasks::new(&store.drive)?,
-            outbox: Outbox::default(),
+            outbox: Outbox::new(options.put_interval),
             files: SegmentFiles::new(store),
             cache: Mutex::default(),
             cache_limit,

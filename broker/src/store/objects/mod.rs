@@ -8,7 +8,7 @@
 //! open:    acquire (claim, seal) → restore (index, chunks) → recovery as on a volume
 //! commit:  pipeline (write) → upload (chunks) → pipeline (apply, complete)
 //! then:    checkpoint → ship (parts, index files, checkpoint) → clean
-//! read:    cache, or `Away` and fetch
+//! read:    cache, or `Away` and fetch; proof (of ownership)
 //! ```
 
 // The object store.
@@ -39,6 +39,7 @@ mod fetch;
 mod files;
 pub(super) mod link;
 pub(super) mod pipeline;
+mod proof;
 pub(super) mod session;
 mod ship;
 mod stats;
@@ -50,5 +51,6 @@ pub use memory::MemoryObjects;
 pub use observe::{LogStatus, observe};
 pub use options::{ObjectOptions, Ownership};
 pub use probe::probe;
+pub use proof::Moment;
 pub use s3::{S3Credentials, S3Objects, S3Options};
 pub use stats::ObjectStats;

@@ -30,7 +30,7 @@ pub struct ObjectOptions {
     pub after_epoch: Option<u64>,
     /// Whether to [`probe`](crate::store::probe()) the object store first. Default: true.
     pub probe: bool,
-    /// The least time between the puts of two chunks, unless one is full. Default: 50 ms.
+    /// The least time between the puts of two chunks, unless one is large. Default: 50 ms.
     pub put_interval: Duration,
     /// The most unconfirmed chunks, from 1 to 64. Default: 8.
     pub puts_in_flight: usize,

@@ -20,6 +20,13 @@ use crate::store::log::record::Record;
 const SAMPLES: usize = 64;
 /// Hedging a put sooner would gain little.
 const HEDGE_AFTER_MIN: Duration = Duration::from_millis(50);
+/// A chunk that grows faster than this is put before the interval ends. Otherwise producers with a
+/// bounded window would wait for two intervals whenever a put and its responses outlast one.
+const BYTES_PER_INTERVAL_MS: u128 = 5 * 1024;
+/// A smaller chunk always waits, which bounds the puts per byte for any interval.
+const EARLY_BYTES_MIN: u128 = 250 * 1024;
+/// About the messages that can be confirmed and sent again in a millisecond, on a slow machine.
+const BYTES_PER_LINGER_MS: u32 = 8 * 1024;
 
 /// The records of a future chunk.
 #[derive(Debug, Default)]
@@ -29,9 +36,19 @@ struct Draft {
     records: Vec<u8>,
 }
 
+/// The amount of records that await their put.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Backlog {
+    Empty,
+    Small,
+    Large,
+}
+
 /// The records that await their put. `max_pending_bytes` bounds them.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Outbox {
+    /// The size at which a draft stops waiting for the interval.
+    early_bytes: usize,
     /// All but the last are full.
     drafts: Mutex<VecDeque<Draft>>,
     closed: AtomicBool,
@@ -39,10 +56,30 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
+    pub(super) fn new(put_interval: Duration) -> Self {
+        let early_bytes = put_interval.as_millis() * BYTES_PER_INTERVAL_MS;
+        Self {
+            early_bytes: early_bytes.clamp(EARLY_BYTES_MIN, EXTENT_BYTES.into()) as usize,
+            drafts: Mutex::default(),
+            closed: AtomicBool::new(false),
+            changed: Notify::new(),
+        }
+    }
+
+    fn backlog(&self, drafts: &VecDeque<Draft>) -> Backlog {
+        match drafts.front() {
+            None => Backlog::Empty,
+            Some(only) if drafts.len() == 1 && only.records.len() < self.early_bytes => {
+                Backlog::Small
+            }
+            Some(_) => Backlog::Large,
+        }
+    }
+
     /// Adds the next records of the log.
     pub(super) fn extend<'a>(&self, records: impl Iterator<Item = (SegmentId, &'a Record)>) {
         let mut drafts = self.drafts.lock();
-        let before = drafts.len();
+        let before = self.backlog(&drafts);
         for (segment, record) in records {
             let fits = |draft: &&mut Draft| {
                 draft.segment == segment
@@ -57,7 +94,7 @@ impl Outbox {
                 }),
             }
         }
-        if drafts.len() > before {
+        if self.backlog(&drafts) != before {
             self.changed.notify_one();
         }
     }
@@ -87,14 +124,14 @@ pub(super) async fn run(link: Arc<Link>) {
     let mut has_records = false;
     loop {
         let (now, closed) = (Instant::now(), outbox.closed.load(Ordering::Acquire));
-        let drafts = outbox.drafts.lock().len();
-        let due = match drafts {
+        let backlog = outbox.backlog(&outbox.drafts.lock());
+        let due = match backlog {
             _ if puts.len() >= options.puts_in_flight => None,
-            0 if !puts.is_empty() => None,
-            0 if closed => return seal(&link, &client).await,
-            0 => Some(next_heartbeat),
-            1 => Some(next_put.min(next_heartbeat)),
-            _ => Some(now),
+            Backlog::Empty if !puts.is_empty() => None,
+            Backlog::Empty if closed => return seal(&link, &client).await,
+            Backlog::Empty => Some(next_heartbeat),
+            Backlog::Small => Some(next_put.min(next_heartbeat)),
+            Backlog::Large => Some(now),
         };
         if due.is_some_and(|due| due <= now) {
             let draft = outbox.drafts.lock().pop_front();
@@ -117,12 +154,24 @@ pub(super) async fn run(link: Arc<Link>) {
                 };
                 durations.push_front(stored.took);
                 durations.truncate(SAMPLES);
+                if outbox.drafts.lock().is_empty() {
+                    next_put = next_put.max(Instant::now() + linger(&stored, options.put_interval));
+                }
                 confirm(&link, &stored);
             }
             () = outbox.changed.notified() => {}
             () = sleep_until(due.unwrap_or(now)), if due.is_some() => {}
         }
     }
+}
+
+/// Returns the time that the senders of a chunk get to send again, before the next put begins.
+///
+/// After a put that outlasted the interval, the first of them would otherwise get a put of its own,
+/// and all others would wait for a whole interval.
+fn linger(stored: &StoredChunk, put_interval: Duration) -> Duration {
+    let bytes = stored.extent.map_or(0, |extent| extent.len);
+    Duration::from_millis((bytes / BYTES_PER_LINGER_MS).into()).min(put_interval / 10)
 }
 
 /// Returns the time after which a put is slow: a margin above the 95th percentile.

@@ -201,3 +201,34 @@ async fn a_thousand_messages_take_at_most_21_puts() {
     let puts = owner.stats().puts - before;
     assert!((20 * 30..=21 * 30).contains(&puts), "{puts}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_large_chunk_is_put_before_the_interval_ends() {
+    for (interval_ms, kib, wait_ms) in
+        [(50, 240, 50), (50, 260, 10), (250, 1200, 250), (250, 1260, 10)]
+    {
+        let host = Host::new(&MemoryObjects::default());
+        let options = host.options(|it| it.put_interval = Duration::from_millis(interval_ms));
+        let mut owner = host.try_open(Options { segment_bytes: 4 << 20, ..options }).await.unwrap();
+        owner.send(1).await;
+        let (started, first) = (Instant::now(), owner.submit());
+        pass(10).await;
+        drop(owner.submit_bytes(&vec![0; kib << 10]));
+        first.await.unwrap();
+        assert_eq!(started.elapsed(), Duration::from_millis(wait_ms), "{kib} KiB");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn senders_that_shared_a_slow_put_share_the_next_one() {
+    let host = Host::new(&MemoryObjects::default());
+    let mut owner =
+        host.try_open(Options { segment_bytes: 4 << 20, ..host.options(|_| {}) }).await.unwrap();
+    host.network.always(Fate::Delay(60));
+    owner.send(64).await;
+    let (started, first) = (Instant::now(), owner.submit());
+    pass(3).await;
+    owner.send(63).await;
+    first.await.unwrap();
+    assert_eq!(started.elapsed(), Duration::from_millis(5 + 60));
+}

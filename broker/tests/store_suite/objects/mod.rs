@@ -4,6 +4,7 @@ mod cache;
 mod disk;
 mod faults;
 mod identity;
+mod proof;
 mod rig;
 pub(crate) mod second_run;
 mod takeover;

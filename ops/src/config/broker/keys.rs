@@ -123,7 +123,7 @@ keys! {
         "objectStoreCredentialsPath", PathBuf::new(), PATH, "", Restart;
     /// PEM file with the CAs of the object store.
     object_store_ca_path: PathBuf = "objectStoreCaPath", PathBuf::new(), PATH, "", Restart;
-    /// Minimum time between two puts of a log. A shorter one lowers latency and raises the bill.
+    /// Time between two puts of a log, below 5 MB/s. Less lowers latency and raises the bill.
     object_put_interval: u64 = "objectPutInterval", 50, Number(0, SECOND), "ms", Restart;
     /// Maximum number of concurrent puts of a log.
     object_puts_in_flight: usize = "objectPutsInFlight", 8, Number(1, 64), "", Restart;
