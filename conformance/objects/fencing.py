@@ -6,12 +6,13 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 from confirmed import HOUR_S, OK, connect, lease, succeed
-from deployment import LIMIT_S, SEAL_BYTES, SMALL, Deployment
+from deployment import LIMIT_S, SEAL_BYTES, SERVICE_NOT_AVAILABLE, SMALL, Deployment
 from house import expect, remoting, wait_for
 from steps import waybill
 from store_proxy import Faults
 
 NAME, SENDERS = "fence", 4
+PULL_MESSAGE, GET_MAX_OFFSET = 11, 30
 KEEP = Faults(put_delay_s=0.03, keep_chunks=True)
 
 
@@ -56,6 +57,27 @@ def busy_owner(site: Deployment) -> str:
     expect(not missing, f"confirmed, but not below the seal: {missing}")
     expect(len(site.objects("epoch/")) == 2, "the old owner claimed the log again")
     return f"{len(confirmed)} confirmed sends are below the seal"
+
+
+def unaware_reader(site: Deployment) -> str:
+    """An owner that cannot put, and so never meets the seal, answers no pull or query."""
+    old, new = site.broker(**SMALL), site.broker(**SMALL)
+    old.start()
+    site.admin.create_topic(NAME, queues=1)
+    site.admin.send(NAME, "one", b"one")
+    header = {"consumerGroup": "TOOLS_CONSUMER", "topic": NAME, "queueId": 0, "queueOffset": 0}
+    header |= {"maxMsgNums": 32, "sysFlag": 4, "subscription": "*"}
+
+    def read(address: str) -> list[int]:
+        with remoting.Connection(*address.split(":"), LIMIT_S) as link:
+            return [link.request(code, header).code for code in (PULL_MESSAGE, GET_MAX_OFFSET)]
+
+    old.proxy.faults = Faults(put_delay_s=HOUR_S)
+    wait_for("the owner answers", LIMIT_S, lambda: set(read(old.address)) == {remoting.SUCCESS})
+    new.start()
+    codes = read(old.address)
+    expect(set(codes) == {SERVICE_NOT_AVAILABLE}, f"pull and query got {codes}")
+    return ""
 
 
 def unaware_owner(site: Deployment) -> str:

@@ -59,6 +59,7 @@ def soak_checks(rounds: int, outage_s: int) -> dict[str, Check]:
         "remoting": takeovers.remoting_client,
         "remoting-direct": partial(takeovers.remoting_client, direct=True),
         "slow-takeover": takeovers.slow_store,
+        "fence-reads": fencing.unaware_reader,
         "closing": outages.closing,
         "cut-off": takeovers.cut_off,
         "long-work-outage": partial(hosting.long_work, kill=False),

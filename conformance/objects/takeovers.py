@@ -69,8 +69,9 @@ def stopped(site: Deployment, rounds: int = 1, kind: str = "python") -> str:
         pauses.append(load.measure_pause(lambda: process.send_signal(signal.SIGSTOP)))
         wait_for_cleanup(site, epoch)
         process.send_signal(signal.SIGCONT)
-        wait_for("the old owner gives up the log", LIMIT_S, lambda: not owner.hosted())
-        waybill(owner.address, "broker", "take", LOG)
+        # The old owner may not have noticed its loss yet.
+        taken = waybill(owner.address, "broker", "take", LOG)
+        expect(taken["epoch"] > epoch + 1, f"the old owner of epoch {epoch} answered {taken}")
         load.wait_for_progress()
     fenced = owner.metrics()["waybill_broker_fenced_total"]
     expect(fenced >= rounds, f"the metric counts {fenced} of {rounds} fences")
@@ -95,7 +96,7 @@ def cut_off(site: Deployment) -> str:
     site.inject(LIKE_S3)
     wait_for("the log returns", LIMIT_S, lambda: (owner.hosted() or {}).get("epoch", 0) > 2)
     load.wait_for_progress()
-    return f"{load.finish()}; pause {pause:.1f} s"
+    return f"{load.finish()}; {site.judge('pause', [pause], TAKEOVER_S)}"
 
 
 def slow_store(site: Deployment) -> str:

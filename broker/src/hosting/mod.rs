@@ -11,7 +11,7 @@ mod port;
 mod tenure;
 pub mod watch;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
@@ -110,6 +110,8 @@ pub struct Host {
     version: tokio::sync::watch::Sender<u64>,
     /// The latest status of each peer that responds.
     reports: Mutex<BTreeMap<String, Report>>,
+    /// The peers that rejected their latest poll, and are therefore reachable.
+    rejecting: Mutex<BTreeSet<String>>,
     hand_back: Mutex<HandBack>,
     /// The own log has been open once, which proves the object store and the directory usable.
     started: AtomicBool,
@@ -160,6 +162,7 @@ impl Host {
             tenures: RwLock::default(),
             version: tokio::sync::watch::Sender::new(0),
             reports: Mutex::default(),
+            rejecting: Mutex::default(),
             hand_back: Mutex::default(),
             started: AtomicBool::new(false),
             stopping: CancellationToken::new(),

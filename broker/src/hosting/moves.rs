@@ -1,4 +1,4 @@
-//! Moves logs between processes: at the start, on request, and at shutdown.
+//! Moves logs between processes: at the start, on request, from a full disk, and at shutdown.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,13 +11,15 @@ use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, HostStatus, HostedLog, LOG_NAME, LogState};
 
 use super::peers::{check_puts, monotonic_ms};
-use super::tenure::{Reason, Tenure};
+use super::tenure::{Reason, Tenure, is_full};
 use super::watch::succession_key;
 use super::{Host, HostError};
-use crate::store::{observe, probe};
+use crate::store::{Disk, RealDisk, observe, probe};
 
 /// The field of TAKE_LOG with the epoch that the sender has sealed.
 pub(super) const SEALED_EPOCH: &str = "epoch";
+/// The field of TAKE_LOG with which the sender offers a log whose cache is full.
+pub(super) const NEEDS_SPACE: &str = "needsSpace";
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 const START_RETRY: Duration = Duration::from_secs(1);
@@ -26,6 +28,11 @@ const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(30);
 const VISIBILITY_INTERVAL: Duration = Duration::from_millis(200);
 /// Time that a peer gets to release a log, or all peers together to take one.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
+const CACHE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Pause after offering a log whose cache is full. A move that fails interrupts the log.
+const OFFER_PAUSE: Duration = Duration::from_secs(30);
+/// The free space that another log needs, in segments. A cache shrinks to keep more than this free.
+const SEGMENTS_PER_LOG: u64 = 3;
 
 fn request(code: i32, log: &str) -> Command {
     let mut command = Command::request(code);
@@ -60,10 +67,25 @@ impl Host {
                     continue;
                 }
                 Some(_) => Reason::HandBack,
-                None => Reason::Start,
+                None => {
+                    self.check_location().await?;
+                    Reason::Start
+                }
             };
             return self.take_from_anyone(&self.name, reason).await.map(drop);
         }
+    }
+
+    /// Keeps a mistyped `objectStoreUrl` from starting a second log, if a peer reveals it.
+    async fn check_location(&self) -> Result<(), HostError> {
+        let config = self.config.load_full();
+        let served = config.peers().into_iter().find(|(log, _)| self.owner(log).is_some());
+        if let Some((log, _)) = served
+            && observe((self.objects)(&self.name), PROBE_TIMEOUT).await?.is_none()
+        {
+            self.check_shared(log).await?;
+        }
+        Ok(())
     }
 
     fn is_visible_to(&self, host: &HostStatus) -> bool {
@@ -77,6 +99,9 @@ impl Host {
         reason: Reason,
     ) -> Result<HostedLog, HostError> {
         self.check_can_take(log)?;
+        if let Some(hosted) = self.confirm_tenure(log).await? {
+            return Ok(hosted);
+        }
         let previous = self.owner(log).filter(|_| self.tenure(log).is_none());
         if let Some((owner, _)) = &previous {
             check_puts(&(self.objects)(log)).await?;
@@ -90,6 +115,14 @@ impl Host {
             let _offered = timeout(MOVE_TIMEOUT, self.offer(log, released.epoch)).await;
         }
         taken
+    }
+
+    /// Returns the log if this process owns it. A tenure alone may be one that was fenced unawares.
+    async fn confirm_tenure(&self, log: &str) -> Result<Option<HostedLog>, HostError> {
+        match self.tenure(log) {
+            Some(tenure) => tenure.confirm().await,
+            None => Ok(None),
+        }
     }
 
     /// Checks that this process is configured to find a log that a peer serves.
@@ -121,6 +154,7 @@ impl Host {
         let Some((owner, log)) = self.owner(&self.name).filter(|_| is_due) else { return };
         if log.state != LogState::Serving
             || !self.is_visible_to(&owner)
+            || !self.has_space()
             || check_puts(&(self.objects)(&self.name)).await.is_err()
         {
             return;
@@ -160,8 +194,8 @@ impl Host {
         reason: Reason,
         after_epoch: Option<u64>,
     ) -> Result<HostedLog, HostError> {
-        if let Some(ending) = self.tenure(log).filter(|tenure| tenure.release.is_cancelled()) {
-            ending.removed.cancelled().await;
+        if let Some(hosted) = self.confirm_tenure(log).await? {
+            return Ok(hosted);
         }
         let tenure = {
             // Checked under the lock, so that a shutdown finds every log.
@@ -171,6 +205,47 @@ impl Host {
             Arc::clone(tenures.entry(log.to_owned()).or_insert_with(begin))
         };
         tenure.opened().await
+    }
+
+    /// Returns whether the disk can take the cache of another log.
+    pub(super) fn has_space(&self) -> bool {
+        let config = self.config.load();
+        let needed = SEGMENTS_PER_LOG * config.mapped_file_size_commit_log;
+        let usage = RealDisk.usage(&config.store_path_root_dir);
+        !usage.is_ok_and(|usage| usage.total.saturating_sub(usage.used) < needed)
+            && !self.brokers().iter().any(|broker| is_full(broker))
+    }
+
+    /// Offers a log to the peers whenever its cache here has been full for `takeoverAfter`.
+    pub(super) async fn watch_cache(self: Arc<Self>, log: String) {
+        let mut healthy_at = Instant::now();
+        loop {
+            sleep(CACHE_CHECK_INTERVAL).await;
+            let after = Duration::from_millis(self.config.load().takeover_after);
+            if after.is_zero() || !self.broker(&log).is_some_and(|broker| is_full(&broker)) {
+                healthy_at = Instant::now();
+            } else if healthy_at.elapsed() >= after {
+                self.offer_full(&log).await;
+                sleep(OFFER_PAUSE).await;
+                healthy_at = Instant::now();
+            }
+        }
+    }
+
+    /// The log stays open until a peer asks for it: a full cache is better than none.
+    async fn offer_full(&self, log: &str) {
+        let mut command = request(own::TAKE_LOG, log);
+        command.ext.set(NEEDS_SPACE, "true");
+        for (peer, address) in self.successors(log) {
+            let outcome = self.call(&address, command.clone(), MOVE_TIMEOUT).await;
+            if self.broker(log).is_none() {
+                if log == self.name {
+                    self.record_own_loss();
+                }
+                return warn!(log, peer, "the cache's disk is full, handing the log over");
+            }
+            warn!(log, peer, error = outcome.err(), "a peer did not take a log from a full disk");
+        }
     }
 
     /// Seals all logs and offers each to its successors.
@@ -191,17 +266,22 @@ impl Host {
         tenure.removed.cancelled().await;
     }
 
-    async fn offer(&self, log: &str, epoch: u64) {
+    /// Returns the names and addresses of the peers, in the order in which they get a log.
+    fn successors(&self, log: &str) -> Vec<(String, String)> {
         let config = self.config.load_full();
         let mut peers = config.peers();
         peers.retain(|(peer, _)| *peer != self.name);
         peers.sort_by_cached_key(|(peer, _)| {
             (self.instance_of(peer).is_none(), succession_key(log, peer))
         });
+        peers.into_iter().map(|(peer, address)| (peer.to_owned(), address.to_owned())).collect()
+    }
+
+    async fn offer(&self, log: &str, epoch: u64) {
         let mut command = request(own::TAKE_LOG, log);
         command.ext.set_number(SEALED_EPOCH, epoch);
-        for (peer, address) in peers {
-            match self.call(address, command.clone(), MOVE_TIMEOUT).await {
+        for (peer, address) in self.successors(log) {
+            match self.call(&address, command.clone(), MOVE_TIMEOUT).await {
                 Ok(_) => return info!(log, peer, "handed the log over"),
                 Err(error) => info!(log, peer, error, "a peer did not take the log"),
             }

@@ -14,7 +14,7 @@ use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, HostStatus, HostedLog, JsonBody, LogState};
 
 use super::tenure::Reason;
-use super::watch::{Sighting, Watch, patience_ms, succession_key};
+use super::watch::{Sighting, Watch, is_cut_off, patience_ms, succession_key};
 use super::{Host, HostError};
 use crate::limits::CLUSTER_CALL_TIMEOUT;
 use crate::store::{Objects, observe};
@@ -30,6 +30,13 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(10);
 /// A peer's status and the time of its arrival.
 pub(super) type Report = (Arc<HostStatus>, Instant);
 
+/// The last contact with the owner of a log.
+struct Contact {
+    host: HostStatus,
+    epoch: u64,
+    at: Instant,
+}
+
 /// Returns the time on which decisions about ownership are based.
 pub(super) fn monotonic_ms() -> u64 {
     static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -42,6 +49,7 @@ impl Host {
         loop {
             let config = self.config.load_full();
             self.reports.lock().retain(|name, _| self.peer_index(name).is_some());
+            self.rejecting.lock().retain(|name| self.peer_index(name).is_some());
             if !config.peers().is_empty() && self.peer_index(&self.name).is_none() {
                 warn!("takeoverPeers does not list this broker, so no peer takes over its log");
             }
@@ -49,6 +57,7 @@ impl Host {
             for (name, address) in config.peers() {
                 tasks.spawn(Arc::clone(self).keep_polling(name.to_owned(), address.to_owned()));
                 tasks.spawn(Arc::clone(self).watch_log(name.to_owned()));
+                tasks.spawn(Arc::clone(self).watch_cache(name.to_owned()));
                 tasks.spawn(Arc::clone(self).warn_unless_shared(name.to_owned()));
             }
             while self.config.load().takeover_peers == config.takeover_peers {
@@ -102,8 +111,14 @@ impl Host {
     }
 
     async fn poll(&self, peer: &str, address: &str) -> Result<(), String> {
-        let answer =
-            self.call(address, Command::request(own::LIST_LOGS), CLUSTER_CALL_TIMEOUT).await;
+        let request = Command::request(own::LIST_LOGS);
+        let answer = self.transport.call(address, request, CLUSTER_CALL_TIMEOUT).await;
+        if answer.as_ref().is_ok_and(|answer| answer.code != response::SUCCESS) {
+            self.rejecting.lock().insert(peer.to_owned());
+        } else {
+            self.rejecting.lock().remove(peer);
+        }
+        let answer = successful(answer);
         let mut reports = self.reports.lock();
         reports.remove(peer);
         let mut status = HostStatus::from_json(&answer?.body).map_err(|error| error.to_string())?;
@@ -123,11 +138,7 @@ impl Host {
         request: Command,
         limit: Duration,
     ) -> Result<Command, String> {
-        match self.transport.call(address, request, limit).await {
-            Ok(answer) if answer.code == response::SUCCESS => Ok(answer),
-            Ok(answer) => Err(answer.remark.unwrap_or_default()),
-            Err(error) => Err(error.to_string()),
-        }
+        successful(self.transport.call(address, request, limit).await)
     }
 
     /// Returns the process that responds at a peer's address.
@@ -160,7 +171,7 @@ impl Host {
     }
 
     /// Returns the quiet time after which this process takes a log, unless it need not look.
-    fn patience_for(&self, log: &str) -> Option<u64> {
+    fn patience_for(&self, log: &str, watch: &Watch) -> Option<u64> {
         let after_ms = self.config.load().takeover_after;
         let others = self.others(REPORT_AGE_MAX);
         let state =
@@ -172,30 +183,51 @@ impl Host {
         let own_key = succession_key(log, &self.name);
         let candidates = others.iter().filter(|host| !host.stopping && host.log(log).is_none());
         let rank = candidates.filter(|host| succession_key(log, &host.name) < own_key).count();
-        Some(patience_ms(after_ms, rank, state.is_some()))
+        Some(patience_ms(after_ms, rank, state.is_some() && watch.has_seen_outage()))
+    }
+
+    fn is_cut_off(&self, process: &HostStatus) -> bool {
+        let (own, others) = (self.status(), self.others(Duration::MAX));
+        !self.rejecting.lock().contains(&process.name)
+            && is_cut_off(&process.instance, &own, others.iter().map(Arc::as_ref))
     }
 
     async fn watch_log(self: Arc<Self>, log: String) {
         let (objects, mut watch) = ((self.objects)(&log), Watch::default());
-        let mut limiter = LogLimiter::default();
+        let (mut limiter, mut contact) = (LogLimiter::default(), None);
         loop {
             sleep(WATCH_INTERVAL).await;
-            let Some(patience_ms) = self.patience_for(&log) else {
+            if let Some((host, HostedLog { epoch, .. })) = self.owner(&log) {
+                contact = Some(Contact { host, epoch, at: Instant::now() });
+            }
+            let Some(patience_ms) = self.patience_for(&log, &watch) else {
                 watch.reset();
                 continue;
             };
             let looked = look(&objects).await;
-            if let Err(error) = &looked
-                && limiter.record(Instant::now().into_std()).is_some()
-            {
-                warn!(log, %error, "cannot tell whether the owner of a log lives, retrying");
+            if let Err(error) = &looked {
+                watch.record_outage();
+                if limiter.record(Instant::now().into_std()).is_some() {
+                    warn!(log, %error, "cannot tell whether the owner of a log lives, retrying");
+                }
             }
             let Ok(Some(sighting)) = looked else { continue };
-            if !watch.record(sighting, patience_ms) {
+            // An owner that was never reached may only be waiting for its name to resolve.
+            let is_lost = |contact: &Contact| {
+                contact.epoch == sighting.epoch
+                    && contact.at.elapsed() >= Duration::from_millis(patience_ms)
+                    && self.is_cut_off(&contact.host)
+            };
+            let epoch = sighting.epoch;
+            if watch.record(sighting, patience_ms) {
+                warn!(log, epoch, "the owner of a log writes no more, taking over");
+            } else if contact.as_ref().is_some_and(is_lost) {
+                warn!(log, epoch, "most brokers cannot reach the owner of a log, taking over");
+            } else {
                 continue;
             }
-            warn!(log, epoch = sighting.epoch, "the owner of a log writes no more, taking over");
-            match self.take(&log, Reason::Takeover, Some(sighting.epoch)).await {
+            contact = None;
+            match self.take(&log, Reason::Takeover, Some(epoch)).await {
                 Ok(_) => watch.reset(),
                 Err(HostError::Fenced) => watch.record_failure(),
                 Err(error) => {
@@ -204,6 +236,14 @@ impl Host {
                 }
             }
         }
+    }
+}
+
+fn successful(outcome: Result<Command, impl std::fmt::Display>) -> Result<Command, String> {
+    match outcome {
+        Ok(answer) if answer.code == response::SUCCESS => Ok(answer),
+        Ok(answer) => Err(answer.remark.unwrap_or_default()),
+        Err(error) => Err(error.to_string()),
     }
 }
 

@@ -14,11 +14,12 @@ use waybill_ops::access::remoting as access;
 use waybill_protocol::remoting::codes::{canonical, own, request, response};
 use waybill_protocol::remoting::{Command, LOG_EPOCHS, LOG_MOVED_TO, LOG_NAME, UNLESS_TAG};
 
-use super::moves::SEALED_EPOCH;
+use super::moves::{NEEDS_SPACE, SEALED_EPOCH};
 use super::tenure::{Reason, STALL, stats};
 use super::{HOSTED_BY, Host, HostError, STALLED};
 use crate::config::TlsServerMode;
 use crate::metrics::Metrics;
+use crate::server::ownership::Arrival;
 use crate::server::{self, Service, is_from_rocketmq};
 
 /// The longest wait of LIST_LOGS for a change.
@@ -117,10 +118,14 @@ impl Port {
                         .or_insert_with(|| peer.closed.clone());
                 }
                 let is_inspection = canonical(request.code) == own::INSPECT;
+                let arrival = Arrival::of(&broker, &request);
                 let mut answer = match guarded {
                     true => Box::pin(server::handle_guarded(&broker, peer, request)).await,
                     false => broker.handle_boxed(peer, request).await,
                 }?;
+                if let Some(arrival) = arrival.filter(|it| it.lacks_proof(&broker, &answer)) {
+                    Box::pin(arrival.prove(&broker, &mut answer)).await;
+                }
                 if is_inspection && self.log != self.host.name {
                     answer.ext.set(HOSTED_BY, &self.host.name);
                 }
@@ -197,8 +202,13 @@ impl Port {
             Some(Ok(epoch)) => host.take(log, Reason::HandOver, Some(epoch)).await?,
             Some(Err(_)) => return Err(invalid("the field epoch is not a number")),
             None => {
+                let needs_space = command.ext.get(NEEDS_SPACE).is_some();
+                if needs_space && !host.has_space() {
+                    return Err(HostError::Unavailable("its disk has no space for a log".into()));
+                }
                 host.poll_all().await;
-                host.take_from_anyone(log, Reason::Manual).await?
+                let reason = if needs_space { Reason::HandOver } else { Reason::Manual };
+                host.take_from_anyone(log, reason).await?
             }
         };
         Ok(ok.with_json(&hosted))

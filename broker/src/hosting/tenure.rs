@@ -22,7 +22,7 @@ use super::port::Port;
 use super::{Host, HostError, PORT_GRACE, objects};
 use crate::config::BrokerConfig;
 use crate::core::store_options;
-use crate::store::{ObjectOptions, ObjectStats, Options, Store};
+use crate::store::{Admit, Health, ObjectOptions, ObjectStats, Options, Store, StoreError};
 use crate::{Broker, server};
 
 /// The folder below `storePathRootDir` with the caches of peers' logs.
@@ -30,6 +30,8 @@ const HOSTED: &str = "hosted";
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A put this old is an outage: by default, a sidecar has given up on its request.
 pub(super) const STALL: Duration = Duration::from_secs(2);
+/// The longest wait for the put that confirms a stay.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pauses before reopening a failed cache. They outgrow `takeoverAfter`, so that a peer with a
 /// working disk gets the log.
 const REOPEN_PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -85,6 +87,10 @@ pub(super) struct Tenure {
 
 pub(super) fn stats(broker: &Broker) -> ObjectStats {
     broker.core().store().object_stats().unwrap_or_default()
+}
+
+pub(super) fn is_full(broker: &Broker) -> bool {
+    broker.core().store().health() == Health::DiskFull
 }
 
 fn failed(error: impl std::fmt::Display) -> HostError {
@@ -151,6 +157,32 @@ impl Tenure {
             Some(Phase::Ended(Err(error))) => Err(error),
             _ => self.describe().ok_or_else(interrupted),
         }
+    }
+
+    /// Proves by a put that the log is still here. Returns `None` once the stay has ended instead.
+    pub(super) async fn confirm(&self) -> Result<Option<HostedLog>, HostError> {
+        let is_settled = |phase: &Phase| matches!(phase, Phase::Serving(_) | Phase::Ended(_));
+        if let Some(Phase::Serving(broker)) = self.wait_for(is_settled).await
+            && !self.release.is_cancelled()
+        {
+            let unconfirmed = || {
+                let reason = "the log is here, but a put cannot confirm that; retry";
+                HostError::Unavailable(reason.into())
+            };
+            let store = broker.core().store().clone();
+            // Only a lack of space counts: a process that has just woken up looks stalled.
+            if matches!(store.admit(Admit::State), Err(StoreError::DiskFull)) {
+                return Err(unconfirmed());
+            }
+            match timeout(CONFIRM_TIMEOUT, store.confirm()).await.map_err(|_| unconfirmed())? {
+                _ if self.release.is_cancelled() => {}
+                Ok(_) => return self.describe().map(Some).ok_or_else(interrupted),
+                Err(StoreError::Fenced) => {}
+                Err(_) => return Err(unconfirmed()),
+            }
+        }
+        self.removed.cancelled().await;
+        Ok(None)
     }
 
     /// Drains and seals the log, and returns its epoch.

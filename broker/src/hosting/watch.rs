@@ -3,6 +3,7 @@
 use std::hash::Hasher;
 
 use siphasher::sip::SipHasher13;
+use waybill_protocol::remoting::HostStatus;
 
 /// After a longer gap between two sightings, the object store or the watcher itself was away.
 pub const GAP_MS: u64 = 2_500;
@@ -32,6 +33,7 @@ pub struct Watch {
     /// Gaps since the log last changed.
     gaps: u32,
     failures: u32,
+    has_seen_outage: bool,
 }
 
 impl Watch {
@@ -40,12 +42,24 @@ impl Watch {
         *self = Self::default();
     }
 
+    /// Records that the object store failed the watcher.
+    pub fn record_outage(&mut self) {
+        self.has_seen_outage = true;
+    }
+
+    /// Returns whether the object store was away or slow since the log had a healthy owner.
+    #[must_use]
+    pub fn has_seen_outage(&self) -> bool {
+        self.has_seen_outage
+    }
+
     /// Records a sighting. Returns whether to take the log from the sighted epoch.
     pub fn record(&mut self, sighting: Sighting, patience_ms: u64) -> bool {
         let unchanged = self
             .latest
             .filter(|(latest, _)| (latest.epoch, latest.chunk) == (sighting.epoch, sighting.chunk));
         let is_gap = |latest: Sighting| sighting.ended_ms.saturating_sub(latest.ended_ms) > GAP_MS;
+        self.has_seen_outage |= sighting.ended_ms.saturating_sub(sighting.began_ms) > GAP_MS;
         let since_ms;
         (since_ms, self.gaps) = match unchanged {
             None => (sighting.ended_ms, 0),
@@ -60,17 +74,30 @@ impl Watch {
 
     /// Records a failed takeover. The next one waits twice as long, so another peer goes first.
     pub fn record_failure(&mut self) {
-        *self = Self { latest: None, gaps: 0, failures: self.failures.saturating_add(1) };
+        *self = Self { failures: self.failures.saturating_add(1), ..Self::default() };
     }
 }
 
 /// Returns the quiet time after which the successor with this rank, from 0, takes a log.
 ///
-/// An owner that still responds gets twice the time, as it may be recovering from an outage.
+/// An owner that `may_recover` from an outage that hit the watcher too gets twice the time.
 #[must_use]
-pub fn patience_ms(takeover_after_ms: u64, rank: usize, owner_responds: bool) -> u64 {
-    let quarters = if owner_responds { 8 } else { 4 } + rank.min(8) as u64;
+pub fn patience_ms(takeover_after_ms: u64, rank: usize, may_recover: bool) -> u64 {
+    let quarters = if may_recover { 8 } else { 4 } + rank.min(8) as u64;
     takeover_after_ms.saturating_mul(quarters) / 4
+}
+
+/// Returns whether most brokers, the watcher included, cannot reach the process `instance`.
+///
+/// Without the majority, a watcher that is cut off itself would take all logs.
+pub fn is_cut_off<'a>(
+    instance: &str,
+    watcher: &HostStatus,
+    others: impl Iterator<Item = &'a HostStatus>,
+) -> bool {
+    let misses = |host: &HostStatus| host.peers.iter().all(|peer| peer.instance != instance);
+    let witnesses = 1 + others.filter(|host| misses(host)).count();
+    misses(watcher) && 2 * witnesses > watcher.peers.len()
 }
 
 /// Returns the key by which all processes sort the successors of a log: its own broker first.

@@ -12,7 +12,7 @@ mod key_values;
 mod leases;
 mod listener;
 mod offsets;
-mod ownership;
+pub(crate) mod ownership;
 mod paging;
 mod pop;
 mod pull;

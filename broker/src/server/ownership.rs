@@ -1,14 +1,22 @@
-//! Keeps a broker that has lost its log, and does not know yet, from giving final responses.
+//! Keeps a broker that has lost its log, and does not know yet, from responding.
 //!
-//! A commit proves ownership by itself. The responses listed here may come from memory alone, and
-//! their receivers act on them. Acks and extensions get their proof in the core, which sees the
-//! outcome of each entry. Plain reads need none: they show an earlier state of the same log.
+//! A commit proves ownership by itself. Responses that settle something from memory alone wait for
+//! a put: see [`needs_proof`]. Acks and extensions get theirs in the core, which sees the outcome
+//! of each entry. All other responses pass [`Arrival`] in `hosting`, which a volume never reaches.
+
+use std::time::Duration;
 
 use waybill_protocol::remoting::Command;
-use waybill_protocol::remoting::codes::{own, request, response};
+use waybill_protocol::remoting::codes::{canonical, own, request, response};
 
 use crate::Broker;
 use crate::error::BrokerError;
+use crate::store::{Moment, StoreError};
+
+/// The longest that a response waits for its proof.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The same for a response that is sent without a proof during an outage of the object store.
+const SHORT_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Returns whether this response to a request with `code` needs the proof.
 #[inline]
@@ -38,11 +46,60 @@ pub(super) fn needs_proof(code: i32, answer: i32) -> bool {
 
 /// Waits for the proof. If it fails, `answer` becomes an error on which the client retries.
 pub(super) async fn prove(broker: &Broker, request: &Command, answer: &mut Command) {
-    let is_final = !matches!(answer.code, response::SERVICE_NOT_AVAILABLE | response::SYSTEM_BUSY);
-    if is_final
+    if is_final(answer)
         && !request.is_oneway()
         && let Err(error) = broker.core().prove_ownership().await
     {
         *answer = BrokerError::from(error).to_response();
+    }
+}
+
+fn is_final(answer: &Command) -> bool {
+    !matches!(answer.code, response::SERVICE_NOT_AVAILABLE | response::SYSTEM_BUSY)
+}
+
+/// The arrival of a request, whose response needs a proof that no successor was serving by then.
+#[derive(Clone, Copy)]
+pub(crate) struct Arrival {
+    moment: Moment,
+    survives_outage: bool,
+}
+
+impl Arrival {
+    /// Returns `None` for a request that reads nothing of the log.
+    pub(crate) fn of(broker: &Broker, command: &Command) -> Option<Self> {
+        let survives_outage = match canonical(command.code) {
+            request::HEART_BEAT
+            | request::UNREGISTER_CLIENT
+            | request::CHECK_CLIENT_CONFIG
+            | request::GET_CONSUMER_LIST_BY_GROUP
+            | request::UNLOCK_BATCH_MQ
+            | own::VOUCH_FOR_CLIENTS
+            // Only a hint to send a pop.
+            | request::NOTIFICATION => return None,
+            // Monitoring must show an outage, and clients must be able to start during one.
+            own::INSPECT
+            | request::GET_BROKER_RUNTIME_INFO
+            | request::GET_BROKER_CONFIG
+            | request::GET_TOPIC_CONFIG
+            | request::GET_SUBSCRIPTIONGROUP_CONFIG => true,
+            _ => false,
+        };
+        Some(Self { moment: broker.core().store().moment(), survives_outage })
+    }
+
+    /// Returns whether `answer` must wait for [`Arrival::prove`].
+    pub(crate) fn lacks_proof(self, broker: &Broker, answer: &Command) -> bool {
+        is_final(answer) && !broker.core().store().is_proven(self.moment)
+    }
+
+    /// Waits for the proof. If it fails, `answer` becomes an error on which the client retries.
+    pub(crate) async fn prove(self, broker: &Broker, answer: &mut Command) {
+        let patience = if self.survives_outage { SHORT_PATIENCE } else { PATIENCE };
+        match broker.core().store().prove(self.moment, patience).await {
+            Ok(()) => {}
+            Err(StoreError::ObjectStore(_)) if self.survives_outage => {}
+            Err(error) => *answer = BrokerError::from(error).to_response().reply_to(answer),
+        }
     }
 }

@@ -3,8 +3,9 @@
 use proptest::collection::vec;
 use proptest::prelude::*;
 use waybill_broker::hosting::watch::{
-    GAP_MS, HandBack, Sighting, Watch, patience_ms, succession_key,
+    GAP_MS, HandBack, Sighting, Watch, is_cut_off, patience_ms, succession_key,
 };
+use waybill_protocol::remoting::{HostPeer, HostStatus};
 
 /// Turns (pause, duration) into sightings of the chunk that `chunk_at` has midway through each.
 fn sightings(steps: &[(u64, u64)], chunk_at: impl Fn(u64) -> u64) -> Vec<Sighting> {
@@ -19,6 +20,44 @@ fn sightings(steps: &[(u64, u64)], chunk_at: impl Fn(u64) -> u64) -> Vec<Sightin
 
 fn taken_at(mut watch: Watch, all: &[Sighting], patience: u64) -> Option<u64> {
     all.iter().find(|one| watch.record(**one, patience)).map(|one| one.ended_ms)
+}
+
+#[test]
+fn only_an_outage_that_the_watcher_saw_excuses_a_stalled_owner() {
+    let has_seen_outage = |steps: &[(u64, u64)], failed: bool| {
+        let mut watch = Watch::default();
+        if failed {
+            watch.record_outage();
+        }
+        for sighting in sightings(steps, |_| 7) {
+            watch.record(sighting, 4_000);
+        }
+        watch.has_seen_outage()
+    };
+    assert!(!has_seen_outage(&[(250, 50); 9], false));
+    assert!(has_seen_outage(&[(250, 50); 9], true));
+    assert!(has_seen_outage(&[(250, GAP_MS + 1), (250, 50)], false));
+}
+
+#[test]
+fn an_owner_is_cut_off_only_if_most_brokers_cannot_reach_it() {
+    // Each letter is the process that a broker reaches at one address of its list.
+    let view = |reached: &str| {
+        let peer = |instance: char| HostPeer { instance: instance.into(), ..HostPeer::default() };
+        HostStatus { peers: reached.chars().map(peer).collect(), ..HostStatus::default() }
+    };
+    for (watcher, others, expected) in [
+        ("-b", &[][..], false),
+        ("-b-", &[], false),
+        ("-bc", &["abc"], false),
+        ("abc", &["-bc"], false),
+        ("-bc", &["-bc"], true),
+        ("-bc-", &["-bc-"], false),
+        ("-bcde", &["-bcde", "abcde", "-bcde"], true),
+    ] {
+        let others: Vec<_> = others.iter().copied().map(view).collect();
+        assert_eq!(is_cut_off("a", &view(watcher), others.iter()), expected, "{watcher}");
+    }
 }
 
 proptest! {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use waybill_broker::hosting::HostError;
@@ -9,7 +10,7 @@ use waybill_net::remoting::cluster::merge;
 use waybill_ops::clock::SystemClock;
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
-    ClusterInfo, Command, LOG_NAME, LogState, TopicRouteData, encode,
+    ClusterInfo, Command, HostedLog, LOG_NAME, LogState, TopicRouteData, encode,
 };
 use waybill_sidecar::backend::{BackendError, MessageService, PoppedMessage};
 
@@ -119,6 +120,114 @@ async fn a_frozen_owner_is_replaced_and_only_asks_for_its_log_when_it_wakes() {
     assert_eq!((leases(&pair), pair.epochs("a")), (1, 3));
 }
 
+/// Moves the log `a` to `b`, while the old owner cannot put and so does not notice.
+async fn depose_unnoticed(pair: &Pair, a: &Process) {
+    a.reject_puts(true);
+    assert_eq!(call(&pair.address("b"), take_log(Some(1))).await.code, response::SUCCESS);
+    assert!(a.host.broker("a").is_some());
+}
+
+fn take_log(sealed_epoch: Option<u64>) -> Command {
+    let mut command = Command::request(own::TAKE_LOG);
+    command.ext.set(LOG_NAME, "a");
+    sealed_epoch.iter().for_each(|epoch| command.ext.set_number("epoch", *epoch));
+    command
+}
+
+#[tokio::test]
+async fn a_deposed_owner_that_has_not_noticed_takes_its_log_anew() {
+    for sealed_epoch in [None, Some(2)] {
+        let pair = Pair::new();
+        let (a, b, ..) = busy(&pair).await;
+        depose_unnoticed(&pair, &a).await;
+        let address = pair.address("a");
+        // The old owner closes only connections that have used the log.
+        let mut taking = Box::pin(call(&address, take_log(sealed_epoch)));
+        let early = tokio::time::timeout(Duration::from_millis(200), &mut taking).await;
+        assert!(early.is_err(), "{early:?}");
+        a.reject_puts(false);
+        assert_eq!(taking.await.json::<HostedLog>().unwrap().epoch, 3);
+        b.reaches("a", None).await;
+        assert_eq!(leases(&pair), 3);
+    }
+}
+
+#[tokio::test]
+async fn a_deposed_owner_that_has_not_noticed_answers_no_read() {
+    let pair = Pair::new();
+    let (a, b, ..) = busy(&pair).await;
+    let fields = [
+        ("consumerGroup", "TOOLS_CONSUMER"),
+        ("topic", "t"),
+        ("queueId", "0"),
+        ("queueOffset", "0"),
+        ("maxMsgNums", "32"),
+        ("sysFlag", "4"),
+        ("subscription", "*"),
+    ];
+    let codes = [
+        request::PULL_MESSAGE,
+        request::GET_MAX_OFFSET,
+        request::GET_ALL_TOPIC_CONFIG,
+        own::LIST_LEASES,
+    ];
+    let rejections = async |address: String| {
+        let read = |code| Command { ext: fields.into_iter().collect(), ..Command::request(code) };
+        let answers = futures::future::join_all(codes.map(|code| call(&address, read(code)))).await;
+        answers.iter().filter(|answer| answer.code == response::SERVICE_NOT_AVAILABLE).count()
+    };
+    a.reject_puts(true);
+    assert_eq!(rejections(pair.address("a")).await, 0, "reads need no put");
+    depose_unnoticed(&pair, &a).await;
+    assert_eq!(rejections(pair.address("a")).await, codes.len());
+    assert_eq!(rejections(b.host.broker("a").unwrap().announced_address()).await, 0);
+}
+
+#[tokio::test]
+async fn a_log_leaves_a_full_disk_only_for_a_peer_with_space() {
+    let pair = Pair::new();
+    let (mut a, b, sidecar, leased) = busy(&pair).await;
+    fill_cache(&pair, &a).await;
+    let mut offer = take_log(None);
+    offer.ext.set(LOG_NAME, "b");
+    offer.ext.set("needsSpace", "true");
+    assert!(call(&pair.address("a"), offer).await.remark.unwrap().contains("no space"));
+
+    a.configure(|config| config.takeover_after = 400);
+    a.reaches("a", None).await;
+    a.configure(|config| config.takeover_after = 0);
+    ack(&sidecar, &leased[0]).await;
+    b.hosts("a").await;
+    assert_eq!(b.host.status().log("a").unwrap().reason, "handOver");
+}
+
+/// Keeps `a` from creating segments, and sends until it needs one.
+async fn fill_cache(pair: &Pair, a: &Process) {
+    let unfinished = a.config.store_path_root_dir.join("log/next.tmp");
+    until("no segment is being created", || std::fs::create_dir(&unfinished).is_ok()).await;
+    let mut send = Command::request(request::SEND_MESSAGE_V2).with_body(vec![b'x'; 60_000]);
+    let fields = [("a", "p"), ("b", "t"), ("c", ""), ("d", "1"), ("e", "0")];
+    send.ext = fields.into_iter().chain(["f", "g", "h"].map(|name| (name, "0"))).collect();
+    let mut answer = Command::response(response::SUCCESS, "");
+    while answer.code == response::SUCCESS {
+        answer = call(&pair.address("a"), send.clone()).await;
+    }
+    assert!(answer.remark.as_ref().unwrap().contains("disk is full"), "{answer:?}");
+}
+
+#[tokio::test]
+async fn an_owner_that_writes_but_that_most_brokers_cannot_reach_is_replaced() {
+    let mut pair = Pair::new();
+    pair.config.takeover_peers += &format!(";c={}", pair.address("c"));
+    let _c = pair.start("c").await;
+    let (a, mut b, sidecar, leased) = busy(&pair).await;
+    // The store has threads of its own, so the heartbeats go on.
+    let _frozen = a.freeze();
+    a.reject_puts(false);
+    b.take_over("a").await;
+    ack(&sidecar, &leased[0]).await;
+}
+
 #[tokio::test]
 async fn nobody_takes_over_while_the_object_store_rejects_puts() {
     let pair = Pair::new();
@@ -177,4 +286,18 @@ async fn a_log_of_another_cluster_ends_the_start_and_stays_with_its_peer() {
         "{ended:?}"
     );
     b.hosts("a").await;
+}
+
+#[tokio::test]
+async fn a_mistyped_url_starts_no_second_log_while_a_peer_runs() {
+    let mut pair = Pair::new();
+    let _b = pair.start("b").await;
+    pair.mistype_url();
+    let mut a = pair.spawn("a", Arc::new(SystemClock::new()));
+    let ended = (&mut a.serving).await.unwrap();
+    assert!(
+        matches!(&ended, Err(HostError::Unusable(why)) if why.contains("same objectStoreUrl")),
+        "{ended:?}"
+    );
+    assert_eq!(pair.epochs("a"), 0);
 }

@@ -64,7 +64,7 @@ impl Objects for LinkedObjects {
     }
 }
 
-/// The bucket and the ports of the brokers `a` and `b`.
+/// The bucket and the ports of the brokers `a` and `b`, and of `c` for a test that lists it.
 pub(super) struct Pair {
     logs: Arc<Mutex<HashMap<String, MemoryObjects>>>,
     /// Bound but not listening, which keeps the ports across restarts.
@@ -96,13 +96,19 @@ impl Pair {
             auto_create_subscription_group: true,
             ..BrokerConfig::default()
         };
-        let mut pair = Self { logs: Arc::default(), ports: ["a", "b"].map(reserve).into(), config };
+        let mut pair =
+            Self { logs: Arc::default(), ports: ["a", "b", "c"].map(reserve).into(), config };
         pair.config.takeover_peers = format!("a={};b={}", pair.address("a"), pair.address("b"));
         pair
     }
 
     pub(super) fn address(&self, name: &str) -> String {
         self.ports[name].local_addr().unwrap().to_string()
+    }
+
+    /// Gives the processes that start from now on an empty bucket.
+    pub(super) fn mistype_url(&mut self) {
+        self.logs = Arc::default();
     }
 
     pub(super) fn epochs(&self, log: &str) -> usize {
