@@ -2,6 +2,7 @@
 
 mod access;
 mod ack;
+mod backup;
 mod broker_config;
 mod clients;
 mod connections;

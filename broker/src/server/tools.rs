@@ -4,8 +4,8 @@ use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{canonical, own, request};
 
 use super::{
-    HandlerResult, broker_config, connections, counts, groups, is_from_rocketmq, key_values, query,
-    route, runtime_info, stats, topics, users,
+    HandlerResult, backup, broker_config, connections, counts, groups, is_from_rocketmq,
+    key_values, query, route, runtime_info, stats, topics, users,
 };
 use crate::error::BrokerError;
 use crate::{Broker, limits};
@@ -75,6 +75,9 @@ async fn handle(broker: &Broker, command: &Command) -> HandlerResult {
         request::AUTH_LIST_USER => users::list(broker, command),
         request::AUTH_GET_ACL => users::get_acl(broker, command),
         request::AUTH_LIST_ACL => users::list_acls(broker, command),
+        own::DESCRIBE_LOG => backup::describe(broker).await,
+        own::CHECK_SEGMENT => backup::check(broker, command).await,
+        own::READ_SEGMENT => backup::read(broker, command).await,
         code => Err(BrokerError::NotSupported(format!(
             " request type {code} not supported by Waybill: {}",
             advice(code)

@@ -56,10 +56,16 @@ mod recovery;
 mod live_scan;
 mod truncate;
 
+// Backups.
+mod export;
+mod import;
+
 pub use api::Store;
 pub use batch::Batch;
 pub use commit::{Commit, Committed};
 pub use error::StoreError;
+pub use export::{LogOutline, PART_BYTES, SegmentContents, SegmentOutline, part_checksum};
+pub use import::Import;
 pub use live_scan::LiveScan;
 pub use log::disk::{Disk, DiskUsage, RealDisk};
 pub use objects::{

@@ -35,6 +35,7 @@ use crate::rows::parked::ParkedMessage;
 /// Validates the options, and creates and locks the directory.
 pub(super) fn lock(options: &Options) -> Result<DirLock, StoreError> {
     options.validate()?;
+    super::import::reject_unfinished(options)?;
     let log_dir = options.log_dir();
     fs::create_dir_all(&log_dir).map_err(|error| io_error("creating", &log_dir, error))?;
     DirLock::acquire(&options.dir)

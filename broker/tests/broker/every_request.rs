@@ -1,6 +1,7 @@
 //! One case for every supported request, checking the response's content as well as its code.
 
 mod admin;
+mod backup;
 
 use crate::support::{Got, Rig};
 use serde_json::{Value, json};
@@ -18,7 +19,7 @@ use waybill_protocol::remoting::{
 };
 
 /// The number of supported requests.
-const ROWS: u32 = 83;
+const ROWS: u32 = 86;
 
 /// Every request added to `dispatch` needs a case here.
 #[tokio::test]
@@ -246,6 +247,7 @@ async fn row(code: i32) -> bool {
             assert_eq!((&answer["moved"], &answer["refused"]), (&json!([letter]), &json!([])));
             assert_eq!(rig.drain_ids("g", "t").await, [got[0].id()]);
         }
+        own::DESCRIBE_LOG | own::CHECK_SEGMENT | own::READ_SEGMENT => backup::case(&rig).await,
         own::LIST_LEASES => {
             let list = body(&rig.ok(with(ask, &[("offset", "2")])).await);
             assert_eq!(

@@ -252,6 +252,13 @@ pub mod own {
         TAKE_LOG = 200931,
         /// Makes a process drain and seal a log, so that the sender can take it. Header: log.
         RELEASE_LOG = 200932,
+        /// Lists the segments of the log, for a backup. Response: JSON `{"end":…,"segments":[…],…}`.
+        DESCRIBE_LOG = 200960,
+        /// Verifies a segment's records up to a log position. Header: base, seed, end. Response:
+        /// JSON `{"bytes":…,"parts":[SHA-256,…]}`, or QUERY_NOT_FOUND if the segment is gone.
+        CHECK_SEGMENT = 200961,
+        /// Reads at most 4 MiB of a segment. Header: base, seed, offset, bytes.
+        READ_SEGMENT = 200962,
     }
 }
 
