@@ -15,6 +15,7 @@ from pathlib import Path
 import house  # First, because it makes the other suites' modules importable.
 
 # isort: split
+import backups
 import fencing
 import hosting
 import logs
@@ -36,6 +37,7 @@ QUICK: dict[str, Check] = {
     "unreliable": outages.unreliable,
     "bad-cache": volumes.bad_cache,
     "moving": volumes.moving,
+    "backup": backups.lost_volume,
     "lost-zone": takeovers.lost_zone,
     "remoting": takeovers.remoting_client,
     "restarted": takeovers.restarted,

@@ -111,6 +111,13 @@ class Workload:
         wait_for("the whole topic is read", LIMIT_S, is_complete, every=0.01)
         return collections.Counter(stored.values())
 
+    def stop(self) -> None:
+        """Stops the load without an audit."""
+        self.sent.set()
+        self.received.set()
+        for sender in self.senders:
+            sender.result()
+
     def finish(self) -> str:
         """Stops the load, audits it and returns a summary."""
         self.sent.set()

@@ -146,7 +146,8 @@ impl Broker {
         }
     }
 
-    async fn call_at(
+    /// Sends a request to `address` and returns any response.
+    pub(crate) async fn call_at(
         &self,
         address: &str,
         request: Command,

@@ -41,6 +41,9 @@ enum Command {
     /// List and move the logs of brokers with an object store
     #[command(subcommand, arg_required_else_help = true)]
     Broker(commands::broker::Command),
+    /// Back up running brokers to a directory or an S3 bucket, and restore them
+    #[command(subcommand, arg_required_else_help = true)]
+    Backup(commands::backup::Command),
     /// Put load on an endpoint and measure it
     #[command(subcommand, arg_required_else_help = true)]
     Bench(bench::Command),
@@ -63,6 +66,7 @@ impl Cli {
             Command::Message(command) => command.run(self.output).await,
             Command::Lease(command) => command.run(self.output).await,
             Command::Broker(command) => command.run(self.output).await,
+            Command::Backup(command) => command.run(self.output).await,
             Command::Bench(command) => command.run(self.output).await,
         }
     }

@@ -1,5 +1,6 @@
 //! The subcommands that administer a broker or handle single messages.
 
+pub(crate) mod backup;
 pub(crate) mod broker;
 pub(crate) mod group;
 pub(crate) mod import;

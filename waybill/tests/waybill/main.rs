@@ -7,6 +7,7 @@
     reason = "test helpers fail like tests"
 )]
 
+mod backup;
 mod batching;
 mod console;
 mod lifecycle;

@@ -1,0 +1,231 @@
+//! `waybill backup create`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, stream};
+use serde_json::json;
+use waybill_broker::store::{Creation, SegmentOutline};
+use waybill_ops::clock::{Clock, SystemClock};
+
+use super::expire::expire;
+use super::lock::Lock;
+use super::manifest::{self, LATEST, LogCopy, Manifest, PARTS, SegmentCopy, VERSION};
+use super::progress::{Progress, size};
+use super::repository::{Access, Repository};
+use super::source::{CopyError, Description, Source};
+use crate::broker::TlsOptions;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::{address, timestamp};
+
+/// Parts that are copied at a time.
+pub(super) const PARTS_IN_FLIGHT: usize = 4;
+/// How often retention may overtake the copy of a log.
+const ROUNDS_MAX: usize = 20;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The repository: a directory, or s3://bucket/prefix
+    #[arg(long, value_name = "REPOSITORY")]
+    to: String,
+    /// Address of a broker's remoting port; repeat it to put several brokers into one backup
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:10911")]
+    #[arg(value_parser = address::parse)]
+    broker: Vec<String>,
+    /// Name of the backup; by default its time in UTC, such as 20270131-030000
+    #[arg(long, value_parser = parse_name)]
+    name: Option<String>,
+    /// After a success, remove all but the newest N backups of these brokers
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    keep: Option<u16>,
+    #[command(flatten)]
+    tls: TlsOptions,
+    #[command(flatten)]
+    access: Access,
+}
+
+fn parse_name(text: &str) -> Result<String, String> {
+    if !manifest::is_name(text) || text == LATEST {
+        let rule =
+            "use up to 63 letters, digits, '-', '_' and '.', beginning with a letter or digit";
+        return Err(format!("{rule}, but not \"{LATEST}\""));
+    }
+    Ok(text.to_owned())
+}
+
+impl Args {
+    pub(super) async fn run(self, format: Format) -> Result<(), Failure> {
+        let repository = Repository::open(&self.to, &self.access)?;
+        let sources = self.connect().await?;
+        let mut lock = Lock::acquire(&repository, format).await?;
+        let result = self.write(&repository, &sources, &mut lock, format).await;
+        lock.release().await;
+        result
+    }
+
+    /// Finds an unusable broker before anything is copied.
+    async fn connect(&self) -> Result<Vec<Source>, Failure> {
+        let (mut sources, mut names) = (Vec::new(), BTreeSet::new());
+        for address in &self.broker {
+            let broker = self.tls.broker(address, PARTS_IN_FLIGHT * 2);
+            let source = Source { broker, retry_for: self.access.retry_for };
+            let name = source.describe().await?.broker;
+            if !names.insert(name.clone()) {
+                let failure = Failure::usage(format!("two addresses have a broker named {name}"));
+                return Err(failure.hint("--broker once for each broker"));
+            }
+            sources.push(source);
+        }
+        Ok(sources)
+    }
+
+    async fn write(
+        &self,
+        repository: &Repository,
+        sources: &[Source],
+        lock: &mut Lock<'_>,
+        format: Format,
+    ) -> Result<(), Failure> {
+        let (location, created_ms) = (&repository.location, SystemClock::new().wall_ms());
+        let name = self.choose_name(&manifest::names(repository).await?, created_ms)?;
+        let stored = repository.sizes(PARTS).await?;
+        let progress = Progress::new(format);
+        let mut copier = Copier { repository, lock, stored, progress, copied_bytes: 0 };
+        let mut logs = Vec::new();
+        for source in sources {
+            logs.push(copier.copy_log(source).await?);
+        }
+        let (copied, manifest) =
+            (copier.copied_bytes, Manifest { version: VERSION, name, created_ms, logs });
+        let name = &manifest.name;
+        publish(repository, &manifest, lock).await?;
+        let removed = match self.keep {
+            None => Vec::new(),
+            Some(keep) => {
+                expire(repository, &manifest, keep.into(), lock).await.map_err(|why| {
+                    let done = format!("backup {name} is complete, but old ones cannot be removed");
+                    Failure::failed(format!("{done}: {}", why.message()))
+                        .hint("again after correcting that; a damaged manifest can be deleted")
+                })?
+            }
+        };
+        let (bytes, brokers) = (manifest.bytes(), manifest.brokers());
+        let result = json!({
+            "name": name, "brokers": brokers, "bytes": bytes, "copiedBytes": copied,
+            "removed": removed,
+        });
+        output::print(format, &result, |_| {
+            let (brokers, bytes, copied) = (brokers.join(", "), size(bytes), size(copied));
+            let first =
+                format!("backup {name} of {brokers} is in {location}: {bytes}, {copied} new");
+            removed.iter().fold(first, |text, old| format!("{text}\nremoved backup {old}"))
+        })
+    }
+
+    fn choose_name(&self, existing: &[String], mut time_ms: i64) -> Result<String, Failure> {
+        loop {
+            let name = self.name.clone().unwrap_or_else(|| name_at(time_ms));
+            match (existing.contains(&name), &self.name) {
+                (false, _) => return Ok(name),
+                (true, Some(_)) => return Err(exists(&name)),
+                (true, None) => time_ms += 1_000,
+            }
+        }
+    }
+}
+
+/// Formats Unix milliseconds as `20270131-030000`.
+fn name_at(ms: i64) -> String {
+    timestamp::text(ms).replace(['-', ':'], "").replace('T', "-").chars().take(15).collect()
+}
+
+fn exists(name: &str) -> Failure {
+    Failure::failed(format!("backup {name} exists already")).hint("another --name")
+}
+
+/// Writes the manifest, once the repository itself lists every part.
+async fn publish(
+    repository: &Repository,
+    manifest: &Manifest,
+    lock: &mut Lock<'_>,
+) -> Result<(), Failure> {
+    let stored = repository.sizes(PARTS).await?;
+    if let Some(problem) = manifest.logs.iter().find_map(|log| log.missing_parts(&stored)) {
+        return Err(Failure::failed(format!("backup {} is {problem}", manifest.name))
+            .hint("again, and check that nothing else removes files from the repository"));
+    }
+    lock.renew().await?;
+    let (file, bytes) = (manifest::file_of(&manifest.name), manifest.encode());
+    // A repeated put finds its own first attempt.
+    if repository.create(&file, bytes.clone()).await? == Creation::Exists
+        && repository.read(&file).await? != Some(bytes)
+    {
+        return Err(exists(&manifest.name));
+    }
+    Ok(())
+}
+
+struct Copier<'a, 'r> {
+    repository: &'a Repository,
+    lock: &'a mut Lock<'r>,
+    /// The sizes of the repository's parts, by name.
+    stored: BTreeMap<String, u64>,
+    progress: Progress,
+    copied_bytes: u64,
+}
+
+impl Copier<'_, '_> {
+    /// Copies the oldest segments first, because retention removes them first.
+    async fn copy_log(&mut self, source: &Source) -> Result<LogCopy, Failure> {
+        'round: for _ in 0..ROUNDS_MAX {
+            let Description { cluster, broker, log } = source.describe().await?;
+            let start = log.segments.first().map_or(0, |first| first.base);
+            let mut segments = Vec::new();
+            for segment in log.segments {
+                let (done, total) =
+                    (segment.base.saturating_sub(start), log.end.saturating_sub(start));
+                self.progress.report(&broker, done, total);
+                match self.copy_segment(source, segment, log.end).await {
+                    Ok(copy) => segments.push(copy),
+                    Err(CopyError::Removed) => continue 'round,
+                    Err(CopyError::Failed(failure)) => return Err(failure),
+                }
+            }
+            return Ok(LogCopy { cluster, broker, end: log.end, segments });
+        }
+        let address = &source.broker.address;
+        Err(Failure::failed(format!(
+            "the broker at {address} drops its log faster than it is copied"
+        ))
+        .hint("a faster way to the repository, or a longer retention"))
+    }
+
+    async fn copy_segment(
+        &mut self,
+        source: &Source,
+        segment: SegmentOutline,
+        end: u64,
+    ) -> Result<SegmentCopy, CopyError> {
+        self.lock.keep().await?;
+        let (repository, copy) = (self.repository, source.check(segment, end).await?);
+        // By name, because a segment may have the same bytes twice.
+        let mut missing = BTreeMap::new();
+        for part in copy.parts().filter(|part| !part.is_in(&self.stored)) {
+            if self.stored.contains_key(&part.name) {
+                repository.remove(&part.name).await?;
+            }
+            missing.insert(part.name.clone(), part);
+        }
+        let copies = stream::iter(missing.into_values()).map(|part| async move {
+            repository.create(&part.name, source.read(segment, &part).await?).await?;
+            Ok::<_, CopyError>(part)
+        });
+        let mut copies = copies.buffer_unordered(PARTS_IN_FLIGHT);
+        while let Some(part) = copies.next().await.transpose()? {
+            self.copied_bytes += part.bytes;
+            self.stored.insert(part.name, part.bytes);
+            self.lock.keep().await?;
+        }
+        Ok(copy)
+    }
+}

@@ -1,0 +1,146 @@
+//! `waybill backup`: copies the logs of running brokers, and builds new stores from the copies.
+//!
+//! The command reads from the brokers and writes to the repository with its own credentials.
+//!
+//! - `create`, `restore`, `expire`: the commands
+//! - `source`: reads a broker's log
+//! - `manifest`, `lock`: the files of a repository
+//! - `repository`: a directory or a bucket
+
+mod create;
+mod expire;
+mod lock;
+mod manifest;
+mod progress;
+mod repository;
+mod restore;
+mod source;
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::json;
+
+use self::manifest::{Manifest, PARTS};
+use self::progress::size;
+use self::repository::{Access, Repository};
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::timestamp;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Copy the stores of running brokers to a directory or an S3 bucket
+    #[command(after_help = "\
+Examples:
+  waybill backup create --to /mnt/backups --keep 7
+  waybill backup create --broker b0:10911 --broker b1:10911 --to s3://backups/production \\
+      --s3-credentials ~/.aws/credentials --s3-region eu-west-1
+
+The backup has everything that the brokers had confirmed when the command started: messages, topics,
+groups, positions, leases, delayed and half messages. Only data that the repository lacks is copied,
+so a repeated command continues an interrupted one. With access control, it needs a super user.")]
+    Create(create::Args),
+    /// List backups, oldest first, and check that none lacks a file
+    #[command(after_help = "Example:\n  waybill backup list --from /mnt/backups")]
+    List(Origin),
+    /// Read a whole backup and compare its checksums
+    #[command(after_help = "Example:\n  waybill backup verify latest --from /mnt/backups")]
+    Verify {
+        /// The backup's name, or latest
+        name: String,
+        #[command(flatten)]
+        origin: Origin,
+    },
+    /// Build a broker's store from a backup, in an empty directory
+    #[command(after_help = "\
+Examples:
+  waybill backup restore latest --from /mnt/backups --store waybill-data
+  waybill backup restore 20270131-030000 --from /mnt/backups --log broker-1 --store /var/lib/waybill
+
+Then start a broker on the directory. An incomplete or damaged backup is rejected, and an
+interrupted restore can be repeated.")]
+    Restore(restore::Args),
+}
+
+/// Options for reading backups.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Origin {
+    /// The repository: a directory, or s3://bucket/prefix
+    #[arg(long, value_name = "REPOSITORY")]
+    from: String,
+    #[command(flatten)]
+    access: Access,
+}
+
+impl Origin {
+    fn open(&self) -> Result<Repository, Failure> {
+        Repository::open(&self.from, &self.access)
+    }
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Row {
+    name: String,
+    created_ms: Option<i64>,
+    bytes: Option<u64>,
+    brokers: Vec<String>,
+    problem: Option<String>,
+}
+
+impl Command {
+    pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
+        match self {
+            Self::Create(args) => args.run(format).await,
+            Self::Restore(args) => args.run(format).await,
+            Self::Verify { name, origin } => restore::verify(&origin.open()?, &name, format).await,
+            Self::List(origin) => {
+                let rows = list(&origin.open()?).await?;
+                output::print(format, &json!({ "backups": rows }), |_| table(&rows))
+            }
+        }
+    }
+}
+
+async fn list(repository: &Repository) -> Result<Vec<Row>, Failure> {
+    repository.check_exists()?;
+    let names = manifest::names(repository).await?;
+    let stored = repository.sizes(PARTS).await?;
+    let mut rows = Vec::new();
+    for name in names {
+        rows.push(match Manifest::read(repository, &name).await {
+            Ok(manifest) => row(&manifest, &stored),
+            Err(failure) if failure.is_refusal() => {
+                let problem = Some(failure.message().to_owned());
+                Row { name, created_ms: None, bytes: None, brokers: Vec::new(), problem }
+            }
+            Err(failure) => return Err(failure),
+        });
+    }
+    rows.sort_by_key(|row| row.created_ms);
+    Ok(rows)
+}
+
+fn row(manifest: &Manifest, stored: &BTreeMap<String, u64>) -> Row {
+    Row {
+        name: manifest.name.clone(),
+        created_ms: Some(manifest.created_ms),
+        bytes: Some(manifest.bytes()),
+        brokers: manifest.brokers(),
+        problem: manifest.logs.iter().find_map(|log| log.missing_parts(stored)),
+    }
+}
+
+fn table(rows: &[Row]) -> String {
+    let cells = rows.iter().map(|row| {
+        [
+            row.name.clone(),
+            row.created_ms.map_or("-".to_owned(), timestamp::text),
+            row.bytes.map_or("-".to_owned(), size),
+            row.brokers.join(","),
+            row.problem.clone().unwrap_or_else(|| "complete".to_owned()),
+        ]
+    });
+    output::table(["NAME", "CREATED", "SIZE", "BROKERS", "STATE"], cells)
+}

@@ -1,0 +1,252 @@
+//! The directory or bucket that has the backups. A file appears whole or not at all.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use waybill_broker::store::{
+    Creation, ObjectError, ObjectFuture, ObjectInfo, Objects, S3Credentials, S3Objects, S3Options,
+};
+
+use crate::failure::Failure;
+use crate::quantity;
+
+/// The pause before a request is repeated.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The suffix of a file that is being written.
+pub(super) const UNFINISHED: &str = ".tmp";
+
+/// The S3 adapter names the broker's keys in its errors. Longer keys come first.
+const OPTIONS: [(&str, &str); 6] = [
+    ("objectStoreCredentialsPath", "--s3-credentials"),
+    ("objectStoreCredentials: file", "--s3-credentials"),
+    ("objectStoreEndpoint", "--s3-endpoint"),
+    ("objectStoreRegion", "--s3-region"),
+    ("objectStoreCaPath", "--s3-ca"),
+    ("objectStoreUrl", "the repository's URL"),
+];
+
+/// Options for reaching a repository.
+#[derive(Debug, clap::Args)]
+pub(super) struct Access {
+    /// Keys of the bucket: a file like ~/.aws/credentials, or a directory with the files
+    /// AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY
+    #[arg(long, value_name = "PATH")]
+    s3_credentials: Option<PathBuf>,
+    /// Ask the cloud for the identity of this pod or machine, instead of reading keys
+    #[arg(long, conflicts_with = "s3_credentials")]
+    s3_instance_identity: bool,
+    /// An S3-compatible server, as https://host:port; by default, Amazon S3
+    #[arg(long, value_name = "URL")]
+    s3_endpoint: Option<String>,
+    /// Region of the bucket; by default, us-east-1
+    #[arg(long, value_name = "REGION")]
+    s3_region: Option<String>,
+    /// PEM file with the authorities of the server's certificate; by default, the system's
+    #[arg(long, value_name = "FILE")]
+    s3_ca: Option<PathBuf>,
+    /// How long to repeat a request to an unreachable bucket or broker
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = quantity::duration)]
+    pub(super) retry_for: Duration,
+}
+
+pub(super) struct Repository {
+    /// The path or URL, for messages.
+    pub(super) location: String,
+    storage: Storage,
+    retry_for: Duration,
+}
+
+enum Storage {
+    Directory(PathBuf),
+    Bucket(S3Objects),
+}
+
+impl Repository {
+    /// Checks the options, without sending a request.
+    pub(super) fn open(location: &str, access: &Access) -> Result<Self, Failure> {
+        let credentials = match &access.s3_credentials {
+            Some(path) => Some(S3Credentials::Path(path.clone())),
+            None => access.s3_instance_identity.then_some(S3Credentials::Instance),
+        };
+        let storage = match (location.starts_with("s3://"), credentials) {
+            (true, Some(credentials)) => Storage::Bucket(bucket(location, credentials, access)?),
+            (true, None) => {
+                let failure = Failure::usage(format!("{location} needs credentials"));
+                return Err(failure.hint("--s3-credentials or --s3-instance-identity"));
+            }
+            // A mistyped URL must not become a directory on this machine.
+            (false, credentials)
+                if location.is_empty()
+                    || location.contains(":/")
+                    || credentials.is_some()
+                    || access.s3_endpoint.is_some() =>
+            {
+                let failure = Failure::usage(format!("\"{location}\" is not an S3 URL"));
+                return Err(failure.hint("s3://bucket/prefix, or a directory without --s3 options"));
+            }
+            (false, _) => Storage::Directory(location.into()),
+        };
+        let location = location.trim_end_matches('/').to_owned();
+        Ok(Self { location, storage, retry_for: access.retry_for })
+    }
+
+    /// Fails for a missing directory, which would look like a repository without backups.
+    pub(super) fn check_exists(&self) -> Result<(), Failure> {
+        match &self.storage {
+            Storage::Directory(dir) if !dir.is_dir() => {
+                let failure = Failure::failed(format!("{} is not a directory", self.location));
+                Err(failure.hint("--from with the value that backup create had in --to"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes a file durably, unless it exists.
+    pub(super) async fn create(&self, name: &str, bytes: Bytes) -> Result<Creation, Failure> {
+        match &self.storage {
+            Storage::Bucket(bucket) => self.retry(|| bucket.create(name, bytes.clone())).await,
+            Storage::Directory(dir) => {
+                on_disk("write", dir.join(name), move |path| create(path, &bytes)).await
+            }
+        }
+    }
+
+    /// Returns `None` if the file does not exist.
+    pub(super) async fn read(&self, name: &str) -> Result<Option<Bytes>, Failure> {
+        match &self.storage {
+            Storage::Bucket(bucket) => self.retry(|| bucket.read(name)).await,
+            Storage::Directory(dir) => {
+                let read = |path: &Path| unless_missing(fs::read(path).map(Bytes::from));
+                on_disk("read", dir.join(name), read).await
+            }
+        }
+    }
+
+    /// Lists a folder, whose name ends with a slash.
+    pub(super) async fn list(&self, folder: &'static str) -> Result<Vec<ObjectInfo>, Failure> {
+        match &self.storage {
+            Storage::Bucket(bucket) => self.retry(|| bucket.list(folder, "")).await,
+            Storage::Directory(dir) => {
+                on_disk("list", dir.join(folder), move |path| list(path, folder)).await
+            }
+        }
+    }
+
+    /// Returns the sizes of a folder's files, by name.
+    pub(super) async fn sizes(
+        &self,
+        folder: &'static str,
+    ) -> Result<BTreeMap<String, u64>, Failure> {
+        Ok(self.list(folder).await?.into_iter().map(|file| (file.name, file.size)).collect())
+    }
+
+    /// A missing file is not an error.
+    pub(super) async fn remove(&self, name: &str) -> Result<(), Failure> {
+        match &self.storage {
+            Storage::Bucket(bucket) => self.retry(|| bucket.remove(name)).await,
+            Storage::Directory(dir) => {
+                let remove = |path: &Path| unless_missing(fs::remove_file(path)).map(drop);
+                on_disk("remove", dir.join(name), remove).await
+            }
+        }
+    }
+
+    async fn retry<'a, T>(&self, request: impl Fn() -> ObjectFuture<'a, T>) -> Result<T, Failure> {
+        let mut failing_since = None;
+        loop {
+            let error = match request().await {
+                Ok(value) => return Ok(value),
+                Err(error) => error,
+            };
+            let message = with_options(format!("{}: {error}", self.location));
+            if matches!(error, ObjectError::Rejected(_)) {
+                return Err(Failure::failed(message));
+            }
+            if failing_since.get_or_insert_with(Instant::now).elapsed() >= self.retry_for {
+                return Err(Failure::unavailable(message));
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+fn bucket(url: &str, credentials: S3Credentials, access: &Access) -> Result<S3Objects, Failure> {
+    let options = S3Options {
+        url: url.to_owned(),
+        endpoint: access.s3_endpoint.clone().unwrap_or_default(),
+        region: access.s3_region.clone().unwrap_or_default(),
+        credentials,
+        ca_path: access.s3_ca.clone(),
+    };
+    S3Objects::new(&options).map_err(|invalid| {
+        Failure::usage(with_options(format!("{}: {}", invalid.key, invalid.reason)))
+    })
+}
+
+fn with_options(message: String) -> String {
+    OPTIONS.iter().fold(message, |message, (key, option)| message.replace(key, option))
+}
+
+async fn on_disk<T: Send + 'static>(
+    verb: &str,
+    path: PathBuf,
+    work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> Result<T, Failure> {
+    let shown = path.display().to_string();
+    let done = tokio::task::spawn_blocking(move || work(&path)).await;
+    done.unwrap_or_else(|error| Err(io::Error::other(error)))
+        .map_err(|error| Failure::failed(format!("cannot {verb} {shown}: {error}")))
+}
+
+/// The repository's lock keeps other writers from the name.
+fn create(path: &Path, bytes: &[u8]) -> io::Result<Creation> {
+    if path.try_exists()? {
+        return Ok(Creation::Exists);
+    }
+    let folder = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    if !folder.is_dir() {
+        fs::create_dir_all(folder)?;
+        // We may lack permission to read the repository's parent.
+        for above in folder.ancestors().skip(1).take(2) {
+            let _ = File::open(above.join(".")).and_then(|dir| dir.sync_all());
+        }
+    }
+    let mut unfinished = path.as_os_str().to_owned();
+    unfinished.push(UNFINISHED);
+    let write = || {
+        let mut file = File::create(&unfinished)?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+        fs::rename(&unfinished, path)
+    };
+    write().inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
+    File::open(folder)?.sync_all()?;
+    Ok(Creation::Created)
+}
+
+fn list(path: &Path, folder: &str) -> io::Result<Vec<ObjectInfo>> {
+    let mut files = Vec::new();
+    for entry in unless_missing(fs::read_dir(path))?.into_iter().flatten() {
+        let entry = entry?;
+        if let Some(metadata) = unless_missing(fs::metadata(entry.path()))? {
+            files.push(ObjectInfo {
+                name: format!("{folder}{}", entry.file_name().to_string_lossy()),
+                size: metadata.len(),
+                modified_ms: metadata.mtime().saturating_mul(1_000),
+            });
+        }
+    }
+    Ok(files)
+}
+
+fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,161 @@
+//! `waybill backup restore` and `waybill backup verify`.
+
+use std::io::Write;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt, stream};
+use serde_json::json;
+use tokio::task::block_in_place;
+use waybill_broker::store::{Import, StoreError};
+
+use super::Origin;
+use super::create::PARTS_IN_FLIGHT;
+use super::manifest::{LogCopy, Manifest, PARTS, Part};
+use super::progress::{Progress, size};
+use super::repository::Repository;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+
+const REPAIR: &str = "another backup. For later backups, delete that file if it exists: \
+                      backup create then copies it again if the broker still has the data";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The backup's name, or latest
+    name: String,
+    /// Directory of the new store: storePathRootDir, or --data-dir of waybill standalone
+    #[arg(long, value_name = "DIRECTORY")]
+    store: PathBuf,
+    /// Name of the broker whose log to restore, if the backup has several
+    #[arg(long, value_name = "BROKER")]
+    log: Option<String>,
+    /// Restore the log of the backup's broker number I, counted from 0, as one of N new brokers.
+    /// Fails if the backup has more than N; restores nothing if it has no number I
+    #[arg(long, value_name = "I/N", conflicts_with = "log", value_parser = parse_replica)]
+    replica: Option<(usize, usize)>,
+    #[command(flatten)]
+    origin: Origin,
+}
+
+fn parse_replica(text: &str) -> Result<(usize, usize), String> {
+    let numbers = text.split_once('/').and_then(|(i, n)| i.parse().ok().zip(n.parse().ok()));
+    numbers.filter(|(i, n)| i < n).ok_or_else(|| "use I/N with I below N, such as 0/3".to_owned())
+}
+
+impl Args {
+    pub(super) async fn run(self, format: Format) -> Result<(), Failure> {
+        let repository = self.origin.open()?;
+        let manifest = Manifest::find(&repository, &self.name).await?;
+        let (name, directory) = (&manifest.name, self.store.display().to_string());
+        let log = self.choose_log(&manifest)?;
+        if let Some(log) = log {
+            check_complete(&repository, name, std::slice::from_ref(log)).await?;
+            self.restore(&repository, name, log, format).await?;
+        } else if self.store.read_dir().is_ok_and(|mut files| files.next().is_some()) {
+            // It may have a log of another backup.
+            let failure = Failure::failed(format!("{directory} is not empty"));
+            return Err(failure.hint("another directory"));
+        }
+        let (broker, bytes) = (log.map(|log| &log.broker), log.map_or(0, LogCopy::bytes));
+        let result =
+            json!({ "name": name, "broker": broker, "bytes": bytes, "directory": directory });
+        output::print(format, &result, |_| match broker {
+            Some(broker) => {
+                format!("restored {broker} from backup {name} into {directory}: {}", size(bytes))
+            }
+            None => format!("backup {name} has no log for this replica, which starts empty"),
+        })
+    }
+
+    fn choose_log<'a>(&self, manifest: &'a Manifest) -> Result<Option<&'a LogCopy>, Failure> {
+        let (logs, brokers) = (&manifest.logs, manifest.brokers().join(", "));
+        let found = format!("backup {} has the logs of {brokers}", manifest.name);
+        let chosen = match (self.replica, &self.log) {
+            (Some((_, replicas)), _) if logs.len() > replicas => {
+                let hint = format!("at least {} replicas, or messages would be lost", logs.len());
+                return Err(Failure::failed(found).hint(hint));
+            }
+            (Some((number, _)), _) => return Ok(logs.get(number)),
+            (None, Some(name)) => logs.iter().find(|log| log.broker == *name),
+            (None, None) => logs.first().filter(|_| logs.len() == 1),
+        };
+        chosen.map(Some).ok_or_else(|| Failure::usage(found).hint("--log with one of them"))
+    }
+
+    async fn restore(
+        &self,
+        repository: &Repository,
+        name: &str,
+        log: &LogCopy,
+        format: Format,
+    ) -> Result<(), Failure> {
+        let failed = |error: StoreError| Failure::failed(format!("cannot restore {name}: {error}"));
+        let mut import = Import::begin(&self.store).map_err(failed)?;
+        let (mut progress, mut done, total) = (Progress::new(format), 0, log.bytes());
+        for segment in &log.segments {
+            let mut file = import.create_segment(segment.base, segment.size).map_err(failed)?;
+            let mut parts = fetch(repository, name, segment.parts());
+            while let Some(part) = parts.next().await.transpose()? {
+                block_in_place(|| file.write_all(&part)).map_err(|error| {
+                    Failure::failed(format!("cannot write to {}: {error}", self.store.display()))
+                        .hint(format!("a disk with space for {} and the index", size(total)))
+                })?;
+                done += part.len() as u64;
+                progress.report(&log.broker, done, total);
+            }
+        }
+        output::progress(format, &format!("{}: building the index …", log.broker));
+        block_in_place(|| import.finish(log.end)).map_err(failed)
+    }
+}
+
+pub(super) async fn verify(
+    repository: &Repository,
+    name: &str,
+    format: Format,
+) -> Result<(), Failure> {
+    let manifest = Manifest::find(repository, name).await?;
+    let (name, mut progress) = (&manifest.name, Progress::new(format));
+    check_complete(repository, name, &manifest.logs).await?;
+    for log in &manifest.logs {
+        let (mut parts, mut done, total) = (fetch(repository, name, log.parts()), 0, log.bytes());
+        while let Some(part) = parts.next().await.transpose()? {
+            done += part.len() as u64;
+            progress.report(&log.broker, done, total);
+        }
+    }
+    let (brokers, bytes) = (manifest.brokers(), manifest.bytes());
+    output::print(format, &json!({ "name": name, "brokers": brokers, "bytes": bytes }), |_| {
+        format!("backup {name} of {} is intact: {}", brokers.join(", "), size(bytes))
+    })
+}
+
+async fn check_complete(
+    repository: &Repository,
+    name: &str,
+    logs: &[LogCopy],
+) -> Result<(), Failure> {
+    let stored = repository.sizes(PARTS).await?;
+    match logs.iter().find_map(|log| log.missing_parts(&stored)) {
+        Some(problem) => Err(Failure::failed(format!("backup {name} is {problem}")).hint(REPAIR)),
+        None => Ok(()),
+    }
+}
+
+/// Reads parts in order and verifies them.
+fn fetch(
+    repository: &Repository,
+    name: &str,
+    parts: impl Iterator<Item = Part>,
+) -> impl Stream<Item = Result<Bytes, Failure>> {
+    let reads = stream::iter(parts).map(move |part| async move {
+        let problem = match repository.read(&part.name).await? {
+            Some(bytes) if part.matches(&bytes) => return Ok(bytes),
+            Some(_) => format!("damaged: {} has the wrong checksum", part.name),
+            None => format!("incomplete: {} is missing", part.name),
+        };
+        Err(Failure::failed(format!("backup {name} is {problem}")).hint(REPAIR))
+    });
+    reads.buffered(PARTS_IN_FLIGHT)
+}

@@ -1,0 +1,126 @@
+//! Reads the log of a running broker.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use serde::Deserialize;
+use waybill_broker::store::{LogOutline, SegmentOutline};
+use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::codes::{own, response};
+
+use super::manifest::{Part, SegmentCopy};
+use super::repository::RETRY_PAUSE;
+use crate::broker::Broker;
+use crate::failure::Failure;
+
+/// Checking a segment reads up to a gibibyte.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The response to DESCRIBE_LOG.
+#[derive(Debug, Deserialize)]
+pub(super) struct Description {
+    pub(super) cluster: String,
+    pub(super) broker: String,
+    #[serde(flatten)]
+    pub(super) log: LogOutline,
+}
+
+/// Why a segment was not copied.
+pub(super) enum CopyError {
+    /// Retention has removed it.
+    Removed,
+    Failed(Failure),
+}
+
+impl From<Failure> for CopyError {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+pub(super) struct Source {
+    pub(super) broker: Broker,
+    pub(super) retry_for: Duration,
+}
+
+impl Source {
+    pub(super) async fn describe(&self) -> Result<Description, Failure> {
+        let answer = self.call(Command::request(own::DESCRIBE_LOG)).await?;
+        if answer.code != response::SUCCESS {
+            return Err(self.broker.refused(&answer));
+        }
+        serde_json::from_slice(&answer.body).map_err(|_| self.invalid("description of its log"))
+    }
+
+    /// Has the broker verify a segment up to the log position `end`.
+    pub(super) async fn check(
+        &self,
+        segment: SegmentOutline,
+        end: u64,
+    ) -> Result<SegmentCopy, CopyError> {
+        let body = self.ask(own::CHECK_SEGMENT, segment, &[("end", end)]).await?;
+        let SegmentOutline { base, size, .. } = segment;
+        let copy =
+            serde_json::from_slice(&body).map(|contents| SegmentCopy { base, size, contents });
+        Ok(copy.ok().filter(SegmentCopy::is_valid).ok_or_else(|| self.invalid("list of parts"))?)
+    }
+
+    pub(super) async fn read(
+        &self,
+        segment: SegmentOutline,
+        part: &Part,
+    ) -> Result<Bytes, CopyError> {
+        let range = [("offset", part.offset), ("bytes", part.bytes)];
+        let bytes = self.ask(own::READ_SEGMENT, segment, &range).await?;
+        if !part.matches(&bytes) {
+            return Err(self.invalid(&format!("part of the segment at {}", segment.base)).into());
+        }
+        Ok(bytes)
+    }
+
+    async fn ask(
+        &self,
+        code: i32,
+        segment: SegmentOutline,
+        fields: &[(&str, u64)],
+    ) -> Result<Bytes, CopyError> {
+        let mut request = Command::request(code);
+        for (name, value) in
+            [("base", segment.base), ("seed", segment.seed.into())].iter().chain(fields)
+        {
+            request.ext.set_number(name, *value);
+        }
+        let answer = self.call(request).await?;
+        match answer.code {
+            response::SUCCESS => Ok(answer.body),
+            response::QUERY_NOT_FOUND => Err(CopyError::Removed),
+            response::SYSTEM_ERROR => {
+                let hint = "again once retention has removed that file; keep the earlier backups";
+                Err(self.broker.refused(&answer).hint(hint).into())
+            }
+            _ => Err(self.broker.refused(&answer).into()),
+        }
+    }
+
+    /// Repeats a request while the broker is busy or restarts.
+    async fn call(&self, request: Command) -> Result<Command, Failure> {
+        let (broker, mut failing_since) = (&self.broker, None);
+        loop {
+            let result = broker.call_at(&broker.address, request.clone(), ANSWER_TIMEOUT).await;
+            let is_final = result.as_ref().is_ok_and(|answer| {
+                !matches!(answer.code, response::SYSTEM_BUSY | response::SERVICE_NOT_AVAILABLE)
+            });
+            if is_final
+                || failing_since.get_or_insert_with(Instant::now).elapsed() >= self.retry_for
+            {
+                return result;
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn invalid(&self, what: &str) -> Failure {
+        Failure::failed(format!("the broker at {} sent an invalid {what}", self.broker.address))
+            .hint("again; if this repeats, check the broker's disk and version")
+    }
+}

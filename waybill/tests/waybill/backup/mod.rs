@@ -1,0 +1,6 @@
+//! `waybill backup` with a directory. `conformance/objects` checks it with a bucket.
+
+mod reading;
+mod repository;
+mod rig;
+mod under_load;

@@ -1,0 +1,122 @@
+//! Reading a broker's log: retention, damage and permissions.
+
+use std::process::Command as Process;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use waybill_broker::{Broker, Peer};
+use waybill_protocol::remoting::codes::{canonical, own, response};
+use waybill_protocol::remoting::{self, Command};
+
+use super::rig::{Site, broker, files, flip, offsets, send, small};
+use crate::support::broker::BrokerRig;
+use crate::support::process::until;
+
+/// Serves one connection with the broker's responses. `hook` runs before each is sent.
+async fn relay<F: Future<Output = Command> + Send>(
+    broker: &Arc<Broker>,
+    mut hook: impl FnMut(i32, Command) -> F + Send + 'static,
+) -> String {
+    let (listener, broker) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), broker.clone());
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        let ((mut stream, _), mut read) = (listener.accept().await.unwrap(), BytesMut::new());
+        while stream.read_buf(&mut read).await.is_ok_and(|bytes| bytes > 0) {
+            while let Ok(Some(request)) = remoting::decode(&mut read, remoting::DEFAULT_MAX_FRAME) {
+                let answer = broker.handle_boxed(&Peer::local(), request.clone()).await.unwrap();
+                let answer = hook(canonical(request.code), answer).await.reply_to(&request);
+                let mut frame = BytesMut::new();
+                remoting::encode(&answer, &mut frame);
+                let _closed = stream.write_all(&frame).await;
+            }
+        }
+    });
+    address
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_backup_that_retention_overtakes_continues_with_the_newer_log() {
+    let rig = BrokerRig::with(|config| {
+        small(config);
+        config.log_bytes_max = 4 << 20;
+    })
+    .await;
+    send(&rig.broker, 15).await;
+    let first = files(&rig.dir.path().join("data/log")).remove(0);
+    let (site, broker, mut checks) = (Site::new(), rig.broker.clone(), 0);
+    let address = relay(&rig.broker, move |code, answer| {
+        checks += i32::from(code == own::CHECK_SEGMENT);
+        let (broker, first) = (broker.clone(), first.clone());
+        let is_first = code == own::CHECK_SEGMENT && checks == 1;
+        async move {
+            if is_first {
+                send(&broker, 40).await;
+                // The broker's own pass may be running.
+                while broker.truncate_log().await.is_err() {}
+                tokio::task::block_in_place(|| until("the segment is removed", || !first.exists()));
+            }
+            answer
+        }
+    })
+    .await;
+    site.create(&address, &[]).ok();
+    site.restore("latest", "data", &[]).ok();
+    let (min, next) = offsets(&site.path("data"));
+    assert!((10..45).contains(&min) && next == 55, "{min} {next}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_busy_broker_is_asked_again_and_altered_bytes_are_noticed() {
+    let (site, rig, mut requests) = (Site::new(), broker("main", 1).await, 0);
+    let address = relay(&rig.broker, move |code, answer| {
+        requests += 1;
+        std::future::ready(match code {
+            _ if requests == 1 => Command::response(response::SYSTEM_BUSY, "busy"),
+            own::READ_SEGMENT => answer.clone().with_body(vec![0; answer.body.len()]),
+            _ => answer,
+        })
+    })
+    .await;
+    site.create(&address, &[]).fails(1, &["invalid part of the segment at 0"]);
+    assert!(site.list("name").is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_log_does_not_replace_a_good_backup() {
+    let (site, rig) = (Site::new(), broker("main", 15).await);
+    site.create(&rig.address, &["--name", "good"]).ok();
+    let first = files(&rig.dir.path().join("data/log")).remove(0);
+    flip(&first, 500_000);
+    site.create(&rig.address, &["--keep", "1"]).fails(1, &[first.to_str().unwrap(), "is damaged"]);
+    assert_eq!(site.list("name"), ["good"]);
+    site.verify("good").ok();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_super_user_can_copy_the_log() {
+    let site = Site::new();
+    let users = "
+users:
+  - {accessKey: root, secretKey: key, superUser: true}
+  - {accessKey: reader, secretKey: key, permissions: [{topic: '*', actions: [SUB]}]}";
+    let rig = BrokerRig::with(|config| {
+        small(config);
+        (config.authentication_enabled, config.authorization_enabled) = (true, true);
+        config.users_file_path = site.0.file("users.yaml", users).display().to_string();
+    })
+    .await;
+    let create = |user: &str| {
+        Process::new(env!("CARGO_BIN_EXE_waybill"))
+            .args(["backup", "create", "--broker", &rig.address, "--to"])
+            .arg(site.path("repository"))
+            .envs([("WAYBILL_ACCESS_KEY", user), ("WAYBILL_SECRET_KEY", "key")])
+            .output()
+            .unwrap()
+    };
+    site.create(&rig.address, &[]).fails(1, &["NO_PERMISSION", "super user"]);
+    assert!(String::from_utf8_lossy(&create("reader").stderr).contains("NO_PERMISSION"));
+    assert!(!site.path("repository").exists());
+    assert!(create("root").status.success());
+}

@@ -1,0 +1,122 @@
+//! Expiry, damage and concurrent writers.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+use std::time::UNIX_EPOCH;
+
+use serde_json::{Value, json};
+
+use super::rig::{Site, broker, files, flip, offsets, send};
+use crate::support::process::{options, run};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_share_closed_segments_and_expire_without_harming_others() {
+    let (site, main, other) = (Site::new(), broker("main", 35).await, broker("other", 1).await);
+    site.create(&other.address, &["--name", "other"]).ok();
+    let foreign = site.0.file("repository/parts/notes.txt", "not a part");
+    let leftover = site.0.file(&format!("repository/parts/{}.tmp", "0".repeat(64)), "torn");
+    let mut results = Vec::new();
+    for name in ["c", "b", "a"] {
+        results.push(site.create(&main.address, &["--name", name, "--keep", "2"]).json());
+        send(&main.broker, 1).await;
+    }
+    assert_eq!(results[0]["copiedBytes"], results[0]["bytes"]);
+    assert!(results[2]["copiedBytes"].as_u64() < Some(1 << 20), "{results:?}");
+    assert_eq!((&results[1]["removed"], &results[2]["removed"]), (&json!([]), &json!(["c"])));
+    assert_eq!(site.list("name"), ["other", "b", "a"]);
+    // Three closed segments, the ends of three logs, and the foreign file.
+    assert_eq!(files(&site.path("repository/parts")).len(), 7);
+    assert!(foreign.exists() && !leftover.exists());
+    for (name, messages) in [("other", 1), ("b", 36), ("latest", 37)] {
+        site.restore(name, name, &[]).ok();
+        assert_eq!(offsets(&site.path(name)), (0, messages));
+    }
+    site.create(&main.address, &["--name", "a"]).fails(1, &["backup a exists"]);
+    site.restore("c", "c", &[]).fails(1, &["no finished backup c"]);
+    site.restore("a", "b", &[]).fails(1, &["is not empty"]);
+    assert_eq!(offsets(&site.path("b")), (0, 36));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_or_incomplete_backup_is_rejected_by_name_and_no_broker_starts_on_it() {
+    let (site, rig) = (Site::new(), broker("main", 25).await);
+    site.create(&rig.address, &["--name", "first"]).ok();
+    let parts = files(&site.path("repository/parts"));
+    let part = parts.iter().max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+    let name = part.file_name().unwrap().to_str().unwrap();
+
+    flip(part, 5_000);
+    site.verify("first").fails(1, &["backup first is damaged", name]);
+    site.restore("first", "data", &[]).fails(1, &["backup first is damaged", name]);
+    let standalone = options(site.0.path());
+    run(&standalone.iter().map(String::as_str).collect::<Vec<_>>()).fails(1, &["has not finished"]);
+
+    fs::write(part, "short").unwrap();
+    site.restore("first", "data", &[]).fails(1, &["incomplete", name, "wrong size"]);
+    fs::remove_file(part).unwrap();
+    site.restore("first", "data", &[]).fails(1, &["incomplete", name, "is missing"]);
+    assert!(site.list("problem")[0].as_str().is_some_and(|problem| problem.contains(name)));
+
+    fs::write(part, "short").unwrap();
+    site.create(&rig.address, &["--name", "second"]).ok();
+    assert_eq!(site.list("problem"), [Value::Null, Value::Null], "the part is copied again");
+    site.verify("first").ok();
+    site.restore("first", "data", &[]).ok();
+    assert_eq!(offsets(&site.path("data")), (0, 25));
+
+    flip(&site.path("repository/backups/second.manifest"), 40);
+    for name in ["second", "latest"] {
+        site.restore(name, "more", &[]).fails(1, &["second.manifest is damaged"]);
+    }
+    let third = site.create(&rig.address, &["--name", "third", "--keep", "1"]);
+    third.fails(1, &["third is complete", "second.manifest is damaged"]);
+    assert_eq!(site.list("name"), ["second", "first", "third"], "nothing is removed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_backup_has_several_brokers_and_a_restore_leaves_none_out() {
+    let (site, first, second) = (Site::new(), broker("z", 2).await, broker("a", 0).await);
+    site.create(&first.address, &["--broker", &first.address]).fails(2, &["two addresses"]);
+    let made = site.create(&first.address, &["--broker", &second.address]).json();
+    let name = made["name"].as_str().unwrap();
+    assert!(name.len() == 15 && name.starts_with("20"), "{name}");
+    site.restore(name, "any", &[]).fails(2, &["z, a", "--log"]);
+    site.restore(name, "any", &["--replica", "0/1"]).fails(1, &["at least 2 replicas"]);
+    assert_eq!(site.restore(name, "any", &["--replica", "2/3"]).json()["broker"], Value::Null);
+    assert!(!site.path("any").exists());
+    site.restore(name, "z", &["--replica", "0/3"]).ok();
+    site.restore(name, "z", &["--replica", "2/3"]).fails(1, &["is not empty"]);
+    site.restore(name, "a", &["--log", "a"]).ok();
+    assert_eq!([offsets(&site.path("z")), offsets(&site.path("a"))], [(0, 2), (0, 0)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_writer_waits_for_another_until_its_lock_is_stale() {
+    let (site, rig) = (Site::new(), broker("main", 1).await);
+    fs::create_dir_all(site.path("repository/locks")).unwrap();
+    let lock = fs::File::create(site.path("repository/locks/other.lock")).unwrap();
+    let mut writer = Command::new(env!("CARGO_BIN_EXE_waybill"))
+        .args(["backup", "create", "--broker", &rig.address, "--to"])
+        .arg(site.path("repository"))
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(writer.stderr.take().unwrap()).lines();
+    assert!(lines.next().expect("a line").unwrap().contains("another backup is writing"));
+    assert!(site.list("name").is_empty());
+    lock.set_modified(UNIX_EPOCH).unwrap();
+    assert!(writer.wait().unwrap().success());
+    assert_eq!(site.list("name").len(), 1);
+    assert!(files(&site.path("repository/locks")).is_empty());
+}
+
+#[test]
+fn a_mistyped_repository_is_rejected() {
+    let create = |to: &str| run(&["backup", "create", "--to", to]);
+    create("s3:/bucket").fails(2, &["not an S3 URL"]);
+    create("gs://bucket").fails(2, &["not an S3 URL"]);
+    create("s3://bucket").fails(2, &["--s3-credentials"]);
+    Site::new().verify("latest").fails(1, &["is not a directory"]);
+}
