@@ -29,6 +29,7 @@ RESOURCES = {
     "MutatingWebhookConfiguration": ("admissionregistration.k8s.io", "mutatingwebhookconfigurations"), "Namespace": ("", "namespaces"),
     "ReplicaSet": ("apps", "replicasets"), "Event": ("events.k8s.io", "events"), "LimitRange": ("", "limitranges"), "ResourceQuota": ("", "resourcequotas"),
     "VolumeSnapshot": ("snapshot.storage.k8s.io", "volumesnapshots"),
+    "Job": ("batch", "jobs"),
     "NetworkPolicy": ("networking.k8s.io", "networkpolicies"),
 }
 

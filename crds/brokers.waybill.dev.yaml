@@ -62,7 +62,7 @@ spec:
                     - message: other pods cannot reach a broker at this address
                       rule: "!self.startsWith('127.') && !(self in ['0.0.0.0', '::', '::1', 'localhost'])"
                 backup:
-                  description: "Scheduled snapshots of the volumes. If absent, none are taken."
+                  description: "Scheduled backups. If absent, none are taken."
                   nullable: true
                   properties:
                     className:
@@ -85,6 +85,76 @@ spec:
                       maximum: 1000.0
                       minimum: 1.0
                       type: integer
+                    objects:
+                      description: "Copy the brokers' data to this bucket, instead of taking snapshots."
+                      nullable: true
+                      properties:
+                        caSecretName:
+                          description: "A Secret in this namespace whose `ca.crt` has the server's CAs. HTTPS needs it, because\nWaybill's images contain no CAs."
+                          maxLength: 253
+                          minLength: 1
+                          nullable: true
+                          type: string
+                        endpoint:
+                          description: "An S3-compatible server, as `https://host:port` or `http://host:port`. If absent, Amazon S3."
+                          maxLength: 512
+                          nullable: true
+                          pattern: "^https?://[^/@]+/?$"
+                          type: string
+                        image:
+                          description: "Image of the Jobs, with the `waybill` command. Defaults to the operator's --console-image."
+                          maxLength: 1024
+                          minLength: 1
+                          nullable: true
+                          type: string
+                        instanceIdentity:
+                          default: false
+                          description: "Ask the cloud for the identity of the pod or its node, instead of reading a Secret."
+                          type: boolean
+                        region:
+                          description: Region of the bucket. Defaults to us-east-1.
+                          maxLength: 63
+                          minLength: 1
+                          nullable: true
+                          type: string
+                        resources:
+                          default: {}
+                          description: Resource requests and limits of the Jobs' container.
+                          properties:
+                            limits:
+                              additionalProperties:
+                                maxLength: 32
+                                pattern: "^([0-9]+(\\.[0-9]+)?|\\.[0-9]+)(Ki|Mi|Gi|Ti|Pi|Ei|m|k|M|G|T|P|E)?$"
+                                type: string
+                              description: Maximum quantities.
+                              maxProperties: 16
+                              type: object
+                            requests:
+                              additionalProperties:
+                                maxLength: 32
+                                pattern: "^([0-9]+(\\.[0-9]+)?|\\.[0-9]+)(Ki|Mi|Gi|Ti|Pi|Ei|m|k|M|G|T|P|E)?$"
+                                type: string
+                              description: Reserved quantities.
+                              maxProperties: 16
+                              type: object
+                          type: object
+                        secretName:
+                          description: "A Secret in this namespace with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally\n`AWS_SESSION_TOKEN`. Only the Jobs mount it."
+                          maxLength: 253
+                          minLength: 1
+                          nullable: true
+                          type: string
+                        url:
+                          description: "`s3://bucket` or `s3://bucket/prefix`. A Broker's backups are in the folder with its name."
+                          maxLength: 400
+                          pattern: "^s3://[^/]+(/[^/]+)*/?$"
+                          type: string
+                      required:
+                        - url
+                      type: object
+                      x-kubernetes-validations:
+                        - message: set either secretName or instanceIdentity
+                          rule: has(self.secretName) != self.instanceIdentity
                   type: object
                 batchMaxEntries:
                   description: >-
@@ -494,17 +564,87 @@ spec:
                       nullable: true
                       properties:
                         backup:
-                          description: "Time of the backup, as in the snapshots' `waybill.dev/backup` label, such as\n20270131-030000."
+                          description: "Time of the backup, as in the snapshots' `waybill.dev/backup` label or in\n`waybill backup list`, such as 20270131-030000."
                           maxLength: 63
                           minLength: 1
                           pattern: "^[0-9-]+$"
                           type: string
                         broker:
-                          description: "Name of the Broker that was backed up, in the same namespace. That Broker need not exist any\nmore."
+                          description: "Name of the Broker that was backed up; for snapshots, in the same namespace. That Broker\nneed not exist any more."
                           maxLength: 40
                           minLength: 1
                           pattern: "^[a-z]([a-z0-9-]*[a-z0-9])?$"
                           type: string
+                        objects:
+                          description: "The bucket that has the backup. If absent, the backup consists of snapshots."
+                          nullable: true
+                          properties:
+                            caSecretName:
+                              description: "A Secret in this namespace whose `ca.crt` has the server's CAs. HTTPS needs it, because\nWaybill's images contain no CAs."
+                              maxLength: 253
+                              minLength: 1
+                              nullable: true
+                              type: string
+                            endpoint:
+                              description: "An S3-compatible server, as `https://host:port` or `http://host:port`. If absent, Amazon S3."
+                              maxLength: 512
+                              nullable: true
+                              pattern: "^https?://[^/@]+/?$"
+                              type: string
+                            image:
+                              description: "Image of the Jobs, with the `waybill` command. Defaults to the operator's --console-image."
+                              maxLength: 1024
+                              minLength: 1
+                              nullable: true
+                              type: string
+                            instanceIdentity:
+                              default: false
+                              description: "Ask the cloud for the identity of the pod or its node, instead of reading a Secret."
+                              type: boolean
+                            region:
+                              description: Region of the bucket. Defaults to us-east-1.
+                              maxLength: 63
+                              minLength: 1
+                              nullable: true
+                              type: string
+                            resources:
+                              default: {}
+                              description: Resource requests and limits of the Jobs' container.
+                              properties:
+                                limits:
+                                  additionalProperties:
+                                    maxLength: 32
+                                    pattern: "^([0-9]+(\\.[0-9]+)?|\\.[0-9]+)(Ki|Mi|Gi|Ti|Pi|Ei|m|k|M|G|T|P|E)?$"
+                                    type: string
+                                  description: Maximum quantities.
+                                  maxProperties: 16
+                                  type: object
+                                requests:
+                                  additionalProperties:
+                                    maxLength: 32
+                                    pattern: "^([0-9]+(\\.[0-9]+)?|\\.[0-9]+)(Ki|Mi|Gi|Ti|Pi|Ei|m|k|M|G|T|P|E)?$"
+                                    type: string
+                                  description: Reserved quantities.
+                                  maxProperties: 16
+                                  type: object
+                              type: object
+                            secretName:
+                              description: "A Secret in this namespace with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and optionally\n`AWS_SESSION_TOKEN`. Only the Jobs mount it."
+                              maxLength: 253
+                              minLength: 1
+                              nullable: true
+                              type: string
+                            url:
+                              description: "`s3://bucket` or `s3://bucket/prefix`. A Broker's backups are in the folder with its name."
+                              maxLength: 400
+                              pattern: "^s3://[^/]+(/[^/]+)*/?$"
+                              type: string
+                          required:
+                            - url
+                          type: object
+                          x-kubernetes-validations:
+                            - message: set either secretName or instanceIdentity
+                              rule: has(self.secretName) != self.instanceIdentity
                       required:
                         - backup
                         - broker

@@ -200,6 +200,14 @@ rules:
   - create
   - delete
 - apiGroups:
+  - batch
+  resources:
+  - jobs
+  verbs:
+  - list
+  - create
+  - delete
+- apiGroups:
   - ''
   resources:
   - secrets

@@ -176,6 +176,14 @@ rules:
   - create
   - delete
 - apiGroups:
+  - batch
+  resources:
+  - jobs
+  verbs:
+  - list
+  - create
+  - delete
+- apiGroups:
   - ''
   resources:
   - secrets

@@ -152,6 +152,14 @@ rules:
   - create
   - delete
 - apiGroups:
+  - batch
+  resources:
+  - jobs
+  verbs:
+  - list
+  - create
+  - delete
+- apiGroups:
   - ''
   resources:
   - secrets
@@ -946,7 +954,7 @@ spec:
         description: Changes to resources have no effect. Messaging is not affected.
         runbook_url: https://git.example/waybill/docs/alerts.md#waybillnooperatorleads
     - alert: WaybillBrokerMissing
-      expr: sum by (namespace, reason) (waybill_operator_resources{kind="Broker",state="degraded"}) > 0
+      expr: sum by (namespace, reason) (waybill_operator_resources{kind="Broker",state="degraded",reason!="BackupFailed"}) > 0
       for: 3m
       labels:
         severity: critical
@@ -954,8 +962,17 @@ spec:
         summary: '{{ $value }} Brokers lack a pod or are degraded: {{ $labels.reason }}'
         description: Prometheus cannot see a pod that never started. The Broker's conditions quote the error from Kubernetes.
         runbook_url: https://git.example/waybill/docs/alerts.md#waybillbrokermissing
+    - alert: WaybillBackupFailed
+      expr: sum by (namespace) (waybill_operator_resources{kind="Broker",reason="BackupFailed"}) > 0
+      for: 30m
+      labels:
+        severity: warning
+      annotations:
+        summary: The backups of {{ $value }} Brokers fail or are overdue
+        description: The brokers work, but their newest copy in the bucket is ageing. The Broker's conditions quote the error.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybillbackupfailed
     - alert: WaybillResourceStuck
-      expr: sum by (namespace, kind, reason) (waybill_operator_resources{state="progressing",reason!="DrainingBroker"}) > 0
+      expr: sum by (namespace, kind, reason) (waybill_operator_resources{state="progressing",reason!~"DrainingBroker|Restoring"}) > 0
       for: 30m
       labels:
         severity: warning

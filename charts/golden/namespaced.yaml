@@ -516,6 +516,14 @@ rules:
   - create
   - delete
 - apiGroups:
+  - batch
+  resources:
+  - jobs
+  verbs:
+  - list
+  - create
+  - delete
+- apiGroups:
   - ''
   resources:
   - secrets
@@ -689,6 +697,14 @@ rules:
   - snapshot.storage.k8s.io
   resources:
   - volumesnapshots
+  verbs:
+  - list
+  - create
+  - delete
+- apiGroups:
+  - batch
+  resources:
+  - jobs
   verbs:
   - list
   - create

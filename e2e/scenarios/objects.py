@@ -51,12 +51,16 @@ class Installation:
             "secretName": "keys",
         }
 
-    def apply(self, kind: str, name: str = "main", **spec: object) -> None:
-        """Applies a resource and waits until it is ready."""
+    def declare(self, kind: str, name: str = "main", **spec: object) -> None:
+        """Applies a resource."""
         if kind != "Broker":
             spec["brokerRef"] = {"name": "main"}
         head = {"apiVersion": "waybill.dev/v1alpha1", "kind": kind, "metadata": {"name": name}}
         self.cluster.apply(json.dumps(head | {"spec": spec}), self.namespace)
+
+    def apply(self, kind: str, name: str = "main", **spec: object) -> None:
+        """Applies a resource and waits until it is ready."""
+        self.declare(kind, name, **spec)
         plural = "proxies" if kind == "Proxy" else f"{kind.lower()}s"
         self.cluster.wait_ready(plural, self.namespace, name, MOVE_S)
 
@@ -71,16 +75,20 @@ class Installation:
     def audit(self, load: Load) -> str:
         """Ends the load, and checks that the logs still have every confirmed message."""
         sent, again = load.finish(120)
+        self.read_again(set(load.sent.ids("sent")))
+        return f"all {sent} confirmed messages are stored, {again} were redelivered"
+
+    def read_again(self, ids: set[str]) -> None:
+        """Waits until the group `audit` has received these messages."""
         name = f"{self.namespace}-audit"
         spec = pod_spec(client("push", name, self.endpoint, topic="main", group="audit"))
         self.cluster.api.create("pods", APPS, {"metadata": {"name": name}, "spec": spec})
 
         def missing() -> int:
-            return len(load.sent.ids("sent").keys() - Book(name).ids("got").keys())
+            return len(ids - Book(name).ids("got").keys())
 
-        wait_for(lambda: f"{missing()} more of {sent} are read", 180, lambda: not missing(), 1)
+        wait_for(lambda: f"{missing()} more of {len(ids)} are read", 180, lambda: not missing(), 1)
         self.cluster.api.delete("pods", APPS, name)
-        return f"all {sent} confirmed messages are stored, {again} were redelivered"
 
     def status(self) -> Any:
         """Returns the Broker's status."""

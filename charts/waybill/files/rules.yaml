@@ -48,6 +48,9 @@
 - apiGroups: [snapshot.storage.k8s.io]
   resources: [volumesnapshots]
   verbs: [list, create, delete]
+- apiGroups: [batch]
+  resources: [jobs]
+  verbs: [list, create, delete]
 # Keys of Users and certificates of Brokers. Secrets are read by name, never listed.
 - apiGroups: [""]
   resources: [secrets]

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{
-    Condition, Console, HasConditions, HostedLog, ImagePullPolicy, ObjectStore, PodOverrides,
-    PodState, Resources, RolloutWindow, StorageMode,
+    BackupStore, Condition, Console, HasConditions, HostedLog, ImagePullPolicy, ObjectStore,
+    PodOverrides, PodState, Resources, RolloutWindow, StorageMode,
 };
 
 /// Brokers that share their topics and groups, each a pod with its own volume.
@@ -59,7 +59,7 @@ pub struct BrokerSpec {
     /// The volume of each broker.
     #[serde(default)]
     pub storage: Storage,
-    /// Scheduled snapshots of the volumes. If absent, none are taken.
+    /// Scheduled backups. If absent, none are taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
     /// When the operator may start to replace healthy pods. If absent, at any time.
@@ -142,7 +142,7 @@ pub struct Storage {
     pub objects: Option<ObjectStore>,
 }
 
-/// Snapshots of all broker volumes. The storage must support snapshots, which outlive the Broker.
+/// Backups of all brokers, which outlive the Broker: volume snapshots, or copies in a bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Backup {
@@ -158,20 +158,26 @@ pub struct Backup {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub class_name: Option<String>,
+    /// Copy the brokers' data to this bucket, instead of taking snapshots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub objects: Option<BackupStore>,
 }
 
 /// The backup to restore.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Restore {
-    /// Name of the Broker that was backed up, in the same namespace. That Broker need not exist any
-    /// more.
+    /// Name of the Broker that was backed up; for snapshots, in the same namespace. That Broker
+    /// need not exist any more.
     #[schemars(length(min = 1, max = 40), regex(pattern = r"^[a-z]([a-z0-9-]*[a-z0-9])?$"))]
     pub broker: String,
-    /// Time of the backup, as in the snapshots' `waybill.dev/backup` label, such as
-    /// 20270131-030000.
+    /// Time of the backup, as in the snapshots' `waybill.dev/backup` label or in
+    /// `waybill backup list`, such as 20270131-030000.
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[0-9-]+$"))]
     pub backup: String,
+    /// The bucket that has the backup. If absent, the backup consists of snapshots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub objects: Option<BackupStore>,
 }
 
 /// What happens to the volume of a broker that is removed permanently.

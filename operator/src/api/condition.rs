@@ -80,6 +80,10 @@ pub enum Reason {
     LogTakenOver,
     /// Brokers cannot write to their object store.
     ObjectStoreUnavailable,
+    /// The volumes of a new Broker are being filled from a backup in a bucket.
+    Restoring,
+    /// The last backup to a bucket failed, or the next one is overdue.
+    BackupFailed,
     /// A value that another operator version wrote. This version only reads it.
     #[serde(other)]
     Unrecognized,
@@ -87,7 +91,7 @@ pub enum Reason {
 
 impl Reason {
     /// All reasons that the operator reports.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 24] = [
         Self::Applied,
         Self::BrokerNotFound,
         Self::BrokerUnreachable,
@@ -110,6 +114,8 @@ impl Reason {
         Self::MovingStorage,
         Self::LogTakenOver,
         Self::ObjectStoreUnavailable,
+        Self::Restoring,
+        Self::BackupFailed,
     ];
 
     /// Returns whether this reason makes `condition` true.
@@ -123,6 +129,7 @@ impl Reason {
             | Self::ConfigurationPending
             | Self::MovingStorage
             | Self::LogTakenOver
+            | Self::Restoring
             | Self::DrainingBroker => ConditionType::Progressing,
             Self::BrokerNotFound
             | Self::BrokerRefused
@@ -136,6 +143,7 @@ impl Reason {
             | Self::ProxyNotFound
             | Self::InjectionMissed
             | Self::DiskFull
+            | Self::BackupFailed
             | Self::ObjectStoreUnavailable
             | Self::Unrecognized => ConditionType::Degraded,
         };

@@ -4,6 +4,7 @@
 #![allow(unreachable_pub)]
 
 mod applied;
+mod backup_store;
 mod broker;
 mod condition;
 mod console;
@@ -17,6 +18,7 @@ mod topic;
 mod user;
 
 pub use applied::{AppliedStatus, BrokerRef, DeletionPolicy};
+pub use backup_store::BackupStore;
 pub use broker::{
     AccessMode, Backup, Broker, BrokerAccessControl, BrokerPod, BrokerSpec, BrokerStatus,
     BrokerTls, Flush, Reclaim, Restore, Retention, Storage, TlsMode,

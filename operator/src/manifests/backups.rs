@@ -21,7 +21,7 @@ pub const BACKUP: &str = "waybill.dev/backup";
 /// The snapshot annotation with the number of snapshots in its backup.
 const BROKERS: &str = "waybill.dev/brokers";
 /// The Broker annotation whose change starts a backup. Snapshots record the value.
-const REQUEST: &str = "waybill.dev/backup-request";
+pub(super) const REQUEST: &str = "waybill.dev/backup-request";
 const GROUP: &str = "snapshot.storage.k8s.io";
 const HOUR_MS: i64 = 3_600_000;
 
@@ -202,7 +202,7 @@ pub fn claims(
     existing: &[PersistentVolumeClaim],
     snapshots: &[DynamicObject],
 ) -> Result<Vec<Value>, String> {
-    let Restore { broker: source, backup } = restore;
+    let Restore { broker: source, backup, .. } = restore;
     let is_restored = |number: i32| {
         let name = claim_name(&broker.name_any(), number);
         let Some(claim) = existing.iter().find(|claim| claim.name_any() == name) else {
@@ -238,17 +238,20 @@ pub fn claims(
             return Err(format!("{name} needs {size}: raise spec.storage.size"));
         }
         if !is_restored(number)? {
-            claims.push(claim(broker, number, &name));
+            let mut claim = claim(broker, number);
+            claim["spec"]["dataSource"] =
+                json!({ "apiGroup": GROUP, "kind": "VolumeSnapshot", "name": name });
+            claims.push(claim);
         }
     }
     Ok(claims)
 }
 
-fn claim(broker: &Broker, number: i32, snapshot: &str) -> Value {
+/// Builds the claim that the StatefulSet would create for broker `number`.
+pub(crate) fn claim(broker: &Broker, number: i32) -> Value {
     let mut spec = json!({
         "accessModes": ["ReadWriteOnce"],
         "resources": { "requests": { "storage": broker.spec.storage.size } },
-        "dataSource": { "apiGroup": GROUP, "kind": "VolumeSnapshot", "name": snapshot },
     });
     if let Some(class) = &broker.spec.storage.class_name {
         spec["storageClassName"] = json!(class);
@@ -266,6 +269,6 @@ fn snapshot_name(broker: &str, number: i32, backup: &str) -> String {
 }
 
 /// The name that a StatefulSet gives to the claim of broker `number`.
-fn claim_name(broker: &str, number: i32) -> String {
+pub(crate) fn claim_name(broker: &str, number: i32) -> String {
     format!("data-{}", broker_name(broker, number))
 }

@@ -26,9 +26,9 @@ use crate::{hash, quantity};
 
 const CONFIGURATION_DIR: &str = "/etc/waybill";
 const CONFIGURATION_FILE: &str = "broker.yaml";
-const DATA_DIR: &str = "/data";
+pub(super) const DATA_DIR: &str = "/data";
 /// A subdirectory, because file systems keep their own entries in the root of a volume.
-const STORE_DIR: &str = "/data/store";
+pub(super) const STORE_DIR: &str = "/data/store";
 /// Mount path of the remoting port's certificate.
 const TLS_DIR: &str = "/etc/waybill-tls";
 /// Mount path of the users and credentials.
@@ -94,7 +94,8 @@ pub fn broker(
     replicas: i32,
 ) -> Result<BrokerObjects, InvalidSpec> {
     let storage = &broker.spec.storage;
-    if storage.ephemeral && (broker.spec.backup.is_some() || storage.restore.is_some()) {
+    let takes_snapshots = broker.spec.backup.as_ref().is_some_and(|it| it.objects.is_none());
+    if storage.ephemeral && (takes_snapshots || storage.restore.is_some()) {
         let reason = "leaves no volume to back up or restore";
         return Err(InvalidSpec::new("spec.storage.ephemeral", reason));
     }

@@ -1,5 +1,6 @@
 //! Builds Kubernetes objects from resources. Pure: the same input always gives the same objects.
 
+pub(crate) mod backup_jobs;
 pub mod backups;
 mod broker;
 mod broker_keys;

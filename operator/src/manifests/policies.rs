@@ -7,6 +7,7 @@ use kube::{Resource, ResourceExt};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::backup_jobs::BACKUP;
 use super::console::CONSOLE;
 use super::{INJECT, INJECT_NAMESPACE, MANAGED_BY, Object, PROXY, labels, metadata, object};
 use crate::api::{Broker, FIELD_MANAGER, Proxy};
@@ -45,7 +46,7 @@ impl Policies {
     }
 
     /// Builds a Broker's policy. It admits only the operator, the sidecars of those `proxies` that
-    /// use the Broker, its own pods, its console, and the configured peers.
+    /// use the Broker, its own pods, its console, its backup Jobs, and the configured peers.
     #[must_use]
     pub fn of_broker(&self, broker: &Broker, proxies: &[Proxy]) -> Object {
         let mut from = vec![self.operator()];
@@ -55,6 +56,10 @@ impl Policies {
         if broker.spec.console.is_some() {
             let console = json!(labels(CONSOLE, &broker.name_any()));
             from.push(peer(broker.namespace().as_deref(), &console));
+        }
+        if broker.spec.backup.as_ref().is_some_and(|backup| backup.objects.is_some()) {
+            let jobs = json!(labels(BACKUP, &broker.name_any()));
+            from.push(peer(broker.namespace().as_deref(), &jobs));
         }
         let labels = labels("broker", &broker.name_any());
         from.push(peer(broker.namespace().as_deref(), &json!(labels)));

@@ -6,7 +6,7 @@ use kube::{Api, ResourceExt};
 
 use super::objects::ApplyError;
 use super::status::Outcome;
-use super::{ApiError, Context, while_doing};
+use super::{ApiError, Context, backup_jobs, while_doing};
 use crate::api::{Broker, Reason};
 use crate::manifests::backups::{claims, plan, selector, snapshots};
 
@@ -25,6 +25,9 @@ pub(super) async fn reconcile(
     let Some(backup) = broker.spec.backup.as_ref() else {
         return Ok(None);
     };
+    if let Some(store) = &backup.objects {
+        return backup_jobs::back_up(broker, backup, store, brokers, context).await;
+    }
     match apply_plan(broker, backup, brokers, context).await {
         Ok(failure) => Ok(failure.map(|message| failed(&message))),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(Some(failed(NO_SNAPSHOTS))),
@@ -70,12 +73,19 @@ async fn apply_plan(
     Ok(plan.failure)
 }
 
-/// Creates a new Broker's claims from the backup that it names.
+/// Creates a new Broker's claims from the backup that it names. Returns why the brokers cannot
+/// start yet.
 ///
 /// # Errors
 /// See [`ApplyError`].
-pub(super) async fn restore(broker: &Broker, context: &Context) -> Result<(), ApplyError> {
-    let Some(restore) = &broker.spec.storage.restore else { return Ok(()) };
+pub(super) async fn restore(
+    broker: &Broker,
+    context: &Context,
+) -> Result<Option<Outcome>, ApplyError> {
+    let Some(restore) = &broker.spec.storage.restore else { return Ok(None) };
+    if let Some(store) = &restore.objects {
+        return backup_jobs::restore(broker, restore, store, context).await;
+    }
     let list = ListParams::default().labels(&selector(&restore.broker));
     let found = match api(broker, context).list(&list).await {
         Ok(found) => found.items,
@@ -104,7 +114,7 @@ pub(super) async fn restore(broker: &Broker, context: &Context) -> Result<(), Ap
             Err(error) => return Err(while_doing("create a claim from a snapshot")(error).into()),
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 fn api(broker: &Broker, context: &Context) -> Api<DynamicObject> {

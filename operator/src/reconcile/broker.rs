@@ -98,6 +98,7 @@ pub async fn reconcile_broker(
         Reason::RollingOut | Reason::PodsNotReady | Reason::ConfigurationPending => {
             Action::requeue(status::poll_interval(broker.conditions(), &context))
         }
+        Reason::Restoring => Action::requeue(intervals.progress_poll * 5),
         Reason::RolloutStopped | Reason::ConfigurationRefused => Action::requeue(
             status::poll_interval(broker.conditions(), &context).max(intervals.progress_poll * 5),
         ),
@@ -290,7 +291,9 @@ async fn converge(
     let live = objects::live(&context.client, &set).await?;
     match &live {
         None if matches!(mode, StorageMode::Volumes | StorageMode::MovingIn) => {
-            backups::restore(broker, context).await?;
+            if let Some(Outcome { reason, message }) = backups::restore(broker, context).await? {
+                return Ok(BrokerOutcome::stopped(before.clone(), reason, message));
+            }
         }
         Some(live)
             if mode != StorageMode::Volumes

@@ -1,6 +1,7 @@
 //! Reconciliation: resolve references, validate, apply, report. A converged resource causes no
 //! writes.
 
+mod backup_jobs;
 mod backups;
 mod broker;
 mod broker_access;

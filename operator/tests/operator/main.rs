@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, missing_docs)]
 
 mod api_failures;
+mod backup_jobs;
 mod backups;
 mod broker_objects;
 mod broker_port;
