@@ -233,13 +233,13 @@ fn list(path: &Path, folder: &str) -> io::Result<Vec<ObjectInfo>> {
     let mut files = Vec::new();
     for entry in unless_missing(fs::read_dir(path))?.into_iter().flatten() {
         let entry = entry?;
-        if let Some(metadata) = unless_missing(fs::metadata(entry.path()))? {
-            files.push(ObjectInfo {
-                name: format!("{folder}{}", entry.file_name().to_string_lossy()),
-                size: metadata.len(),
-                modified_ms: metadata.mtime().saturating_mul(1_000),
-            });
-        }
+        // A lock that has just been replaced must still be listed, because its successor is not.
+        let metadata = unless_missing(fs::metadata(entry.path()))?;
+        files.push(ObjectInfo {
+            name: format!("{folder}{}", entry.file_name().to_string_lossy()),
+            size: metadata.as_ref().map_or(0, fs::Metadata::len),
+            modified_ms: metadata.map_or(0, |it| it.mtime().saturating_mul(1_000)),
+        });
     }
     Ok(files)
 }
