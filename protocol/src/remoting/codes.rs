@@ -252,7 +252,7 @@ pub mod own {
         TAKE_LOG = 200931,
         /// Makes a process drain and seal a log, so that the sender can take it. Header: log.
         RELEASE_LOG = 200932,
-        /// Lists the segments of the log, for a backup. Response: JSON `{"end":…,"segments":[…],…}`.
+        /// Lists the log's segments, for a backup. Response: JSON `{"end":…,"segments":[…],…}`.
         DESCRIBE_LOG = 200960,
         /// Verifies a segment's records up to a log position. Header: base, seed, end. Response:
         /// JSON `{"bytes":…,"parts":[SHA-256,…]}`, or QUERY_NOT_FOUND if the segment is gone.
