@@ -511,7 +511,8 @@ fn watch(config: &BrokerConfig, now_ms: i64, core: &Core) -> Option<Mutex<Livene
         return None;
     }
     let mut liveness = Liveness::new(now_ms, gone_after);
-    for holder in core.holders() {
+    // No sidecar vouches for a transfer, and its death would be blamed on its messages.
+    for holder in core.holders().into_iter().filter(|it| **it != *crate::core::TRANSFER_HOLDER) {
         liveness.holds(now_ms, &holder);
     }
     Some(Mutex::new(liveness))

@@ -88,6 +88,12 @@ pub const LEASE_LIST_MAX: usize = 10_000;
 pub const REDRIVE_SCAN_MAX: usize = 512;
 /// Bytes of dead letters read per REDRIVE_DEAD_LETTERS request.
 pub const REDRIVE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Messages per STORE_TRANSFERRED request. An interrupted transfer repeats at most this many.
+pub const TRANSFER_MESSAGES_MAX: usize = 256;
+/// Message bytes per STORE_TRANSFERRED request. The first message is always sent.
+pub const TRANSFER_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Time after which TRANSFER_MESSAGES starts no further batch. The operator waits ten seconds.
+pub const TRANSFER_TIME: Duration = Duration::from_secs(4);
 /// Topics named in a COUNT_LEFT response.
 pub const LEFT_TOPICS_MAX: usize = 16;
 /// Groups and topics per COUNT_MESSAGES response.

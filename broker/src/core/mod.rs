@@ -13,6 +13,7 @@ mod open;
 pub mod retention;
 pub mod topics;
 pub mod transactions;
+mod transfer;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -41,6 +42,7 @@ pub(crate) use open::store_options;
 pub use retention::unread::UnreadCount;
 pub use topics::send::{OutgoingMessage, Send, SendOutcome};
 pub use transactions::{EndTransaction, TransactionCheck};
+pub(crate) use transfer::TRANSFER_HOLDER;
 
 use crate::config::EffectiveConfig;
 use crate::error::BrokerError;
@@ -103,6 +105,8 @@ pub struct Core {
     floor: RetentionFloor,
     /// Open transactions and recent decisions.
     transactions: Mutex<Transactions>,
+    /// Locked for the whole of a transfer, before any other lock.
+    transferring: tokio::sync::Mutex<()>,
     polls: Arc<AtomicUsize>,
     store_host: SocketAddr,
     stop: CancellationToken,

@@ -112,6 +112,7 @@ impl Core {
             group_copies: GroupCopies::default(),
             floor: RetentionFloor::default(),
             transactions,
+            transferring: tokio::sync::Mutex::default(),
             polls: Arc::new(AtomicUsize::new(0)),
             stop: CancellationToken::new(),
         };

@@ -30,6 +30,7 @@ mod stats;
 mod tools;
 mod topics;
 mod transaction;
+mod transfer;
 mod users;
 
 pub(crate) use access::handle as handle_guarded;

@@ -5,7 +5,7 @@ use waybill_protocol::remoting::codes::{canonical, own, request};
 
 use super::{
     HandlerResult, backup, broker_config, connections, counts, groups, is_from_rocketmq,
-    key_values, query, route, runtime_info, stats, topics, users,
+    key_values, query, route, runtime_info, stats, topics, transfer, users,
 };
 use crate::error::BrokerError;
 use crate::{Broker, limits};
@@ -21,6 +21,8 @@ pub(super) async fn dispatch(broker: &Broker, command: &Command) -> HandlerResul
         request::WIPE_WRITE_PERM_OF_BROKER | request::ADD_WRITE_PERM_OF_BROKER => {
             route::with_cluster(broker, command, throttle(broker, command).await).await
         }
+        own::TRANSFER_MESSAGES => transfer::transfer(broker, command).await,
+        own::STORE_TRANSFERRED => transfer::store(broker, command).await,
         _ => throttle(broker, command).await,
     }
 }

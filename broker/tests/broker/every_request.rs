@@ -19,7 +19,7 @@ use waybill_protocol::remoting::{
 };
 
 /// The number of supported requests.
-const ROWS: u32 = 86;
+const ROWS: u32 = 88;
 
 /// Every request added to `dispatch` needs a case here.
 #[tokio::test]
@@ -230,6 +230,9 @@ async fn row(code: i32) -> bool {
         own::INSPECT => {
             let summary = body(&rig.ok(with(ask, &[("view", "summary")])).await);
             assert_eq!(summary["topics"], json!([["t", 3, 0]]));
+        }
+        own::TRANSFER_MESSAGES | own::STORE_TRANSFERRED => {
+            Box::pin(crate::transfer::each_group_gets_only_its_unfinished_messages()).await
         }
         own::COUNT_LEFT => {
             rig.ack("g", "t", &got[0].handle).await;

@@ -43,4 +43,5 @@ mod support;
 mod timer;
 mod tls;
 mod transactions;
+mod transfer;
 mod watch;

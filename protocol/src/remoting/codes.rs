@@ -252,6 +252,12 @@ pub mod own {
         TAKE_LOG = 200931,
         /// Makes a process drain and seal a log, so that the sender can take it. Header: log.
         RELEASE_LOG = 200932,
+        /// Makes a read-only broker move its unfinished messages to others, for a few seconds.
+        ///
+        /// Header: targets, some of its `clusterBrokers`, separated by `;`. Response header: moved.
+        TRANSFER_MESSAGES = 200950,
+        /// Stores messages from a broker that serves TRANSFER_MESSAGES. Only brokers send it.
+        STORE_TRANSFERRED = 200951,
         /// Lists the log's segments, for a backup. Response: JSON `{"end":…,"segments":[…],…}`.
         DESCRIBE_LOG = 200960,
         /// Verifies a segment's records up to a log position. Header: base, seed, end. Response:

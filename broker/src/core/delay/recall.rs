@@ -97,6 +97,36 @@ impl Core {
         Ok(if parked.is_empty() { Err(refusal) } else { Ok(self.remove(parked)) })
     }
 
+    /// Keeps the timer and recalls from those rows that are still parked, and returns them.
+    ///
+    /// [`Core::end_claim`] must follow.
+    pub(in crate::core) fn claim_delayed(&self, rows: &[ParkedMessage]) -> Vec<ParkedMessage> {
+        let mut timer = self.delays.timer.lock();
+        let claim = |row: &ParkedMessage| {
+            let key = ParkedMessage::key(row.time_ms, row.position);
+            matches!(self.store.get(Keyspace::Timer, &key), Ok(Some(_)))
+                && timer.recall(row.position).is_ok()
+        };
+        rows.iter().copied().filter(claim).collect()
+    }
+
+    /// Durably removes claimed rows, or returns them to the timer.
+    pub(in crate::core) async fn end_claim(
+        &self,
+        rows: Vec<ParkedMessage>,
+        remove: bool,
+    ) -> Result<(), BrokerError> {
+        let pending = {
+            let mut timer = self.delays.timer.lock();
+            if !remove {
+                rows.iter().for_each(|row| timer.recalled(row.position, Some(row.time_ms)));
+                return Ok(());
+            }
+            self.remove(rows)
+        };
+        self.finish_recall(pending).await.map(drop)
+    }
+
     /// Submits the removal of rows claimed from the timer. The caller holds the timer's lock.
     fn remove(&self, rows: Vec<ParkedMessage>) -> PendingRecall {
         let mut batch = Batch::new();

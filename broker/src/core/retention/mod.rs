@@ -4,6 +4,7 @@
 //! - `uptime`: measures message age; pure
 //! - `pass`, `state`: one pass over the log, and the state kept between passes
 //! - `floor`, `leases`: coordination with consumers
+//! - `space`: whether a transfer from another broker fits
 //! - `unread`, `forecast`: reports on unread messages that are dropped, or soon will be
 //!
 //! # Rules
@@ -28,6 +29,7 @@ pub(super) mod forecast;
 pub(super) mod leases;
 mod pass;
 mod plan;
+mod space;
 mod state;
 pub(super) mod unread;
 pub(super) mod uptime;

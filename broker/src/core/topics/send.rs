@@ -176,7 +176,7 @@ impl Core {
     }
 
     /// Checks that the broker accepts messages, and returns the maximum body size in bytes.
-    fn may_send(&self) -> Result<usize, BrokerError> {
+    pub(in crate::core) fn may_send(&self) -> Result<usize, BrokerError> {
         let config = self.config.load();
         if config.permission() & 2 != 0 {
             return Ok(config.max_message_size);
@@ -189,7 +189,7 @@ impl Core {
 
     /// Checks that the messages fit into one batch. The store would notice only after memory
     /// changed.
-    fn check_size(&self, bytes: usize) -> Result<(), BrokerError> {
+    pub(in crate::core) fn check_size(&self, bytes: usize) -> Result<(), BrokerError> {
         let most = self.payload_bytes_max();
         if bytes <= most {
             return Ok(());

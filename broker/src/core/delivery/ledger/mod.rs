@@ -9,6 +9,7 @@
 //! - `isolation`: messages whose holder died
 //! - `adoption`: leases that another sidecar may renew
 //! - `exhausted`: messages with no attempts left
+//! - `transfer`: messages that move to another broker
 //! - `queue`: the open rows of one queue, by offset and deadline
 //! - `order`: message groups for ordered consumption
 //! - `census`, `views`: cached counts and partial reads for the console
@@ -34,6 +35,7 @@ mod pop;
 mod pull;
 mod pull_state;
 mod queue;
+mod transfer;
 mod types;
 mod views;
 
@@ -41,6 +43,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 pub use pull::{CLAIM_MS, PullArgs, PullOutcome, browse};
+pub(in crate::core) use transfer::TransferArgs;
 pub use types::*;
 
 use adoption::Completions;

@@ -124,7 +124,7 @@ impl Ledger {
     }
 
     /// Adds unknown queues and updates the bounds and clock of each.
-    fn refresh_queues(&mut self, now: i64, queues: Range<u32>, source: &mut dyn Source) {
+    pub(super) fn refresh_queues(&mut self, now: i64, queues: Range<u32>, source: &mut dyn Source) {
         for id in queues {
             let (min, end) = source.bounds(id);
             let ordered = self.ordered;
@@ -307,22 +307,7 @@ impl PopScan<'_> {
     }
 
     fn take_or_defer(&mut self, id: u32, queue: &mut Queue, offset: u64) {
-        let mut lease = Lease {
-            pop_time_ms: 0,
-            invisible_ms: 0,
-            first_pop_ms: 0,
-            attempts: 0,
-            changes: 0,
-            renewals: 0,
-            changed_by: ChangedBy::Unknown,
-            holder: 0,
-            order_group: None,
-            uncounted: false,
-            attempt: 0,
-            deaths: 0,
-            lethal: false,
-            named: false,
-        };
+        let mut lease = Lease::DEFERRED;
         if let Some(order) = queue.order() {
             let group = self.source.message_group(id, offset).unwrap_or(NO_GROUP);
             lease.order_group = Some(group);

@@ -12,6 +12,24 @@ const SHARED_DEATHS: u32 = 16;
 pub const NO_GROUP: u32 = 0;
 
 impl Lease {
+    /// The row of a message that was never delivered.
+    pub(super) const DEFERRED: Self = Self {
+        pop_time_ms: 0,
+        invisible_ms: 0,
+        first_pop_ms: 0,
+        attempts: 0,
+        changes: 0,
+        renewals: 0,
+        changed_by: ChangedBy::Unknown,
+        holder: 0,
+        order_group: None,
+        uncounted: false,
+        attempt: 0,
+        deaths: 0,
+        lethal: false,
+        named: false,
+    };
+
     /// Returns the time from which the message can be redelivered.
     #[must_use]
     pub fn deadline_ms(&self) -> i64 {

@@ -1,0 +1,170 @@
+//! Leases a group's unfinished messages for their transfer to another broker.
+//!
+//! - Messages are leased in offset order, and the lease counts as no attempt.
+//! - A live row stays with its holder, and so does a queue that a pull consumer has claimed.
+//! - In ordered consumption, the rest of a live row's message group stays as well. Its first
+//!   message is leased but not returned. Otherwise a consumer would always get it first, and a busy
+//!   message group would never move.
+
+use std::collections::HashMap;
+
+use super::Ledger;
+use super::queue::Queue;
+use super::types::{
+    ChangedBy, DeliveryRef, Lease, LedgerChange, MAX_COUNT, NO_GROUP, Source, Verdict,
+};
+
+/// A request for the next messages of one queue to transfer.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::core) struct TransferArgs {
+    pub(in crate::core) now_ms: i64,
+    pub(in crate::core) queue: u32,
+    /// The holder of all transfers. Its live leases are left from an interruption.
+    pub(in crate::core) holder: u32,
+    pub(in crate::core) invisible_ms: i64,
+    /// Maximum number of messages to examine.
+    pub(in crate::core) scan_max: usize,
+    /// New offsets are read only below this many open rows.
+    pub(in crate::core) rows_max: usize,
+    /// Exhausted messages stay, to be dead-lettered.
+    pub(in crate::core) max_attempts: u32,
+}
+
+/// The state of a scan in progress.
+struct TransferScan<'a> {
+    args: TransferArgs,
+    source: &'a mut dyn Source,
+    changes: &'a mut Vec<LedgerChange>,
+    /// The message groups that stay, and whether their first waiting message is leased.
+    blocked: HashMap<u32, bool>,
+    examined: usize,
+    leased: Vec<DeliveryRef>,
+}
+
+impl Ledger {
+    /// Returns the messages to transfer. The caller acknowledges or releases them.
+    pub(in crate::core) fn lease_for_transfer(
+        &mut self,
+        args: TransferArgs,
+        source: &mut dyn Source,
+        changes: &mut Vec<LedgerChange>,
+    ) -> Vec<DeliveryRef> {
+        let (id, now_ms) = (args.queue, self.tick(args.now_ms));
+        let args = TransferArgs { now_ms, ..args };
+        self.find_groups(source);
+        self.refresh_queues(now_ms, id..id.saturating_add(1), source);
+        let Some(queue) = self.queues.get_mut(&id).filter(|queue| !queue.is_claimed()) else {
+            return Vec::new();
+        };
+        let stays = |lease: &Lease| {
+            let is_own = args.holder != 0 && lease.holder == args.holder;
+            lease.is_live(now_ms) && !is_own || lease.is_exhausted(args.max_attempts)
+        };
+        let rows = queue.iter().map(|(offset, lease)| (offset, *lease));
+        let (staying, free): (Vec<_>, Vec<_>) = rows.partition(|(_, lease)| stays(lease));
+        let blocked = staying.iter().filter(|_| self.ordered);
+        let blocked = blocked.filter_map(|(_, lease)| Some((lease.order_group?, false))).collect();
+        let mut scan =
+            TransferScan { args, source, changes, blocked, examined: 0, leased: Vec::new() };
+        if free.into_iter().all(|(offset, lease)| scan.visit_row(queue, offset, lease)) {
+            scan.visit_unread(queue);
+        }
+        if std::mem::take(&mut queue.dirty) {
+            scan.changes.push(LedgerChange::Progress(id, queue.progress));
+        }
+        scan.leased
+    }
+}
+
+impl TransferScan<'_> {
+    /// Returns whether the scan goes on.
+    fn visit_row(&mut self, queue: &mut Queue, offset: u64, lease: Lease) -> bool {
+        if self.block(queue, offset, lease) {
+            return true;
+        }
+        match self.examine(offset) {
+            Verdict::Stop => return false,
+            Verdict::Deliver => self.lease(queue, offset, lease),
+            Verdict::Filtered | Verdict::Gone => {
+                queue.remove(offset);
+                self.changes.push(LedgerChange::Delete(self.args.queue, offset));
+            }
+        }
+        true
+    }
+
+    fn visit_unread(&mut self, queue: &mut Queue) {
+        while queue.progress.next < queue.end && queue.open_len() < self.args.rows_max {
+            let offset = queue.progress.next;
+            match self.examine(offset) {
+                Verdict::Stop => return,
+                Verdict::Filtered | Verdict::Gone => {}
+                Verdict::Deliver => {
+                    let order_group = queue.order().map(|_| {
+                        self.source.message_group(self.args.queue, offset).unwrap_or(NO_GROUP)
+                    });
+                    let lease = Lease { order_group, ..Lease::DEFERRED };
+                    if !self.block(queue, offset, lease) {
+                        self.lease(queue, offset, lease);
+                    } else if queue.get(offset).is_none() {
+                        self.put(queue, offset, lease);
+                    }
+                }
+            }
+            queue.progress.next += 1;
+            queue.dirty = true;
+        }
+    }
+
+    /// Returns whether the message must stay, and leases it if it is the first of its group to do so.
+    fn block(&mut self, queue: &mut Queue, offset: u64, lease: Lease) -> bool {
+        let Some(has_first) = lease.order_group.and_then(|group| self.blocked.get_mut(&group))
+        else {
+            return false;
+        };
+        let needs_renewal = !lease.is_live(self.args.now_ms + self.args.invisible_ms / 2);
+        if !std::mem::replace(has_first, true) && needs_renewal {
+            self.put(queue, offset, self.next_lease(queue, lease));
+        }
+        true
+    }
+
+    fn examine(&mut self, offset: u64) -> Verdict {
+        self.examined += 1;
+        if self.examined > self.args.scan_max {
+            return Verdict::Stop;
+        }
+        self.source.examine(self.args.queue, offset)
+    }
+
+    fn lease(&mut self, queue: &mut Queue, offset: u64, before: Lease) {
+        let lease = self.next_lease(queue, before);
+        self.put(queue, offset, lease);
+        let (queue, pop_time_ms) = (self.args.queue, lease.pop_time_ms);
+        self.leased.push(DeliveryRef { queue, offset, pop_time_ms });
+    }
+
+    fn next_lease(&self, queue: &Queue, before: Lease) -> Lease {
+        let TransferArgs { now_ms, holder, invisible_ms, .. } = self.args;
+        Lease {
+            pop_time_ms: now_ms.max(before.pop_time_ms.max(queue.progress.pop_floor_ms) + 1),
+            invisible_ms,
+            first_pop_ms: if before.is_deferred() { now_ms } else { before.first_pop_ms },
+            attempts: (before.counted() + 1).min(MAX_COUNT),
+            uncounted: true,
+            holder,
+            changes: 0,
+            renewals: 0,
+            changed_by: ChangedBy::Unknown,
+            attempt: 0,
+            named: false,
+            ..before
+        }
+    }
+
+    fn put(&mut self, queue: &mut Queue, offset: u64, lease: Lease) {
+        queue.last_pop_ms = queue.last_pop_ms.max(lease.pop_time_ms);
+        queue.put(offset, lease);
+        self.changes.push(LedgerChange::Put(self.args.queue, offset, lease));
+    }
+}

@@ -1,0 +1,73 @@
+//! Transfers the unfinished messages of a draining broker to the brokers that stay.
+//!
+//! - `outgoing`: finds the messages, sends them and ends them here
+//! - `incoming`: stores them at the other broker
+//!
+//! # Rules
+//! - A message ends here only after the other broker has committed it. An interruption in between
+//!   repeats one [`Shipment`], and loses nothing.
+//! - Each group gets its own copies of the messages that it has not finished. Delayed messages, and
+//!   those of topics that no group reads, are for all groups.
+//! - A queue moves in offset order into one queue, which depends only on the list of targets.
+//! - Leased messages and open transactions stay until they end.
+
+mod incoming;
+mod outgoing;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
+
+/// The client id in the leases of a transfer.
+pub(crate) const TRANSFER_HOLDER: &str = "waybill-transfer";
+
+/// The destination of a shipment. A missing topic or group is created with these settings.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Destination {
+    topic: TopicConfig,
+    queue: u32,
+    /// The only group that receives the messages.
+    group: Option<SubscriptionGroupConfig>,
+}
+
+/// Messages of one queue: the body of STORE_TRANSFERRED.
+///
+/// ```text
+/// length u32 · Destination as JSON · (due time u64, or 0 · length u32 · stored message)…
+/// ```
+#[derive(Debug)]
+struct Shipment {
+    destination: Destination,
+    messages: Vec<(Option<u64>, Bytes)>,
+}
+
+impl Shipment {
+    fn encode(&self) -> Option<Bytes> {
+        fn put(body: &mut BytesMut, part: &[u8]) -> Option<()> {
+            body.put_u32(u32::try_from(part.len()).ok()?);
+            body.put_slice(part);
+            Some(())
+        }
+        let mut body = BytesMut::new();
+        put(&mut body, &serde_json::to_vec(&self.destination).ok()?)?;
+        for (due_ms, payload) in &self.messages {
+            body.put_u64(due_ms.unwrap_or(0));
+            put(&mut body, payload)?;
+        }
+        Some(body.freeze())
+    }
+
+    fn decode(mut body: Bytes) -> Option<Self> {
+        fn take(body: &mut Bytes) -> Option<Bytes> {
+            let length = usize::try_from(body.try_get_u32().ok()?).ok()?;
+            (length <= body.len()).then(|| body.split_to(length))
+        }
+        let destination = serde_json::from_slice(&take(&mut body)?).ok()?;
+        let mut messages = Vec::new();
+        while !body.is_empty() && messages.len() < crate::limits::TRANSFER_MESSAGES_MAX {
+            let due_ms = body.try_get_u64().ok()?;
+            messages.push(((due_ms > 0).then_some(due_ms), take(&mut body)?));
+        }
+        body.is_empty().then_some(Self { destination, messages })
+    }
+}

@@ -1,0 +1,28 @@
+//! TRANSFER_MESSAGES and STORE_TRANSFERRED, with which a draining broker empties itself.
+
+use waybill_ops::config::sidecar::addresses;
+use waybill_protocol::remoting::Command;
+
+use super::{HandlerResult, ok, required_field};
+use crate::Broker;
+use crate::error::BrokerError;
+
+pub(super) async fn transfer(broker: &Broker, command: &Command) -> HandlerResult {
+    let targets = addresses(required_field(command, "targets")?);
+    // The broker signs its requests as a super user, so only its configuration may name a receiver.
+    let peers = addresses(&broker.effective_config().cluster_brokers);
+    let is_known = |target| peers.contains(target);
+    if targets.is_empty() || targets.len() > peers.len() || !targets.iter().all(is_known) {
+        let reason = "targets must list one or more of this broker's clusterBrokers";
+        return Err(BrokerError::InvalidParameter(reason.into()));
+    }
+    let moved = broker.core().transfer(&targets, &*broker.cluster).await?;
+    let mut answer = ok();
+    answer.ext.set_number("moved", moved);
+    Ok(answer)
+}
+
+pub(super) async fn store(broker: &Broker, command: &Command) -> HandlerResult {
+    broker.core().store_transferred(command.body.clone()).await?;
+    Ok(ok())
+}
