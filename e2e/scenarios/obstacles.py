@@ -56,6 +56,13 @@ def sidecar_obstacles(cluster: Cluster) -> None:
     wait_for("egress is allowed", PATIENCE_S, lambda: egress_policies() == 2)
     cluster.kubectl("delete", "netpol", "-n", NAMESPACE, "deny")
     wait_for("no pod stays isolated", PATIENCE_S, lambda: egress_policies() == 0)
+    # One counted failure would end this Job.
+    pod = {**pod_spec(["true"]), "restartPolicy": "Never"}
+    pod["containers"][0]["resources"] = {"requests": {"cpu": "10m"}}
+    template = {"metadata": {"labels": {"waybill.dev/inject": "main"}}, "spec": pod}
+    job = {"metadata": {"name": "once"}, "spec": {"backoffLimit": 0, "template": template}}
+    cluster.api.create("jobs", NAMESPACE, job)
     start_without_sidecar(cluster, "first", "its image cannot be pulled")
+    cluster.kubectl("wait", "-n", NAMESPACE, "--for=condition=Complete", "job/once", "--timeout=1m")
     start_without_sidecar(cluster, "second", "the quota team has no room")
     cluster.kubectl("delete", "namespace", NAMESPACE, "--wait=false")

@@ -4,11 +4,12 @@
 //! the webhook of every operator to read, and the next reconciliation deletes the pod.
 
 use k8s_openapi::api::core::v1::Pod;
-use kube::ResourceExt;
-use serde_json::Value;
+use kube::api::{Patch, PatchParams};
+use kube::{Api, ResourceExt};
+use serde_json::{Value, json};
 
 use super::obstacles::with_advice;
-use super::{ApiError, Context, objects, status};
+use super::{ApiError, Context, objects, status, while_doing};
 use crate::api::{Proxy, PullFailure};
 use crate::manifests::SIDECAR;
 use crate::names::key;
@@ -21,8 +22,10 @@ const SUSPENSION_MS: i64 = 180_000;
 const FAILURES_MAX: usize = 50;
 const PULL_ERRORS: [&str; 4] =
     ["ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"];
-/// The controllers that replace a deleted pod. A Job would count it as failed.
-const REPLACING: [&str; 3] = ["ReplicaSet", "StatefulSet", "DaemonSet"];
+/// The controllers that replace a deleted pod.
+const REPLACING: [&str; 4] = ["ReplicaSet", "StatefulSet", "DaemonSet", "Job"];
+/// A Job counts a deleted pod as failed only if it has this finalizer.
+const JOB_TRACKING: &str = "batch.kubernetes.io/job-tracking";
 
 /// Fails if the workload of the new `pod` recently could not pull the image of `sidecar`.
 pub(crate) fn check_pull(
@@ -57,6 +60,9 @@ pub(super) async fn replace_pods(
         match failures.iter().position(|it| it.owner == failure.owner && it.image == failure.image)
         {
             Some(index) if index < published => {
+                if !untrack(pod, context).await? {
+                    continue;
+                }
                 objects::delete_pod(&context.client, &pod.namespace().unwrap_or_default(), pod)
                     .await?;
                 let note = format!("{} is replaced: it cannot pull {}", key(pod), failure.image);
@@ -67,6 +73,25 @@ pub(super) async fn replace_pods(
         }
     }
     Ok(failures)
+}
+
+/// Keeps a Job from counting a pod that never ran against its `backoffLimit`.
+///
+/// Returns `false` if the pod has changed since it was read, because it may have started.
+async fn untrack(pod: &Pod, context: &Context) -> Result<bool, ApiError> {
+    let others: Vec<&String> = pod.finalizers().iter().filter(|it| *it != JOB_TRACKING).collect();
+    if others.len() == pod.finalizers().len() {
+        return Ok(true);
+    }
+    let metadata = json!({ "finalizers": others, "resourceVersion": pod.resource_version() });
+    let api: Api<Pod> =
+        Api::namespaced(context.client.clone(), &pod.namespace().unwrap_or_default());
+    let patch = Patch::Merge(json!({ "metadata": metadata }));
+    match api.patch_metadata(&pod.name_any(), &PatchParams::default(), &patch).await {
+        Ok(_patched) => Ok(true),
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => Ok(false),
+        Err(error) => Err(while_doing("remove a Job's finalizer from a pod")(error)),
+    }
 }
 
 /// Returns the failures that still apply. A changed spec may be their fix.

@@ -53,8 +53,9 @@ async fn a_pod_that_cannot_pull_its_sidecar_is_replaced_by_one_without() {
         ]);
         pod
     };
-    let (replica, job) = (owned_by("ReplicaSet"), owned_by("Job"));
-    for (name, pod) in [("app", &replica), ("job", &job), ("bare", &plain())] {
+    let (replica, mut job, other) = (owned_by("ReplicaSet"), owned_by("Job"), owned_by("Other"));
+    job["metadata"]["finalizers"] = json!(["batch.kubernetes.io/job-tracking"]);
+    for (name, pod) in [("app", &replica), ("job", &job), ("other", &other), ("bare", &plain())] {
         webhook.runs("default", name, &webhook.ask("default", pod).await.0, "10.2.0.1");
         rig.api.edit("pods", name, |pod| {
             pod["status"]["phase"] = json!("Pending");
@@ -70,12 +71,14 @@ async fn a_pod_that_cannot_pull_its_sidecar_is_replaced_by_one_without() {
 
     rig.clock.advance(120_000);
     webhook.rig.reconcile().await;
-    assert_eq!(rig.api.all("pods").len(), 3, "the webhook must know before the pod is deleted");
+    assert_eq!(rig.api.all("pods").len(), 4, "the webhook must know before the pod is deleted");
     webhook.rig.reconcile().await;
     assert_eq!((rig.api.get("pods", "app"), rig.api.all("pods").len()), (None, 2));
-    assert!(has_sidecar(&webhook, &job).await, "other workloads are not affected");
+    assert_eq!(rig.api.get("pods", "job"), None, "the Job would count it as failed");
+    assert!(!has_sidecar(&webhook, &job).await);
+    assert!(has_sidecar(&webhook, &other).await, "other workloads are not affected");
     webhook.runs("default", "next", &webhook.ask("default", &replica).await.0, "10.2.0.2");
-    rig.api.delete("pods", "job");
+    rig.api.delete("pods", "other");
     rig.api.delete("pods", "bare");
     webhook.rig.reconcile().await;
     assert!(webhook.rig.reported().1.contains("default/next (its image cannot be pulled: 401)"));
