@@ -472,6 +472,13 @@ spec:
                     - hours
                     - startHour
                   type: object
+                scaleDown:
+                  description: How a surplus broker drains. Defaults to Transfer.
+                  enum:
+                    - Transfer
+                    - Wait
+                  nullable: true
+                  type: string
                 storage:
                   default:
                     size: 10Gi
@@ -663,17 +670,16 @@ spec:
                         has(self.className) == has(oldSelf.className) && (!has(self.className) ||
                         self.className == oldSelf.className)
                 tls:
-                  description: "TLS for the brokers' remoting port. If absent, brokers use plain text."
+                  description: "TLS for the brokers' remoting port. If absent, a new Broker gets a certificate from the\noperator and also accepts plain text, and a Broker that runs without one stays so."
                   nullable: true
                   properties:
                     mode:
                       default: Permissive
-                      description: >-
-                        Which connections the brokers accept. A change applies to new connections
-                        without a restart.
+                      description: "Which connections the brokers accept. A change applies to new connections, and restarts the\nbrokers only from or to Disabled."
                       enum:
                         - Permissive
                         - Enforcing
+                        - Disabled
                       type: string
                     secretName:
                       description: "A Secret in this namespace with `tls.crt` and `tls.key`, for example from cert-manager.\nBrokers load a new certificate within seconds of its arrival in the pod. If the Secret has\n`ca.crt`, the operator and the sidecars of Proxies that refer to this Broker verify each\nbroker's certificate and host name against that CA. Otherwise they accept any certificate.\nIf absent, the operator issues and renews a certificate with a CA of this Broker's own."

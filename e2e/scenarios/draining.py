@@ -12,7 +12,7 @@ MANIFEST = """
 apiVersion: waybill.dev/v1alpha1
 kind: Broker
 metadata: {name: depot}
-spec: {replicas: 3, storage: {size: 1Gi}}
+spec: {replicas: 3, scaleDown: Wait, storage: {size: 1Gi}}
 ---
 apiVersion: waybill.dev/v1alpha1
 kind: Proxy

@@ -78,6 +78,16 @@ impl Certificates {
         names: &[String],
         now_ms: i64,
     ) -> Result<Option<Self>, rcgen::Error> {
+        Self::renew(kept, names, now_ms, true)
+    }
+
+    /// Unless `is_eager`, a new CA signs only when the serving certificate is due.
+    fn renew(
+        kept: Option<&Self>,
+        names: &[String],
+        now_ms: i64,
+        is_eager: bool,
+    ) -> Result<Option<Self>, rcgen::Error> {
         let Some(kept) = kept.filter(|kept| kept.is_usable(names, now_ms)) else {
             return Self::generate(names, now_ms).map(Some);
         };
@@ -91,7 +101,7 @@ impl Certificates {
             next.authority_key = key;
         } else if let Some(newest) = newest
             && now_ms - newest.made >= PROPAGATION_MS
-            && (next.signed_by != newest.made || next.serving.is_due(now_ms))
+            && (is_eager && next.signed_by != newest.made || next.serving.is_due(now_ms))
         {
             next.sign(newest, now_ms)?;
         }
@@ -99,14 +109,15 @@ impl Certificates {
     }
 
     /// Like [`Self::next`], but new names keep the CA and the former names, which running servers
-    /// and their clients still use.
+    /// and their clients still use. A new CA signs as late as possible, because a paused Proxy or
+    /// Broker does not learn of it.
     pub(crate) fn covering(
         kept: Option<Self>,
         names: &[String],
         now_ms: i64,
     ) -> Result<Self, rcgen::Error> {
         let Some(kept) = kept else { return Self::generate(names, now_ms) };
-        let mut next = Self::next(Some(&kept), &kept.names, now_ms)?.unwrap_or(kept);
+        let mut next = Self::renew(Some(&kept), &kept.names, now_ms, false)?.unwrap_or(kept);
         if names.iter().any(|name| !next.names.contains(name))
             && let Some(newest) = next.authorities.first().map(|authority| authority.span)
         {

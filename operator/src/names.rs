@@ -62,8 +62,18 @@ pub fn addresses(broker: &Broker) -> Vec<String> {
 /// Returns the name of the Secret with the brokers' certificate, or `None` without TLS.
 #[must_use]
 pub fn broker_certificate(broker: &Broker) -> Option<String> {
-    let given = broker.spec.tls.as_ref()?.secret_name.clone();
-    Some(given.unwrap_or_else(|| format!("{}-certificate", broker_set(&broker.name_any()))))
+    let given = match &broker.spec.tls {
+        // The status shows whether the default applies.
+        None => broker.status.as_ref().filter(|status| status.tls).map(|_| None)?,
+        Some(_) => broker.tls()?.secret_name.clone(),
+    };
+    Some(given.unwrap_or_else(|| issued_certificate(&broker.name_any())))
+}
+
+/// Returns the name of the Secret with the certificate that the operator issues for a Broker.
+#[must_use]
+pub fn issued_certificate(broker: &str) -> String {
+    format!("{}-certificate", broker_set(broker))
 }
 
 /// The port of a sidecar that clients connect to.

@@ -37,3 +37,16 @@ pub(crate) async fn drain_report(broker: &mut Connection) -> Result<LeftBody, Ad
         .json()
         .map_err(|error| AdminError::Unreachable(format!("its answer cannot be read: {error}")))
 }
+
+/// Makes a draining broker move messages to the brokers at `targets`, for a few seconds.
+///
+/// # Errors
+/// A broker is unreachable or has no space, or its version does not support the request.
+pub(crate) async fn transfer(
+    broker: &mut Connection,
+    targets: &[String],
+) -> Result<(), AdminError> {
+    let mut request = Command::request(own::TRANSFER_MESSAGES);
+    request.ext.set("targets", targets.join(";"));
+    broker.call_checked(request).await.map(drop)
+}

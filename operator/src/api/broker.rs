@@ -49,6 +49,9 @@ pub struct BrokerSpec {
     #[serde(default = "replicas")]
     #[schemars(range(min = 0, max = 100))]
     pub replicas: i32,
+    /// How a surplus broker drains. Defaults to Transfer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scale_down: Option<ScaleDown>,
     /// Broker image. Defaults to the operator's --broker-image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
@@ -90,7 +93,8 @@ pub struct BrokerSpec {
     #[x_kube(validation = Rule::new("!self.startsWith('127.') && !(self in ['0.0.0.0', '::', '::1', 'localhost'])")
         .message("other pods cannot reach a broker at this address"))]
     pub announced_host: Option<String>,
-    /// TLS for the brokers' remoting port. If absent, brokers use plain text.
+    /// TLS for the brokers' remoting port. If absent, a new Broker gets a certificate from the
+    /// operator and also accepts plain text, and a Broker that runs without one stays so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<BrokerTls>,
     /// Credentials for the brokers' remoting port. If absent, only the network policy protects it.
@@ -180,6 +184,15 @@ pub struct Restore {
     pub objects: Option<BackupStore>,
 }
 
+/// How a surplus broker drains. Defaults to Transfer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ScaleDown {
+    /// Move the messages that no consumer has leased to the remaining brokers.
+    Transfer,
+    /// Wait until consumers have finished all messages.
+    Wait,
+}
+
 /// What happens to the volume of a broker that is removed permanently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum Reclaim {
@@ -221,6 +234,12 @@ pub enum AccessMode {
 }
 
 impl Broker {
+    /// Returns `spec.tls`, unless it turns TLS off.
+    #[must_use]
+    pub fn tls(&self) -> Option<&BrokerTls> {
+        self.spec.tls.as_ref().filter(|tls| tls.mode != TlsMode::Disabled)
+    }
+
     /// Returns whether the brokers demand credentials.
     #[must_use]
     pub fn requires_authentication(&self) -> bool {
@@ -240,9 +259,13 @@ pub struct BrokerTls {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub secret_name: Option<String>,
-    /// Which connections the brokers accept. A change applies to new connections without a restart.
+    /// Which connections the brokers accept. A change applies to new connections, and restarts the
+    /// brokers only from or to Disabled.
     #[serde(default)]
     pub mode: TlsMode,
+    /// Whether the operator filled this in for a resource without `spec.tls`.
+    #[serde(skip)]
+    pub is_default: bool,
 }
 
 /// Which connections the brokers accept.
@@ -253,6 +276,8 @@ pub enum TlsMode {
     Permissive,
     /// TLS only.
     Enforcing,
+    /// Plain text only, without a certificate.
+    Disabled,
 }
 
 /// How long messages are kept. Defaults are in docs/configuration-broker.md.

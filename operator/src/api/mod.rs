@@ -21,7 +21,7 @@ pub use applied::{AppliedStatus, BrokerRef, DeletionPolicy};
 pub use backup_store::BackupStore;
 pub use broker::{
     AccessMode, Backup, Broker, BrokerAccessControl, BrokerPod, BrokerSpec, BrokerStatus,
-    BrokerTls, Flush, Reclaim, Restore, Retention, Storage, TlsMode,
+    BrokerTls, Flush, Reclaim, Restore, Retention, ScaleDown, Storage, TlsMode,
 };
 pub use condition::{Condition, ConditionStatus, ConditionType, HasConditions, Reason};
 pub use console::Console;

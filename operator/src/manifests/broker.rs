@@ -69,7 +69,7 @@ pub struct ObservedBroker {
     pub volume_labels: Option<BTreeMap<String, String>>,
     /// Whether the brokers know the key `clusterBrokers`.
     pub cluster_routes: bool,
-    /// How brokers that enforce TLS verify each other.
+    /// How the brokers verify each other, if they use TLS among themselves.
     pub authorities: Option<Authorities>,
     /// Where the logs are.
     pub storage: StorageState,
@@ -165,10 +165,11 @@ fn configuration(
     set("adminListen", json!(format!("[::]:{BROKER_ADMIN_PORT}")));
     set("storePathRootDir", json!(STORE_DIR));
     set("flushDiskType", json!(flush));
-    if let Some(tls) = &spec.tls {
+    if let Some(tls) = broker.tls() {
         let mode = match tls.mode {
             TlsMode::Permissive => "permissive",
             TlsMode::Enforcing => "enforcing",
+            TlsMode::Disabled => "disabled",
         };
         set("tlsServerMode", json!(mode));
         set("tlsServerCertPath", json!(format!("{TLS_DIR}/tls.crt")));
@@ -321,7 +322,7 @@ fn stateful_set(
     {
         volumes.push(json!({ "name": "data", "emptyDir": { "sizeLimit": spec.storage.size } }));
     }
-    if let Some(tls) = &spec.tls
+    if let Some(tls) = broker.tls()
         && let Some(volumes) = template["spec"]["volumes"].as_array_mut()
     {
         let mut secret = json!({ "secretName": broker_certificate(broker) });
@@ -447,7 +448,7 @@ fn container(
             { "name": "configuration", "mountPath": CONFIGURATION_DIR, "readOnly": true },
         ],
     });
-    if spec.tls.is_some()
+    if broker.tls().is_some()
         && let Some(mounts) = container["volumeMounts"].as_array_mut()
     {
         mounts.push(json!({ "name": "tls", "mountPath": TLS_DIR, "readOnly": true }));

@@ -19,12 +19,11 @@ use super::rollouts::{self, RolloutDelay};
 use super::status::{self, Outcome};
 use super::{
     ApiError, Context, backups, broker_access, broker_certificate, broker_tls, cluster_routes,
-    console, hosted_logs, list_permitted, policies, quotas, storage_moves, volume_claims,
-    while_doing,
+    console, default_tls, hosted_logs, list_permitted, policies, quotas, storage_moves,
+    volume_claims, while_doing,
 };
 use crate::api::{
     Broker, BrokerPod, BrokerStatus, ConditionType, HasConditions, Proxy, Reason, StorageMode,
-    TlsMode,
 };
 use crate::manifests::{self, InvalidSpec, ObservedBroker, Policies, StorageState};
 use crate::names::{BROKER_ADMIN_PORT, broker_set, key, number_of};
@@ -46,10 +45,11 @@ pub async fn reconcile_broker(
         Err(ApplyError::Api(error)) => return Err(error),
         other => other,
     };
-    if is_paused(&*broker, &context).await? {
-        return Ok(Action::await_change());
-    }
     let set = read_set(&broker, &context).await?;
+    let broker = default_tls::resolve(broker, set.as_ref(), &context).await?;
+    if is_paused(&*broker, &context).await? {
+        return broker_certificate::renew_during_pause(&broker, &context).await;
+    }
     let mut before = StatefulSetState::of(set.as_ref());
     if set.is_none() {
         // The StatefulSet may have been deleted during a scale-down. Its brokers must still drain.
@@ -235,10 +235,7 @@ async fn observe(
     // A pod without a request is the first to be evicted when its node runs out of memory.
     let quotas = quotas::required(context, &namespace, &["requests.memory"]).await?;
     broker_certificate::reconcile(broker, context).await?;
-    let authorities = match broker.spec.tls.as_ref().map(|tls| tls.mode) {
-        Some(TlsMode::Enforcing) => broker_tls::read_authorities(broker, context).await?,
-        _ => None,
-    };
+    let authorities = broker_tls::peer_authorities(broker, before.current > 0, context).await?;
     let configs: Api<ConfigMap> = Api::namespaced(context.client.clone(), &namespace);
     let config = configs
         .get_opt(&broker_set(&broker.name_any()))
@@ -475,13 +472,17 @@ fn outcome(
 
 /// Returns whether all brokers support TLS.
 ///
-/// The value turns true once all have the certificate and stays true until `spec.tls` is removed.
+/// The value turns true once all have the certificate and stays true until TLS is turned off.
 /// Sidecars follow it, so it must not flap during later rollouts.
-fn speaks_tls(broker: &Broker, reason: Reason) -> bool {
+fn speaks_tls(broker: &Broker, result: &BrokerOutcome) -> bool {
     let before = broker.status.as_ref().is_some_and(|before| before.tls);
     // All pods are ready and up to date.
-    let all = matches!(reason, Reason::PodsReady | Reason::ConfigurationPending);
-    broker.spec.tls.is_some() && (before || all)
+    let all = matches!(result.outcome.reason, Reason::PodsReady | Reason::ConfigurationPending);
+    // Sidecars keep their connections, so the first ones must already use TLS.
+    let has_it = |seen: &ObservedPod| default_tls::mounts_issued(seen.pod.spec.as_ref(), broker);
+    let is_new = broker_certificate::is_issued(broker)
+        && result.pods.as_ref().is_some_and(|pods| pods.iter().all(has_it));
+    broker.tls().is_some() && (before || all || is_new)
 }
 
 async fn update_status(
@@ -539,7 +540,7 @@ async fn update_status(
         updated_replicas: result.counts.updated,
         selector: manifests::selector("broker", &broker.name_any()),
         configuration,
-        tls: speaks_tls(broker, result.outcome.reason),
+        tls: speaks_tls(broker, result),
         credentials,
         pods,
         conditions: status::conditions_with(

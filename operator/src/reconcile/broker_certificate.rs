@@ -3,22 +3,30 @@
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
+use kube::runtime::controller::Action;
 use serde_json::{Value, json};
+use tracing::warn;
 
-use super::Context;
 use super::objects::{self, ApplyError};
+use super::{ApiError, Context};
 use crate::api::Broker;
 use crate::certificates::Certificates;
 use crate::manifests::{labels, metadata, object};
-use crate::names::{broker_certificate, broker_name, broker_set};
+use crate::names::{broker_certificate, broker_name, broker_set, key};
 
 /// The Secret key with the serialized [`Certificates`].
 const STATE: &str = "state.json";
 
+/// Returns whether the operator issues the Broker's certificate.
+pub(super) fn is_issued(broker: &Broker) -> bool {
+    broker.tls().is_some_and(|tls| tls.secret_name.is_none())
+}
+
 /// Brings the Secret up to date. Brokers and sidecars load its contents without a restart.
 pub(super) async fn reconcile(broker: &Broker, context: &Context) -> Result<(), ApplyError> {
-    let issued = broker.spec.tls.as_ref().is_some_and(|tls| tls.secret_name.is_none());
-    let Some(name) = broker_certificate(broker).filter(|_| issued) else { return Ok(()) };
+    let Some(name) = broker_certificate(broker).filter(|_| is_issued(broker)) else {
+        return Ok(());
+    };
     let metadata = metadata(&name, &labels("broker", &broker.name_any()), broker);
     let mut secret = object::<Secret>(&metadata, json!({ "type": "kubernetes.io/tls" }));
     let live = objects::live(&context.client, &secret).await?;
@@ -33,6 +41,24 @@ pub(super) async fn reconcile(broker: &Broker, context: &Context) -> Result<(), 
         STATE: bytes(&json!(next).to_string()),
     });
     objects::apply_over(&context.client, &secret, live).await.map(drop)
+}
+
+/// Keeps a paused Broker's certificate in use from expiring.
+pub(super) async fn renew_during_pause(
+    broker: &Broker,
+    context: &Context,
+) -> Result<Action, ApiError> {
+    if !is_issued(broker) || !broker.status.as_ref().is_some_and(|status| status.tls) {
+        return Ok(Action::await_change());
+    }
+    match reconcile(broker, context).await {
+        Ok(()) => {}
+        Err(ApplyError::Api(error)) => return Err(error),
+        Err(ApplyError::Conflict(reason) | ApplyError::Refused(reason)) => {
+            warn!(resource = key(broker), reason, "cannot renew the certificate, retrying");
+        }
+    }
+    Ok(Action::requeue(context.intervals.resync))
 }
 
 fn read_state(secret: &Value) -> Option<Certificates> {

@@ -7,9 +7,9 @@ use kube::{Api, ResourceExt};
 use waybill_net::tls::{Connector, Trust};
 use waybill_ops::access::remoting::Credentials;
 
-use super::{ApiError, Context, broker_access, while_doing};
+use super::{ApiError, Context, broker_access, broker_certificate, while_doing};
 use crate::admin::BrokerConnector;
-use crate::api::Broker;
+use crate::api::{Broker, TlsMode};
 use crate::manifests::Authorities;
 use crate::manifests::users::CLUSTER_USER;
 use crate::names::broker_certificate;
@@ -22,7 +22,11 @@ pub(super) async fn connector(
     broker: &Broker,
     context: &Context,
 ) -> Result<BrokerConnector, ApiError> {
-    let tls = match authorities(broker, context).await? {
+    // These connections carry no messages. A Secret and a handshake for each Topic and
+    // ConsumerGroup would dominate the idle cost of an operator, so only `spec.tls` asks for them.
+    let is_requested = broker.spec.tls.as_ref().is_some_and(|tls| !tls.is_default);
+    let authorities = if is_requested { authorities(broker, context).await? } else { None };
+    let tls = match authorities {
         None => Ok(None),
         Some(Authorities::Missing(reason)) => Err(reason),
         Some(Authorities::Unverified) => tls_connector(&Trust::AnyCertificate).map(Some),
@@ -47,8 +51,25 @@ pub(super) async fn authorities(
     if all_speak { read_authorities(broker, context).await } else { Ok(None) }
 }
 
+/// Returns the CAs with which the brokers verify each other, or `None` for plain text.
+pub(super) async fn peer_authorities(
+    broker: &Broker,
+    has_pods: bool,
+    context: &Context,
+) -> Result<Option<Authorities>, ApiError> {
+    let is_enforced = broker.tls().is_some_and(|tls| tls.mode == TlsMode::Enforcing);
+    // A list of one's own may name brokers that the operator's CA has not certified.
+    let is_covered = broker_certificate::is_issued(broker)
+        && !broker.spec.configuration.contains_key("clusterBrokers");
+    match (is_enforced, is_covered) {
+        (false, false) => Ok(None),
+        (false, true) if has_pods => authorities(broker, context).await,
+        _ => read_authorities(broker, context).await,
+    }
+}
+
 /// Like [`authorities`], but also during the rollout.
-pub(super) async fn read_authorities(
+async fn read_authorities(
     broker: &Broker,
     context: &Context,
 ) -> Result<Option<Authorities>, ApiError> {

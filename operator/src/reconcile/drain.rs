@@ -8,8 +8,8 @@ use tracing::{info, warn};
 use waybill_protocol::remoting::LeftBody;
 
 use super::{Context, broker_tls, hosted_logs};
-use crate::admin::{AdminError, drain_report, summary};
-use crate::api::Broker;
+use crate::admin::{AdminError, drain_report, summary, transfer};
+use crate::api::{Broker, ScaleDown};
 use crate::names::{broker_name, key};
 
 /// The Broker annotation that names a broker to remove without draining. Its volume follows
@@ -60,12 +60,17 @@ pub(super) async fn step(
             // read-only.
             tokio::time::sleep(context.intervals.drain_recheck).await;
         }
-        match ask(broker, &address, context).await {
-            Ok(report) if report.takes_more() => {
+        match drain(broker, &address, context).await {
+            Ok((report, _)) if report.takes_more() => {
                 return stays("is not read-only yet".to_owned());
             }
-            Ok(report) if !report.is_nothing() => {
-                return stays(format!("still has {}", summary(&report)));
+            Ok((report, failure)) if !report.is_nothing() => {
+                let failure = failure.map(|error| format!("; it cannot transfer them: {error}"));
+                return stays(format!(
+                    "still has {}{}",
+                    summary(&report),
+                    failure.unwrap_or_default()
+                ));
             }
             Ok(_nothing) => {}
             Err(error) => return stays(format!("does not report its remaining messages: {error}")),
@@ -85,9 +90,26 @@ fn scale_down(replicas: i32, wanted: i32, name: &str) -> DrainState {
     }
 }
 
-async fn ask(broker: &Broker, address: &str, context: &Context) -> Result<LeftBody, AdminError> {
+/// Lets a broker transfer messages for some seconds. Returns what is left, and why the transfer
+/// failed.
+async fn drain(
+    broker: &Broker,
+    address: &str,
+    context: &Context,
+) -> Result<(LeftBody, Option<AdminError>), AdminError> {
     let connector = broker_tls::connector(broker, context)
         .await
         .map_err(|error| AdminError::Unreachable(error.to_string()))?;
-    drain_report(&mut connector.open(address).await?).await
+    let mut connection = connector.open(address).await?;
+    let report = drain_report(&mut connection).await?;
+    let waits = broker.spec.scale_down == Some(ScaleDown::Wait) || broker.spec.replicas == 0;
+    if waits || report.takes_more() || report.is_nothing() {
+        return Ok((report, None));
+    }
+    let remaining = 0..broker.spec.replicas;
+    let targets: Vec<String> = remaining.map(|number| (context.address)(broker, number)).collect();
+    match transfer(&mut connection, &targets).await {
+        Ok(()) => Ok((drain_report(&mut connection).await?, None)),
+        Err(error) => Ok((report, Some(error))),
+    }
 }

@@ -13,6 +13,7 @@ mod compare;
 mod console;
 mod consumer_group;
 mod credentials;
+mod default_tls;
 mod drain;
 mod egress;
 mod events;

@@ -11,7 +11,7 @@ const NAME: &str = "main-console";
 
 #[tokio::test]
 async fn a_console_is_reachable_from_other_pods_only_with_users() {
-    let mut rig = rig(&json!({ "console": {} }));
+    let mut rig = rig(&json!({ "console": {}, "tls": { "mode": "Disabled" } }));
     rig.policies = Some(Arc::default());
     rig.settle().await;
     let pod = || rig.api.get("deployments", NAME).expect("a console")["spec"]["template"].clone();

@@ -36,6 +36,13 @@ impl DrainRig {
         two
     }
 
+    /// Scales down with `scaleDown: Wait`.
+    fn scale_and_wait(&self) {
+        let mut broker = rig::broker("main", 1);
+        broker["spec"]["scaleDown"] = json!("Wait");
+        self.rig.api.put(&broker);
+    }
+
     fn reported(&self) -> (Reason, String) {
         let (_condition, reason, message) = self.rig.reported("brokers", "main");
         (reason, message)
@@ -58,6 +65,11 @@ impl DrainRig {
         let mut file: BrokerConfig = serde_json::from_str(text).expect("a configuration");
         // The brokers of these tests have small segments.
         file.max_message_size = 1 << 16;
+        // They have other addresses than pods, no certificates, and a disk that others fill.
+        assert_eq!(file.cluster_brokers.split(';').count(), 2);
+        file.cluster_brokers = self.rig.addresses.lock().join(";");
+        file.tls_client_trust_cert_path.clear();
+        file.disk_max_used_space_ratio = 100;
         for broker in [&self.remaining, &self.draining] {
             broker.broker.reconfigure(&file).expect("it fits");
         }
@@ -124,7 +136,7 @@ async fn the_last_broker_is_removed_once_it_is_drained() {
         response::SUCCESS
     );
 
-    two.rig.scale(1);
+    two.scale_and_wait();
     assert_eq!(two.step().await, 2);
     let (reason, message) = two.reported();
     assert_eq!(reason, Reason::DrainingBroker);
@@ -161,7 +173,7 @@ async fn a_drain_waits_for_messages_that_no_group_has_read() {
     let two = DrainRig::start().await;
     topic(&two.draining, "unread").await;
     two.draining.send("unread").await;
-    two.rig.scale(1);
+    two.scale_and_wait();
     two.step().await;
     two.read_file();
     assert_eq!(two.step().await, 2);
@@ -237,7 +249,7 @@ async fn a_draining_broker_gets_changes_and_may_already_be_deleted() {
 async fn a_deleted_stateful_set_is_recreated_with_its_draining_broker() {
     let two = DrainRig::start().await;
     two.draining.send("t").await;
-    two.rig.scale(1);
+    two.scale_and_wait();
     two.step().await;
     two.read_file();
     assert_eq!(two.step().await, 2);
@@ -249,5 +261,33 @@ async fn a_deleted_stateful_set_is_recreated_with_its_draining_broker() {
     two.step().await;
     assert_eq!(two.reported().1, "main-broker-1 is draining and still has 1 unread (in t)");
     two.ack(&two.receive().await).await;
+    assert_eq!(two.step().await, 1);
+}
+
+#[tokio::test]
+async fn a_draining_broker_transfers_all_but_leased_messages() {
+    let two = DrainRig::start().await;
+    two.draining.send("t").await;
+    let leased = two.receive().await;
+    two.draining.send("t").await;
+    two.draining.send_with("t", 0, "TIMER_DELAY_SEC\u{1}600\u{2}").await;
+    two.rig.scale(1);
+    two.step().await;
+    two.read_file();
+
+    let mut full = (*two.remaining.broker.effective_config()).clone();
+    full.read_only_brokers.push("main-broker-0".into());
+    two.remaining.broker.reconfigure(&full).expect("it fits");
+    assert_eq!(two.step().await, 2);
+    let message = two.reported().1;
+    assert!(message.contains("1 delayed (in t); it cannot transfer them: "), "{message}");
+    assert!(message.contains("main-broker-0] sending message is forbidden"), "{message}");
+
+    two.read_file();
+    assert_eq!(two.step().await, 2);
+    assert_eq!(two.reported().1, "main-broker-1 is draining and still has 1 in flight (in t)");
+    let arrived = two.remaining.broker.core().drain_report();
+    assert_eq!((arrived.unread, arrived.delayed), (1, 1));
+    two.ack(&leased).await;
     assert_eq!(two.step().await, 1);
 }

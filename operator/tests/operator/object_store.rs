@@ -68,10 +68,10 @@ async fn new_pods_have_a_cache_credentials_and_peers() {
     assert_eq!(status(&rig)["objectStoreUrl"], "s3://logs/shop");
     let template = spec_of(&rig, "statefulsets")["template"].clone();
     let (pod, config) = (&template["spec"], file(&rig, "objects.yaml"));
-    assert_eq!(pod["volumes"][1], json!({ "name": "data", "emptyDir": {} }));
+    assert_eq!(pod["volumes"][2], json!({ "name": "data", "emptyDir": {} }));
     for (index, secret, path) in [
-        (2, "keys", &config.object_store_credentials_path),
-        (3, "ca", &config.object_store_ca_path),
+        (3, "keys", &config.object_store_credentials_path),
+        (4, "ca", &config.object_store_ca_path),
     ] {
         let (volume, mount) =
             (&pod["volumes"][index], &pod["containers"][0]["volumeMounts"][index]);

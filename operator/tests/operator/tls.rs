@@ -67,7 +67,7 @@ fn set_speaks_tls(rig: &Rig) {
 #[tokio::test]
 async fn tls_is_reported_once_all_brokers_have_the_certificate() {
     let rig = Rig::new(["one:1", "two:2"]);
-    put_broker(&rig, 2, Value::Null);
+    put_broker(&rig, 2, json!({ "mode": "Disabled" }));
     rig.settle().await;
     assert!(!speaks_tls(&rig));
 
@@ -250,5 +250,66 @@ async fn the_operator_issues_a_certificate_that_it_trusts_and_renews_it() {
     rig.clock.set(now_ms + 61 * 24 * 3_600_000);
     rig.settle().await;
     assert_ne!(file("tls.crt"), certificate);
-    assert_eq!((file("ca.crt"), rig.api.all("pods")), (authority, pods));
+    assert_eq!((file("ca.crt"), rig.api.all("pods")), (authority.clone(), pods));
+
+    for day in [122, 183, 240, 243, 244] {
+        rig.clock.set(now_ms + day * 24 * 3_600_000);
+        rig.settle().await;
+    }
+    let (certificate, both) = (file("tls.crt"), file("ca.crt"));
+    assert!(both != authority && both.contains(&authority));
+    rig.clock.advance(30 * 24 * 3_600_000);
+    rig.settle().await;
+    assert_eq!(file("tls.crt"), certificate, "a paused Proxy knows only the former CA");
+}
+
+#[tokio::test]
+async fn a_new_broker_has_a_certificate_from_its_first_pod_on() {
+    const SECRET: &str = "main-broker-certificate";
+    let proxies = ProxyRig::new();
+    let rig = &proxies.rig;
+    put_broker(rig, 2, Value::Null);
+    rig.broker().await;
+    assert!(speaks_tls(rig), "sidecars would keep their first, plain connections");
+    let files = || rig.api.get("configmaps", "main-broker").expect("it exists")["data"].clone();
+    let first = files();
+    let config: Value = serde_json::from_str(first["broker.yaml"].as_str().expect("text")).unwrap();
+    assert_eq!(config["tlsServerMode"], "permissive");
+    assert_eq!(config["tlsClientTrustCertPath"], "/etc/waybill/broker-ca.crt");
+    rig.settle().await;
+    assert_eq!(files(), first);
+    proxies.put(json!({}));
+    proxies.reconcile().await;
+    assert!(proxies.configuration().contains("tlsEnable: true"));
+    assert_eq!(proxies.made("configmaps")["data"]["broker-ca.crt"], first["broker-ca.crt"]);
+
+    rig.api.delete("statefulsets", "main-broker");
+    rig.settle().await;
+    assert_eq!(files(), first);
+
+    let certificate =
+        || rig.api.get("secrets", SECRET).expect("it exists")["data"]["tls.crt"].clone();
+    let (before, pause) = (certificate(), json!({ "waybill.dev/pause": "true" }));
+    rig.api.edit("brokers", "main", |broker| broker["metadata"]["annotations"] = pause);
+    rig.clock.advance(61 * 24 * 3_600_000);
+    assert_eq!(rig.broker().await, crate::rig::after(300));
+    assert_ne!(certificate(), before, "it would expire during the pause");
+}
+
+#[tokio::test]
+async fn a_broker_that_runs_in_plain_text_is_not_restarted_for_a_certificate() {
+    let rig = Rig::new(["one:1"]);
+    put_broker(&rig, 1, json!({ "mode": "Disabled" }));
+    rig.settle().await;
+    let template =
+        || rig.api.get("statefulsets", "main-broker").unwrap()["spec"]["template"].clone();
+    let before = template();
+    assert!(!before.to_string().contains("tls"), "{before}");
+    put_broker(&rig, 1, Value::Null);
+    for _with_and_without_its_set in 0..2 {
+        rig.settle().await;
+        assert_eq!(template(), before);
+        assert!(!speaks_tls(&rig) && rig.api.all("secrets").is_empty());
+        rig.api.delete("statefulsets", "main-broker");
+    }
 }
