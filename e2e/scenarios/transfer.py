@@ -32,7 +32,8 @@ def broker_transfers(cluster: Cluster) -> str:
     make_namespace(cluster, APPS)
     RESULTS.mkdir(exist_ok=True)
     # The brokers share the disk of this machine, however full it is.
-    cluster.apply(MANIFEST.replace("scaleDown: Wait", "retention: {diskMaxPercent: 100}"), NAMESPACE)
+    manifest = MANIFEST.replace("scaleDown: Wait", "retention: {diskMaxPercent: 100}")
+    cluster.apply(manifest, NAMESPACE)
     for kind in ("brokers", "proxies", "topics", "consumergroups"):
         cluster.wait_ready(kind, NAMESPACE, "depot")
     for name in ("depot-broker", "depot-proxy"):

@@ -48,8 +48,8 @@ impl Core {
     /// Transfers messages for about [`limits::TRANSFER_TIME`], and returns their number.
     ///
     /// # Errors
-    /// The broker is not draining, the store fails, or a target rejects its share. The other targets
-    /// still get theirs.
+    /// The broker is not draining, the store fails, or a target rejects its share. The other
+    /// targets still get theirs.
     pub(crate) async fn transfer(
         &self,
         targets: &[String],

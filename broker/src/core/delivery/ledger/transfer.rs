@@ -116,7 +116,7 @@ impl TransferScan<'_> {
         }
     }
 
-    /// Returns whether the message must stay, and leases it if it is the first of its group to do so.
+    /// Returns whether the message must stay. The first such message of each group is leased.
     fn block(&mut self, queue: &mut Queue, offset: u64, lease: Lease) -> bool {
         let Some(has_first) = lease.order_group.and_then(|group| self.blocked.get_mut(&group))
         else {
