@@ -1,6 +1,6 @@
 """Restricted clusters: node ports, quotas, assigned user ids, and drains with crashing pods."""
 
-from house import PATIENCE_S, check, expect, is_ready, wait_for
+from house import PATIENCE_S, Skipped, check, expect, is_ready, wait_for
 from kube import ADDRESS, ApiError
 from load import pod_spec
 
@@ -134,6 +134,8 @@ def quota(cluster):
 @check("chosen-users", needs=["install"], calm="its one pod must get a sidecar")
 def chosen_users(cluster):
     """With assigned user ids, a Broker reports the rejection and its remedy; all pods start"""
+    if int(cluster.api.call("GET", "/version")["minor"].rstrip("+")) < 30:
+        raise Skipped("admission policies need Kubernetes 1.30")
     make_namespace(cluster, "chosen", "{users: chosen}")
     cluster.apply(CHOOSES)
     # A policy counts when the API server has seen it.
