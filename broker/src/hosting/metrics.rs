@@ -12,7 +12,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-use super::tenure::Reason;
+use super::state::Reason;
 use super::{Host, HostError};
 
 #[derive(Default)]

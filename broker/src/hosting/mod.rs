@@ -8,6 +8,7 @@ mod moves;
 mod objects;
 mod peers;
 mod port;
+mod state;
 mod tenure;
 pub mod watch;
 

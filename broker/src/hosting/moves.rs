@@ -11,15 +11,11 @@ use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, HostStatus, HostedLog, LOG_NAME, LogState};
 
 use super::peers::{check_puts, monotonic_ms};
-use super::tenure::{Reason, Tenure, is_full};
+use super::state::{NEEDS_SPACE, Reason, SEALED_EPOCH, is_full};
+use super::tenure::Tenure;
 use super::watch::succession_key;
 use super::{Host, HostError};
 use crate::store::{Disk, RealDisk, observe, probe};
-
-/// The field of TAKE_LOG with the epoch that the sender has sealed.
-pub(super) const SEALED_EPOCH: &str = "epoch";
-/// The field of TAKE_LOG with which the sender offers a log whose cache is full.
-pub(super) const NEEDS_SPACE: &str = "needsSpace";
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 const START_RETRY: Duration = Duration::from_secs(1);

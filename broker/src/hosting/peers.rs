@@ -13,7 +13,7 @@ use waybill_ops::logs::LogLimiter;
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, HostStatus, HostedLog, JsonBody, LogState};
 
-use super::tenure::Reason;
+use super::state::Reason;
 use super::watch::{Sighting, Watch, is_cut_off, patience_ms, succession_key};
 use super::{Host, HostError};
 use crate::limits::CLUSTER_CALL_TIMEOUT;

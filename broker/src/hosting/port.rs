@@ -14,8 +14,7 @@ use waybill_ops::access::remoting as access;
 use waybill_protocol::remoting::codes::{canonical, own, request, response};
 use waybill_protocol::remoting::{Command, LOG_EPOCHS, LOG_MOVED_TO, LOG_NAME, UNLESS_TAG};
 
-use super::moves::{NEEDS_SPACE, SEALED_EPOCH};
-use super::tenure::{Reason, STALL, stats};
+use super::state::{NEEDS_SPACE, Reason, SEALED_EPOCH, STALL, stats};
 use super::{HOSTED_BY, Host, HostError, STALLED};
 use crate::config::TlsServerMode;
 use crate::metrics::Metrics;

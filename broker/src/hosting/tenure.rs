@@ -19,48 +19,22 @@ use waybill_net::listen::listen;
 use waybill_protocol::remoting::{HostedLog, LogState};
 
 use super::port::Port;
+use super::state::{Reason, STALL, stats};
 use super::{Host, HostError, PORT_GRACE, objects};
 use crate::config::BrokerConfig;
 use crate::core::store_options;
-use crate::store::{Admit, Health, ObjectOptions, ObjectStats, Options, Store, StoreError};
+use crate::store::{Admit, ObjectOptions, Options, Store, StoreError};
 use crate::{Broker, server};
 
 /// The folder below `storePathRootDir` with the caches of peers' logs.
 const HOSTED: &str = "hosted";
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A put this old is an outage: by default, a sidecar has given up on its request.
-pub(super) const STALL: Duration = Duration::from_secs(2);
 /// The longest wait for the put that confirms a stay.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pauses before reopening a failed cache. They outgrow `takeoverAfter`, so that a peer with a
 /// working disk gets the log.
 const REOPEN_PAUSE_MIN: Duration = Duration::from_millis(500);
 const REOPEN_PAUSE_MAX: Duration = Duration::from_secs(30);
-
-/// The cause of a log's arrival.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reason {
-    Start,
-    Takeover,
-    HandOver,
-    HandBack,
-    Manual,
-}
-
-impl Reason {
-    pub(super) const ALL: [Self; 5] =
-        [Self::Start, Self::Takeover, Self::HandOver, Self::HandBack, Self::Manual];
-
-    pub(super) fn label(self) -> &'static str {
-        match self {
-            Self::Start => "start",
-            Self::Takeover => "takeover",
-            Self::HandOver => "handOver",
-            Self::HandBack => "handBack",
-            Self::Manual => "manual",
-        }
-    }
-}
 
 #[derive(Clone)]
 enum Phase {
@@ -83,14 +57,6 @@ pub(super) struct Tenure {
     pub(super) release: CancellationToken,
     /// Cancelled when the port and the directory are free for the next stay.
     pub(super) removed: CancellationToken,
-}
-
-pub(super) fn stats(broker: &Broker) -> ObjectStats {
-    broker.core().store().object_stats().unwrap_or_default()
-}
-
-pub(super) fn is_full(broker: &Broker) -> bool {
-    broker.core().store().health() == Health::DiskFull
 }
 
 fn failed(error: impl std::fmt::Display) -> HostError {

@@ -1,6 +1,6 @@
 //! The errors of the store.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The reason why a store operation failed.
@@ -109,4 +109,8 @@ impl StoreError {
     pub(crate) fn io(what: impl AsRef<str>, error: std::io::Error) -> Self {
         Self::Io { what: what.as_ref().into(), error: Arc::new(error) }
     }
+}
+
+pub(super) fn io_error(what: &str, path: &Path, error: std::io::Error) -> StoreError {
+    StoreError::io(format!("{what} {}", path.display()), error)
 }

@@ -14,10 +14,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::api::Store;
-use super::error::StoreError;
+use super::error::{StoreError, io_error};
 use super::log::scan::{ScanStep, Scanner};
 use super::log::segment::Segment;
-use super::recovery::io_error;
 
 /// The size of every part of a segment but the last. Stored backups depend on it.
 pub const PART_BYTES: u64 = 4 * 1024 * 1024;

@@ -8,12 +8,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::api::Store;
-use super::error::StoreError;
+use super::error::{StoreError, io_error};
 use super::index::Index;
 use super::lock::DirLock;
 use super::log::segment::{self, sync_dir};
 use super::options::Options;
-use super::recovery::io_error;
 
 const STAGING: &str = "restoring";
 const INDEX: &str = "index";

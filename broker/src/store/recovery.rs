@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use super::checkpoint;
 use super::delayed_counts::{COUNTED, DelayedCounts};
-use super::error::StoreError;
+use super::error::{StoreError, io_error};
 use super::index::{Index, IndexError};
 use super::lock::DirLock;
 use super::log::record::{Operation, Operations};
@@ -430,8 +430,4 @@ fn replay(
         return Err(read_error(std::io::Error::other("the log changed while it was read")));
     }
     Ok(indexed)
-}
-
-pub(super) fn io_error(what: &str, path: &Path, error: std::io::Error) -> StoreError {
-    StoreError::io(format!("{what} {}", path.display()), error)
 }

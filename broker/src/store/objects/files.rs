@@ -9,12 +9,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::format::{Extent, SegmentId};
-use crate::store::error::StoreError;
+use crate::store::error::{StoreError, io_error};
 use crate::store::log::disk::{Disk, write_all};
 use crate::store::log::record::HEADER;
 use crate::store::log::segment::{self, GUARD_BASE, Segment};
 use crate::store::options::Options;
-use crate::store::recovery::io_error;
 
 /// The directory of the segment files.
 #[derive(Debug)]

@@ -12,11 +12,10 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::store::error::StoreError;
+use crate::store::error::{StoreError, io_error};
 use crate::store::log::record::HEADER;
 use crate::store::log::segment::{self, GUARD_BASE, SEGMENT_HEADER};
 use crate::store::options::Options;
-use crate::store::recovery::io_error;
 
 const MARKER: &str = "cache.json";
 const UNFINISHED: &str = "cache.tmp";

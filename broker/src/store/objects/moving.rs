@@ -23,13 +23,13 @@ use super::ship::{IndexSnapshot, ShippedIndex, UPLOADS};
 use super::tasks::{blocking, concurrently};
 use super::{epochs, names, restore};
 use crate::store::checkpoint;
-use crate::store::error::StoreError;
+use crate::store::error::{StoreError, io_error};
 use crate::store::index::files;
 use crate::store::log::scan::{self, ScanStep, Scanner};
 use crate::store::log::segment::{self, Segment};
 use crate::store::log::segments::read_up_to;
 use crate::store::options::Options;
-use crate::store::recovery::{self, io_error};
+use crate::store::recovery;
 
 /// Ships the volume, which may be empty, as `origin`. Claiming the next epoch completes the move.
 ///

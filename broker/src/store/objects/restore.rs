@@ -17,12 +17,12 @@ use super::format::{Checkpoint, Chunk, IndexObject, SegmentId};
 use super::link::Link;
 use super::names;
 use super::tasks::{blocking, concurrently};
-use crate::store::error::StoreError;
+use crate::store::error::{StoreError, io_error};
 use crate::store::index::{Index, files};
 use crate::store::log::record::Header;
 use crate::store::log::segment::SEGMENT_HEADER;
 use crate::store::options::Options;
-use crate::store::recovery::{self, io_error};
+use crate::store::recovery;
 
 /// The most chunks that are read at a time.
 const CHUNK_READS: u64 = 64;
