@@ -101,6 +101,8 @@ def leases(effort, alone, keep):
         swept = sweep(effort, servers["Waybill"], [server for name, server in servers.items() if name != "Waybill"])
     rows = throughput(seen) + synced_rows(seen, synced)
     if keep:
+        # The page with the details has the others.
+        rows = [row for row in rows if row.bar]
         DETAILS.write_text(details(seen, synced, swept))
     cpu = without_disk(effort)
     gone = left_behind(effort)

@@ -10,7 +10,8 @@ HEAD = """# Benchmark results
 
 [`make bench`](README.md) generates this page; do not edit it. Each cell is the median of the
 rounds, with the lowest and highest in parentheses. A ratio is Waybill's value divided by the
-other's in the same round. The bar is the target for the median.
+other's in the same round. The other is Apache RocketMQ unless the row names one; in `store`, it is
+a plain file. The bar is the target for the median.
 """
 FOOT = """## Method
 
@@ -21,6 +22,14 @@ same cores and with the same payloads. The other server is paused meanwhile (SIG
 server's processes, from `/proc/<pid>/stat`.
 
 - Both sides flush asynchronously unless a row says `sync`, which is Waybill's default.
+- `cost` sends 1 KiB with 64 calls in flight, and receives with 16 × 32 messages in flight and one
+  call per ack, over four connections. The sidecar has `enableBatchAck`. The *empty call* is such a
+  send to `bench/empty-call`, which has the sidecar's gRPC stack and only confirms.
+- NATS JetStream 2.15.3 has one stream on files, without replicas. `bench/nats` gives it the same
+  load with its Go client, and has each ack confirmed. In `durable`, both servers sync before they
+  answer, and the plain file gets the bytes of the broker's log in as many syncs.
+- In `waiting`, each consumer has a connection, a telemetry stream, a heartbeat every 10 s and a
+  long poll of 20 s. The figures are the sidecar's.
 - `leases` calls the brokers directly over remoting. Waybill flushes synchronously unless a row says
   `async`, and Apache keeps its leases in RocksDB. [LEASES.md](LEASES.md) has the details.
 - `latency` compares Waybill with and without its sidecar.
@@ -30,10 +39,10 @@ server's processes, from `/proc/<pid>/stat`.
 
 A commit that ends in `-dirty` had uncommitted changes, so its figures may not be reproducible.
 """
-COLUMNS = ["measured", "Waybill", "Apache (store: a plain file)", "ratio", "bar", "met"]
+COLUMNS = ["measured", "Waybill", "other", "ratio", "bar", "met"]
 SOURCES = ["stage", "command", "commit", "machine"]
 # What a result depends on.
-MEASURED = ["protocol", "ops", "net", "broker", "sidecar", "waybill", "Cargo.toml", "Cargo.lock", "bench/run", "bench/*.py", "scripts",
+MEASURED = ["protocol", "ops", "net", "broker", "sidecar", "waybill", "Cargo.toml", "Cargo.lock", "bench/run", "bench/*.py", "bench/empty-call", "bench/nats", "scripts",
             "conformance/apache"]
 
 

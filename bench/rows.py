@@ -29,8 +29,8 @@ class Row:
     name: str
     unit: str
     ours: list
-    theirs: list = None
-    bar: Bar = None
+    theirs: list | None = None
+    bar: Bar | None = None
 
     def ratios(self):
         """Waybill's value divided by the peer's, round by round; nothing without a peer."""
