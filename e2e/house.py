@@ -103,6 +103,10 @@ class Cluster:
     def kubectl(self, *words, **how):
         return self.command("kubectl", *words, **how)
 
+    def minor_version(self) -> int:
+        """Returns 29 for Kubernetes 1.29."""
+        return int(self.api.call("GET", "/version")["minor"].rstrip("+"))
+
     def apply(self, manifest, namespace=None):
         """`kubectl apply` of YAML text."""
         return self.kubectl("apply", "-f", "-", *(["-n", namespace] if namespace else []), text=manifest)

@@ -39,6 +39,16 @@ spec:
   groupPriorityMinimum: 100
   versionPriority: 100
 """
+# Older API servers look for this object, and not for the slice.
+ENDPOINTS = f"""
+apiVersion: v1
+kind: Endpoints
+metadata:
+  name: metrics
+  namespace: kube-system
+  labels: {{endpointslice.kubernetes.io/skip-mirror: "true"}}
+subsets: [{{addresses: [{{ip: "{ADDRESS}"}}], ports: [{{name: https, port: {PORT}}}]}}]
+"""
 RESOURCES = {"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "metrics.k8s.io/v1beta1", "resources": [
     {"name": "pods", "singularName": "", "namespaced": True, "kind": "PodMetrics", "verbs": ["list"]}]}
 READING = re.compile(r'^container_cpu_usage_seconds_total\{container="(.*?)",namespace="(.*?)",pod="(.*?)"\} (\S+) (\d+)$', re.MULTILINE)
@@ -80,6 +90,8 @@ class Metrics:
         for work in (self.server.serve_forever, self.follow):
             threading.Thread(target=work, daemon=True).start()
         self.cluster.apply(MANIFEST)
+        if self.cluster.minor_version() < 36:
+            self.cluster.apply(ENDPOINTS)
 
     def stop(self):
         """Nothing asks for it any more: what asks for all kinds there are would wait."""

@@ -134,7 +134,7 @@ def quota(cluster):
 @check("chosen-users", needs=["install"], calm="its one pod must get a sidecar")
 def chosen_users(cluster):
     """With assigned user ids, a Broker reports the rejection and its remedy; all pods start"""
-    if int(cluster.api.call("GET", "/version")["minor"].rstrip("+")) < 30:
+    if cluster.minor_version() < 30:
         raise Skipped("admission policies need Kubernetes 1.30")
     make_namespace(cluster, "chosen", "{users: chosen}")
     cluster.apply(CHOOSES)
