@@ -93,12 +93,13 @@ impl Pair {
     async fn transfer(&self) -> usize {
         self.set_read_only(true);
         let mut total = 0;
-        loop {
+        for _request in 0..50 {
             match self.source.ok(self.request()).await.ext.get("moved").unwrap().parse().unwrap() {
                 0_usize => return total,
                 moved => total += moved,
             }
         }
+        panic!("the transfer does not end after {total} messages");
     }
 
     /// Ends the source after the target has stored a shipment, and starts it again.
