@@ -96,7 +96,10 @@ impl Command {
                 output::progress(format, &format!("fetching the log of {name} …"));
                 hosting::move_out(&config).await?;
                 output::print(format, &json!({ "name": name, "directory": directory }), |_| {
-                    format!("the log of {name} is in {directory}; start it without objectStoreUrl")
+                    format!(
+                        "the log of {name} is in {directory}; start it without objectStoreUrl, \
+                         the other objectStore keys and takeoverPeers"
+                    )
                 })
             }
         }

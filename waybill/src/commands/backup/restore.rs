@@ -62,7 +62,11 @@ impl Args {
             json!({ "name": name, "broker": broker, "bytes": bytes, "directory": directory });
         output::print(format, &result, |_| match broker {
             Some(broker) => {
-                format!("restored {broker} from backup {name} into {directory}: {}", size(bytes))
+                format!(
+                    "restored {broker} from backup {name} into {directory}: {}\n\
+                     start it with brokerName {broker} to keep receipt handles valid",
+                    size(bytes)
+                )
             }
             None => format!("backup {name} has no log for this replica, which starts empty"),
         })
