@@ -50,14 +50,8 @@ pub(super) async fn move_in(
         checkpoint::take(&shared)?;
         Ok::<_, StoreError>((IndexSnapshot::take(&shared)?, shared.segments.all()))
     })?;
-    if let Some(claim) = &moved_out
-        && snapshot.position < last_end(client, claim).await?
-    {
-        return Err(client.unusable(&format!(
-            "{} lacks changes that the log had when it moved out, so it is an older copy; use the \
-             volume that the log moved to, or an unused objectStoreUrl to accept the loss",
-            store.dir.display()
-        )));
+    if let Some(claim) = &moved_out {
+        check_continues(store, client, claim).await?;
     }
     let start = snapshot.segments.first().map_or(0, |first| first.base);
     segments.retain(|segment| segment.base >= start);
@@ -89,10 +83,39 @@ pub(super) async fn move_in(
     Ok(checkpoint)
 }
 
-/// Returns the position at which a log ended when it moved out, as far as its objects remain.
-async fn last_end(client: &Client, moved_out: &Claim) -> Result<u64, StoreError> {
+/// Fails unless the volume has the last records of the log that moved out.
+///
+/// Positions would not do: an older copy can grow beyond that log's end.
+async fn check_continues(
+    store: &Options,
+    client: &Client,
+    moved_out: &Claim,
+) -> Result<(), StoreError> {
+    let Some(last) = last_extent(client, moved_out).await? else { return Ok(()) };
+    let continues = blocking(|| {
+        let files = segment::list(&store.log_dir())?;
+        // Without such a file, retention has dropped the records.
+        let Some(file) = files.iter().rfind(|file| file.base <= last.position) else {
+            return Ok(true);
+        };
+        let mut records = vec![0; last.len as usize];
+        read_up_to(&File::open(&file.path)?, &mut records, last.position - file.base)?;
+        Ok(last.matches(&records))
+    });
+    if continues.map_err(|error| io_error("reading", &store.dir, error))? {
+        return Ok(());
+    }
+    Err(client.unusable(&format!(
+        "{} lacks changes that the log had when it moved out, so it is an older copy; use the \
+         volume that the log moved to, or an unused objectStoreUrl to accept the loss",
+        store.dir.display()
+    )))
+}
+
+/// Returns the end of a log at the time when it moved out, as far as its objects remain.
+async fn last_extent(client: &Client, moved_out: &Claim) -> Result<Option<Extent>, StoreError> {
     let checkpoint = match newest_checkpoint(client, moved_out, None).await {
-        Err(StoreError::BadObject { .. }) => return Ok(0),
+        Err(StoreError::BadObject { .. }) => return Ok(None),
         checkpoint => checkpoint?,
     };
     for mut tail in epochs::tails(&checkpoint, moved_out.origin, moved_out.epoch).into_iter().rev()
@@ -102,12 +125,12 @@ async fn last_end(client: &Client, moved_out: &Claim) -> Result<u64, StoreError>
             continue;
         };
         return match client.load::<Chunk>(names::chunk(tail.epoch, number), size).await {
-            Ok(chunk) => Ok(chunk.position + chunk.records.len() as u64),
+            Ok(chunk) => Ok(chunk.extent()),
             Err(StoreError::BadObject { .. }) => break,
             Err(error) => Err(error),
         };
     }
-    Ok(checkpoint.position)
+    Ok(checkpoint.parts.last().copied())
 }
 
 /// Divides a segment into parts of whole records.
@@ -157,11 +180,17 @@ pub(super) async fn move_out(store: Options, options: ObjectOptions) -> Result<(
     let newest = newest_claim(&client).await?;
     if newest.as_ref().is_none_or(|claim| claim.moved_out) {
         let _lock = recovery::lock(&store)?;
-        let interrupted =
-            newest.map(|last| Marker { log_id: last.log_id, epoch: last.epoch.saturating_sub(1) });
+        let interrupted = newest
+            .as_ref()
+            .map(|last| Marker { log_id: last.log_id, epoch: last.epoch.saturating_sub(1) });
         match marker::inspect(&store)? {
-            // A move in may have left its marker without the guard.
-            Directory::Volume => return marker::remove(&store),
+            Directory::Volume => {
+                if let Some(claim) = &newest {
+                    check_continues(&store, &client, claim).await?;
+                }
+                // A move in may have left its marker without the guard.
+                return marker::remove(&store);
+            }
             Directory::Cache(marker) if Some(marker) == interrupted => {
                 return marker::remove(&store);
             }

@@ -133,6 +133,11 @@ async fn an_older_copy_of_the_volume_cannot_move_in_after_a_move_out() {
         copy.assert_refused(copy.options(|_| {}), "an older copy").await;
         assert_eq!(bucket.names(""), objects);
         copy.open_volume().await.assert_has(0..150).await;
+        copy.open_volume().await.send(50).await;
+        copy.assert_refused(copy.options(|_| {}), "an older copy").await;
+        let refusal = Store::move_out(&copy.options(|_| {})).await.unwrap_err();
+        assert!(refusal.to_string().contains("an older copy"), "{refusal}");
+        Store::move_out(&host.options(|_| {})).await.unwrap();
         host.open().await.assert_has(0..151).await;
     }
 }
