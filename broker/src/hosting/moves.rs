@@ -100,6 +100,14 @@ impl Host {
         }
         let previous = self.owner(log).filter(|_| self.tenure(log).is_none());
         if let Some((owner, _)) = &previous {
+            // A take that is bound to fail must not interrupt the log.
+            if !self.has_space() {
+                let (name, owner) = (&self.name, &owner.name);
+                return Err(HostError::Unavailable(format!(
+                    "the disk of {name} has no space for a cache, so {log} stays at {owner}"
+                )));
+            }
+            self.check_shared(log).await?;
             check_puts(&(self.objects)(log)).await?;
             if let Err(error) = self.request_release(owner, log).await {
                 warn!(log, owner = owner.name, %error, "a peer did not release a log, fencing it");

@@ -301,3 +301,23 @@ async fn a_mistyped_url_starts_no_second_log_while_a_peer_runs() {
     );
     assert_eq!(pair.epochs("a"), 0);
 }
+
+#[tokio::test]
+async fn a_mistyped_url_does_not_interrupt_the_log_at_a_peer() {
+    let mut pair = Pair::new();
+    let (a, mut b, _sidecar, _leased) = busy(&pair).await;
+    drop(a);
+    b.take_over("a").await;
+    let address = pair.address("b");
+    let epoch = async || {
+        let mut take = Command::request(own::TAKE_LOG);
+        take.ext.set(LOG_NAME, "a");
+        let answer = call(&address, take).await;
+        serde_json::from_slice::<HostedLog>(&answer.body).unwrap().epoch
+    };
+    let before = epoch().await;
+    pair.mistype_url();
+    let mut a = pair.spawn("a", Arc::new(SystemClock::new()));
+    assert!(matches!((&mut a.serving).await.unwrap(), Err(HostError::Unusable(_))));
+    assert_eq!(epoch().await, before);
+}
