@@ -7,7 +7,7 @@ use serde_json::json;
 use waybill_broker::store::{Creation, SegmentOutline};
 use waybill_ops::clock::{Clock, SystemClock};
 
-use super::expire::expire;
+use super::expire::{Expiry, expire};
 use super::lock::Lock;
 use super::manifest::{self, LATEST, LogCopy, Manifest, PARTS, SegmentCopy, VERSION};
 use super::progress::{Progress, size};
@@ -99,8 +99,8 @@ impl Args {
             (copier.copied_bytes, Manifest { version: VERSION, name, created_ms, logs });
         let name = &manifest.name;
         publish(repository, &manifest, lock).await?;
-        let removed = match self.keep {
-            None => Vec::new(),
+        let Expiry { removed, diverged } = match self.keep {
+            None => Expiry::default(),
             Some(keep) => {
                 expire(repository, &manifest, keep.into(), lock).await.map_err(|why| {
                     let done = format!("backup {name} is complete, but old ones cannot be removed");
@@ -112,13 +112,17 @@ impl Args {
         let (bytes, brokers) = (manifest.bytes(), manifest.brokers());
         let result = json!({
             "name": name, "brokers": brokers, "bytes": bytes, "copiedBytes": copied,
-            "removed": removed,
+            "removed": removed, "diverged": diverged,
         });
         output::print(format, &result, |_| {
             let (brokers, bytes, copied) = (brokers.join(", "), size(bytes), size(copied));
             let first =
                 format!("backup {name} of {brokers} is in {location}: {bytes}, {copied} new");
-            removed.iter().fold(first, |text, old| format!("{text}\nremoved backup {old}"))
+            let removed = removed.iter().map(|old| format!("\nremoved backup {old}"));
+            let diverged = diverged.iter().map(|old| {
+                format!("\nkept backup {old}: a broker has lost or replaced its log since then")
+            });
+            std::iter::once(first).chain(removed).chain(diverged).collect()
         })
     }
 
@@ -177,8 +181,13 @@ struct Copier<'a, 'r> {
 impl Copier<'_, '_> {
     /// Copies the oldest segments first, because retention removes them first.
     async fn copy_log(&mut self, source: &Source) -> Result<LogCopy, Failure> {
+        let mut end = 0;
         'round: for _ in 0..ROUNDS_MAX {
             let Description { cluster, broker, log } = source.describe().await?;
+            if log.end < std::mem::replace(&mut end, log.end) {
+                let failure = Failure::failed(format!("{broker} lost its log during the backup"));
+                return Err(failure.hint("again after checking the broker's volume"));
+            }
             let start = log.segments.first().map_or(0, |first| first.base);
             let mut segments = Vec::new();
             for segment in log.segments {

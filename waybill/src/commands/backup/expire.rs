@@ -1,17 +1,25 @@
 //! Removes old backups, and the parts that no backup needs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
 
 use super::lock::Lock;
-use super::manifest::{self, LogCopy, Manifest, PARTS, is_checksum};
+use super::manifest::{self, LogCopy, Manifest, PARTS, SegmentCopy, is_checksum};
 use super::repository::{Repository, UNFINISHED};
 use crate::failure::Failure;
 
 const REMOVALS_IN_FLIGHT: usize = 16;
 
-/// Keeps `newest` and `keep - 1` more complete backups of its brokers. Returns the removed names.
+/// The names of old backups, by their fate.
+#[derive(Debug, Default)]
+pub(super) struct Expiry {
+    pub(super) removed: Vec<String>,
+    /// Kept, because a broker has since lost or replaced the log in them.
+    pub(super) diverged: Vec<String>,
+}
+
+/// Keeps `newest` and `keep - 1` more complete backups of its logs.
 ///
 /// Nothing is removed if a manifest is unreadable, because its parts are unknown.
 pub(super) async fn expire(
@@ -19,9 +27,9 @@ pub(super) async fn expire(
     newest: &Manifest,
     keep: usize,
     lock: &mut Lock<'_>,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Expiry, Failure> {
     let stored = repository.sizes(PARTS).await?;
-    let (mut needed, mut related) = (BTreeSet::new(), Vec::new());
+    let (mut needed, mut related, mut diverged) = (BTreeSet::new(), Vec::new(), Vec::new());
     let mut retain = |manifest: &Manifest| {
         needed.extend(manifest.logs.iter().flat_map(LogCopy::parts).map(|part| part.name));
     };
@@ -30,7 +38,11 @@ pub(super) async fn expire(
     for name in manifest::names(repository).await?.into_iter().filter(|it| *it != newest.name) {
         lock.keep().await?;
         let old = Manifest::read(repository, &name).await?;
-        if shares_a_broker(&old, newest) {
+        let pairs = same_brokers(&old, newest);
+        if !pairs.iter().all(|(old, new)| continues(old, new)) {
+            retain(&old);
+            diverged.push(name);
+        } else if !pairs.is_empty() {
             let is_complete = old.logs.iter().all(|log| log.missing_parts(&stored).is_none());
             related.push((old.created_ms, name, is_complete));
         } else {
@@ -52,12 +64,20 @@ pub(super) async fn expire(
     remove(repository, expired.iter().map(|name| manifest::file_of(name)).collect(), lock).await?;
     let unused = stored.into_keys().filter(|name| is_part(name) && !needed.contains(name));
     remove(repository, unused.collect(), lock).await?;
-    Ok(expired)
+    Ok(Expiry { removed: expired, diverged })
 }
 
-fn shares_a_broker(one: &Manifest, other: &Manifest) -> bool {
-    let is_same = |a: &LogCopy, b: &LogCopy| a.cluster == b.cluster && a.broker == b.broker;
-    one.logs.iter().any(|a| other.logs.iter().any(|b| is_same(a, b)))
+/// Returns the old and the new log of each broker that both backups have.
+fn same_brokers<'a>(old: &'a Manifest, new: &'a Manifest) -> Vec<(&'a LogCopy, &'a LogCopy)> {
+    let pairs = old.logs.iter().flat_map(|a| new.logs.iter().map(move |b| (a, b)));
+    pairs.filter(|(a, b)| a.cluster == b.cluster && a.broker == b.broker).collect()
+}
+
+/// Returns false if `new` cannot have grown from `old`, as after the loss of a volume.
+fn continues(old: &LogCopy, new: &LogCopy) -> bool {
+    let seeds: BTreeMap<_, _> = old.segments.iter().map(|it| (it.base, it.seed)).collect();
+    let is_same = |it: &SegmentCopy| seeds.get(&it.base).is_none_or(|seed| *seed == it.seed);
+    new.end >= old.end && new.segments.iter().all(is_same)
 }
 
 /// The folder may have other files too.

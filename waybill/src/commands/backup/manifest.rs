@@ -51,6 +51,8 @@ pub(super) struct LogCopy {
 pub(super) struct SegmentCopy {
     pub(super) base: u64,
     pub(super) size: u64,
+    /// Random, so it tells this segment from one of another log at the same position.
+    pub(super) seed: u32,
     #[serde(flatten)]
     pub(super) contents: SegmentContents,
 }
@@ -212,7 +214,8 @@ mod tests {
     #[test]
     fn version_1_stays_readable_and_invalid_values_are_rejected() {
         let checksum = "0a".repeat(32);
-        let segment = format!(r#"{{"base":0,"size":65536,"bytes":72,"parts":["{checksum}"]}}"#);
+        let segment =
+            format!(r#"{{"base":0,"size":65536,"seed":1,"bytes":72,"parts":["{checksum}"]}}"#);
         let log = format!(r#"{{"cluster":"c","broker":"b","end":72,"segments":[{segment}]}}"#);
         let json = format!(r#"{{"version":1,"createdMs":5,"logs":[{log}]}}"#);
         let manifest = decode(&json).unwrap();

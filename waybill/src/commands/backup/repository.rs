@@ -81,8 +81,7 @@ impl Repository {
             }
             // A mistyped URL must not become a directory on this machine.
             (false, credentials)
-                if location.is_empty()
-                    || location.contains(":/")
+                if !is_directory_name(location)
                     || credentials.is_some()
                     || access.s3_endpoint.is_some() =>
             {
@@ -249,4 +248,10 @@ fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
     }
+}
+
+/// Returns false for a mistyped URL, and for a `~` that no shell has expanded.
+pub(super) fn is_directory_name(text: &str) -> bool {
+    let is_mistaken = ["s3:", "s3//", "~"].iter().any(|start| text.starts_with(start));
+    !text.is_empty() && !text.contains(":/") && !is_mistaken
 }

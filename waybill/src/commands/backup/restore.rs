@@ -13,7 +13,7 @@ use super::Origin;
 use super::create::PARTS_IN_FLIGHT;
 use super::manifest::{LogCopy, Manifest, PARTS, Part};
 use super::progress::{Progress, size};
-use super::repository::Repository;
+use super::repository::{Repository, is_directory_name};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
@@ -45,6 +45,10 @@ fn parse_replica(text: &str) -> Result<(usize, usize), String> {
 
 impl Args {
     pub(super) async fn run(self, format: Format) -> Result<(), Failure> {
+        if !is_directory_name(&self.store.to_string_lossy()) {
+            let failure = Failure::usage(format!("{} is not a directory", self.store.display()));
+            return Err(failure.hint("--store with a path on this machine"));
+        }
         let repository = self.origin.open()?;
         let manifest = Manifest::find(&repository, &self.name).await?;
         let (name, directory) = (&manifest.name, self.store.display().to_string());

@@ -59,9 +59,13 @@ impl Source {
         end: u64,
     ) -> Result<SegmentCopy, CopyError> {
         let body = self.ask(own::CHECK_SEGMENT, segment, &[("end", end)]).await?;
-        let SegmentOutline { base, size, .. } = segment;
-        let copy =
-            serde_json::from_slice(&body).map(|contents| SegmentCopy { base, size, contents });
+        let SegmentOutline { base, size, seed } = segment;
+        let copy = serde_json::from_slice(&body).map(|contents| SegmentCopy {
+            base,
+            size,
+            seed,
+            contents,
+        });
         Ok(copy.ok().filter(SegmentCopy::is_valid).ok_or_else(|| self.invalid("list of parts"))?)
     }
 

@@ -39,6 +39,29 @@ async fn backups_share_closed_segments_and_expire_without_harming_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn backups_of_a_broker_that_lost_its_volume_do_not_push_out_the_good_one() {
+    let (site, good) = (Site::new(), broker("main", 3).await);
+    site.create(&good.address, &["--name", "good"]).ok();
+    let emptied = broker("main", 0).await;
+    for (name, removed) in [("shorter", json!([])), ("longer", json!(["shorter"]))] {
+        let result = site.create(&emptied.address, &["--name", name, "--keep", "1"]).json();
+        assert_eq!((&result["removed"], &result["diverged"]), (&removed, &json!(["good"])));
+        send(&emptied.broker, 5).await;
+    }
+    site.restore("good", "data", &[]).ok();
+    assert_eq!(offsets(&site.path("data")), (0, 3));
+}
+
+#[test]
+fn a_mistyped_url_does_not_become_a_directory() {
+    for text in ["s3:bucket/x", "s3//bucket/x", "~/backups"] {
+        run(&["backup", "list", "--from", text]).fails(2, &["is not an S3 URL"]);
+    }
+    let restore = run(&["backup", "restore", "latest", "--from", ".", "--store", "s3://bucket/x"]);
+    restore.fails(2, &["is not a directory"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_or_incomplete_backup_is_rejected_by_name_and_no_broker_starts_on_it() {
     let (site, rig) = (Site::new(), broker("main", 25).await);
     site.create(&rig.address, &["--name", "first"]).ok();
