@@ -88,6 +88,7 @@ async fn jobs_run_on_schedule_and_on_request_one_at_a_time() {
     let broker = |number| format!("--broker=main-broker-{number}.main-broker.default.svc:10911");
     let expected = format!(
         "backup create --to=s3://vault/shop/main --keep=3 {} {} \
+         --tls-ca=/etc/waybill-tls-ca/ca.crt \
          --s3-credentials=/etc/waybill-s3-credentials/ --s3-endpoint=http://s3.test:9000 \
          --retry-for=2m --name=20270115-080000",
         broker(0),
