@@ -148,16 +148,18 @@ async fn every_request_can_be_retried_after_an_outage() {
 async fn a_missing_object_is_named_and_nothing_is_skipped() {
     let (intact, requests) = readers().await;
     let (rig, bucket) = open_copy(&intact);
-    let part = bucket.memory.names("part/").remove(0);
-    bucket.memory.set(&part, None);
+    // A checkpoint at the start races with the first sends, so any part may have their bodies.
+    let parts = bucket.memory.names("part/");
+    parts.iter().for_each(|part| bucket.memory.set(part, None));
     for (request, _) in requests {
         let answer = rig.call(request.clone()).await;
         assert_eq!(answer.code, response::SERVICE_NOT_AVAILABLE, "{request:?}: {answer:?}");
-        assert!(answer.remark.unwrap().contains(&part));
+        let remark = answer.remark.unwrap();
+        assert!(parts.iter().any(|part| remark.contains(part)), "{remark}");
     }
     rig.clock.advance(600_000);
     assert!(rig.broker.core().transactions_due(9).await.unwrap().is_empty());
-    bucket.memory.set(&part, intact.memory.get(&part));
+    parts.iter().for_each(|part| bucket.memory.set(part, intact.memory.get(part)));
     let rig = rig.reopen();
     assert_eq!(rig.broker.core().transactions_due(9).await.unwrap().len(), 1, "it is still open");
     assert_eq!(rig.drain_ids("new", "t").await, ["decided", "first"]);
