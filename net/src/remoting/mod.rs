@@ -3,6 +3,7 @@
 mod channel;
 pub mod client;
 pub mod cluster;
+mod frames;
 mod incoming;
 pub mod server;
 mod signing;

@@ -14,12 +14,13 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 use waybill_protocol::remoting::{self, Command};
 
 pub use super::channel::Channel;
+use super::frames::Frames;
 use crate::tls::{ReadHalf, Stream, WriteHalf};
 
 /// Maximum number of responses per system call.
@@ -181,6 +182,9 @@ async fn read_requests(
 ) -> bool {
     let requests = Arc::new(Semaphore::new(limits.requests));
     let (mut buffer, mut chunk) = (BytesMut::new(), READ_CHUNK_MIN);
+    // These outlive each read, because registering them touches other connections' memory.
+    let (mut stopped, mut closed) = (pin!(stop.cancelled()), pin!(peer.closed.cancelled()));
+    let mut idle = pin!(sleep(limits.idle));
     loop {
         loop {
             match remoting::decode(&mut buffer, limits.frame_bytes) {
@@ -213,26 +217,27 @@ async fn read_requests(
                 }
             }
         }
+        idle.as_mut().reset(Instant::now() + limits.idle);
         tokio::select! {
-            () = stop.cancelled() => return false,
-            () = peer.closed.cancelled() => return false,
-            read = timeout(limits.idle, read(&mut reader, &mut buffer, chunk)) => match read {
-                Ok(Ok(0)) => {
+            biased;
+            () = &mut stopped => return false,
+            () = &mut closed => return false,
+            read = read(&mut reader, &mut buffer, chunk) => match read {
+                Ok(0) => {
                     peer.closed.cancel();
                     return true;
                 }
-                Ok(Ok(_)) if buffer.len() >= chunk => chunk = (4 * chunk).min(READ_CHUNK),
-                Ok(Ok(_)) => {}
-                Ok(Err(error)) => {
+                Ok(_) if buffer.len() >= chunk => chunk = (4 * chunk).min(READ_CHUNK),
+                Ok(_) => {}
+                Err(error) => {
                     debug!(address = %peer.address, %error, "connection lost");
                     peer.closed.cancel();
                     return is_closed_by_peer(&error);
                 }
-                Err(_) if requests.available_permits() == limits.requests => {
-                    debug!(address = %peer.address, "idle connection closed");
-                    return false;
-                }
-                Err(_) => {}
+            },
+            () = &mut idle => if requests.available_permits() == limits.requests {
+                debug!(address = %peer.address, "idle connection closed");
+                return false;
             },
         }
         // Release the memory of a large frame.
@@ -290,8 +295,7 @@ async fn write_responses(
     mut to_write: mpsc::Receiver<QueuedCommand>,
     peer: Peer,
 ) -> bool {
-    let mut batch = Vec::new();
-    let mut buffer = BytesMut::new();
+    let (mut batch, mut frames) = (Vec::new(), Frames::default());
     while to_write.recv_many(&mut batch, WRITE_BATCH).await > 0 {
         // Responses arrive in bursts, one per commit. Yielding lets the rest of a burst join this
         // system call.
@@ -301,20 +305,9 @@ async fn write_responses(
         {
             batch.push(more);
         }
-        for outgoing in &batch {
-            remoting::encode(&outgoing.0, &mut buffer);
-        }
-        let written = match writer.write_all(&buffer).await {
-            Ok(()) => writer.flush().await,
-            failed => failed,
-        };
+        batch.iter().for_each(|outgoing| frames.push(&outgoing.0));
+        let written = frames.write(&mut writer).await;
         batch.clear();
-        // Only a busy connection keeps its buffer, and never a huge one.
-        if (READ_CHUNK_MIN..=4 * READ_CHUNK).contains(&buffer.capacity()) {
-            buffer.clear();
-        } else {
-            buffer = BytesMut::new();
-        }
         if let Err(error) = written {
             debug!(address = %peer.address, %error, "cannot write responses");
             peer.closed.cancel();

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -28,17 +28,13 @@ use super::{
     silence::{self, Silence, SilenceAction},
     socket::{self, ConnectError},
 };
-use crate::remoting::{incoming::IncomingRequests, transport::TransportError};
+use crate::remoting::{frames::Frames, incoming::IncomingRequests, transport::TransportError};
 use crate::tls::{Connector, ReadHalf, Stream, WriteHalf};
 
 /// Capacity of the writer's queue. Callers wait while it is full.
 const OUTBOX: usize = 1_024;
 /// Maximum number of requests that the writer dequeues at a time.
 const WRITE_BATCH: usize = 256;
-/// Buffered bytes at which the writer writes without finishing its batch.
-const WRITE_BYTES: usize = 256 * 1_024;
-/// Smaller bodies are copied into the write buffer; larger ones are written in place.
-const COPY_BELOW: usize = 32 * 1_024;
 /// Time limit for closing a connection in an orderly way.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Client id of probes. It has no groups, so a broker registers nothing for it.
@@ -309,7 +305,7 @@ async fn write_loop(
     shared: Arc<ConnectionState>,
 ) {
     let mut batch = Vec::with_capacity(WRITE_BATCH);
-    let mut buffer = BytesMut::new();
+    let mut frames = Frames::default();
     loop {
         let count = tokio::select! {
             count = inbox.recv_many(&mut batch, WRITE_BATCH) => count,
@@ -325,41 +321,19 @@ async fn write_loop(
         {
             batch.push(more);
         }
+        batch.drain(..).for_each(|command| frames.push(&command));
         let written = tokio::select! {
-            written = write_all(&mut socket, &mut buffer, batch.drain(..)) => written,
+            written = frames.write(&mut socket) => written,
             () = shared.closed.cancelled() => break,
         };
         if let Err(error) = written {
             shared.close(CloseReason::Io(Arc::new(error)));
             break;
         }
-        batch.clear();
     }
     shared.close(CloseReason::Local);
     // A server that does not read must not keep this task alive.
     let _ = timeout(SHUTDOWN_TIMEOUT, socket.shutdown()).await;
-}
-
-/// Writes many frames with few system calls.
-async fn write_all(
-    socket: &mut WriteHalf,
-    buffer: &mut BytesMut,
-    commands: impl Iterator<Item = Command>,
-) -> io::Result<()> {
-    for command in commands {
-        if command.body.len() < COPY_BELOW {
-            remoting::encode(&command, buffer);
-        } else {
-            remoting::encode_head(&command, buffer);
-            let mut frame = Buf::chain(buffer.split(), command.body);
-            socket.write_all_buf(&mut frame).await?;
-        }
-        if buffer.len() >= WRITE_BYTES {
-            socket.write_all_buf(buffer).await?;
-        }
-    }
-    socket.write_all_buf(buffer).await?;
-    socket.flush().await
 }
 
 async fn read_loop(
