@@ -3,6 +3,7 @@
 mod error;
 mod identity;
 mod session;
+mod socket;
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -59,13 +60,13 @@ impl Client {
         let wrong = |error: tonic::transport::Error| {
             Failure::usage(format!("\"{endpoint}\" is not an endpoint: {error}"))
         };
+        let address = endpoint.to_owned();
         let channel = Endpoint::from_shared(format!("http://{endpoint}"))
             .map_err(wrong)?
             .connect_timeout(CONNECT_TIMEOUT)
-            .tcp_nodelay(true)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
-            .connect()
+            .connect_with_connector(tower::service_fn(move |_| socket::connect(address.clone())))
             .await
             .map_err(|error| {
                 Failure::unavailable(format!("cannot connect to {endpoint}: {}", error::root(&error)))

@@ -1,0 +1,42 @@
+//! A connection whose writes share system calls.
+//!
+//! The HTTP/2 library makes one for every body of 256 bytes or more. That would cost the load
+//! generator half of its time, and wake the server for each message.
+
+use std::io;
+
+use futures::FutureExt as _;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, Join};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+
+/// The most bytes that wait to be written.
+const PENDING_BYTES: usize = 256 * 1024;
+
+/// Connects to `host:port`.
+pub(super) async fn connect(
+    endpoint: String,
+) -> io::Result<TokioIo<Join<OwnedReadHalf, DuplexStream>>> {
+    let socket = TcpStream::connect(endpoint).await?;
+    socket.set_nodelay(true)?;
+    let (reader, writer) = socket.into_split();
+    let (inlet, outlet) = tokio::io::duplex(PENDING_BYTES);
+    // After a failure the pipe is closed, so the next write fails too.
+    tokio::spawn(forward(outlet, writer));
+    Ok(TokioIo::new(tokio::io::join(reader, inlet)))
+}
+
+async fn forward(mut pipe: DuplexStream, mut socket: OwnedWriteHalf) -> io::Result<()> {
+    let mut pending = Vec::new();
+    while pipe.read_buf(&mut pending).await? > 0 {
+        // Other runnable tasks may have calls to add. A lone call waits for nothing.
+        tokio::task::yield_now().await;
+        while pending.len() < PENDING_BYTES
+            && matches!(pipe.read_buf(&mut pending).now_or_never(), Some(Ok(1..)))
+        {}
+        socket.write_all(&pending).await?;
+        pending.clear();
+    }
+    Ok(())
+}
