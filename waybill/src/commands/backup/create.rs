@@ -1,11 +1,13 @@
 //! `waybill backup create`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use serde_json::json;
 use waybill_broker::store::{Creation, SegmentOutline};
 use waybill_ops::clock::{Clock, SystemClock};
+use waybill_ops::signal;
 
 use super::expire::{Expiry, expire};
 use super::lock::Lock;
@@ -57,8 +59,15 @@ impl Args {
     pub(super) async fn run(self, format: Format) -> Result<(), Failure> {
         let repository = Repository::open(&self.to, &self.access)?;
         let sources = self.connect().await?;
-        let mut lock = Lock::acquire(&repository, format).await?;
-        let result = self.write(&repository, &sources, &mut lock, format).await;
+        let mut signal = pin!(signal::shutdown_requested().map(|()| {
+            Failure::failed("the backup was interrupted")
+                .hint("again; it continues where it stopped")
+        }));
+        let mut lock = Lock::acquire(&repository, &mut signal, format).await?;
+        let result = tokio::select! {
+            result = self.write(&repository, &sources, &mut lock, format) => result,
+            failure = signal => Err(failure),
+        };
         lock.release().await;
         result
     }

@@ -26,8 +26,10 @@ pub(super) struct Lock<'a> {
 }
 
 impl<'a> Lock<'a> {
+    /// Waits for other writers to finish, or for `interruption`.
     pub(super) async fn acquire(
         repository: &'a Repository,
+        mut interruption: impl Future<Output = Failure> + Unpin,
         format: Format,
     ) -> Result<Self, Failure> {
         let (began, mut is_reported) = (Instant::now(), false);
@@ -55,7 +57,10 @@ impl<'a> Lock<'a> {
                 if !std::mem::replace(&mut is_reported, true) {
                     output::progress(format, &format!("{busy} or was just killed, waiting"));
                 }
-                tokio::time::sleep(Duration::from_millis(rand::random_range(500..2_000))).await;
+                let pause = Duration::from_millis(rand::random_range(500..2_000));
+                if let Ok(failure) = tokio::time::timeout(pause, &mut interruption).await {
+                    return Err(failure);
+                }
             }
         }
     }

@@ -138,6 +138,8 @@ impl Manifest {
         const DAMAGED: &str = "is damaged";
         let text = std::str::from_utf8(bytes).map_err(|_| DAMAGED)?;
         let (json, checksum) = text.split_once('\n').ok_or(DAMAGED)?;
+        // Git and some file transfers rewrite line ends.
+        let json = json.trim_end();
         if checksum.trim_end() != part_checksum(json.as_bytes()) {
             return Err(DAMAGED);
         }
@@ -154,11 +156,11 @@ impl Manifest {
         let bytes = if is_name(name) { repository.read(&file).await? } else { None };
         let bytes = bytes.ok_or_else(|| {
             Failure::failed(format!("{location} has no finished backup {name}"))
-                .hint("waybill backup list")
+                .hint(format!("waybill backup list --from {location}"))
         })?;
         let manifest = Self::decode(&bytes).map_err(|problem| {
             Failure::failed(format!("{location}/{file} {problem}"))
-                .hint("another backup from waybill backup list")
+                .hint(format!("another backup from waybill backup list --from {location}"))
         })?;
         Ok(Self { name: name.to_owned(), ..manifest })
     }
@@ -220,6 +222,8 @@ mod tests {
         let json = format!(r#"{{"version":1,"createdMs":5,"logs":[{log}]}}"#);
         let manifest = decode(&json).unwrap();
         assert_eq!((manifest.created_ms, manifest.bytes()), (5, 72));
+        let crlf = String::from_utf8_lossy(&manifest.encode()).replace('\n', "\r\n");
+        assert_eq!(Manifest::decode(crlf.as_bytes()), decode(&json));
         assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
         for (valid, invalid) in
             [(&*checksum, "../../etc/passwd"), ("65536", "71"), (r#""bytes":72"#, r#""bytes":0"#)]

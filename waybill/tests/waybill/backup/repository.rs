@@ -2,13 +2,13 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::UNIX_EPOCH;
 
 use serde_json::{Value, json};
 
 use super::rig::{Site, broker, files, flip, offsets, send};
-use crate::support::process::{options, run};
+use crate::support::process::{options, run, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_share_closed_segments_and_expire_without_harming_others() {
@@ -114,20 +114,46 @@ async fn one_backup_has_several_brokers_and_a_restore_leaves_none_out() {
     assert_eq!([offsets(&site.path("z")), offsets(&site.path("a"))], [(0, 2), (0, 0)]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_writer_waits_for_another_until_its_lock_is_stale() {
-    let (site, rig) = (Site::new(), broker("main", 1).await);
+/// Starts a writer that finds the repository locked. Returns it, its output and the other's lock.
+fn blocked_writer(
+    site: &Site,
+    broker: &str,
+) -> (Child, impl Iterator<Item = String> + use<>, fs::File) {
     fs::create_dir_all(site.path("repository/locks")).unwrap();
     let lock = fs::File::create(site.path("repository/locks/other.lock")).unwrap();
     let mut writer = Command::new(env!("CARGO_BIN_EXE_waybill"))
-        .args(["backup", "create", "--broker", &rig.address, "--to"])
+        .args(["backup", "create", "--broker", broker, "--to"])
         .arg(site.path("repository"))
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut lines = BufReader::new(writer.stderr.take().unwrap()).lines();
-    assert!(lines.next().expect("a line").unwrap().contains("another backup is writing"));
+    let mut lines = BufReader::new(writer.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.next().expect("a line").contains("another backup is writing"));
+    (writer, lines, lock)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_terminated_writer_leaves_no_lock() {
+    let (site, rig) = (Site::new(), broker("main", 1).await);
+    let (mut writer, mut lines, lock) = blocked_writer(&site, &rig.address);
+    // The writer gets the lock, and then waits for the broker.
+    let address = rig.address.clone();
+    drop(rig);
+    until("the broker has stopped", || std::net::TcpStream::connect(&address).is_err());
+    lock.set_modified(UNIX_EPOCH).unwrap();
+    let locks = || files(&site.path("repository/locks"));
+    until("the lock is taken", || matches!(&*locks(), [own] if !own.ends_with("other.lock")));
+    assert!(Command::new("kill").arg(writer.id().to_string()).status().unwrap().success());
+    assert!(lines.any(|line| line.contains("the backup was interrupted")));
+    assert_eq!(writer.wait().unwrap().code(), Some(1));
+    assert!(locks().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_writer_waits_for_another_until_its_lock_is_stale() {
+    let (site, rig) = (Site::new(), broker("main", 1).await);
+    let (mut writer, _lines, lock) = blocked_writer(&site, &rig.address);
     assert!(site.list("name").is_empty());
     lock.set_modified(UNIX_EPOCH).unwrap();
     assert!(writer.wait().unwrap().success());
