@@ -3,6 +3,7 @@
 //! Each hosted log is a [`Broker`] with a port of its own. Safety never depends on this module,
 //! because the store fences a former owner. A wrong decision here only moves a log needlessly.
 
+mod full_cache;
 mod metrics;
 mod moves;
 mod objects;

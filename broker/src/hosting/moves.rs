@@ -1,4 +1,4 @@
-//! Moves logs between processes: at the start, on request, from a full disk, and at shutdown.
+//! Moves logs between processes: at the start, on request, and at shutdown.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,11 +11,11 @@ use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, HostStatus, HostedLog, LOG_NAME, LogState};
 
 use super::peers::{check_puts, monotonic_ms};
-use super::state::{NEEDS_SPACE, Reason, SEALED_EPOCH, is_full};
+use super::state::{Reason, SEALED_EPOCH};
 use super::tenure::Tenure;
 use super::watch::succession_key;
 use super::{Host, HostError};
-use crate::store::{Disk, RealDisk, observe, probe};
+use crate::store::{observe, probe};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 const START_RETRY: Duration = Duration::from_secs(1);
@@ -23,14 +23,9 @@ const START_RETRY: Duration = Duration::from_secs(1);
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(30);
 const VISIBILITY_INTERVAL: Duration = Duration::from_millis(200);
 /// Time that a peer gets to release a log, or all peers together to take one.
-const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
-const CACHE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Pause after offering a log whose cache is full. A move that fails interrupts the log.
-const OFFER_PAUSE: Duration = Duration::from_secs(30);
-/// The free space that another log needs, in segments. A cache shrinks to keep more than this free.
-const SEGMENTS_PER_LOG: u64 = 3;
+pub(super) const MOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn request(code: i32, log: &str) -> Command {
+pub(super) fn request(code: i32, log: &str) -> Command {
     let mut command = Command::request(code);
     command.ext.set(LOG_NAME, log);
     command
@@ -211,47 +206,6 @@ impl Host {
         tenure.opened().await
     }
 
-    /// Returns whether the disk can take the cache of another log.
-    pub(super) fn has_space(&self) -> bool {
-        let config = self.config.load();
-        let needed = SEGMENTS_PER_LOG * config.mapped_file_size_commit_log;
-        let usage = RealDisk.usage(&config.store_path_root_dir);
-        !usage.is_ok_and(|usage| usage.total.saturating_sub(usage.used) < needed)
-            && !self.brokers().iter().any(|broker| is_full(broker))
-    }
-
-    /// Offers a log to the peers whenever its cache here has been full for `takeoverAfter`.
-    pub(super) async fn watch_cache(self: Arc<Self>, log: String) {
-        let mut healthy_at = Instant::now();
-        loop {
-            sleep(CACHE_CHECK_INTERVAL).await;
-            let after = Duration::from_millis(self.config.load().takeover_after);
-            if after.is_zero() || !self.broker(&log).is_some_and(|broker| is_full(&broker)) {
-                healthy_at = Instant::now();
-            } else if healthy_at.elapsed() >= after {
-                self.offer_full(&log).await;
-                sleep(OFFER_PAUSE).await;
-                healthy_at = Instant::now();
-            }
-        }
-    }
-
-    /// The log stays open until a peer asks for it: a full cache is better than none.
-    async fn offer_full(&self, log: &str) {
-        let mut command = request(own::TAKE_LOG, log);
-        command.ext.set(NEEDS_SPACE, "true");
-        for (peer, address) in self.successors(log) {
-            let outcome = self.call(&address, command.clone(), MOVE_TIMEOUT).await;
-            if self.broker(log).is_none() {
-                if log == self.name {
-                    self.record_own_loss();
-                }
-                return warn!(log, peer, "the cache's disk is full, handing the log over");
-            }
-            warn!(log, peer, error = outcome.err(), "a peer did not take a log from a full disk");
-        }
-    }
-
     /// Seals all logs and offers each to its successors.
     pub(super) async fn hand_over_all(&self) {
         self.stopping.cancel();
@@ -271,7 +225,7 @@ impl Host {
     }
 
     /// Returns the names and addresses of the peers, in the order in which they get a log.
-    fn successors(&self, log: &str) -> Vec<(String, String)> {
+    pub(super) fn successors(&self, log: &str) -> Vec<(String, String)> {
         let config = self.config.load_full();
         let mut peers = config.peers();
         peers.retain(|(peer, _)| *peer != self.name);
