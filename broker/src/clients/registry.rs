@@ -19,10 +19,10 @@ use crate::limits;
 /// Ends the id that broadcasting consumers on one host share, whatever their users.
 const SHARED_ID_SUFFIX: &str = "@DEFAULT";
 
-/// Client id and connection.
-type ClientKey = (String, u64);
-/// The connections and ids of each group's members.
-type Memberships = BTreeMap<String, BTreeSet<(u64, String)>>;
+/// Connection and client id. Every pull looks for its connection, so that comes first.
+type ClientKey = (u64, String);
+/// The members of each group.
+type Memberships = BTreeMap<String, BTreeSet<ClientKey>>;
 
 /// A client as its latest heartbeat describes it.
 #[derive(Debug)]
@@ -65,6 +65,19 @@ impl Client {
         }
     }
 
+    fn key(&self) -> ClientKey {
+        (self.connection, self.id.clone())
+    }
+
+    /// Returns whether both are consumers with the same user, groups and topics.
+    fn is_same_consumer(&self, other: &Self) -> bool {
+        !self.consumer_groups.is_empty()
+            && self.user() == other.user()
+            && self.producer_groups == other.producer_groups
+            && self.consumer_groups.keys().eq(other.consumer_groups.keys())
+            && self.consumer_groups.keys().all(|group| self.topics(group) == other.topics(group))
+    }
+
     fn user(&self) -> Option<&str> {
         self.principal.as_ref().map(|principal| principal.user.as_str())
     }
@@ -83,10 +96,14 @@ pub(crate) fn is_broadcasting(consumer: &ConsumerData) -> bool {
 /// The clients known to this broker.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
-    clients: BTreeMap<ClientKey, Client>,
+    clients: BTreeMap<ClientKey, Box<Client>>,
+    /// The keys of `clients`, by id.
+    ids: BTreeSet<(String, u64)>,
     consumers: Memberships,
     producers: Memberships,
     bytes: usize,
+    /// No client's latest heartbeat is older than this.
+    oldest_heartbeat_ms: i64,
     /// The groups whose members must be notified to rebalance.
     pub(crate) unbalanced: BTreeSet<String>,
     pub(crate) locks: QueueLocks,
@@ -98,11 +115,18 @@ impl Clients {
     /// # Errors
     /// The client id is empty or in use by another user, or there are too many clients or groups.
     pub(crate) fn heartbeat(&mut self, now_ms: i64, client: Client) -> Result<(), BrokerError> {
-        let key = (client.id.clone(), client.connection);
+        let (key, client) = (client.key(), Client { last_heartbeat_ms: now_ms, ..client });
         self.check_limits(&key, &client)?;
+        self.oldest_heartbeat_ms = self.oldest_heartbeat_ms.min(now_ms);
+        // Nearly every heartbeat repeats the last one, and need not touch the indexes.
+        if let Some(old) = self.clients.get_mut(&key).filter(|old| old.is_same_consumer(&client)) {
+            self.bytes = self.bytes - old.bytes + client.bytes;
+            **old = client;
+            return Ok(());
+        }
         let is_foreign = |old: &Client| old.user() != client.user();
         if !client.id.ends_with(SHARED_ID_SUFFIX)
-            && self.with_id(&client.id).any(|old| is_foreign(old) && old.connection != key.1)
+            && self.with_id(&client.id).any(|old| is_foreign(old) && old.connection != key.0)
         {
             return Err(BrokerError::NoPermission(format!(
                 "another user's client has the id {}; choose another instanceName",
@@ -114,7 +138,7 @@ impl Clients {
             .with_id(&client.id)
             .filter(|old| old.consumer_groups.is_empty() && !is_foreign(old));
         for connection in replaced.map(|old| old.connection).collect::<Vec<_>>() {
-            self.remove(&(client.id.clone(), connection));
+            self.remove(&(connection, client.id.clone()));
         }
         let old = self.remove(&key);
         for group in old.iter().chain([&client]).flat_map(|one| one.consumer_groups.keys()) {
@@ -122,7 +146,7 @@ impl Clients {
                 self.unbalanced.insert(group.clone());
             }
         }
-        self.insert(Client { last_heartbeat_ms: now_ms, ..client });
+        self.insert(client);
         Ok(())
     }
 
@@ -169,7 +193,7 @@ impl Clients {
             connections = vec![connection];
         }
         for connection in connections {
-            let Some(mut client) = self.remove(&(client_id.to_owned(), connection)) else {
+            let Some(mut client) = self.remove(&(connection, client_id.to_owned())) else {
                 continue;
             };
             let left = consumer_group.and_then(|group| client.consumer_groups.remove(group));
@@ -183,13 +207,19 @@ impl Clients {
 
     /// Forgets the clients whose heartbeats came over this connection.
     pub(crate) fn connection_closed(&mut self, connection: u64) {
-        self.forget(|client| client.connection == connection);
+        self.forget(self.on(connection).map(Client::key).collect());
     }
 
     /// Forgets expired locks, and clients that sent no heartbeat for `expiry_ms`.
     pub(crate) fn expire(&mut self, now_ms: i64, expiry_ms: i64) {
-        self.forget(|client| now_ms - client.last_heartbeat_ms > expiry_ms);
         self.locks.expire(now_ms);
+        if now_ms - self.oldest_heartbeat_ms <= expiry_ms {
+            return;
+        }
+        let silent = self.clients.values().filter(|one| now_ms - one.last_heartbeat_ms > expiry_ms);
+        self.forget(silent.map(|client| client.key()).collect());
+        let heartbeats = self.clients.values().map(|client| client.last_heartbeat_ms);
+        self.oldest_heartbeat_ms = heartbeats.min().unwrap_or(now_ms);
     }
 
     /// Returns the sorted client ids of a consumer group.
@@ -218,11 +248,7 @@ impl Clients {
 
     /// Returns the settings of the member on this connection.
     pub(crate) fn member(&self, group: &str, connection: u64) -> Option<&ConsumerData> {
-        let first = self.consumers.get(group)?.range((connection, String::new())..).next();
-        self.get(first.filter(|(at, _)| *at == connection)?)?
-            .consumer_groups
-            .get(group)
-            .map(Box::as_ref)
+        self.on(connection).find_map(|client| client.consumer_groups.get(group)).map(Box::as_ref)
     }
 
     /// Returns the subscription of the member on this connection, or else the group's newest.
@@ -263,17 +289,22 @@ impl Clients {
         self.with_id(client_id).next_back().map(|client| client.channel.clone())
     }
 
-    fn get(&self, (connection, id): &(u64, String)) -> Option<&Client> {
-        self.clients.get(&(id.clone(), *connection))
+    fn get(&self, key: &ClientKey) -> Option<&Client> {
+        self.clients.get(key).map(Box::as_ref)
+    }
+
+    fn on(&self, connection: u64) -> impl Iterator<Item = &Client> {
+        let following = self.clients.range((connection, String::new())..);
+        following.take_while(move |((at, _), _)| *at == connection).map(|(_, client)| &**client)
     }
 
     fn with_id(&self, id: &str) -> impl DoubleEndedIterator<Item = &Client> {
-        self.clients.range((id.to_owned(), 0)..=(id.to_owned(), u64::MAX)).map(|(_, one)| one)
+        let keys = self.ids.range((id.to_owned(), 0)..=(id.to_owned(), u64::MAX));
+        keys.filter_map(|(id, connection)| self.get(&(*connection, id.clone())))
     }
 
-    fn forget(&mut self, is_lost: impl Fn(&Client) -> bool) {
-        let lost = self.clients.iter().filter(|(_, client)| is_lost(client));
-        for key in lost.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+    fn forget(&mut self, lost: Vec<ClientKey>) {
+        for key in lost {
             if let Some(client) = self.remove(&key) {
                 self.unbalanced.extend(client.consumer_groups.into_keys());
             }
@@ -285,7 +316,7 @@ impl Clients {
         if client.consumer_groups.is_empty() && client.producer_groups.is_empty() {
             return;
         }
-        let member = (client.connection, client.id.clone());
+        let member = client.key();
         for group in client.consumer_groups.keys() {
             self.consumers.entry(group.clone()).or_default().insert(member.clone());
         }
@@ -293,24 +324,25 @@ impl Clients {
             self.producers.entry(group.clone()).or_default().insert(member.clone());
         }
         self.bytes += client.bytes;
-        self.clients.insert((member.1, member.0), client);
+        self.ids.insert((client.id.clone(), client.connection));
+        self.clients.insert(member, Box::new(client));
     }
 
     fn remove(&mut self, key: &ClientKey) -> Option<Client> {
         let client = self.clients.remove(key)?;
-        let member = (client.connection, client.id.clone());
+        self.ids.remove(&(client.id.clone(), client.connection));
         for group in client.consumer_groups.keys() {
-            remove_member(&mut self.consumers, group, &member);
+            remove_member(&mut self.consumers, group, key);
         }
         for group in &client.producer_groups {
-            remove_member(&mut self.producers, group, &member);
+            remove_member(&mut self.producers, group, key);
         }
         self.bytes -= client.bytes;
-        Some(client)
+        Some(*client)
     }
 }
 
-fn remove_member(all: &mut Memberships, group: &str, member: &(u64, String)) {
+fn remove_member(all: &mut Memberships, group: &str, member: &ClientKey) {
     if let Some(members) = all.get_mut(group) {
         members.remove(member);
         if members.is_empty() {
@@ -360,7 +392,10 @@ mod tests {
     fn silence_and_a_closed_connection_both_forget() {
         let mut clients = Clients::default();
         clients.heartbeat(0, beat(1, "old", &["g"], &[])).expect("taken");
+        clients.heartbeat(0, beat(2, "new", &["g"], &[])).expect("taken");
         clients.heartbeat(100, beat(2, "new", &["g"], &[])).expect("taken");
+        clients.expire(100, 100);
+        assert_eq!(clients.consumers("g"), ["new", "old"]);
         clients.expire(101, 100);
         assert_eq!(clients.consumers("g"), ["new"]);
         clients.connection_closed(1);
