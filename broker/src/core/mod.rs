@@ -108,6 +108,8 @@ pub struct Core {
     /// Locked for the whole of a transfer, before any other lock.
     transferring: tokio::sync::Mutex<()>,
     polls: Arc<AtomicUsize>,
+    /// Whether the store had rows of [`crate::rows::offset`] at the start. None is ever added.
+    has_legacy_offsets: bool,
     store_host: SocketAddr,
     stop: CancellationToken,
 }

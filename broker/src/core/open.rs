@@ -86,6 +86,7 @@ impl Core {
         let redrive_marks =
             RedriveMarks::load(&store, &catalog.topics().iter().map(|topic| topic.id).collect())?;
         let transactions = Mutex::new(super::transactions::restore(&config, &store)?);
+        let has_legacy_offsets = !store.range(Keyspace::Offset, &[], &[], 1)?.is_empty();
         let core = Self {
             store_host: SocketAddr::new(
                 without_brackets(&config.broker_host)
@@ -114,6 +115,7 @@ impl Core {
             transactions,
             transferring: tokio::sync::Mutex::default(),
             polls: Arc::new(AtomicUsize::new(0)),
+            has_legacy_offsets,
             stop: CancellationToken::new(),
         };
         core.adopt(rows);

@@ -11,11 +11,12 @@ use parking_lot::Mutex;
 use super::batch::Batch;
 use super::checkpoint;
 use super::commit::{Commit, Committed};
+use super::commit_queue::Haste;
 use super::committer::Committer;
 use super::error::StoreError;
 use super::index::IndexError;
 use super::index::blocks;
-use super::index::range;
+use super::index::{range, recent};
 use super::lock::DirLock;
 use super::log::disk::DiskUsage;
 use super::objects::marker;
@@ -174,12 +175,23 @@ impl Store {
     ///
     /// An empty batch completes at once.
     pub fn submit(&self, batch: Batch) -> Commit {
+        self.enqueue(batch, Haste::Awaited)
+    }
+
+    /// Like [`Store::submit`], for a batch that nobody waits for.
+    ///
+    /// It may wait a few milliseconds to share a commit, unless a batch or barrier follows.
+    pub fn submit_lazily(&self, batch: Batch) {
+        drop(self.enqueue(batch, Haste::Lazy));
+    }
+
+    fn enqueue(&self, batch: Batch, haste: Haste) -> Commit {
         if batch.is_empty() {
             return Commit::ready(Ok(Committed::default()));
         }
         let max = self.shared().record_max();
         match batch.finish(max) {
-            Ok(record) => self.shared().commit_queue.submit(record),
+            Ok(record) => self.shared().commit_queue.submit(record, haste),
             Err(bytes) => {
                 let rejection = StoreError::TooLarge { bytes, max };
                 self.shared().on_rejected(&rejection);
@@ -332,19 +344,23 @@ impl Store {
     ) -> Result<Vec<Entry>, StoreError> {
         self.check_open()?;
         let location = self.shared().state.read().queues.seek(queue, from, max);
-        let Some(range) = location.indexed.filter(|_| max > 0) else { return Ok(location.tail) };
-        let mut entries = Vec::new();
-        let prefix = rows::index::block_prefix(queue);
-        let visited = self.shared().index.visit(
-            &prefix,
-            &rows::index::block_key(queue, range.start),
-            |key, block| {
+        let Some(mut range) = location.indexed.filter(|_| max > 0) else {
+            return Ok(location.tail);
+        };
+        let Shared { index, recent_blocks, .. } = &**self.shared();
+        let identity = (queue, location.created_at);
+        let mut entries = recent_blocks.get(identity, &range, max);
+        range.start = entries.last().map_or(range.start, |last| last.offset + 1);
+        if entries.len() < max && !range.is_empty() {
+            let (prefix, from) =
+                (rows::index::block_prefix(queue), rows::index::block_key(queue, range.start));
+            self.check_index(index.visit(&prefix, &from, |key, block| {
                 let block = blocks::decode(rows::index::block_first(key)?, block)?;
-                entries.extend(block.into_iter().filter(|entry| range.contains(&entry.offset)));
+                entries.extend(recent::within(&block, &range, max - entries.len()));
+                recent_blocks.put(identity, block);
                 Some(entries.len() < max)
-            },
-        );
-        self.check_index(visited)?;
+            }))?;
+        }
         entries.extend(location.tail);
         entries.truncate(max);
         Ok(entries)

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, oneshot};
@@ -13,6 +14,16 @@ use super::commit::{Commit, CommitResult, Committed};
 use super::error::StoreError;
 use super::log::record::Record;
 use super::shared::Shared;
+
+/// The longest that a [`Haste::Lazy`] batch waits for others.
+const LAZY_DELAY: Duration = Duration::from_millis(10);
+
+/// Whether somebody waits for a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Haste {
+    Awaited,
+    Lazy,
+}
 
 /// A submitted batch and the channel for its result.
 #[derive(Debug)]
@@ -59,6 +70,10 @@ struct QueueState {
     phase: Phase,
     /// True if the committer is asleep and needs a wake-up.
     asleep: bool,
+    /// True if the committer wakes by itself within [`LAZY_DELAY`].
+    dozing: bool,
+    /// True if somebody waits for any of the arrived work.
+    awaited: bool,
     /// True from a [`CommitQueue::wake`] until the next wait.
     woken: bool,
 }
@@ -88,9 +103,9 @@ impl CommitQueue {
     }
 
     /// Adds a record to the end of the queue.
-    pub(super) fn submit(&self, record: Record) -> Commit {
+    pub(super) fn submit(&self, record: Record, haste: Haste) -> Commit {
         let bytes = record.len();
-        self.put(|state, answer| {
+        self.put(haste, |state, answer| {
             self.add_pending(bytes);
             state.arrived.submissions.push(Submission { record, answer });
         })
@@ -103,7 +118,7 @@ impl CommitQueue {
         &self,
         make: impl FnOnce(&Shared) -> Result<Batch, StoreError> + Send + 'static,
     ) -> Commit {
-        self.put(|state, answer| {
+        self.put(Haste::Awaited, |state, answer| {
             state.deferred.push_back(DeferredBatch { make: Box::new(make), answer })
         })
     }
@@ -113,11 +128,15 @@ impl CommitQueue {
         match self.pending_bytes() {
             // After a failure nothing is pending either, but memory is ahead of the disk.
             0 => Commit::ready(self.rejection().map_or(Ok(Committed::default()), Err)),
-            _ => self.put(|state, answer| state.arrived.barriers.push(answer)),
+            _ => self.put(Haste::Awaited, |state, answer| state.arrived.barriers.push(answer)),
         }
     }
 
-    fn put(&self, put: impl FnOnce(&mut QueueState, oneshot::Sender<CommitResult>)) -> Commit {
+    fn put(
+        &self,
+        haste: Haste,
+        put: impl FnOnce(&mut QueueState, oneshot::Sender<CommitResult>),
+    ) -> Commit {
         let mut state = self.state.lock();
         match &state.phase {
             Phase::Open => {}
@@ -128,7 +147,8 @@ impl CommitQueue {
         }
         let (answer, commit) = Commit::pending();
         put(&mut state, answer);
-        let wake = std::mem::take(&mut state.asleep);
+        state.awaited |= haste == Haste::Awaited;
+        let wake = (state.awaited || !state.dozing) && std::mem::take(&mut state.asleep);
         drop(state);
         if wake {
             self.arrived.notify_one();
@@ -155,10 +175,16 @@ impl CommitQueue {
     pub(super) fn take(&self, emptied: QueuedWork) -> Option<QueuedWork> {
         let mut state = self.state.lock();
         loop {
+            let is_open = matches!(state.phase, Phase::Open);
             if state.has_work() {
+                if is_open && !state.awaited && state.deferred.is_empty() {
+                    (state.asleep, state.dozing) = (true, true);
+                    self.arrived.wait_for(&mut state, LAZY_DELAY);
+                }
+                (state.asleep, state.dozing, state.awaited) = (false, false, false);
                 return Some(std::mem::replace(&mut state.arrived, emptied));
             }
-            if !matches!(state.phase, Phase::Open) {
+            if !is_open {
                 return None;
             }
             state.asleep = true;

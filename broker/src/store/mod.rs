@@ -44,6 +44,7 @@ mod state;
 mod checkpoint;
 mod index;
 mod log;
+mod read_ahead;
 
 // In an object store.
 mod objects;
@@ -74,6 +75,7 @@ pub use objects::{
     probe,
 };
 pub use options::{Drive, Flush, Options};
+pub(crate) use read_ahead::ReadAhead;
 pub use stats::Stats;
 pub use truncate::{OldestParked, Truncation, TruncationPlan};
 pub use types::{Admit, EntryMeta, Health, SegmentInfo};

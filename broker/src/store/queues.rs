@@ -31,6 +31,8 @@ pub(super) struct Queues {
 /// The location of a requested run of entries.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct EntryLocation {
+    /// The log position at which the queue first appeared.
+    pub(super) created_at: u64,
     /// The offsets to read from the index first, if any.
     pub(super) indexed: Option<std::ops::Range<u64>>,
     /// The entries from memory that follow them.
@@ -134,6 +136,7 @@ impl Queues {
         let from = from.max(queue.min);
         let start = queue.tail.partition_point(|entry| entry.offset < from);
         EntryLocation {
+            created_at: queue.created_at,
             indexed: (from < queue.indexed).then_some(from..queue.indexed),
             tail: queue.tail.iter().skip(start).take(max).copied().collect(),
         }

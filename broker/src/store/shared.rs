@@ -10,6 +10,7 @@ use super::checkpoint::Alarm;
 use super::commit_queue::CommitQueue;
 use super::error::StoreError;
 use super::index::Index;
+use super::index::recent::RecentBlocks;
 use super::log::flusher::Flusher;
 use super::log::segment::SEGMENT_HEADER;
 use super::log::segments::Segments;
@@ -44,6 +45,7 @@ pub(super) struct Shared {
     pub(super) commit_queue: CommitQueue,
     pub(super) state: RwLock<State>,
     pub(super) index: Index,
+    pub(super) recent_blocks: RecentBlocks,
     pub(super) alarm: Alarm,
     pub(super) counters: Counters,
     /// The end of the active segment.
@@ -89,6 +91,7 @@ impl Shared {
             commit_queue: CommitQueue::with_bell(bell),
             state,
             index,
+            recent_blocks: RecentBlocks::default(),
             alarm: Alarm::default(),
             counters: Counters::default(),
             segment_end: Counter::default(),

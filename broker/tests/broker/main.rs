@@ -12,6 +12,7 @@ mod batches;
 mod configuration;
 mod counts;
 mod crash;
+mod damage;
 mod delay;
 mod delay_crash;
 mod deletion;

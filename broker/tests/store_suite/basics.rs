@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use waybill_broker::store::{
-    Admit, Batch, EntryMeta, Flush, Health, Keyspace, ParkedMessage, Store, StoreError,
+    Admit, Batch, Drive, EntryMeta, Flush, Health, Keyspace, Options, ParkedMessage, Store,
+    StoreError,
 };
 
 use crate::support::*;
@@ -337,4 +338,47 @@ pub(crate) fn rows_added_and_removed_between_checkpoints_never_reach_the_index()
     let bytes: u64 = tables.map(|table| table.unwrap().metadata().unwrap().len()).sum();
     assert!(bytes < 8 * 1024, "{bytes}");
     assert_eq!(open(dir.path()).scan(Keyspace::Lease, b"").unwrap(), []);
+}
+
+#[test]
+fn a_lazy_batch_is_committed_by_itself_and_before_a_barrier() {
+    let dir = temp_dir();
+    let store = open(dir.path());
+    let submit = |key: &[u8]| {
+        let mut batch = Batch::new();
+        batch.put(Keyspace::Meta, key, b"");
+        store.submit_lazily(batch);
+    };
+    let has = |key: &[u8]| store.get(Keyspace::Meta, key).unwrap().is_some();
+    submit(b"alone");
+    eventually("the batch is committed", || has(b"alone"));
+    submit(b"followed");
+    wait(store.barrier()).unwrap();
+    assert!(has(b"followed"));
+    submit(b"last");
+    store.close().unwrap();
+    assert!(open(dir.path()).get(Keyspace::Meta, b"last").unwrap().is_some());
+}
+
+#[test]
+fn indexed_entries_are_read_in_any_steps_and_never_from_a_dropped_queue() {
+    let dir = temp_dir();
+    let drive = Drive::Manual { bell: Default::default() };
+    let store = Store::open(Options { drive, ..options(dir.path()) }).unwrap();
+    for tag_hash in [1, 2] {
+        let mut batch = Batch::new();
+        for offset in 0..600 {
+            batch.append(queue(1, 0), offset, EntryMeta { tag_hash, store_time_ms: 0 }, b"");
+        }
+        drop(store.submit(batch));
+        store.work();
+        store.checkpoint().unwrap();
+        for (from, max) in [(0, 32), (32, 32), (250, 32), (260, 300), (590, 32), (7, 1)] {
+            let entries = store.entries(queue(1, 0), from, max).unwrap();
+            let expected = (from..600).take(max).map(|offset| (offset, tag_hash));
+            assert!(entries.iter().map(|it| (it.offset, it.tag_hash)).eq(expected), "from {from}");
+        }
+        drop(store.drop_topic(1));
+        store.work();
+    }
 }

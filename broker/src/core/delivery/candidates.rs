@@ -1,6 +1,6 @@
 //! Supplies a ledger with candidate messages from the store.
 
-use std::collections::HashMap;
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::limits;
 use crate::metrics::Metrics;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
-use crate::store::{Entry, QueueKey, Store, StoreError};
+use crate::store::{Entry, QueueKey, ReadAhead, Store, StoreError};
 
 /// Number of index entries fetched at a time, enough for a full pop.
 const CHUNK: usize = limits::POP_MAX_MESSAGES;
@@ -50,8 +50,13 @@ pub(in crate::core) struct LogCandidates<'a> {
     topic: u32,
     group: &'a str,
     filter: &'a Filter,
-    chunks: HashMap<u32, Vec<Entry>>,
-    found: HashMap<(u32, u64), (Entry, Bytes)>,
+    /// The queue that was examined last, and some of its entries.
+    chunk: (u32, Vec<Entry>),
+    reader: ReadAhead,
+    /// The number of messages that the request is likely to take.
+    wanted: usize,
+    /// Deliverable messages with their queues. Most are taken in this order.
+    found: VecDeque<(u32, Entry, Bytes)>,
     bytes: usize,
     /// At most [`limits::POP_MAX_BYTES`], and small enough for one batch of dead letters.
     bytes_max: usize,
@@ -77,7 +82,6 @@ impl<'a> LogCandidates<'a> {
         bytes_max: usize,
     ) -> Self {
         let Core { store, floor, metrics, .. } = core;
-        let (chunks, found) = (HashMap::new(), HashMap::new());
         Self {
             core,
             store,
@@ -86,12 +90,19 @@ impl<'a> LogCandidates<'a> {
             topic,
             group,
             filter,
-            chunks,
-            found,
+            chunk: (0, Vec::new()),
+            reader: ReadAhead::default(),
+            wanted: 1,
+            found: VecDeque::new(),
             bytes: 0,
             bytes_max,
             away: None,
         }
+    }
+
+    /// Reads ahead for a request that wants up to `count` messages.
+    pub(in crate::core) fn expecting(self, count: usize) -> Self {
+        Self { wanted: count, ..self }
     }
 
     /// Returns the position to fetch, outside the ledger's lock, before the next scan.
@@ -108,20 +119,25 @@ impl<'a> LogCandidates<'a> {
 
     /// Takes the entry and payload of a message that was examined and found deliverable.
     pub(in crate::core) fn take(&mut self, queue: u32, offset: u64) -> Option<(Entry, Bytes)> {
-        self.found.remove(&(queue, offset))
+        let at =
+            self.found.iter().position(|found| (found.0, found.1.offset) == (queue, offset))?;
+        self.found.remove(at).map(|(_, entry, payload)| (entry, payload))
     }
 
-    fn entry(&mut self, queue: u32, offset: u64) -> Result<Option<Entry>, StoreError> {
-        let chunk = self.chunks.entry(queue).or_default();
-        if let Some(entry) = find(chunk, offset) {
-            return Ok(Some(entry));
+    /// Returns the entry at `offset` and the index of the next one in the chunk.
+    fn entry(&mut self, queue: u32, offset: u64) -> Result<Option<(Entry, usize)>, StoreError> {
+        if self.chunk.0 == queue
+            && let Some(found) = find(&self.chunk.1, offset)
+        {
+            return Ok(Some(found));
         }
-        *chunk = self.store.entries(QueueKey { topic: self.topic, queue }, offset, CHUNK)?;
-        Ok(find(chunk, offset))
+        let entries = self.store.entries(QueueKey { topic: self.topic, queue }, offset, CHUNK)?;
+        self.chunk = (queue, entries);
+        Ok(find(&self.chunk.1, offset))
     }
 
     fn judge(&mut self, queue: u32, offset: u64) -> Result<Verdict, StoreError> {
-        let Some(entry) = self.entry(queue, offset)? else { return Ok(Verdict::Gone) };
+        let Some((entry, next)) = self.entry(queue, offset)? else { return Ok(Verdict::Gone) };
         let by_hash = self.filter.by_hash(entry.tag_hash);
         if by_hash == Some(false) {
             return Ok(Verdict::Filtered);
@@ -131,7 +147,10 @@ impl<'a> LogCandidates<'a> {
             return Ok(Verdict::Stop);
         }
         // Read before the ledger decides, so that it leases only intact messages.
-        let payload = self.store.read_expecting(entry.position, entry.len)?;
+        let following = self.chunk.1.get(next..).unwrap_or_default();
+        let more = self.wanted.saturating_sub(self.found.len() + 1).min(following.len());
+        let payload =
+            self.reader.read(self.store, &entry, following.get(..more).unwrap_or_default())?;
         if by_hash.is_none() && !peek_properties(&payload).is_ok_and(|raw| self.filter.matches(raw))
         {
             return Ok(Verdict::Filtered);
@@ -140,7 +159,7 @@ impl<'a> LogCandidates<'a> {
             return Ok(Verdict::Filtered);
         }
         self.bytes += len;
-        self.found.insert((queue, offset), (entry, payload));
+        self.found.push_back((queue, entry, payload));
         Ok(Verdict::Deliver)
     }
 }
@@ -151,9 +170,9 @@ fn is_for(group: &str, payload: &Bytes) -> bool {
         .is_ok_and(|raw| properties::get(raw, properties::ORIGIN_GROUP) == Some(group))
 }
 
-fn find(chunk: &[Entry], offset: u64) -> Option<Entry> {
+fn find(chunk: &[Entry], offset: u64) -> Option<(Entry, usize)> {
     let index = chunk.binary_search_by_key(&offset, |entry| entry.offset).ok()?;
-    chunk.get(index).copied()
+    Some((*chunk.get(index)?, index + 1))
 }
 
 impl Source for LogCandidates<'_> {
@@ -212,10 +231,11 @@ impl Source for LogCandidates<'_> {
             properties::get(raw, properties::SHARDING_KEY)
                 .map(|group| java_hash(group).cast_unsigned())
         };
-        if let Some((_, payload)) = self.found.get(&(queue, offset)) {
+        let is_it = |found: &&(u32, Entry, Bytes)| (found.0, found.1.offset) == (queue, offset);
+        if let Some((_, _, payload)) = self.found.iter().rfind(is_it) {
             return group_of(payload);
         }
-        let entry = self.entry(queue, offset).ok().flatten()?;
+        let (entry, _) = self.entry(queue, offset).ok().flatten()?;
         let read = self.store.read_expecting(entry.position, entry.len);
         if let Err(StoreError::Away(position)) = read {
             self.note_away(position);

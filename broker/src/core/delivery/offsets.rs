@@ -132,7 +132,8 @@ impl Core {
         }
         self.store.admit(Admit::State)?;
         let legacy_key = offset::key(group.id, topic.id, queue);
-        let has_legacy = self.store.get(Keyspace::Offset, &legacy_key)?.is_some();
+        let has_legacy =
+            self.has_legacy_offsets && self.store.get(Keyspace::Offset, &legacy_key)?.is_some();
         let group_topic = self.open_group_topic(&group, &topic)?;
         let deleted = || BrokerError::TopicNotFound(topic.config.topic_name.clone());
         let mut ledger = group_topic.open_ledger().ok_or_else(deleted)?;
@@ -155,7 +156,7 @@ impl Core {
         for part in changes.chunks(self.rows_at_once()) {
             let mut batch = Batch::new();
             record_changes(&mut batch, group_topic.group, group_topic.topic, part);
-            drop(self.store.submit(batch));
+            self.store.submit_lazily(batch);
             // The commit may have ended a claim.
             group_topic.waiters.wake_queue(queue);
         }

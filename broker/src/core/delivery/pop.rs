@@ -319,7 +319,7 @@ impl Core {
     fn attempt(&self, pop: &Pop, resolved: &ResolvedPop) -> Result<PopAttempt, BrokerError> {
         self.store.admit(Admit::State)?;
         let bytes_max = self.payload_bytes_max().min(limits::POP_MAX_BYTES);
-        let mut source = LogCandidates::new(self, resolved, bytes_max);
+        let mut source = LogCandidates::new(self, resolved, bytes_max).expecting(pop.max);
         let mut changes = Vec::new();
         let mut batch = Batch::new();
         let elsewhere = self.load_elsewhere(&resolved.group_topic, pop.client_id.as_deref());

@@ -117,8 +117,9 @@ impl Core {
                 }
             };
             tokio::select! {
+                biased;
                 () = change => {}
-                () = sleep_until(deadline) => {}
+                () = sleep_until(deadline) => return Ok(answer),
                 () = gone.cancelled() => return Ok(answer),
                 // Clients pause after an error, but would repeat an empty pull at once.
                 () = self.stop.cancelled() => return Err(BrokerError::Stopping),
@@ -161,7 +162,8 @@ impl Core {
     ) -> Result<PullAnswer, BrokerError> {
         let Pull { queue, offset, max, .. } = *pull;
         let mut source =
-            LogCandidates::of_topic(self, topic.id, &pull.group, &pull.filter, pull.bytes_max);
+            LogCandidates::of_topic(self, topic.id, &pull.group, &pull.filter, pull.bytes_max)
+                .expecting(max);
         let (scan_max, may_seek) = (limits::PULL_SCAN_MAX, pull.mode == PullMode::Seek);
         let args = PullArgs { now_ms: self.now(), queue, offset, max, scan_max, may_seek };
         let (min, end) = source.bounds(queue);

@@ -35,7 +35,8 @@ pub(in crate::store) fn encode(entries: &[Entry]) -> Vec<u8> {
 
 /// Decodes a block, given the first offset from its key. Returns `None` if it is damaged.
 pub(in crate::store) fn decode(first: u64, mut block: &[u8]) -> Option<Vec<Entry>> {
-    let mut entries = Vec::new();
+    // An entry has at least four bytes.
+    let mut entries = Vec::with_capacity(BLOCK_ENTRIES.min(block.len() / 4));
     let mut last = DeltaBase::new(first);
     while !block.is_empty() {
         let offset = last.offset.wrapping_add(take(&mut block)?);

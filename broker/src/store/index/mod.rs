@@ -5,6 +5,7 @@
 pub(super) mod blocks;
 pub(super) mod files;
 pub(super) mod range;
+pub(super) mod recent;
 
 use std::fs;
 use std::io;

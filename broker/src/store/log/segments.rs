@@ -2,6 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -135,6 +136,15 @@ impl Segments {
         Ok(payload)
     }
 
+    /// Reads as much of `range` as its first segment has, unverified. Returns `None` on any error.
+    pub(in crate::store) fn read_range(&self, range: Range<u64>) -> Option<(Arc<Segment>, Bytes)> {
+        let segment = self.find(range.start)?;
+        let len = range.end.min(segment.end()).min(self.committed()).checked_sub(range.start)?;
+        let mut bytes = vec![0; usize::try_from(len).ok()?];
+        self.file(&segment).ok()?.read_exact_at(&mut bytes, range.start - segment.base).ok()?;
+        Some((segment, bytes.into()))
+    }
+
     /// Returns the segment that contains `position`.
     pub(in crate::store) fn find(&self, position: u64) -> Option<Arc<Segment>> {
         let list = self.list.read();
@@ -187,7 +197,7 @@ pub(in crate::store) fn payload_in(
 }
 
 /// Verifies the operation that `bytes` start with, and returns its payload.
-fn verified_payload<'a>(
+pub(in crate::store) fn verified_payload<'a>(
     bytes: &'a [u8],
     segment: &Segment,
     position: u64,

@@ -9,6 +9,7 @@ use super::tasks::Tasks;
 use crate::store::api::Store;
 use crate::store::batch::Batch;
 use crate::store::commit::Commit;
+use crate::store::commit_queue::Haste;
 use crate::store::error::StoreError;
 use crate::store::options::Options;
 
@@ -99,7 +100,7 @@ impl Store {
         if self.has_objects()
             && let Ok(empty) = Batch::new().finish(self.batch_bytes_max())
         {
-            return self.shared().commit_queue.submit(empty);
+            return self.shared().commit_queue.submit(empty, Haste::Awaited);
         }
         self.barrier()
     }
