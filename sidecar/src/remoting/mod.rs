@@ -137,7 +137,7 @@ impl RemotingPort {
         let first = timeout(CONNECTION_LIMITS.idle, first_byte(&socket)).await??;
         let stream = timeout(handshake_timeout, detector.accept(socket, first)).await??;
         let stop = self.stop.clone();
-        server::serve(stream, peer, Relay::new(self, local), CONNECTION_LIMITS, stop).await;
+        server::serve(stream, peer, Relay::new(self, local, peer), CONNECTION_LIMITS, stop).await;
         Ok(())
     }
 

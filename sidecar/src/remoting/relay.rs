@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -34,6 +35,10 @@ pub(super) struct Relay {
     port: Arc<RemotingPort>,
     /// The address at which the client's connection arrived.
     local: SocketAddr,
+    /// The client's address.
+    address: SocketAddr,
+    /// Whether the log says that this client names no broker.
+    is_warned: AtomicBool,
     brokers: Arc<dyn Transport>,
     /// The client and its user, known from its latest heartbeat.
     client: Mutex<Option<(Channel, Arc<CallerIdentity>)>>,
@@ -75,11 +80,17 @@ impl Handler for Relay {
 }
 
 impl Relay {
-    pub(super) fn new(port: Arc<RemotingPort>, local: SocketAddr) -> Arc<Self> {
+    pub(super) fn new(
+        port: Arc<RemotingPort>,
+        local: SocketAddr,
+        address: SocketAddr,
+    ) -> Arc<Self> {
         let brokers = port.new_transport();
         let relay = Arc::new(Self {
             port,
             local,
+            address,
+            is_warned: AtomicBool::new(false),
             brokers,
             client: Mutex::default(),
             heartbeat: Mutex::default(),
@@ -202,11 +213,15 @@ impl Relay {
         let cluster = self.port.routes.cluster().await?;
         match (cluster.brokers.as_slice(), &cluster.silent) {
             ([only], None) => Ok(only.broker_name.clone()),
-            _ => Err(BackendError::Unavailable(
-                "the request names no broker (bname); upgrade the client, or give it a broker as \
-                 its name server"
-                    .into(),
-            )),
+            (brokers, _) => {
+                let problem = "the request names no broker (bname); upgrade the client, or give \
+                               it a broker as its name server";
+                // Some clients hide the remark and just retry.
+                if brokers.len() > 1 && !self.is_warned.swap(true, Ordering::Relaxed) {
+                    tracing::warn!(client = %self.address, "{problem}");
+                }
+                Err(BackendError::Unavailable(problem.into()))
+            }
         }
     }
 
