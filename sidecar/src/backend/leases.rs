@@ -193,7 +193,7 @@ impl MessageService {
         let since = Instant::now();
         let timeout = i64::try_from(self.request_timeout().as_millis()).unwrap_or(i64::MAX);
         let start_by = self.inner.batcher.now().saturating_add(timeout);
-        let mut runs: Vec<LeaseRun<PendingLease>> = Vec::new();
+        let mut open: Option<LeaseRun<PendingLease>> = None;
         let mut group_max = usize::MAX;
         for (index, (mut lease, request, caller)) in requests.into_iter().enumerate() {
             self.inner.replaced_handles.refresh(&mut lease);
@@ -218,7 +218,7 @@ impl MessageService {
                 number: 0,
                 value: entry,
             };
-            match runs.last_mut() {
+            match &mut open {
                 Some(run)
                     if run.items.last().is_some_and(|last| last.value.has_same_target(&entry)) =>
                 {
@@ -226,16 +226,19 @@ impl MessageService {
                 }
                 _ => {
                     group_max = self.batch_max_of_group(&entry.lease.group);
-                    runs.push(LeaseRun {
+                    let run = LeaseRun {
                         broker: entry.lease.handle.broker_name.as_str().into(),
                         target: entry.target(),
                         items: vec![item(entry, group_max)],
-                    });
+                    };
+                    if let Some(run) = open.replace(run) {
+                        Batcher::enqueue(self, run);
+                    }
                 }
             }
         }
-        if !runs.is_empty() {
-            Batcher::enqueue(self, runs);
+        if let Some(run) = open {
+            Batcher::enqueue(self, run);
         }
         answer
     }

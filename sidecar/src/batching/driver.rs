@@ -1,6 +1,6 @@
 //! Runs the core under a lock, with one task per request in flight.
 
-use std::{future::Future, sync::Arc};
+use std::{collections::BTreeSet, future::Future, sync::Arc};
 
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, time::Instant};
@@ -57,12 +57,14 @@ pub(crate) struct LeaseRun<E> {
 /// Queues entries and forms batches from them.
 pub(crate) struct Batcher<E> {
     core: Mutex<Core<E>>,
+    /// The brokers with new entries. While there are any, a task is about to send those.
+    due: Mutex<BTreeSet<Arc<str>>>,
     started: Instant,
 }
 
 impl<E: Send + 'static> Batcher<E> {
     pub(crate) fn new(limits: Limits) -> Self {
-        Self { core: Mutex::new(Core::new(limits)), started: Instant::now() }
+        Self { core: Mutex::new(Core::new(limits)), due: Mutex::default(), started: Instant::now() }
     }
 
     /// Returns the milliseconds since creation, the clock of [`QueuedLease::start_by`].
@@ -70,31 +72,33 @@ impl<E: Send + 'static> Batcher<E> {
         i64::try_from(self.started.elapsed().as_millis()).unwrap_or(i64::MAX)
     }
 
-    /// Queues entries and sends as many as allowed. Must be called within a tokio runtime.
-    pub(crate) fn enqueue<C: BatchSender<Entry = E>>(sender: &C, runs: Vec<LeaseRun<E>>) {
-        let mut brokers: Vec<(Arc<str>, Plan)> = Vec::new();
-        for run in &runs {
-            if !brokers.iter().any(|(known, _)| *known == run.broker) {
-                brokers.push((Arc::clone(&run.broker), sender.plan(&run.broker)));
-            }
-        }
-        let mut full = Vec::new();
-        let effects = {
-            let batcher = sender.batcher();
+    /// Queues entries. Must be called within a tokio runtime.
+    ///
+    /// They are sent once the other runnable tasks have run, which may add to their batch.
+    pub(crate) fn enqueue<C: BatchSender<Entry = E>>(sender: &C, run: LeaseRun<E>) {
+        let (batcher, LeaseRun { broker, target, items }) = (sender.batcher(), run);
+        let full = {
             let mut core = batcher.core.lock();
-            for LeaseRun { broker, target, items } in runs {
-                full.extend(core.push(&broker, &target, items));
-            }
-            let now = batcher.now();
-            let effects =
-                brokers.iter().flat_map(|(broker, plan)| core.take(broker, now, plan)).collect();
+            let full = core.push(&broker, &target, items);
             sender.waiting(core.waiting());
-            effects
+            full
         };
         for item in full {
             sender.not_sent(item.value, NotSent::Full);
         }
-        apply_effects(sender, &Handle::current(), effects);
+        let mut due = batcher.due.lock();
+        if due.is_empty() {
+            tokio::spawn(send_due(sender.clone()));
+        }
+        due.insert(broker);
+    }
+}
+
+async fn send_due<C: BatchSender>(sender: C) {
+    tokio::task::yield_now().await;
+    let due = std::mem::take(&mut *sender.batcher().due.lock());
+    for broker in due {
+        proceed(&sender, &Handle::current(), &broker, |_| {});
     }
 }
 

@@ -20,8 +20,8 @@ pub(super) struct Caller {
     pub(super) client_id: String,
     /// The identity used for access control.
     pub(super) pass: CallerIdentity,
-    /// `x-mq-client-version`, as it was sent.
-    version: Option<String>,
+    /// Whether `x-mq-client-version` predates ILLEGAL_POLLING_TIME.
+    is_old: bool,
     /// Whether `x-mq-language` names the C++ client.
     pub(super) cpp: bool,
     /// `x-mq-namespace`: the default namespace of the call's resources; may be empty.
@@ -68,7 +68,7 @@ impl Caller {
         Ok(Self {
             client_id: client_id.to_owned(),
             pass: CallerIdentity::default(),
-            version: text("x-mq-client-version").map(str::to_owned),
+            is_old: text("x-mq-client-version").is_none_or(|version| version < POLLING_TIME_SINCE),
             cpp: text("x-mq-language").is_some_and(|language| language.eq_ignore_ascii_case("cpp")),
             namespace: text("x-mq-namespace").unwrap_or_default().trim().to_owned(),
             deadline: text("grpc-timeout").and_then(parse_timeout),
@@ -79,7 +79,7 @@ impl Caller {
     /// Returns whether the client predates ILLEGAL_POLLING_TIME. Compares as text, like Apache.
     #[must_use]
     pub(super) fn is_old(&self) -> bool {
-        self.version.as_deref().is_none_or(|version| version < POLLING_TIME_SINCE)
+        self.is_old
     }
 }
 

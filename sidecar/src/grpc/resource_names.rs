@@ -11,10 +11,10 @@ use crate::namespace;
 /// A request that names topics or groups.
 pub(super) trait ResourceNames {
     /// The topics.
-    fn topics(&mut self) -> Vec<&mut Resource>;
+    fn topics(&mut self) -> impl Iterator<Item = &mut Resource>;
     /// The groups.
-    fn groups(&mut self) -> Vec<&mut Resource> {
-        Vec::new()
+    fn groups(&mut self) -> impl Iterator<Item = &mut Resource> {
+        std::iter::empty()
     }
 
     /// Prefixes each name with its namespace, defaulting to the call's `namespace`.
@@ -49,12 +49,12 @@ fn fill_in(resource: &mut Resource, namespace: &str) {
 macro_rules! named {
     ($($request:ident: $topic:ident $(, $group:ident)?;)*) => { $(
         impl ResourceNames for v2::$request {
-            fn topics(&mut self) -> Vec<&mut Resource> {
-                self.$topic.iter_mut().collect()
+            fn topics(&mut self) -> impl Iterator<Item = &mut Resource> {
+                self.$topic.iter_mut()
             }
 
-            $(fn groups(&mut self) -> Vec<&mut Resource> {
-                self.$group.iter_mut().collect()
+            $(fn groups(&mut self) -> impl Iterator<Item = &mut Resource> {
+                self.$group.iter_mut()
             })?
         }
     )* };
@@ -72,43 +72,43 @@ named! {
 }
 
 impl ResourceNames for v2::SendMessageRequest {
-    fn topics(&mut self) -> Vec<&mut Resource> {
-        self.messages.iter_mut().filter_map(|message| message.topic.as_mut()).collect()
+    fn topics(&mut self) -> impl Iterator<Item = &mut Resource> {
+        self.messages.iter_mut().filter_map(|message| message.topic.as_mut())
     }
 }
 
 impl ResourceNames for v2::ReceiveMessageRequest {
-    fn topics(&mut self) -> Vec<&mut Resource> {
-        self.message_queue.iter_mut().filter_map(|queue| queue.topic.as_mut()).collect()
+    fn topics(&mut self) -> impl Iterator<Item = &mut Resource> {
+        self.message_queue.iter_mut().filter_map(|queue| queue.topic.as_mut())
     }
 
-    fn groups(&mut self) -> Vec<&mut Resource> {
-        self.group.iter_mut().collect()
+    fn groups(&mut self) -> impl Iterator<Item = &mut Resource> {
+        self.group.iter_mut()
     }
 }
 
 impl ResourceNames for v2::HeartbeatRequest {
-    fn topics(&mut self) -> Vec<&mut Resource> {
-        Vec::new()
+    fn topics(&mut self) -> impl Iterator<Item = &mut Resource> {
+        std::iter::empty()
     }
 
-    fn groups(&mut self) -> Vec<&mut Resource> {
-        self.group.iter_mut().collect()
+    fn groups(&mut self) -> impl Iterator<Item = &mut Resource> {
+        self.group.iter_mut()
     }
 }
 
 impl ResourceNames for v2::NotifyClientTerminationRequest {
-    fn topics(&mut self) -> Vec<&mut Resource> {
-        Vec::new()
+    fn topics(&mut self) -> impl Iterator<Item = &mut Resource> {
+        std::iter::empty()
     }
 
-    fn groups(&mut self) -> Vec<&mut Resource> {
-        self.group.iter_mut().collect()
+    fn groups(&mut self) -> impl Iterator<Item = &mut Resource> {
+        self.group.iter_mut()
     }
 }
 
 impl ResourceNames for v2::Settings {
-    fn topics(&mut self) -> Vec<&mut Resource> {
-        namespace::names_of(self)
+    fn topics(&mut self) -> impl Iterator<Item = &mut Resource> {
+        namespace::names_of(self).into_iter()
     }
 }
