@@ -115,7 +115,7 @@ def e2e(effort, peers, stage="e2e", bars=True):
     def row(which, bar=None):
         return Row(f"{stage}: {which} at {E2E_RATE}/s", "ms", *both(reports, lambda r: r["latenciesMs"]["send-receive"][which]), bar)
 
-    p99 = Bar(0.333, of_ratio=True) if bars else None
+    p99 = Bar(0.2, of_ratio=True) if bars else None
     lost = Row(f"{stage}: not received", "messages", *both(reports, lambda r: r["more"]["missing"]), Bar(0))
     return [row("p50"), row("p99", p99), lost], reports
 

@@ -3,7 +3,7 @@
 import resource
 import tempfile
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 import against
@@ -122,20 +122,22 @@ def tenfold(effort: Effort) -> Stage:
         for factor in (1, 10):
             subscribe(server, f"sent-{factor}", 10 * factor)
             subscribe(server, f"received-{factor}", 10 * factor)
-        for _ in range(effort.rounds):
-            for factor in (1, 10):
-                reports = {
-                    "send, 640 in flight against 64":
-                        limit.send(server, seconds, "--in-flight", 64 * factor),
-                    f"receive and ack, a backlog of {10 * backlog:,} against {backlog:,}":
-                        limit.receive(server, backlog * factor),
-                    "send, 100 groups against 10":
-                        limit.send(server, seconds, topic=f"sent-{factor}"),
-                    "receive and ack, 100 groups against 10":
-                        limit.receive(server, 2 * backlog, f"received-{factor}"),
-                }
-                for name, report in reports.items():
+        loads: dict[str, Callable[[int], Report]] = {
+            "send, 640 in flight against 64":
+                lambda factor: limit.send(server, seconds, "--in-flight", 64 * factor),
+            f"receive and ack, a backlog of {10 * backlog:,} against {backlog:,}":
+                lambda factor: limit.receive(server, backlog * factor),
+            "send, 100 groups against 10":
+                lambda factor: limit.send(server, seconds, topic=f"sent-{factor}"),
+            "receive and ack, 100 groups against 10":
+                lambda factor: limit.receive(server, 2 * backlog, f"received-{factor}"),
+        }
+        # The two of a pair follow each other, in changing order, because the machine's speed drifts.
+        for name, measure in loads.items():
+            for number in range(effort.rounds):
+                for factor in (10, 1) if number % 2 else (1, 10):
+                    report = measure(factor)
                     say(f"  × {factor:2} {name}: {against.micros(report):.1f} µs")
                     seen.setdefault((name, factor), []).append(report)
-    rows = [limit.cpu(f"tenfold: {name}", seen[name, 10], seen[name, 1], 1.1) for name in reports]
+    rows = [limit.cpu(f"tenfold: {name}", seen[name, 10], seen[name, 1], 1.1) for name in loads]
     return rows, list(seen.values())
