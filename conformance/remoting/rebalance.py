@@ -13,6 +13,8 @@ from cluster import Cluster, call, create_topic
 import remoting
 
 NAME, QUEUES, ROUNDS, MEMBERS_MAX, LIMIT_S = "rebalance", 4, 60, 5, 180
+# A consumer that runs has finished what it had in hand after so many rounds.
+IN_HAND_ROUNDS = 3
 SEND_MESSAGE_V2, QUERY_CONSUMER_OFFSET, GET_MAX_OFFSET = 310, 14, 30
 
 Offsets = dict[tuple[str, int], int]
@@ -20,11 +22,12 @@ Offsets = dict[tuple[str, int], int]
 
 @dataclasses.dataclass
 class Member:
-    """A consumer, its deliveries, and the group's position before it started."""
+    """A consumer and its deliveries."""
 
     process: subprocess.Popen[bytes]
     log: pathlib.Path
-    position: Offsets
+    # The group's positions, each with the size of the log from which nothing below it is in hand.
+    positions: dict[int, Offsets]
 
 
 def offsets(cluster: Cluster, code: int) -> Offsets:
@@ -41,6 +44,8 @@ def disturb(cluster: Cluster, folder: pathlib.Path, members: list[Member]) -> No
     """Changes the membership in every round, then waits until the group has finished."""
     command, chance = packages.go(), random.Random(1)
     position = offsets(cluster, QUERY_CONSUMER_OFFSET)
+    history: list[Offsets] = []
+    resumed: dict[int, int] = {}
     running: list[subprocess.Popen[bytes]] = []
     for number in range(ROUNDS):
         for address in list(cluster.brokers.values()) * 20:
@@ -48,6 +53,10 @@ def disturb(cluster: Cluster, folder: pathlib.Path, members: list[Member]) -> No
             call(address, SEND_MESSAGE_V2, header, b"m")
         earlier, position = position, offsets(cluster, QUERY_CONSUMER_OFFSET)
         assert all(position[queue] >= earlier[queue] for queue in position), "the group moved back"
+        history.append(position)
+        for member in members:
+            if number - resumed.get(member.process.pid, 0) > IN_HAND_ROUNDS:
+                member.positions[member.log.stat().st_size] = history[-1 - IN_HAND_ROUNDS]
         actions = ["join", "join"] * (len(running) < MEMBERS_MAX)
         action = chance.choice(actions + ["leave", "kill", "pause"] * (len(running) > 1))
         chance.shuffle(running)
@@ -61,10 +70,12 @@ def disturb(cluster: Cluster, folder: pathlib.Path, members: list[Member]) -> No
                     stdout=out,
                     stderr=subprocess.DEVNULL,
                 )
-            members.append(Member(process, log, position))
+            members.append(Member(process, log, {0: position}))
+            resumed[process.pid] = number
             running.append(process)
         elif action == "pause":
             running[-1].send_signal(signal.SIGSTOP)
+            resumed[running[-1].pid] = number - number % 5 + 5
         elif action == "kill":
             running.pop().kill()
         else:
@@ -88,9 +99,12 @@ def run(cluster: Cluster, folder: pathlib.Path) -> str:
         disturb(cluster, folder, members)
         delivered = []
         for member in members:
-            for broker, queue, offset, _ in map(str.split, member.log.read_text().splitlines()):
+            size, position = 0, member.positions[0]
+            for line in member.log.read_text().splitlines(keepends=True):
+                broker, queue, offset, _ = line.split()
+                position, size = member.positions.get(size, position), size + len(line)
                 key = (broker, int(queue))
-                assert int(offset) >= member.position[key], "a committed message was repeated"
+                assert int(offset) >= position[key], "a committed message was repeated"
                 delivered.append((key, int(offset)))
         ends = offsets(cluster, GET_MAX_OFFSET)
         sent = {(queue, offset) for queue, end in ends.items() for offset in range(end)}

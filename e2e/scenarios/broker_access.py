@@ -12,7 +12,7 @@ from .families import published_client
 from .operations import BRIEF
 from .shop import broker_address, make_namespace
 
-NAME, MESSAGES, NO_PERMISSION = "guarded", 20, 16
+NAME, MESSAGES, NO_PERMISSION, SEND_MESSAGE_V2 = "guarded", 20, 16, 310
 MAIN = {"brokerRef": {"name": "main"}}
 RESOURCES = [
     ("Broker", "brokers", "main", {"replicas": 2, "accessControl": {}}),
@@ -50,6 +50,9 @@ def broker_access(cluster: Cluster) -> None:
     service = f"edge-proxy.{NAME}.svc"
     door = f"{service}:8080"
     wait_for("routes name the Service", 60, lambda: brokers_in(route(door, query)) == [door] * 2)
+    header = remoting.send_header(NAME, remoting.run_id()) | {"n": "main-broker-1"}
+    header = remoting.signed("admin", base64.b64decode(secret).decode(), header, b"m")
+    remoting.call(door, SEND_MESSAGE_V2, header, b"m")
 
     RESULTS.mkdir(exist_ok=True)
     spec = pod_spec(client("consume", "guarded-reader", topic=NAME, group=NAME), grace_s=1)
@@ -61,7 +64,7 @@ def broker_access(cluster: Cluster) -> None:
         wait_for(
             lambda: f"an injected sidecar gets what the proxy sent: {reader.failures()[-1:]}",
             2 * PATIENCE_S,
-            lambda: len(reader.ids("acked")) >= MESSAGES,
+            lambda: len(reader.ids("acked")) > MESSAGES,
         )
     cluster.kubectl("delete", "-n", NAME, "user.waybill.dev/admin")
     wait_for("the User is rejected", 120, lambda: route(brokers[0], query).code == NO_PERMISSION)

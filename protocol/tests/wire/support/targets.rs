@@ -233,7 +233,7 @@ pub fn header(data: &[u8]) {
         SearchOffsetRequestHeader UnregisterClientRequestHeader GetConsumerListByGroupRequestHeader
         PullMessageRequestHeader PullMessageResponseHeader EndTransactionRequestHeader
         CheckTransactionStateRequestHeader RecallMessageRequestHeader ResetOffsetRequestHeader
-        QueryMessageRequestHeader ViewMessageRequestHeader
+        QueryMessageRequestHeader ViewMessageRequestHeader GetConsumeStatsRequestHeader TopicRequestHeader
     }
     if let Ok(long) = remoting::SendMessageRequestHeader::decode_v1(&ext) {
         let mut out = ExtFields::new();
