@@ -1,7 +1,7 @@
 //! Batches all acks and lease changes on their way to brokers.
 //!
-//! Entries queue only while their target's requests are in flight, and leave together when one of
-//! those ends. An idle sidecar therefore adds no delay, needs no timer, and batches grow with the
+//! Entries that arrive together leave together. Others queue only while their target's requests are
+//! in flight. An idle sidecar therefore adds no delay, needs no timer, and batches grow with the
 //! load.
 //!
 //! - [`core`] is the pure part: it takes time and events and decides which request to send.

@@ -108,7 +108,7 @@ async fn acks_and_changes_of_many_callers_gather_while_requests_are_in_flight() 
     ] {
         let (transport, gate) = gated();
         let service = service(transport.clone(), both).service;
-        let callers = (0..100_i64).map(|n| {
+        let call = |n: i64| {
             // No offset ends in 7, which the broker would reject as stale.
             let (service, offset) = (service.clone(), n * 10);
             tokio::spawn(async move {
@@ -123,9 +123,12 @@ async fn acks_and_changes_of_many_callers_gather_while_requests_are_in_flight() 
                         .all(Result::is_ok),
                 }
             })
-        });
-        let callers: Vec<_> = callers.collect();
-        settled().await;
+        };
+        let mut callers = Vec::new();
+        for n in 0..100 {
+            callers.push(call(n));
+            settled().await;
+        }
         assert_eq!(
             (transport.count(single), transport.count(batch)),
             (4, 0),
@@ -146,18 +149,29 @@ async fn acks_and_changes_of_many_callers_gather_while_requests_are_in_flight() 
 }
 
 #[tokio::test]
+async fn acks_that_arrive_together_share_a_request() {
+    let (transport, _) = gated();
+    let service = service(transport.clone(), both).service;
+    let callers = (0..20).map(|offset| {
+        let service = service.clone();
+        tokio::spawn(async move { service.ack(vec![lease("b", offset)]).await })
+    });
+    soon(join_all(callers)).await;
+    let batches = transport.asked(request::BATCH_ACK_MESSAGE);
+    let batches: Vec<_> = batches.iter().map(|(_, command)| offsets(command)).collect();
+    assert_eq!(batches, [Vec::from_iter(0..20)]);
+}
+
+#[tokio::test]
 async fn an_enqueued_entry_is_sent_even_if_its_caller_cancels() {
     let (transport, gate) = gated();
     let service = service(transport.clone(), both).service;
-    let leased: Vec<_> = (0..4)
-        .map(|offset| {
-            tokio::spawn({
-                let service = service.clone();
-                async move { service.ack(vec![lease("a", offset)]).await }
-            })
-        })
-        .collect();
-    settled().await;
+    let mut leased = Vec::new();
+    for offset in 0..4 {
+        let service = service.clone();
+        leased.push(tokio::spawn(async move { service.ack(vec![lease("a", offset)]).await }));
+        settled().await;
+    }
     let mut gone = Box::pin(service.ack(vec![lease("a", 50), lease("a", 51)]));
     assert!(futures::poll!(gone.as_mut()).is_pending());
     drop(gone);
