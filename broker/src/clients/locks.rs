@@ -48,3 +48,18 @@ impl QueueLocks {
         self.0.retain(|_, lock| lock.until_ms > now_ms);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn at_the_limit_locks_are_renewed_and_no_new_one_is_granted() {
+        let (mut locks, key) = (QueueLocks::default(), |queue| (1, String::new(), queue));
+        let max = i32::try_from(limits::QUEUE_LOCKS_MAX).expect("a small number");
+        assert!((0..max).all(|queue| locks.lock(0, key(queue), "c")));
+        assert!(!locks.lock(0, key(max), "c") && locks.lock(1, key(0), "c"));
+        locks.expire(LOCK_MS);
+        assert!(locks.lock(LOCK_MS, key(max), "c"));
+    }
+}

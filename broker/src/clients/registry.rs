@@ -207,7 +207,8 @@ impl Clients {
 
     /// Forgets the clients whose heartbeats came over this connection.
     pub(crate) fn connection_closed(&mut self, connection: u64) {
-        self.forget(self.on(connection).map(Client::key).collect());
+        let following = self.clients.range((connection, String::new())..).map(|(key, _)| key);
+        self.forget(following.take_while(|(at, _)| *at == connection).cloned().collect());
     }
 
     /// Forgets expired locks, and clients that sent no heartbeat for `expiry_ms`.
@@ -248,7 +249,9 @@ impl Clients {
 
     /// Returns the settings of the member on this connection.
     pub(crate) fn member(&self, group: &str, connection: u64) -> Option<&ConsumerData> {
-        self.on(connection).find_map(|client| client.consumer_groups.get(group)).map(Box::as_ref)
+        let first = self.consumers.get(group)?.range((connection, String::new())..).next();
+        let client = self.get(first.filter(|(at, _)| *at == connection)?)?;
+        client.consumer_groups.get(group).map(Box::as_ref)
     }
 
     /// Returns the subscription of the member on this connection, or else the group's newest.
@@ -291,11 +294,6 @@ impl Clients {
 
     fn get(&self, key: &ClientKey) -> Option<&Client> {
         self.clients.get(key).map(Box::as_ref)
-    }
-
-    fn on(&self, connection: u64) -> impl Iterator<Item = &Client> {
-        let following = self.clients.range((connection, String::new())..);
-        following.take_while(move |((at, _), _)| *at == connection).map(|(_, client)| &**client)
     }
 
     fn with_id(&self, id: &str) -> impl DoubleEndedIterator<Item = &Client> {
@@ -419,6 +417,21 @@ mod tests {
         assert_eq!(found(&clients), [0, 1, 0]);
         clients.expire(1_000, 100);
         assert!(clients.producers.is_empty() && clients.clients.is_empty());
+    }
+
+    #[test]
+    fn at_a_limit_only_known_clients_are_accepted() {
+        for (count, bytes) in [(limits::CLIENTS_MAX, 0), (2, limits::HEARTBEAT_BYTES_TOTAL_MAX / 2)]
+        {
+            let mut clients = Clients::default();
+            let mut heartbeat = |number: usize| {
+                let client = beat(number as u64, &number.to_string(), &["g"], &[]);
+                clients.heartbeat(0, Client { bytes, ..client })
+            };
+            assert!((0..count).all(|number| heartbeat(number).is_ok()));
+            assert!(matches!(heartbeat(count), Err(BrokerError::Busy(_))));
+            assert!(heartbeat(0).is_ok());
+        }
     }
 
     #[test]

@@ -118,9 +118,10 @@ impl Core {
             };
             tokio::select! {
                 biased;
+                // First, or a consumer that has left would claim the queue.
+                () = gone.cancelled() => return Ok(answer),
                 () = change => {}
                 () = sleep_until(deadline) => return Ok(answer),
-                () = gone.cancelled() => return Ok(answer),
                 // Clients pause after an error, but would repeat an empty pull at once.
                 () = self.stop.cancelled() => return Err(BrokerError::Stopping),
             }

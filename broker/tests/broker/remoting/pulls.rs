@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use serde_json::json;
+use waybill_broker::store::{Batch, Keyspace};
 use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::codes::response::{
     PULL_NOT_FOUND, PULL_OFFSET_MOVED, PULL_RETRY_IMMEDIATELY, SUCCESS, TOPIC_NOT_EXIST,
@@ -57,6 +58,21 @@ async fn a_reset_reaches_a_waiting_pull_and_outlasts_stale_commits() {
     assert_eq!(client.pull(client.position().await).await, (SUCCESS, vec![1, 2], 3));
     client.commit("3").await;
     assert_eq!(client.position().await, 3);
+}
+
+#[tokio::test]
+async fn an_offset_of_the_first_release_counts_until_the_next_commit() {
+    let rig = rig_with(3).await;
+    let core = rig.broker.core();
+    let ids = [core.catalog().group("g").unwrap().id, core.catalog().topic("t").unwrap().id, 0];
+    let mut batch = Batch::new();
+    batch.put(Keyspace::Offset, ids.map(u32::to_be_bytes).as_flattened(), &1u64.to_be_bytes());
+    core.store().submit(batch).await.unwrap();
+    let rig = rig.reopen();
+    let client = Client::join(&rig, 1).await;
+    assert_eq!(client.position().await, 1);
+    client.commit("2").await;
+    assert_eq!(client.position().await, 2);
 }
 
 #[tokio::test]
