@@ -101,6 +101,9 @@ networkPolicies:
   enabled: true
   # Namespaces whose Brokers and Proxies get a policy; empty means all
   namespaces: []
+  # Admit only the Proxies of a Broker's own namespace. Otherwise anyone who may create a Proxy can
+  # reach any Broker
+  sameNamespace: false
   # Additional network policy peers allowed on the brokers' remoting port (10911). Brokers trust
   # every peer that can connect
   brokersFrom: []

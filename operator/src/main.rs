@@ -93,8 +93,8 @@ struct RunArgs {
     /// OpenShift)
     #[arg(long, value_name = "WHO", default_value = "auto")]
     pod_users: PodUsers,
-    /// Network policy settings as JSON: operatorNamespace, namespaces, brokersFrom, proxiesFrom,
-    /// monitoringFrom. If absent, no network policies are created
+    /// Network policy settings as JSON: operatorNamespace, namespaces, sameNamespace, brokersFrom,
+    /// proxiesFrom, monitoringFrom. If absent, no network policies are created
     #[arg(long, value_name = "JSON", value_parser = policies)]
     network_policies: Option<Policies>,
     /// HTTPS address of the injection webhook; if absent, no sidecars are injected

@@ -30,6 +30,8 @@ pub struct Policies {
     pub operator_namespace: String,
     /// The namespaces whose resources get policies; empty means all.
     pub namespaces: Vec<String>,
+    /// Whether only the Proxies of a Broker's own namespace are admitted to it.
+    pub same_namespace: bool,
     /// Additional peers allowed on the brokers' remoting port.
     pub brokers_from: Vec<Value>,
     /// Peers allowed on the proxies' gRPC port; empty means any.
@@ -51,6 +53,7 @@ impl Policies {
     pub fn of_broker(&self, broker: &Broker, proxies: &[Proxy]) -> Object {
         let mut from = vec![self.operator()];
         let mut users: Vec<&Proxy> = proxies.iter().filter(|proxy| uses(proxy, broker)).collect();
+        users.retain(|proxy| !self.same_namespace || proxy.namespace() == broker.namespace());
         users.sort_by_key(|proxy| (proxy.namespace(), proxy.name_any()));
         from.extend(users.into_iter().flat_map(sidecars));
         if broker.spec.console.is_some() {

@@ -70,6 +70,21 @@ async fn only_users_of_a_broker_can_reach_it() {
 }
 
 #[tokio::test]
+async fn proxies_of_other_namespaces_can_be_kept_out() {
+    let mut rig = protected();
+    rig.rig.policies = Some(Arc::new(Policies { same_namespace: true, ..Policies::default() }));
+    rig.put(json!({}));
+    rig.rig.api.put(&json!({
+        "apiVersion": "waybill.dev/v1alpha1", "kind": "Proxy",
+        "metadata": { "name": "stranger", "namespace": "far" },
+        "spec": { "nameServers": ["main-broker-0.main-broker.default.svc:10911"] },
+    }));
+    rig.rig.broker().await;
+    let peers = json!(from(&rig.rig, "main-broker", 10911)).to_string();
+    assert!(peers.contains("edge") && !peers.contains("stranger"), "{peers}");
+}
+
+#[tokio::test]
 async fn a_cluster_that_takes_no_policies_gets_its_brokers_all_the_same() {
     let mut rig = protected().rig;
     rig.api.fail(Fault { method: "PATCH", path: "/networkpolicies", code: 403, times: 1 });

@@ -67,7 +67,9 @@ spec:
             - --leader-election-namespace={{ .Release.Namespace }}
             {{- with .Values.networkPolicies }}
             {{- if .enabled }}
-            - {{ dict "operatorNamespace" $.Release.Namespace "namespaces" .namespaces "brokersFrom" .brokersFrom "proxiesFrom" .proxiesFrom "monitoringFrom" .monitoringFrom | toJson | printf "--network-policies=%s" | quote }}
+            {{- $policies := dict "operatorNamespace" $.Release.Namespace "namespaces" .namespaces "brokersFrom" .brokersFrom "proxiesFrom" .proxiesFrom "monitoringFrom" .monitoringFrom }}
+            {{- if .sameNamespace }}{{ $_ := set $policies "sameNamespace" true }}{{ end }}
+            - {{ $policies | toJson | printf "--network-policies=%s" | quote }}
             {{- end }}
             {{- end }}
             {{- range .Values.watchNamespaces }}
