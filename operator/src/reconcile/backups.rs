@@ -39,7 +39,7 @@ pub(super) async fn reconcile(
 }
 
 fn failed(why: &str) -> Outcome {
-    Outcome { reason: Reason::ObjectRefused, message: format!("backup failed: {why}") }
+    Outcome { reason: Reason::BackupFailed, message: format!("backup failed: {why}") }
 }
 
 async fn apply_plan(

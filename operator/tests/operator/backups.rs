@@ -63,7 +63,7 @@ async fn failed_and_stuck_backups_are_reported_and_do_not_pile_up() {
         rig.settle().await;
         let left = names(&rig);
         assert!(left.len() == 4 && good.iter().all(|name| left.contains(name)), "{left:?}");
-        assert_eq!(reported(&rig).0, Reason::ObjectRefused);
+        assert_eq!(reported(&rig).0, Reason::BackupFailed);
     }
 }
 
@@ -123,7 +123,7 @@ async fn backups_are_scheduled_pruned_and_restored() {
     });
     rig.broker().await;
     let (condition, reason, message) = rig.reported("brokers", "main");
-    assert_eq!((condition, reason), (ConditionType::Degraded, Reason::ObjectRefused));
+    assert_eq!((condition, reason), (ConditionType::Degraded, Reason::BackupFailed));
     assert!(message.contains("no space"), "{message}");
     assert_eq!(status(&rig)["conditions"][0]["status"], "True", "the brokers are healthy");
 

@@ -264,7 +264,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The backups of {{ $value }} Brokers fail or are overdue"
-          description: The brokers work, but their newest copy in the bucket is ageing. The Broker's conditions quote the error.
+          description: The brokers work, but their newest backup is ageing. The Broker's conditions quote the error.
           runbook_url: docs/alerts.md#waybillbackupfailed
       - alert: WaybillResourceStuck
         expr: sum by (namespace, kind, reason) (waybill_operator_resources{state="progressing",reason!~"DrainingBroker|Restoring"}) > 0
