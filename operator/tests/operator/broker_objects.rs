@@ -362,3 +362,21 @@ fn operator_and_broker_agree_at_the_ends_of_ranges() {
         }
     }
 }
+
+#[test]
+fn a_cluster_that_chooses_users_is_asked_for_no_id() {
+    for cluster_chooses_users in [false, true] {
+        let images = Images { cluster_chooses_users, ..images() };
+        let objects = manifests::broker(&broker(json!({})), &images, &ObservedBroker::default(), 1);
+        let set = objects.expect("valid").set.value.to_string();
+        for field in ["runAsUser", "runAsGroup", "\"fsGroup\""] {
+            assert_eq!(set.contains(field), !cluster_chooses_users, "{field}");
+        }
+    }
+}
+
+#[test]
+fn an_ephemeral_log_stays_below_the_limit_of_its_directory() {
+    let objects = built(json!({ "storage": { "ephemeral": true, "size": "4Gi" } }));
+    assert_eq!(configuration(&objects).log_bytes_max, 3 << 30);
+}

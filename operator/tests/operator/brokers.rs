@@ -543,6 +543,23 @@ async fn claims_grow_to_the_size_in_the_spec() {
 }
 
 #[tokio::test]
+async fn a_volume_that_cannot_grow_is_reported() {
+    let rig = rig(&json!({ "storage": { "size": "2Gi" } }));
+    rig.settle().await;
+    let failed = json!({ "type": "ControllerResizeError", "status": "True", "message": "no room" });
+    rig.api.put_whole(&json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": { "name": "data-main-broker-0" },
+        "spec": { "resources": { "requests": { "storage": "2Gi" } } },
+        "status": { "capacity": { "storage": "1Gi" }, "conditions": [failed] },
+    }));
+    rig.broker().await;
+    let (reason, message) = reported(&rig);
+    assert_eq!(reason, Reason::ObjectRefused);
+    assert!(message.contains("data-main-broker-0 cannot be expanded: no room"), "{message}");
+}
+
+#[tokio::test]
 async fn a_full_disk_is_reported_within_a_minute() {
     let rig = rig(&json!({ "replicas": 2 }));
     assert_eq!(rig.settle().await, after(60));
