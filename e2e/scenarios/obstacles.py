@@ -62,7 +62,7 @@ def sidecar_obstacles(cluster: Cluster) -> None:
     template = {"metadata": {"labels": {"waybill.dev/inject": "main"}}, "spec": pod}
     job = {"metadata": {"name": "once"}, "spec": {"backoffLimit": 0, "template": template}}
     cluster.api.create("jobs", NAMESPACE, job)
-    start_without_sidecar(cluster, "first", "its image cannot be pulled")
+    start_without_sidecar(cluster, "first", "it did not start in an earlier pod")
     cluster.kubectl("wait", "-n", NAMESPACE, "--for=condition=Complete", "job/once", "--timeout=1m")
     start_without_sidecar(cluster, "second", "the quota team has no room")
     cluster.kubectl("delete", "namespace", NAMESPACE, "--wait=false")

@@ -591,9 +591,9 @@ spec:
                         - name
                       x-kubernetes-list-type: map
                     pullFailures:
-                      description: "Workloads whose new pods get no sidecar for now, because its image cannot be pulled."
+                      description: "Workloads whose new pods get no sidecar for now, because it cannot be pulled or started."
                       items:
-                        description: A workload with a pod that could not pull its sidecar's image.
+                        description: A workload with a pod that could not pull or start its sidecar.
                         properties:
                           image:
                             description: The image.

@@ -399,12 +399,12 @@ pub struct InjectedStatus {
     /// The first few pods that lack their sidecar, as `namespace/name`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub missed_pods: Vec<String>,
-    /// Workloads whose new pods get no sidecar for now, because its image cannot be pulled.
+    /// Workloads whose new pods get no sidecar for now, because it cannot be pulled or started.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pull_failures: Vec<PullFailure>,
 }
 
-/// A workload with a pod that could not pull its sidecar's image.
+/// A workload with a pod that could not pull or start its sidecar.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PullFailure {
     /// UID of the pod's controller.

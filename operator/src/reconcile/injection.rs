@@ -13,7 +13,7 @@ use super::objects::{self, ApplyError};
 use super::pods::{self, ObservedPod};
 use super::proxy_sources::ProxyContext;
 use super::{ApiError, Context, list_permitted, status, while_doing};
-use super::{broker_access, egress, shared_users, sidecar_pulls};
+use super::{broker_access, egress, shared_users, sidecar_starts};
 use crate::api::{FIELD_MANAGER, InjectedStatus, PodState, Proxy, Reason};
 use crate::manifests::injectable::{OMITTED, check_pod, check_ports};
 use crate::manifests::{
@@ -37,8 +37,8 @@ pub(super) struct InjectionReport {
     pub(super) status: InjectedStatus,
     /// The first pods that lack their sidecar, each with the reason if the pod shows it.
     pub(super) explained: Vec<String>,
-    /// Pods that cannot pull the sidecar's image, with the errors.
-    pub(super) unpulled: Vec<String>,
+    /// Pods whose sidecar cannot be pulled or keeps crashing, with the errors.
+    pub(super) failing: Vec<String>,
     /// Running pods that do not have the configuration yet.
     pub(super) pending: Vec<String>,
     /// Pods that reject the configuration, with their reasons.
@@ -76,8 +76,8 @@ pub(super) async fn reconcile(
             Err(ApplyError::Api(error)) => return Err(error.into()),
         }
     }
-    let unpulled = sidecar_pulls::describe(&has);
-    let pull_failures = sidecar_pulls::replace_pods(proxy, &has, context).await?;
+    let failing = sidecar_starts::describe(&has);
+    let pull_failures = sidecar_starts::replace_pods(proxy, &has, context).await?;
     let seen = pods::query_configurations(context, has, admin_port).await;
     pods::trigger_sync(context, &seen, &hash).await?;
     let generation = proxy.metadata.generation.unwrap_or(0);
@@ -114,7 +114,7 @@ pub(super) async fn reconcile(
         missed_pods,
         pull_failures,
     };
-    Ok(InjectionReport { status, explained, unpulled, pending, refused, unapplied })
+    Ok(InjectionReport { status, explained, failing, pending, refused, unapplied })
 }
 
 fn explain_missed(pod: &Pod, proxy: &Proxy) -> String {

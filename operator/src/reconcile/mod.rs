@@ -34,7 +34,7 @@ mod proxy_users;
 mod quotas;
 mod rollouts;
 mod shared_users;
-mod sidecar_pulls;
+mod sidecar_starts;
 mod status;
 mod storage_moves;
 mod topic;
@@ -76,7 +76,7 @@ pub use proxy::{on_proxy_error, reconcile_proxy};
 pub use proxy_sources::ProxyContext;
 pub use proxy_users::{UnwrittenUsers, on_proxy_users_error, reconcile_proxy_users};
 pub use rollouts::Rollouts;
-pub(crate) use sidecar_pulls::check_pull;
+pub(crate) use sidecar_starts::check_start;
 pub(crate) use unreadable::UnreadableReporter;
 pub use user::{on_user_error, reconcile_user};
 

@@ -207,7 +207,7 @@ impl ObservedPod {
 }
 
 /// Returns a recurring failure from a container's status.
-fn container_failure(container: &ContainerStatus) -> Option<String> {
+pub(super) fn container_failure(container: &ContainerStatus) -> Option<String> {
     let state = container.state.as_ref()?;
     let waiting = state.waiting.clone().unwrap_or_default();
     // The kubelet may show a crashing container as terminated for most of its back-off.

@@ -290,7 +290,9 @@ fn outcome(counts: &DeploymentState, seen: &[ObservedPod], hash: &str, injected:
             format!("{updated} of {wanted} pods are up to date, {ready} are ready"),
         )
     } else if ready < wanted {
-        (Reason::PodsNotReady, pods)
+        let overdue = seen.iter().find_map(|pod| Some((pod.name(), pod.overdue()?)));
+        let cause = overdue.map(|(name, why)| format!("; {name} {why}")).unwrap_or_default();
+        (Reason::PodsNotReady, format!("{pods}{cause}"))
     } else if !pending.is_empty() {
         (
             Reason::ConfigurationPending,
@@ -318,9 +320,9 @@ fn injection_outcome(injected: &InjectionReport) -> Option<Outcome> {
             *reason,
             format!("injected sidecars keep their current configuration: {}", summary(&detail)),
         )
-    } else if !injected.unpulled.is_empty() {
-        let pods = summary(&injected.unpulled);
-        (Reason::RolloutStopped, format!("pods cannot pull the image of their sidecar: {pods}"))
+    } else if !injected.failing.is_empty() {
+        let pods = summary(&injected.failing);
+        (Reason::RolloutStopped, format!("the sidecars of these pods cannot run: {pods}"))
     } else if *missed > 0 {
         let message = format!(
             "{missed} pods started without their sidecar; recreate them: {}",

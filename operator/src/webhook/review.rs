@@ -18,7 +18,7 @@ use crate::api::Proxy;
 use crate::manifests::injectable::{check_pod, check_ports, has};
 use crate::manifests::{self, INJECT, INJECT_NAMESPACE, SIDECAR, Sidecar};
 use crate::metrics::Admission;
-use crate::reconcile::{Context, check_pull, provide};
+use crate::reconcile::{Context, check_start, provide};
 use crate::scope::Scope;
 
 /// Answers an AdmissionReview (v1).
@@ -93,7 +93,7 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<De
     let sidecar = sidecar(&proxy, namespace, pod, &ranges, context)?;
     if !has(&pod["spec"]["initContainers"], SIDECAR)
         && let Err(reason) = quota::check(pod, &sidecar.container, &quotas, &ranges)
-            .and_then(|()| check_pull(&proxy, pod, &sidecar.container, context))
+            .and_then(|()| check_start(&proxy, pod, &sidecar.container, context))
     {
         return Ok(Decision::Omit(reason));
     }

@@ -66,7 +66,7 @@ async fn a_pod_that_cannot_pull_its_sidecar_is_replaced_by_one_without() {
         });
     }
     webhook.rig.reconcile().await;
-    assert!(webhook.rig.reported().1.contains("default/app: 401"));
+    assert!(webhook.rig.reported().1.contains("default/app: waybill-sidecar: ErrImagePull: 401"));
     assert!(has_sidecar(&webhook, &replica).await, "the registry may recover");
 
     rig.clock.advance(120_000);
@@ -81,7 +81,45 @@ async fn a_pod_that_cannot_pull_its_sidecar_is_replaced_by_one_without() {
     rig.api.delete("pods", "other");
     rig.api.delete("pods", "bare");
     webhook.rig.reconcile().await;
-    assert!(webhook.rig.reported().1.contains("default/next (its image cannot be pulled: 401)"));
+    assert!(webhook.rig.reported().1.contains("default/next (it did not start in an earlier pod"));
     rig.clock.advance(180_000);
     assert!(has_sidecar(&webhook, &replica).await);
+}
+
+#[tokio::test]
+async fn a_crashing_sidecar_is_reported_and_its_pod_replaced_unless_the_application_began() {
+    let webhook = Webhook::new(json!({}));
+    let rig = &webhook.rig.rig;
+    let mut pod = plain();
+    pod["metadata"]["ownerReferences"] = json!([
+        { "apiVersion": "v1", "kind": "ReplicaSet", "name": "app", "uid": "u", "controller": true },
+    ]);
+    let injected = webhook.ask("default", &pod).await.0;
+    let pods = [
+        ("held", "Pending", "waiting"),
+        ("migrating", "Pending", "running"),
+        ("up", "Running", "waiting"),
+    ];
+    for (name, phase, next_state) in pods {
+        webhook.runs("default", name, &injected, "10.2.0.1");
+        rig.api.edit("pods", name, |pod| {
+            pod["status"]["phase"] = json!(phase);
+            pod["status"]["startTime"] = json!("2027-01-15T08:00:00Z");
+            let mut sidecar = pod["status"]["initContainerStatuses"][0].clone();
+            let mut next = sidecar.clone();
+            (next["name"], next["state"]) = (json!("migration"), json!({ next_state: {} }));
+            sidecar["image"] = json!("waybill-sidecar:1");
+            sidecar["state"] = json!({ "waiting": { "reason": "CrashLoopBackOff" } });
+            sidecar["lastState"] =
+                json!({ "terminated": { "exitCode": 255, "message": "exec format error" } });
+            pod["status"]["initContainerStatuses"] = json!([sidecar, next]);
+        });
+    }
+    webhook.rig.reconcile().await;
+    assert!(webhook.rig.reported().1.contains("exec format error"), "{:?}", webhook.rig.reported());
+    rig.clock.advance(120_000);
+    webhook.rig.reconcile().await;
+    webhook.rig.reconcile().await;
+    assert_eq!((rig.api.get("pods", "held"), rig.api.all("pods").len()), (None, 2));
+    assert!(!has_sidecar(&webhook, &pod).await);
 }

@@ -548,3 +548,21 @@ pub(crate) fn restricted(pod: &Value) {
         );
     }
 }
+
+#[tokio::test]
+async fn a_pod_on_a_lost_node_is_named_with_what_ends_the_wait() {
+    let rig = ProxyRig::new();
+    rig.put(json!({ "replicas": 2 }));
+    rig.reconcile().await;
+    rig.pods_run(&rig.configuration());
+    rig.rig.api.edit("pods", "edge-proxy-1", |pod| {
+        pod["spec"]["nodeName"] = json!("node-2");
+        pod["status"]["conditions"] = json!([
+            { "type": "Ready", "status": "False" }, { "type": "ContainersReady", "status": "True" },
+        ]);
+    });
+    rig.rig.api.edit("deployments", "edge-proxy", |it| it["status"]["readyReplicas"] = json!(1));
+    rig.reconcile().await;
+    let message = rig.reported().1;
+    assert!(message.contains("edge-proxy-1 is not ready, and its node node-2"), "{message}");
+}

@@ -1,34 +1,34 @@
-//! Replaces application pods that wait for a sidecar image that cannot be pulled.
+//! Replaces application pods that wait for a sidecar that cannot be pulled or keeps crashing.
 //!
 //! A container cannot be removed from a pod. So the Proxy's status first records the workload, for
 //! the webhook of every operator to read, and the next reconciliation deletes the pod.
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
-use super::obstacles::with_advice;
+use super::pods::container_failure;
 use super::{ApiError, Context, objects, status, while_doing};
 use crate::api::{Proxy, PullFailure};
 use crate::manifests::SIDECAR;
 use crate::names::key;
 
-/// Milliseconds from a pod's start in which the kubelet may retry the pull.
+/// Milliseconds from a pod's start in which the kubelet may try again.
 const PATIENCE_MS: i64 = 120_000;
 /// Milliseconds for which the workload's new pods get no sidecar.
 const SUSPENSION_MS: i64 = 180_000;
 /// Maximum workloads in a status. Further ones wait until an entry expires.
 const FAILURES_MAX: usize = 50;
-const PULL_ERRORS: [&str; 4] =
-    ["ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"];
+/// Maximum characters of a failure in a status.
+const MESSAGE_MAX: usize = 600;
 /// The controllers that replace a deleted pod.
 const REPLACING: [&str; 4] = ["ReplicaSet", "StatefulSet", "DaemonSet", "Job"];
 /// A Job counts a deleted pod as failed only if it has this finalizer.
 const JOB_TRACKING: &str = "batch.kubernetes.io/job-tracking";
 
-/// Fails if the workload of the new `pod` recently could not pull the image of `sidecar`.
-pub(crate) fn check_pull(
+/// Fails if the workload of the new `pod` recently could not start `sidecar`.
+pub(crate) fn check_start(
     proxy: &Proxy,
     pod: &Value,
     sidecar: &Value,
@@ -39,12 +39,14 @@ pub(crate) fn check_pull(
         sidecar["image"] == failure.image && owners.any(|owner| owner["uid"] == failure.owner)
     };
     let failure = recorded(proxy, context).into_iter().find(applies);
-    failure.map_or(Ok(()), |it| Err(format!("its image cannot be pulled: {}", it.message)))
+    failure.map_or(Ok(()), |it| Err(format!("it did not start in an earlier pod: {}", it.message)))
 }
 
-/// Describes the pods that wait for the image.
+/// Describes the pods whose sidecar does not run.
 pub(super) fn describe(pods: &[Pod]) -> Vec<String> {
-    pods.iter().filter_map(|pod| Some(format!("{}: {}", key(pod), pull_error(pod)?.1))).collect()
+    pods.iter()
+        .filter_map(|pod| Some(format!("{}: {}", key(pod), sidecar_failure(pod)?.1)))
+        .collect()
 }
 
 /// Deletes the waiting pods of recorded workloads. Returns the failures for the new status.
@@ -65,7 +67,7 @@ pub(super) async fn replace_pods(
                 }
                 objects::delete_pod(&context.client, &pod.namespace().unwrap_or_default(), pod)
                     .await?;
-                let note = format!("{} is replaced: it cannot pull {}", key(pod), failure.image);
+                let note = format!("{} is replaced: {} cannot start", key(pod), failure.image);
                 context.events.warning(proxy, "PodReplaced", note).await;
             }
             None if failures.len() < FAILURES_MAX => failures.push(failure),
@@ -106,8 +108,9 @@ fn recorded(proxy: &Proxy, context: &Context) -> Vec<PullFailure> {
 }
 
 fn lasting_failure(pod: &Pod, now_ms: i64) -> Option<PullFailure> {
-    let (image, message) = pull_error(pod)?;
-    let started_ms = pod.status.as_ref()?.start_time.as_ref()?.0.as_millisecond();
+    let (image, message) = sidecar_failure(pod)?;
+    let status = pod.status.as_ref().filter(|status| waits_for_sidecar(status))?;
+    let started_ms = status.start_time.as_ref()?.0.as_millisecond();
     let owner = pod.owner_references().iter().find(|owner| owner.controller == Some(true))?;
     (now_ms - started_ms >= PATIENCE_MS && REPLACING.contains(&owner.kind.as_str())).then(|| {
         let until = status::time(now_ms + SUSPENSION_MS);
@@ -115,12 +118,17 @@ fn lasting_failure(pod: &Pod, now_ms: i64) -> Option<PullFailure> {
     })
 }
 
-/// Returns the image and the kubelet's error, if the application has not started because of them.
-fn pull_error(pod: &Pod) -> Option<(String, String)> {
-    let status = pod.status.as_ref().filter(|it| it.phase.as_deref() == Some("Pending"))?;
-    let sidecar = status.init_container_statuses.iter().flatten().find(|it| it.name == SIDECAR)?;
-    let waiting = sidecar.state.as_ref()?.waiting.as_ref()?;
-    let reason = waiting.reason.as_deref().filter(|reason| PULL_ERRORS.contains(reason))?;
-    let message = format!("{:.300}", waiting.message.as_deref().unwrap_or(reason));
-    Some((sidecar.image.clone(), with_advice(&message)))
+/// Returns the sidecar's image and why it does not run, if waiting will not fix that.
+fn sidecar_failure(pod: &Pod) -> Option<(String, String)> {
+    let statuses = pod.status.as_ref()?.init_container_statuses.as_ref()?;
+    let sidecar = statuses.iter().find(|it| it.name == SIDECAR)?;
+    Some((sidecar.image.clone(), format!("{:.MESSAGE_MAX$}", container_failure(sidecar)?)))
+}
+
+/// Returns whether nothing has started that comes after the sidecar.
+fn waits_for_sidecar(status: &PodStatus) -> bool {
+    let all = status.init_container_statuses.iter().flatten();
+    let mut later = all.skip_while(|it| it.name != SIDECAR).skip(1);
+    status.phase.as_deref() == Some("Pending")
+        && later.all(|it| it.state.as_ref().is_none_or(|state| state.waiting.is_some()))
 }
