@@ -82,7 +82,8 @@ class Book:
 class Load:
     """A producer and consumers at work in pods, until it is finished."""
 
-    def __init__(self, cluster, namespace, name, endpoint, topic, group, rate=40, consumers=2):
+    def __init__(self, cluster, namespace, name, endpoint, topic, group, rate=40, consumers=2, labels=None):
+        self.labels = {"load": name, **(labels or {})}
         self.cluster, self.namespace, self.name = cluster, namespace, name
         self.producer, self.consumers = f"{name}-producer", [f"{name}-consumer-{n}" for n in range(consumers)]
         self.sent, self.received = Book(self.producer), Book(*self.consumers)
@@ -94,7 +95,7 @@ class Load:
 
     def _pod(self, name, command):
         self.cluster.api.create("pods", self.namespace, {"apiVersion": "v1", "kind": "Pod", "metadata": {
-            "name": name, "labels": {"load": self.name}}, "spec": {**pod_spec(command), "restartPolicy": "Never"}})
+            "name": name, "labels": self.labels}, "spec": {**pod_spec(command), "restartPolicy": "Never"}})
 
     def failures(self):
         return json.dumps(collections.Counter(self.sent.failures() + self.received.failures()).most_common(3))

@@ -26,6 +26,9 @@ def uninstall(cluster):
     wait_for("operators are gone", 60, lambda: not cluster.pods(RELEASE, OPERATORS))
     expect(cluster.api.get("brokers", SHOP, "main"), "the Broker went with the chart")
     expect(identities(cluster, BROKERS, PROXIES) == pods, "pods were touched")
+    policies = cluster.api.call("GET", f"/apis/networking.k8s.io/v1/namespaces/{SHOP}/networkpolicies")
+    names = {policy["metadata"]["name"] for policy in policies["items"]}
+    expect({"main-broker", "edge-proxy"} <= names, f"policies went with the chart: {names} are left")
     make_namespace(cluster, APPS)
     # A pod that comes while nobody adds sidecars.
     cluster.api.create("pods", APPS, {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "early", "labels": LABELS}, "spec": pod_spec(["sleep", "600"], grace_s=1)})
