@@ -1,14 +1,14 @@
 //! The server end of a connection: reads requests, runs a [`Handler`], writes responses.
 //!
 //! Requests run concurrently and are answered in the order they finish. Reading pauses while too
-//! many requests are in progress or the peer does not read its responses.
+//! many requests are in progress. A peer that does not read its responses gets no more pulls.
 
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -17,6 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
+use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{self, Command};
 
 pub use super::channel::Channel;
@@ -108,18 +109,46 @@ const KIB: usize = 1024;
 struct WriteBudget {
     permits: Arc<Semaphore>,
     total: usize,
+    /// The permits that finished responses still wait for.
+    owed: Arc<AtomicUsize>,
 }
 
 impl WriteBudget {
     fn new(bytes: usize) -> Self {
         let total = bytes.div_ceil(KIB);
-        Self { permits: Arc::new(Semaphore::new(total)), total }
+        Self { permits: Arc::new(Semaphore::new(total)), total, owed: Arc::default() }
     }
 
     /// Returns the permits that `command` needs; never more than exist, or it would wait forever.
     fn cost(&self, command: &Command) -> u32 {
         u32::try_from((command.body.len() / KIB + 1).min(self.total)).unwrap_or(u32::MAX)
     }
+
+    /// Waits for the permits of `command`.
+    async fn acquire(&self, command: &Command) -> Option<OwnedSemaphorePermit> {
+        let cost = self.cost(command);
+        self.owed.fetch_add(cost as usize, Ordering::Relaxed);
+        let permit = Arc::clone(&self.permits).acquire_many_owned(cost).await;
+        self.owed.fetch_sub(cost as usize, Ordering::Relaxed);
+        permit.ok()
+    }
+
+    /// Returns whether a second budget's worth of responses waits for the first to be written.
+    fn is_overrun(&self) -> bool {
+        self.owed.load(Ordering::Relaxed) >= self.total
+    }
+}
+
+/// Returns whether a request may return the same messages any number of times.
+///
+/// Nothing else bounds the memory of such responses, and nothing is lost without them.
+fn only_reads(request: &Command) -> bool {
+    use request::{LITE_PULL_MESSAGE, PULL_MESSAGE, QUERY_MESSAGE, VIEW_MESSAGE_BY_ID};
+    matches!(request.code, PULL_MESSAGE | LITE_PULL_MESSAGE | QUERY_MESSAGE | VIEW_MESSAGE_BY_ID)
+}
+
+fn overrun() -> Command {
+    Command::response(response::SYSTEM_BUSY, "the connection has too many unread responses")
 }
 
 /// Serves one connection until either side closes it.
@@ -277,14 +306,18 @@ async fn respond(
         }
         return;
     }
-    let oneway = request.is_oneway();
-    let Some(reply) = handler.handle(&peer, request).await else { return };
-    if oneway {
-        return;
+    let (oneway, only_reads) = (request.is_oneway(), only_reads(&request));
+    let reply = match only_reads && budget.is_overrun() {
+        true => Some(overrun().reply_to(&request)),
+        false => handler.handle(&peer, request).await,
+    };
+    let Some(mut reply) = reply.filter(|_| !oneway) else { return };
+    // Many waiting pulls can end at once.
+    if only_reads && !reply.body.is_empty() && budget.is_overrun() {
+        reply = overrun().reply_to(&reply);
     }
-    let cost = budget.cost(&reply);
     // Both steps fail only on a closed connection, where the response has nowhere to go.
-    if let Ok(permit) = budget.permits.acquire_many_owned(cost).await {
+    if let Some(permit) = budget.acquire(&reply).await {
         let _ = responses.send(Box::new((reply, permit))).await;
     }
 }
@@ -317,4 +350,57 @@ async fn write_responses(
     // Sends TLS's close_notify. A peer that does not read must not keep this task alive.
     let _closed = timeout(SHUTDOWN_TIMEOUT, writer.shutdown()).await;
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use tokio::sync::Barrier;
+
+    use super::*;
+
+    const BODY_BYTES: usize = 100 * KIB;
+    const REQUESTS: usize = 100;
+
+    /// Answers with a large body, once so many requests are in progress.
+    struct Large(Barrier);
+
+    impl Handler for Large {
+        async fn handle(&self, _peer: &Peer, request: Command) -> Option<Command> {
+            self.0.wait().await;
+            let response = Command::response(response::SUCCESS, "").with_body(vec![0; BODY_BYTES]);
+            Some(response.reply_to(&request))
+        }
+    }
+
+    /// Sends all requests before reading any response. Returns the number of responses by code.
+    async fn read_late(code: i32, together: usize) -> BTreeMap<i32, usize> {
+        let (ours, mut theirs) = tokio::io::duplex(64 * KIB);
+        let (response_bytes, idle) = (5 * BODY_BYTES, Duration::from_secs(60));
+        let limits = Limits { frame_bytes: KIB, requests: REQUESTS, response_bytes, idle };
+        let (handler, stop) = (Arc::new(Large(Barrier::new(together))), CancellationToken::new());
+        tokio::spawn(serve(Stream::Memory(ours), Peer::local().address, handler, limits, stop));
+        let (mut frames, mut codes) = (BytesMut::new(), BTreeMap::new());
+        (0..REQUESTS).for_each(|_| remoting::encode(&Command::request(code), &mut frames));
+        theirs.write_all_buf(&mut frames).await.expect("written");
+        sleep(Duration::from_secs(1)).await;
+        while codes.values().sum::<usize>() < REQUESTS {
+            match remoting::decode(&mut frames, usize::MAX).expect("a frame") {
+                Some(response) => *codes.entry(response.code).or_default() += 1,
+                None => assert_ne!(theirs.read_buf(&mut frames).await.expect("read"), 0),
+            }
+        }
+        codes
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_that_does_not_read_loses_pulls_beyond_twice_the_limit_but_no_pops() {
+        for together in [1, REQUESTS] {
+            let pulls = read_late(request::PULL_MESSAGE, together).await;
+            assert_eq!(pulls, [(response::SUCCESS, 9), (response::SYSTEM_BUSY, 91)].into());
+            let pops = read_late(request::POP_MESSAGE, together).await;
+            assert_eq!(pops, [(response::SUCCESS, REQUESTS)].into());
+        }
+    }
 }
