@@ -52,8 +52,13 @@ enum Command {
 impl Cli {
     /// Runs the subcommand.
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        // The servers handle signals themselves, so that they can drain.
-        if !matches!(self.command, Command::Standalone(_) | Command::Console(_)) {
+        // The servers handle signals themselves, so that they can drain. A backup has a lock.
+        if !matches!(
+            self.command,
+            Command::Standalone(_)
+                | Command::Console(_)
+                | Command::Backup(commands::backup::Command::Create(_))
+        ) {
             shutdown::exit_on_signal();
         }
         match self.command {

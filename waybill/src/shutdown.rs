@@ -1,5 +1,6 @@
 //! Signal handling for commands that have nothing to drain.
 
+use futures::future::{FutureExt, pending, select};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// By shell convention, a program ended by a signal exits with this plus the signal's number.
@@ -9,14 +10,23 @@ const SIGNAL_EXIT_BASE: i32 = 128;
 ///
 /// The kernel normally does this, but a container's first process ignores unhandled signals.
 pub(crate) fn exit_on_signal() {
-    for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
-        // If no handler can be installed, the signal keeps its default action.
-        let Ok(mut signals) = signal(kind) else { continue };
-        tokio::spawn(async move {
-            if signals.recv().await.is_some() {
-                // Skip the runtime's shutdown, which would wait for a command blocked on a pipe.
-                std::process::exit(SIGNAL_EXIT_BASE + kind.as_raw_value());
+    // Skip the runtime's shutdown, which would wait for a command blocked on a pipe.
+    let signalled = signalled();
+    tokio::spawn(async { std::process::exit(signalled.await) });
+}
+
+/// Catches SIGTERM and Ctrl-C from now on. Resolves to the exit code for the first to arrive.
+pub(crate) fn signalled() -> impl Future<Output = i32> + Send {
+    let [terminate, interrupt] = [SignalKind::terminate(), SignalKind::interrupt()].map(|kind| {
+        let signals = signal(kind);
+        Box::pin(async move {
+            // If no handler can be installed, the signal keeps its default action.
+            let Ok(mut signals) = signals else { return pending().await };
+            match signals.recv().await {
+                Some(()) => SIGNAL_EXIT_BASE + kind.as_raw_value(),
+                None => pending().await,
             }
-        });
-    }
+        })
+    });
+    select(terminate, interrupt).map(|first| first.factor_first().0)
 }

@@ -1,13 +1,12 @@
 //! `waybill backup create`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
+use std::time::Duration;
 
-use futures::{FutureExt, StreamExt, stream};
+use futures::{StreamExt, stream};
 use serde_json::json;
 use waybill_broker::store::{Creation, SegmentOutline};
 use waybill_ops::clock::{Clock, SystemClock};
-use waybill_ops::signal;
 
 use super::expire::{Expiry, expire};
 use super::lock::Lock;
@@ -18,12 +17,14 @@ use super::source::{CopyError, Description, Source};
 use crate::broker::TlsOptions;
 use crate::failure::Failure;
 use crate::output::{self, Format};
-use crate::{address, timestamp};
+use crate::{address, shutdown, timestamp};
 
 /// Parts that are copied at a time.
 pub(super) const PARTS_IN_FLIGHT: usize = 4;
 /// How often retention may overtake the copy of a log.
 const ROUNDS_MAX: usize = 20;
+/// The time for removing the lock after a signal.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -58,18 +59,22 @@ fn parse_name(text: &str) -> Result<String, String> {
 impl Args {
     pub(super) async fn run(self, format: Format) -> Result<(), Failure> {
         let repository = Repository::open(&self.to, &self.access)?;
-        let sources = self.connect().await?;
-        let mut signal = pin!(signal::shutdown_requested().map(|()| {
-            Failure::failed("the backup was interrupted")
-                .hint("again; it continues where it stopped")
-        }));
-        let mut lock = Lock::acquire(&repository, &mut signal, format).await?;
-        let result = tokio::select! {
-            result = self.write(&repository, &sources, &mut lock, format) => result,
-            failure = signal => Err(failure),
+        let (signalled, mut lock) = (shutdown::signalled(), Lock::new(&repository));
+        let work = async {
+            let sources = self.connect().await?;
+            lock.acquire(format).await?;
+            self.write(&repository, &sources, &mut lock, format).await
         };
-        lock.release().await;
-        result
+        tokio::select! {
+            result = work => {
+                lock.release().await;
+                result
+            }
+            code = signalled => {
+                let _late = tokio::time::timeout(RELEASE_TIMEOUT, lock.release()).await;
+                std::process::exit(code)
+            }
+        }
     }
 
     /// Finds an unusable broker before anything is copied.

@@ -21,27 +21,29 @@ const WAIT_MAX: Duration = Duration::from_secs(90);
 
 pub(super) struct Lock<'a> {
     repository: &'a Repository,
-    file: String,
+    /// The file that may exist.
+    file: Option<String>,
     renewed: Instant,
 }
 
 impl<'a> Lock<'a> {
-    /// Waits for other writers to finish, or for `interruption`.
-    pub(super) async fn acquire(
-        repository: &'a Repository,
-        mut interruption: impl Future<Output = Failure> + Unpin,
-        format: Format,
-    ) -> Result<Self, Failure> {
-        let (began, mut is_reported) = (Instant::now(), false);
+    pub(super) fn new(repository: &'a Repository) -> Self {
+        Self { repository, file: None, renewed: Instant::now() }
+    }
+
+    /// Waits for other writers. Call [`Lock::release`] however this ends.
+    pub(super) async fn acquire(&mut self, format: Format) -> Result<(), Failure> {
+        let (repository, began, mut is_reported) = (self.repository, Instant::now(), false);
         let busy = format!("another backup is writing to {}", repository.location);
         loop {
-            let lock =
-                Self { repository, file: create(repository).await?, renewed: Instant::now() };
+            let file = self.file.insert(new_name()).clone();
+            repository.create(&file, Bytes::new()).await?;
+            self.renewed = Instant::now();
             let mut files = repository.list(LOCKS).await?;
-            let own = files.iter().find(|it| it.name == lock.file).map(|it| it.modified_ms);
-            files.retain(|it| it.name != lock.file && it.name.ends_with(EXTENSION));
+            let own = files.iter().find(|it| it.name == file).map(|it| it.modified_ms);
+            files.retain(|it| it.name != file && it.name.ends_with(EXTENSION));
             if files.is_empty() {
-                return Ok(lock);
+                return Ok(());
             }
             let is_stale = |ms: i64| own.is_some_and(|own| own.abs_diff(ms) > STALE_MS);
             let (stale, live): (Vec<_>, _) = files.iter().partition(|it| is_stale(it.modified_ms));
@@ -49,7 +51,7 @@ impl<'a> Lock<'a> {
                 repository.remove(&file.name).await?;
             }
             // Look again even if all were stale: one may have been replaced meanwhile.
-            lock.release().await;
+            self.release().await;
             if began.elapsed() >= WAIT_MAX {
                 return Err(Failure::failed(busy).hint("again when it has finished"));
             }
@@ -57,10 +59,7 @@ impl<'a> Lock<'a> {
                 if !std::mem::replace(&mut is_reported, true) {
                     output::progress(format, &format!("{busy} or was just killed, waiting"));
                 }
-                let pause = Duration::from_millis(rand::random_range(500..2_000));
-                if let Ok(failure) = tokio::time::timeout(pause, &mut interruption).await {
-                    return Err(failure);
-                }
+                tokio::time::sleep(Duration::from_millis(rand::random_range(500..2_000))).await;
             }
         }
     }
@@ -72,8 +71,9 @@ impl<'a> Lock<'a> {
 
     /// Proves that no other writer has worked since the lock was acquired.
     pub(super) async fn renew(&mut self) -> Result<(), Failure> {
-        let renewed = Instant::now();
-        let old = std::mem::replace(&mut self.file, create(self.repository).await?);
+        let (renewed, file) = (Instant::now(), new_name());
+        self.repository.create(&file, Bytes::new()).await?;
+        let old = self.file.replace(file).unwrap_or_default();
         if self.repository.read(&old).await?.is_none() {
             let message = "this backup stalled for a minute, and another one took the repository";
             return Err(Failure::failed(message).hint("again when it has finished"));
@@ -82,14 +82,15 @@ impl<'a> Lock<'a> {
         self.repository.remove(&old).await
     }
 
-    pub(super) async fn release(self) {
-        // A file that stays only delays the next writer.
-        let _ = self.repository.remove(&self.file).await;
+    pub(super) async fn release(&mut self) {
+        if let Some(file) = &self.file {
+            // A file that stays only delays the next writer.
+            let _ = self.repository.remove(file).await;
+        }
+        self.file = None;
     }
 }
 
-async fn create(repository: &Repository) -> Result<String, Failure> {
-    let file = format!("{LOCKS}{:032x}{EXTENSION}", rand::random::<u128>());
-    repository.create(&file, Bytes::new()).await?;
-    Ok(file)
+fn new_name() -> String {
+    format!("{LOCKS}{:032x}{EXTENSION}", rand::random::<u128>())
 }

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::UNIX_EPOCH;
 
@@ -136,17 +137,18 @@ fn blocked_writer(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_terminated_writer_leaves_no_lock() {
     let (site, rig) = (Site::new(), broker("main", 1).await);
-    let (mut writer, mut lines, lock) = blocked_writer(&site, &rig.address);
+    let (mut writer, _lines, lock) = blocked_writer(&site, &rig.address);
     // The writer gets the lock, and then waits for the broker.
     let address = rig.address.clone();
     drop(rig);
-    until("the broker has stopped", || std::net::TcpStream::connect(&address).is_err());
+    until("the broker has stopped", || TcpStream::connect(&address).is_err());
+    let mute = TcpListener::bind(&address).unwrap();
     lock.set_modified(UNIX_EPOCH).unwrap();
+    let _connection = mute.accept().unwrap();
     let locks = || files(&site.path("repository/locks"));
-    until("the lock is taken", || matches!(&*locks(), [own] if !own.ends_with("other.lock")));
+    assert_eq!(locks().len(), 1);
     assert!(Command::new("kill").arg(writer.id().to_string()).status().unwrap().success());
-    assert!(lines.any(|line| line.contains("the backup was interrupted")));
-    assert_eq!(writer.wait().unwrap().code(), Some(1));
+    assert_eq!(writer.wait().unwrap().code(), Some(143));
     assert!(locks().is_empty());
 }
 
