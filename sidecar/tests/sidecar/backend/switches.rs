@@ -69,14 +69,17 @@ fn write(path: &Path, batches: bool) {
 
 type Initiator = (i64, JoinHandle<Vec<Result<(), BackendError>>>);
 
-/// Spawns one caller with one ack per offset.
+/// Spawns one caller with one ack per offset, each after the last has been queued.
 async fn acks(service: &MessageService, offsets: Range<i64>) -> Vec<Initiator> {
-    let callers = offsets.map(|offset| {
+    let mut callers = Vec::new();
+    for offset in offsets {
         let service = service.clone();
-        (offset, tokio::spawn(async move { service.ack(vec![lease("a", offset)]).await }))
-    });
-    let callers = callers.collect();
-    settled().await;
+        callers.push((
+            offset,
+            tokio::spawn(async move { service.ack(vec![lease("a", offset)]).await }),
+        ));
+        settled().await;
+    }
     callers
 }
 

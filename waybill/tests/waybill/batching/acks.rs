@@ -50,11 +50,15 @@ async fn acks_of_many_clients_are_batched() {
     let gate = Gate::shut(rig.remote(), [request::ACK_MESSAGE, request::BATCH_ACK_MESSAGE]);
     let sidecar = Sidecar::start(config(&rig), gate.clone()).await;
     let clients = join_all((0..20).map(|_| sidecar.client())).await;
-    let acks = handles.iter().zip(clients.iter().cycle()).map(|(handle, client)| {
+    let mut acks = Vec::new();
+    for (handle, client) in handles.iter().zip(clients.iter().cycle()) {
         let (mut client, handle) = (client.clone(), handle.clone());
-        tokio::spawn(async move { ack(&mut client, &[handle]).await.0 })
-    });
-    let acks: Vec<_> = acks.collect();
+        acks.push(tokio::spawn(async move { ack(&mut client, &[handle]).await.0 }));
+        // The first ones go alone, and fill the limit.
+        if acks.len() <= IN_FLIGHT {
+            gate.came.acquire().await.expect("open").forget();
+        }
+    }
     sidecar.until("waybill_sidecar_leases_waiting", (COUNT - IN_FLIGHT) as u64).await;
     gate.open();
     let codes: Vec<_> =

@@ -159,7 +159,7 @@ struct DelayingTransport {
     to: Arc<dyn Transport>,
     answers: Semaphore,
     changes: Semaphore,
-    /// One permit per response that has arrived.
+    /// One permit per pop's response that has arrived, and per change that waits.
     came: Semaphore,
 }
 
@@ -173,6 +173,7 @@ impl Transport for DelayingTransport {
     ) -> Result<Command, TransportError> {
         let pop = request.code == request::POP_MESSAGE;
         if request.code == request::BATCH_CHANGE_MESSAGE_INVISIBLETIME {
+            self.came.add_permits(1);
             self.changes.acquire().await.expect("open").forget();
         }
         let answer = self.to.call(address, request, timeout).await;
@@ -222,6 +223,10 @@ async fn messages_of_abandoned_pops_are_released_in_batches() {
     }
     // The first four requests start at once, with one pop's messages each. The rest accumulate.
     const GATHERED: usize = COUNT - 4 * 32;
+    for _ in 0..4 {
+        late.answers.add_permits(1);
+        late.came.acquire().await.expect("open").forget();
+    }
     late.answers.add_permits(10_000);
     until("all others have gathered", || waiting(&metrics) >= GATHERED).await;
     late.changes.add_permits(10_000);

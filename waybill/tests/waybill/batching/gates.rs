@@ -13,11 +13,13 @@ pub(crate) struct Gate {
     to: Arc<dyn Transport>,
     codes: [i32; 2],
     open: Semaphore,
+    /// One permit per request that has reached the gate.
+    pub(crate) came: Semaphore,
 }
 
 impl Gate {
     pub(crate) fn shut(to: Arc<dyn Transport>, codes: [i32; 2]) -> Arc<Self> {
-        Arc::new(Self { to, codes, open: Semaphore::new(0) })
+        Arc::new(Self { to, codes, open: Semaphore::new(0), came: Semaphore::new(0) })
     }
 
     pub(crate) fn open(&self) {
@@ -34,6 +36,7 @@ impl Transport for Gate {
         timeout: Duration,
     ) -> Result<Command, TransportError> {
         if self.codes.contains(&request.code) {
+            self.came.add_permits(1);
             self.open.acquire().await.expect("never closed").forget();
         }
         self.to.call(address, request, timeout).await
