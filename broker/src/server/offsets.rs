@@ -43,13 +43,8 @@ pub(super) fn query(broker: &Broker, peer: &Peer, command: &Command) -> HandlerR
     let queue = queue_number(header.queue_id)?;
     let (core, group) = (broker.core(), &header.consumer_group);
     let stored = match core.consumer_offset(group, &header.topic, queue) {
-        // The group's first heartbeat or pull may still create it.
-        Err(BrokerError::GroupNotFound(_))
-            if is_from_rocketmq(command)
-                && broker.effective_config().auto_create_subscription_group =>
-        {
-            None
-        }
+        // The group may still be created. After an error, the client would skip the backlog.
+        Err(BrokerError::GroupNotFound(_)) if is_from_rocketmq(command) => None,
         stored => or_empty(broker, command, stored)?,
     };
     let by_time = broker

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tracing::info;
 use waybill_protocol::message::{StoredMessage, java_hash, properties, sys_flag};
-use waybill_protocol::names::{DLQ_PREFIX, dlq_topic};
+use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX, dlq_topic};
 use waybill_protocol::remoting::admin::{RedriveAnswer, RedrivenMessage};
 
 use super::marks::MarkTable;
@@ -173,7 +173,7 @@ impl Core {
             died_at: entry.store_time_ms,
             ..RedrivenMessage::default()
         };
-        let message = match StoredMessage::decode(&mut payload) {
+        let mut message = match StoredMessage::decode(&mut payload) {
             Ok(message) => message,
             Err(error) => return Err(letter.refuse(format!("it is damaged: {error}"))),
         };
@@ -181,9 +181,16 @@ impl Core {
         letter.message_id = property(properties::UNIQ_KEY).unwrap_or_default();
         let origin =
             [properties::REAL_TOPIC, properties::DLQ_ORIGIN_TOPIC, properties::RETRY_TOPIC];
-        let Some(origin) = origin.into_iter().find_map(property) else {
+        let Some(mut origin) = origin.into_iter().find_map(property) else {
             return Err(letter.refuse("its original topic is unknown".to_owned()));
         };
+        // A remoting consumer's last attempt comes from its retry topic, and from another queue.
+        if origin.starts_with(RETRY_PREFIX)
+            && let Some(first) = property(properties::RETRY_TOPIC)
+        {
+            origin = first;
+            properties::remove(&mut message.properties, properties::REAL_QID);
+        }
         letter.topic.clone_from(&origin);
         if let Some(other) = origin.strip_prefix(DLQ_PREFIX) {
             return Err(letter.refuse(format!(

@@ -81,7 +81,10 @@ impl Core {
             commit
         };
         self.forget_late(|group_topic| group_topic.topic == topic.id);
-        self.topics.write().remove(&topic.id);
+        // A pull that slept on would keep its offset, and skip messages of a new topic of this name.
+        if let Some(queues) = self.topics.write().remove(&topic.id) {
+            queues.wake_all_pulls();
+        }
         let groups: Vec<_> = self.catalog.groups();
         self.metrics
             .topic_deleted(name, groups.iter().map(|group| group.config.group_name.as_str()));

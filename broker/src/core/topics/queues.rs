@@ -113,6 +113,10 @@ impl TopicQueues {
         }
     }
 
+    pub(crate) fn wake_all_pulls(&self) {
+        self.pulls.get().into_iter().flat_map(|all| all.iter()).for_each(Notify::notify_waiters);
+    }
+
     /// Wakes the pulls, and one poll of every group, for new messages in `queue`.
     pub(crate) fn arrived(&self, queue: u32) {
         self.wake_pulls(queue);

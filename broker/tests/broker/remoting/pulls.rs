@@ -4,10 +4,10 @@ use std::pin::pin;
 
 use serde_json::json;
 use waybill_broker::store::{Batch, Keyspace};
-use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::codes::response::{
     PULL_NOT_FOUND, PULL_OFFSET_MOVED, PULL_RETRY_IMMEDIATELY, SUCCESS, TOPIC_NOT_EXIST,
 };
+use waybill_protocol::remoting::codes::{own, request};
 
 use super::{Client, command, messages, pull, rig_with, summary, with_json};
 use crate::support::Rig;
@@ -73,6 +73,39 @@ async fn an_offset_of_the_first_release_counts_until_the_next_commit() {
     assert_eq!(client.position().await, 1);
     client.commit("2").await;
     assert_eq!(client.position().await, 2);
+}
+
+#[tokio::test]
+async fn deleting_a_topic_ends_its_waiting_pulls() {
+    let rig = rig_with(3).await;
+    let client = Client::join(&rig, 1).await;
+    client.pull(0).await;
+    let delete = command(request::DELETE_TOPIC_IN_BROKER, &[]);
+    let (ended, _) = tokio::join!(client.call(pull(3, WAITING)), rig.ok(delete));
+    assert_eq!(ended.code, TOPIC_NOT_EXIST);
+}
+
+#[tokio::test]
+async fn a_consumer_whose_group_is_yet_to_be_created_starts_at_the_first_message() {
+    let rig = rig_with(3).await;
+    let query = command(request::QUERY_CONSUMER_OFFSET, &[("consumerGroup", "later")]);
+    assert_eq!(Client::join(&rig, 1).await.ok(query).await.ext.get("offset"), Some("0"));
+}
+
+#[tokio::test]
+async fn a_dead_letter_from_the_retry_topic_is_redriven_to_its_first_topic() {
+    let rig = rig_with(1).await;
+    let client = Client::join(&rig, 1).await;
+    for (topic, level) in [("t", "1"), ("%RETRY%g", "-1")] {
+        let position = messages(&client.ok(pull(0, &[("topic", topic)])).await)[0].physical_offset;
+        let fields = [("offset", &*position.to_string()), ("delayLevel", level)];
+        client.ok(command(request::CONSUMER_SEND_MSG_BACK, &fields)).await;
+        rig.clock.advance(2_000);
+        rig.broker.deliver_due().await.unwrap();
+    }
+    rig.ok(command(own::REDRIVE_DEAD_LETTERS, &[])).await;
+    let again = messages(&client.ok(pull(1, &[])).await).remove(0);
+    assert_eq!((again.topic.as_str(), again.reconsume_times), ("t", 0));
 }
 
 #[tokio::test]
