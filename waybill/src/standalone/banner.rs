@@ -90,7 +90,7 @@ impl Banner {
 Waybill is running; Ctrl-C stops it.
 
   clients connect to  {endpoint}  (gRPC, plain text or TLS)
-  broker              {broker}  (remoting; for waybill topic, group, lease)
+  broker              {broker}  (name server of 4.x clients; admin commands)
   console             {console}
   health, metrics     http://{admin}/readyz, /metrics, /config
   messages are in     {dir}  ({flush})

@@ -76,7 +76,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8081")]
     #[arg(value_parser = to_listen_on)]
     listen: SocketAddr,
-    /// Address of the broker, for admin commands and Apache's proxy (remoting)
+    /// Address of the broker, for admin commands, and as the name server of 4.x clients
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:10911")]
     #[arg(value_parser = to_listen_on)]
     broker_listen: SocketAddr,
