@@ -132,7 +132,7 @@ def tenfold(effort: Effort) -> Stage:
             "receive and ack, 100 groups against 10":
                 lambda factor: limit.receive(server, 2 * backlog, f"received-{factor}"),
         }
-        # The two of a pair follow each other, in changing order, because the machine's speed drifts.
+        # The two of a pair follow each other, in changing order: the speed of a machine drifts.
         for name, measure in loads.items():
             for number in range(effort.rounds):
                 for factor in (10, 1) if number % 2 else (1, 10):
