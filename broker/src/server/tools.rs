@@ -23,6 +23,7 @@ pub(super) async fn dispatch(broker: &Broker, command: &Command) -> HandlerResul
         }
         own::TRANSFER_MESSAGES => transfer::transfer(broker, command).await,
         own::STORE_TRANSFERRED => transfer::store(broker, command).await,
+        own::SHARE_READERS => transfer::share_readers(broker, command).await,
         _ => throttle(broker, command).await,
     }
 }

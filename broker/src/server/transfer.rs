@@ -1,4 +1,4 @@
-//! TRANSFER_MESSAGES and STORE_TRANSFERRED, with which a draining broker empties itself.
+//! The requests with which a draining broker empties itself.
 
 use waybill_ops::config::sidecar::addresses;
 use waybill_protocol::remoting::Command;
@@ -25,4 +25,12 @@ pub(super) async fn transfer(broker: &Broker, command: &Command) -> HandlerResul
 pub(super) async fn store(broker: &Broker, command: &Command) -> HandlerResult {
     broker.core().store_transferred(command.body.clone()).await?;
     Ok(ok())
+}
+
+pub(super) async fn share_readers(broker: &Broker, command: &Command) -> HandlerResult {
+    let others = serde_json::from_slice(&command.body).map_err(|error| {
+        BrokerError::InvalidParameter(format!("the body must list groups by topic: {error}"))
+    })?;
+    let all = broker.core().share_readers(&others).await?;
+    Ok(ok().with_body(serde_json::json!(all).to_string()))
 }

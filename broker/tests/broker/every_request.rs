@@ -234,6 +234,13 @@ async fn row(code: i32) -> bool {
         own::TRANSFER_MESSAGES | own::STORE_TRANSFERRED => {
             Box::pin(crate::transfer::each_group_gets_only_its_unfinished_messages()).await
         }
+        own::SHARE_READERS => {
+            rig.group("far").await;
+            rig.topic("never-read", 1).await;
+            let others = json!({"t": ["far", "no such group"], "never-read": ["far"]});
+            let all = body(&rig.ok(ask.with_body(others.to_string())).await);
+            assert_eq!(all, json!({"t": ["far", "g"]}));
+        }
         own::COUNT_LEFT => {
             rig.ack("g", "t", &got[0].handle).await;
             rig.topic("never-read", 1).await;

@@ -1,9 +1,15 @@
 //! The unfinished messages of a draining broker.
 
-use waybill_protocol::remoting::codes::own;
+use std::collections::{BTreeMap, BTreeSet};
+
+use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, LeftBody};
 
+use super::connection::refusal;
 use super::{AdminError, Connection};
+
+/// The names of consumer groups, by the topic that they read.
+pub(crate) type Readers = BTreeMap<String, BTreeSet<String>>;
 
 /// Describes a drain report in one line.
 #[must_use]
@@ -36,6 +42,26 @@ pub(crate) async fn drain_report(broker: &mut Connection) -> Result<LeftBody, Ad
     answer
         .json()
         .map_err(|error| AdminError::Unreachable(format!("its answer cannot be read: {error}")))
+}
+
+/// Tells a broker of `others`, and returns the groups that read at it.
+///
+/// # Errors
+/// The broker is unreachable, or rejects the request.
+pub(crate) async fn share_readers(
+    broker: &mut Connection,
+    others: &Readers,
+) -> Result<Readers, AdminError> {
+    let body = serde_json::json!(others).to_string();
+    let answer = broker.call(Command::request(own::SHARE_READERS).with_body(body)).await?;
+    match answer.code {
+        response::SUCCESS => serde_json::from_slice(&answer.body).map_err(|error| {
+            AdminError::Unreachable(format!("its answer cannot be read: {error}"))
+        }),
+        // An older broker drains as it always did.
+        response::REQUEST_CODE_NOT_SUPPORTED => Ok(Readers::new()),
+        _ => Err(refusal(&answer)),
+    }
 }
 
 /// Makes a draining broker move messages to the brokers at `targets`, for a few seconds.

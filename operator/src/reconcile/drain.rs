@@ -8,7 +8,9 @@ use tracing::{info, warn};
 use waybill_protocol::remoting::LeftBody;
 
 use super::{Context, broker_tls, hosted_logs};
-use crate::admin::{AdminError, drain_report, summary, transfer};
+use crate::admin::{
+    AdminError, Connection, Readers, drain_report, share_readers, summary, transfer,
+};
 use crate::api::{Broker, ScaleDown};
 use crate::names::{broker_name, key};
 
@@ -60,7 +62,15 @@ pub(super) async fn step(
             // read-only.
             tokio::time::sleep(context.intervals.drain_recheck).await;
         }
-        match drain(broker, &address, context).await {
+        let drained = match spread_readers(broker, context, running).await {
+            Ok(()) => drain(broker, &address, context).await,
+            Err((number, error)) if number == last => Err(error),
+            Err((number, error)) => {
+                let peer = broker_name(&broker.name_any(), number);
+                return stays(format!("waits for {peer} to tell which groups read there: {error}"));
+            }
+        };
+        match drained {
             Ok((report, _)) if report.takes_more() => {
                 return stays("is not read-only yet".to_owned());
             }
@@ -90,6 +100,47 @@ fn scale_down(replicas: i32, wanted: i32, name: &str) -> DrainState {
     }
 }
 
+/// Tells the surplus brokers of the groups that read at any broker, so that their messages count.
+///
+/// Fails with the number of the broker that does not respond.
+async fn spread_readers(
+    broker: &Broker,
+    context: &Context,
+    running: i32,
+) -> Result<(), (i32, AdminError)> {
+    let (none, mut all) = (Readers::new(), Readers::new());
+    for number in (0..running).rev() {
+        for (topic, groups) in share(broker, context, number, &none).await? {
+            all.entry(topic).or_default().extend(groups);
+        }
+    }
+    for number in broker.spec.replicas..running {
+        share(broker, context, number, &all).await?;
+    }
+    Ok(())
+}
+
+async fn share(
+    broker: &Broker,
+    context: &Context,
+    number: i32,
+    others: &Readers,
+) -> Result<Readers, (i32, AdminError)> {
+    let address = hosted_logs::address(broker, number, context);
+    let mut connection =
+        connect(broker, &address, context).await.map_err(|error| (number, error))?;
+    share_readers(&mut connection, others).await.map_err(|error| (number, error))
+}
+
+async fn connect(
+    broker: &Broker,
+    address: &str,
+    context: &Context,
+) -> Result<Connection, AdminError> {
+    let connector = broker_tls::connector(broker, context).await;
+    connector.map_err(|error| AdminError::Unreachable(error.to_string()))?.open(address).await
+}
+
 /// Lets a broker transfer messages for some seconds. Returns what is left, and why the transfer
 /// failed.
 async fn drain(
@@ -97,10 +148,7 @@ async fn drain(
     address: &str,
     context: &Context,
 ) -> Result<(LeftBody, Option<AdminError>), AdminError> {
-    let connector = broker_tls::connector(broker, context)
-        .await
-        .map_err(|error| AdminError::Unreachable(error.to_string()))?;
-    let mut connection = connector.open(address).await?;
+    let mut connection = connect(broker, address, context).await?;
     let report = drain_report(&mut connection).await?;
     let waits = broker.spec.scale_down == Some(ScaleDown::Wait) || broker.spec.replicas == 0;
     if waits || report.takes_more() || report.is_nothing() {

@@ -181,6 +181,30 @@ async fn a_drain_waits_for_messages_that_no_group_has_read() {
 }
 
 #[tokio::test]
+async fn a_group_that_has_read_only_elsewhere_gets_its_messages() {
+    let two = DrainRig::start().await;
+    for broker in [&two.remaining, &two.draining] {
+        let far = SubscriptionGroupConfig { group_name: "far".into(), ..Default::default() };
+        broker.broker.core().put_group("far", |_| Ok(far)).await.expect("a group");
+    }
+    let remaining = two.remaining.broker.core();
+    remaining.commit_offset("far", "t", 0, 0).expect("a position");
+    two.draining.send("t").await;
+    two.ack(&two.receive().await).await;
+    two.rig.scale(1);
+    two.step().await;
+    two.read_file();
+
+    let unused = unused_address().await;
+    let address = std::mem::replace(&mut two.rig.addresses.lock()[0], unused);
+    assert_eq!(two.step().await, 2);
+    assert!(two.reported().1.contains("waits for main-broker-0 to tell"), "{:?}", two.reported());
+    two.rig.addresses.lock()[0] = address;
+    assert_eq!(two.step().await, 1);
+    assert_eq!(remaining.drain_report().unread, 1);
+}
+
+#[tokio::test]
 async fn an_unresponsive_broker_stays_until_it_is_abandoned() {
     let two = DrainRig::start().await;
     two.rig.addresses.lock()[1] = unused_address().await;

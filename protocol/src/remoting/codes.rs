@@ -258,6 +258,9 @@ pub mod own {
         TRANSFER_MESSAGES = 200950,
         /// Stores messages from a broker that serves TRANSFER_MESSAGES. Only brokers send it.
         STORE_TRANSFERRED = 200951,
+        /// Tells a broker of groups that read at other brokers, and lists those that read at this
+        /// one. Body and response: JSON `{"topic":["group",…],…}`.
+        SHARE_READERS = 200952,
         /// Lists the log's segments, for a backup. Response: JSON `{"end":…,"segments":[…],…}`.
         DESCRIBE_LOG = 200960,
         /// Verifies a segment's records up to a log position. Header: base, seed, end. Response:

@@ -106,7 +106,7 @@ impl Core {
     /// Gives the group a position in the queue, if it has none.
     ///
     /// Without one, a pull consumer may start behind its copies, and a drain would not count them.
-    fn start_reading(
+    pub(super) fn start_reading(
         &self,
         group: &GroupInfo,
         topic: &TopicInfo,

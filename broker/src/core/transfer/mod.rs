@@ -2,6 +2,7 @@
 //!
 //! - `outgoing`: finds the messages, sends them and ends them here
 //! - `incoming`: stores them at the other broker
+//! - `readers`: the groups that get copies
 //!
 //! # Rules
 //! - A message ends here only after the other broker has committed it. An interruption in between
@@ -13,6 +14,7 @@
 
 mod incoming;
 mod outgoing;
+mod readers;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};

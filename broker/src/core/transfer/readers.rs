@@ -1,0 +1,51 @@
+//! The groups that read each topic.
+//!
+//! A broker knows only the groups that have asked it for messages. Before it drains, it must learn
+//! of those that have so far read at other brokers alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::core::Core;
+use crate::core::inspect::counts::queues;
+use crate::error::BrokerError;
+use crate::store::{Admit, QueueKey};
+
+/// The names of groups, by topic.
+type Readers = BTreeMap<String, BTreeSet<String>>;
+
+impl Core {
+    /// Durably gives `others` a position at the oldest message. Returns all readers.
+    ///
+    /// A topic without a reader here stays as it is, because it is transferred for all groups.
+    ///
+    /// # Errors
+    /// The store rejects writes.
+    pub(crate) async fn share_readers(&self, others: &Readers) -> Result<Readers, BrokerError> {
+        let mut all = Readers::new();
+        for topic in self.catalog.topics() {
+            let name = &topic.config.topic_name;
+            let known = self.topic_queues(topic.id).group_topics();
+            let mut groups: BTreeSet<_> = known.iter().map(|it| it.group_name.clone()).collect();
+            if groups.is_empty() {
+                continue;
+            }
+            for name in others.get(name).into_iter().flatten() {
+                if groups.contains(name) {
+                    continue;
+                }
+                self.store.admit(Admit::State)?;
+                let group = match self.group_for_pop(name).await {
+                    Err(BrokerError::GroupNotFound(_)) => continue,
+                    group => group?,
+                };
+                for queue in 0..queues(&topic) {
+                    self.start_reading(&group, &topic, QueueKey { topic: topic.id, queue })?;
+                }
+                groups.insert(name.clone());
+            }
+            all.insert(name.clone(), groups);
+        }
+        self.store.barrier().await?;
+        Ok(all)
+    }
+}
