@@ -322,6 +322,9 @@ async fn converge(
         }
         false => None,
     };
+    if counts.seen && counts.current < counts.desired && refused.is_none() {
+        volume_claims::prompt_controller(broker, &live, context).await?;
+    }
     let mut outcome = outcome(&pods, &counts, &drained, &objects.configuration, refused.as_deref());
     hosted_logs::explain(&mut outcome, mode, &pods);
     match &delay {

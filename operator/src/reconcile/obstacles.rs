@@ -15,13 +15,14 @@ use super::Context;
 const EVENTS_MAX: u32 = 100;
 
 /// Fragments of Kubernetes messages, each with its remedy.
-const ADVICE: [(&str, &str); 13] = [
+const ADVICE: [(&str, &str); 14] = [
     ("Insufficient ", "add a node, or lower spec.resources"),
     ("PersistentVolumeClaims", "check that the storage class exists and can provide the volume"),
     ("untolerated taint", "check the nodes, or set spec.pod.tolerations"),
     ("pulling image", "check spec.image and spec.pod.imagePullSecrets"),
     ("failed to pull", "check spec.image and spec.pod.imagePullSecrets"),
     ("must specify", "a quota of the namespace requires these values: set spec.resources"),
+    ("requested: requests.storage", "raise the quota, or recreate the Broker with a smaller size"),
     ("exceeded quota", "raise the quota, or lower spec.resources"),
     ("violates PodSecurity", "spec.pod requests more privileges than the namespace allows"),
     ("runAsUser", "leave users to the cluster: spec.pod.securityContext: {}"),

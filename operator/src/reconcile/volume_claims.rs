@@ -1,17 +1,22 @@
 //! Updates a Broker's volume claims individually, because the StatefulSet's template is immutable.
 
+use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
 use super::objects::ApplyError;
-use super::{Context, while_doing};
-use crate::api::{Broker, FIELD_MANAGER};
+use super::{ApiError, Context, while_doing};
+use crate::api::{Broker, FIELD_MANAGER, Reclaim};
 use crate::manifests::{self, BROKER_LABEL, INSTANCE};
 use crate::names::LAST_APPLIED;
 use crate::names::broker_set;
 use crate::quantity;
+
+/// The StatefulSet annotation that [`prompt_controller`] changes, at most once in [`PROMPT_MS`].
+const PROMPTED: &str = "waybill.dev/prompted";
+const PROMPT_MS: i64 = 10_000;
 
 /// Labels the claims and expands those that are too small. Returns whether all volumes have the
 /// desired size.
@@ -65,6 +70,29 @@ pub(super) async fn exist(broker: &Broker, context: &Context) -> Result<bool, Ap
         Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
     let listed = api.list(&ListParams::default()).await.map_err(while_doing("list the claims"))?;
     Ok(listed.items.iter().any(|claim| belongs_to(claim, broker)))
+}
+
+/// Touches a StatefulSet that lacks a pod, if the pod's claim may have been on its way out.
+///
+/// The controller waits for that claim to go, but does not watch claims, and so never resumes.
+pub(super) async fn prompt_controller(
+    broker: &Broker,
+    set: &Value,
+    context: &Context,
+) -> Result<(), ApiError> {
+    let period = (context.clock.now_ms() / PROMPT_MS).to_string();
+    if broker.spec.storage.reclaim != Reclaim::Delete
+        || set["metadata"]["annotations"][PROMPTED] == period
+    {
+        return Ok(());
+    }
+    let api: Api<StatefulSet> =
+        Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
+    let patch = Patch::Merge(json!({ "metadata": { "annotations": { PROMPTED: period } } }));
+    let params =
+        PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
+    let patched = api.patch_metadata(&broker_set(&broker.name_any()), &params, &patch).await;
+    patched.map(drop).map_err(while_doing("annotate a StatefulSet"))
 }
 
 /// Returns the storage's message if it cannot expand the volume.

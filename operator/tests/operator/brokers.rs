@@ -543,6 +543,20 @@ async fn claims_grow_to_the_size_in_the_spec() {
 }
 
 #[tokio::test]
+async fn a_stateful_set_that_may_wait_for_a_deleted_claim_is_touched_now_and_then() {
+    let rig = rig(&json!({ "storage": { "reclaim": "Delete" } }));
+    rig.settle().await;
+    rig.api.edit("statefulsets", SET, |set| set["status"]["replicas"] = json!(0));
+    for (pause_ms, writes) in [(10_000, 1), (0, 0), (10_000, 1)] {
+        rig.clock.advance(pause_ms);
+        let version = || rig.api.get("statefulsets", SET).expect("a set")["metadata"].clone();
+        let before = version();
+        rig.broker().await;
+        assert_eq!(usize::from(version() != before), writes);
+    }
+}
+
+#[tokio::test]
 async fn a_volume_that_cannot_grow_is_reported() {
     let rig = rig(&json!({ "storage": { "size": "2Gi" } }));
     rig.settle().await;
