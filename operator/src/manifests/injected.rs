@@ -86,6 +86,7 @@ pub fn sidecar(
         "args": ["--config", format!("{CONFIGURATION_DIR}/{SIDECAR_FILE}"), "--log-format", "json"],
         "ports": [{ "name": "waybill-admin", "containerPort": injection.admin_port, "protocol": "TCP" }],
         "securityContext": security,
+        "terminationMessagePolicy": "FallbackToLogsOnError",
         // The probe passes once the sidecar accepts clients, even if it has not found a broker.
         "startupProbe": probe(1, 60),
         "livenessProbe": probe(10, 6),

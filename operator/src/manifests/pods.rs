@@ -64,12 +64,16 @@ pub(crate) fn probe(path: &str, period_seconds: i32, failures: i32) -> Value {
 /// as `spec.resources`.
 ///
 /// # Errors
-/// A quantity is invalid, or a limit is below its request.
+/// A name or quantity is invalid, or a limit is below its request.
 pub(crate) fn resources(field: &str, resources: &Resources) -> Result<Option<Value>, InvalidSpec> {
     let mut specified = Map::new();
     for (which, amounts) in [("requests", &resources.requests), ("limits", &resources.limits)] {
         for (name, amount) in amounts {
             let field = || format!("{field}.{which}.{name}");
+            let is_standard = ["cpu", "memory", "ephemeral-storage"].contains(&name.as_str());
+            if !is_standard && !name.starts_with("hugepages-") && !name.contains('/') {
+                return Err(InvalidSpec::new(field(), "is not a resource of containers"));
+            }
             let value = quantity::parse(amount).filter(|value| *value >= 0).ok_or_else(|| {
                 InvalidSpec::new(field(), format!("is {amount:?}, not a valid quantity"))
             })?;

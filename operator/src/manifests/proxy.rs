@@ -58,6 +58,9 @@ pub fn proxy(
     let labels = labels(PROXY, &proxy.name_any());
     let metadata = metadata(&name, &labels, proxy);
     let configuration = configuration(proxy, Role::Shared, sources)?;
+    if proxy.spec.injection.enabled {
+        pods::resources("spec.injection.resources", &proxy.spec.injection.resources)?;
+    }
     let autoscaler =
         object::<HorizontalPodAutoscaler>(&metadata, json!({ "spec": autoscaler(proxy, &name) }));
     let mut objects = vec![
@@ -86,6 +89,8 @@ pub(super) fn image<'a>(proxy: &'a Proxy, images: &'a Images) -> Result<&'a str,
     let image = proxy.spec.image.as_deref().unwrap_or(&images.sidecar);
     if image.is_empty() {
         Err(InvalidSpec::new("spec.image", "is absent, and the operator has no --sidecar-image"))
+    } else if image.contains(char::is_whitespace) {
+        Err(InvalidSpec::new("spec.image", format!("is {image:?}, but must have no spaces")))
     } else {
         Ok(image)
     }

@@ -121,8 +121,15 @@ fn lasting_failure(pod: &Pod, now_ms: i64) -> Option<PullFailure> {
 /// Returns the sidecar's image and why it does not run, if waiting will not fix that.
 fn sidecar_failure(pod: &Pod) -> Option<(String, String)> {
     let statuses = pod.status.as_ref()?.init_container_statuses.as_ref()?;
-    let sidecar = statuses.iter().find(|it| it.name == SIDECAR)?;
-    Some((sidecar.image.clone(), format!("{:.MESSAGE_MAX$}", container_failure(sidecar)?)))
+    let mut status = statuses.iter().find(|it| it.name == SIDECAR)?.clone();
+    // Between two crashes it runs for a moment.
+    if status.started != Some(true) && status.state.as_ref()?.running.is_some() {
+        status.state = status.last_state.clone();
+    }
+    let failure = container_failure(&status)?;
+    // The status has the runtime's name for the image, which the webhook would not recognise.
+    let sidecar = pod.spec.as_ref()?.init_containers.iter().flatten().find(|it| it.name == SIDECAR);
+    Some((sidecar?.image.clone()?, format!("{failure:.MESSAGE_MAX$}")))
 }
 
 /// Returns whether nothing has started that comes after the sidecar.

@@ -108,8 +108,8 @@ async fn a_crashing_sidecar_is_reported_and_its_pod_replaced_unless_the_applicat
             let mut sidecar = pod["status"]["initContainerStatuses"][0].clone();
             let mut next = sidecar.clone();
             (next["name"], next["state"]) = (json!("migration"), json!({ next_state: {} }));
-            sidecar["image"] = json!("waybill-sidecar:1");
-            sidecar["state"] = json!({ "waiting": { "reason": "CrashLoopBackOff" } });
+            sidecar["image"] = json!("docker.io/library/waybill-sidecar:1");
+            (sidecar["started"], sidecar["restartCount"]) = (json!(false), json!(5));
             sidecar["lastState"] =
                 json!({ "terminated": { "exitCode": 255, "message": "exec format error" } });
             pod["status"]["initContainerStatuses"] = json!([sidecar, next]);

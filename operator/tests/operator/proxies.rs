@@ -397,6 +397,8 @@ async fn an_invalid_sidecar_setting_is_reported_by_field_and_changes_nothing() {
             "spec.renewal.defaultInvisibleTimeMills",
         ),
         (json!({ "resources": { "limits": { "cpu": "many" } } }), "spec.resources.limits.cpu"),
+        (json!({ "injection": { "resources": { "limits": { "ram": "1" } } } }), "limits.ram"),
+        (json!({ "image": " x " }), "spec.image"),
     ] {
         rig.put(spec.clone());
         rig.reconcile().await;
