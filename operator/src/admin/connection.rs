@@ -3,6 +3,7 @@
 //! The texts appear in conditions, so the same failure must always read the same: I/O errors are
 //! reduced to their kind.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -112,6 +113,11 @@ impl Connection {
         let answer = self.call(request).await?;
         if answer.code == response::SUCCESS { Ok(answer) } else { Err(refusal(&answer)) }
     }
+}
+
+/// Converts the error of decoding a response's body.
+pub(super) fn unreadable(error: impl Display) -> AdminError {
+    AdminError::Unreachable(format!("its answer cannot be read: {error}"))
 }
 
 /// Converts a broker's error response.

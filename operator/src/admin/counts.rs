@@ -6,6 +6,7 @@ use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::admin::{self, CountAnswer, TopicCounts};
 use waybill_protocol::remoting::codes::own;
 
+use super::connection::unreadable;
 use super::{AdminError, Connection};
 use crate::api::GroupCounts;
 
@@ -32,7 +33,6 @@ pub(crate) async fn counts(
     broker: &mut Connection,
 ) -> Result<HashMap<String, GroupCounts>, AdminError> {
     let answer = broker.call_checked(Command::request(own::COUNT_MESSAGES)).await?;
-    let answer: CountAnswer = serde_json::from_slice(&answer.body)
-        .map_err(|error| AdminError::Unreachable(format!("its answer cannot be read: {error}")))?;
+    let answer: CountAnswer = serde_json::from_slice(&answer.body).map_err(unreadable)?;
     Ok(answer.groups.iter().map(|group| (group.group.clone(), GroupCounts::from(group))).collect())
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, LeftBody};
 
-use super::connection::refusal;
+use super::connection::{refusal, unreadable};
 use super::{AdminError, Connection};
 
 /// The names of consumer groups, by the topic that they read.
@@ -39,9 +39,7 @@ pub(crate) fn summary(report: &LeftBody) -> String {
 /// The broker is unreachable, or its version does not support the request.
 pub(crate) async fn drain_report(broker: &mut Connection) -> Result<LeftBody, AdminError> {
     let answer = broker.call_checked(Command::request(own::COUNT_LEFT)).await?;
-    answer
-        .json()
-        .map_err(|error| AdminError::Unreachable(format!("its answer cannot be read: {error}")))
+    answer.json().map_err(unreadable)
 }
 
 /// Tells a broker of `others`, and returns the groups that read at it.
@@ -55,9 +53,7 @@ pub(crate) async fn share_readers(
     let body = serde_json::json!(others).to_string();
     let answer = broker.call(Command::request(own::SHARE_READERS).with_body(body)).await?;
     match answer.code {
-        response::SUCCESS => serde_json::from_slice(&answer.body).map_err(|error| {
-            AdminError::Unreachable(format!("its answer cannot be read: {error}"))
-        }),
+        response::SUCCESS => serde_json::from_slice(&answer.body).map_err(unreadable),
         // An older broker drains as it always did.
         response::REQUEST_CODE_NOT_SUPPORTED => Ok(Readers::new()),
         _ => Err(refusal(&answer)),
