@@ -363,7 +363,7 @@ mod tests {
     const BODY_BYTES: usize = 100 * KIB;
     const REQUESTS: usize = 100;
 
-    /// Answers with a large body, once so many requests are in progress.
+    /// Returns a large body when all requests of the barrier are in progress.
     struct Large(Barrier);
 
     impl Handler for Large {
