@@ -9,7 +9,7 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{Patch, PatchParams, PostParams};
+use kube::api::{Patch, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 use waybill_ops::clock::Clock;
 
-use crate::api::FIELD_MANAGER;
+use crate::api::{FIELD_MANAGER, patching};
 use crate::leadership_fence::{LeadershipFence, RenewalAttempt};
 
 /// The name of the Lease.
@@ -197,9 +197,7 @@ impl Election {
         let transitions = spec.lease_transitions.unwrap_or(0).saturating_add(i32::from(!ours));
         // The resource version lets only one of two competing candidates succeed.
         let patch = json!({ "metadata": { "resourceVersion": version }, "spec": self.spec(!ours, transitions) });
-        let params =
-            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
-        self.api.patch(LEASE, &params, &Patch::Merge(patch)).await?;
+        self.api.patch(LEASE, &patching(), &Patch::Merge(patch)).await?;
         Ok(LeaseOwner::Ours)
     }
 
@@ -227,11 +225,7 @@ impl Election {
                 return Ok(());
             }
             let patch = json!({ "metadata": { "resourceVersion": lease.resource_version() }, "spec": { "holderIdentity": "" } });
-            let params = PatchParams {
-                field_manager: Some(FIELD_MANAGER.to_owned()),
-                ..PatchParams::default()
-            };
-            self.api.patch(LEASE, &params, &Patch::Merge(patch)).await.map(drop)
+            self.api.patch(LEASE, &patching(), &Patch::Merge(patch)).await.map(drop)
         };
         match timeout(self.timing.renew, release).await {
             Ok(Ok(())) => info!("released the leader lease"),

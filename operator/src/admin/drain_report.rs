@@ -1,15 +1,10 @@
 //! The unfinished messages of a draining broker.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use waybill_protocol::remoting::codes::{own, response};
-use waybill_protocol::remoting::{Command, LeftBody};
+use waybill_protocol::remoting::{Command, LeftBody, Readers};
 
 use super::connection::{refusal, unreadable};
 use super::{AdminError, Connection};
-
-/// The names of consumer groups, by the topic that they read.
-pub(crate) type Readers = BTreeMap<String, BTreeSet<String>>;
 
 /// Describes a drain report in one line.
 #[must_use]

@@ -14,7 +14,7 @@ mod unresponsive;
 pub use config_endpoint::{EffectiveConfig, LogReport, configuration};
 pub use connection::{BrokerConnector, Connection, Limits};
 pub(crate) use counts::counts;
-pub(crate) use drain_report::{Readers, drain_report, share_readers, summary, transfer};
+pub(crate) use drain_report::{drain_report, share_readers, summary, transfer};
 pub use group::GroupSettings;
 pub use topic::TopicSettings;
 pub use unresponsive::UnresponsiveBrokers;

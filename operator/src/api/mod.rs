@@ -17,6 +17,8 @@ mod schema;
 mod topic;
 mod user;
 
+use kube::api::PatchParams;
+
 pub use applied::{AppliedStatus, BrokerRef, DeletionPolicy};
 pub use backup_store::BackupStore;
 pub use broker::{
@@ -50,3 +52,13 @@ pub const FIELD_MANAGER: &str = "waybill-operator";
 /// Keeps a resource until its topic or group is deleted from the brokers. Only set if the deletion
 /// policy requires it.
 pub const FINALIZER: &str = "waybill.dev/on-brokers";
+
+/// Returns the parameters of a patch in the operator's name.
+pub(crate) fn patching() -> PatchParams {
+    PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() }
+}
+
+/// Returns the parameters of a server-side apply that takes over conflicting fields.
+pub(crate) fn applying() -> PatchParams {
+    patching().force()
+}

@@ -29,15 +29,16 @@ pub(super) async fn run_resource_controller<K: BrokerResource>(
         let (controller, listed) = controller_of_many(api, context);
         let known = controller.store();
         context.metrics.track(known.clone());
-        let affected = known.clone();
         let filter = ChangeFilter::default();
         let again = resync(known.clone(), listed, context.intervals.resync);
-        let kind = Arc::new(KindContext { context: context.clone(), known });
+        let kind = Arc::new(KindContext::new(context.clone(), known));
+        let watching = kind.clone();
         let background = K::background(kind.clone(), stop.clone());
         let controller = controller
             .reconcile_on(again)
             .reconcile_on(retries(kind.known.clone(), context.intervals.progress_poll))
             .reconcile_on(by_resource(brokers, move |broker: Broker| {
+                watching.brokers.clear();
                 // A change in the spec, or in the number of existing or ready pods, affects all
                 // topics and groups of the Broker.
                 let replicas = broker
@@ -46,7 +47,7 @@ pub(super) async fn run_resource_controller<K: BrokerResource>(
                     .map_or((0, 0), |status| (status.replicas, status.ready_replicas));
                 let relevant = (broker.metadata.generation, replicas);
                 let concerns = filter.concerns_others(&broker, relevant, broker.status.clone());
-                if concerns { dependents(&affected, &broker) } else { Vec::new() }
+                if concerns { dependents(&watching.known, &broker) } else { Vec::new() }
             }))
             .graceful_shutdown_on(stop.clone().cancelled_owned());
         let reconcile = context.metrics.counted(K::kind(&()), reconcile::<K>);

@@ -37,7 +37,7 @@ pub(crate) async fn run_user_controllers(
             (controller_of(users.clone(), context), controller_of(proxies.clone(), context));
         let (known_users, known_proxies) = (user_controller.store(), file_controller.store());
         context.metrics.track(known_users.clone());
-        let kind = Arc::new(KindContext { context: context.clone(), known: known_users.clone() });
+        let kind = Arc::new(KindContext::new(context.clone(), known_users.clone()));
         let filter = ChangeFilter::default();
         let user_controller = user_controller
             .reconcile_on(by_resource(proxies, move |proxy: Proxy| {

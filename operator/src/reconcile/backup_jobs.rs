@@ -1,7 +1,7 @@
 //! Backs up a Broker to a bucket, and fills a new Broker's volumes from there, with Jobs.
 
 use k8s_openapi::api::core::v1::{ContainerStatus, PersistentVolumeClaim};
-use kube::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams};
+use kube::api::{DeleteParams, DynamicObject, ListParams, Patch, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ use super::obstacles::{newest_warning, with_advice};
 use super::pods::{self, ObservedPod};
 use super::status::Outcome;
 use super::{ApiError, Context, broker_tls, quotas, while_doing};
-use crate::api::{Backup, BackupStore, Broker, FIELD_MANAGER, Reason, Restore};
+use crate::api::{Backup, BackupStore, Broker, Reason, Restore, patching};
 use crate::manifests::backup_jobs::{
     BACKUP, JobBuilder, RESTORE, failure, has_succeeded, jobs, needs_repeating, origin, schedule,
 };
@@ -141,10 +141,8 @@ pub(super) async fn restore(
             return Ok(Some(Outcome { reason: Reason::Restoring, message }));
         }
         let patch = Patch::Merge(json!({ "metadata": { "annotations": { RESTORED: origin } } }));
-        let params =
-            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         for number in (0..replicas).rev() {
-            check(api.patch(&name_of(number), &params, &patch).await, "mark a restored claim")?;
+            check(api.patch(&name_of(number), &patching(), &patch).await, "mark a restored claim")?;
         }
     }
     // Their pods would keep the claims from ever being deleted.

@@ -50,7 +50,7 @@ pub trait BrokerResource:
     /// A reference to a Broker.
     fn broker_ref(&self) -> &BrokerRef;
     /// Returns the name of the topic or group on the brokers.
-    fn name_on_brokers(&self) -> String;
+    fn name_on_brokers(&self) -> &str;
     /// Returns the last reported status.
     fn status(&self) -> Option<&AppliedStatus>;
     /// Returns the full status with `applied` filled in.
@@ -159,7 +159,7 @@ async fn converge<K: BrokerResource>(
             format!("{} {older} has the {} {name} on these brokers", K::kind(&()), K::NOUN);
         return Ok(ResourceOutcome::blocked(Reason::NameConflict, message));
     }
-    let Some(brokers) = brokers(object, &kind.context).await? else {
+    let Some(brokers) = brokers(object, kind).await? else {
         let message = format!("there is no Broker {} in this namespace", object.broker_ref().name);
         return Ok(ResourceOutcome::blocked(Reason::BrokerNotFound, message));
     };
@@ -231,12 +231,11 @@ fn summary(all: &[String]) -> String {
 
 /// Returns the other resources with the same name on the same brokers.
 fn duplicates<K: BrokerResource>(object: &K, kind: &KindContext<K>) -> Vec<Arc<K>> {
-    let name = object.name_on_brokers();
     let same = |other: &Arc<K>| {
-        other.namespace() == object.namespace()
+        other.name_on_brokers() == object.name_on_brokers()
+            && other.meta().namespace == object.meta().namespace
             && other.broker_ref() == object.broker_ref()
-            && other.name_any() != object.name_any()
-            && other.name_on_brokers() == name
+            && other.meta().name != object.meta().name
     };
     kind.known.state().into_iter().filter(same).collect()
 }
@@ -269,10 +268,10 @@ pub(super) struct BrokerTargets {
 /// Returns the resource's brokers, or `None` if the Broker does not exist.
 pub(super) async fn brokers<K: BrokerResource>(
     object: &K,
-    context: &Context,
+    KindContext { context, brokers, .. }: &KindContext<K>,
 ) -> Result<Option<BrokerTargets>, ApiError> {
     let namespace = object.namespace().unwrap_or_default();
-    let broker = super::broker_of(context, &namespace, &object.broker_ref().name).await?;
+    let broker = brokers.get(context, &namespace, &object.broker_ref().name).await?;
     let Some(broker) = broker else { return Ok(None) };
     let existing = broker.status.as_ref().map_or(0, |status| status.replicas);
     let numbers = 0..broker.spec.replicas.max(existing);
@@ -297,7 +296,7 @@ async fn update_status<K: BrokerResource>(
     let old = object.conditions();
     let now = AppliedStatus {
         observed_generation: generation,
-        name: name.clone(),
+        name: name.to_owned(),
         brokers: count(result.brokers),
         applied_brokers: count(result.applied),
         conditions: status::conditions(old, &result.outcome, generation, context.clock.now_ms()),
@@ -411,12 +410,12 @@ async fn deletion<K: BrokerResource>(
         return Ok(Deletion::Inherited(successor));
     }
     let Some(BrokerTargets { addresses, connector, .. }) =
-        brokers(object, &kind.context).await?.filter(|known| !known.addresses.is_empty())
+        brokers(object, kind).await?.filter(|known| !known.addresses.is_empty())
     else {
         return Ok(Deletion::Nothing);
     };
     let (connector, unresponsive) = (&connector, &kind.context.unresponsive);
-    let name = &object.name_on_brokers();
+    let name = object.name_on_brokers();
     if policy == DeletionPolicy::DeleteIfEmpty {
         let ask =
             |address| async move { K::is_empty(name, &mut connector.open(address).await?).await };

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use kube::ResourceExt;
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::names;
 use waybill_protocol::remoting::{
@@ -26,8 +25,8 @@ impl BrokerResource for ConsumerGroup {
         &self.spec.broker_ref
     }
 
-    fn name_on_brokers(&self) -> String {
-        self.spec.group_name.clone().unwrap_or_else(|| self.name_any())
+    fn name_on_brokers(&self) -> &str {
+        self.spec.group_name.as_ref().or(self.metadata.name.as_ref()).map_or("", String::as_str)
     }
 
     fn status(&self) -> Option<&AppliedStatus> {
@@ -47,7 +46,7 @@ impl BrokerResource for ConsumerGroup {
     }
 
     fn settings(&self) -> Result<GroupSettings, String> {
-        let name = self.name_on_brokers();
+        let name = self.name_on_brokers().to_owned();
         names::validate_group(&name).map_err(|error| format!("group {name:?}: {error}"))?;
         Ok(GroupSettings {
             name,

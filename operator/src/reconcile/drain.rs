@@ -5,12 +5,10 @@
 
 use kube::ResourceExt;
 use tracing::{info, warn};
-use waybill_protocol::remoting::LeftBody;
+use waybill_protocol::remoting::{LeftBody, Readers};
 
 use super::{Context, broker_tls, hosted_logs};
-use crate::admin::{
-    AdminError, Connection, Readers, drain_report, share_readers, summary, transfer,
-};
+use crate::admin::{AdminError, Connection, drain_report, share_readers, summary, transfer};
 use crate::api::{Broker, ScaleDown};
 use crate::names::{broker_name, key};
 

@@ -1,11 +1,11 @@
 //! The finalizer, set only on resources whose deletion affects the brokers.
 
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use kube::{Api, ResourceExt};
 use serde::de::DeserializeOwned;
 
 use super::{ApiError, while_doing};
-use crate::api::{FIELD_MANAGER, FINALIZER};
+use crate::api::{FINALIZER, patching};
 
 /// Whether the resource has the finalizer.
 pub(super) fn present(object: &impl ResourceExt) -> bool {
@@ -36,9 +36,7 @@ where
     let patch = serde_json::json!({
         "metadata": { "resourceVersion": object.resource_version(), "finalizers": finalizers },
     });
-    let params =
-        PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
-    match api.patch(&object.name_any(), &params, &Patch::Merge(patch)).await {
+    match api.patch(&object.name_any(), &patching(), &Patch::Merge(patch)).await {
         Ok(_patched) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 404 && !wanted => Ok(()),
         Err(error) => Err(while_doing("set the finalizer")(error)),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use futures::{FutureExt, StreamExt, stream};
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use kube::{Api, Resource, ResourceExt};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -15,7 +15,7 @@ use tracing::{debug, warn};
 use super::broker_resource::{BrokerResource, BrokerTargets, brokers, for_each_broker};
 use super::{ApiError, Context, KindContext, status, while_doing};
 use crate::admin::counts;
-use crate::api::{ConditionStatus, ConsumerGroup, FIELD_MANAGER, GroupCounts, GroupStatus};
+use crate::api::{ConditionStatus, ConsumerGroup, GroupCounts, GroupStatus, applying};
 use crate::names::key;
 
 /// Maximum Broker resources polled at once.
@@ -51,7 +51,7 @@ pub async fn count_groups(kind: &KindContext<ConsumerGroup>) {
             .push(group);
     }
     let count = |groups: Vec<Arc<ConsumerGroup>>| async move {
-        if let Err(error) = count_broker_groups(&groups, &kind.context).await {
+        if let Err(error) = count_broker_groups(&groups, kind).await {
             warn!(%error, "cannot update the group counts, retrying");
         }
     };
@@ -62,10 +62,11 @@ pub async fn count_groups(kind: &KindContext<ConsumerGroup>) {
 /// Updates the groups of one Broker.
 async fn count_broker_groups(
     groups: &[Arc<ConsumerGroup>],
-    context: &Context,
+    kind: &KindContext<ConsumerGroup>,
 ) -> Result<(), ApiError> {
+    let context = &kind.context;
     let Some(first) = groups.first() else { return Ok(()) };
-    let Some(BrokerTargets { addresses, connector, .. }) = brokers(&**first, context).await? else {
+    let Some(BrokerTargets { addresses, connector, .. }) = brokers(&**first, kind).await? else {
         return Ok(());
     };
     let connector = &connector;
@@ -84,7 +85,7 @@ async fn count_broker_groups(
         }
     }
     for group in groups {
-        if let Some(counts) = all.get(&group.name_on_brokers()) {
+        if let Some(counts) = all.get(group.name_on_brokers()) {
             update_status(group, *counts, context).await?;
         }
     }
@@ -120,8 +121,7 @@ async fn update_status(
         "metadata": { "name": group.name_any(), "resourceVersion": group.resource_version() },
         "status": GroupStatus { counts, ..reported.clone() },
     });
-    let params = PatchParams::apply(FIELD_MANAGER).force();
-    match api.patch_status(&group.name_any(), &params, &Patch::Apply(patch)).await {
+    match api.patch_status(&group.name_any(), &applying(), &Patch::Apply(patch)).await {
         Ok(_told) => Ok(()),
         Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {
             debug!(resource = key(group), "group changed while being counted, retrying");

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{ConfigMap, Container, Pod};
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams, Preconditions};
+use kube::api::{DeleteParams, ListParams, Patch, Preconditions};
 use kube::core::PartialObjectMeta;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ use super::pods::{self, ObservedPod};
 use super::proxy_sources::ProxyContext;
 use super::{ApiError, Context, list_permitted, status, while_doing};
 use super::{broker_access, egress, shared_users, sidecar_starts};
-use crate::api::{FIELD_MANAGER, InjectedStatus, PodState, Proxy, Reason};
+use crate::api::{FIELD_MANAGER, InjectedStatus, PodState, Proxy, Reason, patching};
 use crate::manifests::injectable::{OMITTED, check_pod, check_ports};
 use crate::manifests::{
     self, INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, Object, PROXY_NAMESPACE, SIDECAR,
@@ -326,11 +326,9 @@ async fn set_unused_since(
 ) -> Result<(), ApiError> {
     let since = unused_since_ms.map(status::time);
     let patch = json!({ "metadata": { "annotations": { UNUSED_SINCE: since } } });
-    let params =
-        PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
     let api: Api<ConfigMap> =
         Api::namespaced(context.client.clone(), &config_map.namespace().unwrap_or_default());
-    match api.patch(&config_map.name_any(), &params, &Patch::Merge(patch)).await {
+    match api.patch(&config_map.name_any(), &patching(), &Patch::Merge(patch)).await {
         Ok(_marked) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
         Err(error) => Err(while_doing("mark a ConfigMap")(error)),

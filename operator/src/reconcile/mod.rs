@@ -32,6 +32,7 @@ mod proxy;
 mod proxy_sources;
 mod proxy_users;
 mod quotas;
+mod recent_brokers;
 mod rollouts;
 mod shared_users;
 mod sidecar_starts;
@@ -57,6 +58,7 @@ use kube::{Api, Client};
 use serde::de::DeserializeOwned;
 use waybill_ops::clock::Clock;
 
+use self::recent_brokers::RecentBrokers;
 use crate::admin::{EffectiveConfig, Limits, UnresponsiveBrokers};
 use crate::api::Broker;
 use crate::leadership_fence::LeadershipFence;
@@ -186,6 +188,15 @@ pub struct KindContext<K: kube::Resource<DynamicType = ()> + 'static> {
     pub context: Context,
     /// The cached resources of this kind.
     pub known: Store<K>,
+    pub(crate) brokers: RecentBrokers,
+}
+
+impl<K: kube::Resource<DynamicType = ()> + 'static> KindContext<K> {
+    /// Creates the context for the resources in `known`.
+    #[must_use]
+    pub fn new(context: Context, known: Store<K>) -> Self {
+        Self { context, known, brokers: RecentBrokers::default() }
+    }
 }
 
 impl<K: kube::Resource<DynamicType = ()> + 'static> fmt::Debug for KindContext<K> {

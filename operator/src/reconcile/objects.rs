@@ -1,14 +1,14 @@
 //! Applies and deletes Kubernetes objects, writing only if they differ.
 
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
+use kube::api::{DeleteParams, DynamicObject, Patch, Preconditions};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 use tracing::warn;
 
 use super::compare::{covers, surplus};
 use super::{ApiError, Context, while_doing};
-use crate::api::FIELD_MANAGER;
+use crate::api::{applying, patching};
 use crate::hash;
 use crate::manifests::Object;
 use crate::names::key;
@@ -94,16 +94,13 @@ pub(super) async fn apply_over(
         }
         error => ApplyError::Api(while_doing("apply an object")(error)),
     };
-    let written =
-        api.patch(name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(&wanted)).await;
+    let written = api.patch(name, &applying(), &Patch::Apply(&wanted)).await;
     let mut live = json!(written.map_err(refused)?);
     if !covers(&live, &wanted)
         && let Some(surplus) = surplus(&live["spec"], &wanted["spec"])
     {
-        let params =
-            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         let patch = Patch::Strategic(json!({ "spec": surplus }));
-        live = json!(api.patch(name, &params, &patch).await.map_err(refused)?);
+        live = json!(api.patch(name, &patching(), &patch).await.map_err(refused)?);
     }
     let drifted = drifted && covers(&live, &wanted);
     if !covers(&live, &wanted) {

@@ -6,14 +6,14 @@
 use std::fmt::Debug;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use kube::core::NamespaceResourceScope;
 use kube::{Api, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::{ApiError, while_doing};
-use crate::api::FIELD_MANAGER;
+use crate::api::patching;
 
 /// The target of an object's owner references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,10 +64,8 @@ where
     let owners: Vec<OwnerReference> = owner.into_iter().collect();
     let metadata =
         json!({ "resourceVersion": object.resource_version(), "ownerReferences": owners });
-    let params =
-        PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
     let patch = Patch::Merge(json!({ "metadata": metadata }));
-    api.patch(&object.name_any(), &params, &patch)
+    api.patch(&object.name_any(), &patching(), &patch)
         .await
         .map_err(while_doing("adopt an object without an owner"))
 }

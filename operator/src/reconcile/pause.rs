@@ -2,14 +2,14 @@
 
 use std::fmt::Debug;
 
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use kube::core::NamespaceResourceScope;
 use kube::{Api, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::{ApiError, Context, while_doing};
-use crate::api::{Condition, FIELD_MANAGER, HasConditions};
+use crate::api::{Condition, HasConditions, patching};
 
 /// The annotation that pauses a resource when set to `true`.
 const PAUSE: &str = "waybill.dev/pause";
@@ -47,10 +47,8 @@ where
     let conditions: Vec<Condition> = object.conditions().iter().map(says).collect();
     let api: Api<K> =
         Api::namespaced(context.client.clone(), &object.namespace().unwrap_or_default());
-    let params =
-        PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
     let patch = Patch::Merge(json!({ "status": { "conditions": conditions } }));
-    api.patch_status(&object.name_any(), &params, &patch)
+    api.patch_status(&object.name_any(), &patching(), &patch)
         .await
         .map_err(while_doing("write the status"))?;
     context

@@ -2,7 +2,7 @@
 
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
-use kube::api::{ListParams, Patch, PatchParams};
+use kube::api::{ListParams, Patch};
 use kube::{Api, ResourceExt};
 use serde_json::json;
 use tracing::warn;
@@ -11,7 +11,7 @@ use waybill_ops::address::with_port;
 use super::obstacles::{newest_warning, with_advice};
 use super::{ApiError, Context, status, while_doing};
 use crate::admin::EffectiveConfig;
-use crate::api::{FIELD_MANAGER, PodState};
+use crate::api::{PodState, patching};
 use crate::manifests::CONFIGURATION;
 use crate::names::key;
 
@@ -332,11 +332,9 @@ pub(super) async fn trigger_sync(
             continue;
         }
         let patch = json!({ "metadata": { "annotations": { CONFIGURATION: hash, SYNC_TRIGGERED: status::time(now) } } });
-        let params =
-            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         let namespace = seen.pod.namespace().unwrap_or_default();
         let api: Api<Pod> = Api::namespaced(context.client.clone(), &namespace);
-        match api.patch_metadata(&seen.name(), &params, &Patch::Merge(patch)).await {
+        match api.patch_metadata(&seen.name(), &patching(), &Patch::Merge(patch)).await {
             Ok(_patched) => {}
             Err(kube::Error::Api(status)) if status.code == 404 => {}
             Err(error) => return Err(while_doing("annotate a pod")(error)),
@@ -360,10 +358,8 @@ pub(super) async fn announce_users(
     };
     for pod in found {
         let patch = json!({ "metadata": { "annotations": { USERS_VERSION: version } } });
-        let params =
-            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         if let Err(error) =
-            pods.patch_metadata(&pod.name_any(), &params, &Patch::Merge(patch)).await
+            pods.patch_metadata(&pod.name_any(), &patching(), &Patch::Merge(patch)).await
         {
             warn!(%error, pod = pod.name_any(), "cannot notify a pod of changed users");
         }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Secret;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use kube::runtime::controller::Action;
 use kube::{Api, Resource, ResourceExt};
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ use super::status::Outcome;
 use super::users_file::{UsersFile, file};
 use super::{ApiError, Context, after_api_error, while_doing};
 use super::{broker_access, shared_users};
-use crate::api::{FIELD_MANAGER, Proxy, Reason};
+use crate::api::{FIELD_MANAGER, Proxy, Reason, applying};
 use crate::manifests::console::CONSOLE;
 use crate::manifests::users::{self, Audience, OWNERS_FILE, USERS_FILE};
 use crate::manifests::{self, MANAGED_BY};
@@ -92,8 +92,7 @@ pub async fn reconcile_proxy_users(
     let files = shared_users::files(&file, credentials.as_deref());
     let wanted = secret(&proxy, &name, &files, &owners);
     if !live.is_some_and(|live| shared_users::is_current(&live, &wanted)) {
-        let params = PatchParams::apply(FIELD_MANAGER).force();
-        let written = match secrets.patch(&name, &params, &Patch::Apply(&wanted)).await {
+        let written = match secrets.patch(&name, &applying(), &Patch::Apply(&wanted)).await {
             Ok(written) => written,
             // A quota or an admission policy rejects the Secret.
             Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 413 | 422) => {

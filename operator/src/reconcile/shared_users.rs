@@ -5,7 +5,7 @@
 
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use kube::core::PartialObjectMeta;
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ use super::ownership::{Ownership, adopt, ownership};
 use super::proxy_sources::ProxyContext;
 use super::{ApiError, Context, list_permitted, while_doing};
 use super::{broker_access, users_file};
-use crate::api::{FIELD_MANAGER, Proxy};
+use crate::api::{FIELD_MANAGER, Proxy, applying};
 use crate::manifests::users::{
     Audience, CREDENTIALS_FILE, USERS_FILE, injected_users_secret, secret_data, users_secret,
 };
@@ -131,8 +131,7 @@ async fn put(
         }
         Some(_differs) => {}
     }
-    let params = PatchParams::apply(FIELD_MANAGER).force();
-    match secrets.patch(&name, &params, &Patch::Apply(&wanted)).await {
+    match secrets.patch(&name, &applying(), &Patch::Apply(&wanted)).await {
         Ok(written) => Ok(Some(written.resource_version().unwrap_or_default())),
         Err(kube::Error::Api(status)) if matches!(status.code, 400 | 403 | 422) => {
             Err(ApplyError::Refused(format!("Secret {namespace}/{name}: {}", status.message)))

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use kube::core::NamespaceResourceScope;
 use kube::{Api, Resource, ResourceExt};
 use serde::Serialize;
@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use tracing::info;
 
 use super::{ApiError, Context, while_doing};
-use crate::api::{Condition, ConditionStatus, ConditionType, FIELD_MANAGER, Reason};
+use crate::api::{Condition, ConditionStatus, ConditionType, Reason, applying};
 use crate::names::key;
 
 /// The reason and message that a reconciliation reports.
@@ -101,8 +101,7 @@ where
         "metadata": { "name": object.name_any() },
         "status": status,
     });
-    let params = PatchParams::apply(FIELD_MANAGER).force();
-    match api.patch_status(&object.name_any(), &params, &Patch::Apply(patch)).await {
+    match api.patch_status(&object.name_any(), &applying(), &Patch::Apply(patch)).await {
         Ok(_written) => Ok(true),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(false),
         Err(error) => Err(while_doing("write the status")(error)),

@@ -1,6 +1,5 @@
 //! Maps a Topic to a topic on every broker.
 
-use kube::ResourceExt;
 use waybill_protocol::names;
 
 use super::BrokerResource;
@@ -16,8 +15,8 @@ impl BrokerResource for Topic {
         &self.spec.broker_ref
     }
 
-    fn name_on_brokers(&self) -> String {
-        self.spec.topic_name.clone().unwrap_or_else(|| self.name_any())
+    fn name_on_brokers(&self) -> &str {
+        self.spec.topic_name.as_ref().or(self.metadata.name.as_ref()).map_or("", String::as_str)
     }
 
     fn status(&self) -> Option<&AppliedStatus> {
@@ -33,7 +32,7 @@ impl BrokerResource for Topic {
     }
 
     fn settings(&self) -> Result<TopicSettings, String> {
-        let name = self.name_on_brokers();
+        let name = self.name_on_brokers().to_owned();
         names::validate_topic(&name).map_err(|error| format!("topic {name:?}: {error}"))?;
         let (read_queues, write_queues) =
             (self.spec.queues, self.spec.write_queues.unwrap_or(self.spec.queues));

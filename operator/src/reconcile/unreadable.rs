@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use kube::core::{DeserializeGuard, NamespaceResourceScope};
 use kube::{Api, Resource, ResourceExt};
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use tracing::warn;
 
 use super::Context;
 use super::status::{Outcome, conditions};
-use crate::api::{FIELD_MANAGER, Reason};
+use crate::api::{Reason, patching};
 use crate::names::key;
 
 /// Maximum resources remembered. Further resources are reported on every change.
@@ -55,12 +55,10 @@ impl UnreadableReporter {
         let patch = Patch::Merge(
             json!({ "status": { "observedGeneration": generation, "conditions": conditions } }),
         );
-        let params =
-            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         let namespace = object.namespace().unwrap_or_default();
         let api: Api<DeserializeGuard<K>> =
             Api::namespaced(self.context.client.clone(), &namespace);
-        if let Err(error) = api.patch_status(&object.name_any(), &params, &patch).await {
+        if let Err(error) = api.patch_status(&object.name_any(), &patching(), &patch).await {
             warn!(resource = key(object), %error, "cannot write the status");
         }
     }

@@ -2,13 +2,13 @@
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::api::{ListParams, Patch, PatchParams};
+use kube::api::{ListParams, Patch};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
 use super::objects::ApplyError;
 use super::{ApiError, Context, while_doing};
-use crate::api::{Broker, FIELD_MANAGER, Reclaim};
+use crate::api::{Broker, Reclaim, patching};
 use crate::manifests::{self, BROKER_LABEL, INSTANCE};
 use crate::names::LAST_APPLIED;
 use crate::names::broker_set;
@@ -47,9 +47,7 @@ pub(super) async fn reconcile(broker: &Broker, context: &Context) -> Result<bool
         if patch == json!({}) {
             continue;
         }
-        let params =
-            PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
-        match api.patch(&name, &params, &Patch::Merge(patch)).await {
+        match api.patch(&name, &patching(), &Patch::Merge(patch)).await {
             Ok(_changed) => {}
             Err(kube::Error::Api(status)) if status.code == 404 => {}
             Err(kube::Error::Api(status)) if matches!(status.code, 403 | 422) => {
@@ -89,9 +87,7 @@ pub(super) async fn prompt_controller(
     let api: Api<StatefulSet> =
         Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
     let patch = Patch::Merge(json!({ "metadata": { "annotations": { PROMPTED: period } } }));
-    let params =
-        PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
-    let patched = api.patch_metadata(&broker_set(&broker.name_any()), &params, &patch).await;
+    let patched = api.patch_metadata(&broker_set(&broker.name_any()), &patching(), &patch).await;
     patched.map(drop).map_err(while_doing("annotate a StatefulSet"))
 }
 

@@ -102,7 +102,7 @@ async fn brokers_have_their_own_users_and_lose_them_even_while_paused() {
     let users = || file(&rig, "default", SECRET, USERS_FILE).unwrap();
     assert_eq!(waybill_ops::access::find_error(&users()), None);
     assert!(users().contains("alice") && !users().contains("bob"));
-    let kind = Arc::new(KindContext { context: rig.context(), known: reflector::store().0 });
+    let kind = Arc::new(KindContext::new(rig.context(), reflector::store().0));
     reconcile_user(Arc::new(rig.api.typed("users", "alice")), kind).await.unwrap();
     assert_eq!(rig.reported("users", "alice").2, "known to 0 Proxies and its Broker");
 

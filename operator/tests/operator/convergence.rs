@@ -8,6 +8,7 @@ use waybill_operator::api::{ConditionType, Reason, Topic};
 use waybill_operator::reconcile::{KindContext, reconcile};
 use waybill_protocol::remoting::GroupRetryPolicyType;
 
+use crate::fake_api::Fault;
 use crate::rig::{
     GROUPS, Rig, START_MS, TOPICS, TestBroker, after, group, refuse_all, topic, unused_address,
 };
@@ -106,12 +107,30 @@ async fn drift_on_a_broker_is_reverted_and_reported() {
 }
 
 #[tokio::test]
+async fn resources_share_a_recent_lookup_of_their_broker() {
+    let broker = TestBroker::start().await;
+    let rig = Rig::new([broker.address.as_str()]);
+    let kind = Arc::new(KindContext::new(rig.context(), reflector::store().0));
+    let apply = async |name| {
+        rig.api.put(&topic(name, json!({})));
+        reconcile(Arc::new(rig.api.typed::<Topic>(TOPICS, name)), kind.clone()).await
+    };
+    apply("first").await.expect("API requests succeed");
+    rig.api.fail(Fault { method: "GET", path: "/brokers/main", code: 500, times: 1 });
+    apply("second").await.expect("the Broker is not requested again");
+    assert!(broker.topic("second").is_some());
+    rig.clock.advance(30_000);
+    assert!(apply("third").await.is_err(), "an old lookup is repeated");
+    apply("third").await.expect("a failed lookup is not kept");
+}
+
+#[tokio::test]
 async fn repetitions_are_counted_in_one_event() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
     rig.api.put(&topic("orders", json!({ "queues": 4 })));
     // Use a single operator, which remembers its events.
-    let kind = Arc::new(KindContext { context: rig.context(), known: reflector::store().0 });
+    let kind = Arc::new(KindContext::new(rig.context(), reflector::store().0));
     let put_back = async || {
         broker.set_queues("orders", 6).await;
         let orders: Topic = rig.api.typed(TOPICS, "orders");

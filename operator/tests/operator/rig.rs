@@ -306,7 +306,7 @@ impl Rig {
             let object: K = serde_json::from_value(object).expect("its type");
             writer.apply_watcher_event(&watcher::Event::Apply(object));
         }
-        KindContext { context: self.context(), known }
+        KindContext::new(self.context(), known)
     }
 
     /// Updates the group counts once.

@@ -69,8 +69,7 @@ impl Users {
             ));
         }
         let user: User = self.rig.api.typed(USERS, name);
-        reconcile_user(Arc::new(user), Arc::new(KindContext { context: self.rig.context(), known }))
-            .await
+        reconcile_user(Arc::new(user), Arc::new(KindContext::new(self.rig.context(), known))).await
     }
 
     async fn user(&self, name: &str) -> Action {

@@ -3,15 +3,14 @@
 //! A broker knows only the groups that have asked it for messages. Before it drains, it must learn
 //! of those that have so far read at other brokers alone.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+
+use waybill_protocol::remoting::Readers;
 
 use crate::core::Core;
 use crate::core::inspect::counts::queues;
 use crate::error::BrokerError;
 use crate::store::{Admit, QueueKey};
-
-/// The names of groups, by topic.
-type Readers = BTreeMap<String, BTreeSet<String>>;
 
 impl Core {
     /// Durably gives `others` a position at the oldest message. Returns all readers.

@@ -1,6 +1,11 @@
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
 use super::JsonBody;
+
+/// The request and response of SHARE_READERS: names of consumer groups, by the topic that they read.
+pub type Readers = BTreeMap<String, BTreeSet<String>>;
 
 /// The response to COUNT_LEFT: the messages that removing a broker would lose. A Waybill extension.
 ///
