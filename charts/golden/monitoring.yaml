@@ -729,7 +729,7 @@ spec:
         severity: warning
       annotations:
         summary: Unread messages of {{ $labels.topic }} are about to be dropped
-        description: Consumer group {{ $labels.consumer_group }} has not finished {{ $value }} messages that retention drops soon.
+        description: Retention soon drops {{ $value }} messages that {{ with $labels.consumer_group -}} consumer group {{ . }} has not finished{{ else }}no group reads{{ end }}.
         runbook_url: https://git.example/waybill/docs/alerts.md#waybillunreadmessagesexpire
     - alert: WaybillDelayedMessagesLate
       expr: waybill_timer_overdue_milliseconds > 30000
@@ -786,7 +786,7 @@ spec:
         description: The log's messages wait until a broker opens it.
         runbook_url: https://git.example/waybill/docs/alerts.md#waybilltakeoverfails
     - alert: WaybillBrokerFenced
-      expr: increase(waybill_broker_fenced_total[1h]) > 1
+      expr: increase(waybill_broker_fenced_total[1h]) >= 2
       labels:
         severity: warning
       annotations:
@@ -809,7 +809,8 @@ spec:
         description: '{{ $value }} messages are ready and none was delivered for ten minutes.'
         runbook_url: https://git.example/waybill/docs/alerts.md#waybillnobodyconsumes
     - alert: WaybillDeadLetters
-      expr: sum by (namespace, consumer_group) (increase(rocketmq_send_to_dlq_messages_total[15m])) > 0
+      expr: "sum by (namespace, consumer_group) (\n  increase(rocketmq_send_to_dlq_messages_total[15m]) > 0\n  or rocketmq_send_to_dlq_messages_total > 0\n  and count_over_time(rocketmq_send_to_dlq_messages_total[15m])\n\
+        \  < on (job, instance) group_left max by (job, instance) (sum_over_time(up[15m]))\n)"
       labels:
         severity: warning
       annotations:
@@ -992,7 +993,7 @@ spec:
     - alert: WaybillReconciliationsFail
       expr: 'sum by (namespace, controller) (increase(waybill_operator_reconciliations_total{outcome="failed"}[15m])) > 0
 
-        and sum by (namespace, controller) (increase(waybill_operator_reconciliations_total{outcome="done"}[15m])) == 0'
+        unless sum by (namespace, controller) (increase(waybill_operator_reconciliations_total{outcome="done"}[15m])) > 0'
       for: 15m
       labels:
         severity: warning
@@ -1001,7 +1002,8 @@ spec:
         description: Requests to the API server fail, or the operator lacks a permission. The operator's log has the error.
         runbook_url: https://git.example/waybill/docs/alerts.md#waybillreconciliationsfail
     - alert: WaybillInjectionMissed
-      expr: sum by (namespace) (increase(waybill_operator_admissions_total{answer=~"missed|failed"}[15m])) > 0
+      expr: "sum by (namespace) (\n  increase(waybill_operator_admissions_total{answer=~\"missed|failed\"}[15m]) > 0\n  or waybill_operator_admissions_total{answer=~\"missed|failed\"} > 0\n  and count_over_time(waybill_operator_admissions_total{answer=~\"\
+        missed|failed\"}[15m])\n  < on (job, instance) group_left max by (job, instance) (sum_over_time(up[15m]))\n)"
       labels:
         severity: warning
       annotations:

@@ -1,5 +1,5 @@
 # Waybill's alerts, for Prometheus' rule_files and the chart's PrometheusRule. Each has a section in
-# docs/alerts.md. A test checks the metric names against docs/metrics.md.
+# docs/alerts.md. Each has cases in charts/alert_cases.py, which charts/check-alerts evaluates.
 groups:
   - name: waybill-broker
     rules:
@@ -47,7 +47,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Unread messages of {{ $labels.topic }} are about to be dropped
-          description: Consumer group {{ $labels.consumer_group }} has not finished {{ $value }} messages that retention drops soon.
+          description: >-
+            Retention soon drops {{ $value }} messages that {{ with $labels.consumer_group -}}
+            consumer group {{ . }} has not finished{{ else }}no group reads{{ end }}.
           runbook_url: docs/alerts.md#waybillunreadmessagesexpire
       - alert: WaybillDelayedMessagesLate
         expr: waybill_timer_overdue_milliseconds > 30000
@@ -99,7 +101,8 @@ groups:
           description: The log's messages wait until a broker opens it.
           runbook_url: docs/alerts.md#waybilltakeoverfails
       - alert: WaybillBrokerFenced
-        expr: increase(waybill_broker_fenced_total[1h]) > 1
+        # increase() extrapolates a single event to more than 1.
+        expr: increase(waybill_broker_fenced_total[1h]) >= 2
         labels: {severity: warning}
         annotations:
           summary: Peers keep taking over logs from the running broker {{ $labels.pod }}
@@ -120,7 +123,15 @@ groups:
           description: "{{ $value }} messages are ready and none was delivered for ten minutes."
           runbook_url: docs/alerts.md#waybillnobodyconsumes
       - alert: WaybillDeadLetters
-        expr: sum by (namespace, consumer_group) (increase(rocketmq_send_to_dlq_messages_total[15m])) > 0
+        # The first event creates the series at 1, which increase() misses. Such a series has fewer
+        # samples than its target has successful scrapes.
+        expr: |-
+          sum by (namespace, consumer_group) (
+            increase(rocketmq_send_to_dlq_messages_total[15m]) > 0
+            or rocketmq_send_to_dlq_messages_total > 0
+            and count_over_time(rocketmq_send_to_dlq_messages_total[15m])
+            < on (job, instance) group_left max by (job, instance) (sum_over_time(up[15m]))
+          )
         labels: {severity: warning}
         annotations:
           summary: Group {{ $labels.consumer_group }} has new dead letters
@@ -285,7 +296,7 @@ groups:
       - alert: WaybillReconciliationsFail
         expr: |-
           sum by (namespace, controller) (increase(waybill_operator_reconciliations_total{outcome="failed"}[15m])) > 0
-          and sum by (namespace, controller) (increase(waybill_operator_reconciliations_total{outcome="done"}[15m])) == 0
+          unless sum by (namespace, controller) (increase(waybill_operator_reconciliations_total{outcome="done"}[15m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -293,7 +304,14 @@ groups:
           description: Requests to the API server fail, or the operator lacks a permission. The operator's log has the error.
           runbook_url: docs/alerts.md#waybillreconciliationsfail
       - alert: WaybillInjectionMissed
-        expr: sum by (namespace) (increase(waybill_operator_admissions_total{answer=~"missed|failed"}[15m])) > 0
+        # Finds a new series as WaybillDeadLetters does.
+        expr: |-
+          sum by (namespace) (
+            increase(waybill_operator_admissions_total{answer=~"missed|failed"}[15m]) > 0
+            or waybill_operator_admissions_total{answer=~"missed|failed"} > 0
+            and count_over_time(waybill_operator_admissions_total{answer=~"missed|failed"}[15m])
+            < on (job, instance) group_left max by (job, instance) (sum_over_time(up[15m]))
+          )
         labels: {severity: warning}
         annotations:
           summary: Pods that requested a sidecar started without one
