@@ -151,7 +151,7 @@ impl JobBuilder<'_> {
             ..pod.clone()
         };
         template["spec"]["topologySpreadConstraints"] = pods::zone_spread(&labels);
-        pods::override_pod(&mut template, &overrides, self.images);
+        pods::override_pod(&mut template, "spec.pod", &overrides, self.images)?;
         let mut metadata = metadata(&format!("{owner}-{component}-{suffix}"), &labels, self.broker);
         metadata["annotations"] =
             json!({ LOCATION: location, SETTINGS: hash::of(&template.to_string()) });

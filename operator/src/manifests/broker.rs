@@ -341,7 +341,7 @@ fn stateful_set(
         template["metadata"]["annotations"][ACCESS_MODE] = json!(access.mode);
     }
     pods::copy_restart(&mut template, broker.annotations());
-    pods::override_pod(&mut template, &spec.pod, images);
+    pods::override_pod(&mut template, "spec.pod", &spec.pod, images)?;
     let mut stateful_set = json!({
         "replicas": replicas,
         "serviceName": set,

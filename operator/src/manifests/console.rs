@@ -133,7 +133,7 @@ pub(crate) fn deployment(
     if let Some(status) = broker.status.as_ref().filter(|status| !status.credentials.is_empty()) {
         template["metadata"]["annotations"]["waybill.dev/credentials"] = json!(status.credentials);
     }
-    pods::override_pod(&mut template, &console.pod, images);
+    pods::override_pod(&mut template, "spec.console.pod", &console.pod, images)?;
     Ok(json!({
         // Plots live in the pod's memory, so there is never a second one.
         "replicas": 1,

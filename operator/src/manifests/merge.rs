@@ -2,46 +2,53 @@
 
 use serde_json::Value;
 
+use super::InvalidSpec;
+
 /// Merge keys of list items, as in Kubernetes. The first key that all items have is used.
 const KEYS: [&str; 4] = ["mountPath", "containerPort", "name", "topologyKey"];
 
-/// Adds `specified` to `ours`, which wins on conflict.
+/// Adds `specified`, the value of `field`, to `ours`, which wins on conflict.
 ///
 /// Lists with a merge key are merged by item; other lists keep the operator's value.
-pub(super) fn merge(ours: Value, specified: &Value) -> Value {
+///
+/// # Errors
+/// A value has the wrong shape, so that it would be lost.
+pub(super) fn merge(ours: &mut Value, specified: &Value, field: &str) -> Result<(), InvalidSpec> {
     match (ours, specified) {
-        (Value::Object(mut ours), Value::Object(specified)) => {
+        (Value::Object(ours), Value::Object(specified)) => {
             for (name, specified) in specified {
-                let joined = match ours.remove(name) {
-                    Some(ours) => merge(ours, specified),
-                    None => specified.clone(),
-                };
-                ours.insert(name.clone(), joined);
+                match ours.get_mut(name) {
+                    Some(ours) => merge(ours, specified, &format!("{field}.{name}"))?,
+                    None => drop(ours.insert(name.clone(), specified.clone())),
+                }
             }
-            Value::Object(ours)
+            Ok(())
         }
-        (Value::Array(ours), Value::Array(specified)) => {
-            let Some(key) = KEYS
-                .into_iter()
-                .find(|key| ours.iter().chain(specified).all(|item| item.get(*key).is_some()))
-            else {
-                return Value::Array(ours);
-            };
-            let same = |one: &Value, other: &Value| one.get(key) == other.get(key);
-            let further: Vec<Value> = specified
-                .iter()
-                .filter(|item| !ours.iter().any(|it| same(it, item)))
-                .cloned()
-                .collect();
-            let joined =
-                ours.into_iter().map(|item| match specified.iter().find(|it| same(it, &item)) {
-                    Some(specified) => merge(item, specified),
-                    None => item,
-                });
-            Value::Array(joined.chain(further).collect())
-        }
-        (ours, _said) => ours,
+        (Value::Array(ours), Value::Array(specified)) => merge_items(ours, specified, field),
+        (_, Value::Null) => Ok(()),
+        (Value::Object(_), _) => Err(InvalidSpec::new(field, "must be a map")),
+        (Value::Array(_), _) => Err(InvalidSpec::new(field, "must be a list")),
+        _ours_wins => Ok(()),
     }
+}
+
+fn merge_items(ours: &mut Vec<Value>, specified: &[Value], field: &str) -> Result<(), InvalidSpec> {
+    let all_have = |items: &[Value], key: &str| items.iter().all(|item| item.get(key).is_some());
+    let keys = || KEYS.into_iter().filter(|key| all_have(ours, key));
+    let Some(key) = keys().find(|key| all_have(specified, key)) else {
+        return match keys().next().filter(|_| !ours.is_empty()) {
+            Some(key) => Err(InvalidSpec::new(field, format!("needs a {key} in each item"))),
+            None => Ok(()),
+        };
+    };
+    let own = ours.len();
+    for (index, item) in specified.iter().enumerate() {
+        match ours.iter_mut().take(own).find(|it| it.get(key) == item.get(key)) {
+            Some(ours) => merge(ours, item, &format!("{field}[{index}]"))?,
+            None => ours.push(item.clone()),
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -52,7 +59,7 @@ mod tests {
 
     #[test]
     fn the_operators_fields_win_and_lists_are_merged_by_name() {
-        let ours = json!({ "spec": { "a": 1, "containers": [{ "name": "broker", "args": ["--x"], "env": [{ "name": "A", "value": "1" }] }] } });
+        let mut ours = json!({ "spec": { "a": 1, "containers": [{ "name": "broker", "args": ["--x"], "env": [{ "name": "A", "value": "1" }] }] } });
         let specified = json!({
             "metadata": { "labels": { "team": "mq" } },
             "spec": {
@@ -71,6 +78,7 @@ mod tests {
                 "containers": [{ "name": "broker", "args": ["--x"], "env": env }, { "name": "log", "image": "log:1" }],
             },
         });
-        assert_eq!(merge(ours, &specified), expected);
+        assert_eq!(merge(&mut ours, &specified, "template"), Ok(()));
+        assert_eq!(ours, expected);
     }
 }

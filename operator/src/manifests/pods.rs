@@ -164,7 +164,15 @@ pub(super) fn copy_restart(template: &mut Value, annotations: &BTreeMap<String, 
 }
 
 /// Applies the overrides to a pod template. Existing labels and annotations take precedence.
-pub(crate) fn override_pod(template: &mut Value, pod: &PodOverrides, images: &Images) {
+///
+/// # Errors
+/// The template in `field`, which holds `pod`, cannot be merged.
+pub(crate) fn override_pod(
+    template: &mut Value,
+    field: &str,
+    pod: &PodOverrides,
+    images: &Images,
+) -> Result<(), InvalidSpec> {
     for (part, specified) in [("labels", &pod.labels), ("annotations", &pod.annotations)] {
         for (key, value) in specified {
             let existing = &mut template["metadata"][part];
@@ -200,6 +208,7 @@ pub(crate) fn override_pod(template: &mut Value, pod: &PodOverrides, images: &Im
         spec["dnsPolicy"] = json!("ClusterFirstWithHostNet");
     }
     if let Some(specified) = &pod.template {
-        *template = merge(template.take(), specified);
+        merge(template, specified, &format!("{field}.template"))?;
     }
+    Ok(())
 }

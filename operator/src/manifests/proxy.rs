@@ -205,7 +205,7 @@ fn deployment(
         },
     });
     pods::copy_restart(&mut template, proxy.annotations());
-    pods::override_pod(&mut template, &proxy.spec.pod, images);
+    pods::override_pod(&mut template, "spec.pod", &proxy.spec.pod, images)?;
     // Replace one pod at a time and wait until it is ready. With host networking only one pod fits
     // on a node, so the old one stops first.
     let (surge, unavailable) = if proxy.spec.pod.host_network { (0, 1) } else { (1, 0) };

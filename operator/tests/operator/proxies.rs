@@ -380,6 +380,7 @@ async fn an_invalid_sidecar_setting_is_reported_by_field_and_changes_nothing() {
     rig.put(json!({}));
     rig.reconcile().await;
     let before = rig.configuration();
+    let pod = |spec: Value| json!({ "pod": { "template": { "spec": spec } } });
     for (spec, field) in [
         (json!({ "configuration": { "namesrvAddr": "a:1" } }), "spec.configuration.namesrvAddr"),
         (json!({ "configuration": { "enableBatchAck": true } }), "spec.batch.enableBatchAck"),
@@ -399,6 +400,12 @@ async fn an_invalid_sidecar_setting_is_reported_by_field_and_changes_nothing() {
         (json!({ "resources": { "limits": { "cpu": "many" } } }), "spec.resources.limits.cpu"),
         (json!({ "injection": { "resources": { "limits": { "ram": "1" } } } }), "limits.ram"),
         (json!({ "image": " x " }), "spec.image"),
+        (pod(json!("gvisor")), "spec.pod.template.spec must be a map"),
+        (pod(json!({ "containers": [{ "image": "log:1" }] })), "needs a name in each item"),
+        (
+            pod(json!({ "containers": [{ "name": "proxy", "volumeMounts": { "a": "b" } }] })),
+            "spec.pod.template.spec.containers[0].volumeMounts must be a list",
+        ),
     ] {
         rig.put(spec.clone());
         rig.reconcile().await;
