@@ -44,21 +44,52 @@ impl PartialEq for Connection {
 
 impl Eq for Connection {}
 
+/// The first text value of each header that the sidecar reads.
+#[derive(Default)]
+struct Headers<'a> {
+    authorization: Option<&'a str>,
+    date_time: Option<&'a str>,
+    client_id: Option<&'a str>,
+    version: Option<&'a str>,
+    language: Option<&'a str>,
+    namespace: Option<&'a str>,
+    timeout: Option<&'a str>,
+}
+
+impl<'a> Headers<'a> {
+    /// One pass is cheaper than a lookup per name, which parses and hashes the name.
+    fn of(metadata: &'a MetadataMap) -> Self {
+        let mut headers = Self::default();
+        for (name, value) in metadata.as_ref() {
+            let slot = match name.as_str() {
+                "authorization" => &mut headers.authorization,
+                "x-mq-date-time" => &mut headers.date_time,
+                "x-mq-client-id" => &mut headers.client_id,
+                "x-mq-client-version" => &mut headers.version,
+                "x-mq-language" => &mut headers.language,
+                "x-mq-namespace" => &mut headers.namespace,
+                "grpc-timeout" => &mut headers.timeout,
+                _ => continue,
+            };
+            *slot = slot.or_else(|| value.to_str().ok());
+        }
+        headers
+    }
+}
+
 impl Caller {
     /// Authenticates a call and returns its caller.
     pub(super) fn admit<Q>(request: &Request<Q>, access: &Access) -> Result<Self, Problem> {
-        let metadata = request.metadata();
-        let text = |key: &str| metadata.get(key).and_then(|value| value.to_str().ok());
-        let pass = access.authenticate(text("authorization"), text("x-mq-date-time"))?;
+        let headers = Headers::of(request.metadata());
+        let pass = access.authenticate(headers.authorization, headers.date_time)?;
         let connection =
             Connection(request.extensions().get::<ClientInfo>().map(|info| Arc::clone(&info.link)));
-        Ok(Self { pass, connection, ..Self::read(metadata)? })
+        Ok(Self { pass, connection, ..Self::read(&headers)? })
     }
 
     /// Reads call metadata. Only the client id is required; other malformed values are ignored.
-    fn read(metadata: &MetadataMap) -> Result<Self, Problem> {
-        let text = |key: &str| metadata.get(key).and_then(|value| value.to_str().ok());
-        let client_id = text("x-mq-client-id").unwrap_or_default().trim();
+    fn read(headers: &Headers<'_>) -> Result<Self, Problem> {
+        let client_id = headers.client_id.unwrap_or_default().trim();
         if client_id.is_empty() {
             return Err(Problem::ClientIdRequired);
         }
@@ -68,10 +99,10 @@ impl Caller {
         Ok(Self {
             client_id: client_id.to_owned(),
             pass: CallerIdentity::default(),
-            is_old: text("x-mq-client-version").is_none_or(|version| version < POLLING_TIME_SINCE),
-            cpp: text("x-mq-language").is_some_and(|language| language.eq_ignore_ascii_case("cpp")),
-            namespace: text("x-mq-namespace").unwrap_or_default().trim().to_owned(),
-            deadline: text("grpc-timeout").and_then(parse_timeout),
+            is_old: headers.version.is_none_or(|version| version < POLLING_TIME_SINCE),
+            cpp: headers.language.is_some_and(|language| language.eq_ignore_ascii_case("cpp")),
+            namespace: headers.namespace.unwrap_or_default().trim().to_owned(),
+            deadline: headers.timeout.and_then(parse_timeout),
             connection: Connection::default(),
         })
     }
@@ -105,26 +136,23 @@ fn parse_timeout(text: &str) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    fn metadata(pairs: &[(&'static str, &str)]) -> MetadataMap {
+    fn caller(pairs: &[(&'static str, &str)]) -> Result<Caller, Problem> {
         let mut map = MetadataMap::new();
         for (key, value) in pairs {
-            map.insert(*key, value.parse().expect("a header value"));
+            map.append(*key, value.parse().expect("a header value"));
         }
-        map
+        Caller::read(&Headers::of(&map))
     }
 
     #[test]
     fn a_client_id_is_required() {
         for blank in [&[][..], &[("x-mq-client-id", "")], &[("x-mq-client-id", "   ")]] {
-            assert_eq!(Caller::read(&metadata(blank)), Err(Problem::ClientIdRequired));
+            assert_eq!(caller(blank), Err(Problem::ClientIdRequired));
         }
         let long = "x".repeat(limits::CLIENT_ID_BYTES + 1);
+        assert_eq!(caller(&[("x-mq-client-id", &long)]), Err(Problem::ClientIdTooLong));
         assert_eq!(
-            Caller::read(&metadata(&[("x-mq-client-id", &long)])),
-            Err(Problem::ClientIdTooLong)
-        );
-        assert_eq!(
-            Caller::read(&metadata(&[("x-mq-client-id", &long[1..])])).map(|c| c.client_id.len()),
+            caller(&[("x-mq-client-id", &long[1..])]).map(|c| c.client_id.len()),
             Ok(limits::CLIENT_ID_BYTES)
         );
     }
@@ -136,8 +164,9 @@ mod tests {
             ("x-mq-language", "KLINGON"),
             ("grpc-timeout", "soon"),
             ("x-mq-client-version", ""),
+            ("x-mq-client-id", "repeated"),
         ];
-        let caller = Caller::read(&metadata(&strange)).expect("a caller");
+        let caller = caller(&strange).expect("a caller");
         assert_eq!(caller.client_id, "c");
         assert_eq!(caller.deadline, None);
     }
@@ -145,16 +174,12 @@ mod tests {
     #[test]
     fn versions_compare_as_text() {
         let old = |version: &str| {
-            Caller::read(&metadata(&[("x-mq-client-id", "c"), ("x-mq-client-version", version)]))
-                .map(|c| c.is_old())
+            caller(&[("x-mq-client-id", "c"), ("x-mq-client-version", version)]).map(|c| c.is_old())
         };
         assert_eq!(old("5.0.2"), Ok(true));
         assert_eq!(old("5.0.3"), Ok(false));
         assert_eq!(old("5.1.0"), Ok(false));
-        assert_eq!(
-            Caller::read(&metadata(&[("x-mq-client-id", "c")])).map(|c| c.is_old()),
-            Ok(true)
-        );
+        assert_eq!(caller(&[("x-mq-client-id", "c")]).map(|c| c.is_old()), Ok(true));
     }
 
     #[test]
