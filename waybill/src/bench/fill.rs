@@ -49,6 +49,8 @@ impl Messages {
                     seconds: now_ms / 1000,
                     nanos: ((now_ms % 1000) * 1_000_000) as i32,
                 }),
+                // The published clients name their host.
+                born_host: "waybill-bench".to_owned(),
                 ..Default::default()
             }),
             body: self.body.clone(),
