@@ -25,6 +25,14 @@ impl Batch {
         Self::default()
     }
 
+    /// Creates an empty batch with room for `count` payloads of `bytes` in total.
+    #[must_use]
+    pub fn for_payloads(count: usize, bytes: usize) -> Self {
+        let record =
+            Vec::with_capacity(record::padded(HEADER + count * record::APPEND_HEAD + bytes));
+        Self { record, appends: Vec::with_capacity(count), ..Self::default() }
+    }
+
     /// Sets `key` to `value`. A key is limited to 65,535 bytes.
     pub fn put(&mut self, keyspace: Keyspace, key: &[u8], value: &[u8]) {
         let (Some(key_len), Some(value_len)) = (self.limited(key), self.limited::<u32>(value))

@@ -22,14 +22,17 @@ pub(super) struct Overlay {
 impl Overlay {
     pub(super) fn set(&mut self, keyspace: Keyspace, key: &[u8], value: Option<&[u8]>) {
         let Some(keys) = self.keyspaces.get_mut(keyspace as usize) else { return };
-        let size = |change: &Change| change.as_ref().map_or(0, |value| value.len() as u64);
-        let change = value.map(Box::from);
-        self.bytes += size(&change);
-        match keys.get_mut(key) {
-            Some(old) => self.bytes -= size(&std::mem::replace(old, change)),
-            None => {
-                self.bytes += key.len() as u64 + KEY_OVERHEAD;
-                keys.insert(key.into(), change);
+        let size = |value: Option<&[u8]>| value.map_or(0, |value| value.len() as u64);
+        match (keys.get_mut(key), value) {
+            // The usual change of a lease needs no allocation.
+            (Some(Some(old)), Some(new)) if old.len() == new.len() => old.copy_from_slice(new),
+            (Some(old), _) => {
+                self.bytes = self.bytes + size(value) - size(old.as_deref());
+                *old = value.map(Box::from);
+            }
+            (None, _) => {
+                self.bytes += size(value) + key.len() as u64 + KEY_OVERHEAD;
+                keys.insert(key.into(), value.map(Box::from));
             }
         }
     }

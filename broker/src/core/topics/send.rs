@@ -103,7 +103,7 @@ impl Core {
             }
             check_queue(&now, queue)?;
             let first = *next;
-            let mut batch = Batch::new();
+            let mut batch = Batch::for_payloads(encoded.len(), bytes);
             for (message, due_ms) in encoded.iter().zip(&delays) {
                 match due_ms {
                     Some(due_ms) => {
