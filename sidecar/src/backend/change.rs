@@ -64,14 +64,12 @@ impl MessageService {
     /// Changes many leases of one broker, group and real topic.
     pub(super) async fn change_batch(&self, changes: &[ChangeRequest<'_>]) -> BatchAnswer {
         let Some((first, ..)) = changes.first() else { return BatchAnswer::Each(Vec::new()) };
-        let topic = real_topic(first);
         let header = BatchChangeInvisibleTimeRequestHeader {
             consumer_group: first.group.to_string(),
-            topic: topic.clone(),
+            topic: real_topic(first),
         };
+        // Entries inherit their group and topic from the header.
         let entries = changes.iter().map(|(lease, change, caller)| BatchChangeInvisibleEntry {
-            consumer_group: lease.group.to_string(),
-            topic: topic.clone(),
             queue_id: lease.handle.queue_id,
             extra_info: lease.handle.to_string(),
             offset: lease.handle.offset,

@@ -309,8 +309,6 @@ impl DirectClient {
             topic: first.real_topic.clone(),
         };
         let entries = all.iter().map(|leased| BatchChangeInvisibleEntry {
-            consumer_group: self.group.clone(),
-            topic: leased.real_topic.clone(),
             queue_id: leased.handle.queue_id,
             extra_info: leased.handle.to_string(),
             offset: leased.handle.offset,
