@@ -155,8 +155,7 @@ impl FromStr for ReceiptHandle {
     fn from_str(text: &str) -> Result<Self, HandleError> {
         let mut fields = [""; 9];
         let mut count = 0;
-        // An array is compared with each character. For short fields, that beats a search.
-        for (slot, field) in fields.iter_mut().zip(text.split([' '])) {
+        for (slot, field) in fields.iter_mut().zip(text.split(' ')) {
             *slot = field;
             count += 1;
         }

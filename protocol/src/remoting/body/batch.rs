@@ -81,10 +81,8 @@ bodies! {
     /// Moves the deadline of one lease.
     BatchChangeInvisibleEntry {
         /// The consumer group. If empty, the request header's value applies.
-        #[serde(skip_serializing_if = "String::is_empty")]
         consumer_group: String,
         /// The real topic. If empty, the request header's value applies.
-        #[serde(skip_serializing_if = "String::is_empty")]
         topic: String,
         /// The queue of the message.
         queue_id: i32,
