@@ -1,5 +1,6 @@
 //! Reads the caller's details from call metadata.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,16 +45,16 @@ impl PartialEq for Connection {
 
 impl Eq for Connection {}
 
-/// The first text value of each header that the sidecar reads.
+/// The first value of each header that the sidecar reads.
 #[derive(Default)]
 struct Headers<'a> {
-    authorization: Option<&'a str>,
-    date_time: Option<&'a str>,
-    client_id: Option<&'a str>,
-    version: Option<&'a str>,
-    language: Option<&'a str>,
-    namespace: Option<&'a str>,
-    timeout: Option<&'a str>,
+    authorization: Option<Cow<'a, str>>,
+    date_time: Option<Cow<'a, str>>,
+    client_id: Option<Cow<'a, str>>,
+    version: Option<Cow<'a, str>>,
+    language: Option<Cow<'a, str>>,
+    namespace: Option<Cow<'a, str>>,
+    timeout: Option<Cow<'a, str>>,
 }
 
 impl<'a> Headers<'a> {
@@ -71,7 +72,8 @@ impl<'a> Headers<'a> {
                 "grpc-timeout" => &mut headers.timeout,
                 _ => continue,
             };
-            *slot = slot.or_else(|| value.to_str().ok());
+            // Skipping a garbled namespace would let the call out of it.
+            slot.get_or_insert_with(|| String::from_utf8_lossy(value.as_bytes()));
         }
         headers
     }
@@ -81,7 +83,8 @@ impl Caller {
     /// Authenticates a call and returns its caller.
     pub(super) fn admit<Q>(request: &Request<Q>, access: &Access) -> Result<Self, Problem> {
         let headers = Headers::of(request.metadata());
-        let pass = access.authenticate(headers.authorization, headers.date_time)?;
+        let pass =
+            access.authenticate(headers.authorization.as_deref(), headers.date_time.as_deref())?;
         let connection =
             Connection(request.extensions().get::<ClientInfo>().map(|info| Arc::clone(&info.link)));
         Ok(Self { pass, connection, ..Self::read(&headers)? })
@@ -89,7 +92,7 @@ impl Caller {
 
     /// Reads call metadata. Only the client id is required; other malformed values are ignored.
     fn read(headers: &Headers<'_>) -> Result<Self, Problem> {
-        let client_id = headers.client_id.unwrap_or_default().trim();
+        let client_id = headers.client_id.as_deref().unwrap_or_default().trim();
         if client_id.is_empty() {
             return Err(Problem::ClientIdRequired);
         }
@@ -99,10 +102,13 @@ impl Caller {
         Ok(Self {
             client_id: client_id.to_owned(),
             pass: CallerIdentity::default(),
-            is_old: headers.version.is_none_or(|version| version < POLLING_TIME_SINCE),
-            cpp: headers.language.is_some_and(|language| language.eq_ignore_ascii_case("cpp")),
-            namespace: headers.namespace.unwrap_or_default().trim().to_owned(),
-            deadline: headers.timeout.and_then(parse_timeout),
+            is_old: headers.version.as_deref().is_none_or(|version| version < POLLING_TIME_SINCE),
+            cpp: headers
+                .language
+                .as_deref()
+                .is_some_and(|language| language.eq_ignore_ascii_case("cpp")),
+            namespace: headers.namespace.as_deref().unwrap_or_default().trim().to_owned(),
+            deadline: headers.timeout.as_deref().and_then(parse_timeout),
             connection: Connection::default(),
         })
     }
@@ -169,6 +175,13 @@ mod tests {
         let caller = caller(&strange).expect("a caller");
         assert_eq!(caller.client_id, "c");
         assert_eq!(caller.deadline, None);
+    }
+
+    #[test]
+    fn ids_and_namespaces_beyond_ascii_are_kept() {
+        let headers = [("x-mq-client-id", "hôte@1"), ("x-mq-namespace", "é")];
+        let caller = caller(&headers).expect("a caller");
+        assert_eq!((caller.client_id.as_str(), caller.namespace.as_str()), ("hôte@1", "é"));
     }
 
     #[test]
