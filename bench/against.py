@@ -11,6 +11,8 @@ from effort import say
 from rows import Bar, Row
 
 E2E_RATE = 300
+# A measurement is repeated, so many times at most, while strangers use more than so many cores.
+REPEATS, DISTURBED_CORES = 2, 0.3
 # The same on both sides, and more of it where more is done in the same time.
 RECEIVED_PER_SECOND = {"Waybill": 2_500, "Apache": 1_000}
 
@@ -24,11 +26,21 @@ def alternate(rounds, peers, measure):
     for number in range(rounds + 1):
         for peer in peers:
             with paused([other for other in peers if other is not peer]):
-                report = measure(peer)
+                report = undisturbed(measure, peer) if number else measure(peer)
             if number > 0:
                 reports[peer.name].append(report)
             say(f"  {f'{number}/{rounds}' if number else 'warm'} {line(report)}")
     return reports
+
+
+def undisturbed(measure, *arguments):
+    """Returns the first undisturbed report, or else the last. The result itself plays no part in the choice."""
+    for _ in range(REPEATS):
+        report = measure(*arguments)
+        if report["others"] <= DISTURBED_CORES:
+            return report
+        say(f"  again: others used {report['others']:.2f} cores")
+    return measure(*arguments)
 
 
 @contextlib.contextmanager
@@ -79,7 +91,8 @@ def throughput(stage, reports, bars):
     return [Row(f"{stage}: throughput", "messages/s", *both(reports, rate), Bar(3, at_most=False, of_ratio=True) if bars else None),
             Row(f"{stage}: per server CPU-second", "messages", *both(reports, per_cpu),
                 Bar(5, at_most=False, of_ratio=True) if bars else None),
-            Row(f"{stage}: server CPU per message", "µs", *both(reports, micros))]
+            Row(f"{stage}: server CPU per message", "µs", *both(reports, micros)),
+            Row(f"{stage}: errors", "", *both(reports, lambda r: sum(r["errors"].values())), Bar(0))]
 
 
 def send(effort, peers, stage="send", bars=True):
@@ -105,15 +118,25 @@ def receive(effort, peers, stage="receive", bars=True):
     return throughput(stage, reports, bars), reports
 
 
-def e2e(effort, peers, stage="e2e", bars=True):
-    """From when a message should be sent until it is received, at a fixed rate; then it is acknowledged."""
+def delay(report, which):
+    """A percentile of the milliseconds from when a message should be sent until it is received."""
+    return report["latenciesMs"]["send-receive"][which]
+
+
+def at_low_rate(effort, peers):
+    """Sends at a fixed rate, receives and acknowledges; reports by the server's name."""
     for peer in peers:
         peer.create("bench-e2e", load.GROUP)
     options = ["--topic", "bench-e2e", "--in-flight", 64, "--receivers", 8, "--rate", E2E_RATE, "--warmup", "3s"]
-    reports = alternate(effort.rounds, peers, lambda peer: load.run(peer, "e2e", effort.e2e_s, *options))
+    return alternate(effort.rounds, peers, lambda peer: load.run(peer, "e2e", effort.e2e_s, *options))
+
+
+def e2e(effort, peers, stage="e2e", bars=True):
+    """The latency at a fixed rate."""
+    reports = at_low_rate(effort, peers)
 
     def row(which, bar=None):
-        return Row(f"{stage}: {which} at {E2E_RATE}/s", "ms", *both(reports, lambda r: r["latenciesMs"]["send-receive"][which]), bar)
+        return Row(f"{stage}: {which} at {E2E_RATE}/s", "ms", *both(reports, lambda r: delay(r, which)), bar)
 
     p99 = Bar(0.2, of_ratio=True) if bars else None
     lost = Row(f"{stage}: not received", "messages", *both(reports, lambda r: r["more"]["missing"]), Bar(0))

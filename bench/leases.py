@@ -140,6 +140,8 @@ def sweep(effort, server, others):
 
 def extend(server, kind, n, seconds):
     """One measurement; its report."""
+    # A paused name server forgets its brokers.
+    server.await_route(TOPIC)
     under_way = kind.under_way(n)
     options = ["--topic", TOPIC, "--how", kind.how, "--messages", n, "--in-flight", under_way, "--warmup", "500ms",
                *(["--admin", server.metrics] if server.metrics else [])]

@@ -82,12 +82,18 @@ def load_nats(server: Bare, *options: str | int) -> Report:
     return report | {"peer": "NATS", "latenciesMs": {}, "errors": {}, "others": others}
 
 
+def flawless(report: Report) -> Report:
+    """Rejects a report with errors, because a refusal is cheaper than the work."""
+    if report["errors"]:
+        raise load.LoadError(f"{report['peer']} answered with errors: {report['errors']}")
+    return report
+
+
 def send(server: Any, seconds: int, *options: str | int, topic: str = "bench-send") -> Report:
     """Sends 1 KiB with 64 in flight."""
     if server.name == "NATS":
         return load_nats(server, "send", "-seconds", seconds)
-    report: Report = load.run(server, "send", seconds, "--topic", topic, "--warmup", "1s", *options)
-    return report
+    return flawless(load.run(server, "send", seconds, "--topic", topic, "--warmup", "1s", *options))
 
 
 def receive(server: Any, messages: int, topic: str = "bench-receive") -> Report:
@@ -95,8 +101,7 @@ def receive(server: Any, messages: int, topic: str = "bench-receive") -> Report:
     if server.name == "NATS":
         return load_nats(server, "receive", "-messages", messages)
     options = ["--topic", topic, "--in-flight", 16, "--messages", messages]
-    report: Report = load.run(server, "receive-ack", 120, *options)
-    return report
+    return flawless(load.run(server, "receive-ack", 120, *options))
 
 
 def prepared(server: Any, name: str) -> Any:
@@ -120,7 +125,7 @@ def rate(name: str, ours: list[Report], theirs: list[Report], least: float | Non
 
 
 def cost(effort: Effort) -> Stage:
-    """Measures two processes, `standalone`, the empty call and NATS, all without syncs."""
+    """Measures two processes, `standalone`, the empty call and NATS, with async flush."""
     with contextlib.ExitStack() as stack:
         two = prepared(stack.enter_context(peers.waybill("async", BATCHES)), "Waybill")
         one = prepared(stack.enter_context(peers.standalone("async", BATCHES)), "one")

@@ -19,17 +19,26 @@ Waybill's broker and sidecar run on loopback beside Apache RocketMQ 5.5.0's name
 cluster-mode proxy. After a warm-up round, `waybill bench` loads the two in turn over gRPC, on the
 same cores and with the same payloads. The other server is paused meanwhile (SIGSTOP), except in
 `idle`. Each process has its own session and the same priority. Server CPU is the sum over a
-server's processes, from `/proc/<pid>/stat`.
+server's processes, from `/proc/<pid>/stat`. A measurement during which strangers, such as other
+guests of the host, used more than 0.3 cores is repeated, twice at most.
 
-- Both sides flush asynchronously unless a row says `sync`, which is Waybill's default.
+- Both sides flush asynchronously unless a row says `sync`, which is Waybill's default. Data is in
+  `TMPDIR`, which must be on a disk for those rows.
+- Apache's heaps start at 64 MiB. In `idle`, `send`, `receive` and `e2e`, they may grow to 2 GiB for
+  the broker and 1 GiB for the proxy. Its compiler is still at work after the one warm-up round.
 - `cost` sends 1 KiB with 64 calls in flight, and receives with 16 × 32 messages in flight and one
-  call per ack, over four connections. The sidecar has `enableBatchAck`. The *empty call* is such a
-  send to `bench/empty-call`, which has the sidecar's gRPC stack and only confirms.
+  call per ack, over four connections. The sidecar has `enableBatchAck`, which is off by default.
+  The *empty call* is such a send to `bench/empty-call`, which has the sidecar's gRPC stack and
+  only confirms.
 - NATS JetStream 2.15.3 has one stream on files, without replicas. `bench/nats` gives it the same
-  load with its Go client, and has each ack confirmed. In `durable`, both servers sync before they
-  answer, and the plain file gets the bytes of the broker's log in as many syncs.
+  load with its Go client, and has each ack confirmed. In `cost`, Waybill syncs every 500 ms and
+  NATS every two minutes. In `durable`, both sync before they answer, so the ratio depends on the
+  disk. The plain file gets the bytes of the broker's log in as many syncs.
 - In `waiting`, each consumer has a connection, a telemetry stream, a heartbeat every 10 s and a
   long poll of 20 s. The figures are the sidecar's.
+- In `catalog`, the topics are empty, the groups have no positions, and one topic gets the sends.
+- In `tenfold`, the load is a closed loop. All groups have a position, but only one consumes.
+- `before` alternates with the programs of the first release, built from the Git history.
 - `leases` calls the brokers directly over remoting. Waybill flushes synchronously unless a row says
   `async`, and Apache keeps its leases in RocksDB. [LEASES.md](LEASES.md) has the details.
 - `latency` compares Waybill with and without its sidecar.

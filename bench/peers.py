@@ -20,6 +20,8 @@ from apache import Apache  # noqa: E402
 
 QUEUES = 8
 ROUTE_LIMIT_S = 60
+# MiB. The heaps start small, so that Apache is neither short of memory nor large when idle.
+APACHE_HEAPS = {"broker": 2048, "proxy": 1024}
 
 
 class Peer:
@@ -47,10 +49,10 @@ class Peer:
 class Server(servers.Server):
     """A server in a session of its own."""
 
-    def __init__(self, name, arguments, folder):
+    def __init__(self, name, arguments, folder, programs=paths.RELEASE):
         self.name, self.log = name, pathlib.Path(folder) / f"{name}.log"
         with open(self.log, "wb") as log:
-            self.process = subprocess.Popen([servers.BIN / name, *map(str, arguments)], stdin=subprocess.DEVNULL,
+            self.process = subprocess.Popen([programs / name, *map(str, arguments)], stdin=subprocess.DEVNULL,
                                             stdout=subprocess.PIPE, stderr=log, text=True, start_new_session=True)
         usage.go_first(self.process.pid)
 
@@ -74,27 +76,27 @@ class Pair:
 
 
 @contextlib.contextmanager
-def start_pair(folder, flush, auto_create=False, settings=None):
+def start_pair(folder, flush, auto_create=False, settings=None, programs=paths.RELEASE):
     """Starts broker and sidecar, two processes that speak over TCP, at once, and waits for neither. `settings`: the sidecar's."""
     remoting_at, broker_admin, endpoint, sidecar_admin = (f"127.0.0.1:{port}" for port in servers.free_ports(4))
     config = pathlib.Path(folder) / "sidecar.yaml"
     config.write_text(json.dumps(settings or {}))
-    broker = start_broker(folder, flush, remoting_at, broker_admin, auto_create)
+    broker = start_broker(folder, flush, remoting_at, broker_admin, auto_create, programs)
     with servers.stopping(broker):
         sidecar = Server("waybill-sidecar", ["--config", config, "--namesrv-addr", remoting_at, "--listen", endpoint,
-                                                     "--admin-listen", sidecar_admin], folder)
+                                                     "--admin-listen", sidecar_admin], folder, programs)
         with servers.stopping(sidecar):
             yield Pair(broker, sidecar, remoting_at, endpoint, (broker_admin, sidecar_admin))
 
 
-def start_broker(folder, flush, at, admin, auto_create=False):
+def start_broker(folder, flush, at, admin, auto_create=False, programs=paths.RELEASE):
     """Starts a broker and does not wait for it."""
     config = pathlib.Path(folder) / "broker.json"
     # As many leases as a stage likes, which is Apache's default.
     config.write_text(json.dumps({"autoCreateTopicEnable": auto_create, "autoCreateSubscriptionGroup": auto_create,
                                   "popInflightMessageThreshold": 0, "popPollingSize": 100_000}))
     return Server("waybill-broker", ["--config", config, "--store", f"{folder}/data", "--listen", at, "--admin-listen", admin,
-                                     "--host", "127.0.0.1", "--flush", flush], folder)
+                                     "--host", "127.0.0.1", "--flush", flush], folder, programs)
 
 
 @contextlib.contextmanager
@@ -109,9 +111,9 @@ def broker(name, flush, within=None):
 
 
 @contextlib.contextmanager
-def waybill(flush, settings=None):
+def waybill(flush, settings=None, programs=paths.RELEASE):
     """Broker and sidecar, two processes. `settings`: the sidecar's."""
-    with tempfile.TemporaryDirectory(prefix="waybill-bench-") as folder, start_pair(folder, flush, settings=settings) as pair:
+    with tempfile.TemporaryDirectory(prefix="waybill-bench-") as folder, start_pair(folder, flush, settings=settings, programs=programs) as pair:
         yield pair.ready()
 
 
@@ -125,7 +127,7 @@ def standalone(flush, settings=None):
 @contextlib.contextmanager
 def apache(flush, pop):
     """Apache RocketMQ 5.5.0: name server, broker, cluster-mode proxy."""
-    with Apache(flush=flush, pop=pop) as a:
+    with Apache(flush=flush, pop=pop, heaps=APACHE_HEAPS) as a:
         for pid in a.pids.values():
             usage.go_first(pid)
         yield Peer("Apache", a.endpoint, dict(a.pids), a.namesrv)

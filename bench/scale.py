@@ -47,7 +47,8 @@ def waiting(effort: Effort) -> Stage:
         server.create("bench-waiting", load.GROUP)
         kib, share, report = wait(effort, server, server.pids["sidecar"])
     with limit.empty_call() as empty:
-        empty_kib, empty_share, _ = wait(effort, empty, empty.pids["empty"])
+        empty_kib, empty_share, empty_report = wait(effort, empty, empty.pids["empty"])
+    limit.flawless(empty_report)
     name = f"waiting: {effort.consumers:,} consumers"
     rows = [
         Row(f"{name}, memory each, against the empty server", "KiB", [kib], [empty_kib], Bar(15)),
@@ -136,7 +137,7 @@ def tenfold(effort: Effort) -> Stage:
         for name, measure in loads.items():
             for number in range(effort.rounds):
                 for factor in (10, 1) if number % 2 else (1, 10):
-                    report = measure(factor)
+                    report = against.undisturbed(measure, factor)
                     say(f"  × {factor:2} {name}: {against.micros(report):.1f} µs")
                     seen.setdefault((name, factor), []).append(report)
     rows = [limit.cpu(f"tenfold: {name}", seen[name, 10], seen[name, 1], 1.1) for name in loads]

@@ -11,11 +11,12 @@ import tempfile
 import unittest
 from unittest import mock
 
+import paths  # isort: skip
+import against
 import callgrind
 import latency
 import leases
 import page
-import paths
 import receipts
 import syncs
 from rows import Bar, Row, number, spread
@@ -57,6 +58,14 @@ class Receipts(unittest.TestCase):
                                   "a message at the limit of all: 3.4µs, the slowest 82µs\n"
                                   "1000000 held, 10000 renewed per second for 10 s: 3.6 % of one core\n")
         self.assertEqual(core, {"bytes": 170, "ratios": {"scattered": 1.3}, "percent": 3.6})
+
+
+class Disturbance(unittest.TestCase):
+    def test_only_a_disturbed_measurement_is_repeated_and_twice_at_most(self):
+        for others, kept in ([0.1, 0.0], 0.1), ([0.9, 0.2, 0.0], 0.2), ([0.9, 0.4, 0.8, 0.0], 0.8):
+            with mock.patch.object(against, "say"):
+                report = against.undisturbed(next, ({"others": cores} for cores in others))
+            self.assertEqual(report["others"], kept)
 
 
 class Page(unittest.TestCase):

@@ -6,6 +6,7 @@ import os
 import pathlib
 import platform
 import subprocess
+import tempfile
 
 TICKS = os.sysconf("SC_CLK_TCK")
 SESSION_NICENESS = "-10"
@@ -74,4 +75,5 @@ def describe():
     model = next((line.split(":")[1].strip() for line in pathlib.Path("/proc/cpuinfo").read_text().splitlines()
                   if line.startswith("model name")), platform.machine())
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30
-    return f"{os.cpu_count()} × {model}, {memory:.0f} GiB, Linux {platform.release()}"
+    mount = subprocess.check_output(["df", "--output=fstype", tempfile.gettempdir()], text=True).split()[-1]
+    return f"{os.cpu_count()} cores of {model}, {memory:.0f} GiB, {mount}, Linux {platform.release()}"
