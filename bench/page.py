@@ -19,8 +19,8 @@ Waybill's broker and sidecar run on loopback beside Apache RocketMQ 5.5.0's name
 cluster-mode proxy. After a warm-up round, `waybill bench` loads the two in turn over gRPC, on the
 same cores and with the same payloads. The other server is paused meanwhile (SIGSTOP), except in
 `idle`. Each process has its own session and the same priority. Server CPU is the sum over a
-server's processes, from `/proc/<pid>/stat`. A measurement during which strangers, such as other
-guests of the host, used more than 0.3 cores is repeated, twice at most.
+server's processes, from `/proc/<pid>/stat`. Rounds of sends and receives over gRPC, and of `e2e`,
+are repeated, twice at most, if strangers such as other guests of the host used over 0.3 cores.
 
 - Both sides flush asynchronously unless a row says `sync`, which is Waybill's default. Data is in
   `TMPDIR`, which must be on a disk for those rows.
