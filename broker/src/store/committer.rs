@@ -133,11 +133,12 @@ impl Committer {
             return Ok(Vec::new());
         }
         let shared = self.shared.clone();
-        let started = Instant::now();
+        let (started, start) = (Instant::now(), self.writer.end());
         let records = self.group.iter_mut().map(|submission| &mut submission.record);
         let written =
             self.writer.write(records, &shared.space, &shared.segments, &shared.flusher)?;
         if shared.options.flush == Flush::Sync {
+            self.writer.zero_ahead(start)?;
             shared.flusher.sync()?;
         }
         shared.counters.log_nanos.add(started.elapsed().as_nanos() as u64);

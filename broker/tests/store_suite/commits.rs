@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use waybill_broker::store::{Admit, Batch, EntryMeta, Health, Keyspace, StoreError};
+use waybill_broker::store::{Admit, Batch, EntryMeta, Flush, Health, Keyspace, Store, StoreError};
 
 use crate::support::*;
 
@@ -35,6 +35,29 @@ fn waiting_commits_share_a_sync() {
     assert_eq!((stats.records, stats.groups, stats.syncs, stats.largest_group), (256, 2, 2, 255));
     assert_eq!(stats.pending_bytes, 0);
     assert_eq!(stats.log_durable, stats.log_end);
+}
+
+#[test]
+fn only_small_synced_groups_are_followed_by_zeros() {
+    const MIB: u64 = 1 << 20;
+    // The bytes written, per byte of a log that fills two segments.
+    let amplification = |flush, value_bytes: usize| {
+        let (dir, disk) = (temp_dir(), Arc::new(TestDisk::without_sync()));
+        let mut options = options(dir.path());
+        (options.segment_bytes, options.flush, options.disk) = (2 * MIB, flush, disk.clone());
+        let store = Store::open(options).unwrap();
+        let value = "x".repeat(value_bytes);
+        let keys = || (0..4 * MIB as usize / value_bytes).map(|key| key.to_string());
+        keys().for_each(|key| drop(wait(store.submit(put_batch(&key, &value))).unwrap()));
+        let written = disk.written.load(Ordering::SeqCst) as f64 / store.stats().log_end as f64;
+        for (_, file) in log_files(dir.path()) {
+            assert_eq!(file.metadata().unwrap().len(), 2 * MIB, "zeros stay in their segment");
+        }
+        written.round()
+    };
+    assert_eq!(amplification(Flush::Sync, 10_000), 2.0);
+    assert_eq!(amplification(Flush::Sync, 100_000), 1.0);
+    assert_eq!(amplification(Flush::Async, 10_000), 1.0);
 }
 
 #[test]

@@ -122,7 +122,7 @@ pub(in crate::store) fn write_zeros<D: Disk + ?Sized>(
     from: u64,
     to: u64,
 ) -> io::Result<()> {
-    let zeros = vec![0; 256 * 1024];
+    let zeros = vec![0; 64 * 1024];
     let mut at = from;
     while at < to {
         let len = (to - at).min(zeros.len() as u64);

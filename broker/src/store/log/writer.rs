@@ -4,12 +4,17 @@ use std::fs::File;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
-use super::disk::{Disk, write_all};
+use super::disk::{Disk, write_all, write_zeros};
 use super::flusher::Flusher;
 use super::record::{Record, RecordLocation};
 use super::segment::Segment;
 use super::segments::Segments;
 use super::space::{Space, WritableSegment};
+
+/// The bytes that [`Writer::zero_ahead`] writes at once.
+const ZEROS_BYTES: u64 = 512 * 1024;
+/// Larger groups would share those zeros among too few syncs to pay for them.
+const SMALL_GROUP_BYTES: u64 = ZEROS_BYTES / 16;
 
 /// The write position in the log, owned by one thread.
 #[derive(Debug)]
@@ -21,6 +26,8 @@ pub(in crate::store) struct Writer {
     next: u64,
     /// The end of the last record.
     end: u64,
+    /// The end of the zeros that were written ahead.
+    zeroed: u64,
 }
 
 impl Writer {
@@ -30,7 +37,7 @@ impl Writer {
         (segment, file): WritableSegment,
         end: u64,
     ) -> Self {
-        Self { disk, segment, file, next: end, end }
+        Self { disk, segment, file, next: end, end, zeroed: 0 }
     }
 
     /// The end of the last record.
@@ -82,6 +89,19 @@ impl Writer {
         }
         self.write_run(&run, run_start, flusher)?;
         Ok(written)
+    }
+
+    /// Writes zeros behind a small group that began at `start`, unless they are there already.
+    ///
+    /// The first write to a reserved block changes the file's metadata, which makes its sync up to
+    /// three times as slow. This way one sync pays for the blocks of many.
+    pub(in crate::store) fn zero_ahead(&mut self, start: u64) -> io::Result<()> {
+        if self.next < self.zeroed || self.end - start > SMALL_GROUP_BYTES {
+            return Ok(());
+        }
+        self.zeroed = (self.next + ZEROS_BYTES).min(self.segment.end());
+        let base = self.segment.base;
+        write_zeros(&*self.disk, &self.file, self.next - base, self.zeroed - base)
     }
 
     /// Writes consecutive records to the active segment.
