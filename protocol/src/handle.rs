@@ -154,9 +154,11 @@ impl FromStr for ReceiptHandle {
     /// are ignored.
     fn from_str(text: &str) -> Result<Self, HandleError> {
         let mut fields = [""; 9];
-        let mut count = 0;
-        for (slot, field) in fields.iter_mut().zip(text.split(' ')) {
-            *slot = field;
+        let (mut count, mut start) = (0, 0);
+        // The fields are too short for the search of `str::split` to pay.
+        for (slot, field) in fields.iter_mut().zip(text.as_bytes().split(|byte| *byte == b' ')) {
+            *slot = text.get(start..start + field.len()).unwrap_or_default();
+            start += field.len() + 1;
             count += 1;
         }
         let [start, pop, invisible, revive, kind, broker, queue, offset, commit_log] = fields;

@@ -8,16 +8,17 @@
     reason = "a measurement stops where it cannot go on"
 )]
 
-use std::future::ready;
 use std::time::Duration;
 
+use futures::stream;
 use hyper::{Request, body::Incoming};
 use tokio_util::sync::CancellationToken;
-use tonic::{Response, Streaming, server::Grpc};
-use tower::service_fn;
-use waybill_protocol::grpc::{Codec, v2};
+use waybill_protocol::grpc::v2;
 use waybill_sidecar::config::Config;
-use waybill_sidecar::serve::{Http2Server, Limits, ResponseFuture, ServeMetrics, Tls, incoming};
+use waybill_sidecar::serve::call::{self, Reply, Requests};
+use waybill_sidecar::serve::{
+    ClientInfo, Http2Server, Limits, ResponseFuture, ServeMetrics, Tls, incoming,
+};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -43,42 +44,41 @@ fn ok() -> Option<v2::Status> {
     Some(v2::Status { code: v2::Code::Ok.into(), message: "OK".into() })
 }
 
-fn respond(request: Request<Incoming>) -> ResponseFuture {
-    if request.uri().path().ends_with("/Telemetry") {
-        let echo = service_fn(|call: tonic::Request<Streaming<v2::TelemetryCommand>>| {
-            ready(Ok(Response::new(call.into_inner())))
-        });
-        return Box::pin(
-            async move { Ok(Grpc::new(Codec::default()).streaming(echo, request).await) },
-        );
-    }
-    if request.uri().path().ends_with("/SendMessage") {
-        let confirm = service_fn(|call: tonic::Request<v2::SendMessageRequest>| {
-            let systems = call.into_inner().messages.into_iter().flat_map(|m| m.system_properties);
-            let entries = systems.map(|system| v2::SendResultEntry {
-                status: ok(),
-                transaction_id: system.message_id.clone(),
-                message_id: system.message_id,
-                ..Default::default()
+fn respond(request: Request<Incoming>, _client: &ClientInfo) -> ResponseFuture {
+    let (head, body) = request.into_parts();
+    let requests = Requests::new(&head.headers, body, usize::MAX).expect("no compression");
+    match head.uri.path().rsplit('/').next() {
+        Some("SendMessage") => call::respond(confirm(requests)),
+        Some("ReceiveMessage") => call::respond(wait(requests)),
+        Some("Telemetry") => {
+            let echo = stream::try_unfold(requests, async |mut requests| {
+                Ok(requests.message::<v2::TelemetryCommand>().await?.map(|sent| (sent, requests)))
             });
-            let response = v2::SendMessageResponse { status: ok(), entries: entries.collect() };
-            ready(Ok(Response::new(response)))
-        });
-        return Box::pin(
-            async move { Ok(Grpc::new(Codec::default()).unary(confirm, request).await) },
-        );
+            call::respond(async { Ok(call::streaming(echo)) })
+        }
+        // Routes, heartbeats and goodbyes: every response has its status in the same field.
+        _ => call::respond(async {
+            requests.single::<()>().await?;
+            call::unary(&v2::HeartbeatResponse { status: ok() })
+        }),
     }
-    if request.uri().path().ends_with("/ReceiveMessage") {
-        let wait = service_fn(async |call: tonic::Request<v2::ReceiveMessageRequest>| {
-            let seconds = call.into_inner().long_polling_timeout.unwrap_or_default().seconds;
-            tokio::time::sleep(Duration::from_secs(seconds.unsigned_abs())).await;
-            Ok(Response::new(v2::ReceiveMessageResponse::default()))
-        });
-        return Box::pin(async move { Ok(Grpc::new(Codec::default()).unary(wait, request).await) });
-    }
-    // Routes, heartbeats and goodbyes: every response has its status in the same field.
-    let accept = service_fn(|_: tonic::Request<()>| {
-        ready(Ok(Response::new(v2::HeartbeatResponse { status: ok() })))
+}
+
+async fn confirm(requests: Requests) -> Reply {
+    let request: v2::SendMessageRequest = requests.single().await?;
+    let systems = request.messages.into_iter().flat_map(|message| message.system_properties);
+    let entries = systems.map(|system| v2::SendResultEntry {
+        status: ok(),
+        transaction_id: system.message_id.clone(),
+        message_id: system.message_id,
+        ..Default::default()
     });
-    Box::pin(async move { Ok(Grpc::new(Codec::default()).unary(accept, request).await) })
+    call::unary(&v2::SendMessageResponse { status: ok(), entries: entries.collect() })
+}
+
+async fn wait(requests: Requests) -> Reply {
+    let request: v2::ReceiveMessageRequest = requests.single().await?;
+    let seconds = request.long_polling_timeout.unwrap_or_default().seconds;
+    tokio::time::sleep(Duration::from_secs(seconds.unsigned_abs())).await;
+    call::unary(&v2::ReceiveMessageResponse::default())
 }

@@ -59,7 +59,10 @@ pub(super) async fn send(
             "the message of a transaction cannot be delayed ({name} is set)"
         )));
     }
-    let ids: Vec<String> = messages.iter().map(|message| unique_key(&message.properties)).collect();
+    let ids: Vec<&str> = messages.iter().map(|message| unique_key(&message.properties)).collect();
+    let first_id = ids.first().filter(|id| !id.is_empty()).map(|id| (*id).to_owned());
+    // With this field, Java clients would report one id for the whole batch.
+    let batch_uniq_id = (ids.len() > 1 && !is_from_rocketmq(command)).then(|| ids.join(","));
     let topic = header.topic.clone();
     let mut send = Send {
         topic: header.topic,
@@ -88,10 +91,9 @@ pub(super) async fn send(
         msg_id: offset_ids.join(","),
         queue_id: sent.queue_id.cast_signed(),
         queue_offset: sent.first_offset.cast_signed(),
-        transaction_id: ids.first().cloned().filter(|id| !id.is_empty()),
-        // With this field, Java clients would report one id for the whole batch.
-        batch_uniq_id: (ids.len() > 1 && !is_from_rocketmq(command)).then(|| ids.join(",")),
-        recall_handle: recall_handle(broker, &topic, &sent, &ids),
+        recall_handle: first_id.as_deref().and_then(|id| recall_handle(broker, &topic, &sent, id)),
+        transaction_id: first_id,
+        batch_uniq_id,
     });
     answer.ext.set("MSG_REGION", "DefaultRegion");
     answer.ext.set("TRACE_ON", "true");
@@ -130,16 +132,10 @@ async fn adapt(broker: &Broker, send: &mut Send, retries: Option<i32>) -> Result
 }
 
 /// Returns a recall handle for a delayed message that has an id and was sent alone.
-fn recall_handle(
-    broker: &Broker,
-    topic: &str,
-    sent: &SendOutcome,
-    ids: &[String],
-) -> Option<String> {
-    let ([position], [id]) = (sent.positions.as_slice(), ids) else { return None };
+fn recall_handle(broker: &Broker, topic: &str, sent: &SendOutcome, id: &str) -> Option<String> {
+    let [position] = sent.positions.as_slice() else { return None };
     let time_ms = i64::try_from(sent.due_ms?).ok()?;
-    (!id.is_empty())
-        .then(|| broker.core().recall_key.text(topic, broker.name(), time_ms, id, *position))
+    Some(broker.core().recall_key.text(topic, broker.name(), time_ms, id, *position))
 }
 
 /// Schedules a redelivery or dead-letters the message.
@@ -167,8 +163,8 @@ pub(super) async fn send_back(broker: &Broker, command: &Command) -> HandlerResu
     Ok(ok())
 }
 
-fn unique_key(raw: &str) -> String {
-    properties::get(raw, properties::UNIQ_KEY).unwrap_or_default().to_owned()
+fn unique_key(raw: &str) -> &str {
+    properties::get(raw, properties::UNIQ_KEY).unwrap_or_default()
 }
 
 /// Returns the name of the property that requests a delay, if any.

@@ -3,10 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use smallvec::SmallVec;
+
 use crate::rows::Keyspace;
 
 /// The approximate memory overhead per key.
 const KEY_OVERHEAD: u64 = 64;
+
+/// The key of a lease fits inline, so a search follows no pointer for each comparison.
+type Key = SmallVec<[u8; 24]>;
 
 /// A value, or `None` for a key that was deleted.
 pub(super) type Change = Option<Box<[u8]>>;
@@ -14,7 +19,7 @@ pub(super) type Change = Option<Box<[u8]>>;
 /// The changes since a checkpoint.
 #[derive(Debug, Default)]
 pub(super) struct Overlay {
-    keyspaces: [BTreeMap<Box<[u8]>, Change>; Keyspace::NUMBERS],
+    keyspaces: [BTreeMap<Key, Change>; Keyspace::NUMBERS],
     dropped_topics: BTreeSet<u32>,
     bytes: u64,
 }
@@ -32,7 +37,7 @@ impl Overlay {
             }
             (None, _) => {
                 self.bytes += size(value) + key.len() as u64 + KEY_OVERHEAD;
-                keys.insert(key.into(), value.map(Box::from));
+                keys.insert(Key::from_slice(key), value.map(Box::from));
             }
         }
     }
@@ -43,7 +48,7 @@ impl Overlay {
         let added = |value: usize| (key.len() + value) as u64 + KEY_OVERHEAD;
         self.bytes += added(value.len());
         // Unlike `set`, skip the lookup: a new key would be searched for twice.
-        if let Some(old) = keys.insert(key.into(), Some(value.into())) {
+        if let Some(old) = keys.insert(Key::from_slice(key), Some(value.into())) {
             self.bytes -= added(old.map_or(0, |old| old.len()));
         }
     }

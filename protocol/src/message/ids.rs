@@ -10,10 +10,10 @@ pub fn java_hash(text: &str) -> i32 {
 ///
 /// The id has 32 upper-case hexadecimal digits for IPv4 and 56 for IPv6.
 pub fn offset_msg_id(host: SocketAddr, physical_offset: i64) -> String {
-    let mut id = String::with_capacity(56);
+    let mut id = Vec::with_capacity(56);
+    let digit = |n: u8| if n < 10 { b'0' + n } else { b'A' + n - 10 };
     let mut hex = |bytes: &[u8]| {
-        let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xF]);
-        id.extend(digits.map(|n| char::from(if n < 10 { b'0' + n } else { b'A' + n - 10 })));
+        id.extend(bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 0xF)]));
     };
     match host.ip() {
         IpAddr::V4(ip) => hex(&ip.octets()),
@@ -21,7 +21,7 @@ pub fn offset_msg_id(host: SocketAddr, physical_offset: i64) -> String {
     }
     hex(&u32::from(host.port()).to_be_bytes());
     hex(&physical_offset.to_be_bytes());
-    id
+    String::from_utf8(id).unwrap_or_default()
 }
 
 /// Extracts the physical offset from an [`offset_msg_id`]. Returns `None` if the id is malformed.

@@ -28,22 +28,19 @@ impl Changer for MessageService {
         topic: &Arc<str>,
         changes: Vec<Change>,
     ) -> Vec<Result<ReceiptHandle, ChangeError>> {
-        let entries = changes
-            .into_iter()
-            .map(|change| {
-                let lease = LeaseRef {
-                    group: Arc::clone(group),
-                    topic: Arc::clone(topic),
-                    handle: change.handle,
-                };
-                let request = LeaseChange {
-                    invisible_ms: change.invisible_ms,
-                    suspend: change.suspend,
-                    died_with: change.died_with,
-                };
-                (lease, LeaseRequest::Change(request), change.caller)
-            })
-            .collect();
+        let entries = changes.into_iter().map(|change| {
+            let lease = LeaseRef {
+                group: Arc::clone(group),
+                topic: Arc::clone(topic),
+                handle: change.handle,
+            };
+            let request = LeaseChange {
+                invisible_ms: change.invisible_ms,
+                suspend: change.suspend,
+                died_with: change.died_with,
+            };
+            (lease, LeaseRequest::Change(request), change.caller)
+        });
         self.wait_for(entries)
             .await
             .into_iter()

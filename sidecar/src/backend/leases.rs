@@ -153,7 +153,7 @@ impl MessageService {
         caller: Initiator,
         leases: Vec<LeaseRef>,
     ) -> Vec<Result<(), BackendError>> {
-        let requests = leases.into_iter().map(|lease| (lease, LeaseRequest::Ack, caller)).collect();
+        let requests = leases.into_iter().map(|lease| (lease, LeaseRequest::Ack, caller));
         self.wait_for(requests).await.into_iter().map(|result| result.map(drop)).collect()
     }
 
@@ -169,12 +169,12 @@ impl MessageService {
                 caller,
             )
         };
-        self.wait_for(entries.into_iter().map(request).collect()).await
+        self.wait_for(entries.into_iter().map(request)).await
     }
 
     pub(super) async fn wait_for(
         &self,
-        requests: Vec<(LeaseRef, LeaseRequest, Initiator)>,
+        requests: impl ExactSizeIterator<Item = (LeaseRef, LeaseRequest, Initiator)>,
     ) -> Vec<LeaseResult> {
         let answers = self.enqueue(requests).await.unwrap_or_default();
         // An entry lost to a bug still gets a result.
@@ -187,7 +187,7 @@ impl MessageService {
     /// Queues lease operations. A result is `None` only if a bug dropped its entry.
     fn enqueue(
         &self,
-        requests: Vec<(LeaseRef, LeaseRequest, Initiator)>,
+        requests: impl ExactSizeIterator<Item = (LeaseRef, LeaseRequest, Initiator)>,
     ) -> oneshot::Receiver<Vec<Option<LeaseResult>>> {
         let (answers, answer) = LeaseResults::of(requests.len());
         let since = Instant::now();
@@ -195,7 +195,7 @@ impl MessageService {
         let start_by = self.inner.batcher.now().saturating_add(timeout);
         let mut open: Option<LeaseRun<PendingLease>> = None;
         let mut group_max = usize::MAX;
-        for (index, (mut lease, request, caller)) in requests.into_iter().enumerate() {
+        for (index, (mut lease, request, caller)) in requests.enumerate() {
             self.inner.replaced_handles.refresh(&mut lease);
             let refused = self.reject_invalid(&lease);
             let entry = PendingLease {

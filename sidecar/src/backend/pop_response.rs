@@ -183,7 +183,7 @@ impl Deliveries {
             Some(id) if !id.is_empty() => id.to_owned(),
             _ => offset_msg_id(message.store_host, message.physical_offset),
         };
-        message.topic = topic.to_owned();
+        topic.clone_into(&mut message.topic);
         Some(PoppedMessage { message, handle, message_id })
     }
 

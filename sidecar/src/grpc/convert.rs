@@ -1,5 +1,7 @@
 //! Converts messages between their gRPC and stored forms.
 
+use std::net::IpAddr;
+
 use bytes::Bytes;
 use md5::{Digest as _, Md5};
 use prost_types::Timestamp;
@@ -16,9 +18,11 @@ use super::{decompress, validate};
 use crate::backend::{OutgoingMessage, PoppedMessage};
 
 /// Converts a message to its stored form. `peer` is the default born host.
-pub(super) fn outgoing(message: Message, peer: &str) -> Result<OutgoingMessage, Problem> {
-    let system = message.system_properties.unwrap_or_default();
-    let born_host = if system.born_host.is_empty() { peer } else { &system.born_host };
+pub(super) fn outgoing(message: Message, peer: Option<IpAddr>) -> Result<OutgoingMessage, Problem> {
+    let mut system = message.system_properties.unwrap_or_default();
+    if let Some(peer) = peer.filter(|_| system.born_host.is_empty()) {
+        system.born_host = peer.to_string();
+    }
     let keys = system
         .keys
         .iter()
@@ -52,7 +56,7 @@ pub(super) fn outgoing(message: Message, peer: &str) -> Result<OutgoingMessage, 
         (properties::RECONSUME_TIME, &attempt),
         (properties::SHARDING_KEY, system.message_group()),
         (properties::TRACE_CONTEXT, system.trace_context()),
-        (properties::BORN_HOST, born_host),
+        (properties::BORN_HOST, &system.born_host),
     ];
     let user = message.user_properties.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     // An empty system property means "not set".
@@ -270,7 +274,7 @@ mod tests {
             system_properties: Some(system),
             body: "hello".into(),
         };
-        let out = outgoing(sent, "10.0.0.9").expect("the message is valid");
+        let out = outgoing(sent, Some([10, 0, 0, 9].into())).expect("the message is valid");
         let mut popped = stored(&[]);
         popped.message.properties = out.properties;
         let got = incoming(popped, 5);
@@ -430,7 +434,7 @@ mod tests {
         let with = |bytes: usize| {
             let system =
                 SystemProperties { trace_context: Some("x".repeat(bytes)), ..Default::default() };
-            outgoing(Message { system_properties: Some(system), ..Default::default() }, "")
+            outgoing(Message { system_properties: Some(system), ..Default::default() }, None)
         };
         assert!(with(32_000).is_ok());
         assert_eq!(with(33_000).map(|out| out.properties.len()), Err(Problem::PropertiesTooLarge));

@@ -1,10 +1,11 @@
 //! Reads the caller's details from call metadata.
 
 use std::borrow::Cow;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tonic::{Request, metadata::MetadataMap};
+use hyper::HeaderMap;
 
 use super::errors::Problem;
 use crate::access::{Access, CallerIdentity};
@@ -29,6 +30,8 @@ pub(super) struct Caller {
     pub(super) namespace: String,
     /// `grpc-timeout`: how long the client waits.
     pub(super) deadline: Option<Duration>,
+    /// The client's address, if it is known.
+    pub(super) peer: Option<IpAddr>,
     /// The connection that the call came over, if it is known.
     pub(super) connection: Connection,
 }
@@ -59,9 +62,9 @@ struct Headers<'a> {
 
 impl<'a> Headers<'a> {
     /// One pass is cheaper than a lookup per name, which parses and hashes the name.
-    fn of(metadata: &'a MetadataMap) -> Self {
+    fn of(metadata: &'a HeaderMap) -> Self {
         let mut headers = Self::default();
-        for (name, value) in metadata.as_ref() {
+        for (name, value) in metadata {
             let slot = match name.as_str() {
                 "authorization" => &mut headers.authorization,
                 "x-mq-date-time" => &mut headers.date_time,
@@ -81,13 +84,16 @@ impl<'a> Headers<'a> {
 
 impl Caller {
     /// Authenticates a call and returns its caller.
-    pub(super) fn admit<Q>(request: &Request<Q>, access: &Access) -> Result<Self, Problem> {
-        let headers = Headers::of(request.metadata());
+    pub(super) fn admit(
+        metadata: &HeaderMap,
+        client: &ClientInfo,
+        access: &Access,
+    ) -> Result<Self, Problem> {
+        let headers = Headers::of(metadata);
         let pass =
             access.authenticate(headers.authorization.as_deref(), headers.date_time.as_deref())?;
-        let connection =
-            Connection(request.extensions().get::<ClientInfo>().map(|info| Arc::clone(&info.link)));
-        Ok(Self { pass, connection, ..Self::read(&headers)? })
+        let (peer, connection) = (client.peer.ip(), Connection(Some(Arc::clone(&client.link))));
+        Ok(Self { pass, peer: Some(peer), connection, ..Self::read(&headers)? })
     }
 
     /// Reads call metadata. Only the client id is required; other malformed values are ignored.
@@ -109,6 +115,7 @@ impl Caller {
                 .is_some_and(|language| language.eq_ignore_ascii_case("cpp")),
             namespace: headers.namespace.as_deref().unwrap_or_default().trim().to_owned(),
             deadline: headers.timeout.as_deref().and_then(parse_timeout),
+            peer: None,
             connection: Connection::default(),
         })
     }
@@ -143,7 +150,7 @@ mod tests {
     use super::*;
 
     fn caller(pairs: &[(&'static str, &str)]) -> Result<Caller, Problem> {
-        let mut map = MetadataMap::new();
+        let mut map = HeaderMap::new();
         for (key, value) in pairs {
             map.append(*key, value.parse().expect("a header value"));
         }

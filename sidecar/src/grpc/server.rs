@@ -2,9 +2,7 @@
 
 use tonic::{codegen::Service as _, service::Routes};
 use tonic_health::server::HealthReporter;
-use waybill_protocol::grpc::{
-    FILE_DESCRIPTOR_SET, v2::messaging_service_server::MessagingServiceServer,
-};
+use waybill_protocol::grpc::FILE_DESCRIPTOR_SET;
 
 use super::Messaging;
 use crate::config::Config;
@@ -30,20 +28,16 @@ pub async fn router(
     config: &Config,
 ) -> Result<GrpcServices, tonic_reflection::server::Error> {
     let inbound = usize::try_from(config.grpc_max_inbound_message_size).unwrap_or_default();
-    let messaging = MessagingServiceServer::new(messaging)
-        .max_decoding_message_size(inbound)
-        // The size of a pop already bounds responses, so no further limit is needed.
-        .max_encoding_message_size(usize::MAX);
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_service_status(SERVICE, tonic_health::ServingStatus::Serving).await;
     let others = Routes::new(health_service)
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?)
         .prepare();
-    // All these services are always ready.
-    let router = Http2Server::new(config, move |request| -> ResponseFuture {
+    // These services are always ready.
+    let router = Http2Server::new(config, move |request, client| -> ResponseFuture {
         match request.uri().path().get(1..).is_some_and(|path| path.starts_with(SERVICE)) {
-            true => messaging.clone().call(request),
+            true => messaging.clone().respond(request, client, inbound),
             false => Box::pin(others.clone().call(request)),
         }
     });

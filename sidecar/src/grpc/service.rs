@@ -1,14 +1,15 @@
-//! The tonic service: admits and counts each call and dispatches it to its file in `rpc`.
+//! Reads, admits and counts each call, and dispatches it to its file in `rpc`.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
-use tonic::{Request, Response, Streaming};
-use waybill_protocol::grpc::v2::{self, Code, Status, messaging_service_server::MessagingService};
+use hyper::{Request, body::Incoming, http::request::Parts};
+use prost::Message;
+use waybill_protocol::grpc::v2::{self, Code, Status};
 
-use super::call_limits::Family;
+use super::call_limits::{Family, Permit};
 use super::metadata::Caller;
 use super::permissions::RequiredPermissions;
 use super::resource_names::ResourceNames;
@@ -17,14 +18,18 @@ use super::rpc::{
     notify_client_termination, query_assignment, query_route, recall_message, receive_message,
     send_message, sync_lite_subscription, telemetry,
 };
-use super::{ServiceContext, ServiceParts, errors::Problem};
-use crate::serve::ClientInfo;
+use super::{SERVICE, ServiceContext, ServiceParts, errors::Problem};
+use crate::serve::call::{self, Reply, Requests};
+use crate::serve::{ClientInfo, ResponseFuture};
 
 /// `apache.rocketmq.v2.MessagingService`. Cheap to clone.
 #[derive(Clone)]
 pub struct Messaging {
     context: Arc<ServiceContext>,
 }
+
+/// The caller, or the reason why the call is rejected once its request has been read.
+type Authenticated = Result<Caller, Problem>;
 
 impl Messaging {
     /// Creates the service.
@@ -33,61 +38,139 @@ impl Messaging {
         Self { context: Arc::new(ServiceContext::new(parts)) }
     }
 
-    /// Authenticates and admits a call.
-    fn enter<Q>(
+    /// Starts a call whose request messages have at most `max_bytes`.
+    pub(super) fn respond(
+        self,
+        request: Request<Incoming>,
+        client: &ClientInfo,
+        max_bytes: usize,
+    ) -> ResponseFuture {
+        let (head, body) = request.into_parts();
+        let requests = match Requests::new(&head.headers, body, max_bytes) {
+            Ok(requests) => requests,
+            Err(status) => return call::respond(async { Err(status) }),
+        };
+        let caller = Caller::admit(&head.headers, client, &self.context.access);
+        // A generic function could not promise that the future of `$answer` is `Send`.
+        macro_rules! unary {
+            ($method:literal, $family:ident, $answer:path) => {
+                call::respond(async move {
+                    let mut request = requests.single().await?;
+                    let began = Instant::now();
+                    let result = match self.enter(caller, Family::$family, &mut request) {
+                        Ok((caller, _permit)) => $answer(&self.context, &caller, request).await,
+                        Err(problem) => Err(problem),
+                    };
+                    self.finish($method, began, result)
+                })
+            };
+        }
+        match method(&head) {
+            "SendMessage" => unary!("SendMessage", Producer, send_message::answer),
+            "AckMessage" => unary!("AckMessage", Consumer, ack_message::answer),
+            "ReceiveMessage" => call::respond(self.receive(caller, requests)),
+            "ChangeInvisibleDuration" => call::respond(self.change(caller, requests)),
+            "Telemetry" => call::respond(async move {
+                let caller = caller.map_err(|problem| problem.stream_error())?;
+                Ok(call::streaming(telemetry::answer(&self.context, caller, requests)))
+            }),
+            "QueryRoute" => unary!("QueryRoute", Route, query_route::answer),
+            "QueryAssignment" => unary!("QueryAssignment", Route, query_assignment::answer),
+            "Heartbeat" => unary!("Heartbeat", Client, heartbeat::answer),
+            "EndTransaction" => unary!("EndTransaction", Producer, end_transaction::answer),
+            "RecallMessage" => unary!("RecallMessage", Producer, recall_message::answer),
+            "ForwardMessageToDeadLetterQueue" => {
+                unary!("ForwardMessageToDeadLetterQueue", Producer, forward_to_dlq::answer)
+            }
+            "NotifyClientTermination" => {
+                unary!("NotifyClientTermination", Client, notify_client_termination::answer)
+            }
+            "SyncLiteSubscription" => {
+                unary!("SyncLiteSubscription", Client, sync_lite_subscription::answer)
+            }
+            other => {
+                let status = self.unimplemented(other);
+                call::respond(async { requests.single::<()>().map(|_| Err(status)).await })
+            }
+        }
+    }
+
+    /// Admits a call and checks its request.
+    fn enter<Q: ResourceNames + RequiredPermissions>(
         &self,
-        request: &Request<Q>,
+        caller: Authenticated,
         family: Family,
-    ) -> Result<(Caller, super::call_limits::Permit), Problem> {
-        let caller = Caller::admit(request, &self.context.access)?;
+        request: &mut Q,
+    ) -> Result<(Caller, Permit), Problem> {
+        let caller = caller?;
         let permit = self.context.call_limits.call(family)?;
-        self.context.record_activity(&caller)?;
+        self.check(&caller, request)?;
         Ok((caller, permit))
     }
 
-    /// Resolves the namespaces in a request and authorizes it.
+    /// Records the caller's activity, resolves the namespaces in a request and authorizes it.
     fn check<Q: ResourceNames + RequiredPermissions>(
         &self,
         caller: &Caller,
         request: &mut Q,
     ) -> Result<(), Problem> {
+        self.context.record_activity(caller)?;
         request.resolve(&caller.namespace)?;
         Ok(self.context.access.authorize(&caller.pass, request.required_permissions())?)
     }
 
+    async fn receive(self, caller: Authenticated, requests: Requests) -> Reply {
+        let request = requests.single().await?;
+        Ok(call::streaming(receive_message::answer(&self.context, caller, request).await))
+    }
+
     /// Dispatches ChangeInvisibleDuration, whose handler deals with the call limit itself.
-    async fn change(
-        &self,
-        request: Request<v2::ChangeInvisibleDurationRequest>,
-    ) -> Result<v2::ChangeInvisibleDurationResponse, Problem> {
-        let caller = Caller::admit(&request, &self.context.access)?;
-        let permit = self.context.call_limits.call(Family::Consumer);
-        self.context.record_activity(&caller)?;
-        let mut request = request.into_inner();
-        self.check(&caller, &mut request)?;
-        change_invisible_duration::answer(&self.context, &caller, request, permit).await
+    async fn change(self, caller: Authenticated, requests: Requests) -> Reply {
+        let mut request: v2::ChangeInvisibleDurationRequest = requests.single().await?;
+        let (began, handle) = (Instant::now(), request.receipt_handle.clone());
+        let change = async {
+            let caller = caller?;
+            let permit = self.context.call_limits.call(Family::Consumer);
+            self.check(&caller, &mut request)?;
+            change_invisible_duration::answer(&self.context, &caller, request, permit).await
+        };
+        let result = AssertUnwindSafe(change).catch_unwind().await.unwrap_or(Err(Problem::Defect));
+        let answer = result.unwrap_or_else(|problem| v2::ChangeInvisibleDurationResponse {
+            status: Some(problem.status()),
+            // Clients adopt the handle from any response, even an error, so echo theirs.
+            receipt_handle: handle,
+        });
+        self.finish("ChangeInvisibleDuration", began, Ok(answer))
     }
 
     /// Counts a call and converts its result to a response.
-    fn finish<A: StatusResponse>(
+    fn finish<A: StatusResponse + Message>(
         &self,
         method: &'static str,
         began: Instant,
         result: Result<A, Problem>,
-    ) -> Reply<A> {
+    ) -> Reply {
         let answer = result.unwrap_or_else(|problem| A::refused(problem.status()));
         self.context.metrics.call(method, answer.code(), began.elapsed());
-        Ok(Response::new(answer))
+        call::unary(&answer)
     }
 
-    fn unimplemented<A>(&self, method: &'static str) -> Reply<A> {
-        self.context.metrics.call(method, Code::NotImplemented.into(), std::time::Duration::ZERO);
-        let path = format!("Method apache.rocketmq.v2.MessagingService/{method} is unimplemented");
-        Err(tonic::Status::unimplemented(path))
+    fn unimplemented(&self, method: &str) -> tonic::Status {
+        // Only the methods of the interface are counted, which bounds the number of series.
+        let declared = ["PullMessage", "UpdateOffset", "GetOffset", "QueryOffset"];
+        let Some(method) = declared.into_iter().find(|name| *name == method) else {
+            return tonic::Status::unimplemented(format!("{SERVICE} has no such method"));
+        };
+        self.context.metrics.call(method, Code::NotImplemented.into(), Duration::ZERO);
+        tonic::Status::unimplemented(format!("Method {SERVICE}/{method} is unimplemented"))
     }
 }
 
-type Reply<A> = Result<Response<A>, tonic::Status>;
+/// Returns the method that a call names, or "" if it is not a call to this service.
+fn method(head: &Parts) -> &str {
+    let path = head.uri.path().strip_prefix('/');
+    path.and_then(|path| path.strip_prefix(SERVICE)?.strip_prefix('/')).unwrap_or_default()
+}
 
 /// A response that carries a status.
 trait StatusResponse {
@@ -126,176 +209,3 @@ answers!(
     RecallMessageResponse,
     SyncLiteSubscriptionResponse,
 );
-
-/// Admits, runs and counts `$answer(context, caller, request)`.
-macro_rules! unary {
-    ($self:ident, $request:ident, $method:literal, $family:ident, $answer:path) => {{
-        let began = Instant::now();
-        let result = match $self.enter(&$request, Family::$family) {
-            Ok((caller, _permit)) => {
-                let mut request = $request.into_inner();
-                match $self.check(&caller, &mut request) {
-                    Ok(()) => $answer(&$self.context, &caller, request).await,
-                    Err(problem) => Err(problem),
-                }
-            }
-            Err(problem) => Err(problem),
-        };
-        $self.finish($method, began, result)
-    }};
-}
-
-#[tonic::async_trait]
-impl MessagingService for Messaging {
-    type ReceiveMessageStream = receive_message::ReceiveStream;
-    type PullMessageStream = tokio_stream::Empty<Result<v2::PullMessageResponse, tonic::Status>>;
-    type TelemetryStream = telemetry::TelemetryStream;
-
-    async fn query_route(
-        &self,
-        request: Request<v2::QueryRouteRequest>,
-    ) -> Reply<v2::QueryRouteResponse> {
-        unary!(self, request, "QueryRoute", Route, query_route::answer)
-    }
-
-    async fn heartbeat(
-        &self,
-        request: Request<v2::HeartbeatRequest>,
-    ) -> Reply<v2::HeartbeatResponse> {
-        unary!(self, request, "Heartbeat", Client, heartbeat::answer)
-    }
-
-    async fn send_message(
-        &self,
-        request: Request<v2::SendMessageRequest>,
-    ) -> Reply<v2::SendMessageResponse> {
-        let peer = request
-            .extensions()
-            .get::<ClientInfo>()
-            .map(|info| info.peer)
-            .or_else(|| request.remote_addr());
-        // The address only stands in for a missing born host, and formatting it is slow.
-        let mut systems = request.get_ref().messages.iter().flat_map(|it| &it.system_properties);
-        let needed = systems.any(|system| system.born_host.is_empty());
-        let peer = peer.filter(|_| needed).map(|it| it.ip().to_string()).unwrap_or_default();
-        let answer = |context, _caller, request| send_message::answer(context, request, &peer);
-        unary!(self, request, "SendMessage", Producer, answer)
-    }
-
-    async fn query_assignment(
-        &self,
-        request: Request<v2::QueryAssignmentRequest>,
-    ) -> Reply<v2::QueryAssignmentResponse> {
-        unary!(self, request, "QueryAssignment", Route, query_assignment::answer)
-    }
-
-    async fn receive_message(
-        &self,
-        request: Request<v2::ReceiveMessageRequest>,
-    ) -> Reply<Self::ReceiveMessageStream> {
-        let caller = Caller::admit(&request, &self.context.access);
-        Ok(Response::new(
-            receive_message::answer(&self.context, caller, request.into_inner()).await,
-        ))
-    }
-
-    async fn ack_message(
-        &self,
-        request: Request<v2::AckMessageRequest>,
-    ) -> Reply<v2::AckMessageResponse> {
-        unary!(self, request, "AckMessage", Consumer, ack_message::answer)
-    }
-
-    async fn forward_message_to_dead_letter_queue(
-        &self,
-        request: Request<v2::ForwardMessageToDeadLetterQueueRequest>,
-    ) -> Reply<v2::ForwardMessageToDeadLetterQueueResponse> {
-        unary!(self, request, "ForwardMessageToDeadLetterQueue", Producer, forward_to_dlq::answer)
-    }
-
-    async fn end_transaction(
-        &self,
-        request: Request<v2::EndTransactionRequest>,
-    ) -> Reply<v2::EndTransactionResponse> {
-        unary!(self, request, "EndTransaction", Producer, end_transaction::answer)
-    }
-
-    async fn telemetry(
-        &self,
-        request: Request<Streaming<v2::TelemetryCommand>>,
-    ) -> Reply<Self::TelemetryStream> {
-        let caller = Caller::admit(&request, &self.context.access)
-            .map_err(|problem| problem.stream_error())?;
-        Ok(Response::new(telemetry::answer(&self.context, caller, request.into_inner())))
-    }
-
-    async fn notify_client_termination(
-        &self,
-        request: Request<v2::NotifyClientTerminationRequest>,
-    ) -> Reply<v2::NotifyClientTerminationResponse> {
-        unary!(self, request, "NotifyClientTermination", Client, notify_client_termination::answer)
-    }
-
-    async fn change_invisible_duration(
-        &self,
-        request: Request<v2::ChangeInvisibleDurationRequest>,
-    ) -> Reply<v2::ChangeInvisibleDurationResponse> {
-        let began = Instant::now();
-        let handle = request.get_ref().receipt_handle.clone();
-        let result = AssertUnwindSafe(self.change(request))
-            .catch_unwind()
-            .await
-            .unwrap_or(Err(Problem::Defect));
-        let answer = result.unwrap_or_else(|problem| v2::ChangeInvisibleDurationResponse {
-            status: Some(problem.status()),
-            // Clients adopt the handle from any response, even an error, so echo theirs.
-            receipt_handle: handle,
-        });
-        self.finish("ChangeInvisibleDuration", began, Ok(answer))
-    }
-
-    async fn recall_message(
-        &self,
-        request: Request<v2::RecallMessageRequest>,
-    ) -> Reply<v2::RecallMessageResponse> {
-        unary!(self, request, "RecallMessage", Producer, recall_message::answer)
-    }
-
-    async fn sync_lite_subscription(
-        &self,
-        request: Request<v2::SyncLiteSubscriptionRequest>,
-    ) -> Reply<v2::SyncLiteSubscriptionResponse> {
-        unary!(
-            self,
-            request,
-            "SyncLiteSubscription",
-            Client,
-            sync_lite_subscription::sync_lite_subscription
-        )
-    }
-
-    async fn pull_message(
-        &self,
-        _: Request<v2::PullMessageRequest>,
-    ) -> Reply<Self::PullMessageStream> {
-        self.unimplemented("PullMessage")
-    }
-
-    async fn update_offset(
-        &self,
-        _: Request<v2::UpdateOffsetRequest>,
-    ) -> Reply<v2::UpdateOffsetResponse> {
-        self.unimplemented("UpdateOffset")
-    }
-
-    async fn get_offset(&self, _: Request<v2::GetOffsetRequest>) -> Reply<v2::GetOffsetResponse> {
-        self.unimplemented("GetOffset")
-    }
-
-    async fn query_offset(
-        &self,
-        _: Request<v2::QueryOffsetRequest>,
-    ) -> Reply<v2::QueryOffsetResponse> {
-        self.unimplemented("QueryOffset")
-    }
-}

@@ -9,19 +9,19 @@ use std::{convert::Infallible, io, pin::pin, sync::Arc, task::Poll, time::Durati
 use futures::{Stream, StreamExt as _, future::BoxFuture};
 use hyper::{Request, Response, body::Incoming, server::conn::http2::Builder, service::Service};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tonic::{body::Body, transport::server::Connected};
+use tonic::body::Body;
 
+use super::io::{ClientInfo, ClientIo};
 use crate::{config::Config, limits};
 
 /// The time a client has to answer an HTTP/2 ping.
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The response to one call, as tonic's generated servers return it.
+/// The response to one call.
 pub type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
-type Handler = Arc<dyn Fn(Request<Incoming>) -> ResponseFuture + Send + Sync>;
+type Handler = Arc<dyn Fn(Request<Incoming>, &ClientInfo) -> ResponseFuture + Send + Sync>;
 
 /// Passes the calls of all connections to one handler, each call in a task of its own.
 pub struct Http2Server {
@@ -33,7 +33,7 @@ impl Http2Server {
     /// Creates a server with the configured limits.
     pub fn new(
         config: &Config,
-        handler: impl Fn(Request<Incoming>) -> ResponseFuture + Send + Sync + 'static,
+        handler: impl Fn(Request<Incoming>, &ClientInfo) -> ResponseFuture + Send + Sync + 'static,
     ) -> Self {
         let calls = config.grpc_max_concurrent_calls_per_connection;
         let idle = u64::try_from(config.grpc_client_idle_time_ms).ok().map(Duration::from_millis);
@@ -55,20 +55,18 @@ impl Http2Server {
     }
 
     /// Serves until `stop` or the end of `connections`, then waits for the calls in progress.
-    pub async fn serve<C>(
+    pub async fn serve(
         self,
-        connections: impl Stream<Item = io::Result<C>>,
+        connections: impl Stream<Item = io::Result<ClientIo>>,
         stop: CancellationToken,
-    ) where
-        C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
-    {
+    ) {
         let (tasks, closing) = (TaskTracker::new(), stop.child_token());
         let close = closing.clone().drop_guard();
         let mut connections = Box::pin(connections.take_until(stop.cancelled_owned()));
         while let Some(connection) = connections.next().await {
             let Ok(connection) = connection else { continue };
             let service = ConnectionService {
-                info: connection.connect_info(),
+                client: connection.info().clone(),
                 handler: Arc::clone(&self.handler),
             };
             let mut connection =
@@ -93,20 +91,19 @@ impl Http2Server {
     }
 }
 
-/// Attaches the details of one connection to each of its calls.
-struct ConnectionService<I> {
-    info: I,
+/// Passes the details of one connection with each of its calls.
+struct ConnectionService {
+    client: ClientInfo,
     handler: Handler,
 }
 
-impl<I: Clone + Send + Sync + 'static> Service<Request<Incoming>> for ConnectionService<I> {
+impl Service<Request<Incoming>> for ConnectionService {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = ResponseFuture;
 
-    fn call(&self, mut request: Request<Incoming>) -> ResponseFuture {
-        request.extensions_mut().insert(self.info.clone());
-        (self.handler)(request)
+    fn call(&self, request: Request<Incoming>) -> ResponseFuture {
+        (self.handler)(request, &self.client)
     }
 }
 

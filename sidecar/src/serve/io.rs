@@ -9,7 +9,6 @@ use std::{
 };
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, ReadBuf};
-use tonic::transport::server::Connected;
 use waybill_net::tls::Stream;
 
 use super::{link::Link, slot::ConnectionSlot};
@@ -17,7 +16,7 @@ use super::{link::Link, slot::ConnectionSlot};
 /// The first bytes from every HTTP/2 client.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// The connection details attached to each call.
+/// The connection details that each call gets.
 #[derive(Clone, Debug)]
 pub struct ClientInfo {
     /// The client's address.
@@ -55,6 +54,10 @@ impl ClientIo {
     /// The client does not begin with the HTTP/2 preface.
     pub async fn in_memory(stream: DuplexStream, peer: SocketAddr) -> io::Result<Self> {
         Self::new(Stream::Memory(stream), &[], peer, ConnectionSlot::unlimited()).await
+    }
+
+    pub(super) fn info(&self) -> &ClientInfo {
+        &self.info
     }
 
     fn record_failure<T>(&self, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
@@ -137,14 +140,6 @@ impl AsyncWrite for ClientIo {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.write_half().poll_shutdown(context)
-    }
-}
-
-impl Connected for ClientIo {
-    type ConnectInfo = ClientInfo;
-
-    fn connect_info(&self) -> ClientInfo {
-        self.info.clone()
     }
 }
 

@@ -4,6 +4,8 @@
 //! only after it has sent the HTTP/2 preface.
 
 mod accept;
+pub mod call;
+pub mod framing;
 mod http2;
 mod io;
 mod link;

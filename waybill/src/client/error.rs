@@ -1,13 +1,8 @@
 //! Errors of gRPC calls, named by their API codes.
 
-use std::error::Error;
-
 use waybill_protocol::grpc::v2;
 
 use crate::failure::Failure;
-
-/// Start of tonic's error message for a response that is not gRPC.
-const NOT_GRPC: &str = "grpc-status header missing";
 
 /// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,6 +14,22 @@ pub(crate) enum CallError {
 }
 
 impl CallError {
+    /// The connection failed, or the server does not speak gRPC.
+    pub(super) fn unavailable(reason: impl ToString) -> Self {
+        Self::Transport { code: tonic::Code::Unavailable, message: reason.to_string() }
+    }
+
+    /// The response did not come in time.
+    pub(super) fn late() -> Self {
+        tonic::Status::cancelled("Timeout expired").into()
+    }
+
+    /// Returns the text of the error, without its code.
+    pub(super) fn message(&self) -> &str {
+        let (Self::Refused { message, .. } | Self::Transport { message, .. }) = self;
+        message
+    }
+
     /// Whether the server answered with this code.
     pub(crate) fn is(&self, wanted: v2::Code) -> bool {
         matches!(self, Self::Refused { code, .. } if *code == i32::from(wanted))
@@ -36,22 +47,13 @@ impl CallError {
 
 impl From<tonic::Status> for CallError {
     fn from(status: tonic::Status) -> Self {
-        let message = match status.source() {
-            Some(source)
-                if status.message().is_empty() || status.code() == tonic::Code::Unknown =>
-            {
-                root(source)
-            }
-            _other => status.message().to_owned(),
-        };
-        // tonic reports transport failures and non-gRPC responses under various codes.
-        let vague = matches!(status.code(), tonic::Code::Unknown | tonic::Code::Internal);
-        let code = match status.source() {
-            _not_grpc if status.message().starts_with(NOT_GRPC) => tonic::Code::Unavailable,
-            Some(_below) if vague => tonic::Code::Unavailable,
-            _other => status.code(),
-        };
-        Self::Transport { code, message }
+        Self::Transport { code: status.code(), message: status.message().to_owned() }
+    }
+}
+
+impl From<h2::Error> for CallError {
+    fn from(error: h2::Error) -> Self {
+        Self::unavailable(error)
     }
 }
 
@@ -109,15 +111,6 @@ pub(super) fn check(status: Option<v2::Status>) -> Result<(), CallError> {
         return Ok(());
     }
     Err(CallError::Refused { code, message })
-}
-
-/// The innermost cause: "Connection refused", not "transport error".
-pub(super) fn root(error: &dyn Error) -> String {
-    let mut cause = error;
-    while let Some(deeper) = cause.source() {
-        cause = deeper;
-    }
-    cause.to_string()
 }
 
 #[cfg(test)]

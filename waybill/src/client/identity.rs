@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use tonic::metadata::{AsciiMetadataValue, MetadataMap};
+use http::{HeaderMap, HeaderValue};
 use waybill_ops::access;
 use waybill_ops::clock;
 
@@ -14,15 +14,15 @@ const MESSAGE_ID_EPOCH_MS: i64 = 1_609_459_200_000;
 /// The metadata that every call carries.
 #[derive(Debug, Clone)]
 pub(crate) struct Identity {
-    client_id: AsciiMetadataValue,
+    client_id: HeaderValue,
     signature: Option<Signature>,
 }
 
 /// The signature for access control, and the timestamp it covers.
 #[derive(Clone)]
 struct Signature {
-    authorization: AsciiMetadataValue,
-    date_time: AsciiMetadataValue,
+    authorization: HeaderValue,
+    date_time: HeaderValue,
 }
 
 impl std::fmt::Debug for Signature {
@@ -37,7 +37,7 @@ impl Signature {
     fn of(access_key: Option<String>, secret_key: Option<String>) -> Option<Self> {
         let date_time = clock::now_ms().to_string();
         let authorization = access::authorization(&access_key?, &secret_key?, &date_time);
-        let value = |text: String| AsciiMetadataValue::try_from(text).ok();
+        let value = |text: String| HeaderValue::try_from(text).ok();
         Some(Self { authorization: value(authorization)?, date_time: value(date_time)? })
     }
 }
@@ -46,22 +46,23 @@ impl Identity {
     /// Creates a client id unique to this process and `number`.
     pub(crate) fn new(purpose: &str, number: usize) -> Self {
         let id = format!("waybill-{purpose}@{}@{}@{number}", std::process::id(), clock::now_ms());
-        let client_id =
-            AsciiMetadataValue::try_from(id).unwrap_or(AsciiMetadataValue::from_static("waybill"));
+        let client_id = HeaderValue::try_from(id).unwrap_or(HeaderValue::from_static("waybill"));
         let signature =
             Signature::of(std::env::var(ACCESS_KEY).ok(), std::env::var(SECRET_KEY).ok());
         Self { client_id, signature }
     }
 
-    pub(super) fn sign(&self, metadata: &mut MetadataMap) {
+    pub(super) fn headers(&self) -> HeaderMap {
+        let mut metadata = HeaderMap::new();
         metadata.insert("x-mq-client-id", self.client_id.clone());
-        metadata.insert("x-mq-language", AsciiMetadataValue::from_static("RUST"));
-        metadata.insert("x-mq-client-version", AsciiMetadataValue::from_static("5.0.3"));
-        metadata.insert("x-mq-protocol", AsciiMetadataValue::from_static("v2"));
+        metadata.insert("x-mq-language", HeaderValue::from_static("RUST"));
+        metadata.insert("x-mq-client-version", HeaderValue::from_static("5.0.3"));
+        metadata.insert("x-mq-protocol", HeaderValue::from_static("v2"));
         if let Some(signature) = &self.signature {
             metadata.insert("authorization", signature.authorization.clone());
             metadata.insert("x-mq-date-time", signature.date_time.clone());
         }
+        metadata
     }
 }
 
@@ -126,14 +127,8 @@ mod tests {
 
     #[test]
     fn clients_of_one_process_differ() {
-        let metadata = |number| {
-            let mut metadata = MetadataMap::new();
-            Identity::new("test", number).sign(&mut metadata);
-            metadata
-                .get("x-mq-client-id")
-                .map(|v| v.as_encoded_bytes().to_vec())
-                .unwrap_or_default()
-        };
+        let metadata =
+            |number| Identity::new("test", number).headers()["x-mq-client-id"].as_bytes().to_vec();
         assert!(metadata(1).starts_with(b"waybill-test@"));
         assert_ne!(metadata(1), metadata(2));
     }

@@ -1,40 +1,43 @@
 //! A small `apache.rocketmq.v2` gRPC client for `waybill message` and `waybill bench`.
 
+mod connection;
 mod error;
 mod identity;
 mod session;
 mod socket;
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
-use tonic::transport::{Channel, Endpoint};
+use prost::Message;
+use tokio::time::timeout;
 use waybill_protocol::grpc::v2;
-use waybill_protocol::grpc::v2::messaging_service_client::MessagingServiceClient;
 
 pub(crate) use error::CallError;
 pub(crate) use identity::{Identity, MessageIds};
 pub(crate) use session::Session;
 
+use self::connection::{Connection, Requests};
 use crate::failure::{Failure, Protocol};
 
 /// Timeout of all calls except long polls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time allowed for the response, on top of a long poll's wait.
 const POLL_RESERVE: Duration = Duration::from_secs(5);
-/// HTTP/2 windows wide enough for a receive of 32 large messages.
-const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
-const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
-/// Larger than any message the server may send.
-const MESSAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// Returns the path of a method.
+macro_rules! method {
+    ($method:literal) => {
+        concat!("/apache.rocketmq.v2.MessagingService/", $method)
+    };
+}
+use method;
 
 /// One connection to an endpoint, used under one client id.
 #[derive(Clone)]
 pub(crate) struct Client {
-    stub: MessagingServiceClient<Channel>,
-    identity: Identity,
+    connection: Arc<Connection>,
     /// The endpoint, in the form that route queries carry.
     endpoints: v2::Endpoints,
 }
@@ -57,33 +60,31 @@ pub(crate) struct ReceiveOptions {
 impl Client {
     /// Connects to `host:port`, in plain text.
     pub(crate) async fn connect(endpoint: &str, identity: Identity) -> Result<Self, Failure> {
-        let wrong = |error: tonic::transport::Error| {
+        let authority = endpoint.parse().map_err(|error| {
             Failure::usage(format!("\"{endpoint}\" is not an endpoint: {error}"))
-        };
-        let address = endpoint.to_owned();
-        let channel = Endpoint::from_shared(format!("http://{endpoint}"))
-            .map_err(wrong)?
-            .connect_timeout(CONNECT_TIMEOUT)
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .connect_with_connector(tower::service_fn(move |_| socket::connect(address.clone())))
-            .await
-            .map_err(|error| {
-                Failure::unavailable(format!("cannot connect to {endpoint}: {}", error::root(&error)))
-                    .hint("is the server running there? `waybill standalone` starts one; --endpoint names another")
-                    .expecting(endpoint, Protocol::Grpc)
-            })?;
-        let stub = MessagingServiceClient::new(channel)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        Ok(Self { stub, identity, endpoints: endpoints(endpoint) })
+        })?;
+        let connection = Connection::open(authority, identity.headers()).await.map_err(|error| {
+            Failure::unavailable(format!("cannot connect to {endpoint}: {}", error.message()))
+                .hint("is the server running there? `waybill standalone` starts one; --endpoint names another")
+                .expecting(endpoint, Protocol::Grpc)
+        })?;
+        Ok(Self { connection: Arc::new(connection), endpoints: endpoints(endpoint) })
     }
 
-    fn request<T>(&self, body: T, timeout: Duration) -> tonic::Request<T> {
-        let mut request = tonic::Request::new(body);
-        self.identity.sign(request.metadata_mut());
-        request.set_timeout(timeout);
-        request
+    /// Makes a call with one request and one response.
+    async fn unary<A: Message + Default>(
+        &self,
+        path: &'static str,
+        body: &impl Message,
+    ) -> Result<A, CallError> {
+        let call = async {
+            let mut responses =
+                self.connection.call(path, body, Requests::One, CALL_TIMEOUT).await?;
+            let answer = responses.message().await?;
+            while responses.message::<()>().await?.is_some() {}
+            answer.ok_or_else(|| CallError::unavailable("the call ended without a response"))
+        };
+        timeout(CALL_TIMEOUT, call).await.map_err(|_| CallError::late())?
     }
 
     /// Queries a topic's route, as every client does first. May fail with `TOPIC_NOT_FOUND`.
@@ -92,8 +93,7 @@ impl Client {
             topic: resource(topic),
             endpoints: Some(self.endpoints.clone()),
         };
-        let answer =
-            self.stub.clone().query_route(self.request(body, CALL_TIMEOUT)).await?.into_inner();
+        let answer: v2::QueryRouteResponse = self.unary(method!("QueryRoute"), &body).await?;
         error::check(answer.status)
     }
 
@@ -102,8 +102,8 @@ impl Client {
         &self,
         messages: Vec<v2::Message>,
     ) -> Result<Vec<v2::SendResultEntry>, CallError> {
-        let request = self.request(v2::SendMessageRequest { messages }, CALL_TIMEOUT);
-        let answer = self.stub.clone().send_message(request).await?.into_inner();
+        let body = v2::SendMessageRequest { messages };
+        let answer: v2::SendMessageResponse = self.unary(method!("SendMessage"), &body).await?;
         error::check(answer.status)?;
         for entry in &answer.entries {
             error::check(entry.status.clone())?;
@@ -121,8 +121,7 @@ impl Client {
             topic: resource(topic),
             recall_handle: recall_handle.to_owned(),
         };
-        let answer =
-            self.stub.clone().recall_message(self.request(body, CALL_TIMEOUT)).await?.into_inner();
+        let answer: v2::RecallMessageResponse = self.unary(method!("RecallMessage"), &body).await?;
         error::check(answer.status)?;
         Ok(answer.message_id)
     }
@@ -154,16 +153,15 @@ impl Client {
             long_polling_timeout: Some(proto_duration(options.wait)),
             attempt_id: None,
         };
-        let request = self.request(body, options.wait + POLL_RESERVE);
-        let mut stream = self.stub.clone().receive_message(request).await?.into_inner();
+        let limit = options.wait + POLL_RESERVE;
+        let call = self.connection.call(method!("ReceiveMessage"), &body, Requests::One, limit);
+        let mut responses = timeout(limit, call).await.map_err(|_| CallError::late())??;
         let mut messages = Vec::new();
-        // The request's timeout covers only the response headers.
         let silent = |_| tonic::Status::deadline_exceeded("the server stopped responding");
-        while let Some(part) = tokio::time::timeout(options.wait + POLL_RESERVE, stream.next())
-            .await
-            .map_err(silent)?
+        while let Some(v2::ReceiveMessageResponse { content }) =
+            timeout(limit, responses.message()).await.map_err(silent)??
         {
-            match part?.content {
+            match content {
                 Some(v2::receive_message_response::Content::Status(status)) => {
                     match error::check(Some(status)) {
                         Err(error) if error.is(v2::Code::MessageNotFound) => {}
@@ -196,8 +194,7 @@ impl Client {
             .collect();
         let body =
             v2::AckMessageRequest { group: resource(group), topic: resource(topic), entries };
-        let answer =
-            self.stub.clone().ack_message(self.request(body, CALL_TIMEOUT)).await?.into_inner();
+        let answer: v2::AckMessageResponse = self.unary(method!("AckMessage"), &body).await?;
         if answer.entries.is_empty() {
             error::check(answer.status)?;
         }
@@ -221,8 +218,8 @@ impl Client {
             message_id,
             ..Default::default()
         };
-        let request = self.request(body, CALL_TIMEOUT);
-        let answer = self.stub.clone().change_invisible_duration(request).await?.into_inner();
+        let answer: v2::ChangeInvisibleDurationResponse =
+            self.unary(method!("ChangeInvisibleDuration"), &body).await?;
         error::check(answer.status)?;
         Ok(answer.receipt_handle)
     }

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use futures::StreamExt;
 use tokio::task::JoinHandle;
 use waybill_protocol::grpc::v2;
 
-use super::{CALL_TIMEOUT, CallError, Client, proto_duration, resource};
+use super::{CALL_TIMEOUT, CallError, Client, Requests, method, proto_duration, resource};
 
 /// How often the official clients send a heartbeat.
 const HEARTBEAT_EVERY: Duration = Duration::from_secs(10);
@@ -100,9 +99,8 @@ impl Session {
         let [_telemetry, heartbeats] = &self.tasks;
         heartbeats.abort();
         let body = v2::NotifyClientTerminationRequest { group: self.group.clone() };
-        let request = self.client.request(body, CALL_TIMEOUT);
-        let answer =
-            self.client.stub.clone().notify_client_termination(request).await?.into_inner();
+        let answer: v2::NotifyClientTerminationResponse =
+            self.client.unary(method!("NotifyClientTermination"), &body).await?;
         super::error::check(answer.status)
     }
 }
@@ -116,13 +114,12 @@ async fn open_stream(
         status: None,
         command: Some(v2::telemetry_command::Command::Settings(settings)),
     };
-    let outgoing = futures::stream::once(async { first }).chain(futures::stream::pending());
-    let request = client.request(outgoing, STREAM_TIMEOUT);
-    let mut stub = client.stub.clone();
     let answered = async {
-        let mut incoming = stub.telemetry(request).await?.into_inner();
-        match incoming.next().await {
-            Some(first) => super::error::check(first?.status.or(ok())).map(|()| incoming),
+        let call =
+            client.connection.call(method!("Telemetry"), &first, Requests::Open, STREAM_TIMEOUT);
+        let mut incoming = call.await?;
+        match incoming.message::<v2::TelemetryCommand>().await? {
+            Some(first) => super::error::check(first.status.or(ok())).map(|()| incoming),
             None => {
                 Err(tonic::Status::unavailable("the server closed the telemetry stream").into())
             }
@@ -132,7 +129,7 @@ async fn open_stream(
         .await
         .map_err(|_late| tonic::Status::deadline_exceeded("no settings from the server"))??;
     // Discard server commands such as transaction checks and requests for stack traces.
-    Ok(async move { while let Some(Ok(_command)) = incoming.next().await {} })
+    Ok(async move { while let Ok(Some(())) = incoming.message().await {} })
 }
 
 /// A command without a status counts as OK.
@@ -146,6 +143,6 @@ async fn send_heartbeats(client: Client, client_type: v2::ClientType, group: Opt
         ticks.tick().await;
         let body = v2::HeartbeatRequest { group: group.clone(), client_type: client_type.into() };
         // The next heartbeat makes up for a lost one, and other calls report a dead server.
-        let _answer = client.stub.clone().heartbeat(client.request(body, CALL_TIMEOUT)).await;
+        let _answer = client.unary::<()>(method!("Heartbeat"), &body).await;
     }
 }

@@ -6,7 +6,6 @@
 use std::io;
 
 use futures::FutureExt as _;
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, Join};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -15,16 +14,14 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 const PENDING_BYTES: usize = 256 * 1024;
 
 /// Connects to `host:port`.
-pub(super) async fn connect(
-    endpoint: String,
-) -> io::Result<TokioIo<Join<OwnedReadHalf, DuplexStream>>> {
+pub(super) async fn connect(endpoint: &str) -> io::Result<Join<OwnedReadHalf, DuplexStream>> {
     let socket = TcpStream::connect(endpoint).await?;
     socket.set_nodelay(true)?;
     let (reader, writer) = socket.into_split();
     let (inlet, outlet) = tokio::io::duplex(PENDING_BYTES);
     // After a failure the pipe is closed, so the next write fails too.
     tokio::spawn(forward(outlet, writer));
-    Ok(TokioIo::new(tokio::io::join(reader, inlet)))
+    Ok(tokio::io::join(reader, inlet))
 }
 
 async fn forward(mut pipe: DuplexStream, mut socket: OwnedWriteHalf) -> io::Result<()> {

@@ -1,5 +1,7 @@
 //! SendMessage: stores messages of one topic, with one result per message in request order.
 
+use std::net::IpAddr;
+
 use waybill_protocol::{
     grpc::v2::{
         Code, Message, MessageType, SendMessageRequest, SendMessageResponse, SendResultEntry,
@@ -11,15 +13,15 @@ use waybill_protocol::{
 
 use super::query_route::topic_type;
 use crate::backend::{SendRequest, SendResult, SendStatus};
-use crate::grpc::{ServiceContext, convert, errors, errors::Problem, validate};
+use crate::grpc::{ServiceContext, convert, errors, errors::Problem, metadata::Caller, validate};
 
 /// Retry and dead-letter topics accept every message type.
 const UNTYPED_PREFIXES: [&str; 2] = ["%RETRY%", "%DLQ%"];
 
 pub(in crate::grpc) async fn answer(
     context: &ServiceContext,
+    caller: &Caller,
     request: SendMessageRequest,
-    peer: &str,
 ) -> Result<SendMessageResponse, Problem> {
     let config = context.config.get();
     let now_ms = context.clock.now_ms();
@@ -43,7 +45,7 @@ pub(in crate::grpc) async fn answer(
     let mut entries = Vec::with_capacity(sizes.len());
     let mut failure = None;
     let one_by_one = messages.iter().any(|message| goes_alone(system(message)));
-    for request in requests(context, messages, one_by_one, &topic, now_ms, peer)? {
+    for request in requests(context, messages, one_by_one, &topic, now_ms, caller.peer)? {
         let count = request.messages.len();
         let half = request.sys_flag & sys_flag::TRANSACTION == sys_flag::TRANSACTION_PREPARED;
         let half_of = half.then_some(topic.as_str());
@@ -101,7 +103,7 @@ fn requests(
     one_by_one: bool,
     topic: &str,
     now_ms: i64,
-    peer: &str,
+    peer: Option<IpAddr>,
 ) -> Result<Vec<SendRequest>, Problem> {
     let mut requests: Vec<SendRequest> = Vec::new();
     for message in messages {

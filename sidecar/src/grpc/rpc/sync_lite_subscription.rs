@@ -4,7 +4,7 @@ use waybill_protocol::grpc::v2::{SyncLiteSubscriptionRequest, SyncLiteSubscripti
 
 use crate::grpc::{ServiceContext, errors::Problem, metadata::Caller, validate};
 
-pub(in crate::grpc) async fn sync_lite_subscription(
+pub(in crate::grpc) async fn answer(
     _context: &ServiceContext,
     _caller: &Caller,
     request: SyncLiteSubscriptionRequest,

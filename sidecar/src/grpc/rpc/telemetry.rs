@@ -6,11 +6,10 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use futures::{TryStreamExt as _, stream::BoxStream};
+use futures::{Stream, TryStreamExt as _};
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 use waybill_protocol::{
     grpc::v2::{Code, Settings, TelemetryCommand, settings::PubSub, telemetry_command::Command},
     remoting::SubscriptionGroupConfig,
@@ -22,23 +21,20 @@ use crate::grpc::{
     resource_names::ResourceNames as _, validate,
 };
 use crate::limits;
+use crate::serve::call::Requests;
 use crate::session::{CommandSender, Profile, carry_over, merge, settings_command};
-
-/// The server's side of the stream.
-pub(in crate::grpc) type TelemetryStream =
-    BoxStream<'static, Result<TelemetryCommand, tonic::Status>>;
 
 /// Responds immediately, because some clients wait for the headers before sending anything.
 pub(in crate::grpc) fn answer(
     context: &Arc<ServiceContext>,
     caller: Caller,
-    inbound: Streaming<TelemetryCommand>,
-) -> TelemetryStream {
+    inbound: Requests,
+) -> impl Stream<Item = Result<TelemetryCommand, tonic::Status>> + use<> {
     let (sender, receiver) = mpsc::channel(limits::TELEMETRY_QUEUE);
     let stream = context.sessions.next_stream();
     let session = TelemetrySession { context: context.clone(), caller, stream, sender };
     tokio::spawn(session.run(inbound));
-    Box::pin(ReceiverStream::new(receiver).map_ok(|command| *command))
+    ReceiverStream::new(receiver).map_ok(|command| *command)
 }
 
 struct TelemetrySession {
@@ -51,12 +47,13 @@ struct TelemetrySession {
 impl TelemetrySession {
     /// Runs until the client leaves, its settings are rejected, its access is revoked or the
     /// sidecar stops.
-    async fn run(self, mut inbound: Streaming<TelemetryCommand>) {
+    async fn run(self, mut inbound: Requests) {
         let mut known: Option<Arc<Settings>> = None;
         loop {
             let needs = known.as_ref().map(|own| own.required_permissions()).unwrap_or_default();
             let command = tokio::select! {
-                command = inbound.message() => command,
+                // Boxed, or every waiting client would hold room for two commands.
+                command = inbound.message::<Box<TelemetryCommand>>() => command,
                 refusal = self.context.access.revoked(&self.caller.pass, needs) => {
                     // If the queue is full, the client's next call reports the error.
                     let _full = self.sender.try_send(Err(Problem::from(refusal).stream_error()));

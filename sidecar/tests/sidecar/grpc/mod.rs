@@ -4,6 +4,7 @@ mod access;
 mod apache_answers;
 mod bodies;
 mod common;
+mod framing;
 mod garbage;
 mod leases;
 mod namespaces;

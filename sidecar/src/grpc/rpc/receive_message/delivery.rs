@@ -176,7 +176,7 @@ impl ReceiveOutcome {
 ///
 /// A reset or broken stream counts as undelivered, because clients pass messages to the application
 /// only after a successful call. The C++ client is the exception and passes on all it has read.
-pub struct ReceiveStream {
+pub(in crate::grpc) struct ReceiveStream {
     context: Arc<ServiceContext>,
     began: Instant,
     /// Keeps the client alive while the stream is open.

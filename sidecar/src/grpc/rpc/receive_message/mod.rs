@@ -15,8 +15,7 @@ use waybill_protocol::{
     remoting::{GroupOverrides, SubscriptionGroupConfig},
 };
 
-pub(in crate::grpc) use self::delivery::ReceiveStream;
-use self::delivery::{Delivery, ReceiveOutcome};
+use self::delivery::{Delivery, ReceiveOutcome, ReceiveStream};
 pub(in crate::grpc) use self::refused::StreamResets;
 use crate::access::CallerIdentity;
 use crate::backend::{

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
-use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::Channel;
 use tonic::{Request, Streaming};
@@ -24,6 +23,7 @@ use waybill_sidecar::backend::{BackendMetrics, MessageService, Voucher};
 use waybill_sidecar::config::Config;
 use waybill_sidecar::grpc::{Messaging, Metrics, ServiceParts, router};
 use waybill_sidecar::receipts::{Policy, Receipts};
+use waybill_sidecar::serve::{Limits, ServeMetrics, Tls, incoming};
 use waybill_sidecar::session::Sessions;
 
 use broker::FakeBrokers;
@@ -88,7 +88,15 @@ impl World {
         let served = router(Messaging::new(parts), &config.get()).await.expect("services");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = format!("http://{}", listener.local_addr().expect("an address"));
-        tokio::spawn(served.router.serve(TcpListenerStream::new(listener), stop.clone()));
+        let limits = Limits {
+            connections: 10_000,
+            handshakes: 1,
+            handshake_timeout: Duration::from_secs(3_600),
+            proxy_protocol: false,
+        };
+        let (open, never) = (ServeMetrics::default(), CancellationToken::new());
+        let clients = incoming(listener, Tls::off(), limits, open, stop.clone(), never);
+        tokio::spawn(served.router.serve(clients, stop.clone()));
         let world = Self {
             brokers,
             clock,

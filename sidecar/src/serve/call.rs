@@ -1,0 +1,115 @@
+//! The requests and the response of one gRPC call.
+//!
+//! tonic's generated server would copy each request into a buffer of its own and keep that for the
+//! life of the call.
+
+use std::convert::Infallible;
+
+use futures::{FutureExt as _, Stream, stream};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::{
+    HeaderMap, Response,
+    body::{Frame, Incoming},
+    header::{CONTENT_TYPE, HeaderName, HeaderValue},
+};
+use prost::Message;
+use tonic::{Status, body::Body, codec::Codec as _, codec::EncodeBody, metadata::MetadataValue};
+use waybill_protocol::grpc::Codec;
+
+use super::{
+    framing::{self, Decoder},
+    http2::ResponseFuture,
+};
+
+const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+const STATUS: HeaderName = HeaderName::from_static("grpc-status");
+
+/// A response, or the gRPC error that replaces it.
+pub type Reply = Result<Response<Body>, Status>;
+
+/// The messages that a client sends in one call.
+#[derive(Debug)]
+pub struct Requests {
+    body: Incoming,
+    decoder: Decoder,
+}
+
+impl Requests {
+    /// Starts to read messages of at most `max_bytes`.
+    ///
+    /// # Errors
+    /// The headers announce compression.
+    pub fn new(headers: &HeaderMap, body: Incoming, max_bytes: usize) -> Result<Self, Status> {
+        if let Some(encoding) = headers.get(ENCODING).filter(|encoding| *encoding != "identity") {
+            let mut status = Status::unimplemented(format!(
+                "the compression {encoding:?} is not supported; compress message bodies instead"
+            ));
+            let identity = MetadataValue::from_static("identity");
+            status.metadata_mut().insert("grpc-accept-encoding", identity);
+            return Err(status);
+        }
+        Ok(Self { body, decoder: Decoder::new(max_bytes) })
+    }
+
+    /// Returns the next message, or `None` at the end. Cancelling this loses nothing.
+    ///
+    /// # Errors
+    /// The message is too large or malformed, or the stream broke off.
+    pub async fn message<Q: Message + Default>(&mut self) -> Result<Option<Q>, Status> {
+        loop {
+            if let Some(message) = self.decoder.message()? {
+                return Ok(Some(message));
+            }
+            let Some(frame) = self.body.frame().await else {
+                return self.decoder.finish().map(|()| None);
+            };
+            if let Ok(chunk) = frame.map_err(|error| Status::from_error(error.into()))?.into_data()
+            {
+                self.decoder.push(chunk);
+            }
+        }
+    }
+
+    /// Reads to the end and returns the first message.
+    ///
+    /// # Errors
+    /// There is no message, or as for [`Self::message`].
+    pub async fn single<Q: Message + Default>(mut self) -> Result<Q, Status> {
+        let first = self.message().await?;
+        // Responding before the end would reset the stream.
+        while self.message::<()>().await?.is_some() {}
+        first.ok_or_else(|| Status::internal("the call has no request message"))
+    }
+}
+
+/// Builds a response with one message.
+///
+/// # Errors
+/// The message has 4 GiB or more.
+pub fn unary(message: &impl Message) -> Reply {
+    let mut trailers = HeaderMap::with_capacity(1);
+    trailers.insert(STATUS, HeaderValue::from_static("0"));
+    let frames = [Frame::data(framing::encode(message)?), Frame::trailers(trailers)];
+    Ok(response(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Status>))))))
+}
+
+/// Builds a response whose headers go at once and whose messages follow as they come.
+pub fn streaming<A: Message + Send + 'static>(
+    messages: impl Stream<Item = Result<A, Status>> + Send + 'static,
+) -> Response<Body> {
+    let encoder = Codec::<A, ()>::default().encoder();
+    // The size of a pop already bounds responses, so no further limit is needed.
+    let limit = Some(usize::MAX);
+    response(Body::new(EncodeBody::new_server(encoder, messages, None, Default::default(), limit)))
+}
+
+/// Turns the work of a call into what [`Http2Server`](super::Http2Server) runs.
+pub fn respond(reply: impl Future<Output = Reply> + Send + 'static) -> ResponseFuture {
+    Box::pin(reply.map(|reply| Ok::<_, Infallible>(reply.unwrap_or_else(Status::into_http))))
+}
+
+fn response(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+}

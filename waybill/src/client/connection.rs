@@ -1,0 +1,222 @@
+//! gRPC calls on one HTTP/2 connection.
+//!
+//! tonic's channel hands each call through three tasks. The load generator shares its cores with
+//! the server, so that would show in the server's throughput.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::client::{ResponseFuture, SendRequest};
+use h2::{RecvStream, SendStream};
+use http::uri::{Authority, PathAndQuery, Scheme};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, header};
+use prost::Message;
+use tokio::sync::Mutex;
+use tonic::{Code, Status};
+use waybill_sidecar::serve::framing::{self, Decoder};
+
+use super::{CallError, socket};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// HTTP/2 windows wide enough for a receive of 32 large messages.
+const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
+const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
+/// Larger than any message the server may send.
+const MESSAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// `grpc-timeout` has at most eight digits.
+const TIMEOUT_COUNT_MAX: u128 = 99_999_999;
+
+/// A connection that is opened again when a call finds it broken.
+pub(super) struct Connection {
+    authority: Authority,
+    /// The headers that all calls share.
+    headers: HeaderMap,
+    sender: Mutex<SendRequest<Bytes>>,
+}
+
+/// Whether a call's first request is also its last.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Requests {
+    One,
+    Open,
+}
+
+/// The responses of one call. Dropping them cancels it.
+pub(super) struct Responses {
+    body: RecvStream,
+    decoder: Decoder,
+    _requests: SendStream<Bytes>,
+}
+
+impl Connection {
+    /// Connects in plain text. Every call will carry `headers`.
+    pub(super) async fn open(
+        authority: Authority,
+        mut headers: HeaderMap,
+    ) -> Result<Self, CallError> {
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert(header::TE, HeaderValue::from_static("trailers"));
+        headers.insert(header::USER_AGENT, HeaderValue::from_static("waybill"));
+        Ok(Self { sender: Mutex::new(connect(&authority).await?), authority, headers })
+    }
+
+    /// Starts a call and waits for the headers of its response. The caller enforces `timeout`.
+    pub(super) async fn call(
+        &self,
+        path: &'static str,
+        message: &impl Message,
+        requests: Requests,
+        timeout: Duration,
+    ) -> Result<Responses, CallError> {
+        let frame = framing::encode(message)?;
+        let (response, mut outgoing) = self.start(self.request(path, timeout)).await?;
+        // If the server has already ended the call, its response says why.
+        let _ended = outgoing.send_data(frame, requests == Requests::One);
+        let (head, body) = response.await?.into_parts();
+        let content_type = head.headers.get(header::CONTENT_TYPE);
+        if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+            return Err(CallError::unavailable(format!(
+                "HTTP status {} without gRPC",
+                head.status
+            )));
+        }
+        if body.is_end_stream() {
+            check(&head.headers)?;
+        }
+        Ok(Responses { body, decoder: Decoder::new(MESSAGE_BYTES_MAX), _requests: outgoing })
+    }
+
+    fn request(&self, path: &'static str, timeout: Duration) -> Request<()> {
+        let mut uri = http::uri::Parts::default();
+        uri.scheme = Some(Scheme::HTTP);
+        uri.authority = Some(self.authority.clone());
+        uri.path_and_query = Some(PathAndQuery::from_static(path));
+        let mut request = Request::new(());
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();
+        *request.headers_mut() = self.headers.clone();
+        if let Ok(timeout) = HeaderValue::try_from(timeout_text(timeout)) {
+            request
+                .headers_mut()
+                .insert(const { HeaderName::from_static("grpc-timeout") }, timeout);
+        }
+        request
+    }
+
+    async fn start(
+        &self,
+        request: Request<()>,
+    ) -> Result<(ResponseFuture, SendStream<Bytes>), CallError> {
+        let mut shared = self.sender.lock().await;
+        // A clone is ready at once. Its call waits in the connection for the server's limit.
+        let mut sender = match shared.clone().ready().await {
+            Ok(sender) => sender,
+            Err(_broken) => {
+                *shared = connect(&self.authority).await?;
+                shared.clone()
+            }
+        };
+        Ok(sender.send_request(request, false)?)
+    }
+}
+
+impl Responses {
+    /// Returns the next message, or `None` at the successful end of the call.
+    pub(super) async fn message<A: Message + Default>(&mut self) -> Result<Option<A>, CallError> {
+        loop {
+            if let Some(message) = self.decoder.message()? {
+                return Ok(Some(message));
+            }
+            let Some(chunk) = self.body.data().await.transpose()? else { break };
+            self.body.flow_control().release_capacity(chunk.len())?;
+            self.decoder.push(chunk);
+        }
+        check(&self.body.trailers().await?.unwrap_or_default())?;
+        Ok(self.decoder.finish().map(|()| None)?)
+    }
+}
+
+async fn connect(authority: &Authority) -> Result<SendRequest<Bytes>, CallError> {
+    let socket = tokio::time::timeout(CONNECT_TIMEOUT, socket::connect(authority.as_str()))
+        .await
+        .map_err(|_late| CallError::unavailable("the connection timed out"))?
+        .map_err(CallError::unavailable)?;
+    let (sender, connection) = h2::client::Builder::new()
+        .initial_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        // Calls beyond the server's limit would be refused, so wait until it is known.
+        .initial_max_send_streams(1)
+        .enable_push(false)
+        .handshake(socket)
+        .await?;
+    // It ends with its last call and sender, which also report its errors.
+    tokio::spawn(connection);
+    Ok(sender)
+}
+
+/// Fails unless the last headers of a call report success.
+fn check(headers: &HeaderMap) -> Result<(), CallError> {
+    match Status::from_header_map(headers) {
+        Some(status) if status.code() == Code::Ok => Ok(()),
+        Some(status) => Err(status.into()),
+        None => Err(CallError::unavailable("the call ended without a status")),
+    }
+}
+
+fn timeout_text(timeout: Duration) -> String {
+    match timeout.as_millis() {
+        ms @ ..=TIMEOUT_COUNT_MAX => format!("{ms}m"),
+        ms => format!("{}S", (ms / 1_000).min(TIMEOUT_COUNT_MAX)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Echoes one request per connection, with the gRPC status that its path names, if any.
+    async fn echo(listener: TcpListener) {
+        while let Ok((socket, _)) = listener.accept().await {
+            let mut connection = h2::server::handshake(socket).await.expect("HTTP/2");
+            let (request, mut respond) = connection.accept().await.expect("open").expect("a call");
+            connection.graceful_shutdown();
+            tokio::spawn(async move { while connection.accept().await.is_some() {} });
+            let status = request.uri().path()[1..].parse::<u16>();
+            let response = http::Response::builder().header("content-type", "application/grpc");
+            let response = response.body(()).expect("valid");
+            let mut stream = respond.send_response(response, false).expect("open");
+            let frame = request.into_body().data().await.expect("a request").expect("whole");
+            stream.send_data(frame, status.is_err()).expect("open");
+            if let Ok(status) = status {
+                let name = HeaderName::from_static("grpc-status");
+                stream.send_trailers([(name, status.into())].into_iter().collect()).expect("open");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn calls_reconnect_and_succeed_only_with_an_ok_status() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("bound").to_string().parse().expect("valid");
+        tokio::spawn(echo(listener));
+        let connection = Connection::open(address, HeaderMap::new()).await.expect("connected");
+        let failed = |code: &str| Err(format!("gRPC {code}"));
+        let cases =
+            [("/0", Ok(None)), ("/7", failed("PermissionDenied")), ("/", failed("Unavailable"))];
+        for (path, end) in cases {
+            let call = connection.call(path, &7_u32, Requests::One, Duration::from_secs(9));
+            let mut responses = call.await.expect(path);
+            assert_eq!(responses.message().await, Ok(Some(7_u32)));
+            assert_eq!(responses.message::<()>().await.map_err(|error| error.label()), end);
+        }
+    }
+
+    #[test]
+    fn a_timeout_has_at_most_eight_digits() {
+        let texts =
+            [9, 100_000, u64::MAX].map(|seconds| timeout_text(Duration::from_secs(seconds)));
+        assert_eq!(texts, ["9000m", "100000S", "99999999S"]);
+    }
+}
