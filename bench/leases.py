@@ -120,7 +120,7 @@ def alternate(effort, servers):
         for number in range(0 if n == SIZES[0] else 1, effort.rounds + 1):
             for kind in kinds(n, servers):
                 with against.paused([server for name, server in servers.items() if name != kind.server]):
-                    report = extend(servers[kind.server], kind, n, effort.lease_s)
+                    report = against.undisturbed(extend, servers[kind.server], kind, n, effort.lease_s)
                 if number > 0:
                     seen.setdefault((n, kind), []).append(report)
                 say(f"  {f'{number}/{effort.rounds}' if number else 'warm'} {kind.name(n):28} {against.line(report)}")

@@ -165,7 +165,8 @@ def durable(effort: Effort) -> Stage:
     with peers.broker("Waybill", "sync") as broker:
         broker.create(leases.TOPIC, load.GROUP)
         for _ in range(effort.rounds):
-            report = leases.extend(broker, leases.C_FOUR, leases.BAR_N, effort.lease_s)
+            batches = (leases.C_FOUR, leases.BAR_N, effort.lease_s)
+            report = against.undisturbed(leases.extend, broker, *batches)
             counters = report["counters"]
             written, syncs = counters["waybill_store_bytes_total"], counters[leases.SYNCS]
             ours.append(written / report["seconds"] / 1e6)
