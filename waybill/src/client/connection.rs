@@ -45,6 +45,8 @@ pub(super) enum Requests {
 pub(super) struct Responses {
     body: RecvStream,
     decoder: Decoder,
+    /// A response without messages may have its status in the headers.
+    succeeded: bool,
     _requests: SendStream<Bytes>,
 }
 
@@ -73,17 +75,14 @@ impl Connection {
         // If the server has already ended the call, its response says why.
         let _ended = outgoing.send_data(frame, requests == Requests::One);
         let (head, body) = response.await?.into_parts();
+        let succeeded = has_succeeded(&head.headers)?;
         let content_type = head.headers.get(header::CONTENT_TYPE);
         if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
-            return Err(CallError::unavailable(format!(
-                "HTTP status {} without gRPC",
-                head.status
-            )));
+            let status = head.status;
+            return Err(CallError::unavailable(format!("HTTP status {status} without gRPC")));
         }
-        if body.is_end_stream() {
-            check(&head.headers)?;
-        }
-        Ok(Responses { body, decoder: Decoder::new(MESSAGE_BYTES_MAX), _requests: outgoing })
+        let decoder = Decoder::new(MESSAGE_BYTES_MAX);
+        Ok(Responses { body, decoder, succeeded, _requests: outgoing })
     }
 
     fn request(&self, path: &'static str, timeout: Duration) -> Request<()> {
@@ -131,7 +130,9 @@ impl Responses {
             self.body.flow_control().release_capacity(chunk.len())?;
             self.decoder.push(chunk);
         }
-        check(&self.body.trailers().await?.unwrap_or_default())?;
+        if !self.succeeded && !has_succeeded(&self.body.trailers().await?.unwrap_or_default())? {
+            return Err(CallError::unavailable("the call ended without a status"));
+        }
         Ok(self.decoder.finish().map(|()| None)?)
     }
 }
@@ -154,12 +155,11 @@ async fn connect(authority: &Authority) -> Result<SendRequest<Bytes>, CallError>
     Ok(sender)
 }
 
-/// Fails unless the last headers of a call report success.
-fn check(headers: &HeaderMap) -> Result<(), CallError> {
+/// Returns whether headers or trailers have a status, and fails if that is an error.
+fn has_succeeded(headers: &HeaderMap) -> Result<bool, CallError> {
     match Status::from_header_map(headers) {
-        Some(status) if status.code() == Code::Ok => Ok(()),
-        Some(status) => Err(status.into()),
-        None => Err(CallError::unavailable("the call ended without a status")),
+        Some(status) if status.code() != Code::Ok => Err(status.into()),
+        status => Ok(status.is_some()),
     }
 }
 

@@ -53,7 +53,12 @@ impl From<tonic::Status> for CallError {
 
 impl From<h2::Error> for CallError {
     fn from(error: h2::Error) -> Self {
-        Self::unavailable(error)
+        let message = error.to_string();
+        match tonic::Status::from(error).code() {
+            // tonic reports broken connections under these codes.
+            tonic::Code::Unknown | tonic::Code::Internal => Self::unavailable(message),
+            code => Self::Transport { code, message },
+        }
     }
 }
 
@@ -139,6 +144,13 @@ mod tests {
             failure,
             Failure::failed("TOPIC_NOT_FOUND: said").hint("waybill topic create <TOPIC>")
         );
+    }
+
+    #[test]
+    fn a_reset_keeps_its_grpc_code_unless_that_says_nothing() {
+        let label = |reason| CallError::from(h2::Error::from(reason)).label();
+        assert_eq!(label(h2::Reason::ENHANCE_YOUR_CALM), "gRPC ResourceExhausted");
+        assert_eq!(label(h2::Reason::PROTOCOL_ERROR), "gRPC Unavailable");
     }
 
     #[test]
