@@ -88,10 +88,13 @@ impl Messaging {
             "SyncLiteSubscription" => {
                 unary!("SyncLiteSubscription", Client, sync_lite_subscription::answer)
             }
-            other => {
-                let status = self.unimplemented(other);
-                call::respond(async { requests.single::<()>().map(|_| Err(status)).await })
-            }
+            "PullMessage" => call::respond(self.unimplemented("PullMessage", requests)),
+            "UpdateOffset" => call::respond(self.unimplemented("UpdateOffset", requests)),
+            "GetOffset" => call::respond(self.unimplemented("GetOffset", requests)),
+            "QueryOffset" => call::respond(self.unimplemented("QueryOffset", requests)),
+            _ => call::respond(async {
+                Err(tonic::Status::unimplemented(format!("{SERVICE} has no such method")))
+            }),
         }
     }
 
@@ -155,14 +158,10 @@ impl Messaging {
         call::unary(&answer)
     }
 
-    fn unimplemented(&self, method: &str) -> tonic::Status {
-        // Only the methods of the interface are counted, which bounds the number of series.
-        let declared = ["PullMessage", "UpdateOffset", "GetOffset", "QueryOffset"];
-        let Some(method) = declared.into_iter().find(|name| *name == method) else {
-            return tonic::Status::unimplemented(format!("{SERVICE} has no such method"));
-        };
+    async fn unimplemented(self, method: &'static str, requests: Requests) -> Reply {
+        requests.single::<()>().await?;
         self.context.metrics.call(method, Code::NotImplemented.into(), Duration::ZERO);
-        tonic::Status::unimplemented(format!("Method {SERVICE}/{method} is unimplemented"))
+        Err(tonic::Status::unimplemented(format!("Method {SERVICE}/{method} is unimplemented")))
     }
 }
 
