@@ -46,7 +46,7 @@ SWEEP_HEAD = f"""## How many batches in flight
 
 This table uses batches of {BAR_N} against Waybill's broker with SYNC_FLUSH. Concurrent batches
 share a sync, but each waits longer. The sidecar allows four per target
-(`BATCHES_OF_TARGET_IN_FLIGHT`). Further entries enlarge the next batch, up to 1,024, which gains
+(`BATCHES_IN_FLIGHT_PER_TARGET`). Further entries enlarge the next batch, up to 1,024, which gains
 more than extra small batches would.
 """
 DETAILS = paths.HERE / "LEASES.md"

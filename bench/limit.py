@@ -130,13 +130,15 @@ def cost(effort: Effort) -> Stage:
         two = prepared(stack.enter_context(peers.waybill("async", BATCHES)), "Waybill")
         one = prepared(stack.enter_context(peers.standalone("async", BATCHES)), "one")
         plain = prepared(stack.enter_context(peers.waybill("async")), "unbatched")
+        plain_one = prepared(stack.enter_context(peers.standalone("async")), "one unbatched")
         empty, peer = stack.enter_context(empty_call()), stack.enter_context(nats("async"))
         sent: Reports = against.alternate(
             effort.rounds, [two, empty, peer, one], lambda server: send(server, effort.send_s // 2)
         )
         backlog = BACKLOG * effort.receive_s
+        receivers = [two, peer, one, plain, plain_one]
         got: Reports = against.alternate(
-            effort.rounds, [two, peer, one, plain], lambda server: receive(server, backlog)
+            effort.rounds, receivers, lambda server: receive(server, backlog)
         )
     calls, ack = sent["empty"], "cost: receive and ack"
     rows = [
@@ -150,6 +152,11 @@ def cost(effort: Effort) -> Stage:
         cpu(f"{ack}, CPU against NATS", got["Waybill"], got["NATS"]),
         cpu("cost: send, CPU of standalone against two", sent["one"], sent["Waybill"], 0.8),
         cpu(f"{ack}, CPU of standalone against two", got["one"], got["Waybill"], 0.8),
+        cpu(
+            f"{ack} without enableBatchAck, standalone against two",
+            got["one unbatched"],
+            got["unbatched"],
+        ),
     ]
     return rows, {"send": sent, "receive": got}
 

@@ -11,7 +11,8 @@ HEAD = """# Benchmark results
 [`make bench`](README.md) generates this page; do not edit it. Each cell is the median of the
 rounds, with the lowest and highest in parentheses. A ratio is Waybill's value divided by the
 other's in the same round. The other is Apache RocketMQ unless the row names one; in `store`, it is
-a plain file. The bar is the target for the median.
+a plain file, and in `tenfold` Waybill itself. The bar is the target for the median of the ratio,
+or of Waybill's value if that has the bar's unit. The [method](#method) follows the table.
 """
 FOOT = """## Method
 
@@ -22,14 +23,15 @@ same cores and with the same payloads. The other server is paused meanwhile (SIG
 server's processes, from `/proc/<pid>/stat`. Rounds of sends and receives over gRPC, and of `e2e`,
 are repeated, twice at most, if strangers such as other guests of the host used over 0.3 cores.
 
-- Both sides flush asynchronously unless a row says `sync`, which is Waybill's default. Data is in
-  `TMPDIR`, which must be on a disk for those rows.
+- Both sides flush asynchronously, except in `sync`, `durable` and `leases`. Waybill's default is to
+  sync. Data is in `TMPDIR`, which must be on a disk for those rows.
 - Apache's heaps start at 64 MiB. In `idle`, `send`, `receive` and `e2e`, they may grow to 2 GiB for
-  the broker and 1 GiB for the proxy. Its compiler is still at work after the one warm-up round.
-- `cost` sends 1 KiB with 64 calls in flight, and receives with 16 × 32 messages in flight and one
-  call per ack, over four connections. The sidecar has `enableBatchAck`, which is off by default.
-  The *empty call* is such a send to `bench/empty-call`, which has the sidecar's gRPC stack and
-  only confirms.
+  the broker and 1 GiB for the proxy. Its JIT compiler is still at work after the warm-up round.
+- Sends have 1 KiB and 64 calls in flight. Receives have 16 × 32 messages in flight and one call per
+  ack. Both use four connections.
+- In `cost` and `tenfold`, the sidecar has `enableBatchAck`, which is off by default. *Two* is broker and
+  sidecar as two processes. The *empty call* is a send to `bench/empty-call`, which has the sidecar's
+  gRPC stack and only confirms.
 - NATS JetStream 2.15.3 has one stream on files, without replicas. `bench/nats` gives it the same
   load with its Go client, and has each ack confirmed. In `cost`, Waybill syncs every 500 ms and
   NATS every two minutes. In `durable`, both sync before they answer, so the ratio depends on the
@@ -39,8 +41,8 @@ are repeated, twice at most, if strangers such as other guests of the host used 
 - In `catalog`, the topics are empty, the groups have no positions, and one topic gets the sends.
 - In `tenfold`, the load is a closed loop. All groups have a position, but only one consumes.
 - `before` alternates with the programs of the first release, built from the Git history.
-- `leases` calls the brokers directly over remoting. Waybill flushes synchronously unless a row says
-  `async`, and Apache keeps its leases in RocksDB. [LEASES.md](LEASES.md) has the details.
+- `leases` calls the brokers directly over remoting, and Apache keeps its leases in RocksDB.
+  [LEASES.md](LEASES.md) has the details.
 - `latency` compares Waybill with and without its sidecar.
 - In `delay`, Apache gets a tenth as many messages, so lateness is not directly comparable.
 

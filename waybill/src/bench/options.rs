@@ -19,10 +19,10 @@ pub(crate) struct Options {
 /// The load to generate and the processes to observe.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Load {
-    /// The topic to use; create it first if the server does not create topics automatically
+    /// A topic that no application uses; create it first if the server does not do so
     #[arg(long, default_value = "waybill-bench")]
     pub(crate) topic: String,
-    /// The consumer group to use
+    /// The consumer group; scenarios that receive first DISCARD its messages in the topic
     #[arg(long, default_value = "waybill-bench")]
     pub(crate) group: String,
     /// Number of connections, each a separate client
