@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
-use hyper::{Request, body::Incoming, http::request::Parts};
+use hyper::{HeaderMap, Request, Uri, body::Incoming};
 use prost::Message;
 use waybill_protocol::grpc::v2::{self, Code, Status};
 
@@ -28,7 +28,14 @@ pub struct Messaging {
     context: Arc<ServiceContext>,
 }
 
-/// The caller, or the reason why the call is rejected once its request has been read.
+/// A call whose headers have arrived.
+struct Call {
+    headers: HeaderMap,
+    client: ClientInfo,
+    requests: Requests,
+}
+
+/// The caller, or the reason why the call is rejected.
 type Authenticated = Result<Caller, Problem>;
 
 impl Messaging {
@@ -50,12 +57,12 @@ impl Messaging {
             Ok(requests) => requests,
             Err(status) => return call::respond(async { Err(status) }),
         };
-        let caller = Caller::admit(&head.headers, client, &self.context.access);
+        let call = Call { headers: head.headers, client: client.clone(), requests };
         // A generic function could not promise that the future of `$answer` is `Send`.
         macro_rules! unary {
             ($method:literal, $family:ident, $answer:path) => {
                 call::respond(async move {
-                    let mut request = requests.single().await?;
+                    let (caller, mut request) = self.read(call).await?;
                     let began = Instant::now();
                     let result = match self.enter(caller, Family::$family, &mut request) {
                         Ok((caller, _permit)) => $answer(&self.context, &caller, request).await,
@@ -65,14 +72,15 @@ impl Messaging {
                 })
             };
         }
-        match method(&head) {
+        match method(&head.uri) {
             "SendMessage" => unary!("SendMessage", Producer, send_message::answer),
             "AckMessage" => unary!("AckMessage", Consumer, ack_message::answer),
-            "ReceiveMessage" => call::respond(self.receive(caller, requests)),
-            "ChangeInvisibleDuration" => call::respond(self.change(caller, requests)),
+            "ReceiveMessage" => call::respond(self.receive(call)),
+            "ChangeInvisibleDuration" => call::respond(self.change(call)),
             "Telemetry" => call::respond(async move {
-                let caller = caller.map_err(|problem| problem.stream_error())?;
-                Ok(call::streaming(telemetry::answer(&self.context, caller, requests)))
+                let caller = Caller::admit(&call.headers, &call.client, &self.context.access)
+                    .map_err(|problem| problem.stream_error())?;
+                Ok(call::streaming(telemetry::answer(&self.context, caller, call.requests)))
             }),
             "QueryRoute" => unary!("QueryRoute", Route, query_route::answer),
             "QueryAssignment" => unary!("QueryAssignment", Route, query_assignment::answer),
@@ -88,14 +96,23 @@ impl Messaging {
             "SyncLiteSubscription" => {
                 unary!("SyncLiteSubscription", Client, sync_lite_subscription::answer)
             }
-            "PullMessage" => call::respond(self.unimplemented("PullMessage", requests)),
-            "UpdateOffset" => call::respond(self.unimplemented("UpdateOffset", requests)),
-            "GetOffset" => call::respond(self.unimplemented("GetOffset", requests)),
-            "QueryOffset" => call::respond(self.unimplemented("QueryOffset", requests)),
+            "PullMessage" => call::respond(self.unimplemented("PullMessage", call)),
+            "UpdateOffset" => call::respond(self.unimplemented("UpdateOffset", call)),
+            "GetOffset" => call::respond(self.unimplemented("GetOffset", call)),
+            "QueryOffset" => call::respond(self.unimplemented("QueryOffset", call)),
             _ => call::respond(async {
                 Err(tonic::Status::unimplemented(format!("{SERVICE} has no such method")))
             }),
         }
+    }
+
+    /// Reads the request and only then authenticates, so that a withheld one outlives no key.
+    async fn read<Q: Message + Default>(
+        &self,
+        call: Call,
+    ) -> Result<(Authenticated, Q), tonic::Status> {
+        let request = call.requests.single().await?;
+        Ok((Caller::admit(&call.headers, &call.client, &self.context.access), request))
     }
 
     /// Admits a call and checks its request.
@@ -122,14 +139,14 @@ impl Messaging {
         Ok(self.context.access.authorize(&caller.pass, request.required_permissions())?)
     }
 
-    async fn receive(self, caller: Authenticated, requests: Requests) -> Reply {
-        let request = requests.single().await?;
+    async fn receive(self, call: Call) -> Reply {
+        let (caller, request) = self.read(call).await?;
         Ok(call::streaming(receive_message::answer(&self.context, caller, request).await))
     }
 
     /// Dispatches ChangeInvisibleDuration, whose handler deals with the call limit itself.
-    async fn change(self, caller: Authenticated, requests: Requests) -> Reply {
-        let mut request: v2::ChangeInvisibleDurationRequest = requests.single().await?;
+    async fn change(self, call: Call) -> Reply {
+        let (caller, mut request) = self.read::<v2::ChangeInvisibleDurationRequest>(call).await?;
         let (began, handle) = (Instant::now(), request.receipt_handle.clone());
         let change = async {
             let caller = caller?;
@@ -158,16 +175,16 @@ impl Messaging {
         call::unary(&answer)
     }
 
-    async fn unimplemented(self, method: &'static str, requests: Requests) -> Reply {
-        requests.single::<()>().await?;
+    async fn unimplemented(self, method: &'static str, call: Call) -> Reply {
+        call.requests.single::<()>().await?;
         self.context.metrics.call(method, Code::NotImplemented.into(), Duration::ZERO);
         Err(tonic::Status::unimplemented(format!("Method {SERVICE}/{method} is unimplemented")))
     }
 }
 
 /// Returns the method that a call names, or "" if it is not a call to this service.
-fn method(head: &Parts) -> &str {
-    let path = head.uri.path().strip_prefix('/');
+fn method(uri: &Uri) -> &str {
+    let path = uri.path().strip_prefix('/');
     path.and_then(|path| path.strip_prefix(SERVICE)?.strip_prefix('/')).unwrap_or_default()
 }
 

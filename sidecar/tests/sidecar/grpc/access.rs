@@ -377,6 +377,36 @@ async fn a_removed_user_is_disconnected_at_once() {
 }
 
 #[tokio::test]
+async fn a_request_that_is_withheld_does_not_outlive_its_key() {
+    use http_body_util::{BodyExt as _, StreamBody};
+    use tower::ServiceExt as _;
+
+    let guarded = Guarded::new(USERS, true).await;
+    let (channel, mut sender) =
+        (guarded.world.channel().await, guarded.peer("s", Some(SENDER)).await);
+    sender.client = v2::messaging_service_client::MessagingServiceClient::new(channel.clone());
+    let (release, withheld) = tokio::sync::oneshot::channel::<hyper::body::Frame<bytes::Bytes>>();
+    let body = tonic::body::Body::new(StreamBody::new(futures::stream::once(withheld)));
+    let path = format!("/{}/SendMessage", waybill_sidecar::grpc::SERVICE);
+    let mut request = hyper::Request::post(path).body(body).expect("a request");
+    *request.headers_mut() = sender.request(()).into_parts().0.into_headers();
+    let mut response = std::pin::pin!(channel.oneshot(request));
+    assert!(futures::poll!(&mut response).is_pending());
+    // This call follows the headers on their connection.
+    assert_eq!(code(sender.send(messages(1)).await.status), Code::Ok);
+
+    let rotated = USERS.replace("sender-secret", "a-new-secret");
+    guarded.rewrite(&rotated, |shown| shown["generation"] == 2).await;
+    let frame =
+        waybill_sidecar::serve::framing::encode(&v2::SendMessageRequest { messages: messages(1) });
+    release.send(hyper::body::Frame::data(frame.expect("a frame"))).expect("an open call");
+    let body = response.await.expect("a response").into_body().collect().await.expect("a body");
+    let answer: v2::SendMessageResponse =
+        prost::Message::decode(&body.to_bytes()[5..]).expect("an answer");
+    assert_eq!(code(answer.status), Code::Unauthorized);
+}
+
+#[tokio::test]
 async fn permissions_and_secrets_change_while_clients_are_connected() {
     let guarded = Guarded::new(USERS, true).await;
     let mut sender = guarded.peer("s", Some(SENDER)).await;
