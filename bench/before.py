@@ -1,4 +1,4 @@
-"""Waybill against its first release, both with their default settings."""
+"""Waybill against its first release, both with async flush and otherwise default settings."""
 
 import paths  # isort: skip
 

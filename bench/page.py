@@ -20,11 +20,11 @@ Waybill's broker and sidecar run on loopback beside Apache RocketMQ 5.5.0's name
 cluster-mode proxy. After a warm-up round, `waybill bench` loads the two in turn over gRPC, on the
 same cores and with the same payloads. The other server is paused meanwhile (SIGSTOP), except in
 `idle`. Each process has its own session and the same priority. Server CPU is the sum over a
-server's processes, from `/proc/<pid>/stat`. Rounds of sends and receives over gRPC, and of `e2e`,
+server's processes, from `/proc/<pid>/stat`. Rounds of sends, receives, lease changes and `e2e`
 are repeated, twice at most, if strangers such as other guests of the host used over 0.3 cores.
 
-- Both sides flush asynchronously, except in `sync`, `durable` and `leases`. Waybill's default is to
-  sync. Data is in `TMPDIR`, which must be on a disk for those rows.
+- Both sides flush asynchronously, except in `sync`, `durable`, `leases` and `store`. Waybill's
+  default is to sync. Data is in `TMPDIR`, which must be on a disk for those rows.
 - Apache's heaps start at 64 MiB. In `idle`, `send`, `receive` and `e2e`, they may grow to 2 GiB for
   the broker and 1 GiB for the proxy. Its JIT compiler is still at work after the warm-up round.
 - Sends have 1 KiB and 64 calls in flight. Receives have 16 × 32 messages in flight and one call per
@@ -35,7 +35,8 @@ are repeated, twice at most, if strangers such as other guests of the host used 
 - NATS JetStream 2.15.3 has one stream on files, without replicas. `bench/nats` gives it the same
   load with its Go client, and has each ack confirmed. In `cost`, Waybill syncs every 500 ms and
   NATS every two minutes. In `durable`, both sync before they answer, so the ratio depends on the
-  disk. The plain file gets the bytes of the broker's log in as many syncs.
+  disk. The plain file gets the bytes of the broker's log in as many syncs. Its space is reserved,
+  but unlike the log it gets no zeros ahead.
 - In `waiting`, each consumer has a connection, a telemetry stream, a heartbeat every 10 s and a
   long poll of 20 s. The figures are the sidecar's.
 - In `catalog`, the topics are empty, the groups have no positions, and one topic gets the sends.

@@ -194,10 +194,6 @@ fn conclude(format: Format, report: &Report, record: Record) -> Result<(), Failu
     output::print(format, report, Report::text)?;
     match record.examples.into_values().next() {
         Some(failure) if report.messages == 0 => Err(failure),
-        None if report.messages == 0 => {
-            output::progress(format, "no call ended after the warm-up: try --warmup 0s");
-            Ok(())
-        }
         _fine => Ok(()),
     }
 }

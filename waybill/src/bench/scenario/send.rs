@@ -9,7 +9,7 @@ use crate::bench::options::Options;
 use crate::bench::{Measurement, conclude};
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::output::Format;
+use crate::output::{self, Format};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -43,6 +43,9 @@ impl Args {
         let (report, record) =
             run.finish(&options.load, &options.endpoint.endpoint, format).await?;
         producers.close().await;
+        if self.count.is_some() && report.messages == 0 && record.errors.is_empty() {
+            output::progress(format, "the warm-up used all of --count: try --warmup 0s");
+        }
         conclude(format, &report, record)
     }
 }
