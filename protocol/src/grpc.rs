@@ -19,8 +19,8 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 
 /// tonic's prost codec with smaller initial buffers.
 ///
-/// Most calls, such as acks, take a few hundred bytes. tonic's buffers are 8 KiB, and a waiting
-/// consumer holds three. A buffer still grows for a larger message.
+/// Most calls, such as acks, take a few hundred bytes. tonic's buffers are 8 KiB, and every open
+/// stream holds one. A buffer still grows for a larger message.
 #[derive(Debug)]
 pub struct Codec<T, U>(PhantomData<(T, U)>);
 
