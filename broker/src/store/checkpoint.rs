@@ -20,23 +20,31 @@ use crate::rows::{self, Keyspace};
 #[derive(Debug, Default)]
 pub(super) struct Alarm {
     closing: Mutex<bool>,
-    rung: Condvar,
+    due: Condvar,
+    /// Separate, because every commit finds a checkpoint due while that waits for the sync.
+    synced: Condvar,
     /// True while there is no space for a checkpoint.
     full: AtomicBool,
 }
 
 impl Alarm {
-    /// Wakes the thread to check whether a checkpoint is due.
-    pub(super) fn ring(&self) {
+    /// Wakes the thread if it waits for a checkpoint to become due.
+    pub(super) fn ring_due(&self) {
         // Taking the lock prevents a lost wake-up between the thread's check and its wait.
         drop(self.closing.lock());
-        self.rung.notify_all();
+        self.due.notify_all();
+    }
+
+    /// Wakes the thread, whatever it waits for.
+    pub(super) fn ring(&self) {
+        self.ring_due();
+        self.synced.notify_all();
     }
 
     /// Asks the thread to write a final checkpoint and exit.
     pub(super) fn close(&self) {
         *self.closing.lock() = true;
-        self.rung.notify_all();
+        self.ring();
     }
 
     /// True while there is no space for a checkpoint.
@@ -133,7 +141,7 @@ fn wait_until_due(shared: &Shared, failed: bool, last: Instant) -> bool {
         }
         let wait =
             if failed { options.space_retry_interval } else { options.index_checkpoint_interval };
-        if shared.alarm.rung.wait_until(&mut closing, last + wait).timed_out() {
+        if shared.alarm.due.wait_until(&mut closing, last + wait).timed_out() {
             return *closing;
         }
     }
@@ -162,7 +170,7 @@ fn wait_until_durable(shared: &Shared, position: u64) -> Result<(), IndexError> 
         if *closing || shared.commit_queue.rejection().is_some() {
             return Err(IndexError::Closed);
         }
-        shared.alarm.rung.wait_for(&mut closing, Duration::from_millis(500));
+        shared.alarm.synced.wait_for(&mut closing, Duration::from_millis(500));
     }
     Ok(())
 }

@@ -214,7 +214,7 @@ pub(super) fn apply(shared: &Shared, group: &[Submission], end: u64, segment_end
     shared.set_applied(&state);
     drop(state);
     if shared.checkpoint_is_due() {
-        shared.alarm.ring();
+        shared.alarm.ring_due();
     }
 }
 
