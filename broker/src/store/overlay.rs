@@ -1,6 +1,8 @@
 //! Keys that were committed and are not in the index yet.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use std::ops::Bound;
 
 use smallvec::SmallVec;
@@ -11,7 +13,34 @@ use crate::rows::Keyspace;
 const KEY_OVERHEAD: u64 = 64;
 
 /// The key of a lease fits inline, so a search follows no pointer for each comparison.
-type Key = SmallVec<[u8; 24]>;
+#[derive(Debug, PartialEq, Eq)]
+struct Key(SmallVec<[u8; 24]>);
+
+impl Ord for Key {
+    /// The order of the bytes. Keys are too short to pay for a call of `memcmp`.
+    fn cmp(&self, other: &Self) -> Ordering {
+        let (mut ours, mut theirs) = (&*self.0, &*other.0);
+        while let (Some(a), Some(b)) = (ours.split_first_chunk(), theirs.split_first_chunk()) {
+            if a.0 != b.0 {
+                return u32::from_be_bytes(*a.0).cmp(&u32::from_be_bytes(*b.0));
+            }
+            (ours, theirs) = (a.1, b.1);
+        }
+        ours.iter().cmp(theirs)
+    }
+}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Borrow<[u8]> for Key {
+    fn borrow(&self) -> &[u8] {
+        &self.0
+    }
+}
 
 /// A value, or `None` for a key that was deleted.
 pub(super) type Change = Option<Box<[u8]>>;
@@ -28,28 +57,19 @@ impl Overlay {
     pub(super) fn set(&mut self, keyspace: Keyspace, key: &[u8], value: Option<&[u8]>) {
         let Some(keys) = self.keyspaces.get_mut(keyspace as usize) else { return };
         let size = |value: Option<&[u8]>| value.map_or(0, |value| value.len() as u64);
-        match (keys.get_mut(key), value) {
-            // The usual change of a lease needs no allocation.
-            (Some(Some(old)), Some(new)) if old.len() == new.len() => old.copy_from_slice(new),
-            (Some(old), _) => {
-                self.bytes = self.bytes + size(value) - size(old.as_deref());
-                *old = value.map(Box::from);
-            }
-            (None, _) => {
+        match keys.entry(Key(SmallVec::from_slice(key))) {
+            Entry::Occupied(entry) => match (entry.into_mut(), value) {
+                // The usual change of a lease needs no allocation.
+                (Some(old), Some(new)) if old.len() == new.len() => old.copy_from_slice(new),
+                (old, _) => {
+                    self.bytes = self.bytes + size(value) - size(old.as_deref());
+                    *old = value.map(Box::from);
+                }
+            },
+            Entry::Vacant(entry) => {
                 self.bytes += size(value) + key.len() as u64 + KEY_OVERHEAD;
-                keys.insert(Key::from_slice(key), value.map(Box::from));
+                entry.insert(value.map(Box::from));
             }
-        }
-    }
-
-    /// Inserts a key that is expected to be new.
-    pub(super) fn add(&mut self, keyspace: Keyspace, key: &[u8], value: &[u8]) {
-        let Some(keys) = self.keyspaces.get_mut(keyspace as usize) else { return };
-        let added = |value: usize| (key.len() + value) as u64 + KEY_OVERHEAD;
-        self.bytes += added(value.len());
-        // Unlike `set`, skip the lookup: a new key would be searched for twice.
-        if let Some(old) = keys.insert(Key::from_slice(key), Some(value.into())) {
-            self.bytes -= added(old.map_or(0, |old| old.len()));
         }
     }
 
@@ -69,7 +89,7 @@ impl Overlay {
             .flat_map(move |keys| {
                 keys.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded))
             })
-            .map(|(key, change)| (&**key, change))
+            .map(|(key, change)| (&*key.0, change))
             .take_while(move |(key, _)| key.starts_with(prefix))
     }
 
@@ -86,7 +106,7 @@ impl Overlay {
         let keys = self.keyspaces.get(keyspace as usize).filter(|_| some);
         keys.into_iter()
             .flat_map(move |keys| keys.range::<[u8], _>((Bound::Included(from), until)))
-            .map(|(key, change)| (&**key, change))
+            .map(|(key, change)| (&*key.0, change))
     }
 
     pub(super) fn drop_topic(&mut self, topic: u32) {
@@ -101,5 +121,24 @@ impl Overlay {
     /// Returns the approximate memory use.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn keys_have_the_order_of_their_bytes(
+            shared in vec(any::<u8>(), 0..30),
+            ends in [vec(0..3_u8, 0..10), vec(0..3_u8, 0..10)],
+        ) {
+            let [a, b] = ends.map(|end| [shared.clone(), end].concat());
+            let key = |bytes| Key(SmallVec::from_slice(bytes));
+            prop_assert_eq!(key(&a).cmp(&key(&b)), a.cmp(&b));
+        }
     }
 }

@@ -105,11 +105,8 @@ impl State {
                     if keyspace == COUNTED {
                         self.delayed.increment(queue.topic);
                     }
-                    self.active.add(
-                        keyspace,
-                        &ParkedMessage::key(time_ms, row.position),
-                        &row.value(),
-                    );
+                    let key = ParkedMessage::key(time_ms, row.position);
+                    self.active.set(keyspace, &key, Some(&row.value()));
                     self.note_parked(row.position, keyspace);
                     self.segment_stats.record_message(base, meta.store_time_ms);
                 }
