@@ -6,6 +6,7 @@
 
 mod adoption;
 mod batch;
+mod batch_change;
 mod bits;
 mod bodies;
 mod client;
@@ -28,6 +29,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 pub use adoption::*;
 pub use batch::*;
+pub use batch_change::*;
 pub use bits::{BitSet, BitSetError};
 pub use client::*;
 pub use group::*;
@@ -51,24 +53,38 @@ pub trait JsonBody: Serialize + DeserializeOwned {
     /// # Errors
     /// The text is not JSON, or a value has the wrong type.
     fn from_json(text: &[u8]) -> Result<Self, BodyError> {
-        // Without this check, serde would accept an array as a list of field values.
-        if text.trim_ascii_start().first() != Some(&b'{') {
-            return Err(BodyError(serde::de::Error::custom("a body must be a JSON object")));
-        }
-        let error = match serde_json::from_slice(text) {
-            Ok(body) => return Ok(body),
-            Err(error) => error,
-        };
-        match quote_numeric_keys(text) {
-            Cow::Owned(standard) => Ok(serde_json::from_slice(&standard)?),
-            Cow::Borrowed(_) => Err(error.into()),
-        }
+        decode(text)
     }
 
     /// Encodes a body. This cannot fail, because all map keys in bodies are strings or numbers.
     fn to_json(&self) -> Bytes {
         serde_json::to_vec(self).unwrap_or_default().into()
     }
+}
+
+fn decode<B: DeserializeOwned>(text: &[u8]) -> Result<B, BodyError> {
+    if !is_object(text) {
+        return Err(BodyError(serde::de::Error::custom("a body must be a JSON object")));
+    }
+    let error = match serde_json::from_slice(text) {
+        Ok(body) => return Ok(body),
+        Err(error) => error,
+    };
+    match quote_numeric_keys(text) {
+        Cow::Owned(standard) => Ok(serde_json::from_slice(&standard)?),
+        Cow::Borrowed(_) => Err(error.into()),
+    }
+}
+
+/// Decodes a body with many short strings, whose UTF-8 is quicker to check all at once.
+fn decode_long<B: DeserializeOwned>(text: &[u8]) -> Result<B, BodyError> {
+    let checked = str::from_utf8(text).ok().filter(|_| is_object(text));
+    checked.and_then(|text| serde_json::from_str(text).ok()).map_or_else(|| decode(text), Ok)
+}
+
+/// Without this check, serde would accept an array as a list of field values.
+fn is_object(text: &[u8]) -> bool {
+    text.trim_ascii_start().first() == Some(&b'{')
 }
 
 /// Reads `null` as the default of the type.

@@ -236,6 +236,24 @@ proptest! {
     }
 
     #[test]
+    fn batch_changes_are_encoded_as_serde_would(
+        rows in proptest::collection::vec(any::<([String; 3], [Option<String>; 2], (i32, i32, i64, i64), bool, Option<bool>, Option<u32>)>(), 0..3),
+    ) {
+        let (mut body, mut result) = (BatchChangeInvisibleBody::default(), BatchChangeInvisibleResult::default());
+        for (texts, [lite_topic, changed_by], numbers, suspend, named_by_client, holder_died_with) in rows {
+            let ([consumer_group, topic, extra_info], (queue_id, code, offset, invisible_time)) = (texts, numbers);
+            body.entries.push(BatchChangeInvisibleEntry {
+                consumer_group, topic, queue_id, extra_info, offset, invisible_time, lite_topic, suspend, changed_by,
+                named_by_client, holder_died_with,
+            });
+            result.entries.push(BatchChangeInvisibleResultEntry { code, pop_time: offset, invisible_time, revive_qid: queue_id });
+        }
+        prop_assert_eq!(body.to_json(), serde_json::to_vec(&body).unwrap());
+        prop_assert_eq!(result.to_json(), serde_json::to_vec(&result).unwrap());
+        prop_assert_eq!(BatchChangeInvisibleResult::from_json(&result.to_json()).unwrap(), result);
+    }
+
+    #[test]
     fn routes_round_trip(
         names in proptest::collection::vec(".*", 0..4), ids in proptest::collection::btree_map(any::<i64>(), ".*", 0..4),
         numbers in any::<(i32, i32, i32)>(), conf in proptest::option::of(".*"),
