@@ -1,23 +1,25 @@
 //! A server that does nothing, on the sidecar's stack: the least that a gRPC call can cost.
 //!
 //! It decodes each SendMessage and confirms it, and lets each ReceiveMessage wait in vain.
-//! `empty-call HOST:PORT` prints a line when it listens.
+//! `empty-call HOST:PORT` prints a line when it listens, and ends on SIGTERM.
 #![allow(
     clippy::print_stdout,
     clippy::expect_used,
     reason = "a measurement stops where it cannot go on"
 )]
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream;
 use hyper::{Request, body::Incoming};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::grpc::v2;
 use waybill_sidecar::config::Config;
 use waybill_sidecar::serve::call::{self, Reply, Requests};
 use waybill_sidecar::serve::{
-    ClientInfo, Http2Server, Limits, ResponseFuture, ServeMetrics, Tls, incoming,
+    Http2Server, Limits, Link, ResponseFuture, ServeMetrics, Tls, incoming,
 };
 
 #[global_allocator]
@@ -35,8 +37,13 @@ fn main() {
         };
         let (never, metrics) = (CancellationToken::new(), ServeMetrics::default());
         let clients = incoming(listener, Tls::off(), limits, metrics, never.clone(), never.clone());
+        let mut terminate = signal(SignalKind::terminate()).expect("a signal handler");
         println!("listening on {address}");
-        Http2Server::new(&Config::default(), respond).serve(clients, never).await;
+        // Only an orderly exit writes the profile that scripts/pgo needs.
+        tokio::select! {
+            () = Http2Server::new(&Config::default(), respond).serve(clients, never) => {}
+            _signal = terminate.recv() => {}
+        }
     });
 }
 
@@ -44,7 +51,7 @@ fn ok() -> Option<v2::Status> {
     Some(v2::Status { code: v2::Code::Ok.into(), message: "OK".into() })
 }
 
-fn respond(request: Request<Incoming>, _client: &ClientInfo) -> ResponseFuture {
+fn respond(request: Request<Incoming>, _link: &Arc<Link>) -> ResponseFuture {
     let (head, body) = request.into_parts();
     let requests = Requests::new(&head.headers, body, usize::MAX).expect("no compression");
     match head.uri.path().rsplit('/').next() {

@@ -29,8 +29,7 @@ pub(super) async fn profile(
     if let Some(profile) = context.sessions.profile(&caller.client_id) {
         return Ok(profile);
     }
-    if !context.sessions.record_unconfigured(&caller.client_id, group, caller.connection.0.as_ref())
-    {
+    if !context.sessions.record_unconfigured(&caller.client_id, group, Some(&caller.link)) {
         // Some clients, the published Python client for one, do not wait for the answer to their
         // settings.
         let soon = context.sessions.profile_within(&caller.client_id, limits::SETTINGS_WAIT).await;

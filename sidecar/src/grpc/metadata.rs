@@ -1,7 +1,6 @@
 //! Reads the caller's details from call metadata.
 
 use std::borrow::Cow;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,13 +9,13 @@ use hyper::HeaderMap;
 use super::errors::Problem;
 use crate::access::{Access, CallerIdentity};
 use crate::limits;
-use crate::serve::{ClientInfo, Link};
+use crate::serve::Link;
 
 /// Clients before this version do not know ILLEGAL_POLLING_TIME.
 const POLLING_TIME_SINCE: &str = "5.0.3";
 
 /// The metadata of a call that the sidecar uses.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) struct Caller {
     /// `x-mq-client-id`: the identity of the client everywhere.
     pub(super) client_id: String,
@@ -30,23 +29,9 @@ pub(super) struct Caller {
     pub(super) namespace: String,
     /// `grpc-timeout`: how long the client waits.
     pub(super) deadline: Option<Duration>,
-    /// The client's address, if it is known.
-    pub(super) peer: Option<IpAddr>,
-    /// The connection that the call came over, if it is known.
-    pub(super) connection: Connection,
+    /// The connection that the call came over.
+    pub(super) link: Arc<Link>,
 }
-
-/// A connection of a client; equal only to itself.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Connection(pub(super) Option<Arc<Link>>);
-
-impl PartialEq for Connection {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.as_ref().map(Arc::as_ptr) == other.0.as_ref().map(Arc::as_ptr)
-    }
-}
-
-impl Eq for Connection {}
 
 /// The first value of each header that the sidecar reads.
 #[derive(Default)]
@@ -86,18 +71,17 @@ impl Caller {
     /// Authenticates a call and returns its caller.
     pub(super) fn admit(
         metadata: &HeaderMap,
-        client: &ClientInfo,
+        link: Arc<Link>,
         access: &Access,
     ) -> Result<Self, Problem> {
         let headers = Headers::of(metadata);
         let pass =
             access.authenticate(headers.authorization.as_deref(), headers.date_time.as_deref())?;
-        let (peer, connection) = (client.peer.ip(), Connection(Some(Arc::clone(&client.link))));
-        Ok(Self { pass, peer: Some(peer), connection, ..Self::read(&headers)? })
+        Self::read(&headers, pass, link)
     }
 
     /// Reads call metadata. Only the client id is required; other malformed values are ignored.
-    fn read(headers: &Headers<'_>) -> Result<Self, Problem> {
+    fn read(headers: &Headers<'_>, pass: CallerIdentity, link: Arc<Link>) -> Result<Self, Problem> {
         let client_id = headers.client_id.as_deref().unwrap_or_default().trim();
         if client_id.is_empty() {
             return Err(Problem::ClientIdRequired);
@@ -107,7 +91,7 @@ impl Caller {
         }
         Ok(Self {
             client_id: client_id.to_owned(),
-            pass: CallerIdentity::default(),
+            pass,
             is_old: headers.version.as_deref().is_none_or(|version| version < POLLING_TIME_SINCE),
             cpp: headers
                 .language
@@ -115,8 +99,7 @@ impl Caller {
                 .is_some_and(|language| language.eq_ignore_ascii_case("cpp")),
             namespace: headers.namespace.as_deref().unwrap_or_default().trim().to_owned(),
             deadline: headers.timeout.as_deref().and_then(parse_timeout),
-            peer: None,
-            connection: Connection::default(),
+            link,
         })
     }
 
@@ -154,16 +137,16 @@ mod tests {
         for (key, value) in pairs {
             map.append(*key, value.parse().expect("a header value"));
         }
-        Caller::read(&Headers::of(&map))
+        Caller::read(&Headers::of(&map), CallerIdentity::default(), Arc::default())
     }
 
     #[test]
     fn a_client_id_is_required() {
         for blank in [&[][..], &[("x-mq-client-id", "")], &[("x-mq-client-id", "   ")]] {
-            assert_eq!(caller(blank), Err(Problem::ClientIdRequired));
+            assert_eq!(caller(blank).err(), Some(Problem::ClientIdRequired));
         }
         let long = "x".repeat(limits::CLIENT_ID_BYTES + 1);
-        assert_eq!(caller(&[("x-mq-client-id", &long)]), Err(Problem::ClientIdTooLong));
+        assert_eq!(caller(&[("x-mq-client-id", &long)]).err(), Some(Problem::ClientIdTooLong));
         assert_eq!(
             caller(&[("x-mq-client-id", &long[1..])]).map(|c| c.client_id.len()),
             Ok(limits::CLIENT_ID_BYTES)

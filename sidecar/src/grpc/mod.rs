@@ -123,7 +123,7 @@ impl ServiceContext {
     /// messages.
     fn record_activity(&self, caller: &Caller) -> Result<(), Problem> {
         self.authorize_client_id(caller)?;
-        self.sessions.record_activity_on(&caller.client_id, caller.connection.0.as_ref());
+        self.sessions.record_activity_on(&caller.client_id, Some(&caller.link));
         Ok(())
     }
 

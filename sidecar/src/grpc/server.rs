@@ -35,9 +35,9 @@ pub async fn router(
         .add_service(reflection().build_v1alpha()?)
         .prepare();
     // These services are always ready.
-    let router = Http2Server::new(config, move |request, client| -> ResponseFuture {
+    let router = Http2Server::new(config, move |request, link| -> ResponseFuture {
         match request.uri().path().get(1..).is_some_and(|path| path.starts_with(SERVICE)) {
-            true => messaging.clone().respond(request, client, inbound),
+            true => messaging.clone().respond(request, link, inbound),
             false => Box::pin(others.clone().call(request)),
         }
     });

@@ -20,7 +20,7 @@ use super::rpc::{
 };
 use super::{SERVICE, ServiceContext, ServiceParts, errors::Problem};
 use crate::serve::call::{self, Reply, Requests};
-use crate::serve::{ClientInfo, ResponseFuture};
+use crate::serve::{Link, ResponseFuture};
 
 /// `apache.rocketmq.v2.MessagingService`. Cheap to clone.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ pub struct Messaging {
 /// A call whose headers have arrived.
 struct Call {
     headers: HeaderMap,
-    client: ClientInfo,
+    link: Arc<Link>,
     requests: Requests,
 }
 
@@ -49,7 +49,7 @@ impl Messaging {
     pub(super) fn respond(
         self,
         request: Request<Incoming>,
-        client: &ClientInfo,
+        link: &Arc<Link>,
         max_bytes: usize,
     ) -> ResponseFuture {
         let (head, body) = request.into_parts();
@@ -57,7 +57,7 @@ impl Messaging {
             Ok(requests) => requests,
             Err(status) => return call::respond(async { Err(status) }),
         };
-        let call = Call { headers: head.headers, client: client.clone(), requests };
+        let call = Call { headers: head.headers, link: Arc::clone(link), requests };
         // A generic function could not promise that the future of `$answer` is `Send`.
         macro_rules! unary {
             ($method:literal, $family:ident, $answer:path) => {
@@ -78,7 +78,7 @@ impl Messaging {
             "ReceiveMessage" => call::respond(self.receive(call)),
             "ChangeInvisibleDuration" => call::respond(self.change(call)),
             "Telemetry" => call::respond(async move {
-                let caller = Caller::admit(&call.headers, &call.client, &self.context.access)
+                let caller = Caller::admit(&call.headers, call.link, &self.context.access)
                     .map_err(|problem| problem.stream_error())?;
                 Ok(call::streaming(telemetry::answer(&self.context, caller, call.requests)))
             }),
@@ -112,7 +112,7 @@ impl Messaging {
         call: Call,
     ) -> Result<(Authenticated, Q), tonic::Status> {
         let request = call.requests.single().await?;
-        Ok((Caller::admit(&call.headers, &call.client, &self.context.access), request))
+        Ok((Caller::admit(&call.headers, call.link, &self.context.access), request))
     }
 
     /// Admits a call and checks its request.

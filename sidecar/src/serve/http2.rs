@@ -12,7 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::body::Body;
 
-use super::io::{ClientInfo, ClientIo};
+use super::{io::ClientIo, link::Link};
 use crate::{config::Config, limits};
 
 /// The time a client has to answer an HTTP/2 ping.
@@ -21,7 +21,7 @@ const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// The response to one call.
 pub type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
-type Handler = Arc<dyn Fn(Request<Incoming>, &ClientInfo) -> ResponseFuture + Send + Sync>;
+type Handler = Arc<dyn Fn(Request<Incoming>, &Arc<Link>) -> ResponseFuture + Send + Sync>;
 
 /// Passes the calls of all connections to one handler, each call in a task of its own.
 pub struct Http2Server {
@@ -33,7 +33,7 @@ impl Http2Server {
     /// Creates a server with the configured limits.
     pub fn new(
         config: &Config,
-        handler: impl Fn(Request<Incoming>, &ClientInfo) -> ResponseFuture + Send + Sync + 'static,
+        handler: impl Fn(Request<Incoming>, &Arc<Link>) -> ResponseFuture + Send + Sync + 'static,
     ) -> Self {
         let calls = config.grpc_max_concurrent_calls_per_connection;
         let idle = u64::try_from(config.grpc_client_idle_time_ms).ok().map(Duration::from_millis);
@@ -66,7 +66,7 @@ impl Http2Server {
         while let Some(connection) = connections.next().await {
             let Ok(connection) = connection else { continue };
             let service = ConnectionService {
-                client: connection.info().clone(),
+                link: Arc::clone(connection.link()),
                 handler: Arc::clone(&self.handler),
             };
             let mut connection =
@@ -91,9 +91,9 @@ impl Http2Server {
     }
 }
 
-/// Passes the details of one connection with each of its calls.
+/// Passes the state of one connection with each of its calls.
 struct ConnectionService {
-    client: ClientInfo,
+    link: Arc<Link>,
     handler: Handler,
 }
 
@@ -103,7 +103,7 @@ impl Service<Request<Incoming>> for ConnectionService {
     type Future = ResponseFuture;
 
     fn call(&self, request: Request<Incoming>) -> ResponseFuture {
-        (self.handler)(request, &self.client)
+        (self.handler)(request, &self.link)
     }
 }
 

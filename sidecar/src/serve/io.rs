@@ -16,21 +16,12 @@ use super::{link::Link, slot::ConnectionSlot};
 /// The first bytes from every HTTP/2 client.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// The connection details that each call gets.
-#[derive(Clone, Debug)]
-pub struct ClientInfo {
-    /// The client's address.
-    pub peer: SocketAddr,
-    /// The connection's state.
-    pub link: Arc<Link>,
-}
-
 /// A connection that has sent the HTTP/2 preface.
 pub struct ClientIo {
     socket: Stream,
     /// Bytes of the consumed preface that must still be replayed to the server.
     preface_left: usize,
-    info: ClientInfo,
+    link: Arc<Link>,
     /// Counts against the connection limit and signals an abort.
     slot: ConnectionSlot,
 }
@@ -44,8 +35,8 @@ impl ClientIo {
         slot: ConnectionSlot,
     ) -> io::Result<Self> {
         read_preface(&mut seen.chain(&mut socket)).await?;
-        let info = ClientInfo { peer, link: Arc::new(Link::new(peer)) };
-        Ok(Self { socket, preface_left: PREFACE.len(), info, slot })
+        let link = Arc::new(Link::new(peer));
+        Ok(Self { socket, preface_left: PREFACE.len(), link, slot })
     }
 
     /// Admits a connection of a simulated network, where no limit applies.
@@ -56,13 +47,13 @@ impl ClientIo {
         Self::new(Stream::Memory(stream), &[], peer, ConnectionSlot::unlimited()).await
     }
 
-    pub(super) fn info(&self) -> &ClientInfo {
-        &self.info
+    pub(super) fn link(&self) -> &Arc<Link> {
+        &self.link
     }
 
     fn record_failure<T>(&self, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if let Poll::Ready(Err(error)) = &done {
-            self.info.link.failed(error);
+            self.link.failed(error);
         }
         done
     }
@@ -104,7 +95,7 @@ impl AsyncRead for ClientIo {
             && into.filled().len() == before
             && into.remaining() > 0
         {
-            this.info.link.mark_closed_by_peer();
+            this.link.mark_closed_by_peer();
         }
         this.record_failure(read)
     }
@@ -145,6 +136,6 @@ impl AsyncWrite for ClientIo {
 
 impl Drop for ClientIo {
     fn drop(&mut self) {
-        self.info.link.mark_closed_locally();
+        self.link.mark_closed_locally();
     }
 }

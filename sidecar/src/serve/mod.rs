@@ -16,7 +16,7 @@ mod tls;
 pub use self::{
     accept::{Limits, ServeMetrics, incoming},
     http2::{Http2Server, ResponseFuture},
-    io::{ClientInfo, ClientIo},
+    io::ClientIo,
     link::{Link, LinkState},
     tls::Tls,
 };

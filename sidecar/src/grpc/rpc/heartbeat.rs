@@ -17,11 +17,7 @@ pub(in crate::grpc) async fn answer(
 ) -> Result<HeartbeatResponse, Problem> {
     let Some(profile) = context.sessions.profile(&caller.client_id) else {
         if let Ok(group) = validate::group(request.group.as_ref()) {
-            context.sessions.record_unconfigured(
-                &caller.client_id,
-                group,
-                caller.connection.0.as_ref(),
-            );
+            context.sessions.record_unconfigured(&caller.client_id, group, Some(&caller.link));
         }
         return Err(Problem::NoSettings);
     };

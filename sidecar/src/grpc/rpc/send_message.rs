@@ -45,7 +45,8 @@ pub(in crate::grpc) async fn answer(
     let mut entries = Vec::with_capacity(sizes.len());
     let mut failure = None;
     let one_by_one = messages.iter().any(|message| goes_alone(system(message)));
-    for request in requests(context, messages, one_by_one, &topic, now_ms, caller.peer)? {
+    let peer = caller.link.peer.map(|address| address.ip());
+    for request in requests(context, messages, one_by_one, &topic, now_ms, peer)? {
         let count = request.messages.len();
         let half = request.sys_flag & sys_flag::TRANSACTION == sys_flag::TRANSACTION_PREPARED;
         let half_of = half.then_some(topic.as_str());
