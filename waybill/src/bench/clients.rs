@@ -3,7 +3,7 @@
 use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::options::Options;
-use crate::client::{CallError, Client, Identity, Session};
+use crate::client::{CallError, Client, Session};
 use crate::failure::{Failure, Protocol};
 
 /// Maximum concurrent connects. Thousands at once would overflow the server's backlog.
@@ -40,9 +40,7 @@ impl Clients {
         let session = &session;
         let pairs =
             futures::stream::iter(0..options.load.connections as usize).map(|number| async move {
-                let client =
-                    Client::connect(&options.endpoint.endpoint, Identity::new(purpose, number))
-                        .await?;
+                let client = Client::connect(&options.endpoint.endpoint, purpose, number).await?;
                 let session = session(&client).await?;
                 Ok::<_, Failure>((client, session))
             });

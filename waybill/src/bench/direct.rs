@@ -18,12 +18,13 @@ use waybill_protocol::remoting::{
 };
 use waybill_sidecar::backend::routes::MASTER;
 use waybill_sidecar::backend::{
-    BackendError, BackendMetrics, Filter, FilterKind, LeaseRef, MessageService, OutgoingMessage,
-    PopRequest, PoppedMessage, RemoteTransport, SendRequest, Transport, TransportError,
-    remote_options,
+    BackendError, BackendMetrics, ChangeEntry, Filter, FilterKind, LeaseRef, MessageService,
+    OutgoingMessage, PopRequest, PoppedMessage, RemoteTransport, SendRequest, Transport,
+    TransportError, remote_options,
 };
 use waybill_sidecar::config::Config;
 
+use super::foreign::{self, OWN_NAME};
 use super::load::CallFailure;
 use super::options::Load;
 use crate::client::MessageIds;
@@ -99,13 +100,7 @@ impl DirectClient {
     /// Sends `count` messages and receives them. Empties the topic first, which also creates the
     /// group.
     pub(crate) async fn lease_messages(&self, count: usize) -> Result<Vec<Delivery>, Failure> {
-        loop {
-            let left = self.pop(0).await?;
-            if left.is_empty() {
-                break;
-            }
-            self.ack_leftovers(left).await;
-        }
+        self.empty(false).await?;
         for first in (0..count).step_by(BATCH_SIZE) {
             self.fill(BATCH_SIZE.min(count - first)).await?;
         }
@@ -162,6 +157,7 @@ impl DirectClient {
     fn properties(&self, more: &[(&str, &str)]) -> String {
         let mut raw = String::new();
         properties::set(&mut raw, properties::UNIQ_KEY, &self.ids.next());
+        properties::set(&mut raw, properties::BORN_HOST, OWN_NAME);
         for (name, value) in more {
             properties::set(&mut raw, name, value);
         }
@@ -181,13 +177,13 @@ impl DirectClient {
         }
     }
 
-    /// Receives up to 32 messages.
+    /// Receives up to 32 messages. If one is foreign, releases them all and fails.
     pub(crate) async fn receive(
         &self,
         poll_ms: i64,
         invisible_ms: i64,
         fifo: bool,
-    ) -> Result<Vec<PoppedMessage>, Failure> {
+    ) -> Result<Vec<PoppedMessage>, CallFailure> {
         let request = PopRequest {
             // No sidecar vouches for this client. Leases without a holder last until they expire.
             client_id: String::new(),
@@ -204,26 +200,42 @@ impl DirectClient {
             subscribed_topics: None,
             named: false,
         };
-        Ok(self.service.pop(request).await.map_err(refused)?.messages)
+        let not_received =
+            |error| CallFailure { label: "receive failed".to_owned(), failure: refused(error) };
+        let messages = self.service.pop(request).await.map_err(not_received)?.messages;
+        let hosts = messages
+            .iter()
+            .map(|popped| properties::get(&popped.message.properties, properties::BORN_HOST));
+        let Err(refusal) = foreign::check((&self.topic, &self.group), hosts) else {
+            return Ok(messages);
+        };
+        let release = |lease| ChangeEntry { lease, invisible_ms: 0, suspend: true };
+        // A lease that cannot be released expires.
+        let _answers =
+            self.service.change_invisible(self.leases(&messages).map(release).collect()).await;
+        Err(refusal)
     }
 
     /// Acknowledges `messages` in as few requests as the broker allows.
     pub(crate) async fn ack_all(&self, messages: &[PoppedMessage]) -> Result<(), Failure> {
-        let (group, topic): (Arc<str>, Arc<str>) =
-            (self.group.as_str().into(), self.topic.as_str().into());
-        let lease = |message: &PoppedMessage| LeaseRef {
-            group: group.clone(),
-            topic: topic.clone(),
-            handle: message.handle.clone(),
-        };
-        let results = self.service.ack(messages.iter().map(lease).collect()).await;
+        let results = self.service.ack(self.leases(messages).collect()).await;
         results.into_iter().collect::<Result<(), _>>().map_err(refused)
     }
 
+    fn leases(&self, messages: &[PoppedMessage]) -> impl Iterator<Item = LeaseRef> {
+        let (group, topic): (Arc<str>, Arc<str>) =
+            (self.group.as_str().into(), self.topic.as_str().into());
+        messages.iter().map(move |message| LeaseRef {
+            group: group.clone(),
+            topic: topic.clone(),
+            handle: message.handle.clone(),
+        })
+    }
+
     /// Receives and acknowledges every message of the topic, which also creates the group.
-    pub(crate) async fn empty(&self) -> Result<(), Failure> {
+    pub(crate) async fn empty(&self, fifo: bool) -> Result<(), Failure> {
         loop {
-            let left = self.receive(0, INVISIBLE_MS, false).await?;
+            let left = self.receive(0, INVISIBLE_MS, fifo).await?;
             if left.is_empty() {
                 return Ok(());
             }

@@ -7,6 +7,7 @@ use waybill_ops::clock;
 use waybill_protocol::grpc::v2;
 
 use super::clients::Clients;
+use super::foreign::OWN_NAME;
 use super::options::Options;
 use crate::client::{MessageIds, resource};
 use crate::failure::Failure;
@@ -49,8 +50,7 @@ impl Messages {
                     seconds: now_ms / 1000,
                     nanos: ((now_ms % 1000) * 1_000_000) as i32,
                 }),
-                // The published clients name their host.
-                born_host: "waybill-bench".to_owned(),
+                born_host: OWN_NAME.to_owned(),
                 ..Default::default()
             }),
             body: self.body.clone(),

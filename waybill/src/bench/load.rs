@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::foreign::FOREIGN;
 use super::histogram::Histogram;
 use crate::client::CallError;
 use crate::failure::Failure;
@@ -121,6 +122,18 @@ pub(crate) struct CallFailure {
     pub(crate) failure: Failure,
 }
 
+impl CallFailure {
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.label == FOREIGN
+    }
+}
+
+impl From<CallFailure> for Failure {
+    fn from(error: CallFailure) -> Self {
+        error.failure
+    }
+}
+
 impl From<CallError> for CallFailure {
     fn from(error: CallError) -> Self {
         Self { label: error.label(), failure: error.into() }
@@ -178,6 +191,18 @@ impl Record {
         let CallFailure { label, failure } = error.into();
         *self.errors.entry(label.clone()).or_default() += 1;
         self.examples.entry(label).or_insert(failure);
+    }
+
+    /// Records an error that ends the measurement for all workers.
+    pub(crate) fn abort(mut self, plan: &Plan, error: CallFailure) -> Self {
+        plan.stop.cancel();
+        self.error(error);
+        self
+    }
+
+    /// Fails if a worker received a foreign message.
+    pub(crate) fn reject_foreign(&self) -> Result<(), Failure> {
+        self.examples.get(FOREIGN).cloned().map_or(Ok(()), Err)
     }
 
     pub(crate) fn merge(&mut self, other: Self) {

@@ -4,6 +4,7 @@ mod clients;
 mod counters;
 mod direct;
 mod fill;
+mod foreign;
 mod histogram;
 mod load;
 mod options;
@@ -180,6 +181,7 @@ impl Measurement {
                 )));
             }
         }
+        record.reject_foreign()?;
         let report = Report::new(self.scenario, at, &record, seconds, &usage);
         Ok((report, record))
     }
@@ -191,6 +193,7 @@ fn joined(ended: Result<Record, tokio::task::JoinError>) -> Result<Record, Failu
 
 /// Prints the report. Fails if there were errors and no message got through.
 fn conclude(format: Format, report: &Report, record: Record) -> Result<(), Failure> {
+    record.reject_foreign()?;
     output::print(format, report, Report::text)?;
     match record.examples.into_values().next() {
         Some(failure) if report.messages == 0 => Err(failure),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::foreign::OWN_NAME;
 use crate::address;
 use crate::commands::message::client::Endpoint;
 use crate::failure::Failure;
@@ -20,10 +21,10 @@ pub(crate) struct Options {
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Load {
     /// A topic that no application uses; create it first if the server does not do so
-    #[arg(long, default_value = "waybill-bench")]
+    #[arg(long, default_value = OWN_NAME)]
     pub(crate) topic: String,
-    /// The consumer group; scenarios that receive first DISCARD its messages in the topic
-    #[arg(long, default_value = "waybill-bench")]
+    /// A group that no application uses; under another name, foreign messages end the run
+    #[arg(long, default_value = OWN_NAME)]
     pub(crate) group: String,
     /// Number of connections, each a separate client
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=65536))]

@@ -1,6 +1,6 @@
 //! CPU time, memory and counters of the measured processes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use waybill_ops::{clock, process};
@@ -43,9 +43,11 @@ impl Baseline {
     /// Samples the current state.
     pub(crate) async fn sample(load: &Load) -> Result<Self, Failure> {
         let counters = counters::read(&load.admins).await?;
+        let mut seen = BTreeSet::new();
         let servers = load
             .pids
             .iter()
+            .filter(|pid| seen.insert(**pid))
             .map(|pid| Ok((*pid, sample_process(*pid)?)))
             .collect::<Result<_, Failure>>()?;
         let client = sample_process(std::process::id())?;

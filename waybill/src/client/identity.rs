@@ -11,24 +11,28 @@ use crate::credentials::{ACCESS_KEY, SECRET_KEY};
 /// 2021-01-01T00:00:00Z, from which message ids count their seconds.
 const MESSAGE_ID_EPOCH_MS: i64 = 1_609_459_200_000;
 
-/// The metadata that every call carries.
-#[derive(Debug, Clone)]
-pub(crate) struct Identity {
-    client_id: HeaderValue,
-    signature: Option<Signature>,
+/// Returns the metadata of every call, with a client id unique to this process and `number`.
+pub(super) fn headers(purpose: &str, number: usize) -> HeaderMap {
+    let id = format!("waybill-{purpose}@{}@{}@{number}", std::process::id(), clock::now_ms());
+    let mut headers = HeaderMap::new();
+    let client_id = HeaderValue::try_from(id).unwrap_or(HeaderValue::from_static("waybill"));
+    headers.insert("x-mq-client-id", client_id);
+    headers.insert("x-mq-language", HeaderValue::from_static("RUST"));
+    headers.insert("x-mq-client-version", HeaderValue::from_static("5.0.3"));
+    headers.insert("x-mq-protocol", HeaderValue::from_static("v2"));
+    if let Some(signature) =
+        Signature::of(std::env::var(ACCESS_KEY).ok(), std::env::var(SECRET_KEY).ok())
+    {
+        headers.insert("authorization", signature.authorization);
+        headers.insert("x-mq-date-time", signature.date_time);
+    }
+    headers
 }
 
 /// The signature for access control, and the timestamp it covers.
-#[derive(Clone)]
 struct Signature {
     authorization: HeaderValue,
     date_time: HeaderValue,
-}
-
-impl std::fmt::Debug for Signature {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Proof")
-    }
 }
 
 impl Signature {
@@ -39,30 +43,6 @@ impl Signature {
         let authorization = access::authorization(&access_key?, &secret_key?, &date_time);
         let value = |text: String| HeaderValue::try_from(text).ok();
         Some(Self { authorization: value(authorization)?, date_time: value(date_time)? })
-    }
-}
-
-impl Identity {
-    /// Creates a client id unique to this process and `number`.
-    pub(crate) fn new(purpose: &str, number: usize) -> Self {
-        let id = format!("waybill-{purpose}@{}@{}@{number}", std::process::id(), clock::now_ms());
-        let client_id = HeaderValue::try_from(id).unwrap_or(HeaderValue::from_static("waybill"));
-        let signature =
-            Signature::of(std::env::var(ACCESS_KEY).ok(), std::env::var(SECRET_KEY).ok());
-        Self { client_id, signature }
-    }
-
-    pub(super) fn headers(&self) -> HeaderMap {
-        let mut metadata = HeaderMap::new();
-        metadata.insert("x-mq-client-id", self.client_id.clone());
-        metadata.insert("x-mq-language", HeaderValue::from_static("RUST"));
-        metadata.insert("x-mq-client-version", HeaderValue::from_static("5.0.3"));
-        metadata.insert("x-mq-protocol", HeaderValue::from_static("v2"));
-        if let Some(signature) = &self.signature {
-            metadata.insert("authorization", signature.authorization.clone());
-            metadata.insert("x-mq-date-time", signature.date_time.clone());
-        }
-        metadata
     }
 }
 
@@ -127,8 +107,7 @@ mod tests {
 
     #[test]
     fn clients_of_one_process_differ() {
-        let metadata =
-            |number| Identity::new("test", number).headers()["x-mq-client-id"].as_bytes().to_vec();
+        let metadata = |number| headers("test", number)["x-mq-client-id"].as_bytes().to_vec();
         assert!(metadata(1).starts_with(b"waybill-test@"));
         assert_ne!(metadata(1), metadata(2));
     }

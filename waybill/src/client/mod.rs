@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use waybill_protocol::grpc::v2;
 
 pub(crate) use error::CallError;
-pub(crate) use identity::{Identity, MessageIds};
+pub(crate) use identity::MessageIds;
 pub(crate) use session::Session;
 
 use self::connection::{Connection, Requests};
@@ -59,11 +59,16 @@ pub(crate) struct ReceiveOptions {
 
 impl Client {
     /// Connects to `host:port`, in plain text.
-    pub(crate) async fn connect(endpoint: &str, identity: Identity) -> Result<Self, Failure> {
+    pub(crate) async fn connect(
+        endpoint: &str,
+        purpose: &str,
+        number: usize,
+    ) -> Result<Self, Failure> {
         let authority = endpoint.parse().map_err(|error| {
             Failure::usage(format!("\"{endpoint}\" is not an endpoint: {error}"))
         })?;
-        let connection = Connection::open(authority, identity.headers()).await.map_err(|error| {
+        let headers = identity::headers(purpose, number);
+        let connection = Connection::open(authority, headers).await.map_err(|error| {
             Failure::unavailable(format!("cannot connect to {endpoint}: {}", error.message()))
                 .hint("is the server running there? `waybill standalone` starts one; --endpoint names another")
                 .expecting(endpoint, Protocol::Grpc)
@@ -209,13 +214,33 @@ impl Client {
         delivery: (String, String),
         invisible: Duration,
     ) -> Result<String, CallError> {
-        let (message_id, receipt_handle) = delivery;
+        self.change_lease((topic, group), delivery, invisible, None).await
+    }
+
+    /// Ends a lease at once, without counting its attempt.
+    pub(crate) async fn release(
+        &self,
+        topic: &str,
+        group: &str,
+        delivery: (String, String),
+    ) -> Result<(), CallError> {
+        self.change_lease((topic, group), delivery, Duration::ZERO, Some(true)).await.map(drop)
+    }
+
+    async fn change_lease(
+        &self,
+        (topic, group): (&str, &str),
+        (message_id, receipt_handle): (String, String),
+        invisible: Duration,
+        suspend: Option<bool>,
+    ) -> Result<String, CallError> {
         let body = v2::ChangeInvisibleDurationRequest {
             group: resource(group),
             topic: resource(topic),
             receipt_handle,
             invisible_duration: Some(proto_duration(invisible)),
             message_id,
+            suspend,
             ..Default::default()
         };
         let answer: v2::ChangeInvisibleDurationResponse =

@@ -51,7 +51,7 @@ impl Args {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         self.load.check()?;
         let direct = Arc::new(DirectClient::open(&self.namesrv, &self.load).await?);
-        direct.empty().await?;
+        direct.empty(false).await?;
         let (before, from) = (Baseline::sample(&self.load).await?, Instant::now());
         let done = Arc::new(AtomicU64::new(0));
         let mut workers = JoinSet::new();

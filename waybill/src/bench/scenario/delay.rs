@@ -65,7 +65,7 @@ impl Args {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         self.load.check()?;
         let direct = Arc::new(DirectClient::open(&self.namesrv, &self.load).await?);
-        direct.empty().await?;
+        direct.empty(false).await?;
         let trickle = self.start_trickle().await?;
         output::progress(format, &format!("sending {} messages …", self.messages));
         let due_ms = clock::now_ms() + i64::try_from(self.due_in.as_millis()).unwrap_or(i64::MAX);
@@ -117,7 +117,7 @@ impl Args {
             let (direct, left) = (direct.clone(), left.clone());
             workers.spawn(async move {
                 while left.fetch_sub(1, Ordering::Relaxed) > 0 {
-                    direct.send_due(number, due_ms).await.map_err(|problem| problem.failure)?;
+                    direct.send_due(number, due_ms).await?;
                 }
                 Ok::<(), Failure>(())
             });
@@ -148,7 +148,7 @@ impl Args {
         let Some(topic) = &self.trickle_topic else { return Ok(None) };
         let load = Load { topic: topic.clone(), ..self.load.clone() };
         let direct = Arc::new(DirectClient::open(&self.namesrv, &load).await?);
-        direct.empty().await?;
+        direct.empty(false).await?;
         let day = Duration::from_secs(86_400);
         let plan = Arc::new(Plan::new(Duration::ZERO, day, Some(self.trickle), None));
         let mut workers = JoinSet::new();
@@ -218,7 +218,14 @@ async fn trickle_in(direct: Arc<DirectClient>, plan: Arc<Plan>) -> Record {
 async fn trickle_out(direct: Arc<DirectClient>, plan: Arc<Plan>) -> Record {
     let mut record = Record::default();
     while !plan.is_over() {
-        let Ok(messages) = direct.receive(POLL_MS, INVISIBLE_MS, false).await else { continue };
+        let messages = match direct.receive(POLL_MS, INVISIBLE_MS, false).await {
+            Ok(messages) => messages,
+            Err(error) if error.is_foreign() => return record.abort(&plan, error),
+            Err(error) => {
+                record.failed(error).await;
+                continue;
+            }
+        };
         let now_ms = clock::now_ms();
         for message in &messages {
             let due = properties::get(&message.message.properties, DUE);

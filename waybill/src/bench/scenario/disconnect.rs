@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use crate::bench::clients::Clients;
 use crate::bench::conclude;
 use crate::bench::fill::fill;
+use crate::bench::foreign::receive_own;
 use crate::bench::load::{Plan, Record};
 use crate::bench::options::Options;
 use crate::bench::report::Report;
@@ -62,7 +63,7 @@ impl Args {
                 let mut record = Record::default();
                 loop {
                     let received = tokio::select! {
-                        received = client.receive(receive_options) => received,
+                        received = receive_own(&client, receive_options) => received,
                         () = plan.finished() => break,
                     };
                     match received {
@@ -78,6 +79,7 @@ impl Args {
                                 plan.stop.cancel();
                             }
                         }
+                        Err(error) if error.is_foreign() => return record.abort(plan, error),
                         Err(error) => record.failed(error).await,
                     }
                 }

@@ -9,6 +9,7 @@ use waybill_protocol::grpc::v2;
 
 use crate::bench::clients::Clients;
 use crate::bench::fill::Messages;
+use crate::bench::foreign::receive_own;
 use crate::bench::load::{Plan, Record};
 use crate::bench::options::Options;
 use crate::bench::{Measurement, conclude};
@@ -120,7 +121,7 @@ async fn receive(
             }
         }
         let received = tokio::select! {
-            received = client.receive(&receive_options) => received,
+            received = receive_own(&client, &receive_options) => received,
             () = all_received(&shared) => return record,
         };
         match received {
@@ -131,6 +132,7 @@ async fn receive(
                 }
                 acknowledge(&client, &receive_options, messages, &mut record).await;
             }
+            Err(error) if error.is_foreign() => return record.abort(plan, error),
             Err(error) => record.failed(error).await,
         }
     }

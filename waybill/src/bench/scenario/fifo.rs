@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use waybill_ops::clock;
 
 use crate::address;
 use crate::bench::conclude;
@@ -53,8 +54,11 @@ impl Args {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         self.load.check()?;
         let direct = Arc::new(DirectClient::open(&self.namesrv, &self.load).await?);
+        direct.empty(true).await?;
+        // A message group of an earlier run may still be stuck.
+        let run = clock::now_ms();
         let groups: Vec<_> =
-            (0..self.message_groups).map(|number| format!("group-{number}")).collect();
+            (0..self.message_groups).map(|number| format!("{run:x}-{number}")).collect();
         let Some((first, others)) = groups.split_first() else { return Ok(()) };
         if self.stuck {
             direct.send_many(1, Some(first.clone())).await?;

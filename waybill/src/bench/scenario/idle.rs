@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::bench::Measurement;
 use crate::bench::clients::Clients;
+use crate::bench::foreign::receive_own;
 use crate::bench::load::{Plan, Record};
 use crate::bench::options::Options;
 use crate::client::{Client, ReceiveOptions};
@@ -77,8 +78,10 @@ async fn wait(plan: Arc<Plan>, client: Client, receive_options: ReceiveOptions) 
     let mut record = Record::default();
     while !plan.is_over() {
         tokio::select! {
-            received = client.receive(&receive_options) => if let Err(error) = received {
-                record.failed(error).await;
+            received = receive_own(&client, &receive_options) => match received {
+                Ok(_leftovers) => {}
+                Err(error) if error.is_foreign() => return record.abort(&plan, error),
+                Err(error) => record.failed(error).await,
             },
             () = plan.stop.cancelled() => {}
         }

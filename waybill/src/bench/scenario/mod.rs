@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use waybill_protocol::grpc::v2;
 
 use super::clients::Clients;
+use super::foreign::receive_own;
 use super::options::Load;
 use crate::client::ReceiveOptions;
 use crate::failure::Failure;
@@ -51,7 +52,7 @@ fn receive_options(load: &Load, invisible: Duration, renew: bool) -> ReceiveOpti
 }
 
 /// Returns the message id and receipt handle of each message.
-fn deliveries(messages: Vec<v2::Message>) -> Vec<(String, String)> {
+pub(super) fn deliveries(messages: Vec<v2::Message>) -> Vec<(String, String)> {
     let system = messages.into_iter().filter_map(|message| message.system_properties);
     system.map(|system| (system.message_id, system.receipt_handle.unwrap_or_default())).collect()
 }
@@ -68,7 +69,7 @@ async fn lease_messages(
         let receives =
             (count - before).div_ceil(receive_options.max.max(1) as usize).min(CONCURRENT_RECEIVES);
         try_join_all(consumers.for_workers(receives).map(async |client| {
-            let received = deliveries(client.receive(receive_options).await?);
+            let received = deliveries(receive_own(&client, receive_options).await?);
             leased.lock().extend(received);
             Ok::<(), Failure>(())
         }))
@@ -87,12 +88,12 @@ async fn lease_messages(
 
 /// Receives and acknowledges until the topic is empty, which also creates the group.
 ///
-/// Fails after a bounded number of receives if the topic is full of foreign messages.
+/// Fails after a bounded number of receives if the topic has a large backlog.
 async fn empty_topic(consumers: &Clients, receive_options: &ReceiveOptions) -> Result<(), Failure> {
     const RECEIVES_MAX: usize = 10_000;
     let Some(client) = consumers.for_worker(0) else { return Ok(()) };
     for _receive in 0..RECEIVES_MAX {
-        let deliveries = deliveries(client.receive(receive_options).await?);
+        let deliveries = deliveries(receive_own(&client, receive_options).await?);
         if deliveries.is_empty() {
             return Ok(());
         }

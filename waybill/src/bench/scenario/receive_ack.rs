@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use crate::bench::clients::Clients;
 use crate::bench::fill::fill;
+use crate::bench::foreign::receive_own;
 use crate::bench::load::{Plan, Record};
 use crate::bench::options::Options;
 use crate::bench::report::Report;
@@ -116,12 +117,13 @@ impl Consumer {
         while self.left.load(Ordering::Relaxed) > 0 && self.plan.next().await.is_some() {
             let from = Instant::now();
             let received = tokio::select! {
-                received = self.client.receive(&self.receive_options) => received,
+                received = receive_own(&self.client, &self.receive_options) => received,
                 // Other workers may have received the last messages.
                 () = self.plan.stop.cancelled() => break,
             };
             let deliveries = match received {
                 Ok(messages) => super::deliveries(messages),
+                Err(error) if error.is_foreign() => return record.abort(&self.plan, error),
                 Err(error) => {
                     record.failed(error).await;
                     continue;

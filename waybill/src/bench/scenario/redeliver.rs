@@ -54,7 +54,7 @@ impl Args {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         self.load.check()?;
         let direct = Arc::new(DirectClient::open(&self.namesrv, &self.load).await?);
-        direct.empty().await?;
+        direct.empty(false).await?;
         let count = self.messages as usize;
         output::progress(format, &format!("sending and receiving {count} messages …"));
         for first in (0..count).step_by(BATCH_SIZE) {

@@ -12,7 +12,7 @@ use waybill_protocol::grpc::v2;
 
 use crate::address;
 use crate::body::Body;
-use crate::client::{self, Client, Identity, MessageIds, ReceiveOptions, Session, resource};
+use crate::client::{self, Client, MessageIds, ReceiveOptions, Session, resource};
 use crate::failure::{Failure, Protocol};
 use crate::names;
 use crate::output::{self, Format};
@@ -195,7 +195,7 @@ impl Command {
 
 async fn send(args: SendArgs, format: Format) -> Result<(), Failure> {
     let body = body(&args)?;
-    let client = Client::connect(&args.endpoint.endpoint, Identity::new("send", 0)).await?;
+    let client = Client::connect(&args.endpoint.endpoint, "send", 0).await?;
     let session = Session::producer(&client, &args.topic).await?;
     let message = message(&args, body);
     let due_ms = message
@@ -227,7 +227,7 @@ async fn send(args: SendArgs, format: Format) -> Result<(), Failure> {
 }
 
 async fn recall(args: RecallArgs, format: Format) -> Result<(), Failure> {
-    let client = Client::connect(&args.endpoint.endpoint, Identity::new("recall", 0)).await?;
+    let client = Client::connect(&args.endpoint.endpoint, "recall", 0).await?;
     let message_id = client.recall(&args.topic, &args.handle).await?;
     let printed = serde_json::json!({"messageId": message_id, "result": "recalled"});
     output::print(format, &printed, |_json| format!("recalled {message_id}"))
@@ -291,7 +291,7 @@ fn message(args: &SendArgs, body: Bytes) -> v2::Message {
 }
 
 async fn receive(args: ReceiveArgs, format: Format) -> Result<(), Failure> {
-    let client = Client::connect(&args.endpoint.endpoint, Identity::new("receive", 0)).await?;
+    let client = Client::connect(&args.endpoint.endpoint, "receive", 0).await?;
     let filter = args.sql.as_deref().map_or_else(|| client::tags(&args.tags), client::sql);
     let session =
         Session::filtered_consumer(&client, &args.topic, &args.group, filter.clone()).await?;
@@ -365,7 +365,7 @@ fn text(received: &[ReceivedMessage], invisible: Duration) -> String {
 }
 
 async fn ack(args: AckArgs, format: Format) -> Result<(), Failure> {
-    let client = Client::connect(&args.endpoint.endpoint, Identity::new("ack", 0)).await?;
+    let client = Client::connect(&args.endpoint.endpoint, "ack", 0).await?;
     // Servers require a message id, but use only the handle.
     let deliveries =
         args.handles.iter().map(|handle| ("unknown".to_owned(), handle.clone())).collect();

@@ -25,15 +25,18 @@ fn send_counts_messages_and_the_servers_cpu() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
     let pid = waybill.pid();
+    let twice = format!("{pid},{pid}");
     let report = bench(
         &waybill,
-        &["send", "--topic", "b", "--count", "200", "--warmup", "0ms", "--pid", &pid],
+        &["send", "--topic", "b", "--count", "200", "--warmup", "0ms", "--pid", &twice],
     );
     assert_eq!(report["messages"], 200);
     assert_eq!(report["latenciesMs"]["send"]["count"], 200);
     assert_eq!(report["errors"], serde_json::json!({}));
     assert_eq!(leased(&waybill, "b"), 201, "and one before the measurement");
-    let process = &report["server"]["processes"][0];
+    let [process] = report["server"]["processes"].as_array().unwrap().as_slice() else {
+        panic!("a process must count once: {report}");
+    };
     assert_eq!(process["pid"].to_string(), pid);
     assert!(
         process["residentBytesAfter"].as_i64().is_some_and(|bytes| bytes > 1_000_000),
@@ -59,6 +62,46 @@ fn receive_ack_consumes_exactly_its_own_messages() {
     assert_eq!(leased(&waybill, "b"), 2 * (20 + 100));
     let leases = waybill.admin(&["lease", "list", "--group", "g", "--output", "json"]).json();
     assert_eq!(leases["leases"], serde_json::json!([]), "everything is acknowledged");
+}
+
+#[test]
+fn an_applications_messages_are_not_consumed() {
+    let dir = Dir::new();
+    let waybill = Standalone::start(dir.path(), &[]);
+    waybill.admin(&["group", "create", "app"]).ok();
+    waybill.client(&["message", "send", "--topic", "b", "--body", "an order"]).ok();
+    let (grpc, broker) = (["--endpoint", &waybill.endpoint], ["--namesrv", &waybill.broker]);
+    let idle = ["idle", "--receivers", "1", "--pid", &waybill.pid()];
+    for (scenario, at) in [
+        (&["receive-ack"][..], grpc),
+        (&["e2e"], grpc),
+        (&idle, grpc),
+        (&["leases"], broker),
+        (&["redeliver"], broker),
+    ] {
+        let names = ["--topic", "b", "--group", "app", "--warmup", "0ms"];
+        run(&[&["bench"], scenario, &at, &names].concat())
+            .fails(1, &["the group app has messages in the topic b", "not acknowledged"]);
+    }
+    let receive = ["message", "receive", "--topic", "b", "--group", "app", "--output", "json"];
+    let received = waybill.client(&receive).json();
+    let message = &received[0];
+    assert_eq!((&message["body"], &message["deliveryAttempt"]), (&"an order".into(), &1.into()));
+    // The default group is nobody else's.
+    assert_eq!(bench(&waybill, &["receive-ack", "--topic", "b", "--messages", "9"])["messages"], 9);
+}
+
+#[test]
+fn fifo_ignores_what_an_earlier_run_left() {
+    let dir = Dir::new();
+    let waybill = Standalone::start(dir.path(), &[]);
+    waybill.admin(&["topic", "create", "b", "--type", "fifo"]).ok();
+    waybill.admin(&["group", "create", "g", "--orderly"]).ok();
+    let fifo = ["fifo", "--namesrv", &waybill.broker, "--message-groups", "3", "--each", "2"];
+    for (stuck, messages) in [(&["--stuck"][..], 4), (&[], 6)] {
+        let report = direct(&[&fifo, stuck].concat());
+        assert_eq!(report["messages"], messages, "{report}");
+    }
 }
 
 #[test]
