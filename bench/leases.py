@@ -133,7 +133,8 @@ def sweep(effort, server, others):
     with against.paused(others):
         for number in range(min(effort.rounds, SWEEP_ROUNDS)):
             for in_flight in SWEEP:
-                seen[in_flight].append(extend(server, Kind("Waybill", "batch", in_flight), BAR_N, effort.lease_s))
+                kind = Kind("Waybill", "batch", in_flight)
+                seen[in_flight].append(against.undisturbed(extend, server, kind, BAR_N, effort.lease_s))
                 say(f"  {number + 1} {in_flight:2} batches of {BAR_N} in flight {against.line(seen[in_flight][-1])}")
     return seen
 
