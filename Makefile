@@ -11,8 +11,9 @@ setup: ## Install missing tools and clients (git-ignored, under .cache/)
 build: ## Build everything once, tests included
 	cargo build --locked --workspace --all-targets
 
-binaries: ## Build the release binaries
-	cargo build --locked --release --bins
+binaries: ## Build the release binaries, with profile-guided optimisation
+	cargo build --locked --release --bins -p waybill-operator
+	scripts/pgo
 
 OTHER_MACHINE = $(if $(filter aarch64,$(shell uname -m)),x86_64,aarch64)
 IMAGES ?= target/cross-images

@@ -1,6 +1,6 @@
 """Waybill against its first release, both with async flush and otherwise default settings."""
 
-import paths  # isort: skip
+import paths  # noqa: F401  (makes first_release importable)
 
 import against
 import first_release
@@ -10,7 +10,7 @@ from effort import Effort
 from limit import Reports, Stage
 from rows import Bar, Row
 
-PROGRAMS = first_release.TREE / paths.RELEASE.relative_to(paths.ROOT)
+PROGRAMS = first_release.TREE / "target" / "release"
 
 
 def build() -> None:

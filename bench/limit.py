@@ -45,6 +45,8 @@ def bare(name: str, endpoint: str, command: list[str]) -> Iterator[Bare]:
             if not process.stdout or not process.stdout.readline():
                 raise servers.ServerError(f"{name} ended before it was ready")
             yield Bare(name, endpoint, process.pid)
+            process.terminate()
+            process.wait(servers.STOP_LIMIT_S)
         finally:
             process.kill()
 

@@ -1,11 +1,12 @@
 """Where things are; makes the modules of scripts/ and conformance/ importable."""
 
+import os
 import pathlib
 import sys
 
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent
-RELEASE = ROOT / "target" / "release"
+RELEASE = pathlib.Path(os.environ.get("WAYBILL_BENCH_DIR", ROOT / "target" / "release"))
 PAGE = HERE / "RESULTS.md"
 RAW = HERE / "results.json"
 

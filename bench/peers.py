@@ -147,10 +147,9 @@ def apache_broker(pop="rocksdb"):
 
 def build():
     """Builds what is measured, once."""
-    programs = [word for name in ("waybill-broker", "waybill-sidecar", "waybill", "waybill-empty-call") for word in ("-p", name)]
-    cargo("--release", *programs, "--bins")
     cargo("--release", "-p", "waybill-broker", "--example", "store_bench")
     cargo("--release", "-p", "waybill-sidecar", "--example", "tracked_bench", "--example", "receipts_bench")
+    subprocess.run([paths.ROOT / "scripts" / "pgo"], check=True, stdin=subprocess.DEVNULL, stdout=sys.stderr)
 
 
 def build_instructions(profile):
