@@ -24,8 +24,9 @@ server's processes, from `/proc/<pid>/stat`. Rounds of sends, receives, lease ch
 are repeated, twice at most, if strangers such as other guests of the host used over 0.3 cores.
 
 - Waybill's programs are those of `make binaries`, with [profile-guided
-  optimisation](../docs/releases.md#optimisation) on loads like these, unless a stage's commit has
-  no `scripts/pgo`. That includes the load generator and the empty call. NATS has Go's default build.
+  optimisation](../docs/releases.md#optimisation) on loads like these, except in `store`, `receipts`
+  and stages whose commit has no `scripts/pgo`. So are the load generator and the empty call. NATS
+  has Go's default build.
 - Both sides flush asynchronously, except in `sync`, `durable`, `leases` and `store`. Waybill's
   default is to sync. Data is in `TMPDIR`, which must be on a disk for those rows.
 - Apache's heaps start at 64 MiB. In `idle`, `send`, `receive` and `e2e`, they may grow to 2 GiB for
