@@ -15,7 +15,7 @@ pub(crate) mod send;
 
 use std::time::Duration;
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 use parking_lot::Mutex;
 use waybill_protocol::grpc::v2;
 
@@ -68,12 +68,13 @@ async fn lease_messages(
         let before = leased.lock().len();
         let receives =
             (count - before).div_ceil(receive_options.max.max(1) as usize).min(CONCURRENT_RECEIVES);
-        try_join_all(consumers.for_workers(receives).map(async |client| {
+        // A receive that is cancelled could not release a foreign message.
+        let results = join_all(consumers.for_workers(receives).map(async |client| {
             let received = deliveries(receive_own(&client, receive_options).await?);
             leased.lock().extend(received);
             Ok::<(), Failure>(())
-        }))
-        .await?;
+        }));
+        results.await.into_iter().collect::<Result<(), _>>()?;
         empty = if leased.lock().len() == before { empty + 1 } else { 0 };
     }
     let leased = leased.into_inner();
