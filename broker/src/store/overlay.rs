@@ -17,17 +17,20 @@ const KEY_OVERHEAD: u64 = 64;
 struct Key(SmallVec<[u8; 24]>);
 
 impl Ord for Key {
-    /// The order of the bytes. Keys are too short to pay for a call of `memcmp`.
+    /// The order of the bytes. The keys of leases are too short to pay for a call of `memcmp`.
     fn cmp(&self, other: &Self) -> Ordering {
-        let (mut ours, mut theirs) = (&*self.0, &*other.0);
-        while let (Some(a), Some(b)) = (ours.split_first_chunk(), theirs.split_first_chunk()) {
-            if a.0 != b.0 {
-                return u32::from_be_bytes(*a.0).cmp(&u32::from_be_bytes(*b.0));
-            }
-            (ours, theirs) = (a.1, b.1);
+        let (ours, theirs) = (self.0.as_slice(), other.0.as_slice());
+        match (ours.try_into(), theirs.try_into()) {
+            (Ok(ours), Ok(theirs)) => as_numbers(ours).cmp(&as_numbers(theirs)),
+            _ => ours.cmp(theirs),
         }
-        ours.iter().cmp(theirs)
     }
+}
+
+#[inline(always)]
+fn as_numbers(key: &[u8; 20]) -> (u128, u32) {
+    let [head @ .., a, b, c, d] = *key;
+    (u128::from_be_bytes(head), u32::from_be_bytes([a, b, c, d]))
 }
 
 impl PartialOrd for Key {
@@ -133,10 +136,11 @@ mod tests {
     proptest! {
         #[test]
         fn keys_have_the_order_of_their_bytes(
-            shared in vec(any::<u8>(), 0..30),
-            ends in [vec(0..3_u8, 0..10), vec(0..3_u8, 0..10)],
+            shared in vec(any::<u8>(), 0..20),
+            ends in [vec(0..3_u8, 21), vec(0..3_u8, 21)],
+            lengths in [19..=21_usize, 19..=21_usize],
         ) {
-            let [a, b] = ends.map(|end| [shared.clone(), end].concat());
+            let [a, b] = [0, 1].map(|i| [&shared[..], &ends[i]].concat()[..lengths[i]].to_vec());
             let key = |bytes| Key(SmallVec::from_slice(bytes));
             prop_assert_eq!(key(&a).cmp(&key(&b)), a.cmp(&b));
         }
