@@ -1,8 +1,11 @@
 //! Reports live clients to brokers, so that brokers can release the leases of lost ones.
 //!
 //! The responses show which departed clients are alive at another sidecar.
+//!
+//! Departures do not wait for other reports, so two reports about a client can cross, and brokers
+//! believe the last to arrive. The true one is then repeated after the stale one.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +32,17 @@ pub struct LivenessReport {
     pub left: Vec<String>,
     /// The known addresses of the clients in `alive`.
     pub addresses: BTreeMap<String, SocketAddr>,
+}
+
+impl LivenessReport {
+    fn of_departures(departed: impl IntoIterator<Item = (String, bool)>) -> Self {
+        let mut report = Self::default();
+        for (client_id, silent) in departed {
+            let list = if silent { &mut report.silent } else { &mut report.gone };
+            list.push(client_id);
+        }
+        report
+    }
 }
 
 /// The combined responses of the brokers that track liveness.
@@ -59,6 +73,8 @@ pub trait Vouch: Send + Sync {
 struct LivenessChanges {
     arrived: HashSet<String>,
     left: HashSet<String>,
+    /// Departures that may have overtaken the report in flight, each flagged if merely silent.
+    departed: HashMap<String, bool>,
 }
 
 /// Reports changes at once and all present clients periodically.
@@ -77,6 +93,7 @@ impl LivenessReporter {
     pub(super) fn arrived(&self, client_id: &str) {
         let mut changes = self.changes.lock();
         changes.left.remove(client_id);
+        changes.departed.remove(client_id);
         // An arrival that does not fit is covered by the next full report.
         if changes.arrived.len() < limits::CLIENTS && changes.arrived.insert(client_id.to_owned()) {
             self.wakeup.notify_one();
@@ -92,13 +109,19 @@ impl LivenessReporter {
         }
     }
 
-    /// Asks the brokers about departed clients.
-    pub(super) async fn query_brokers(
-        &self,
-        gone: Vec<String>,
-        silent: Vec<String>,
-    ) -> LivenessAnswer {
-        self.vouch.vouch(LivenessReport { gone, silent, ..LivenessReport::default() }).await
+    /// Asks the brokers about departed clients, each flagged if it merely went quiet.
+    pub(super) async fn query_brokers(&self, departed: Vec<(String, bool)>) -> LivenessAnswer {
+        if departed.is_empty() {
+            return LivenessAnswer::default();
+        }
+        self.changes.lock().departed.extend(departed.iter().cloned());
+        self.vouch.vouch(LivenessReport::of_departures(departed)).await
+    }
+
+    /// Returns the clients in `alive` that have departed since the changes were last taken.
+    fn departed_among(&self, alive: &[String]) -> HashMap<String, bool> {
+        let mut changes = self.changes.lock();
+        alive.iter().filter_map(|id| changes.departed.remove_entry(id)).collect()
     }
 
     /// Reports until `stop`. `present` lists the current consumers, and `adopt` gets their leases.
@@ -111,6 +134,7 @@ impl LivenessReporter {
     ) {
         let mut period = limits::VOUCH_PERIOD_MAX;
         let mut full_at = Instant::now() + period;
+        let mut to_repeat = HashMap::new();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -121,12 +145,14 @@ impl LivenessReporter {
             let began = Instant::now();
             let full = began >= full_at;
             let changes = std::mem::take(&mut *self.changes.lock());
+            let repeated = to_repeat.drain().filter(|(id, _)| !changes.arrived.contains(id));
+            let departures = LivenessReport::of_departures(repeated);
             let alive = if full { present() } else { changes.arrived.into_iter().collect() };
             let report = LivenessReport {
                 addresses: alive.iter().filter_map(|id| Some((id.clone(), address(id)?))).collect(),
-                alive,
+                alive: alive.clone(),
                 left: changes.left.into_iter().collect(),
-                ..LivenessReport::default()
+                ..departures
             };
             let mut is_incomplete = false;
             if report != LivenessReport::default() {
@@ -134,6 +160,10 @@ impl LivenessReporter {
                     () = stop.cancelled() => return,
                     answer = self.vouch.vouch(report) => answer,
                 };
+                to_repeat = self.departed_among(&alive);
+                if !to_repeat.is_empty() {
+                    self.wakeup.notify_one();
+                }
                 adopt(answer.leases);
                 is_incomplete = !answer.silent.is_empty();
                 if let Some(ms) = answer.gone_after_ms {

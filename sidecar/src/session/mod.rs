@@ -299,27 +299,14 @@ impl Sessions {
 
     async fn release_departed(&self, departures: Vec<DepartedClient>) {
         let consumers = departures.iter().filter(|departure| departure.consumes);
-        let answer = self
-            .query_brokers(consumers.map(|departure| (&*departure.client_id, departure.silent)))
-            .await;
+        let departed = consumers.map(|departure| (departure.client_id.clone(), departure.silent));
+        let answer = self.inner.liveness.query_brokers(departed.collect()).await;
         for DepartedClient { client_id, forgotten, silent, .. } in departures {
             let undecided = PendingDeparture { brokers: answer.silent.clone(), silent };
             if self.resolve_departure(&client_id, &answer, undecided) {
                 tracing::info!(client_id, forgotten, silent, "the client has left");
             }
         }
-    }
-
-    /// Asks the brokers about departed clients, each flagged if it merely went quiet.
-    async fn query_brokers(&self, clients: impl Iterator<Item = (&str, bool)>) -> LivenessAnswer {
-        let (silent, gone): (Vec<_>, Vec<_>) = clients.partition(|(_, silent)| *silent);
-        if silent.is_empty() && gone.is_empty() {
-            return LivenessAnswer::default();
-        }
-        let names = |clients: Vec<(&str, bool)>| {
-            clients.into_iter().map(|(client, _)| client.to_owned()).collect()
-        };
-        self.inner.liveness.query_brokers(names(gone), names(silent)).await
     }
 
     /// Runs [`Sessions::sweep`], without counting a stall of this process as client inactivity.
@@ -346,13 +333,15 @@ impl Sessions {
     ) -> bool {
         let mut undecided = self.inner.undecided.lock();
         undecided.remove(client_id);
+        if self.is_present(client_id) {
+            // Its return may have overtaken the report of its departure.
+            self.inner.liveness.arrived(client_id);
+            return false;
+        }
         if answer.elsewhere.contains(client_id) {
             // The client may still ack these messages, so renewal continues until the broker
             // rejects it.
             tracing::info!(client_id, "the client is at another sidecar now");
-            return false;
-        }
-        if self.is_present(client_id) {
             return false;
         }
         if self.inner.receipts.client_lost_except(client_id, &open.brokers) > 0 {
@@ -381,13 +370,13 @@ impl Sessions {
 
     /// Asks again about departures that some broker has not confirmed.
     pub async fn recheck_undecided(&self) {
-        let asked = self.inner.undecided.lock().clone();
-        if asked.is_empty() {
-            return;
-        }
-        let answer = self
-            .query_brokers(asked.iter().map(|(client_id, open)| (&**client_id, open.silent)))
-            .await;
+        let asked = {
+            let mut undecided = self.inner.undecided.lock();
+            undecided.retain(|client_id, _| !self.is_present(client_id));
+            undecided.clone()
+        };
+        let departed = asked.iter().map(|(client_id, open)| (client_id.clone(), open.silent));
+        let answer = self.inner.liveness.query_brokers(departed.collect()).await;
         for (client_id, mut open) in asked {
             open.brokers.retain(|broker| answer.silent.contains(broker));
             self.resolve_departure(&client_id, &answer, open);

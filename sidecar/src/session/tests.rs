@@ -196,3 +196,71 @@ async fn a_client_that_dies_before_it_sends_settings_is_reported() {
     sessions.record_unconfigured("c", "g", None);
     assert!(is_served(&receipts, 2), "the client was only disconnected");
 }
+
+/// A broker for which the last report to arrive wins.
+struct SlowBroker {
+    /// Whether reports of presence are slow; otherwise those of departures are.
+    slow_presence: bool,
+    vouched: Mutex<BTreeSet<String>>,
+}
+
+#[async_trait]
+impl Vouch for SlowBroker {
+    async fn vouch(&self, report: LivenessReport) -> LivenessAnswer {
+        if report.alive.is_empty() != self.slow_presence {
+            tokio::time::sleep(Duration::from_millis(1_200)).await;
+        }
+        let mut vouched = self.vouched.lock();
+        vouched.extend(report.alive);
+        vouched.retain(|id| !report.gone.contains(id) && !report.silent.contains(id));
+        LivenessAnswer::default()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_broker_learns_the_truth_when_one_report_overtakes_another() {
+    // The client returns, if at all, while its departure is on the way.
+    for returns in [false, true] {
+        // One of these departures meets the periodic report.
+        for closes_after_s in 0..limits::VOUCH_PERIOD_MAX.as_secs() {
+            let broker =
+                Arc::new(SlowBroker { slow_presence: !returns, vouched: Mutex::default() });
+            let clock = Arc::new(ManualClock::default());
+            let config = Arc::new(Live::fixed(Config::default()));
+            let sessions = Sessions::new(sessions().1, broker.clone(), config, clock.clone());
+            let running = tokio::spawn(sessions.clone().run(CancellationToken::new()));
+            let pass = async |seconds| {
+                for _ in 0..seconds {
+                    clock.advance(1_000);
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+            };
+            sessions.register("c", profile(), 1, mpsc::channel(1).0).expect("room");
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            pass(closes_after_s).await;
+            sessions.stream_closed("c", 1);
+            while sessions.is_present("c") {
+                pass(1).await;
+            }
+            if returns {
+                sessions.record_activity("c");
+            }
+            pass(2).await;
+            let vouched = broker.vouched.lock().contains("c");
+            assert_eq!(vouched, returns, "the stream closed after {closes_after_s} s");
+            running.abort();
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_returned_is_not_reported_to_a_broker_that_missed_its_departure() {
+    let (report, mut told) = mpsc::unbounded_channel();
+    let (sessions, _receipts) = sessions_with(Arc::new(RecordingVoucher(report)));
+    let missed = PendingDeparture { brokers: vec!["broker-a".into()], silent: false };
+    sessions.inner.undecided.lock().extend(["back", "dead"].map(|id| (id.into(), missed.clone())));
+    sessions.adopt("back", profile()).expect("room");
+    sessions.recheck_undecided().await;
+    assert_eq!(told.try_recv().expect("a report").gone, ["dead"]);
+    assert!(sessions.inner.undecided.lock().is_empty());
+}
