@@ -106,9 +106,9 @@ impl DirectClient {
         }
         let (mut leased, mut empty) = (Vec::new(), 0);
         while leased.len() < count && empty < EMPTY_POPS_MAX {
-            let popped = self.pop(POLL_MS).await?;
+            let popped = self.receive(POLL_MS, INVISIBLE_MS, false).await?;
             empty = if popped.is_empty() { empty + 1 } else { 0 };
-            leased.extend(popped);
+            leased.extend(popped.iter().map(|message| self.delivery(message)));
         }
         if leased.len() != count {
             return Err(Failure::failed(format!(
@@ -162,11 +162,6 @@ impl DirectClient {
             properties::set(&mut raw, name, value);
         }
         raw
-    }
-
-    async fn pop(&self, poll_ms: i64) -> Result<Vec<Delivery>, Failure> {
-        let popped = self.receive(poll_ms, INVISIBLE_MS, false).await?;
-        Ok(popped.into_iter().map(|message| self.delivery(&message)).collect())
     }
 
     /// Keeps the parts of a received message that acks and extensions need.
