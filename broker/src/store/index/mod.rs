@@ -6,9 +6,11 @@ pub(super) mod blocks;
 pub(super) mod files;
 pub(super) mod range;
 pub(super) mod recent;
+mod view;
 
 use std::fs;
 use std::io;
+use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,11 +19,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use lsm_tree::compaction::Leveled;
 use lsm_tree::config::PartitioningPolicy;
+use lsm_tree::range::prefix_to_range;
 use lsm_tree::{
-    AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter,
+    AbstractTree, AnyTree, Cache, Config, DescriptorTable, InternalValue, SequenceNumberCounter,
 };
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 
+use self::view::View;
 use super::error::StoreError;
 use super::log::disk::is_full;
 use super::log::segment::sync_dir;
@@ -50,6 +54,7 @@ pub(super) struct Index {
 struct Tree {
     tree: AnyTree,
     sequence: SequenceNumberCounter,
+    view: Mutex<Arc<View>>,
 }
 
 /// An error from the index.
@@ -144,19 +149,19 @@ impl Index {
 
     /// Returns the value of a key.
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, IndexError> {
-        self.with(|tree| {
-            Ok(tree.tree.get(key, SeqNo::MAX)?.map(|value| Bytes::copy_from_slice(&value)))
-        })
+        self.read(|view| Ok(view.get(key)?.map(|row| Bytes::copy_from_slice(&row.value))))
     }
 
     /// Returns true if the key exists.
     pub(super) fn contains(&self, key: &[u8]) -> Result<bool, IndexError> {
-        self.with(|tree| Ok(tree.tree.contains_key(key, SeqNo::MAX)?))
+        self.read(|view| Ok(view.get(key)?.is_some()))
     }
 
     /// Returns all rows whose keys start with `prefix`, in order.
     pub(super) fn scan(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, IndexError> {
-        self.with(|tree| tree.tree.prefix(prefix, SeqNo::MAX, None).map(row).collect())
+        let (_, end) = prefix_to_range(prefix);
+        let keys = (Bound::Included(prefix), end.as_ref().map(|end| &**end));
+        self.read(|view| view.range(keys).map(row).collect())
     }
 
     /// Returns up to `max` rows in `from..to`, in order.
@@ -169,7 +174,7 @@ impl Index {
         if from >= to {
             return Ok(Vec::new());
         }
-        self.with(|tree| tree.tree.range(from..to, SeqNo::MAX, None).take(max).map(row).collect())
+        self.read(|view| view.range(from..to).take(max).map(row).collect())
     }
 
     /// Visits the rows under `prefix`, starting with the last one at or before `from`.
@@ -181,15 +186,11 @@ impl Index {
         from: &[u8],
         mut each: impl FnMut(&[u8], &[u8]) -> Option<bool>,
     ) -> Result<(), IndexError> {
-        self.with(|tree| {
-            let before = tree
-                .tree
-                .range(prefix..=from, SeqNo::MAX, None)
-                .next_back()
-                .map(|guard| guard.key());
-            let start = before.transpose()?.unwrap_or_else(|| from.into());
-            for guard in tree.tree.range(&*start.., SeqNo::MAX, None) {
-                let (key, value) = guard.into_inner()?;
+        self.read(|view| {
+            let before = view.range(prefix..=from).next_back().transpose()?;
+            let start = before.as_ref().map_or(from, |row| &row.key.user_key);
+            for row in view.range(start..) {
+                let (key, value) = row.map(|row| (row.key.user_key, row.value))?;
                 if !key.starts_with(prefix) {
                     break;
                 }
@@ -220,7 +221,9 @@ impl Index {
                     (key, None) => ingestion.write_tombstone(key)?,
                 }
             }
-            Ok(ingestion.finish()?)
+            ingestion.finish()?;
+            tree.refresh_view();
+            Ok(())
         })
     }
 
@@ -232,8 +235,16 @@ impl Index {
         self.with(|tree| {
             for _ in 0..COMPACTION_STEPS {
                 tree.tree.compact(strategy.clone(), tree.sequence.get())?;
+                tree.refresh_view();
             }
             Ok(())
+        })
+    }
+
+    fn read<T>(&self, work: impl FnOnce(&View) -> Result<T, IndexError>) -> Result<T, IndexError> {
+        self.with(|tree| {
+            let view = Arc::clone(&tree.view.lock());
+            work(&view)
         })
     }
 
@@ -266,13 +277,21 @@ impl Tree {
         let next = tree.get_highest_seqno().map_or(0, |highest| highest + 1);
         sequence.fetch_max(next);
         visible.fetch_max(next);
-        Ok(Self { tree, sequence })
+        let view = Mutex::new(Arc::new(View::of(&tree)));
+        Ok(Self { tree, sequence, view })
+    }
+
+    /// Shows the latest change to readers.
+    fn refresh_view(&self) {
+        let new = Arc::new(View::of(&self.tree));
+        // Dropped outside the lock, because that can remove obsolete tables.
+        let _old = std::mem::replace(&mut *self.view.lock(), new);
     }
 }
 
-fn row(guard: impl Guard) -> Result<(Bytes, Bytes), IndexError> {
-    let (key, value) = guard.into_inner()?;
-    Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)))
+fn row(row: lsm_tree::Result<InternalValue>) -> Result<(Bytes, Bytes), IndexError> {
+    let InternalValue { key, value } = row?;
+    Ok((Bytes::copy_from_slice(&key.user_key), Bytes::copy_from_slice(&value)))
 }
 
 /// Turns a panic into an error, because the library panics on some kinds of damage.
@@ -284,4 +303,60 @@ fn catch_panic<T>(work: impl FnOnce() -> Result<T, IndexError>) -> Result<T, Ind
             .or_else(|| panic.downcast_ref::<&str>().copied());
         Err(IndexError::Damaged(message.unwrap_or("the index panicked").to_owned()))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+
+    type Rows = Vec<(Bytes, Bytes)>;
+
+    /// Returns the rows under the prefix `[1]`, as each kind of read finds them.
+    fn read_every_way(index: &Index) -> [Rows; 4] {
+        let keys = (0..=u8::MAX).map(|n| Bytes::from(vec![1, n]));
+        let by_key = keys.filter_map(|key| Some((key.clone(), index.get(&key).unwrap()?)));
+        let mut visited = Vec::new();
+        let visit = |key: &[u8], value: &[u8]| {
+            visited.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            Some(true)
+        };
+        index.visit(&[1], &[1], visit).unwrap();
+        let between = index.between(&[1], &[2], usize::MAX).unwrap();
+        [by_key.collect(), index.scan(&[1]).unwrap(), between, visited]
+    }
+
+    #[test]
+    fn reads_see_every_change_and_do_not_wait_for_the_sync_of_the_next() {
+        let dir = tempfile::tempdir().unwrap();
+        let index = Index::open(dir.path()).unwrap();
+        let mut model = BTreeMap::new();
+        for round in 1..=3 * LEVEL0_TABLES {
+            let keys = (0..3).flat_map(|prefix| {
+                (0..=u8::MAX).step_by(round.into()).map(move |n| vec![prefix, n])
+            });
+            let changes: Vec<_> =
+                keys.map(|key| (key, (round % 3 > 0).then(|| vec![round]))).collect();
+            model.extend(changes.iter().filter(|(key, _)| key.starts_with(&[1])).cloned());
+            index.write(changes.into_iter().map(Ok)).unwrap();
+            let rows = model.clone().into_iter();
+            let rows: Rows =
+                rows.filter_map(|(key, value)| Some((key.into(), value?.into()))).collect();
+            assert!(read_every_way(&index).iter().all(|read| *read == rows), "round {round}");
+            index.compact().unwrap();
+
+            let (sender, receiver) = mpsc::channel();
+            let tree = index.with(|tree| Ok(tree.tree.clone())).unwrap();
+            std::thread::scope(|scope| {
+                // The library holds this lock while it syncs.
+                let _syncing = tree.get_version_history_lock();
+                scope.spawn(|| sender.send(read_every_way(&index)));
+                let reads = receiver.recv_timeout(Duration::from_secs(20)).expect("no waiting");
+                assert!(reads.iter().all(|read| *read == rows), "round {round}, compacted");
+            });
+        }
+    }
 }
