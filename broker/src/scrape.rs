@@ -46,6 +46,12 @@ impl Collector for StoreMetrics {
             ("waybill_store_bytes", "Bytes written to the log", stats.bytes),
             ("waybill_store_syncs", "Syncs of the log", stats.syncs),
             ("waybill_store_groups", "Groups of batches committed together", stats.groups),
+            ("waybill_store_checkpoints", "Checkpoints written to the index", stats.checkpoints),
+            (
+                "waybill_store_checkpoints_failed",
+                "Checkpoints that failed and are retried",
+                stats.failed_checkpoints,
+            ),
         ] {
             ConstCounter::new(value).encode(encoder.encode_descriptor(
                 name,
@@ -54,6 +60,9 @@ impl Collector for StoreMetrics {
                 MetricType::Counter,
             )?)?;
         }
+        let (name, help) = ("waybill_store_checkpoint_seconds", "Duration of the last checkpoint");
+        let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        ConstGauge::new(stats.last_checkpoint.as_secs_f64()).encode(metric)?;
         let full = i64::from(broker.core().store().health() == Health::DiskFull);
         let help = "1 while messages are refused because the disk is full";
         let metric =
