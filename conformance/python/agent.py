@@ -3,6 +3,7 @@
 One JSON object a line in, one a line out; see "Agents" in ../README.md. Each command runs on a thread of its own.
 """
 import argparse
+import asyncio
 import base64
 import json
 import os
@@ -31,6 +32,7 @@ class Agent:
         self.clients, self.received, self.events, self.gates = {}, {}, {}, {}
         self.halves, self.questions = {}, {}
         self.output = threading.Lock()
+        self.loop = asyncio.new_event_loop()
 
     def configuration(self, c):
         return ClientConfiguration(self.endpoint, Credentials(*c.get("credentials", ())), c.get("namespace", ""), request_timeout=self.request_timeout_s)
@@ -156,6 +158,8 @@ class Agent:
         self.clients.pop(c["name"]).shutdown()
 
     def handle(self, c):
+        # As on an application's main thread: the client needs one when a route arrives before it waits for it.
+        asyncio.set_event_loop(self.loop)
         try:
             answer = getattr(self, c["op"])(c) or {}
         except Exception as e:  # the orchestrator judges every failure
