@@ -29,6 +29,8 @@ struct Client {
     vouchers: Vec<Voucher>,
     /// The first sidecar that vouched for the client.
     first: Option<Arc<str>>,
+    /// The last sidecar that reported the client lost.
+    lost_by: Option<Box<str>>,
     /// Whether the client may have leases from a sidecar that is unknown or has forgotten it.
     moved: bool,
     /// Whether a connection to the client was closed or broken since the last vouch.
@@ -46,6 +48,7 @@ impl Client {
             last_ms,
             vouchers: Vec::new(),
             first: None,
+            lost_by: None,
             moved,
             cut_off: false,
             since_ms: last_ms,
@@ -266,13 +269,15 @@ impl Liveness {
         }
         let Some(known) = self.clients.get_mut(client) else { return false };
         known.moved |= known.first.as_deref().is_some_and(|first| first != sidecar);
-        known.vouchers.retain(|voucher| *voucher.sidecar != *sidecar);
+        let had_vouched = known.vouchers.extract_if(.., |it| *it.sidecar == *sidecar).count() > 0;
+        let had_lost = known.lost_by.replace(sidecar.into()).as_deref() == Some(sidecar);
         let elsewhere = known.vouchers.iter().any(|voucher| voucher.last_ms > oldest_ms);
         if elsewhere {
             known.shared_until_ms = Some(now_ms);
         } else {
             known.cut_off |= cut_off;
-            if known.moved {
+            // A mere repeat must not outweigh a poll that came through another sidecar since.
+            if known.moved && (had_vouched || !had_lost) {
                 known.last_ms = known.last_ms.min(oldest_ms);
             }
         }
@@ -390,6 +395,22 @@ mod tests {
         liveness.client_left(1, "a", "done");
         liveness.client_left(1, "a", "moved");
         assert_eq!(swept(&mut liveness, 100_000), ["moved".into()]);
+    }
+
+    #[test]
+    fn a_repeated_report_of_a_loss_counts_only_if_the_sidecar_vouched_in_between() {
+        let a: Arc<str> = "a".into();
+        let mut liveness = Liveness::new(0, GONE);
+        for client in ["polls elsewhere", "dead"] {
+            assert!(liveness.holds(0, client) && liveness.vouch(0, &a, client));
+            assert!(!liveness.client_lost(100, "a", client, true));
+        }
+        liveness.seen(200, "polls elsewhere");
+        liveness.vouch(200, &a, "dead");
+        for client in ["polls elsewhere", "dead"] {
+            assert!(!liveness.client_lost(300, "a", client, true));
+        }
+        assert_eq!(all(liveness.sweep(1_000)), ["dead".into()]);
     }
 
     #[test]
