@@ -60,7 +60,8 @@ impl Collector for StoreMetrics {
                 MetricType::Counter,
             )?)?;
         }
-        let (name, help) = ("waybill_store_checkpoint_seconds", "Duration of the last checkpoint");
+        let name = "waybill_store_checkpoint_seconds";
+        let help = "Duration of the last checkpoint and its compaction";
         let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         ConstGauge::new(stats.last_checkpoint.as_secs_f64()).encode(metric)?;
         let full = i64::from(broker.core().store().health() == Health::DiskFull);

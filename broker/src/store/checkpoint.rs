@@ -152,14 +152,14 @@ fn attempt(shared: &Shared, snapshot: &Snapshot) -> Result<(), IndexError> {
     let started = Instant::now();
     write(&shared.index, snapshot, &*shared.options.disk)?;
     shared.thaw(snapshot);
-    let took = started.elapsed();
     shared.counters.checkpoints.add(1);
-    shared.counters.last_checkpoint_nanos.set(took.as_nanos() as u64);
-    debug!(position = snapshot.applied.position, ?took, "checkpoint");
     if let Err(error) = shared.index.compact() {
         warn!(?error, "index compaction failed, retrying");
         recover(shared);
     }
+    let took = started.elapsed();
+    shared.counters.last_checkpoint_nanos.set(took.as_nanos() as u64);
+    debug!(position = snapshot.applied.position, ?took, "checkpoint");
     Ok(())
 }
 

@@ -25,7 +25,7 @@ pub struct Stats {
     pub checkpoints: u64,
     /// Failed checkpoints. Their data is kept for a retry.
     pub failed_checkpoints: u64,
-    /// The duration of the last checkpoint.
+    /// The duration of the last checkpoint and its compaction.
     pub last_checkpoint: Duration,
     /// The approximate memory use of changes that await a checkpoint.
     pub overlay_bytes: u64,
