@@ -107,7 +107,10 @@ def subscribe(server: peers.Peer, topic: str, count: int) -> None:
     server.create(topic)
     names = [f"{topic}-{number}" for number in range(count - 1)]
     create_groups(server.admin.brokers[0], names)
-    server.admin.send(topic, "0" * 32, b"x")
+    header = remoting.send_header(topic, "0" * 32)
+    # `waybill bench` stops at a message from any other host.
+    header["i"] += "__BORNHOST\x01waybill-bench\x02"
+    remoting.call(server.admin.brokers[0], remoting.SEND_MESSAGE_V2, header, b"x")
     pop = {"topic": topic, "queueId": -1, "maxMsgNums": 1, "invisibleTime": 3_600_000}
     pop |= {"pollTime": 0, "bornTime": int(time.time() * 1000), "initMode": 0}
     pops = (remoting.encode_json(remoting.POP_MESSAGE, pop | {"consumerGroup": n}) for n in names)
