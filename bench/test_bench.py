@@ -11,17 +11,11 @@ import tempfile
 import unittest
 from unittest import mock
 
-import paths  # isort: skip
-import against
-import callgrind
-import latency
-import leases
-import load
-import page
-import receipts
-import syncs
-import warmup
-from rows import Bar, Row, number, spread
+from rig import paths  # isort: skip
+from measures import against, callgrind, latency, leases, receipts
+from report import page
+from rig import load, syncs, warmup
+from rig.rows import Bar, Row, number, spread
 
 # The command itself, which has no .py.
 loader = importlib.machinery.SourceFileLoader("bench_run", str(paths.HERE / "run"))

@@ -6,15 +6,14 @@ import tempfile
 import time
 from typing import Any
 
-import against
-import load
-import peers
+from measures import against
+from rig import load, peers
 import servers
-import usage
-from effort import Effort, say
-from limit import Stage
-from rows import Bar, Row
-from scale import exchange_all
+from rig import usage
+from rig.effort import Effort, say
+from measures.limit import Stage
+from rig.rows import Bar, Row
+from measures.scale import exchange_all
 
 import remoting
 

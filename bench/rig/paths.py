@@ -4,7 +4,7 @@ import os
 import pathlib
 import sys
 
-HERE = pathlib.Path(__file__).resolve().parent
+HERE = pathlib.Path(__file__).resolve().parent.parent
 ROOT = HERE.parent
 RELEASE = pathlib.Path(os.environ.get("WAYBILL_BENCH_DIR", ROOT / "target" / "release"))
 PAGE = HERE / "RESULTS.md"

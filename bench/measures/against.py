@@ -6,11 +6,9 @@ import os
 import signal
 import time
 
-import load
-import usage
-import warmup
-from effort import say
-from rows import Bar, Row
+from rig import load, usage, warmup
+from rig.effort import say
+from rig.rows import Bar, Row
 
 E2E_RATE = 300
 # A measurement is repeated, so many times at most, while strangers use more than so many cores.

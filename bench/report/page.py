@@ -3,8 +3,7 @@
 import os
 import subprocess
 
-import paths
-import usage
+from rig import paths, usage
 
 HEAD = """# Benchmark results
 
@@ -60,7 +59,7 @@ A commit that ends in `-dirty` had uncommitted changes, so its figures may not b
 COLUMNS = ["measured", "Waybill", "other", "ratio", "bar", "met"]
 SOURCES = ["stage", "command", "commit", "machine"]
 # What a result depends on.
-MEASURED = ["crates", "broker", "sidecar", "waybill", "Cargo.toml", "Cargo.lock", "bench/run", "bench/*.py", "bench/empty-call", "bench/nats", "scripts",
+MEASURED = ["crates", "broker", "sidecar", "waybill", "Cargo.toml", "Cargo.lock", "bench/run", "bench/rig", "bench/measures", "bench/empty-call", "bench/nats", "scripts",
             "tests/conformance/apache"]
 
 

@@ -3,10 +3,9 @@
 import contextlib
 import tempfile
 
-import load
-import peers
-from effort import say
-from rows import Bar, Row
+from rig import load, peers
+from rig.effort import say
+from rig.rows import Bar, Row
 
 RATE = 300
 TOPIC = "bench-latency"

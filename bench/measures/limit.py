@@ -9,15 +9,12 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-import against
-import leases
-import load
-import paths
-import peers
+from measures import against, leases
+from rig import load, paths, peers
 import servers
-import usage
-from effort import Effort, say
-from rows import Bar, Row
+from rig import usage
+from rig.effort import Effort, say
+from rig.rows import Bar, Row
 
 Report = dict[str, Any]
 Reports = dict[str, list[Report]]

@@ -1,14 +1,12 @@
 """Waybill against its first release, both with async flush and otherwise default settings."""
 
-import paths  # noqa: F401  (makes first_release importable)
+from measures import against, limit
+from measures.limit import Reports, Stage
+from rig import peers
+from rig.effort import Effort
+from rig.rows import Bar, Row
 
-import against
 import first_release
-import limit
-import peers
-from effort import Effort
-from limit import Reports, Stage
-from rows import Bar, Row
 
 PROGRAMS = first_release.TREE / "target" / "release"
 

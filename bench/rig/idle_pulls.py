@@ -8,7 +8,7 @@ import json
 import selectors
 import time
 
-import usage
+from rig import usage
 
 import remoting
 

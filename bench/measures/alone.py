@@ -5,13 +5,11 @@ import subprocess
 import tempfile
 import time
 
-import load
-import paths
-import peers
+from rig import load, paths, peers
 import servers
-import usage
-from effort import say
-from rows import Bar, Row
+from rig import usage
+from rig.effort import say
+from rig.rows import Bar, Row
 
 IDLE_MIB_MAX = {"sidecar": 12, "broker": 32, "standalone": 40}
 START_MS_MAX = 500

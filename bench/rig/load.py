@@ -5,9 +5,8 @@ import re
 import resource
 import time
 
-import paths
-import usage
-from effort import say
+from rig import paths, usage
+from rig.effort import say
 
 GROUP = "bench-readers"
 # Connections are clients of their own; what is in flight is dealt out over them.

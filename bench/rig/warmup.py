@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from effort import say
+from rig.effort import say
 
 Report = dict[str, Any]
 

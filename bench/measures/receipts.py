@@ -8,13 +8,12 @@ import pathlib
 import re
 import tempfile
 
-import load
-import paths
+from rig import load, paths
 import servers
-import usage
-from effort import say
-from peers import Server
-from rows import Bar, Row
+from rig import usage
+from rig.effort import say
+from rig.peers import Server
+from rig.rows import Bar, Row
 
 HELD = 1_000_000
 SECONDS = 60

@@ -3,13 +3,12 @@
 import time
 from typing import Any
 
-import life
-import load
-import peers
-from effort import Effort, say
-from keys import SEND_BATCH_MESSAGE, batch_item
-from limit import Stage
-from rows import Bar, Row
+from measures import life
+from rig import load, peers
+from rig.effort import Effort, say
+from measures.keys import SEND_BATCH_MESSAGE, batch_item
+from measures.limit import Stage
+from rig.rows import Bar, Row
 
 import remoting
 

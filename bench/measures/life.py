@@ -4,12 +4,11 @@ import contextlib
 import tempfile
 import time
 
-import against
-import load
-import peers
+from measures import against
+from rig import load, peers
 import servers
-from effort import say
-from rows import Bar, Row
+from rig.effort import say
+from rig.rows import Bar, Row
 
 # Longer than any of these measurements takes; what ends them is that all messages have come.
 LIMIT_S = 900

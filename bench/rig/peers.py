@@ -10,8 +10,7 @@ import sys
 import tempfile
 import time
 
-import paths
-import usage
+from rig import paths, usage
 
 os.environ["WAYBILL_BIN_DIR"] = str(paths.RELEASE)
 import remoting  # noqa: E402

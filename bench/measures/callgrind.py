@@ -13,8 +13,8 @@ import shutil
 import subprocess
 import tempfile
 
-import paths
-from effort import say
+from rig import paths
+from rig.effort import say
 
 GATES = paths.HERE / "instructions.json"
 RISE_MAX = 0.05

@@ -11,11 +11,9 @@ import tempfile
 import time
 from collections.abc import Iterator
 
-import paths
-import peers
-import usage
-from effort import Effort, say
-from rows import Bar, Row
+from rig import paths, peers, usage
+from rig.effort import Effort, say
+from rig.rows import Bar, Row
 
 import remoting
 import servers

@@ -9,15 +9,11 @@ import dataclasses
 import math
 import tempfile
 
-import against
-import load
-import page
-import paths
-import peers
-import syncs
-import warmup
-from effort import say
-from rows import Bar, Row, spread
+from measures import against
+from report import page
+from rig import load, paths, peers, syncs, warmup
+from rig.effort import say
+from rig.rows import Bar, Row, spread
 
 TOPIC = "bench-leases"
 BAR_N = 256

@@ -6,15 +6,13 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-import against
-import limit
-import load
-import peers
+from measures import against, limit
+from rig import load, peers
 import servers
-import usage
-from effort import Effort, say
-from limit import Report, Reports, Stage
-from rows import Bar, Row
+from rig import usage
+from rig.effort import Effort, say
+from measures.limit import Report, Reports, Stage
+from rig.rows import Bar, Row
 
 import remoting
 

@@ -1,0 +1,1 @@
+"""The stages of bench/run. Each returns its rows and its raw values."""

@@ -1,0 +1,1 @@
+"""What all measurements use: servers, loads, counters and rows. Imports no other folder here."""
