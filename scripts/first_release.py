@@ -17,9 +17,9 @@ def extract(commit: str) -> pathlib.Path:
     return tree
 
 
-def build(*options: str) -> pathlib.Path:
-    """Builds the first release with these options of cargo, and returns its tree."""
-    tree = extract(COMMIT)
+def build(*options: str, commit: str = COMMIT) -> pathlib.Path:
+    """Builds a release with these options of cargo, and returns its tree."""
+    tree = extract(commit)
     command = ["cargo", "build", "--locked", "--bins", "--target-dir", "target", *options]
     subprocess.run(command, cwd=tree, check=True)
     return tree

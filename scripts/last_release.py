@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Runs the last release's own suites, from the Git history, against today's programs.
 
+Its failure suite runs with one program of each version, both ways.
 Whatever worked then must work now. A check may fail only if last_release.tsv gives the reason, and
 a listed check that passes is an error too. WAYBILL_BIN_DIR has today's programs (target/debug).
 """
@@ -29,8 +30,11 @@ class Suite:
     # Has the groups `check` and `result`.
     line: str
     failed: str
+    # The program that is the release's own.
+    older: str = ""
 
 
+FAILURE = r" *[\d.]+s (?P<check>.+?) +(?P<result>✓|FAIL)(?: |$)"
 SUITES = {
     "clients": Suite(
         "scripts/conformance",
@@ -48,6 +52,8 @@ SUITES = {
         r"test (?P<check>\S+) \.\.\. (?P<result>ok|FAILED)",
         "FAILED",
     ),
+    "old-sidecar": Suite("conformance/failures/run --no-apache", FAILURE, "FAIL", "waybill-sidecar"),
+    "old-broker": Suite("conformance/failures/run --no-apache", FAILURE, "FAIL", "waybill-broker"),
 }
 
 
@@ -86,9 +92,22 @@ def judge(results: dict[str, bool], listed: set[str], exit_code: int) -> list[st
     return problems
 
 
+def mix(tree: Path, older: str) -> Path:
+    """Returns a folder with today's programs and that one of the release, built if missing."""
+    built = tree / "target" / "debug" / older
+    if not built.exists():
+        first_release.build(commit=COMMIT)
+    folder = tree / "target" / f"with-{older}"
+    folder.mkdir(exist_ok=True)
+    for name in ("waybill", "waybill-broker", "waybill-sidecar"):
+        (folder / name).unlink(missing_ok=True)
+        (folder / name).symlink_to(built if name == older else PROGRAMS.resolve() / name)
+    return folder
+
+
 def run(tree: Path, suite: Suite, options: list[str]) -> tuple[list[str], int]:
     """Runs a suite and shows its output. Returns its lines and its exit code."""
-    programs = PROGRAMS.resolve()
+    programs = mix(tree, suite.older) if suite.older else PROGRAMS.resolve()
     environment = os.environ | {
         "WAYBILL_BIN_DIR": str(programs),
         "WAYBILL_UNDER_TEST": str(programs / "waybill"),
