@@ -20,7 +20,7 @@ def make(api, folder, claim):
     name = f"pvc-{meta['uid']}"
     node = meta.get("annotations", {}).get(CHOSEN, "node1")
     if (source := claim["spec"].get("dataSource")) and not (folder / name).exists():
-        shutil.copytree(folder / f"snapshot-{source['name']}", folder / name)  # see scenarios/operations.py
+        shutil.copytree(folder / f"snapshot-{source['name']}", folder / name)  # see scenarios/brokers/operations.py
     (folder / name).mkdir(exist_ok=True)
     api.create("persistentvolumes", None, {
         "apiVersion": "v1", "kind": "PersistentVolume",

@@ -1,5 +1,9 @@
 """The checks, in the order they run: each module registers its own."""
-from . import (  # noqa: F401
-    quickstart, shop, examples, admission, configuration, access, elsewhere, families, locked_down, operations, broker_access, injection, starting, languages, scaling, elastic, disruption, elastic_later, draining,
-    transfer, objects, backups, obstacles, safeguards, measures, uninstall,
-)
+from . import quickstart, shop, examples, admission, configuration, access, elsewhere, families, locked_down  # noqa: F401
+from .brokers import operations, broker_access  # noqa: F401
+from .applications import injection, starting, languages, scaling  # noqa: F401
+from . import elastic, disruption, elastic_later  # noqa: F401
+from .brokers import draining, transfer, objects, backups  # noqa: F401
+from .applications import obstacles  # noqa: F401
+from .brokers import safeguards  # noqa: F401
+from . import measures, uninstall  # noqa: F401

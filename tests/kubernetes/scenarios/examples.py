@@ -4,7 +4,7 @@ import re
 from house import ROOT, check, expect, wait_for
 
 from .shop import make_namespace
-from .sidecars import with_sidecars
+from .applications.sidecars import with_sidecars
 
 EXAMPLES = "examples"
 PLURALS = {"Broker": "brokers", "Proxy": "proxies", "Topic": "topics", "ConsumerGroup": "consumergroups", "User": "users"}

@@ -4,7 +4,7 @@ from load import pod_spec
 
 from .configuration import identities
 from .shop import APPS, BROKERS, OPERATORS, PROXIES, RELEASE, SHOP, make_namespace, new_topic
-from .sidecars import LABELS
+from .applications.sidecars import LABELS
 
 
 def trusted(cluster):

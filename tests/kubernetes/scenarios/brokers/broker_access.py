@@ -8,9 +8,9 @@ from load import RESULTS, Book, client, pod_spec
 
 import remoting
 
-from .families import published_client
+from ..families import published_client
 from .operations import BRIEF
-from .shop import broker_address, make_namespace
+from ..shop import broker_address, make_namespace
 
 NAME, MESSAGES, NO_PERMISSION, SEND_MESSAGE_V2 = "guarded", 20, 16, 310
 MAIN = {"brokerRef": {"name": "main"}}

@@ -7,8 +7,8 @@ import time
 from house import CLUSTER, PATIENCE_S, ROOT, STATE, Cluster, check, expect, wait_for
 from load import Book
 
-from .families import published_client
-from .shop import BROKERS, make_namespace
+from ..families import published_client
+from ..shop import BROKERS, make_namespace
 
 VAULT, MESSAGES = "vault", 200
 BRIEF = "a failover would take longer than the check"

@@ -14,7 +14,7 @@ from house import CLUSTER, PATIENCE_S, STATE, Cluster, Failed, Skipped, check, e
 from kube import ADDRESS, ApiError
 from load import Book, Load, client, pod_spec
 
-from .shop import APPS, RESTRICTED, make_namespace
+from ..shop import APPS, RESTRICTED, make_namespace
 
 # Seconds without a send or acknowledgement; covers the clients' own timeouts.
 GAP_S = 30

@@ -4,7 +4,7 @@ import time
 from house import CLUSTER, check, expect, wait_for
 from load import RESULTS, Book, client, pod_spec
 
-from .shop import APPS, BROKERS, PROXIES, SHOP, make_namespace, restarts
+from ..shop import APPS, BROKERS, PROXIES, SHOP, make_namespace, restarts
 from .sidecars import MISSED_MAX, condition_of_job, has_sidecar, job
 
 STARTS = 50

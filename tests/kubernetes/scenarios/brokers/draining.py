@@ -4,7 +4,7 @@ import time
 from house import check, expect, wait_for
 from load import RESULTS, Book, client, pod_spec
 
-from .shop import APPS, OPERATORS, RELEASE, SHOP, make_namespace
+from ..shop import APPS, OPERATORS, RELEASE, SHOP, make_namespace
 
 THREE = "app.kubernetes.io/name=waybill-broker,app.kubernetes.io/instance=depot"
 ENDPOINT = f"depot-proxy.{SHOP}.svc:8081"

@@ -4,7 +4,7 @@ from house import PATIENCE_S, Cluster, check, expect, wait_for
 from load import RESULTS, Book, client, pod_spec
 
 from .draining import MANIFEST
-from .shop import APPS, make_namespace
+from ..shop import APPS, make_namespace
 
 NAMESPACE = "transfer"
 BROKERS = "app.kubernetes.io/name=waybill-broker"

@@ -6,7 +6,7 @@ import time
 from house import HERE, PATIENCE_S, ROOT, Cluster, check, expect, wait_for
 from load import RESULTS, VENV, pod_spec
 
-from .shop import APPS, ENDPOINT, SHOP, make_namespace, new_group, new_topic, tool
+from ..shop import APPS, ENDPOINT, SHOP, make_namespace, new_group, new_topic, tool
 from .sidecars import template
 
 NAME, PODS = "scaled", "app=scaled"

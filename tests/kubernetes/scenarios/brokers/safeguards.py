@@ -6,7 +6,7 @@ from functools import partial
 
 from house import PATIENCE_S, ROOT, Cluster, check, expect, wait_for
 
-from .shop import OPERATORS, RELEASE, make_namespace, tool
+from ..shop import OPERATORS, RELEASE, make_namespace, tool
 
 NAMESPACE, STRANGERS = "safeguards", "strangers"
 BROKERS = "app.kubernetes.io/name=waybill-broker"

@@ -1,7 +1,7 @@
 """Pods that ask for a sidecar."""
 from house import expect, wait_for
 
-from .shop import APPS, SHOP
+from ..shop import APPS, SHOP
 
 # A pod of another namespace than the Proxy's, which allows that.
 LABELS = {"waybill.dev/inject": "edge", "waybill.dev/inject-namespace": SHOP}

@@ -6,7 +6,7 @@ from house import PATIENCE_S, ROOT, Cluster, Skipped, check, expect, is_ready, w
 from kube import ApiError
 from load import pod_spec
 
-from .shop import RELEASE, make_namespace
+from ..shop import RELEASE, make_namespace
 from .sidecars import has_sidecar
 
 NAMESPACE = "obstacles"

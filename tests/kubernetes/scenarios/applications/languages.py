@@ -6,7 +6,7 @@ import shutil
 from house import ROOT, check, expect, wait_for
 from load import VENV, pod_spec
 
-from .shop import APPS, make_namespace
+from ..shop import APPS, make_namespace
 from .sidecars import condition_of_job, job, make_job
 
 FOLDER = ROOT / "examples" / "clients"

@@ -6,8 +6,8 @@ import time
 from house import ApiError, check, expect, wait_for
 from load import RESULTS, Book, client, pod_spec
 
-from .configuration import send
-from .shop import APPS, ENDPOINT, RELEASE, SHOP, broker_address, make_namespace, new_group, new_topic, tool
+from ..configuration import send
+from ..shop import APPS, ENDPOINT, RELEASE, SHOP, broker_address, make_namespace, new_group, new_topic, tool
 from .sidecars import LABELS, condition_of_job, has_sidecar, job, make_job, template, with_sidecars
 
 # From the end of a Job's own container until the Job has ended, seconds.

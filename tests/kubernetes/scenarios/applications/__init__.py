@@ -1,0 +1,1 @@
+"""Checks of applications' pods: their sidecars, their start and their number."""
