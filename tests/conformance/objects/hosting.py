@@ -6,7 +6,7 @@ import time
 from typing import cast
 
 import servers
-from adoption import begin_work
+from situations.adoption import begin_work
 from deployment import LIMIT_S, SMALL, Deployment
 from house import BRISK, PATIENT, House, address, configuration, expect, wait_for
 from rows import ON, switch

@@ -10,7 +10,7 @@ from house import PATIENCE_S, SUITE, Processes, expect, remoting, wait_for
 
 sys.path.insert(0, str(SUITE / "apache"))
 import apache  # noqa: E402
-from reported import SIMPLE, client_of, crowd_of, send_all, take_all  # noqa: E402
+from .reported import SIMPLE, client_of, crowd_of, send_all, take_all  # noqa: E402
 from rows import BOTH, OFF, ON, Seen, row, switch  # noqa: E402
 from steps import bodies as bodies_of, encode  # noqa: E402
 

@@ -1,0 +1,1 @@
+"""The checks beside the table of rows.py. Importing a module registers its rows."""
