@@ -12,7 +12,7 @@ from typing import Any
 
 SCRIPTS = Path(__file__).resolve().parent.parent / "scripts"
 sys.path.append(str(SCRIPTS))
-import layers  # noqa: E402
+from packing import layers  # noqa: E402
 
 
 class Release(unittest.TestCase):

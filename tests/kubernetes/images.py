@@ -7,7 +7,7 @@ import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "scripts"))
-import layers  # noqa: E402
+from packing import layers  # noqa: E402
 
 PAUSE, CLIENT = "waybill-e2e/pause:1", "waybill-e2e/client:1"
 

@@ -8,7 +8,7 @@ from unittest import mock
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE / "cluster"), str(HERE.parents[1] / "scripts"), str(HERE.parent / "conformance")]
 import house  # noqa: E402
-import layers  # noqa: E402
+from packing import layers  # noqa: E402
 import load  # noqa: E402
 import scenarios  # noqa: E402,F401
 

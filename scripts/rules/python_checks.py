@@ -3,7 +3,7 @@
 import subprocess
 from pathlib import Path
 
-import tree
+from rules import tree
 from stages import ROOT
 
 TOOLS = ROOT / ".cache" / "tools" / "bin"

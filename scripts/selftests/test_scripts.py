@@ -10,7 +10,7 @@ from unittest import mock
 
 import failed
 import stages
-import tree
+from rules import tree
 
 
 class Help(unittest.TestCase):

@@ -1,0 +1,1 @@
+"""The formats of container images, for scripts/images and scripts/release."""

@@ -1,0 +1,1 @@
+"""Tests of the scripts: `scripts/test scripts` runs them."""
