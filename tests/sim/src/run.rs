@@ -8,20 +8,20 @@ use waybill_protocol::remoting::Slots;
 use crate::audit::TICK_MS;
 use crate::broker::BrokerNode;
 use crate::client::{Client, ConsumerKind, produce};
-use crate::clock_steps::step_clocks;
-use crate::downtime::{LATECOMERS, read_after_downtime};
 use crate::expectations::{READERS, check_arrivals, send_parked};
 use crate::faults::World;
+use crate::faults::clock_steps::step_clocks;
+use crate::faults::downtime::{LATECOMERS, read_after_downtime};
+use crate::faults::maintenance::maintenance;
+use crate::faults::slow_disks::slow_disks;
 use crate::known_bugs::Bug;
 use crate::lite;
-use crate::maintenance::maintenance;
 use crate::net::Net;
 use crate::plan::{GROUPS, Plan};
 use crate::report::{Report, settle};
 use crate::rng::Rng;
 use crate::sidecar::SidecarNode;
 use crate::sim::Sim;
-use crate::slow_disks::slow_disks;
 
 /// Runs a seed on a new thread. `dir` stores the disks and is removed afterwards.
 ///

@@ -23,8 +23,8 @@ use waybill_store::MemoryObjects;
 
 use crate::audit::message_name;
 use crate::broker::{Endpoint, preparations};
-use crate::downtime::LATECOMERS;
 use crate::expectations::{READERS, check_arrivals, send_parked};
+use crate::faults::downtime::LATECOMERS;
 use crate::known_bugs::Bug;
 use crate::plan::{GROUPS, Plan, TOPIC};
 use crate::report::{Report, settle};

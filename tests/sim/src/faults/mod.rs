@@ -1,5 +1,10 @@
 //! Fault injection.
 
+pub mod clock_steps;
+pub mod downtime;
+pub mod maintenance;
+pub mod slow_disks;
+
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
