@@ -57,7 +57,6 @@ mod lock;
 mod recovery;
 
 // Truncation.
-mod live_scan;
 mod moving;
 mod truncate;
 
@@ -65,21 +64,19 @@ mod truncate;
 mod damage;
 
 // Backups.
+mod backup;
 pub(crate) mod bucket;
-mod export;
-mod import;
 
 pub use api::Store;
+pub use backup::export::{LogOutline, PART_BYTES, SegmentContents, SegmentOutline, part_checksum};
+pub use backup::import::Import;
 pub use batch::Batch;
 pub use bucket::client::Bucket;
 pub use bucket::options::{BucketCredentials, BucketOptions};
 pub use commit::{Commit, Committed};
 pub use damage::{Additions, Findings, Inspection, Problem, Repaired, UnknownLoss, finish_repair};
 pub use error::StoreError;
-pub use export::{LogOutline, PART_BYTES, SegmentContents, SegmentOutline, part_checksum};
-pub use import::Import;
 pub use keys::{KeyCount, KeyCounts, KeyHash, KeyPage, Location, Lookup};
-pub use live_scan::LiveScan;
 pub use log::disk::{Disk, DiskUsage, RealDisk};
 pub use moving::{PinnedBytes, Pins, QueuePins};
 pub use objects::{
@@ -92,6 +89,7 @@ pub use objects::{
 pub use options::{Drive, Flush, Options};
 pub use read_ahead::ReadAhead;
 pub use stats::Stats;
+pub use truncate::live_scan::LiveScan;
 pub use truncate::{Truncation, TruncationPlan};
 pub use types::{Admit, EntryMeta, Health, SegmentInfo};
 

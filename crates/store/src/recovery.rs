@@ -39,7 +39,7 @@ use crate::rows::parked::ParkedMessage;
 /// Validates the options, and creates and locks the directory.
 pub(crate) fn lock(options: &Options) -> Result<DirLock, StoreError> {
     options.validate()?;
-    super::import::reject_unfinished(options)?;
+    crate::backup::import::reject_unfinished(options)?;
     damage::repair::reject_unfinished(&options.dir)?;
     modes::create_store_dir(&options.dir)
         .and_then(|()| modes::create_dir(&options.dir, LOG_DIR))

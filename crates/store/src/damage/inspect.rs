@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::repair;
 use super::survey::{Proofs, Survey};
 use super::tally::{OldIndex, Tally};
+use crate::backup::import;
 use crate::error::{StoreError, io_error};
 use crate::index::{self, Index, IndexError, files};
 use crate::keys;
@@ -21,11 +22,11 @@ use crate::log::segments::read_up_to;
 use crate::objects::open::marker;
 use crate::options::Options;
 use crate::queues::Queues;
+use crate::recovery;
 use crate::rows::index::{AppliedPosition, user_key};
 use crate::rows::parked::ParkedMessage;
 use crate::rows::{Keyspace, QueueKey, moved};
 use crate::state::after;
-use crate::{import, recovery};
 
 /// The number of rows read at a time.
 const ROWS: usize = 4096;

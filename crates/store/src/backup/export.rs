@@ -13,10 +13,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::api::Store;
-use super::error::{StoreError, io_error};
-use super::log::scan::{ScanStep, Scanner};
-use super::log::segment::Segment;
+use crate::api::Store;
+use crate::error::{StoreError, io_error};
+use crate::log::scan::{ScanStep, Scanner};
+use crate::log::segment::Segment;
 
 /// The size of every part of a segment but the last. Stored backups depend on it.
 pub const PART_BYTES: u64 = 4 * 1024 * 1024;

@@ -13,6 +13,8 @@
 //! Before that, pinned messages are copied to the end (see [`super::moving`]). Their rows are not
 //! restated, because they are never older than the payload or its latest copy.
 
+pub(crate) mod live_scan;
+
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;

@@ -8,14 +8,14 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use super::api::Store;
-use super::error::{StoreError, io_error};
-use super::index::Index;
-use super::lock::DirLock;
-use super::log::confirmed;
-use super::log::modes::{self, LOG_DIR};
-use super::log::segment::{self, sync_dir};
-use super::options::Options;
+use crate::api::Store;
+use crate::error::{StoreError, io_error};
+use crate::index::Index;
+use crate::lock::DirLock;
+use crate::log::confirmed;
+use crate::log::modes::{self, LOG_DIR};
+use crate::log::segment::{self, sync_dir};
+use crate::options::Options;
 
 const STAGING: &str = "restoring";
 const INDEX: &str = "index";

@@ -1,9 +1,9 @@
 //! Finds the first message whose topic still exists. All messages before it are obsolete.
 
-use super::api::Store;
-use super::error::StoreError;
-use super::log::record::{Operation, Operations};
-use super::log::scan::{NOTHING_WRITTEN, ScanStep, Scanner};
+use crate::api::Store;
+use crate::error::StoreError;
+use crate::log::record::{Operation, Operations};
+use crate::log::scan::{NOTHING_WRITTEN, ScanStep, Scanner};
 
 /// The progress of a search for the first live message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
