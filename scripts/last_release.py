@@ -52,7 +52,9 @@ SUITES = {
         r"test (?P<check>\S+) \.\.\. (?P<result>ok|FAILED)",
         "FAILED",
     ),
-    "old-sidecar": Suite("conformance/failures/run --no-apache", FAILURE, "FAIL", "waybill-sidecar"),
+    "old-sidecar": Suite(
+        "conformance/failures/run --no-apache", FAILURE, "FAIL", "waybill-sidecar"
+    ),
     "old-broker": Suite("conformance/failures/run --no-apache", FAILURE, "FAIL", "waybill-broker"),
 }
 

@@ -11,7 +11,10 @@ class LastRelease(unittest.TestCase):
             "clients": ["   1.5s go      good  ✓     fine", "  12.0s go      bad   FAIL  late"],
             "remoting": ["ok good", "FAILED bad: 1, not 2", "ok bad"],
             "commands": ["test good ... ok", "test bad ... FAILED", "test result: FAILED. 1"],
-            "old-broker": ["  9.1s a kill   java  on   ✓     1 s", "  9.9s a kill  java  off  FAIL  "],
+            "old-broker": [
+                "  9.1s a kill   java  on   ✓     1 s",
+                "  9.9s a kill  java  off  FAIL  ",
+            ],
         }
         for name, lines in samples.items():
             self.assertEqual(list(read_results(SUITES[name], lines).values()), [True, False], name)
