@@ -42,6 +42,9 @@ pub(crate) struct Args {
     /// How long received messages stay invisible
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = quantity::duration)]
     invisible: Duration,
+    /// Do not empty the topic first, which takes 5 s; for a group that has already consumed it
+    #[arg(long)]
+    no_drain: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -69,7 +72,9 @@ impl Args {
             wait: Duration::from_secs(5),
             renew: false,
         };
-        super::empty_topic(&consumers, &receive_options).await?;
+        if !self.no_drain {
+            super::empty_topic(&consumers, &receive_options).await?;
+        }
         let mut results = Vec::new();
         // The first round warms up: connections, code, caches.
         for messages in [self.messages.div_ceil(WARMUP_SHARE), self.messages] {
