@@ -1,6 +1,7 @@
-//! CANCEL_MESSAGE and NOTE_ERROR, Waybill's requests about a single job.
+//! CANCEL_MESSAGE, PREVIEW_CANCEL and NOTE_ERROR, Waybill's requests about a single job.
 
 use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::codes::own;
 
 use super::{HandlerResult, ok, required_field, required_number};
 use crate::Broker;
@@ -24,7 +25,10 @@ pub(super) async fn cancel(broker: &Broker, command: &Command) -> HandlerResult 
         }
     };
     let (group, topic) = names(command)?;
-    let jobs = broker.core().cancel(group, topic, selector).await?;
+    let jobs = match command.code {
+        own::PREVIEW_CANCEL => broker.core().preview_cancel(group, topic, selector).await?,
+        _ => broker.core().cancel(group, topic, selector).await?,
+    };
     Ok(ok().with_body(serde_json::json!({ "cancelled": jobs }).to_string()))
 }
 

@@ -168,7 +168,7 @@ async fn dispatch_client_request(broker: &Broker, peer: &Peer, command: &Command
         request::SEND_REPLY_MESSAGE | request::SEND_REPLY_MESSAGE_V2 => {
             reply::reply(broker, peer, command).await
         }
-        own::CANCEL_MESSAGE => Box::pin(jobs::cancel(broker, command)).await,
+        own::CANCEL_MESSAGE | own::PREVIEW_CANCEL => Box::pin(jobs::cancel(broker, command)).await,
         own::LIST_DEAD_LETTERS | own::DISMISS_DEAD_LETTERS => {
             Box::pin(admin::redrive::dismiss(broker, command)).await
         }

@@ -90,7 +90,9 @@ pub struct Job<'a> {
 }
 
 /// Finishes a waiting or running job for one group, and reads `{"cancelled":[…]}`.
-pub fn cancel(group: &str, topic: &str, job: Job<'_>) -> Request<serde_json::Value> {
+pub fn cancel(group: &str, topic: &str, job: Job<'_>, dry_run: bool) -> Request<serde_json::Value> {
+    // A broker that ignored a field would cancel the job.
+    let code = if dry_run { own::PREVIEW_CANCEL } else { own::CANCEL_MESSAGE };
     let fields = [
         ("consumerGroup", field(group)),
         ("topic", field(topic)),
@@ -99,7 +101,7 @@ pub fn cancel(group: &str, topic: &str, job: Job<'_>) -> Request<serde_json::Val
         ("queueId", job.position.map(|(queue, _)| queue.to_string())),
         ("offset", job.position.map(|(_, offset)| offset.to_string())),
     ];
-    Request::new(with_fields(own::CANCEL_MESSAGE, &fields), |answer| {
+    Request::new(with_fields(code, &fields), |answer| {
         serde_json::from_slice(&answer.body).map_err(Error::unreadable)
     })
 }

@@ -19,10 +19,15 @@ pub(crate) struct Consent {
 }
 
 impl Consent {
+    /// Returns whether [`Consent::ask`] would put its question.
+    pub(super) fn asks(self, format: Format) -> bool {
+        let is_watched = stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal();
+        is_watched && !self.dry_run && !self.yes && format != Format::Json
+    }
+
     /// Fails unless the user agrees or is not asked. Returns whether the user was asked.
     pub(super) async fn ask(self, format: Format, question: &str) -> Result<bool, Failure> {
-        let is_watched = stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal();
-        if self.dry_run || self.yes || format == Format::Json || !is_watched {
+        if !self.asks(format) {
             return Ok(false);
         }
         // Without a visible question, the answer is still no.

@@ -53,49 +53,23 @@ impl Core {
         selector: JobSelector,
     ) -> Result<Vec<CancelledJob>, BrokerError> {
         let (group_info, topic_info) = (self.group(group)?, self.topic(topic)?);
-        crate::core::lite::check_plain(&group_info, topic)?;
-        let known = self.find_group_topic(group_info.id, topic_info.id);
-        let is_wanted =
-            |queue, offset| known.as_ref().is_none_or(|of| !self.has_finished(of, queue, offset));
-        let (found, is_cut) = self.find_jobs(topic, selector, is_wanted).await?;
+        let (found, is_cut) = self.find_unfinished(&group_info, &topic_info, selector).await?;
         self.store.admit(Admit::State)?;
-        self.check_reader(&group_info, &topic_info)?;
         let group_topic = self.open_group_topic(&group_info, &topic_info)?;
         let (mut handles, mut batch) = (Vec::new(), Batch::new());
         let (jobs, commit) = {
             let gone = || BrokerError::TopicNotFound(topic.to_owned());
             let ledger = group_topic.open_ledger().ok_or_else(gone)?;
-            let mut source = LogCandidates::of_topic(self, topic_info.id, group, &Filter::All, 0);
-            let (mut jobs, done): (Vec<_>, Vec<_>) = found.into_iter().partition(|job| {
-                (is_unread(&ledger, job, &mut source) && !self.is_cancelled(&group_topic, job))
-                    || ledger.get(job.queue_id, job.offset).is_some()
-            });
-            if jobs.is_empty() {
-                jobs =
-                    done.into_iter().filter(|job| self.is_cancelled(&group_topic, job)).collect();
-            }
-            if jobs.is_empty() && is_cut {
-                return Err(BrokerError::IllegalOperation(format!(
-                    "{group} has finished the newest jobs with this key, and the others are too \
-                     many to search; name one by its id"
-                )));
-            }
-            check_one(&jobs, group)?;
-            if self.notes.len() + jobs.len() > NOTES_MAX {
-                return Err(BrokerError::Busy(format!(
-                    "{NOTES_MAX} jobs are cancelled, which is the limit; reset the group instead"
-                )));
-            }
+            let jobs = self.choose_jobs(&group_topic, &ledger, found);
+            self.check_jobs(&jobs, group, is_cut)?;
             let now = self.now();
-            for job in &mut jobs {
+            for job in &jobs {
                 let (queue, offset) = (job.queue_id, job.offset);
                 self.notes.change(group_topic.job(queue, offset), &mut batch, |note| {
                     note.cancelled_ms.get_or_insert(now);
                 });
                 let Some(lease) = ledger.get(queue, offset) else { continue };
                 handles.push(DeliveryRef { queue, offset, pop_time_ms: lease.pop_time_ms });
-                let holder = self.holders.name(lease.holder).as_deref().map(str::to_owned);
-                job.holder = lease.is_leased(now).then(|| holder.unwrap_or_default());
             }
             (jobs, self.store.submit(batch))
         };
@@ -107,29 +81,84 @@ impl Core {
         Ok(jobs)
     }
 
-    /// Returns the error that cancelling the job at (queue, offset) would meet now.
-    pub(in crate::core) async fn check_cancel(
+    /// Returns what [`Core::cancel`] would return now, and changes nothing.
+    pub(crate) async fn preview_cancel(
         &self,
         group: &str,
         topic: &str,
-        (queue, offset): (u32, u64),
-    ) -> Result<(), BrokerError> {
+        selector: JobSelector,
+    ) -> Result<Vec<CancelledJob>, BrokerError> {
         let (group_info, topic_info) = (self.group(group)?, self.topic(topic)?);
-        crate::core::lite::check_plain(&group_info, topic)?;
-        let (mut jobs, _) =
-            self.find_jobs(topic, JobSelector::At(queue, offset), |_, _| true).await?;
-        self.check_reader(&group_info, &topic_info)?;
+        let (mut jobs, is_cut) = self.find_unfinished(&group_info, &topic_info, selector).await?;
         if let Some(group_topic) = self.find_group_topic(group_info.id, topic_info.id)
             && let Some(ledger) = group_topic.open_ledger()
         {
-            let mut source = LogCandidates::of_topic(self, topic_info.id, group, &Filter::All, 0);
-            jobs.retain(|job| {
-                is_unread(&ledger, job, &mut source)
-                    || ledger.get(queue, offset).is_some()
-                    || self.is_cancelled(&group_topic, job)
-            });
+            jobs = self.choose_jobs(&group_topic, &ledger, jobs);
         }
-        check_one(&jobs, group)
+        self.check_jobs(&jobs, group, is_cut)?;
+        Ok(jobs)
+    }
+
+    /// Like [`Core::find_jobs`], for a group that may cancel them.
+    async fn find_unfinished(
+        &self,
+        group: &GroupInfo,
+        topic: &TopicInfo,
+        selector: JobSelector,
+    ) -> Result<(Vec<CancelledJob>, bool), BrokerError> {
+        let name = &topic.config.topic_name;
+        crate::core::lite::check_plain(group, name)?;
+        let known = self.find_group_topic(group.id, topic.id);
+        let is_wanted =
+            |queue, offset| known.as_ref().is_none_or(|of| !self.has_finished(of, queue, offset));
+        let found = self.find_jobs(name, selector, is_wanted).await?;
+        self.check_reader(group, topic)?;
+        Ok(found)
+    }
+
+    /// Returns the waiting and running jobs with their holders, or else those cancelled before.
+    fn choose_jobs(
+        &self,
+        of: &GroupTopic,
+        ledger: &Ledger,
+        found: Vec<CancelledJob>,
+    ) -> Vec<CancelledJob> {
+        let mut source = LogCandidates::of_topic(self, of.topic, &of.group_name, &Filter::All, 0);
+        let (mut jobs, done): (Vec<_>, Vec<_>) = found.into_iter().partition(|job| {
+            (is_unread(ledger, job, &mut source) && !self.is_cancelled(of, job))
+                || ledger.get(job.queue_id, job.offset).is_some()
+        });
+        if jobs.is_empty() {
+            return done.into_iter().filter(|job| self.is_cancelled(of, job)).collect();
+        }
+        let now = self.now();
+        for job in &mut jobs {
+            let Some(lease) = ledger.get(job.queue_id, job.offset) else { continue };
+            let holder = self.holders.name(lease.holder).as_deref().map(str::to_owned);
+            job.holder = lease.is_leased(now).then(|| holder.unwrap_or_default());
+        }
+        jobs
+    }
+
+    fn check_jobs(
+        &self,
+        jobs: &[CancelledJob],
+        group: &str,
+        is_cut: bool,
+    ) -> Result<(), BrokerError> {
+        if jobs.is_empty() && is_cut {
+            return Err(BrokerError::IllegalOperation(format!(
+                "{group} has finished the newest jobs with this key, and the others are too many \
+                 to search; name one by its id"
+            )));
+        }
+        check_one(jobs, group)?;
+        if self.notes.len() + jobs.len() > NOTES_MAX {
+            return Err(BrokerError::Busy(format!(
+                "{NOTES_MAX} jobs are cancelled, which is the limit; reset the group instead"
+            )));
+        }
+        Ok(())
     }
 
     /// Keeps a topic from retaining all its messages for a group that was named by mistake.

@@ -32,7 +32,8 @@ impl Core {
                 self.check_send(topic, OutgoingMessage { flag: 0, body, properties }).await
             }
             Change::Cancel { group, topic, message } => {
-                self.check_cancel(&group, &topic, message).await
+                let job = crate::core::JobSelector::At(message.0, message.1);
+                self.preview_cancel(&group, &topic, job).await.map(drop)
             }
             Change::Extend { leases, by_ms } => self.check_extension(leases, by_ms),
             Change::Reset { group, topic } => check_plain(&*self.group(&group)?, &topic),

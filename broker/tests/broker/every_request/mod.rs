@@ -263,7 +263,7 @@ async fn row(code: i32) -> bool {
                                   "topics": ["never-read", "t"]});
             assert_eq!(left, expected);
         }
-        own::CANCEL_MESSAGE | own::NOTE_ERROR => {
+        own::CANCEL_MESSAGE | own::PREVIEW_CANCEL | own::NOTE_ERROR => {
             let pop_time = got[0].handle.pop_time.to_string();
             let job = [("consumerGroup", "g"), ("topic", "t"), ("queueId", "0"), ("offset", "0")];
             rig.ok(with(with(ask, &job), &[("popTime", &pop_time)]).with_body("failed")).await;
@@ -274,7 +274,7 @@ async fn row(code: i32) -> bool {
                     .scan(waybill_store::Keyspace::Meta, b"note/")
                     .unwrap()
                     .len(),
-                1
+                usize::from(code != own::PREVIEW_CANCEL)
             );
         }
         own::LIST_DEAD_LETTERS | own::DISMISS_DEAD_LETTERS => {

@@ -254,6 +254,8 @@ pub mod own {
         /// Header: consumerGroup, topic, and messageId, key, or queueId and offset. Response: JSON
         /// `{"cancelled":[…]}`.
         CANCEL_MESSAGE = 200975,
+        /// Answers as CANCEL_MESSAGE would, and changes nothing.
+        PREVIEW_CANCEL = 200977,
         /// Stores why a delivery failed. Header: consumerGroup, topic, queueId, offset, popTime.
         /// Body: the text.
         NOTE_ERROR = 200976,

@@ -199,6 +199,7 @@ requests! {
     UNLOCK_BATCH_MQ:                  Locks,        Broker,      Exempt,  [ordered_if_oneway];
     LOCK_BATCH_MQ:                    Locks,        Broker,      Put,     [];
     CANCEL_MESSAGE:                   Consume,      Never,       Put,     [];
+    PREVIEW_CANCEL:                   Consume,      Never,       Read,    [];
     QUERY_ASSIGNMENT:                 Assignment,   AllBrokers,  Read,    [merged_for_tools];
     CHECK_CLIENT_CONFIG:              Subscription, AllBrokers,  Exempt,  [];
     GET_CONSUMER_LIST_BY_GROUP:       Group,        AllBrokers,  Exempt,  [];

@@ -8,8 +8,8 @@ use serde_json::json;
 use waybill_ops::clock::{Clock, SystemClock};
 use waybill_store::{Creation, SegmentOutline};
 
-use super::expire::expire;
-use super::history::Expiry;
+use super::expire::{self, expire};
+use super::history::{Expiry, Summary};
 use super::lock::Lock;
 use super::manifest::{self, LATEST, LogCopy, Manifest, PARTS, SegmentCopy, VERSION};
 use super::progress::{Progress, size};
@@ -42,6 +42,9 @@ pub(crate) struct Args {
     /// After a success, remove the backups of these brokers that are not among any broker's newest N
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     keep: Option<u16>,
+    /// Name the backups that --keep would remove at most, and copy nothing
+    #[arg(long, requires = "keep")]
+    dry_run: bool,
     /// Permissions of the files in a directory, in octal; by default 600, for their owner only
     #[arg(long, value_name = "MODE", value_parser = parse_mode)]
     file_mode: Option<u32>,
@@ -69,6 +72,10 @@ impl Args {
     pub(super) async fn run(self, format: Format) -> Result<(), Failure> {
         let repository =
             Repository::open(&self.to, &self.access)?.with_file_mode(self.file_mode)?;
+        if let Some(keep) = self.keep.filter(|_| self.dry_run) {
+            shutdown::exit_on_signal();
+            return self.preview(&repository, keep, format).await;
+        }
         let (signalled, mut lock) = (shutdown::signalled(), Lock::new(&repository));
         let work = async {
             let sources = self.connect().await?;
@@ -85,6 +92,25 @@ impl Args {
                 std::process::exit(code)
             }
         }
+    }
+
+    async fn preview(
+        &self,
+        repository: &Repository,
+        keep: u16,
+        format: Format,
+    ) -> Result<(), Failure> {
+        let mut logs = Vec::new();
+        for source in self.connect().await? {
+            logs.push(source.describe().await?);
+        }
+        let Expiry { removed, diverged } =
+            expire::preview(repository, &Summary::planned(logs), keep.into()).await?;
+        let result = json!({ "dryRun": true, "removed": removed, "diverged": diverged });
+        output::print(format, &result, |_| match removed.as_slice() {
+            [] => "would remove no backup".to_owned(),
+            names => format!("would remove these backups at most: {}", names.join(", ")),
+        })
     }
 
     /// Finds an unusable broker before anything is copied.

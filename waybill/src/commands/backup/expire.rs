@@ -54,6 +54,20 @@ pub(super) async fn expire(
     Ok(expiry)
 }
 
+/// Returns the most that [`expire`] would remove after the backup `planned`.
+pub(super) async fn preview(
+    repository: &Repository,
+    planned: &Summary,
+    keep: usize,
+) -> Result<Expiry, Failure> {
+    let (stored, mut older) = (repository.sizes(PARTS).await?, Vec::new());
+    for name in manifest::names(repository).await? {
+        let manifest = Manifest::read(repository, &name).await?;
+        older.push(Summary::of(&manifest, |log| log.missing_parts(&stored).is_none()));
+    }
+    Ok(plan_expiry(planned, older, keep))
+}
+
 /// The folder may have other files too.
 fn is_part(name: &str) -> bool {
     name.strip_prefix(PARTS).is_some_and(|name| is_checksum(name.trim_end_matches(UNFINISHED)))

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::manifest::{LogCopy, Manifest};
 use super::progress::size;
+use super::source::Description;
 
 /// A backup without its parts, of which a large log has megabytes.
 #[derive(Debug, Clone)]
@@ -37,6 +38,19 @@ impl Summary {
         };
         let logs = manifest.logs.iter().map(summarise).collect();
         Self { name: manifest.name.clone(), rank: manifest.rank(), logs }
+    }
+
+    /// Summarises the backup that would be made of these logs now.
+    pub(super) fn planned(logs: Vec<Description>) -> Self {
+        let summarise = |Description { cluster, broker, log }| LogSummary {
+            owner: (cluster, broker),
+            end: log.end,
+            bytes: 0,
+            seeds: log.segments.iter().map(|segment| (segment.base, segment.seed)).collect(),
+            is_complete: true,
+        };
+        let logs = logs.into_iter().map(summarise).collect();
+        Self { name: String::new(), rank: i64::MAX, logs }
     }
 
     fn log_of(&self, other: &LogSummary) -> Option<&LogSummary> {

@@ -7,6 +7,7 @@ use waybill_admin::search::{self, Job, Term};
 use waybill_ops::text::printable;
 
 use crate::broker::{Address, Broker};
+use crate::commands::consent::Consent;
 use crate::failure::Failure;
 use crate::names;
 use crate::output::Format;
@@ -34,6 +35,8 @@ pub(crate) struct CancelArgs {
     /// The job at this offset
     #[arg(long, requires = "queue")]
     offset: Option<u64>,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 pub(super) async fn run(args: CancelArgs, format: Format) -> Result<(), Failure> {
@@ -43,14 +46,20 @@ pub(super) async fn run(args: CancelArgs, format: Format) -> Result<(), Failure>
     if let Some(key) = &args.key {
         args.check_key(key).await?;
     }
-    let cancelled = args.address.each(async |broker| args.cancel(broker).await).await?;
-    cancelled.print(format, &[], |answer| args.text(answer))
+    let dry_run = args.consent.dry_run;
+    if args.consent.asks(format) {
+        let preview = args.address.each(async |broker| args.cancel(broker, true).await).await?;
+        let jobs: String = preview.found.iter().map(|(_, it)| args.text(it, true)).collect();
+        args.consent.ask(format, &format!("{jobs}Cancel it?")).await?;
+    }
+    let cancelled = args.address.each(async |broker| args.cancel(broker, dry_run).await).await?;
+    cancelled.print(format, &[], |answer| args.text(answer, dry_run))
 }
 
 impl CancelArgs {
     /// Cancels the job without printing, and returns the report.
     pub(crate) async fn apply(&self, broker: &Broker) -> Result<String, Failure> {
-        Ok(self.text(&self.cancel(broker).await?))
+        Ok(self.text(&self.cancel(broker, false).await?, false))
     }
 
     /// A broker rejects a key of several jobs, but knows only its own.
@@ -69,23 +78,28 @@ impl CancelArgs {
         }
     }
 
-    async fn cancel(&self, broker: &Broker) -> Result<Value, Failure> {
+    async fn cancel(&self, broker: &Broker, dry_run: bool) -> Result<Value, Failure> {
         let (id, key) = (self.id.as_deref(), self.key.as_deref());
         let job = Job { id, key, position: self.queue.zip(self.offset) };
-        broker.ask(search::cancel(&self.group, &self.topic, job).if_supported()).await?.ok_or_else(
-            || {
-                Failure::failed("this server cannot cancel jobs")
-                    .hint("give --broker the address of a Waybill broker as new as this command")
-            },
-        )
+        let request = search::cancel(&self.group, &self.topic, job, dry_run);
+        let mut answer = broker.ask(request.if_supported()).await?.ok_or_else(|| {
+            let what = if dry_run { "preview a cancellation" } else { "cancel jobs" };
+            Failure::failed(format!("this server cannot {what}"))
+                .hint("give --broker the address of a Waybill broker as new as this command")
+        })?;
+        if let Some(fields) = answer.as_object_mut() {
+            fields.insert("dryRun".to_owned(), dry_run.into());
+        }
+        Ok(answer)
     }
 
-    fn text(&self, answer: &Value) -> String {
+    fn text(&self, answer: &Value, dry_run: bool) -> String {
+        let (done, was) = if dry_run { ("would be cancelled", "is") } else { ("cancelled", "was") };
         let line = |job: &Value| {
             let text = |name| job.get(name).and_then(Value::as_str).map(printable);
-            let running = text("holder").map(|holder| format!("; it was leased to {holder}"));
+            let running = text("holder").map(|holder| format!("; it {was} leased to {holder}"));
             let id = text("messageId").unwrap_or_default();
-            format!("job {id} cancelled for {}{}\n", self.group, running.unwrap_or_default())
+            format!("job {id} {done} for {}{}\n", self.group, running.unwrap_or_default())
         };
         answer.get("cancelled").and_then(Value::as_array).into_iter().flatten().map(line).collect()
     }

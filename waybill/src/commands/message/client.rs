@@ -1,5 +1,6 @@
 //! The `waybill message` commands that act as a gRPC client: send, recall, receive and ack.
 
+use super::recall::{RecallArgs, recall};
 use super::receive::{ReceiveArgs, receive};
 use super::send::{SendArgs, send};
 use crate::address;
@@ -34,6 +35,8 @@ Examples:
     Send(SendArgs),
     /// Cancel a delayed message before it is delivered
     #[command(after_help = "\
+--dry-run only reads the handle, so it cannot tell that the message was recalled before.
+
 Example:
   waybill message recall --topic reminders '<recall handle as printed by send --delay>'")]
     Recall(RecallArgs),
@@ -53,18 +56,6 @@ Examples:
 Example:
   waybill message ack --topic orders --group billing '<receipt handle as printed by receive>'")]
     Ack(AckArgs),
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct RecallArgs {
-    #[command(flatten)]
-    endpoint: Endpoint,
-    /// The topic the message was sent to
-    #[arg(long)]
-    pub(crate) topic: String,
-    /// The recall handle as printed by `waybill message send --delay`
-    #[arg(value_name = "HANDLE")]
-    pub(crate) handle: String,
 }
 
 #[derive(Debug, clap::Args)]
@@ -98,13 +89,6 @@ impl Command {
         };
         done.map_err(|failure| failure.expecting(&endpoint, Protocol::Grpc))
     }
-}
-
-async fn recall(args: RecallArgs, format: Format) -> Result<(), Failure> {
-    let client = Client::connect(&args.endpoint.endpoint, "recall", 0).await?;
-    let message_id = client.recall(&args.topic, &args.handle).await?;
-    let printed = serde_json::json!({"messageId": message_id, "result": "recalled"});
-    output::print(format, &printed, |_json| format!("recalled {message_id}"))
 }
 
 async fn ack(args: AckArgs, format: Format) -> Result<(), Failure> {

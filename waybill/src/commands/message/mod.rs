@@ -9,6 +9,7 @@ mod peek;
 mod printed;
 mod query;
 mod reader;
+mod recall;
 mod receive;
 mod redrive;
 mod resend;
@@ -69,7 +70,7 @@ stops a running job within seconds; other consumers are not told. The command ne
 and the group.
 
 Examples:
-  waybill message cancel --topic renders --group renderers --key scene-17
+  waybill message cancel --topic renders --group renderers --key scene-17 --dry-run
   waybill message cancel --topic orders --group billing --id 01AABBCCDDEEFF1234071A2B3C00000001")]
     Cancel(cancel::CancelArgs),
     /// List a group's dead letters with their origin and cause, oldest first

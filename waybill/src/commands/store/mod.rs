@@ -46,9 +46,8 @@ replaced files are kept, and an interrupted repair can be repeated.")]
     Repair {
         #[command(flatten)]
         target: Target,
-        /// Go on although the listed data is lost
-        #[arg(long)]
-        accept_loss: bool,
+        #[command(flatten)]
+        options: RepairOptions,
     },
     /// Test whether a bucket can hold a log or backups, and measure a put
     #[command(after_help = "\
@@ -76,6 +75,16 @@ pub(crate) struct Target {
     name: Option<String>,
 }
 
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct RepairOptions {
+    /// Go on although the listed data is lost
+    #[arg(long)]
+    accept_loss: bool,
+    /// Say what would be lost, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
 impl Target {
     fn log(&self) -> Option<objects::Log<'_>> {
         let (name, cache) = (self.name.as_deref(), self.target.as_deref());
@@ -95,14 +104,14 @@ impl Command {
                 None if backups.is_for(target.path()) => backups.check(target.path(), format).await,
                 None => block_in_place(|| volume::check(Path::new(target.path()), format)),
             },
-            Self::Repair { target, accept_loss } => match target.log() {
-                Some(log) => log.repair(accept_loss, format).await,
+            Self::Repair { target, options } => match target.log() {
+                Some(log) => log.repair(options, format).await,
                 None if backup::check::is_repository(target.path()) => {
                     let failure = Failure::usage(format!("{} is not a store", target.path()));
                     Err(failure.hint("--config for a log in a bucket; backups cannot be repaired"))
                 }
                 None => {
-                    block_in_place(|| volume::repair(Path::new(target.path()), accept_loss, format))
+                    block_in_place(|| volume::repair(Path::new(target.path()), options, format))
                 }
             },
             Self::Probe(args) => args.run(format).await,

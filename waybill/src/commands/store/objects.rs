@@ -9,6 +9,7 @@ use waybill_broker::{BrokerConfig, takeover};
 use waybill_ops::config::{self, Validate};
 use waybill_store::{LogInspection, StoreError};
 
+use super::RepairOptions;
 use super::report::{Loss, Problem, Repair, Report};
 use super::volume;
 use crate::commands::backup::progress::Progress;
@@ -32,12 +33,16 @@ impl Log<'_> {
         report.finish_check_with(&command, format)
     }
 
-    pub(super) async fn repair(&self, accept_loss: bool, format: Format) -> Result<(), Failure> {
+    pub(super) async fn repair(
+        &self,
+        options: RepairOptions,
+        format: Format,
+    ) -> Result<(), Failure> {
         let inspection = self.inspect(format).await?;
         let mut report = report(&inspection);
         let originals = format!("its folder {}", LogInspection::ORIGINALS);
         if report.losses.is_empty() {
-            if report.begin_repair(accept_loss, format)? {
+            if report.begin_repair(options, format)? {
                 inspection.replace_objects().await.map_err(failure)?;
                 report.finish_repair(&Repair { originals, notes: Vec::new() }, format)?;
             }
@@ -52,9 +57,10 @@ impl Log<'_> {
             if !exact.is_empty() {
                 report.losses = exact;
             }
-            report.begin_repair(accept_loss, format)?;
-            Ok::<_, Failure>(volume.repair(format)?.notes)
+            let is_wanted = report.begin_repair(options, format)?;
+            is_wanted.then(|| volume.repair(format).map(|repair| repair.notes)).transpose()
         })?;
+        let Some(notes) = notes else { return Ok(()) };
         output::progress(format, "storing the repaired log …");
         salvage.publish().await.map_err(failure)?;
         report.finish_repair(&Repair { originals, notes }, format)

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use super::RepairOptions;
 use crate::commands::backup::progress::size;
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -74,8 +75,15 @@ impl Report {
     }
 
     /// Returns whether to repair. Says first what is lost, and fails without consent to that.
-    pub(super) fn begin_repair(&self, accept_loss: bool, format: Format) -> Result<bool, Failure> {
-        let lacks_consent = !self.losses.is_empty() && !accept_loss;
+    pub(super) fn begin_repair(
+        &self,
+        options: RepairOptions,
+        format: Format,
+    ) -> Result<bool, Failure> {
+        if options.dry_run {
+            return self.print(format).map(|()| false);
+        }
+        let lacks_consent = !self.losses.is_empty() && !options.accept_loss;
         // JSON output is one document, which follows the repair.
         if format == Format::Text || self.problems.is_empty() || lacks_consent {
             self.print(format)?;

@@ -11,6 +11,7 @@ use waybill_store::{
     Additions, Inspection, Keyspace, ParkedMessage, QueueKey, StoreError, UnknownLoss,
 };
 
+use super::RepairOptions;
 use super::report::{Loss, Problem, Repair, Report};
 use crate::commands::backup::progress::Progress;
 use crate::failure::Failure;
@@ -21,15 +22,17 @@ pub(super) fn check(dir: &Path, format: Format) -> Result<(), Failure> {
     Volume::read(dir, format)?.report().finish_check(format)
 }
 
-pub(super) fn repair(dir: &Path, accept_loss: bool, format: Format) -> Result<(), Failure> {
-    if let Some(originals) = waybill_store::finish_repair(dir).map_err(failure)? {
+pub(super) fn repair(dir: &Path, options: RepairOptions, format: Format) -> Result<(), Failure> {
+    if !options.dry_run
+        && let Some(originals) = waybill_store::finish_repair(dir).map_err(failure)?
+    {
         let originals = originals.display();
         let note = format!("finished an interrupted repair; the replaced data is in {originals}");
         output::progress(format, &note);
     }
     let volume = Volume::read(dir, format)?;
     let report = volume.report();
-    if !report.begin_repair(accept_loss, format)? {
+    if !report.begin_repair(options, format)? {
         return Ok(());
     }
     report.finish_repair(&volume.repair(format)?, format)

@@ -28,6 +28,8 @@ async fn backups_share_closed_segments_and_expire_without_harming_others() {
     assert_eq!(results[0]["copiedBytes"], results[0]["bytes"]);
     assert!(results[2]["copiedBytes"].as_u64() < Some(1 << 20), "{results:?}");
     assert_eq!((&results[1]["removed"], &results[2]["removed"]), (&json!([]), &json!(["c"])));
+    let preview = site.create(&main.address, &["--keep", "2", "--dry-run"]).json();
+    assert_eq!(preview["removed"], json!(["b"]));
     assert_eq!(site.list("name"), ["other", "b", "a"]);
     // Three closed segments, the ends of three logs, and the foreign file.
     assert_eq!(files(&site.path("repository/parts")).len(), 7);

@@ -173,6 +173,11 @@ fn a_delayed_message_is_recalled() {
     assert!(query().contains("delayed, no offset yet"), "{}", query());
     let handle = sent["recallHandle"].as_str().expect("a handle");
     let recall = ["message", "recall", "--topic", "later", handle, "--output", "json"];
+    let preview = waybill.client(&[&recall[..], &["--dry-run"]].concat()).json();
+    assert_eq!(preview["messageId"], sent["messageId"]);
+    assert_eq!(preview["result"], "would be recalled");
+    let elsewhere = ["message", "recall", "--topic", "other", handle, "--dry-run"];
+    waybill.client(&elsewhere).fails(1, &["is for topic later"]);
     assert_eq!(waybill.client(&recall).json()["messageId"], sent["messageId"]);
     waybill.client(&recall).fails(1, &["NOT_FOUND"]);
     assert_eq!(query(), "no message\n");

@@ -69,6 +69,7 @@ fn a_repair_names_the_lost_message_and_needs_consent() {
     });
     assert_eq!(report["losses"], json!([loss]));
 
+    assert!(store("repair", &data, &["--dry-run", "--accept-loss"]).ok().out.contains(description));
     let refused = store("repair", &data, &[]);
     refused.fails(1, &["nothing was changed", "--accept-loss"]);
     assert!(refused.out.contains(description) && !data.join("damaged-1").exists());

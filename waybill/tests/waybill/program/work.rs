@@ -259,6 +259,13 @@ fn a_cancelled_job_is_stopped_or_never_started() {
         shop.waybill
             .admin(&["message", "cancel", "--topic", "jobs", "--group", "workers", "--key", key])
     };
+    let preview = |key| {
+        let job = ["--topic", "jobs", "--group", "workers", "--key", key];
+        shop.waybill.admin(&[&["message", "cancel", "--dry-run"], &job[..]].concat())
+    };
+    preview("all").fails(1, &["3 jobs have this key"]);
+    assert!(preview("job-a").out.contains("would be cancelled for workers; it is leased to"));
+    preview("job-c").ok();
     cancel("all").fails(1, &["3 jobs have this key"]);
     cancel("job-b").ok();
     assert!(cancel("job-a").out.contains("cancelled for workers; it was leased to"));
