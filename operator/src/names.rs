@@ -3,7 +3,7 @@
 use kube::ResourceExt;
 use waybill_ops::config::broker::{NAME_SERVER_PORT, VIP_PORT_DISTANCE};
 
-use crate::api::Broker;
+use crate::api::{Broker, Proxy};
 
 /// The remoting port of a broker.
 pub const REMOTING_PORT: u16 = 10911;
@@ -97,6 +97,13 @@ pub const SIDECAR_FILE: &str = "sidecar.yaml";
 #[must_use]
 pub fn proxy_name(proxy: &str) -> String {
     format!("{proxy}-proxy")
+}
+
+/// Returns the address of a Proxy's Service for gRPC clients.
+pub(crate) fn proxy_endpoint(proxy: &Proxy) -> String {
+    let (service, namespace) =
+        (proxy_name(&proxy.name_any()), proxy.namespace().unwrap_or_default());
+    format!("{service}.{namespace}.svc:{}", proxy.spec.service.port.unwrap_or(SIDECAR_PORT.into()))
 }
 
 /// Returns the name of the sidecar ConfigMap in `namespace` for a Proxy in `home`.

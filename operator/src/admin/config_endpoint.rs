@@ -23,6 +23,8 @@ pub struct EffectiveConfig {
     pub needs_restart: Vec<String>,
     /// Whether the program would reject the key `clusterBrokers`, as brokers of 0.1.0 do.
     pub lacks_cluster_brokers: bool,
+    /// The same for the key `clientEndpoint`, which is newer.
+    pub lacks_client_endpoint: bool,
     /// Whether a broker rejects sends for lack of space.
     pub disk_full: bool,
     /// The logs in an object store that a broker hosts.
@@ -68,6 +70,7 @@ struct Hosting {
 #[serde(rename_all = "camelCase")]
 struct KnownKeys {
     cluster_brokers: Option<String>,
+    client_endpoint: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -89,6 +92,7 @@ pub async fn configuration(address: &str) -> Result<EffectiveConfig, String> {
         error: answer.file.error,
         needs_restart: answer.needs_restart,
         lacks_cluster_brokers: answer.config.cluster_brokers.is_none(),
+        lacks_client_endpoint: answer.config.client_endpoint.is_none(),
         disk_full: answer.disk_full,
         logs: answer.hosting.map(|hosting| hosting.logs).unwrap_or_default(),
     })

@@ -76,27 +76,26 @@ pub(super) async fn run_broker_controller(
             }
             if context.policies.is_some() {
                 controller = watch_owned(controller, policies.next());
-                for proxies in scope.apis::<DeserializeGuard<Proxy>>(&context.client) {
-                    let (known, filter) = (controller.store(), ChangeFilter::default());
-                    // The network policy admits the Proxies that use the Broker.
-                    controller =
-                        controller.reconcile_on(by_resource(proxies, move |proxy: Proxy| {
-                            let concerns = filter.concerns_others(
-                                &proxy,
-                                proxy.metadata.generation,
-                                proxy.status.clone(),
-                            );
-                            if concerns {
-                                // The Proxy may have used another Broker of its namespace before.
-                                select(&known, |broker| {
-                                    broker.metadata.namespace == proxy.metadata.namespace
-                                        || uses(&proxy, broker)
-                                })
-                            } else {
-                                Vec::new()
-                            }
-                        }));
-                }
+            }
+            for proxies in scope.apis::<DeserializeGuard<Proxy>>(&context.client) {
+                let (known, filter) = (controller.store(), ChangeFilter::default());
+                // The network policy admits the Broker's Proxies, and `clientEndpoint` names one.
+                controller = controller.reconcile_on(by_resource(proxies, move |proxy: Proxy| {
+                    let concerns = filter.concerns_others(
+                        &proxy,
+                        proxy.metadata.generation,
+                        proxy.status.clone(),
+                    );
+                    if concerns {
+                        // The Proxy may have used another Broker of its namespace before.
+                        select(&known, |broker| {
+                            broker.metadata.namespace == proxy.metadata.namespace
+                                || uses(&proxy, broker)
+                        })
+                    } else {
+                        Vec::new()
+                    }
+                }));
             }
             let controller = controller.graceful_shutdown_on(stop.clone().cancelled_owned());
             let reconcile = context.metrics.counted(Broker::kind(&()), reconcile_broker);

@@ -68,12 +68,23 @@ pub struct ObservedBroker {
     pub quotas: BTreeSet<String>,
     /// The labels in the immutable volume claim template.
     pub volume_labels: Option<BTreeMap<String, String>>,
-    /// Whether the brokers know the key `clusterBrokers`.
-    pub cluster_routes: bool,
+    /// The newer keys that all brokers know.
+    pub known_keys: KnownKeys,
+    /// The address of the Proxy through which the `waybill` command sends and receives.
+    pub endpoint: Option<String>,
     /// How the brokers verify each other, if they use TLS among themselves.
     pub authorities: Option<Authorities>,
     /// Where the logs are.
     pub storage: StorageState,
+}
+
+/// The keys of the configuration that an older broker would reject.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct KnownKeys {
+    /// Whether the brokers know `clusterBrokers`.
+    pub cluster_brokers: bool,
+    /// Whether they know `clientEndpoint`.
+    pub client_endpoint: bool,
 }
 
 /// Returns the names of the brokers to drain, given the current number of `pods`.
@@ -212,6 +223,11 @@ fn configuration(
         set("readOnlyBrokers", json!(leaving));
     }
     add_cluster(&mut all, broker, observed);
+    if let Some(endpoint) = &observed.endpoint
+        && observed.known_keys.client_endpoint
+    {
+        all.entry("clientEndpoint".to_owned()).or_insert(json!(endpoint));
+    }
     check_combination(&all)?;
     Ok(all)
 }
@@ -221,7 +237,7 @@ fn add_cluster(all: &mut BTreeMap<String, Value>, broker: &Broker, observed: &Ob
     let pods = broker.spec.replicas.max(observed.pods);
     // Without their CAs, the brokers would accept any certificate.
     let is_unverifiable = matches!(observed.authorities, Some(Authorities::Missing(_)));
-    if pods < 2 || !observed.cluster_routes || is_unverifiable {
+    if pods < 2 || !observed.known_keys.cluster_brokers || is_unverifiable {
         return;
     }
     let addresses: Vec<String> = (0..pods).map(|number| remoting(broker, number)).collect();

@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use crate::api::{FIELD_MANAGER, ImagePullPolicy};
 
 pub(crate) use broker::CONFIGURATION_FILE as BROKER_FILE;
-pub use broker::{BrokerObjects, ObservedBroker, broker, leaving};
+pub use broker::{BrokerObjects, KnownKeys, ObservedBroker, broker, leaving};
 pub(crate) use broker::{DATA_DIR, STORE_DIR};
 pub use injectable::Ports;
 pub use injected::{

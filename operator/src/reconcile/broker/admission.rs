@@ -1,11 +1,11 @@
 //! Decides which namespaces' Proxies may reach a Broker, and tells those that may not.
 
-use kube::ResourceExt;
 use kube::core::DeserializeGuard;
+use kube::{Api, ResourceExt};
 
 use crate::api::{Broker, HasConditions, Proxy, Reason};
 use crate::manifests::{Policies, uses};
-use crate::names::{is_object_name, key};
+use crate::names::{is_object_name, key, proxy_endpoint};
 use crate::reconcile::status::Outcome;
 use crate::reconcile::{ApiError, Context, broker_of, list_permitted, policies};
 
@@ -17,6 +17,24 @@ async fn all_proxies(context: &Context) -> Result<Vec<Proxy>, ApiError> {
     let apis = context.scope.apis::<DeserializeGuard<Proxy>>(&context.client);
     let listed = list_permitted(apis, "", "list Proxies").await?;
     Ok(listed.into_iter().filter_map(|proxy| proxy.0.ok()).collect())
+}
+
+/// Returns the address of the oldest Proxy beside the Broker that refers to it and runs proxies.
+///
+/// The `waybill` command sends its keys there, so no other namespace may supply it.
+pub(super) async fn client_endpoint(
+    broker: &Broker,
+    context: &Context,
+) -> Result<Option<String>, ApiError> {
+    let api: Api<DeserializeGuard<Proxy>> =
+        Api::namespaced(context.client.clone(), &broker.namespace().unwrap_or_default());
+    let listed = list_permitted(vec![api], "", "list Proxies").await?;
+    let serving = listed.into_iter().filter_map(|proxy| proxy.0.ok()).filter(|proxy| {
+        proxy.spec.broker_ref.as_ref().is_some_and(|it| it.name == broker.name_any())
+            && (proxy.spec.replicas > 0 || proxy.spec.autoscaling.is_some())
+    });
+    let oldest = serving.min_by_key(|proxy| (proxy.creation_timestamp(), proxy.name_any()));
+    Ok(oldest.as_ref().map(proxy_endpoint))
 }
 
 /// Updates the network policy to admit the Proxies that use the brokers and may do so.

@@ -11,7 +11,7 @@ use super::scaling::{Record, Scaling};
 use super::stateful_set::{StatefulSetState, delete_stuck_pod};
 use super::volume_claims::Volumes;
 use super::{
-    admission, backups, certificate, cluster_routes, console, drain, hosted_logs, rollouts,
+    admission, backups, certificate, console, drain, hosted_logs, newer_keys, rollouts,
     storage_moves, volume_claims,
 };
 use crate::api::{Broker, Reason, StorageMode};
@@ -117,10 +117,11 @@ async fn observe(
     let quotas = quotas::required(context, &namespace, &always).await?;
     certificate::reconcile(broker, context).await?;
     let authorities = broker_tls::peer_authorities(broker, before.current > 0, context).await?;
-    let cluster_routes = cluster_routes::is_configured(broker, config);
+    let known_keys = newer_keys::configured(broker, config);
+    let endpoint = admission::client_endpoint(broker, context).await?;
     let storage =
         storage_moves::read_state(broker, context, config, set).await?.follow_spec(broker)?;
-    Ok(ObservedBroker { quotas, authorities, cluster_routes, storage, ..before.observed() })
+    Ok(ObservedBroker { quotas, authorities, known_keys, endpoint, storage, ..before.observed() })
 }
 
 /// Applies what the pods need. Returns the pods, and the plan as revised by what they report.

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
-use super::{cluster_routes, storage_moves};
+use super::{newer_keys, storage_moves};
 use crate::api::{Broker, StorageMode};
 use crate::manifests::{self, BrokerObjects, Images, InvalidSpec, Object, ObservedBroker};
 use crate::reconcile::pods::ObservedPod;
@@ -38,7 +38,7 @@ impl<'a> Plan<'a> {
     ) -> Result<Self, InvalidSpec> {
         let (broker, before) = (self.broker, &self.observed);
         let observed = ObservedBroker {
-            cluster_routes: cluster_routes::is_supported(broker, pods, before.cluster_routes),
+            known_keys: newer_keys::supported(broker, pods, before.known_keys),
             storage: storage_moves::advance(broker, &before.storage, set, pods),
             ..before.clone()
         };

@@ -172,6 +172,33 @@ async fn scaling_updates_the_cluster_without_a_restart_and_spares_old_brokers() 
 }
 
 #[tokio::test]
+async fn brokers_name_their_proxy_without_a_restart_unless_they_are_old() {
+    let proxies = ProxyRig::new();
+    let rig = &proxies.rig;
+    let endpoint = async || {
+        rig.settle().await;
+        config(rig).client_endpoint
+    };
+    put(rig, &json!({}));
+    assert_eq!(endpoint().await, "");
+    let before = template(rig, "statefulsets", "main-broker");
+    for unfit in [json!({ "replicas": 0 }), json!({ "brokerRef": { "name": "other" } })] {
+        proxies.put(unfit);
+        assert_eq!(endpoint().await, "");
+    }
+    proxies.put(json!({ "service": { "port": 443 } }));
+    assert_eq!(endpoint().await, "edge-proxy.default.svc:443");
+
+    let old = EffectiveConfig { lacks_client_endpoint: true, ..EffectiveConfig::default() };
+    rig.pod_faults.lock().configuration.insert(admin_of(0), Ok(old));
+    assert_eq!(endpoint().await, "");
+    rig.pod_faults.lock().configuration.clear();
+    put(rig, &json!({ "configuration": { "clientEndpoint": "mq.example:443" } }));
+    assert_eq!(endpoint().await, "mq.example:443");
+    assert_eq!(template(rig, "statefulsets", "main-broker"), before);
+}
+
+#[tokio::test]
 async fn the_usual_ports_need_no_key_and_restart_no_pinned_image() {
     let rig = rig(&json!({}));
     rig.settle().await;
