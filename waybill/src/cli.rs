@@ -1,5 +1,7 @@
 //! The arguments of the program.
 
+#[cfg(test)]
+mod page;
 pub(crate) mod wording;
 
 use clap::CommandFactory;
@@ -136,9 +138,6 @@ impl Cli {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-    use std::fmt::Write;
-
     use super::*;
 
     #[test]
@@ -146,77 +145,10 @@ mod tests {
         Cli::command().debug_assert();
     }
 
-    /// An option with the same help in this many commands is described only once.
-    const COMMON_FROM: usize = 4;
-
-    fn options(command: &clap::Command) -> impl Iterator<Item = (&clap::Arg, String)> {
-        let named = command.get_arguments().filter(|arg| arg.get_long().is_some());
-        named.filter(|arg| !arg.is_hide_set()).map(|arg| {
-            let (help, defaults) = (arg.get_help(), arg.get_default_values());
-            (arg, format!("{:?} {help:?} {defaults:?}", arg.get_long()))
-        })
-    }
-
-    fn commands(command: &clap::Command) -> Vec<&clap::Command> {
-        let below = command.get_subcommands().filter(|command| command.get_name() != "help");
-        std::iter::once(command).chain(below.flat_map(commands)).collect()
-    }
-
-    fn help(mut command: clap::Command) -> String {
-        let help = command.render_long_help().to_string();
-        let lines = help.lines().map(str::trim_end);
-        let mut text = lines.fold(String::new(), |text, line| text + line + "\n");
-        // The blank line before each option takes a third of the page.
-        for indent in ["  -", "      --"] {
-            text = text.replace(&format!("\n\n{indent}"), &format!("\n{indent}"));
-        }
-        format!("```text\n{}\n```\n", text.trim())
-    }
-
-    fn row(arg: &clap::Arg) -> String {
-        let mut text = arg.get_help().map(ToString::to_string).unwrap_or_default();
-        if let [default] = arg.get_default_values() {
-            let _infallible = write!(text, " [default: `{}`]", default.display());
-        }
-        format!("| `{arg}` | {} |\n", text.replace('|', "\\|"))
-    }
-
-    /// Renders docs/cli.md from the help of every command.
-    fn page() -> String {
-        let mut root = Cli::command().disable_help_subcommand(true);
-        root.build();
-        let mut uses = BTreeMap::<String, (&clap::Arg, usize)>::new();
-        for (arg, key) in commands(&root).into_iter().flat_map(options) {
-            uses.entry(key).or_insert((arg, 0)).1 += 1;
-        }
-        uses.retain(|_, (arg, count)| *count >= COMMON_FROM && !arg.is_required_set());
-        let mut page = String::from(
-            "# The command line\n\nGenerated from the program's help by `make docs`; a test fails \
-             if the two differ. Every command has\n`--help` and `--output`, and those that talk to \
-             a server have [`--cluster` and `--context`](contexts.md).\n",
-        );
-        for command in commands(&root) {
-            let common = options(command).filter(|(_, key)| uses.contains_key(key));
-            let (mut shown, mut names) = (command.clone(), Vec::new());
-            for (arg, _) in common {
-                shown = shown.mut_arg(arg.get_id(), |arg| arg.hide(true));
-                let name = arg.get_long().filter(|name| *name != "help" && !arg.is_global_set());
-                names.extend(name.map(|name| format!("`--{name}`")));
-            }
-            let name = command.get_bin_name().unwrap_or("waybill");
-            let _infallible = write!(page, "\n## {name}\n\n{}", help(shown));
-            if !names.is_empty() {
-                let _infallible = writeln!(page, "\n[Also](#common-options) {}.", names.join(", "));
-            }
-        }
-        let common: String = uses.values().map(|(arg, _)| row(arg)).collect();
-        page + "\n## Common options\n\n| Option | Meaning |\n|---|---|\n" + &common
-    }
-
     #[test]
     fn generated_docs_of_the_command_line() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cli.md");
-        let page = page();
+        let page = page::render(Cli::command());
         if std::env::var_os("WAYBILL_WRITE_DOCS").is_some() {
             std::fs::write(path, &page).expect("docs/cli.md");
         }

@@ -1,0 +1,155 @@
+//! Renders docs/cli.md from the help of every command. Each option is described once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::{Arg, Command};
+
+/// An option with the same help in this many commands goes to the end of the page.
+const COMMON_FROM: usize = 4;
+/// A shorter description is repeated instead of linked.
+const LINKED_FROM_BYTES: usize = 60;
+
+const INTRO: &str = "\
+# The command line
+
+`make docs` generates this page from the program's help. `--help` after any command shows examples
+too. Every command has `--output`, and those that talk to a server have `--tls`, `--tls-ca`,
+[`--cluster` and `--context`](contexts.md). Options that are named without a meaning are
+[common ones](#common-options).
+";
+/// The options that [`INTRO`] covers.
+const EVERYWHERE: [&str; 5] = ["output", "tls", "tls-ca", "cluster", "context"];
+
+pub(super) fn render(root: Command) -> String {
+    let mut root = root.disable_help_subcommand(true);
+    root.build();
+    let mut uses = BTreeMap::<String, usize>::new();
+    for arg in commands(&root).into_iter().flat_map(arguments) {
+        *uses.entry(item(arg)).or_default() += usize::from(!arg.is_required_set());
+    }
+    uses.retain(|_, count| *count >= COMMON_FROM);
+    let mut page = Page { common: uses.into_keys().collect(), described: BTreeMap::new() };
+    let sections = page.section(&root, &BTreeSet::new());
+    format!("{INTRO}{sections}\n## Common options\n\n{}", String::from_iter(page.common))
+}
+
+struct Page {
+    common: BTreeSet<String>,
+    /// The first command that has each item.
+    described: BTreeMap<String, String>,
+}
+
+impl Page {
+    /// Renders a command and those below it, without the items that its parent has named.
+    fn section(&mut self, command: &Command, inherited: &BTreeSet<String>) -> String {
+        let name = command.get_bin_name().unwrap_or("waybill");
+        let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+        let mut blocks = vec![format!("## {name}"), format!("{}.", escape(&about))];
+        let Some(first) = command.get_subcommands().next() else {
+            blocks.extend(self.leaf(command, name, inherited));
+            blocks.extend(notes(command));
+            return format!("\n{}\n", blocks.join("\n\n"));
+        };
+        let all_have = |arg: &&Arg| {
+            let has = |below: &Command| arguments(below).any(|it| item(it) == item(arg));
+            self.is_common(arg) && command.get_subcommands().all(has)
+        };
+        let shared: Vec<&Arg> = arguments(first).filter(all_have).collect();
+        blocks.extend(names(&shared).map(|names| format!("All these commands take {names}.")));
+        blocks.extend(notes(command));
+        let shared: BTreeSet<String> = shared.into_iter().map(item).collect();
+        let below: String = command.get_subcommands().map(|it| self.section(it, &shared)).collect();
+        format!("\n{}\n{below}", blocks.join("\n\n"))
+    }
+
+    fn leaf(&mut self, command: &Command, name: &str, inherited: &BTreeSet<String>) -> Vec<String> {
+        let (mut list, mut common) = (String::new(), Vec::new());
+        let mut elsewhere = BTreeMap::<String, Vec<&Arg>>::new();
+        for arg in arguments(command).filter(|arg| !inherited.contains(&item(arg))) {
+            let item = item(arg);
+            if self.is_common(arg) {
+                common.push(arg);
+                continue;
+            }
+            let first = self.described.entry(item.clone()).or_insert_with(|| name.to_owned());
+            if first.as_str() != name && item.len() >= LINKED_FROM_BYTES {
+                elsewhere.entry(first.clone()).or_default().push(arg);
+            } else if !is_self_evident(arg) {
+                list.push_str(&item);
+            }
+        }
+        let links = elsewhere.iter().filter_map(|(first, args)| {
+            let (anchor, short) = (first.replace(' ', "-"), first.trim_start_matches("waybill "));
+            Some(format!("- As for [{short}](#{anchor}): {}\n", names(args)?))
+        });
+        list.extend(links.chain(names(&common).map(|names| format!("- {names}\n"))));
+        let usage = command.clone().render_usage().to_string().replace(" [OPTIONS]", "");
+        let usage = usage.trim_start_matches("Usage: ");
+        let usage = (usage != name).then(|| format!("`{usage}`"));
+        usage.into_iter().chain((!list.is_empty()).then(|| list.trim_end().to_owned())).collect()
+    }
+
+    fn is_common(&self, arg: &Arg) -> bool {
+        self.common.contains(&item(arg))
+    }
+}
+
+fn commands(command: &Command) -> Vec<&Command> {
+    std::iter::once(command).chain(command.get_subcommands().flat_map(commands)).collect()
+}
+
+fn arguments(command: &Command) -> impl Iterator<Item = &Arg> {
+    command.get_arguments().filter(|arg| !arg.is_hide_set() && arg.get_long() != Some("help"))
+}
+
+fn help(arg: &Arg) -> String {
+    arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default()
+}
+
+/// The usage line says as much as a help such as "The topic".
+fn is_self_evident(arg: &Arg) -> bool {
+    arg.is_required_set()
+        && arg.get_possible_values().is_empty()
+        && help(arg).split(' ').count() <= 3
+}
+
+fn names(args: &[&Arg]) -> Option<String> {
+    let named = args.iter().filter(|arg| arg.get_long().is_none_or(|it| !EVERYWHERE.contains(&it)));
+    let name = |arg: &&Arg| arg.get_long().map_or(format!("`{arg}`"), |long| format!("`--{long}`"));
+    Some(named.map(name).collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
+}
+
+/// Renders an argument as an item of a list.
+fn item(arg: &Arg) -> String {
+    let mut sentences = vec![escape(&help(arg)).replace('\n', " ")];
+    if arg.get_action().takes_values() {
+        let values = arg.get_possible_values();
+        let values = values.iter().filter(|value| !value.is_hide_set()).map(|value| {
+            let help = value.get_help().map(|help| format!(" ({help})")).unwrap_or_default();
+            format!("`{}`{help}", value.get_name())
+        });
+        let values = values.collect::<Vec<_>>().join(", ");
+        sentences.extend((!values.is_empty()).then(|| format!("One of {values}")));
+        let defaults = arg.get_default_values().iter();
+        sentences.extend(defaults.map(|default| format!("Default: `{}`", default.display())));
+    }
+    let aliases = arg.get_visible_aliases().into_iter().flatten();
+    sentences.extend(aliases.map(|alias| format!("Also `--{alias}`")));
+    format!("- `{arg}`: {}.\n", sentences.join(". "))
+}
+
+/// Returns the paragraphs after the options, except for the examples.
+fn notes(command: &Command) -> Vec<String> {
+    let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let kept = text.split("\n\n").filter(|it| !it.is_empty() && !it.starts_with("Example"));
+    let render = |paragraph: &str| match paragraph.contains("\n  ") {
+        true => format!("```text\n{}\n```", paragraph.trim_end()),
+        false => escape(paragraph),
+    };
+    kept.map(render).collect()
+}
+
+/// Keeps Markdown from reading help as tags or emphasis.
+fn escape(text: &str) -> String {
+    text.replace('<', "\\<").replace('*', "\\*")
+}
