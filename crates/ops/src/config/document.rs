@@ -17,18 +17,11 @@ A consumer group can [override](leases.md#settings) `enableGrpcChannelReceiptHan
 `defaultInvisibleTimeMills`, `renewMaxTimeMillis` and `batchChangeInvisibleTimeMaxNum`.";
 
 const COMMON: &str = "\
-An unknown key or an invalid value is reported with its line and stops the start with exit code 64.
-In a file written for RocketMQ, keys without a counterpart are logged and ignored, unless they
-protect access or messages: those stop the start too. `waybill config check` tests a file.
+A changed value [takes effect](operations.md#configuration) *at once*, for all work that begins
+afterwards, or at the next *start*. `waybill config check` tests a file.
 
-The file is reloaded when it changes. An invalid or [half-written](operations.md#configuration) file
-is logged and ignored. A new value takes effect:
-
-- *at once*: for all work that begins afterwards.
-- *at start*: after a restart. Until then, a log line and `/config` name the key.
-
-| key | default | allowed | unit | takes effect | meaning |
-|---|---|---|---|---|---|";
+| key | default | allowed | takes effect | meaning |
+|---|---|---|---|---|";
 
 /// Returns the text of `docs/configuration-broker.md`.
 #[must_use]
@@ -54,9 +47,11 @@ fn page(program: &str, intro: &str, keys: Vec<Key>) -> String {
 fn row(Key { name, default, allowed, unit, effect, doc }: Key) -> String {
     let effect = match effect {
         Effect::Dynamic => "at once",
-        Effect::Restart => "at start",
+        Effect::Restart => "start",
     };
-    format!("| `{name}` | `{default}` | {allowed} | {unit} | {effect} | {} |\n", doc.trim())
+    let allowed = format!("{allowed} {unit}");
+    let allowed = allowed.trim_end();
+    format!("| `{name}` | `{default}` | {allowed} | {effect} | {} |\n", doc.trim())
 }
 
 #[cfg(test)]

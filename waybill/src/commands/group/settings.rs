@@ -52,10 +52,19 @@ fn option(setting: &'static Setting) -> Arg {
         Absent::Means(means) => format!("default is {means}"),
         Absent::Kept { at_first, .. } => format!("{at_first} for a new group"),
     };
+    // The value's name and `absent` already say that the option takes `default`.
+    let values = expected(setting);
+    let values = values.trim_end_matches(DEFAULT).trim_end_matches(", or ");
+    let help = match setting.kind {
+        Kind::Switch => format!("{}; {absent}", setting.meaning),
+        _ => {
+            format!("{}: {}; {absent}", setting.meaning, values.trim_start_matches("a value from "))
+        }
+    };
     Arg::new(setting.key)
         .long(setting.option)
         .value_name(name)
-        .help(format!("{}. Takes {}; {absent}", setting.meaning, expected(setting)))
+        .help(help)
         .allow_negative_numbers(true)
         .value_parser(move |text: &str| parse(setting, text))
 }
