@@ -16,7 +16,7 @@ fn rows() -> Vec<(String, String, String)> {
             (
                 cells[1].trim_matches('`').to_owned(),
                 cells[2].trim_matches('`').to_owned(),
-                cells[5].to_owned(),
+                cells[4].to_owned(),
             )
         })
         .collect()

@@ -18,7 +18,7 @@ A consumer group can [override](leases.md#settings) `enableGrpcChannelReceiptHan
 
 const COMMON: &str = "\
 A changed value [takes effect](operations.md#configuration) *at once*, for all work that begins
-afterwards, or at the next *start*. `waybill config check` tests a file.
+afterwards, or *at start*. `waybill config check` tests a file.
 
 | key | default | allowed | takes effect | meaning |
 |---|---|---|---|---|";
@@ -47,7 +47,7 @@ fn page(program: &str, intro: &str, keys: Vec<Key>) -> String {
 fn row(Key { name, default, allowed, unit, effect, doc }: Key) -> String {
     let effect = match effect {
         Effect::Dynamic => "at once",
-        Effect::Restart => "start",
+        Effect::Restart => "at start",
     };
     let allowed = format!("{allowed} {unit}");
     let allowed = allowed.trim_end();
