@@ -2,8 +2,8 @@
 
 use waybill_net::remoting::client::is_probe;
 use waybill_ops::access::AccessError;
-use waybill_ops::access::remoting::{Port, RequestError};
-use waybill_protocol::remoting::Command;
+use waybill_ops::access::remoting::{BODY_TAG, Port, RequestError, gains_from_body_tag};
+use waybill_protocol::remoting::{Command, codes::response};
 
 use super::Peer;
 use super::admin::broker_config::changes_address;
@@ -12,6 +12,7 @@ use crate::Broker;
 /// Handles a request if its user is permitted to make it.
 pub(crate) async fn handle(broker: &Broker, peer: &Peer, mut request: Command) -> Option<Command> {
     broker.gate.wait_for_users(&request).await;
+    let offers_tags = gains_from_body_tag(&request);
     let admitted = match is_probe(&request) {
         // Probes are never signed, and would fill the log with rejections.
         true => Err(RequestError::Denied(AccessError::Unsigned)),
@@ -34,7 +35,11 @@ pub(crate) async fn handle(broker: &Broker, peer: &Peer, mut request: Command) -
         }
     }
     if !plan.is_poll {
-        return broker.handle_boxed(peer, request).await;
+        let mut answer = broker.handle_boxed(peer, request).await?;
+        if offers_tags && answer.code == response::SUCCESS {
+            answer.ext.set(BODY_TAG, "1");
+        }
+        return Some(answer);
     }
     // Dropping a poll could strand its leases, so it ends as if the connection had closed.
     let peer = Peer { closed: peer.closed.child_token(), ..peer.clone() };

@@ -1,12 +1,14 @@
 //! Signs requests for brokers that have access control enabled.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{collections::HashMap, path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use waybill_ops::access::remoting::Credentials;
+use waybill_ops::access::remoting::{BODY_TAG, Credentials, gains_from_body_tag};
 use waybill_ops::config::{ConfigError, Live};
-use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::{Command, codes::response};
 
 use super::{OnRequest, Transport, TransportError};
 
@@ -14,6 +16,8 @@ use super::{OnRequest, Transport, TransportError};
 pub struct SigningTransport {
     inner: Arc<dyn Transport>,
     credentials: Arc<Live<Credentials>>,
+    /// The number of the connection on which each address has offered [`BODY_TAG`].
+    offers: Mutex<HashMap<String, u64>>,
 }
 
 impl SigningTransport {
@@ -30,7 +34,7 @@ impl SigningTransport {
     ) -> Result<Self, ConfigError> {
         let credentials = Arc::new(Live::load(file.as_ref())?);
         tokio::spawn(Arc::clone(&credentials).watch(stop));
-        Ok(Self { inner, credentials })
+        Ok(Self::with(inner, credentials))
     }
 
     /// Returns `inner`, wrapped if there are credentials.
@@ -40,7 +44,7 @@ impl SigningTransport {
         credentials: Option<Arc<Live<Credentials>>>,
     ) -> Arc<dyn Transport> {
         match credentials {
-            Some(credentials) => Arc::new(Self { inner: Arc::new(inner), credentials }),
+            Some(credentials) => Arc::new(Self::with(Arc::new(inner), credentials)),
             None => Arc::new(inner),
         }
     }
@@ -48,7 +52,21 @@ impl SigningTransport {
     /// Wraps another transport with the same credentials.
     #[must_use]
     pub fn wrap(&self, inner: Arc<dyn Transport>) -> Self {
-        Self { inner, credentials: Arc::clone(&self.credentials) }
+        Self::with(inner, Arc::clone(&self.credentials))
+    }
+
+    fn with(inner: Arc<dyn Transport>, credentials: Arc<Live<Credentials>>) -> Self {
+        Self { inner, credentials, offers: Mutex::default() }
+    }
+
+    fn accepts_tags(&self, address: &str) -> bool {
+        self.offers.lock().get(address) == Some(&self.inner.connection(address))
+    }
+
+    fn record_offer(&self, address: &str) {
+        let mut offers = self.offers.lock();
+        offers.retain(|address, connection| self.inner.connection(address) == *connection);
+        offers.insert(address.to_owned(), self.inner.connection(address));
     }
 }
 
@@ -58,10 +76,26 @@ impl Transport for SigningTransport {
         &self,
         address: &str,
         mut request: Command,
-        timeout: Duration,
+        mut timeout: Duration,
     ) -> Result<Command, TransportError> {
+        if gains_from_body_tag(&request) && self.accepts_tags(address) {
+            let (began, mut tagged) = (Instant::now(), request.clone());
+            tagged.ext.set(BODY_TAG, "1");
+            self.credentials.get().sign(&mut tagged);
+            let answer = self.inner.call(address, tagged, timeout).await?;
+            if answer.code != response::NO_PERMISSION {
+                return Ok(answer);
+            }
+            // An older broker may have taken over the address. The request has had no effect.
+            self.offers.lock().remove(address);
+            timeout = timeout.saturating_sub(began.elapsed());
+        }
         self.credentials.get().sign(&mut request);
-        self.inner.call(address, request, timeout).await
+        let answer = self.inner.call(address, request, timeout).await?;
+        if answer.ext.get(BODY_TAG).is_some() {
+            self.record_offer(address);
+        }
+        Ok(answer)
     }
 
     async fn oneway(

@@ -1,11 +1,13 @@
 //! Secret keys.
 
-use ring::hmac;
+use ring::{aead, hmac};
 use serde::{Deserialize, Deserializer};
 
 /// A secret key, prepared for signing and verifying. Its text is not kept, so it cannot be logged.
 pub struct SecretKey {
     key: hmac::Key,
+    /// The key of [`Self::body_tag`]. No signature uses its algorithm, so none can reveal it.
+    body_key: hmac::Tag,
     empty: bool,
 }
 
@@ -13,7 +15,18 @@ impl SecretKey {
     /// Derives the key from its text.
     pub fn new(text: &str) -> Self {
         let key = hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, text.as_bytes());
-        Self { key, empty: text.is_empty() }
+        let deriving = hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes());
+        Self { key, body_key: hmac::sign(&deriving, b"waybill body tag"), empty: text.is_empty() }
+    }
+
+    /// Returns the Poly1305 hash of `body`, to be signed in its place.
+    ///
+    /// It must never leave the process: the nonce is fixed, so two tags would reveal the key.
+    pub(super) fn body_tag(&self, body: &[u8]) -> Option<aead::Tag> {
+        let key = aead::UnboundKey::new(&aead::CHACHA20_POLY1305, self.body_key.as_ref()).ok()?;
+        let nonce = aead::Nonce::assume_unique_for_key([0; aead::NONCE_LEN]);
+        let key = aead::LessSafeKey::new(key);
+        key.seal_in_place_separate_tag(nonce, aead::Aad::from(body), &mut []).ok()
     }
 
     /// Returns the HMAC key.

@@ -34,6 +34,8 @@ pub fn authorization(access_key: &str, secret_key: &str, date_time: &str) -> Str
 pub struct CallSignature {
     access_key: String,
     content: Vec<u8>,
+    /// The start of the body in `content`, if its tag was signed in its place.
+    tagged_from: Option<usize>,
     signature: [u8; SIGNATURE_BYTES],
 }
 
@@ -69,7 +71,7 @@ impl CallSignature {
             return Err(AccessError::Malformed);
         }
         let content = date_time.ok_or(AccessError::Malformed)?.as_bytes().to_vec();
-        Ok(Self { access_key: access_key.to_owned(), content, signature })
+        Ok(Self { access_key: access_key.to_owned(), content, tagged_from: None, signature })
     }
 
     /// Wraps a signature over any content, such as the fields and body of a remoting request.
@@ -78,7 +80,12 @@ impl CallSignature {
     /// [`AccessError::WrongSignature`] if `signature` has the wrong length.
     pub fn over(access_key: &str, content: Vec<u8>, signature: &[u8]) -> Result<Self, AccessError> {
         let signature = signature.try_into().map_err(|_length| AccessError::WrongSignature)?;
-        Ok(Self { access_key: access_key.to_owned(), content, signature })
+        Ok(Self { access_key: access_key.to_owned(), content, tagged_from: None, signature })
+    }
+
+    /// Notes that the last `body_bytes` of the content were signed by their tag.
+    pub(super) fn with_tagged_body(self, body_bytes: usize) -> Self {
+        Self { tagged_from: self.content.len().checked_sub(body_bytes), ..self }
     }
 
     /// Returns the claimed access key.
@@ -87,13 +94,14 @@ impl CallSignature {
         &self.access_key
     }
 
-    /// Returns the signed bytes.
-    pub(super) fn content(&self) -> &[u8] {
-        &self.content
-    }
-
-    /// Returns the HMAC.
-    pub(super) fn proof(&self) -> &[u8] {
-        &self.signature
+    /// Returns whether `key` made the signature.
+    pub(super) fn is_made_with(&self, key: &SecretKey) -> bool {
+        let verifies = |content: &[u8]| hmac::verify(key.key(), content, &self.signature).is_ok();
+        match self.tagged_from.and_then(|start| self.content.split_at_checked(start)) {
+            None => verifies(&self.content),
+            Some((fields, body)) => {
+                key.body_tag(body).is_some_and(|tag| verifies(&[fields, tag.as_ref()].concat()))
+            }
+        }
     }
 }

@@ -1,9 +1,9 @@
 //! The users file: access keys, secret keys and permissions.
 
 use std::collections::HashMap;
+use std::sync::LazyLock;
 
 use crate::config::{Change, Invalid, Validate};
-use ring::hmac;
 use serde::Deserialize;
 
 use super::AccessError;
@@ -97,13 +97,10 @@ impl Users {
     /// The user is unknown or disabled, or the signature is wrong. An unknown user takes as long as
     /// a wrong signature.
     pub fn authenticate(&self, signed: &CallSignature) -> Result<&User, AccessError> {
+        static DUMMY: LazyLock<SecretKey> = LazyLock::new(|| SecretKey::new(""));
         let user = self.get(signed.access_key());
-        let dummy = SecretKey::new("");
-        let verifies = |key: Option<&SecretKey>| {
-            let verified =
-                hmac::verify(key.unwrap_or(&dummy).key(), signed.content(), signed.proof());
-            verified.is_ok() && key.is_some()
-        };
+        let verifies =
+            |key: Option<&SecretKey>| signed.is_made_with(key.unwrap_or(&*DUMMY)) && key.is_some();
         let genuine = verifies(user.map(|user| &user.secret_key))
             || verifies(user.and_then(|user| user.second_secret_key.as_ref()));
         match user {

@@ -1,6 +1,7 @@
 //! Permissions guard the data: every remoting request and console action, with users who lack one
 //! right. The sidecar's suite does the same for gRPC, in `grpc/access.rs`.
 
+mod body_tags;
 pub(crate) mod managed;
 mod origins;
 mod rig;

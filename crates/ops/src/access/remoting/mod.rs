@@ -11,7 +11,7 @@ use waybill_protocol::remoting::{Command, Treatment};
 pub use self::requests::{
     BODY_BYTES_MAX, Destination, HALF_TOPIC, RequestError, RequestPlan, TOOLS_GROUP,
 };
-pub use self::signature::Credentials;
+pub use self::signature::{BODY_TAG, Credentials, gains_from_body_tag};
 use super::rules::permit;
 use super::{Access, Action, CallerIdentity, Decision, Need, Permission, Resource, User};
 

@@ -1,9 +1,11 @@
 //! The signature of a remoting request: HMAC-SHA1 of its values, sorted by name, and its body.
+//!
+//! SHA-1 is slow, so Waybill's programs sign a keyed hash of a large body in its place.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ring::hmac;
 use serde::Deserialize;
-use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::{Command, MAX_EXT_FIELDS};
 
 use crate::access::{AccessError, CallSignature, SecretKey};
 use crate::config::{Invalid, Validate};
@@ -11,8 +13,26 @@ use crate::config::{Invalid, Validate};
 pub(super) const ACCESS_KEY: &str = "AccessKey";
 const SIGNATURE: &str = "Signature";
 const TOKEN: &str = "SecurityToken";
+/// The field of a request whose signature covers the tag of its body. In a response, it says that
+/// the broker accepts such requests.
+pub const BODY_TAG: &str = "waybillBodyTag";
 /// The fields that carry credentials.
-pub(super) const FIELDS: [&str; 3] = [ACCESS_KEY, SIGNATURE, TOKEN];
+pub(super) const FIELDS: [&str; 4] = [ACCESS_KEY, SIGNATURE, TOKEN, BODY_TAG];
+/// A smaller body is signed faster than tagged.
+const TAGGED_BYTES_MIN: usize = 256;
+
+/// Returns whether a request lacks [`BODY_TAG`], and would be cheaper with it.
+#[must_use]
+pub fn gains_from_body_tag(request: &Command) -> bool {
+    request.body.len() >= TAGGED_BYTES_MIN
+        && request.is_from_waybill()
+        && request.ext.len() + FIELDS.len() <= MAX_EXT_FIELDS
+        && !is_tagged(request)
+}
+
+fn is_tagged(request: &Command) -> bool {
+    request.ext.get(BODY_TAG).is_some()
+}
 
 /// Sets of fields that a client may have left unsigned: Java adds its zone after signing, Go
 /// omits its token, and Java before 4.9.4 the kind of a query. None affects a permission.
@@ -30,22 +50,25 @@ pub(super) fn readings(
 fn read(request: &Command, unsigned: &[&str]) -> Result<CallSignature, AccessError> {
     let access_key = request.ext.get(ACCESS_KEY).ok_or(AccessError::Unsigned)?;
     let signature = request.ext.get(SIGNATURE).and_then(|text| STANDARD.decode(text).ok());
-    let content = content(request, unsigned).concat();
-    CallSignature::over(access_key, content, &signature.unwrap_or_default())
+    let content = content(request, unsigned, &request.body).concat();
+    let signed = CallSignature::over(access_key, content, &signature.unwrap_or_default())?;
+    Ok(if is_tagged(request) { signed.with_tagged_body(request.body.len()) } else { signed })
 }
 
 /// Returns the signed parts of a request, in order.
-fn content<'a>(request: &'a Command, unsigned: &[&str]) -> Vec<&'a [u8]> {
+fn content<'a>(request: &'a Command, unsigned: &[&str], body: &'a [u8]) -> Vec<&'a [u8]> {
     let mut fields: Vec<_> = request.ext.iter().collect();
     fields.retain(|(name, _)| *name != SIGNATURE && !unsigned.contains(name));
     fields.sort_unstable();
-    fields.into_iter().map(|(_, value)| value.as_bytes()).chain([&request.body[..]]).collect()
+    fields.into_iter().map(|(_, value)| value.as_bytes()).chain([body]).collect()
 }
 
 pub(super) fn sign(request: &mut Command, access_key: &str, secret_key: &SecretKey) {
     request.ext.set(ACCESS_KEY, access_key);
     let mut signed = hmac::Context::with_key(secret_key.key());
-    content(request, &[]).into_iter().for_each(|part| signed.update(part));
+    let tag = is_tagged(request).then(|| secret_key.body_tag(&request.body)).flatten();
+    let body: &[u8] = tag.as_ref().map_or(&request.body[..], |tag| tag.as_ref());
+    content(request, &[], body).into_iter().for_each(|part| signed.update(part));
     request.ext.set(SIGNATURE, STANDARD.encode(signed.sign()));
 }
 
