@@ -22,6 +22,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// HTTP/2 windows wide enough for a receive of 32 large messages.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
+/// The server makes a system call for each frame, which by default has 16 KiB.
+const FRAME_BYTES: u32 = 1024 * 1024;
 /// Larger than any message the server may send.
 const MESSAGE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// `grpc-timeout` has at most eight digits.
@@ -155,6 +157,7 @@ async fn connect(authority: &Authority) -> Result<SendRequest<Bytes>, CallError>
     let (sender, connection) = h2::client::Builder::new()
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_frame_size(FRAME_BYTES)
         // Calls beyond the server's limit would be refused, so wait until it is known.
         .initial_max_send_streams(1)
         .enable_push(false)

@@ -368,7 +368,9 @@ async fn read_frames(
                 }
             }
         }
-        buffer.reserve(READ_BYTES);
+        // Growing in steps would copy a large frame repeatedly. `decode` has checked its size.
+        let frame_bytes = buffer.first_chunk().map_or(0, |length| u32::from_be_bytes(*length));
+        buffer.reserve((frame_bytes as usize).saturating_sub(buffer.len()) + READ_BYTES);
         match socket.read_buf(&mut buffer).await {
             Ok(0) => return CloseReason::Remote,
             Ok(_) => shared.reads.fetch_add(1, Ordering::Relaxed),
