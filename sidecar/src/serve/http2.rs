@@ -111,7 +111,7 @@ impl Service<Request<Incoming>> for ConnectionService {
 ///
 /// Every response wakes its connection. This way a burst of them shares one poll and one system
 /// call, and an idle server adds no delay.
-async fn after_others<F: Future>(future: F) -> F::Output {
+pub async fn after_others<F: Future>(future: F) -> F::Output {
     let mut future = pin!(future);
     loop {
         if let Poll::Ready(output) = futures::poll!(&mut future) {

@@ -15,7 +15,7 @@ mod tls;
 
 pub use self::{
     accept::{Limits, ServeMetrics, incoming},
-    http2::{Http2Server, ResponseFuture},
+    http2::{Http2Server, ResponseFuture, after_others},
     io::ClientIo,
     link::{Link, LinkState},
     tls::Tls,

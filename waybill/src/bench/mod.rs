@@ -102,6 +102,9 @@ Examples:
 
 impl Command {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
+        // Without any subscriber, the HTTP/2 library offers each of its spans to the crate `log`.
+        let _set =
+            tracing::subscriber::set_global_default(tracing::subscriber::NoSubscriber::new());
         match self {
             Self::Send(args) => args.run(format).await,
             Self::ReceiveAck(args) => args.run(format).await,

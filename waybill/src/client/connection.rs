@@ -12,12 +12,15 @@ use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, header};
 use prost::Message;
 use tokio::sync::Mutex;
-use tonic::{Code, Status};
+use tonic::Status;
+use waybill_sidecar::serve::after_others;
 use waybill_sidecar::serve::framing::{self, Decoder};
 
-use super::{CallError, socket};
+use super::{CALL_TIMEOUT, CallError, socket};
 use crate::profile;
 
+const STATUS: HeaderName = HeaderName::from_static("grpc-status");
+const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// HTTP/2 windows wide enough for a receive of 32 large messages.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
@@ -63,6 +66,7 @@ impl Connection {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         headers.insert(header::USER_AGENT, HeaderValue::from_static("waybill"));
+        set_timeout(&mut headers, CALL_TIMEOUT);
         let scheme = if profile::trust().is_some() { Scheme::HTTPS } else { Scheme::HTTP };
         Ok(Self { sender: Mutex::new(connect(&authority).await?), scheme, authority, headers })
     }
@@ -106,10 +110,8 @@ impl Connection {
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();
         *request.headers_mut() = self.headers.clone();
-        if let Ok(timeout) = HeaderValue::try_from(timeout_text(timeout)) {
-            request
-                .headers_mut()
-                .insert(const { HeaderName::from_static("grpc-timeout") }, timeout);
+        if timeout != CALL_TIMEOUT {
+            set_timeout(request.headers_mut(), timeout);
         }
         request
     }
@@ -164,15 +166,22 @@ async fn connect(authority: &Authority) -> Result<SendRequest<Bytes>, CallError>
         .handshake(socket)
         .await?;
     // It ends with its last call and sender, which also report its errors.
-    tokio::spawn(connection);
+    tokio::spawn(after_others(connection));
     Ok(sender)
 }
 
 /// Returns whether headers or trailers have a status, and fails if that is an error.
 fn has_succeeded(headers: &HeaderMap) -> Result<bool, CallError> {
-    match Status::from_header_map(headers) {
-        Some(status) if status.code() != Code::Ok => Err(status.into()),
-        status => Ok(status.is_some()),
+    match headers.get(STATUS) {
+        None => Ok(false),
+        Some(code) if code == "0" => Ok(true),
+        Some(_) => Status::from_header_map(headers).map_or(Ok(false), |error| Err(error.into())),
+    }
+}
+
+fn set_timeout(headers: &mut HeaderMap, timeout: Duration) {
+    if let Ok(timeout) = HeaderValue::try_from(timeout_text(timeout)) {
+        headers.insert(TIMEOUT, timeout);
     }
 }
 
