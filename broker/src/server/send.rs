@@ -93,15 +93,27 @@ pub(super) async fn send(
         )));
     }
     let core = broker.core();
+    let mut claim = None;
     if let Some(info) = core.deduplicated_topic(&send.topic)
         && let Some(policy) = Deduplication::of(&info.config.attributes)
     {
-        return Box::pin(send_once::send(broker, command, (&*info, policy), send, half_of)).await;
+        let window = (&*info, policy);
+        match send_once::claim_new(broker, &core, window, &mut send) {
+            Ok(new) => claim = Some(new),
+            Err(keys) => {
+                let once = send_once::send(broker, command, window, (send, keys), half_of);
+                return Box::pin(once).await;
+            }
+        }
     }
     let sent = match half_of {
-        Some(group) => core.send_half(send, group).await?,
-        None => core.send(send).await?,
+        Some(group) => core.send_half(send, group).await,
+        None => core.send(send).await,
     };
+    if let Some(claim) = claim {
+        claim.end();
+    }
+    let sent = sent?;
     let host = core.store_host();
     let offset_ids: Vec<String> =
         sent.positions.iter().map(|position| offset_msg_id(host, position.cast_signed())).collect();

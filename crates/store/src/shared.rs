@@ -12,6 +12,7 @@ use super::error::StoreError;
 use super::index::Index;
 use super::index::recent::RecentBlocks;
 use super::keys::checkpoint::Runs;
+use super::keys::deduplicated::DeduplicationKeys;
 use super::log::flusher::Flusher;
 use super::log::segment::SEGMENT_HEADER;
 use super::log::segments::Segments;
@@ -45,6 +46,8 @@ pub(crate) struct Shared {
     pub(crate) flusher: Flusher,
     pub(crate) commit_queue: CommitQueue,
     pub(crate) state: RwLock<State>,
+    /// A part of `state` that is read without its lock.
+    pub(crate) deduplication: Arc<DeduplicationKeys>,
     pub(crate) index: Index,
     pub(crate) recent_blocks: RecentBlocks,
     pub(crate) alarm: Alarm,
@@ -84,6 +87,7 @@ impl Shared {
             Drive::Threads => None,
             Drive::Manual { bell } => Some(bell.clone()),
         };
+        let deduplication = Arc::clone(&state.read().keys.deduplication);
         let shared = Self {
             flusher: Flusher::new(options.disk.clone(), writer.end()),
             options,
@@ -91,6 +95,7 @@ impl Shared {
             space,
             commit_queue: CommitQueue::with_bell(bell),
             state,
+            deduplication,
             index,
             recent_blocks: RecentBlocks::default(),
             alarm: Alarm::default(),

@@ -3,7 +3,7 @@
 //! A send claims its keys before it looks for earlier messages, and keeps them until its own are
 //! committed. Of two concurrent sends, at least one therefore sees the other.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -15,7 +15,7 @@ use waybill_store::Store;
 /// The claimed keys by topic. The limits on pending requests bound them.
 #[derive(Debug, Default)]
 pub(in crate::core) struct Claims {
-    keys: Mutex<BTreeSet<(u32, Digest)>>,
+    keys: Mutex<HashSet<(u32, Digest)>>,
     released: Notify,
 }
 
@@ -29,27 +29,44 @@ pub(crate) struct Claim {
 
 impl Claims {
     /// Waits until none of the keys is claimed, then claims them all.
-    pub(super) async fn claim(self: &Arc<Self>, keys: Vec<(u32, Digest)>) -> Claim {
+    pub(super) async fn claim(self: &Arc<Self>, mut keys: Vec<(u32, Digest)>) -> Claim {
+        keys.sort_unstable();
+        keys.dedup();
         loop {
             let released = self.released.notified();
-            if self.try_claim(&keys) {
-                return Claim { claims: Arc::clone(self), keys, pending_in: None };
-            }
+            keys = match self.try_claim(keys) {
+                Ok(claim) => return claim,
+                Err(keys) => keys,
+            };
             released.await;
         }
     }
 
-    fn try_claim(&self, keys: &[(u32, Digest)]) -> bool {
+    /// Claims all keys, or returns them if one is claimed or occurs twice.
+    pub(super) fn try_claim(
+        self: &Arc<Self>,
+        keys: Vec<(u32, Digest)>,
+    ) -> Result<Claim, Vec<(u32, Digest)>> {
         let mut claimed = self.keys.lock();
-        let are_free = !keys.iter().any(|key| claimed.contains(key));
-        if are_free {
-            claimed.extend(keys);
+        let free = keys.iter().take_while(|key| claimed.insert(**key)).count();
+        if free == keys.len() {
+            return Ok(Claim { claims: Arc::clone(self), keys, pending_in: None });
         }
-        are_free
+        for key in keys.iter().take(free) {
+            claimed.remove(key);
+        }
+        Err(keys)
     }
 
     pub(super) fn has(&self, topic: u32, key: Digest) -> bool {
         self.keys.lock().contains(&(topic, key))
+    }
+}
+
+impl Claim {
+    /// Ends the right once the send has its result.
+    pub(crate) fn end(mut self) {
+        self.pending_in = None;
     }
 }
 

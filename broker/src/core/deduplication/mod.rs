@@ -24,14 +24,22 @@ const CANDIDATES_MAX: usize = 64;
 /// The hash of a deduplication key, so wide that no two keys have the same. It is stored.
 pub(crate) type Digest = u128;
 
-/// Returns a digest as its property has it.
-pub(crate) fn digest_text(digest: Digest) -> String {
-    // Formatting would cost a send more than the hash does.
-    let mut text = vec![0; 32];
-    for (at, digit) in text.iter_mut().rev().enumerate() {
-        *digit = b"0123456789abcdef"[(digest >> (4 * at)) as usize & 15];
+/// A digest as its property has it. Formatting would cost a send more than the hash does.
+pub(crate) struct DigestText([u8; 32]);
+
+impl DigestText {
+    pub(crate) fn of(digest: Digest) -> Self {
+        let digit = |bits: u8| b"0123456789abcdef"[usize::from(bits & 15)];
+        let mut text = [0; 32];
+        for (pair, byte) in text.as_chunks_mut::<2>().0.iter_mut().zip(digest.to_be_bytes()) {
+            *pair = [digit(byte >> 4), digit(byte)];
+        }
+        Self(text)
     }
-    String::from_utf8(text).unwrap_or_default()
+
+    pub(crate) fn as_str(&self) -> &str {
+        std::str::from_utf8(&self.0).unwrap_or_default()
+    }
 }
 
 /// Adds the digest of its key to a message, and returns it. A message may have no key.
@@ -47,15 +55,17 @@ pub(crate) fn stamp(by: DedupBy<'_>, message: &mut OutgoingMessage) -> Option<Di
         DedupBy::Property(name) => name,
     };
     let mut hasher = SipHasher13::new();
-    let key = by.key(raw)?;
     // The order counts: a key may have spaces, and "order 1 item 2" is not "order 2 item 1".
-    let key = if by == DedupBy::Key { properties::get(raw, kind)? } else { &*key };
-    let stream = properties::get(raw, properties::LITE_TOPIC).unwrap_or_default();
+    let is_blank = |key: &str| key.bytes().all(|byte| by == DedupBy::Key && byte == b' ');
+    let key = properties::get(raw, kind).filter(|key| !is_blank(key))?;
+    // The property is rare, and a substring search is faster than parsing.
+    let stream = Some(properties::LITE_TOPIC).filter(|name| raw.contains(name));
+    let stream = stream.and_then(|name| properties::get(raw, name)).unwrap_or_default();
     for part in [kind.as_bytes(), &[1], key.as_bytes(), &[1], stream.as_bytes()] {
         hasher.write(part);
     }
     let digest = hasher.finish128().as_u128();
-    properties::add(raw, properties::DEDUP_KEY, &digest_text(digest));
+    properties::add(raw, properties::DEDUP_KEY, DigestText::of(digest).as_str());
     Some(digest)
 }
 
@@ -69,6 +79,26 @@ impl Core {
     /// Waits until no other send to the topic has one of these keys.
     pub(crate) async fn claim(&self, topic: &TopicInfo, keys: &[Option<Digest>]) -> Claim {
         self.claims.claim(keys.iter().flatten().map(|key| (topic.id, *key)).collect()).await
+    }
+
+    /// Claims keys at once if memory shows that all differ, and that this broker has none of them.
+    ///
+    /// The caller stores the messages, and then calls [`Claim::end`].
+    pub(crate) fn claim_new(
+        &self,
+        topic: &TopicInfo,
+        window_ms: i64,
+        keys: &[Option<Digest>],
+    ) -> Option<Claim> {
+        let claimed = keys.iter().map(|key| Some((topic.id, (*key)?))).collect::<Option<_>>()?;
+        let mut claim = self.claims.try_claim(claimed).ok()?;
+        let since_ms = self.date().saturating_sub(window_ms);
+        let is_new = |key| self.store.is_new_key(topic.id, DigestText::of(key).as_str(), since_ms);
+        if !keys.iter().flatten().copied().all(is_new) {
+            return None;
+        }
+        claim.pending_in = Some(self.store.clone());
+        Some(claim)
     }
 
     /// Returns whether a send with this key is in progress. Ask before [`Core::first_send`].
@@ -88,7 +118,7 @@ impl Core {
             Some(group) => Box::pin(self.send_half(send, group)).await,
             None => self.send(send).await,
         };
-        claim.pending_in = None;
+        claim.end();
         sent
     }
 
@@ -101,12 +131,16 @@ impl Core {
         window_ms: i64,
         digest: Digest,
     ) -> Result<Option<Receipt>, BrokerError> {
-        let (key, since_ms) = (&digest_text(digest), self.date().saturating_sub(window_ms));
+        let text = DigestText::of(digest);
+        let (key, since_ms) = (text.as_str(), self.date().saturating_sub(window_ms));
+        if self.store.is_new_key(topic.id, key, since_ms) {
+            return Ok(None);
+        }
         let lookup = Lookup::Deduplicated { topic: topic.id, key, since_ms };
         for position in self.store.find(lookup, 0..u64::MAX, CANDIDATES_MAX)? {
             let Some(payload) = self.search_body(position, &mut 0).await? else { continue };
             let Ok(message) = StoredMessage::decode(&mut payload.clone()) else { continue };
-            if properties::get(&message.properties, properties::DEDUP_KEY) != Some(key.as_str()) {
+            if properties::get(&message.properties, properties::DEDUP_KEY) != Some(key) {
                 continue;
             }
             if message.store_timestamp <= since_ms {
@@ -145,5 +179,17 @@ impl Core {
             }),
             broker_name,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_text_of_a_digest_is_its_hexadecimal_form() {
+        for digest in [0, 0x1f, 0x0123_4567_89ab_cdef_0f1e_2d3c_4b5a_6978, Digest::MAX] {
+            assert_eq!(DigestText::of(digest).as_str(), format!("{digest:032x}"));
+        }
     }
 }

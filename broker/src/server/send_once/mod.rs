@@ -16,7 +16,7 @@ use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, JsonBody, SendMessageResponseHeader};
 
 use super::{HandlerResult, conventions, is_from_rocketmq, ok_json, send};
-use crate::core::deduplication::{self, Digest, digest_text};
+use crate::core::deduplication::{self, Digest, DigestText};
 use crate::core::{Claim, Core, Send};
 use crate::error::BrokerError;
 use crate::rows::topic::TopicInfo;
@@ -49,17 +49,32 @@ struct FirstSends {
 impl JsonBody for FirstSendsQuery {}
 impl JsonBody for FirstSends {}
 
+/// Gives the messages their digests. Returns a claim if they can be stored like any others, as
+/// nearly all can, and otherwise the keys for [`send`].
+#[inline(never)]
+pub(super) fn claim_new(
+    broker: &Broker,
+    core: &Core,
+    (topic, policy): (&TopicInfo, Deduplication<'_>),
+    send: &mut Send,
+) -> Result<Claim, Vec<Option<Digest>>> {
+    let keys: Vec<_> =
+        send.messages.iter_mut().map(|one| deduplication::stamp(policy.by, one)).collect();
+    if keys.len() > limits::SEND_BATCH_MAX || peers::has_any(broker) {
+        return Err(keys);
+    }
+    core.claim_new(topic, policy.window_ms, &keys).ok_or(keys)
+}
+
 /// Stores the messages that are no repeats. Each repeat gets the answer of the first send.
 pub(super) async fn send(
     broker: &Broker,
     command: &Command,
     (topic, policy): (&TopicInfo, Deduplication<'_>),
-    mut send: Send,
+    (mut send, keys): (Send, Vec<Option<Digest>>),
     half_of: Option<&str>,
 ) -> HandlerResult {
     let core = broker.core();
-    let keys: Vec<_> =
-        send.messages.iter_mut().map(|one| deduplication::stamp(policy.by, one)).collect();
     core.check_messages(&send)?;
     let (claim, mut receipts) = find_firsts(broker, &core, (topic, policy), &keys).await?;
 
@@ -149,7 +164,8 @@ async fn find_firsts(
         if unknown.is_empty() || !peers::has_any(broker) {
             return Ok((claim, receipts));
         }
-        let keys = unknown.iter().map(|(_, key)| digest_text(*key)).collect();
+        let keys =
+            unknown.iter().map(|(_, key)| DigestText::of(*key).as_str().to_owned()).collect();
         let query = FirstSendsQuery { from: broker.name().to_owned(), topic: name.clone(), keys };
         let request = Command::request(own::FIND_FIRST_SENDS).with_json(&query);
         let (answers, are_all) = Box::pin(peers::ask::<FirstSends>(broker, &request)).await;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::deduplicated::{self, Firsts};
 use super::gaps::Gaps;
 use super::posting::{FIRST_PROPERTY, Posting};
 use super::run::{self, Run, RunInfo, Source, Span};
@@ -43,6 +44,7 @@ pub(super) struct Manifest {
 #[derive(Debug)]
 pub(crate) struct KeySnapshot {
     pub(super) postings: Arc<BTreeSet<Posting>>,
+    pub(super) deduplication: Arc<Firsts>,
     pub(super) span: Span,
     pub(super) log_start: u64,
     pub(super) runs: Vec<Arc<Run>>,
@@ -83,8 +85,9 @@ impl KeySnapshot {
         let old = now.runs.len();
         let mut sizes: Vec<_> =
             now.runs.iter().map(|it| (it.info.postings, it.info.span)).collect();
-        let has_new = !self.postings.is_empty();
-        sizes.extend(has_new.then_some((self.postings.len() as u64, self.span)));
+        let new = self.postings.len() + self.deduplication.len();
+        let has_new = new > 0;
+        sizes.extend(has_new.then_some((new as u64, self.span)));
         let span_max =
             (self.span.end.saturating_sub(self.log_start) / LOG_PARTS).max(segment_bytes);
         let merged = choose_merge(&sizes, span_max).unwrap_or(0..0);
@@ -121,6 +124,7 @@ impl KeySnapshot {
         }
         if with_new {
             sources.push(Box::new(self.postings.iter().copied().map(Ok)));
+            sources.push(Box::new(deduplicated::sorted(&self.deduplication).into_iter().map(Ok)));
         }
         let live = merge(sources).filter(|it| !matches!(it, Ok(it) if !self.is_live(it)));
         let id = now.ids;

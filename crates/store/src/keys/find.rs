@@ -95,6 +95,13 @@ impl Store {
         }
     }
 
+    /// Returns true only if [`Lookup::Deduplicated`] would find nothing. It reads no file and waits
+    /// for no commit, and is wrong about few new keys.
+    #[must_use]
+    pub fn is_new_key(&self, topic: u32, key: &str, since_ms: i64) -> bool {
+        self.shared().deduplication.is_new(posting::deduplication_hash(topic, key), since_ms)
+    }
+
     fn highest(&self, selection: Selection, max: usize) -> Result<Vec<u64>, StoreError> {
         let view = self.shared().state.read().keys.view(selection, Amount::Highest(max));
         if view.is_empty() {

@@ -17,6 +17,7 @@
 mod by_property;
 mod catch_up;
 pub(crate) mod checkpoint;
+pub(crate) mod deduplicated;
 pub(crate) mod files;
 mod find;
 mod gaps;

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint::{KeySnapshot, Manifest, Runs};
+use super::deduplicated::DeduplicationKeys;
 use super::gaps::Gaps;
-use super::posting::{self, FIRST_PROPERTY, LINKED_OFFSET, LINKED_QUEUE, Posting};
+use super::posting::{self, DEDUPLICATION, FIRST_PROPERTY, LINKED_OFFSET, LINKED_QUEUE, Posting};
 use super::run::{Run, Span};
 use crate::queues::Queues;
 use crate::rows::{Keyspace, QueueKey};
 
-/// The approximate memory use of a posting in a tree.
+/// The approximate memory use of a posting in a tree or a hash table.
 const POSTING_BYTES: u64 = 40;
 /// The most properties that one queue is indexed by.
 const PROPERTIES_MAX: usize = 16;
@@ -37,6 +38,10 @@ pub(crate) struct KeyTable {
     pub(super) active: BTreeSet<Posting>,
     /// The postings that a checkpoint is writing.
     pub(super) frozen: Option<Arc<BTreeSet<Posting>>>,
+    /// Has the first posting of each deduplication key, in place of `active` and `frozen`.
+    pub(crate) deduplication: Arc<DeduplicationKeys>,
+    /// The number of its active and of its frozen postings, at most.
+    deduplication_postings: [usize; 2],
     /// In the order of the log.
     pub(super) runs: Vec<Arc<Run>>,
     /// The number of runs that were ever written.
@@ -67,6 +72,7 @@ impl KeyTable {
             ..Self::default()
         };
         table.limit_filters();
+        table.deduplication.thaw(&table.runs);
         table
     }
 
@@ -95,9 +101,16 @@ impl KeyTable {
     }
 
     fn add_message(&mut self, topic: u32, position: u64, raw: &str) {
-        posting::of_message(topic, position, raw, |posting| {
+        posting::of_message(topic, position, raw, |posting| self.add(posting));
+    }
+
+    #[inline]
+    fn add(&mut self, posting: Posting) {
+        if posting.scope == DEDUPLICATION && self.deduplication.add(posting.key, posting.value) {
+            self.deduplication_postings[0] += 1;
+        } else {
             self.active.insert(posting);
-        });
+        }
     }
 
     /// Records the store time of a message that was appended or parked.
@@ -149,7 +162,7 @@ impl KeyTable {
 
     /// Adds the postings of messages that were missing. The caller closes their gaps.
     pub(super) fn add_missing(&mut self, postings: Vec<Posting>) {
-        self.active.extend(postings);
+        postings.into_iter().for_each(|posting| self.add(posting));
         self.has_caught_up = true;
     }
 
@@ -177,6 +190,7 @@ impl KeyTable {
     pub(crate) fn freeze(&mut self, log: Range<u64>, queues: &Queues) -> KeySnapshot {
         let postings = Arc::new(std::mem::take(&mut self.active));
         (self.frozen, self.has_caught_up) = (Some(postings.clone()), false);
+        self.deduplication_postings = [0, self.deduplication_postings[0]];
         let start = self.runs.last().map_or(log.start, |last| last.info.span.end);
         let pair = |queue: &QueueKey| (queue.topic, queue.queue);
         let mut lowest_offsets = BTreeMap::new();
@@ -185,6 +199,7 @@ impl KeyTable {
         }
         KeySnapshot {
             postings,
+            deduplication: self.deduplication.freeze(),
             span: Span { start, end: log.end, newest_ms: std::mem::take(&mut self.newest_ms) },
             log_start: log.start,
             runs: self.runs.clone(),
@@ -204,6 +219,8 @@ impl KeyTable {
     /// Replaces the frozen postings by the runs that a checkpoint has written.
     pub(crate) fn thaw(&mut self, written: &Runs) {
         (self.frozen, self.runs, self.run_ids) = (None, written.runs.clone(), written.ids);
+        self.deduplication.thaw(&self.runs);
+        self.deduplication_postings[1] = 0;
         self.limit_filters();
     }
 
@@ -215,7 +232,8 @@ impl KeyTable {
     /// Returns the approximate memory use of the postings that await a checkpoint.
     pub(crate) fn bytes(&self) -> u64 {
         let frozen = self.frozen.as_ref().map_or(0, |frozen| frozen.len());
-        (self.active.len() + frozen) as u64 * POSTING_BYTES
+        let hashed: usize = self.deduplication_postings.iter().sum();
+        (self.active.len() + frozen + hashed) as u64 * POSTING_BYTES
     }
 
     /// Returns the size of the runs.

@@ -75,7 +75,7 @@ impl Rig {
         let snapshot = self.frozen.take().unwrap();
         let runs = snapshot.write_runs(&self.files, 500).unwrap();
         self.table.thaw(&runs);
-        if restarts && self.table.active.is_empty() {
+        if restarts && self.table.bytes() == 0 {
             let (manifest, files) = (snapshot.manifest(&runs), self.files.0.lock());
             let open = |it: &RunInfo| Run::open(*it, Box::new(files[&it.id].clone())).unwrap();
             let runs = manifest.runs.iter().map(open).map(Arc::new).collect();
@@ -92,6 +92,7 @@ impl Rig {
         assert!(read(Amount::Lowest(max)).iter().eq(all.iter().take(max)));
         assert!(read(Amount::Highest(max)).iter().eq(all.iter().rev().take(max)));
         if scope == DEDUPLICATION {
+            assert!(all.is_empty() || !self.table.deduplication.is_new(key, 0));
             return;
         }
         let mut counts: BTreeMap<u64, (u64, u64, u64)> = BTreeMap::new();
@@ -170,7 +171,9 @@ fn a_new_deduplication_key_rarely_reads_a_run() {
     rig.checkpoint(true);
     let reads = |n: &u64| {
         let selection = Selection::of_key(DEDUPLICATION, hash(*n), 0..u64::MAX);
-        !rig.table.view(selection, Amount::Highest(1)).is_empty()
+        let is_new = rig.table.deduplication.is_new(hash(*n), 0);
+        assert_eq!(rig.table.view(selection, Amount::Highest(1)).is_empty(), is_new);
+        !is_new
     };
     assert_eq!((0..4_000).filter(reads).count(), 4_000);
     assert!((4_000..8_000).filter(reads).count() < 60);

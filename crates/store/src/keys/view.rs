@@ -98,6 +98,10 @@ impl KeyTable {
                 }
             }
         }
+        if selection.scope == DEDUPLICATION {
+            let firsts = self.deduplication.postings(*selection.keys.start());
+            recent.extend(firsts.filter(|it| selection.has(it)));
+        }
         let runs = self.runs.iter().filter(|run| selection.needs(run)).cloned().collect();
         recent.sort();
         recent.dedup();
