@@ -217,6 +217,13 @@ fn slots_are_shared_by_weight_up_to_the_limit_of_each_key() {
 }
 
 #[test]
+fn keys_with_equal_shares_take_turns_in_the_order_of_their_messages() {
+    let mut rig = Rig::new(vec![vec![7, 7, 3, 9, 3, 1, 9, 1]], false);
+    rig.fairness = fairness(&[], None);
+    assert_eq!(rig.pop_keys(32), [7, 3, 9, 1, 7, 3, 9, 1]);
+}
+
+#[test]
 fn a_key_that_is_new_on_every_message_needs_bounded_memory() {
     let mut rig = Rig::new(vec![(0..140_000).collect()], false);
     rig.fairness = fairness(&[], None);

@@ -2,11 +2,14 @@
 //!
 //! The key with the fewest leases for its weight goes first. Among equals, keys take turns in
 //! proportion to their weights, and one that has only just appeared precedes those just served.
+//! Keys that appear together keep the order of their messages, which are then read in sequence.
 //! All of this is derived from rows and lanes, which report their changes.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 
+use smallvec::SmallVec;
 use waybill_protocol::remoting::share_of;
 
 use super::queue::Queue;
@@ -38,10 +41,11 @@ pub(super) enum Work {
     Lane(u32),
 }
 
-impl Work {
-    const FIRST: Self = Self::Row(0, 0);
-    const LAST: Self = Self::Lane(u32::MAX);
-}
+/// Key, level, offset and queue of the open rows that are due.
+type DueRows = BTreeSet<(u64, u32, u64, u32)>;
+/// Share, turn and arrival: the lowest goes first.
+type Rank = (u64, u64, u64);
+type Levels = SmallVec<[u32; 4]>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RowState {
@@ -52,7 +56,7 @@ enum RowState {
 }
 
 /// One value of the fairness key.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Share {
     pub(super) weight: u32,
     pub(super) leases: u32,
@@ -62,6 +66,32 @@ pub(super) struct Share {
     pub(super) next_queue: u32,
     rows: u32,
     turn: u64,
+    /// The number of keys that appeared before.
+    arrival: u64,
+    /// The queues in which the key has a lane, in order.
+    lanes: SmallVec<[u32; 4]>,
+}
+
+impl Share {
+    fn rank(&self) -> Rank {
+        (share_of(self.leases, self.weight), self.turn, self.arrival)
+    }
+
+    /// Returns the levels at which the key has work. One may occur twice.
+    fn levels(&self, key: u64, due: &DueRows, has_levels: bool) -> Levels {
+        let mut levels = match has_levels {
+            true => self.lanes.clone(),
+            false => self.lanes.first().map(|_| 0).into_iter().collect(),
+        };
+        let (mut from, end) = (0, (key, u32::MAX, u64::MAX, u32::MAX));
+        while self.rows > self.leases
+            && let Some(&(_, level, ..)) = due.range((key, from, 0, 0)..=end).next()
+        {
+            levels.push(level);
+            from = level + 1;
+        }
+        levels
+    }
 }
 
 /// The fair shares of one ledger.
@@ -73,10 +103,12 @@ pub(super) struct Shares {
     pub(super) leasing: BTreeMap<u64, u32>,
     /// Key and state of the open rows, by queue and offset.
     rows: HashMap<(u32, u64), (u64, RowState)>,
-    /// Key, level and work.
-    work: BTreeSet<(u64, u32, Work)>,
-    /// Level, share, turn and key, for the keys that have work and are below their limit.
-    ready: BTreeSet<(u32, u64, u64, u64)>,
+    due: DueRows,
+    /// The number of lanes of all keys.
+    lanes: usize,
+    /// The keys that have work and are below their limit, by level and rank.
+    ready: BTreeMap<(u32, Rank), u64>,
+    arrivals: u64,
     virtual_time: u64,
 }
 
@@ -87,8 +119,10 @@ impl Shares {
             keys: HashMap::new(),
             leasing: BTreeMap::new(),
             rows: HashMap::new(),
-            work: BTreeSet::new(),
-            ready: BTreeSet::new(),
+            due: BTreeSet::new(),
+            lanes: 0,
+            ready: BTreeMap::new(),
+            arrivals: 0,
             virtual_time: 0,
         }
     }
@@ -98,18 +132,19 @@ impl Shares {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        !self.work.is_empty()
+        self.lanes > 0 || !self.due.is_empty()
     }
 
     /// Returns the highest level at which a key may lease.
     pub(super) fn top_level(&self) -> Option<u32> {
-        self.ready.last().map(|(level, ..)| *level)
+        self.ready.last_key_value().map(|((level, _), _)| *level)
     }
 
     /// Returns share and key of those that may lease at a level, the next one first.
     pub(super) fn ready(&self, level: u32) -> impl Iterator<Item = (u64, u64)> {
-        let keys = self.ready.range((level, 0, 0, 0)..=(level, u64::MAX, u64::MAX, u64::MAX));
-        keys.map(|(_, share, _, key)| (*share, *key))
+        let keys =
+            self.ready.range((level, (0, 0, 0))..).take_while(move |((of, _), _)| *of == level);
+        keys.map(|((_, (share, ..)), key)| (*share, *key))
     }
 
     /// Returns key, queue and offset of all open rows, in any order.
@@ -119,11 +154,19 @@ impl Shares {
 
     /// Returns a key's work at a level that follows `after`.
     pub(super) fn next_work(&self, key: u64, level: u32, after: Option<Work>) -> Option<Work> {
-        let from = after.map_or(Bound::Included((key, level, Work::FIRST)), |after| {
-            Bound::Excluded((key, level, after))
-        });
-        let mut work = self.work.range((from, Bound::Included((key, level, Work::LAST))));
-        work.next().map(|(.., work)| *work)
+        let from = match after {
+            None => Some(Bound::Included((key, level, 0, 0))),
+            Some(Work::Row(offset, queue)) => Some(Bound::Excluded((key, level, offset, queue))),
+            Some(Work::Lane(_)) => None,
+        };
+        let end = Bound::Included((key, level, u64::MAX, u32::MAX));
+        if let Some(&(.., offset, queue)) = from.and_then(|at| self.due.range((at, end)).next()) {
+            return Some(Work::Row(offset, queue));
+        }
+        let (lanes, has_levels) = (&self.keys.get(&key)?.lanes, self.settings.has_levels);
+        let is_passed = |id: &u32| Some(Work::Lane(*id)) <= after || (has_levels && *id < level);
+        let id = *lanes.get(lanes.partition_point(is_passed))?;
+        (!has_levels || id == level).then_some(Work::Lane(id))
     }
 
     /// Returns the share and the key that is next at a level, counting its leases elsewhere.
@@ -163,7 +206,7 @@ impl Shares {
 
     /// Records that a key has had its turn, with a message of `queue`.
     pub(super) fn record_turn(&mut self, key: u64, queue: u32) {
-        let Some(Share { turn, weight, .. }) = self.keys.get(&key).copied() else { return };
+        let Some(&Share { turn, weight, .. }) = self.keys.get(&key) else { return };
         let (start, cost) = (turn.max(self.virtual_time), STEP / u64::from(weight.max(1)));
         // Without this creep, a stream of new keys would keep all others waiting.
         let creep = (cost / 2).min(STEP / 16 / (self.keys.len() as u64).max(1)).max(1);
@@ -210,10 +253,18 @@ impl Shares {
             }
             false
         });
-        for key in lanes {
+        let first_offset = |key| {
             let lane = queue.lanes.get(LaneId { order_group: NO_GROUP, key });
-            let waits = lane.is_some() && queue.lanes.are_by(property.as_str());
-            self.update(key, |_, work| set(work, (key, level, Work::Lane(id)), waits));
+            lane.filter(|_| queue.lanes.are_by(property.as_str())).map(|lane| lane.from)
+        };
+        let mut lanes: Vec<_> = lanes.into_iter().map(|key| (first_offset(key), key)).collect();
+        lanes.sort_unstable();
+        for (from, key) in lanes {
+            self.update(key, |share, _| match (share.lanes.binary_search(&id), from) {
+                (Err(at), Some(_)) => share.lanes.insert(at, id),
+                (Ok(at), None) => _ = share.lanes.remove(at),
+                _ => {}
+            });
         }
         queue.changed = Some(changed);
     }
@@ -230,56 +281,55 @@ impl Shares {
             None => self.rows.remove(&(queue, offset)),
         };
         let leased = |state| u32::from(state == Some(RowState::Leased));
-        self.update(key, |share, work| {
+        self.update(key, |share, due| {
             share.rows = share.rows + u32::from(new.is_some()) - u32::from(old.is_some());
             share.leases = share.leases + leased(new) - leased(old);
-            set(work, (key, level, Work::Row(offset, queue)), new == Some(RowState::Due));
+            match new == Some(RowState::Due) {
+                true => due.insert((key, level, offset, queue)),
+                false => due.remove(&(key, level, offset, queue)),
+            };
         });
     }
 
     /// Changes a key, and keeps the indexes right. A key without rows and work is forgotten.
-    fn update(
-        &mut self,
-        key: u64,
-        change: impl FnOnce(&mut Share, &mut BTreeSet<(u64, u32, Work)>),
-    ) {
-        let mut share = self.keys.get(&key).copied().unwrap_or_else(|| Share {
-            weight: self.settings.weights.get(&key).copied().unwrap_or(1),
-            leases: 0,
-            is_new: true,
-            next_queue: 0,
-            rows: 0,
-            turn: self.virtual_time,
-        });
-        self.mark_ready(key, &share, false);
-        change(&mut share, &mut self.work);
-        let is_allowed = self.settings.max_leases.is_none_or(|limit| share.leases < limit);
-        let has_work = self.mark_ready(key, &share, is_allowed);
+    fn update(&mut self, key: u64, change: impl FnOnce(&mut Share, &mut DueRows)) {
+        let mut entry = match self.keys.entry(key) {
+            Entry::Occupied(known) => known,
+            Entry::Vacant(new) => {
+                self.arrivals += 1;
+                new.insert_entry(Share {
+                    weight: self.settings.weights.get(&key).copied().unwrap_or(1),
+                    leases: 0,
+                    is_new: true,
+                    next_queue: 0,
+                    rows: 0,
+                    turn: self.virtual_time,
+                    arrival: self.arrivals,
+                    lanes: SmallVec::new(),
+                })
+            }
+        };
+        let (share, Fairness { has_levels, max_leases, .. }) = (entry.get_mut(), &self.settings);
+        let standing = |share: &Share, due: &DueRows| match max_leases {
+            Some(limit) if share.leases >= *limit => (Levels::new(), share.rank()),
+            _ => (share.levels(key, due, *has_levels), share.rank()),
+        };
+        let (old, old_leases) = (standing(share, &self.due), share.leases);
+        self.lanes -= share.lanes.len();
+        change(share, &mut self.due);
+        self.lanes += share.lanes.len();
+        let new = standing(share, &self.due);
+        if old != new {
+            old.0.iter().for_each(|level| _ = self.ready.remove(&(*level, old.1)));
+            self.ready.extend(new.0.iter().map(|level| ((*level, new.1), key)));
+        }
         match share.leases {
+            leases if leases == old_leases => None,
             0 => self.leasing.remove(&key),
             leases => self.leasing.insert(key, leases),
         };
-        match has_work || share.rows > 0 {
-            true => self.keys.insert(key, share),
-            false => self.keys.remove(&key),
-        };
-    }
-
-    /// Adds or removes a key at each level where it has work. Returns whether there is one.
-    fn mark_ready(&mut self, key: u64, share: &Share, is_ready: bool) -> bool {
-        let (mut from, end) = (0, (key, u32::MAX, Work::LAST));
-        while let Some(&(_, level, _)) = self.work.range((key, from, Work::FIRST)..=end).next() {
-            let entry = (level, share_of(share.leases, share.weight), share.turn, key);
-            set(&mut self.ready, entry, is_ready);
-            from = level + 1;
+        if share.rows == 0 && share.lanes.is_empty() {
+            entry.remove();
         }
-        from > 0
     }
-}
-
-fn set<T: Ord>(members: &mut BTreeSet<T>, value: T, is_member: bool) {
-    match is_member {
-        true => members.insert(value),
-        false => members.remove(&value),
-    };
 }
