@@ -338,13 +338,20 @@ impl Source for LogCandidates<'_> {
         self.store.index_property(QueueKey { topic: self.topic, queue }, property);
     }
 
-    fn next_of_key(&mut self, queue: u32, property: &str, key: u64, from: u64) -> NextOfKey {
-        let of_topic = QueueKey { topic: self.topic, queue };
-        let page = match self.store.key_entries(of_topic, property, KeyHash(key), from, 1) {
-            Ok(page) => page,
-            Err(error) => return self.give_up(queue, error).unwrap_or(NextOfKey::NotBefore(from)),
-        };
-        page.entries.first().map_or(NextOfKey::NotBefore(page.end), |it| NextOfKey::At(it.offset))
+    fn next_of_key(
+        &mut self,
+        queue: u32,
+        property: &str,
+        key: u64,
+        offsets: Range<u64>,
+        max: usize,
+    ) -> NextOfKey {
+        let (of_topic, from) = (QueueKey { topic: self.topic, queue }, offsets.start);
+        match self.store.key_offsets(of_topic, property, KeyHash(key), offsets, max) {
+            Ok((found, end)) if found.is_empty() => NextOfKey::NotBefore(end),
+            Ok((mut found, _)) => NextOfKey::At(found.remove(0), found),
+            Err(error) => self.give_up(queue, error).unwrap_or(NextOfKey::NotBefore(from)),
+        }
     }
 
     fn count_keys(

@@ -16,6 +16,7 @@ use super::support::{Rows, Topic, World, refs};
 struct Keyed {
     queues: Vec<Vec<u32>>,
     reads: usize,
+    searches: usize,
 }
 
 impl Keyed {
@@ -48,10 +49,21 @@ impl Source for Keyed {
     }
 
     /// Like an index that is catching up, this looks only a little ahead.
-    fn next_of_key(&mut self, queue: u32, property: &str, key: u64, from: u64) -> NextOfKey {
-        let ahead = self.queues[queue as usize].iter().skip(from as usize).take(50);
-        let found = (from..).zip(ahead).find(|(_, it)| Self::hash(property, **it) == key);
-        found.map_or(NextOfKey::NotBefore(from + 50), |(offset, _)| NextOfKey::At(offset))
+    fn next_of_key(
+        &mut self,
+        queue: u32,
+        property: &str,
+        key: u64,
+        offsets: Range<u64>,
+        max: usize,
+    ) -> NextOfKey {
+        self.searches += 1;
+        let (from, keys) = (offsets.start, &self.queues[queue as usize]);
+        let has_key = |offset: &u64| Self::hash(property, keys[*offset as usize]) == key;
+        let mut found = offsets.take(50).filter(has_key).take(max);
+        found
+            .next()
+            .map_or(NextOfKey::NotBefore(from + 50), |at| NextOfKey::At(at, found.collect()))
     }
 
     fn count_keys(
@@ -91,7 +103,7 @@ impl Rig {
         let args = World::new(Topic::with(&vec![0; queues.len()]), ordered).args;
         Self {
             ledger: Ledger::new(ordered),
-            topic: Keyed { queues, reads: 0 },
+            topic: Keyed { queues, ..Keyed::default() },
             rows: Rows::default(),
             args: PopArgs { now_ms: 1_000, scan_max: 800, max_attempts: u32::MAX, ..args },
             fairness: None,
@@ -221,6 +233,30 @@ fn keys_with_equal_shares_take_turns_in_the_order_of_their_messages() {
     let mut rig = Rig::new(vec![vec![7, 7, 3, 9, 3, 1, 9, 1]], false);
     rig.fairness = fairness(&[], None);
     assert_eq!(rig.pop_keys(32), [7, 3, 9, 1, 7, 3, 9, 1]);
+}
+
+#[test]
+fn short_lanes_need_no_search_and_long_ones_few() {
+    for (each, searches_max) in [(3, 0), (300, 60)] {
+        let mut rig = Rig::new(vec![[1, 2].repeat(each)], false);
+        rig.fairness = fairness(&[], None);
+        assert_eq!(rig.work(2 * each), [1, 2].repeat(each));
+        assert!(rig.topic.searches <= searches_max, "{}", rig.topic.searches);
+    }
+}
+
+#[test]
+fn messages_of_a_key_may_be_far_apart() {
+    let keys = [vec![1, 1], vec![2; 70_000], vec![1, 2, 1]].concat();
+    let mut rig = Rig::new(vec![keys], false);
+    rig.fairness = fairness(&[], None);
+    // Too short for a jump at first, so that the lane is extended later.
+    let rest = rig.topic.queues[0].split_off(3);
+    let mut leases = rig.pop(1);
+    rig.topic.queues[0].extend(rest);
+    (0..8).for_each(|_| leases.extend(rig.pop(1)));
+    leases.retain(|lease| rig.key(lease) == 1);
+    assert!(leases.iter().map(|lease| lease.offset).eq([0, 1, 70_002, 70_004]));
 }
 
 #[test]

@@ -59,16 +59,31 @@ impl Store {
         from: u64,
         max: usize,
     ) -> Result<KeyPage, StoreError> {
-        let selection = Selection::of_key(0, key.0, from..u64::MAX);
-        let (view, end) = self.property_view(queue, property, selection, Amount::Lowest(max))?;
-        let offsets = self.check_index(self.shared().index.watching_damage(|| view.values()))?;
-        let is_full = offsets.len() >= max;
-        let end = if is_full { offsets.last().map_or(from, |last| last + 1) } else { end };
+        let (offsets, end) = self.key_offsets(queue, property, key, from..u64::MAX, max)?;
         let mut entries = Vec::with_capacity(offsets.len());
         for offset in offsets {
             entries.extend(self.entries(queue, offset, 1)?.pop().filter(|it| it.offset == offset));
         }
         Ok(KeyPage { entries, end })
+    }
+
+    /// Like [`Store::key_entries`] among `offsets`, but returns only the offsets and the end.
+    ///
+    /// # Errors
+    /// Those of [`Store::key_entries`].
+    pub fn key_offsets(
+        &self,
+        queue: QueueKey,
+        property: &str,
+        key: KeyHash,
+        offsets: Range<u64>,
+        max: usize,
+    ) -> Result<(Vec<u64>, u64), StoreError> {
+        let (from, selection) = (offsets.start, Selection::of_key(0, key.0, offsets));
+        let (view, end) = self.property_view(queue, property, selection, Amount::Lowest(max))?;
+        let found = self.check_index(self.shared().index.watching_damage(|| view.values()))?;
+        let end = if found.len() >= max { found.last().map_or(from, |last| last + 1) } else { end };
+        Ok((found, end))
     }
 
     /// Counts the messages among `offsets` of up to `max` keys, beginning with `first_key`.

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use smallvec::SmallVec;
 use waybill_protocol::message::properties::SHARDING_KEY;
 
 use super::Ledger;
@@ -17,14 +18,44 @@ use super::types::{
 /// The most lanes of one queue. Further keys wait in the order of their messages.
 pub(super) const LANES_MAX: usize = 131_072;
 
+/// The most messages of a lane whose offsets are in memory.
+const KNOWN_MAX: usize = 12;
+
+/// The first messages of a lane, as far as they are known without a search.
+///
+/// Each is given by its distance from the one before, and the first one is at the lane's `from`.
+#[derive(Clone, Debug, Default)]
+struct Known(SmallVec<[u16; KNOWN_MAX]>);
+
+impl Known {
+    fn first() -> Self {
+        Self(smallvec::smallvec![0])
+    }
+
+    /// Adds the message that follows `previous` in a lane, if that is the last one known.
+    fn push(&mut self, lane_from: u64, previous: u64, next: u64) {
+        let end = lane_from + self.0.iter().copied().map(u64::from).sum::<u64>();
+        if (1..KNOWN_MAX).contains(&self.0.len()) && end == previous && next > previous {
+            self.0.extend(u16::try_from(next - previous).ok());
+        }
+    }
+
+    /// Forgets the first message, and returns the distance to the next one if that is known.
+    fn pass(&mut self) -> Option<u64> {
+        if !self.0.is_empty() {
+            self.0.remove(0);
+        }
+        self.0.first_mut().map(|distance| u64::from(std::mem::take(distance)))
+    }
+}
+
 /// The lanes of one queue.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lanes {
     /// `None` without lanes.
     property: Option<PropertyName>,
     stored_property: Option<PropertyName>,
-    /// Each lane, and whether `from` is known to be its first message.
-    by_id: BTreeMap<LaneId, (Lane, bool)>,
+    by_id: BTreeMap<LaneId, (Lane, Known)>,
     by_offset: BTreeSet<(u64, LaneId)>,
     pub(super) messages: u64,
     /// The lanes that have changed, and whether they have a row.
@@ -125,10 +156,12 @@ impl Queue {
     pub(super) fn extend_lane(&mut self, property: PropertyName, id: LaneId, more: Lane) {
         self.lanes.property = Some(property);
         let extended = match self.lanes.by_id.get(&id) {
-            Some(&(lane, is_exact)) => {
-                (Lane { last: more.last, count: lane.count + more.count, ..lane }, is_exact)
+            Some((lane, known)) => {
+                let mut known = known.clone();
+                known.push(lane.from, lane.last, more.from);
+                (Lane { last: more.last, count: lane.count + more.count, ..*lane }, known)
             }
-            None => (more, true),
+            None => (more, Known::first()),
         };
         self.set_lane(id, Some(extended));
     }
@@ -140,29 +173,57 @@ impl Queue {
         id: LaneId,
         source: &mut dyn Source,
     ) -> Option<u64> {
-        let (lane, is_exact) = *self.lanes.by_id.get(&id)?;
-        if is_exact || lane.from == lane.last {
+        let (lane, known) = self.lanes.by_id.get(&id)?;
+        if !known.0.is_empty() || lane.from == lane.last {
             return Some(lane.from);
         }
+        self.search_lane(queue, (id, *lane), source)
+    }
+
+    /// Sets a lane, moved up to its first message or as far as the index has come.
+    fn search_lane(
+        &mut self,
+        queue: u32,
+        (id, lane): (LaneId, Lane),
+        source: &mut dyn Source,
+    ) -> Option<u64> {
         let property = self.lanes.property?;
-        let (from, is_exact) = match source.next_of_key(queue, property.as_str(), id.key, lane.from)
-        {
-            NextOfKey::At(offset) => (offset, true),
-            NextOfKey::NotBefore(offset) => (offset, offset >= lane.last),
+        let offsets = lane.from..lane.last + 1;
+        let found = match lane.from == lane.last {
+            true => NextOfKey::NotBefore(lane.last),
+            false => source.next_of_key(queue, property.as_str(), id.key, offsets, KNOWN_MAX),
         };
-        let from = from.clamp(lane.from, lane.last);
-        let count = lane.count.min(lane.last - from + 1);
-        self.set_lane(id, Some((Lane { from, count, ..lane }, is_exact)));
-        is_exact.then_some(from)
+        let (from, known) = match found {
+            NextOfKey::At(first, following) => {
+                let mut known = Known::first();
+                following.into_iter().fold(first, |previous, next| {
+                    known.push(first, previous, next);
+                    next
+                });
+                (first, known)
+            }
+            NextOfKey::NotBefore(offset) if offset >= lane.last => (lane.last, Known::first()),
+            NextOfKey::NotBefore(offset) => (offset.max(lane.from), Known::default()),
+        };
+        let head = (!known.0.is_empty()).then_some(from);
+        self.set_lane(id, Some((starting_at(lane, from), known)));
+        head
     }
 
     /// Removes the message that [`Queue::lane_head`] has returned.
     pub(super) fn pass_lane_head(&mut self, queue: u32, id: LaneId, source: &mut dyn Source) {
-        let Some(&lane) = self.lanes.get(id) else { return };
+        let Some((lane, mut known)) = self.lanes.by_id.get(&id).cloned() else { return };
+        if lane.from == lane.last {
+            return self.set_lane(id, None);
+        }
         let rest = Lane { from: lane.from + 1, count: (lane.count - 1).max(1), ..lane };
-        self.set_lane(id, (lane.from < lane.last).then_some((rest, false)));
-        // The group's position should not stay at a message of another key.
-        self.lane_head(queue, id, source);
+        match known.pass() {
+            Some(distance) => {
+                self.set_lane(id, Some((starting_at(rest, lane.from + distance), known)));
+            }
+            // The group's position should not stay at a message of another key.
+            None => _ = self.search_lane(queue, (id, rest), source),
+        }
     }
 
     /// Turns the lowest message of all lanes into a deferred row, and returns its offset.
@@ -195,23 +256,24 @@ impl Queue {
         while let Some((_, id)) = self.lanes.lowest().filter(|(from, _)| *from < min) {
             let rest = self.lanes.get(id).filter(|lane| lane.last >= min).map(|lane| {
                 let count = share_from(lane, min).max(1);
-                (Lane { from: min, count, ..*lane }, false)
+                (Lane { from: min, count, ..*lane }, Known::default())
             });
             self.set_lane(id, rest);
         }
         self.lanes.flush(queue, changes);
     }
 
-    fn set_lane(&mut self, id: LaneId, new: Option<(Lane, bool)>) {
+    fn set_lane(&mut self, id: LaneId, new: Option<(Lane, Known)>) {
         let is_by_group = self.lanes.are_by(SHARDING_KEY);
         let lanes = &mut self.lanes;
-        let old = match new {
-            Some(new) => lanes.by_id.insert(id, new),
-            None => lanes.by_id.remove(&id),
+        let (new, old) = match new {
+            Some(new) => (Some(new.0), lanes.by_id.insert(id, new)),
+            None => (None, lanes.by_id.remove(&id)),
         };
+        let old = old.map(|(lane, _)| lane);
         lanes.dirty.entry(id).or_insert(old.is_some());
-        let [(old_from, old_count), (new_from, new_count)] = [old, new]
-            .map(|lane| lane.map_or((None, 0), |(lane, _)| (Some(lane.from), lane.count)));
+        let [(old_from, old_count), (new_from, new_count)] =
+            [old, new].map(|lane| lane.map_or((None, 0), |lane| (Some(lane.from), lane.count)));
         if old_from != new_from {
             old_from.inspect(|from| _ = lanes.by_offset.remove(&(*from, id)));
             lanes.by_offset.extend(new_from.map(|from| (from, id)));
@@ -228,6 +290,11 @@ impl Queue {
             order.count_lane(id.order_group, (old_count, new_count), now_ms);
         }
     }
+}
+
+/// Returns a lane that is known to have no message before `from`.
+fn starting_at(lane: Lane, from: u64) -> Lane {
+    Lane { from, count: lane.count.min(lane.last - from + 1), ..lane }
 }
 
 /// Estimates the messages of a lane from `offset` on, as if they were spread evenly.
@@ -253,7 +320,7 @@ impl Ledger {
                     if queue.lanes.stored_property.is_some() && lane.last < queue.progress.next =>
                 {
                     queue.lanes.property = queue.lanes.stored_property;
-                    queue.set_lane(lane_id, Some((lane, false)));
+                    queue.set_lane(lane_id, Some((lane, Known::default())));
                     queue.lanes.dirty.clear();
                 }
                 (None, LaneRow::Property(_)) => void.push(LedgerChange::LaneProperty(id, None)),

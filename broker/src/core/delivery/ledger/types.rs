@@ -216,9 +216,16 @@ pub trait Source {
     }
     /// Has the queue's new messages indexed by a property as they arrive.
     fn index(&mut self, _queue: u32, _property: &str) {}
-    /// Searches the first message at or after `from` whose property has this hash.
-    fn next_of_key(&mut self, _queue: u32, _property: &str, _key: u64, from: u64) -> NextOfKey {
-        NextOfKey::NotBefore(from)
+    /// Searches the first `max` messages among `offsets` whose property has this hash.
+    fn next_of_key(
+        &mut self,
+        _queue: u32,
+        _property: &str,
+        _key: u64,
+        offsets: Range<u64>,
+        _max: usize,
+    ) -> NextOfKey {
+        NextOfKey::NotBefore(offsets.start)
     }
     /// Divides a prefix of `offsets` by key without reading messages, and returns its end too.
     ///
@@ -240,10 +247,10 @@ pub trait Source {
 }
 
 /// The result of a search by key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextOfKey {
-    /// The message is at this offset.
-    At(u64),
+    /// The offsets of the first message and of some that follow it, with none left out.
+    At(u64, Vec<u64>),
     /// The search has come this far without a match, and may go on from there.
     NotBefore(u64),
 }
