@@ -51,6 +51,10 @@ impl Store {
         let identity = (queue, location.created_at);
         let mut entries = recent_blocks.get(identity, &range, max);
         range.start = entries.last().map_or(range.start, |last| last.offset + 1);
+        if (1..max).contains(&entries.len()) && !range.is_empty() {
+            entries.extend(recent_blocks.get(identity, &range, max - entries.len()));
+            range.start = entries.last().map_or(range.start, |last| last.offset + 1);
+        }
         if entries.len() < max && !range.is_empty() {
             let (prefix, from) =
                 (rows::index::block_prefix(queue), rows::index::block_key(queue, range.start));

@@ -25,6 +25,8 @@ use waybill_store::{Entry, KeyHash, QueueKey, ReadAhead, Store, StoreError};
 
 /// Number of index entries fetched at a time, enough for a full pop.
 const CHUNK: usize = limits::POP_MAX_MESSAGES;
+/// Reading the messages between two that are this many offsets apart is cheaper than another read.
+const NEAR: u64 = 4;
 
 /// A pop whose names are resolved.
 pub(in crate::core) struct ResolvedPop {
@@ -59,6 +61,8 @@ pub(in crate::core) struct LogCandidates<'a> {
     reader: ReadAhead,
     /// The number of messages that the request is likely to take.
     wanted: usize,
+    /// Whether the request goes from key to key, and so may not want a message's neighbours.
+    is_by_key: bool,
     /// Deliverable messages with their queues. Most are taken in this order.
     found: VecDeque<(u32, Entry, Bytes)>,
     bytes: usize,
@@ -99,6 +103,7 @@ impl<'a> LogCandidates<'a> {
             gap: 0..0,
             reader: ReadAhead::default(),
             wanted: 1,
+            is_by_key: false,
             found: VecDeque::new(),
             bytes: 0,
             bytes_max,
@@ -109,6 +114,17 @@ impl<'a> LogCandidates<'a> {
     /// Reads ahead for a request that wants up to `count` messages.
     pub(in crate::core) fn expecting(self, count: usize) -> Self {
         Self { wanted: count, ..self }
+    }
+
+    /// Reads ahead only while the messages are close together, if `is_by_key`.
+    pub(in crate::core) fn by_key(self, is_by_key: bool) -> Self {
+        Self { is_by_key, ..self }
+    }
+
+    fn is_near_previous(&self, queue: u32, offset: u64) -> bool {
+        self.found.back().is_some_and(|(of, previous, _)| {
+            *of == queue && (previous.offset..=previous.offset + NEAR).contains(&offset)
+        })
     }
 
     /// Returns the position to fetch, outside the ledger's lock, before the next scan.
@@ -229,7 +245,10 @@ impl<'a> LogCandidates<'a> {
         }
         // Read before the ledger decides, so that it leases only intact messages.
         let following = self.chunk.1.get(next..).unwrap_or_default();
-        let more = self.wanted.saturating_sub(self.found.len() + 1).min(following.len());
+        let more = match self.is_by_key && !self.is_near_previous(queue, offset) {
+            true => 0,
+            false => self.wanted.saturating_sub(self.found.len() + 1).min(following.len()),
+        };
         let payload =
             self.reader.read(self.store, &entry, following.get(..more).unwrap_or_default())?;
         if by_hash.is_none() && !peek_properties(&payload).is_ok_and(|raw| self.filter.matches(raw))

@@ -1,17 +1,21 @@
-//! The block that was last read of some queues. A reader of a backlog needs it several times.
+//! The blocks that were last read of some queues. A reader of a backlog needs each several times.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use parking_lot::Mutex;
 
 use crate::rows::{Entry, QueueKey};
 
-/// Each slot takes up to 8 KiB.
 const SLOTS: usize = 64;
+/// Groups, and the fairness keys of a group, read a queue at different offsets. A block takes up to
+/// 8 KiB.
+const BLOCKS_PER_SLOT: usize = 8;
 
 /// A queue and the log position of its creation, which tells it from a dropped one.
 pub(crate) type QueueIdentity = (QueueKey, u64);
-type Slot = Mutex<Option<(QueueIdentity, Vec<Entry>)>>;
+/// The newest block comes first.
+type Slot = Mutex<VecDeque<(QueueIdentity, Vec<Entry>)>>;
 
 /// Decoded blocks. An entry never changes, so they cannot become wrong.
 #[derive(Debug)]
@@ -27,20 +31,19 @@ impl RecentBlocks {
     /// Returns the first entries in `range`, at most `max`, as far as they are known.
     pub(crate) fn get(&self, queue: QueueIdentity, range: &Range<u64>, max: usize) -> Vec<Entry> {
         let Some(slot) = self.slot(queue).map(Mutex::lock) else { return Vec::new() };
-        match &*slot {
-            Some((known, block))
-                if *known == queue && block.first().is_some_and(|at| at.offset <= range.start) =>
-            {
-                within(block, range, max).to_vec()
-            }
-            _ => Vec::new(),
-        }
+        let has_start = |block: &[Entry]| {
+            let ends = block.first().zip(block.last());
+            ends.is_some_and(|(first, last)| (first.offset..=last.offset).contains(&range.start))
+        };
+        let found = slot.iter().find(|(known, block)| *known == queue && has_start(block));
+        found.map_or_else(Vec::new, |(_, block)| within(block, range, max).to_vec())
     }
 
     pub(crate) fn put(&self, queue: QueueIdentity, block: Vec<Entry>) {
-        if let Some(slot) = self.slot(queue) {
-            *slot.lock() = Some((queue, block));
-        }
+        let Some(mut slot) = self.slot(queue).map(Mutex::lock) else { return };
+        slot.retain(|(known, other)| *known != queue || other.first() != block.first());
+        slot.truncate(BLOCKS_PER_SLOT - 1);
+        slot.push_front((queue, block));
     }
 
     fn slot(&self, (QueueKey { topic, queue }, _): QueueIdentity) -> Option<&Slot> {

@@ -401,7 +401,8 @@ impl Core {
     ) -> Result<(PopAttempt, Usage), BrokerError> {
         self.store.admit(Admit::State)?;
         let bytes_max = self.payload_bytes_max().min(limits::POP_MAX_BYTES);
-        let mut source = LogCandidates::new(self, resolved, bytes_max).expecting(pop.max);
+        let mut source =
+            LogCandidates::new(self, resolved, bytes_max).expecting(pop.max).by_key(choice.is_fair);
         let mut changes = Vec::new();
         let mut batch = Batch::new();
         let elsewhere = self.load_elsewhere(&resolved.group_topic, pop.client_id.as_deref());
