@@ -89,33 +89,38 @@ impl MessageService {
     }
 }
 
-/// Returns the message's distance from the start of its pop, if it fits a batch ack's bit set.
-pub(crate) fn bit_of(lease: &LeaseRef) -> Option<usize> {
-    let distance = lease.handle.offset.checked_sub(lease.handle.start_offset)?;
-    usize::try_from(distance).ok().filter(|_| distance < limits::BATCH_ACK_SPAN)
+/// Returns the offset of the first bit of the set in which a batch ack names this message.
+///
+/// The messages of a fair pop can be far apart. Brokers that give results per entry accept any
+/// start.
+fn start_of(lease: &LeaseRef) -> i64 {
+    let (start, offset) = (lease.handle.start_offset, lease.handle.offset);
+    let is_near = (0..limits::BATCH_ACK_SPAN).contains(&offset.saturating_sub(start));
+    if is_near { start } else { offset & !63 }
 }
 
 /// Builds one ack per ascending run from one pop and queue, so that results keep the entry order.
 fn ack_entries(leases: &[&LeaseRef]) -> Option<Vec<BatchAck>> {
-    let pop = |LeaseRef { handle: it, .. }: &LeaseRef| {
-        (it.queue_id, it.start_offset, it.pop_time, it.invisible_time, it.revive_queue_id)
+    let pop = |lease: &LeaseRef| {
+        let it = &lease.handle;
+        (it.queue_id, start_of(lease), it.pop_time, it.invisible_time, it.revive_queue_id)
     };
     let runs = leases.chunk_by(|a, b| pop(a) == pop(b) && a.handle.offset < b.handle.offset);
     runs.map(ack_entry).collect()
 }
 
 fn ack_entry(run: &[&LeaseRef]) -> Option<BatchAck> {
-    let mut bit_set = BitSet::new();
-    for lease in run {
-        bit_set.set(bit_of(lease)?).ok()?;
-    }
     let lease = run.first()?;
+    let (start_offset, mut bit_set) = (start_of(lease), BitSet::new());
+    for lease in run {
+        bit_set.set(usize::try_from(lease.handle.offset - start_offset).ok()?).ok()?;
+    }
     let handle = &lease.handle;
     Some(BatchAck {
         consumer_group: lease.group.to_string(),
         topic: lease.topic.to_string(),
         retry: handle.topic_type,
-        start_offset: handle.start_offset,
+        start_offset,
         queue_id: handle.queue_id,
         revive_queue_id: handle.revive_queue_id,
         pop_time: handle.pop_time,

@@ -14,7 +14,6 @@ use std::sync::Arc;
 use tokio::{sync::oneshot, time::Instant};
 use waybill_protocol::handle::ReceiptHandle;
 
-use self::ack::bit_of;
 use self::handles::json_len;
 use super::error::BackendError;
 use super::metrics::LeaseOutcome;
@@ -63,15 +62,6 @@ impl PendingLease {
             + 2 * json_len(&self.lease.group)
             + json_len(&self.lease.topic)
             + json_len(&handle.broker_name)
-    }
-
-    /// Returns the largest batch this entry can join. An ack far from the start of its pop goes
-    /// alone.
-    fn max_entries(&self) -> usize {
-        match self.request {
-            LeaseRequest::Ack { .. } if bit_of(&self.lease).is_none() => 1,
-            _ => usize::MAX,
-        }
     }
 }
 
@@ -154,7 +144,7 @@ impl MessageService {
             }
             let item = |entry: PendingLease, group_max| QueuedLease {
                 bytes: entry.bytes(),
-                max_entries: entry.max_entries().min(group_max),
+                max_entries: group_max,
                 start_by,
                 number: 0,
                 value: entry,

@@ -372,7 +372,7 @@ async fn invalid_handles_fail_locally_without_affecting_others() {
 }
 
 #[tokio::test]
-async fn an_ack_that_fits_no_bitmap_is_sent_alone() {
+async fn an_ack_far_from_the_start_of_its_pop_joins_the_batch() {
     let transport = two_brokers(|_, command| willing(command));
     let service = service(transport.clone(), both).service;
     let mut far = lease("a", 100_000);
@@ -383,7 +383,7 @@ async fn an_ack_that_fits_no_bitmap_is_sent_alone() {
     let batches = transport.asked(request::BATCH_ACK_MESSAGE);
     assert_eq!(
         batches.iter().map(|(_, command)| offsets(command)).collect::<Vec<_>>(),
-        [[1, 2], [3, 4]]
+        [[1, 2, 100_000, 3, 4]]
     );
-    assert_eq!(offsets(&transport.asked(request::ACK_MESSAGE)[0].1), [100_000]);
+    assert!(transport.asked(request::ACK_MESSAGE).is_empty());
 }
