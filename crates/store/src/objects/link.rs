@@ -111,7 +111,7 @@ impl Link {
             claim,
             client,
             tasks: Tasks::new(&store.drive)?,
-            outbox: Outbox::new(options.put_interval),
+            outbox: Outbox::default(),
             files: SegmentFiles::new(store),
             journal: Journal::new(&store.dir),
             cache: Mutex::default(),

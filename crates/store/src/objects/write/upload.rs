@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::stream::{FuturesOrdered, StreamExt};
@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+use super::pace::Pace;
 use crate::log::record::Record;
 use crate::objects::client::{Client, HEDGE_AFTER};
 use crate::objects::format::{Chunk, EXTENT_BYTES, Format, Seal, SegmentId};
@@ -22,13 +23,6 @@ use crate::objects::tasks::blocking;
 const SAMPLES: usize = 64;
 /// Hedging a put sooner would gain little.
 const HEDGE_AFTER_MIN: Duration = Duration::from_millis(50);
-/// A chunk that grows faster than this is put before the interval ends. Otherwise producers with a
-/// bounded window would wait for two intervals whenever a put and its responses outlast one.
-const BYTES_PER_INTERVAL_MS: u128 = 5 * 1024;
-/// A smaller chunk always waits, which bounds the puts per byte for any interval.
-const EARLY_BYTES_MIN: u128 = 250 * 1024;
-/// About the messages that can be confirmed and sent again in a millisecond, on a slow machine.
-const BYTES_PER_LINGER_MS: u32 = 8 * 1024;
 
 /// The records of a future chunk.
 #[derive(Debug, Default)]
@@ -47,10 +41,10 @@ enum Backlog {
 }
 
 /// The records that await their put. `max_pending_bytes` bounds them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Outbox {
     /// The size at which a draft stops waiting for the interval.
-    early_bytes: usize,
+    early_bytes: AtomicUsize,
     /// All but the last are full.
     drafts: Mutex<VecDeque<Draft>>,
     closed: AtomicBool,
@@ -58,22 +52,11 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
-    pub(crate) fn new(put_interval: Duration) -> Self {
-        let early_bytes = put_interval.as_millis() * BYTES_PER_INTERVAL_MS;
-        Self {
-            early_bytes: early_bytes.clamp(EARLY_BYTES_MIN, EXTENT_BYTES.into()) as usize,
-            drafts: Mutex::default(),
-            closed: AtomicBool::new(false),
-            changed: Notify::new(),
-        }
-    }
-
     fn backlog(&self, drafts: &VecDeque<Draft>) -> Backlog {
+        let early_bytes = self.early_bytes.load(Ordering::Relaxed);
         match drafts.front() {
             None => Backlog::Empty,
-            Some(only) if drafts.len() == 1 && only.records.len() < self.early_bytes => {
-                Backlog::Small
-            }
+            Some(only) if drafts.len() == 1 && only.records.len() < early_bytes => Backlog::Small,
             Some(_) => Backlog::Large,
         }
     }
@@ -120,23 +103,26 @@ pub(crate) async fn run(link: Arc<Link>) {
     let (options, outbox, client) = (&link.options, &link.outbox, link.client.without_deadline());
     let mut puts = FuturesOrdered::new();
     let mut durations = VecDeque::new();
-    let (mut next_put, mut next_heartbeat) = (Instant::now(), Instant::now());
+    let mut next_heartbeat = Instant::now();
+    let mut pace = Pace::new(options.put_interval, next_heartbeat);
     let mut has_records = false;
     loop {
         let (now, closed) = (Instant::now(), outbox.closed.load(Ordering::Acquire));
+        // The lock below orders this before every later record.
+        outbox.early_bytes.store(pace.early_bytes, Ordering::Relaxed);
         let backlog = outbox.backlog(&outbox.drafts.lock());
         let due = match backlog {
             _ if puts.len() >= options.puts_in_flight => None,
             Backlog::Empty if !puts.is_empty() => None,
             Backlog::Empty if closed => return seal(&link, &client).await,
             Backlog::Empty => Some(next_heartbeat),
-            Backlog::Small => Some(next_put.min(next_heartbeat)),
+            Backlog::Small => Some(pace.next_put.min(next_heartbeat)),
             Backlog::Large => Some(now),
         };
         if due.is_some_and(|due| due <= now) {
             let draft = outbox.drafts.lock().pop_front();
             if draft.is_some() {
-                next_put = now + options.put_interval;
+                pace.on_put(now);
                 has_records = true;
             }
             next_heartbeat = now + options.heartbeat;
@@ -154,8 +140,10 @@ pub(crate) async fn run(link: Arc<Link>) {
                 };
                 durations.push_front(stored.took);
                 durations.truncate(SAMPLES);
+                let bytes = stored.note.extent().map_or(0, |extent| extent.len);
+                pace.on_stored(bytes, stored.took);
                 if outbox.drafts.lock().is_empty() {
-                    next_put = next_put.max(Instant::now() + linger(&stored, options.put_interval));
+                    pace.linger(bytes, Instant::now());
                 }
                 confirm(&link, &stored);
             }
@@ -163,15 +151,6 @@ pub(crate) async fn run(link: Arc<Link>) {
             () = sleep_until(due.unwrap_or(now)), if due.is_some() => {}
         }
     }
-}
-
-/// Returns the time that the senders of a chunk get to send again, before the next put begins.
-///
-/// After a put that outlasted the interval, the first of them would otherwise get a put of its own,
-/// and all others would wait for a whole interval.
-fn linger(stored: &StoredChunk, put_interval: Duration) -> Duration {
-    let bytes = stored.note.extent().map_or(0, |extent| extent.len);
-    Duration::from_millis((bytes / BYTES_PER_LINGER_MS).into()).min(put_interval / 10)
 }
 
 /// Returns the time after which a put is slow: a margin above the 95th percentile.

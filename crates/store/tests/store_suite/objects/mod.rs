@@ -6,6 +6,7 @@ mod disk;
 mod faults;
 mod identity;
 mod keys;
+mod pace;
 mod proof;
 mod repair;
 mod rig;
