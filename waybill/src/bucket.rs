@@ -80,7 +80,12 @@ impl BucketArgs {
 
 /// Replaces the broker's keys in a message about the bucket at `url` with the command's options.
 pub(crate) fn with_options(url: &str, message: &str) -> String {
-    let start = if url.starts_with("s3://") { "--s3" } else { "--bucket" };
+    reword(if url.starts_with("s3://") { "--s3" } else { "--bucket" }, message)
+}
+
+/// Rewords a message of the broker for a command whose options begin with `start`.
+pub(crate) fn reword(start: &str, message: &str) -> String {
+    let message = message.replace("grant the broker", "grant these credentials");
     OPTIONS.iter().fold(message.replace("objectStoreUrl", "the URL"), |message, (key, option)| {
         message.replace(key, &format!("{start}-{option}"))
     })

@@ -91,8 +91,9 @@ impl Bucket {
         let remarks = [
             (
                 is_versioned,
-                "The bucket keeps versions, so removed objects are still billed. Expire \
-                 noncurrent versions with a lifecycle rule.",
+                "The bucket keeps versions, so which works, but removed objects are still billed. Add \
+                 a lifecycle rule that expires noncurrent versions and delete markers, for a log \
+                 after a day.",
             ),
             (
                 style.with_checksum,

@@ -174,10 +174,11 @@ impl ErrorResponse {
                 format!("put {} into objectStoreCredentialsPath{token}{clock}", dialect.keys())
             }
             Cause::Region => {
-                let home = self.home.as_ref().map(|home| format!(", which is at {home}"));
-                let home = home.unwrap_or_default();
+                let home = self.home.as_ref().map(|home| format!(", at {home}"));
                 format!(
-                    "set objectStoreRegion and objectStoreEndpoint to those of the bucket{home}"
+                    "the bucket is in another region{}; set objectStoreRegion to that one, and \
+                     check that any objectStoreEndpoint belongs to it",
+                    home.unwrap_or_default()
                 )
             }
             Cause::Right if is_express => {

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use waybill_broker::config::BrokerConfig;
 use waybill_store::{Bucket, LARGE_PUT_BYTES, ObjectError, ObjectFuture, Objects, PART_BYTES};
 
-use crate::bucket::{BucketArgs, with_options};
+use crate::bucket::{BucketArgs, reword};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
@@ -26,6 +26,7 @@ const TIMED_PUTS: usize = 21;
 const SMALL: &[u8] = &[b'w'; 1024];
 const FOLDER: &str = "test/";
 const FIRST: &str = "test/first";
+const ABSENT: &str = "test/absent";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -58,9 +59,12 @@ struct Report {
     /// The median time of a small put.
     put_ms: Option<f64>,
     slowest_put_ms: Option<f64>,
-    remarks: Vec<&'static str>,
+    remarks: Vec<String>,
     #[serde(skip)]
     is_unreachable: bool,
+    /// True if the first put failed for a reason that says nothing about the bucket's rights.
+    #[serde(skip)]
+    is_untested: bool,
 }
 
 #[derive(Serialize)]
@@ -75,31 +79,35 @@ impl Args {
         let folder = format!("probe-{:016x}", rand::random::<u64>());
         let bucket = self.bucket.open(&self.url)?.below(&folder);
         let mut report = Report { url: self.url, ..Report::default() };
-        report.examine(&bucket).await;
+        report.examine(&bucket, &folder).await;
         output::print(format, &report, Report::text)?;
         let (is_fit, what) = match self.purpose {
             Purpose::Log => (report.log, "a log"),
             Purpose::Backups => (report.backups, "backups"),
         };
-        match (is_fit, report.is_unreachable) {
-            (true, _) => Ok(()),
-            (_, true) => Err(Failure::unavailable(format!("{} does not answer", report.url))),
-            _ => Err(Failure::failed(format!("{} cannot hold {what}", report.url))),
-        }
+        if is_fit { Ok(()) } else { Err(report.failure(what)) }
     }
 }
 
 impl Report {
-    async fn examine(&mut self, fenced: &Bucket) {
+    async fn examine(&mut self, fenced: &Bucket, folder: &str) {
         let bucket = &fenced.without_fence();
         let written = repeat(SHORT_STEP, || bucket.create(FIRST, SMALL.into())).await;
         self.is_unreachable = matches!(written, Err(ObjectError::Unavailable(_)));
+        let lacks_right =
+            matches!(&written, Err(ObjectError::Rejected(why)) if why.contains("grant "));
         if !self.record("write", written.map(drop)) {
+            self.is_untested = !lacks_right;
+            if lacks_right {
+                self.examine_other_rights(bucket).await;
+            }
             return;
         }
-        let can_read = self.record("read", repeat(SHORT_STEP, || Box::pin(read(bucket))).await);
-        let can_list = self.record("list", repeat(SHORT_STEP, || Box::pin(list(bucket))).await);
+        let was_read = repeat(SHORT_STEP, || Box::pin(read(bucket))).await;
+        let listed = repeat(SHORT_STEP, || Box::pin(list(bucket))).await;
+        let (can_read, can_list) = self.record_reads(was_read, listed);
         let can_remove = self.record("remove", repeat(SHORT_STEP, || bucket.remove(FIRST)).await);
+        let mut is_clean = can_remove;
         // Further objects would stay behind.
         if can_list && can_remove {
             let takes_log =
@@ -109,16 +117,38 @@ impl Report {
                 can_read && (takes_log || put_large(bucket, part, SHORT_STEP).await.is_ok());
             self.log = can_read && self.record("fence", fence(fenced).await) && takes_log;
             self.time_puts(bucket).await;
-            if repeat(SHORT_STEP, || Box::pin(clean(bucket))).await.is_err() {
-                self.remarks.push("Some objects stay in a folder probe-…; you can delete it.");
-            }
+            is_clean = repeat(SHORT_STEP, || Box::pin(clean(bucket))).await.is_ok();
         }
-        self.remarks.extend(bucket.remarks());
+        if !is_clean {
+            self.remarks
+                .push(format!("The probe could not remove its folder {folder}/; delete it."));
+        }
+        self.remarks.extend(bucket.remarks().into_iter().map(str::to_owned));
+    }
+
+    /// Tests without an object, so that one run names every missing right.
+    async fn examine_other_rights(&mut self, bucket: &Bucket) {
+        let was_read = repeat(SHORT_STEP, || bucket.read(ABSENT)).await;
+        let listed = repeat(SHORT_STEP, || bucket.list(FOLDER, "")).await;
+        self.record_reads(was_read.map(drop), listed.map(drop));
+        self.record("remove", repeat(SHORT_STEP, || bucket.remove(ABSENT)).await);
+    }
+
+    /// A rejected read of S3 has two possible causes, and a listing can rule out one.
+    fn record_reads(
+        &mut self,
+        mut was_read: Result<(), ObjectError>,
+        listed: Result<(), ObjectError>,
+    ) -> (bool, bool) {
+        if let (Err(ObjectError::Rejected(problem)), Ok(())) = (&mut was_read, &listed) {
+            *problem = problem.replace(" and s3:ListBucket", "");
+        }
+        (self.record("read", was_read), self.record("list", listed))
     }
 
     /// Returns whether the check has passed.
     fn record(&mut self, name: &'static str, result: Result<(), ObjectError>) -> bool {
-        let problem = result.as_ref().err().map(|it| with_options(&self.url, &it.to_string()));
+        let problem = result.as_ref().err().map(|it| reword("--bucket", &it.to_string()));
         self.checks.push(Check { name, problem });
         result.is_ok()
     }
@@ -145,14 +175,8 @@ impl Report {
         let row = |check: &Check| {
             [check.name.to_owned(), check.problem.clone().unwrap_or_else(|| "ok".to_owned())]
         };
-        let verdict = match (self.log, self.backups) {
-            (true, _) => "can hold a log and backups",
-            (false, true) => "can hold backups, but no log",
-            (false, false) if self.is_unreachable => "could not be tested",
-            (false, false) => "can hold neither a log nor backups",
-        };
         let mut lines = vec![output::table(["CHECK", "RESULT"], self.checks.iter().map(row))];
-        lines.push(format!("{} {verdict}.", self.url));
+        lines.push(format!("{} {}.", self.url, self.verdict()));
         if let (true, Some(put), Some(slowest)) = (self.log, self.put_ms, self.slowest_put_ms) {
             let interval = BrokerConfig::default().object_put_interval;
             lines.push(format!(
@@ -161,8 +185,33 @@ impl Report {
                 interval / 2
             ));
         }
-        lines.extend(self.remarks.iter().map(|remark| (*remark).to_owned()));
+        lines.extend(self.remarks.iter().cloned());
         lines.join("\n")
+    }
+
+    /// Names the first problem, for those who see only the standard error.
+    fn failure(&self, what: &str) -> Failure {
+        let problem = self.checks.iter().find_map(|it| it.problem.as_deref()).unwrap_or_default();
+        let (cause, remedy) = problem.split_once("; ").unwrap_or((problem, ""));
+        let url = &self.url;
+        let failure = match (self.is_unreachable, self.is_untested) {
+            (true, _) => Failure::unavailable(format!("{url} does not answer: {cause}")),
+            (_, true) => Failure::failed(format!("{url} could not be tested: {cause}")),
+            _ => Failure::failed(format!("{url} cannot hold {what}: {cause}")),
+        };
+        if remedy.is_empty() { failure } else { failure.hint(remedy) }
+    }
+
+    fn verdict(&self) -> String {
+        let failed = self.checks.iter().filter(|check| check.problem.is_some());
+        let failed = Vec::from_iter(failed.map(|check| check.name)).join(", ");
+        let next = "Follow the advice above, then probe again";
+        match (self.log, self.backups) {
+            (true, _) => "can hold a log and backups".to_owned(),
+            (_, true) => format!("can hold backups, but no log (failed: {failed}). {next}"),
+            _ if self.is_untested => format!("could not be tested: the first put failed. {next}"),
+            _ => format!("can hold neither a log nor backups yet (failed: {failed}). {next}"),
+        }
     }
 }
 
@@ -189,7 +238,7 @@ async fn repeat<'a, T>(
 }
 
 async fn read(bucket: &Bucket) -> Result<(), ObjectError> {
-    let (found, absent) = (bucket.read(FIRST).await?, bucket.read("test/absent").await?);
+    let (found, absent) = (bucket.read(FIRST).await?, bucket.read(ABSENT).await?);
     if found.as_deref() == Some(SMALL) && absent.is_none() {
         return Ok(());
     }
