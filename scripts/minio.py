@@ -5,6 +5,7 @@ import dataclasses
 import hashlib
 import hmac
 import http.client
+import json
 import os
 import secrets
 import shutil
@@ -81,11 +82,30 @@ class Bucket:
                 return found
             query["continuation-token"] = token
 
-    def sign(self, method: str, path: str, parameters: str) -> dict[str, str]:
-        """Returns the headers of Signature Version 4."""
-        now, payload = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), "UNSIGNED-PAYLOAD"
+    def limited_keys(self, rights: Sequence[str]) -> dict[str, str]:
+        """Returns temporary keys that have only these rights, by the names of their variables."""
+        grant = {"Effect": "Allow", "Action": rights, "Resource": ["arn:aws:s3:::*"]}
+        policy = json.dumps({"Version": "2012-10-17", "Statement": [grant]})
+        form = urlencode({"Action": "AssumeRole", "Version": "2011-06-15", "Policy": policy})
+        headers = self.sign("POST", "/", "", form.encode(), "sts")
+        headers["content-type"] = "application/x-www-form-urlencoded"
+        with contextlib.closing(http.client.HTTPConnection(self.address, timeout=LIMIT_S)) as link:
+            link.request("POST", "/", form, headers)
+            answer = ElementTree.fromstring(link.getresponse().read())
+        return {
+            "AWS_ACCESS_KEY_ID": answer.findtext(".//{*}AccessKeyId", ""),
+            "AWS_SECRET_ACCESS_KEY": answer.findtext(".//{*}SecretAccessKey", ""),
+            "AWS_SESSION_TOKEN": answer.findtext(".//{*}SessionToken", ""),
+        }
+
+    def sign(
+        self, method: str, path: str, parameters: str, body: bytes = b"", service: str = "s3"
+    ) -> dict[str, str]:
+        """Returns the headers of Signature Version 4. They cover the body if it is given."""
+        now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        payload = hashlib.sha256(body).hexdigest() if body else "UNSIGNED-PAYLOAD"
         headers = {"host": self.address, "x-amz-content-sha256": payload, "x-amz-date": now}
-        names, scope = ";".join(headers), f"{now[:8]}/{REGION}/s3/aws4_request"
+        names, scope = ";".join(headers), f"{now[:8]}/{REGION}/{service}/aws4_request"
         lines = "".join(f"{name}:{value}\n" for name, value in headers.items())
         request = "\n".join([method, path, parameters, lines, names, payload])
         text = f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{hashlib.sha256(request.encode()).hexdigest()}"

@@ -1,5 +1,6 @@
 """Every kind of object store holds a backup and a log, and its mistakes are named."""
 
+import dataclasses
 import json
 import subprocess
 from typing import Any
@@ -24,7 +25,7 @@ def probe(site: Deployment, code: int, *arguments: str, url: str = "") -> Any:
     output = done.stdout + done.stderr
     expect(done.returncode == code, f"expected exit code {code}, got {done.returncode}: {output}")
     expect(site.bucket.secret_key not in output, "the probe shows the secret key")
-    return json.loads(done.stdout)
+    return json.loads(done.stdout) | (json.loads(done.stderr) if code else {})
 
 
 def expect_problems(report: Any, **expected: str) -> None:
@@ -55,6 +56,24 @@ def round_trip(site: Deployment) -> str:
     for confirmed in (restored, recent):
         confirmed.verify(hosted["address"])
     return f"a put takes {report['putMs']} ms"
+
+
+def rights(site: Deployment) -> str:
+    """One probe names exactly the rights that keys lack, and blames no bucket for a wrong name."""
+    error = probe(site, 1, url="s3://misspelt")["error"]
+    is_clear = "could not be tested" in error["message"] and "create the bucket" in error["hint"]
+    expect(is_clear, str(error))
+    needs = {"write": "PutObject", "read": "GetObject", "list": "ListBucket"}
+    needs["remove"] = "DeleteObject"
+    for lacking in (["write", "list", "remove"], ["read"], ["remove"]):
+        keys = site.bucket.limited_keys([f"s3:{needs[it]}" for it in needs if it not in lacking])
+        site.use(dataclasses.replace(site.store, keys=keys))
+        report = probe(site, 1)
+        expect_problems(report, **{it: f"s3:{needs[it]} on the bucket" for it in lacking})
+        expect(needs[lacking[0]] in report["error"]["hint"], str(report["error"]))
+    (left,) = site.bucket.sizes(f"{site.folder.name}/")
+    expect(left.split("/")[1] in " ".join(report["remarks"]), f"no remark names {left}")
+    return ""
 
 
 def with_own_model(site: Deployment, name: str) -> Any:

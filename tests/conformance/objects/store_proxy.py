@@ -14,8 +14,6 @@ from minio import LIMIT_S
 from stores import Store
 
 ERROR_CODES = {403: "AccessDenied", 429: "TooManyRequests", 503: "SlowDown"}
-# Of the log-normal delay. Its 99th percentile is twice its median.
-SIGMA = 0.3
 
 
 @dataclasses.dataclass(frozen=True)
@@ -23,6 +21,8 @@ class Faults:
     """The delay applies to every put, the other faults to a random `share` of the requests."""
 
     put_delay_s: float = 0
+    # Of the log-normal delay. With 0.3, its 99th percentile is twice its median.
+    sigma: float = 0.3
     share: float = 1
     # Responds with this status instead of forwarding.
     status: int = 0
@@ -99,7 +99,7 @@ class Relay(http.server.BaseHTTPRequestHandler):
             self.server.puts.append(unquote(self.path))
             if self.headers.get(self.server.condition[0]) != self.server.condition[1]:
                 self.server.unconditional.append(self.path)
-            time.sleep(faults.put_delay_s * random.lognormvariate(0, SIGMA))
+            time.sleep(faults.put_delay_s * random.lognormvariate(0, faults.sigma))
         if random.random() >= faults.share:
             faults = NONE
         while faults.stall and self.server.faults is faults:

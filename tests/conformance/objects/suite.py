@@ -53,6 +53,7 @@ QUICK: dict[str, Check] = {
     "puts": settings.puts,
     **{f"{it}.round-trip": dialects.round_trip for it in DIALECTS},
     **{f"{it}.versioning": partial(dialects.versioning, name=it) for it in ("oss", "cos")},
+    "rights": dialects.rights,
     "oss.mistakes": dialects.mistakes,
 }
 # The checks that `--stores` repeats with every other store.
