@@ -1,6 +1,24 @@
 //! The namespaces that an operator manages.
 
+use std::fmt::Debug;
+
+use kube::core::NamespaceResourceScope;
 use kube::{Api, Client, Resource};
+use serde::de::DeserializeOwned;
+
+/// A kind of object that is in a namespace, and that can be read from the API.
+pub(crate) trait Namespaced:
+    Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned
+{
+}
+
+impl<K> Namespaced for K where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Clone
+        + Debug
+        + DeserializeOwned
+{
+}
 
 /// The resources that an operator manages.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +42,7 @@ impl Scope {
     /// Returns one API per namespace, or a single cluster-wide API.
     pub(crate) fn apis<K>(&self, client: &Client) -> Vec<Api<K>>
     where
-        K: Resource<DynamicType = (), Scope = kube::core::NamespaceResourceScope>,
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
     {
         match self {
             Self::Cluster => vec![Api::all(client.clone())],

@@ -1,6 +1,5 @@
 //! The Proxy controller and its watches.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,11 +9,10 @@ use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Service, ServiceAccount};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::core::{DeserializeGuard, NamespaceResourceScope, PartialObjectMeta};
+use kube::core::{DeserializeGuard, PartialObjectMeta};
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::{Controller, watcher};
 use kube::{Api, Resource};
-use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -26,7 +24,7 @@ use crate::manifests::{
     INJECT, INJECT_NAMESPACE, INJECTION, MANAGED_BY, PROXY, PROXY_NAMESPACE, proxy_of, uses,
 };
 use crate::reconcile::{Context, ProxyContext, on_proxy_error, reconcile_proxy, sweep};
-use crate::scope::Scope;
+use crate::scope::{Namespaced, Scope};
 
 /// Interval between sweeps for unused ConfigMaps.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
@@ -90,12 +88,7 @@ impl Watches<'_> {
     /// Watches the objects created for Proxies.
     fn watch_owned<K>(&self, controller: Controller<Proxy>) -> Controller<Proxy>
     where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-            + Clone
-            + Debug
-            + DeserializeOwned
-            + Send
-            + 'static,
+        K: Namespaced + Send + 'static,
     {
         let apis: Vec<Api<PartialObjectMeta<K>>> =
             self.proxies.scope.apis(&self.proxies.context.client);
@@ -117,12 +110,7 @@ impl Watches<'_> {
         owner_of: fn(&PartialObjectMeta<K>) -> Option<ObjectRef<Proxy>>,
     ) -> Controller<Proxy>
     where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-            + Clone
-            + Debug
-            + DeserializeOwned
-            + Send
-            + 'static,
+        K: Namespaced + Send + 'static,
     {
         let apis: Vec<Api<PartialObjectMeta<K>>> =
             self.proxies.scope.apis(&self.proxies.context.client);

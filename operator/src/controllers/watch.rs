@@ -1,20 +1,19 @@
 //! Builds controllers from the watches of their own resources.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt, TryStreamExt, future};
-use kube::core::{DeserializeGuard, NamespaceResourceScope};
+use kube::core::DeserializeGuard;
 use kube::runtime::controller::{self, Config};
 use kube::runtime::reflector::{self, ObjectRef, Store, reflector};
 use kube::runtime::{Controller, WatchStreamExt, watcher};
 use kube::{Api, Resource, ResourceExt};
-use serde::de::DeserializeOwned;
 use tokio::sync::Notify;
 use tracing::warn;
 
 use crate::names::LAST_APPLIED;
 use crate::reconcile::{Context, UnreadableReporter};
+use crate::scope::Namespaced;
 
 /// Maximum concurrent reconciliations per kind and namespace.
 const CONCURRENCY: u16 = 8;
@@ -27,13 +26,7 @@ const PAGE: u32 = 25;
 /// up most of a small resource.
 pub(super) fn controller_of<K>(api: Api<DeserializeGuard<K>>, context: &Context) -> Controller<K>
 where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-        + Clone
-        + Debug
-        + DeserializeOwned
-        + Send
-        + Sync
-        + 'static,
+    K: Namespaced + Send + Sync + 'static,
 {
     let (known, writer) = reflector::store();
     let objects = reflector(writer, watch_readable(api, known.clone(), context)).applied_objects();
@@ -49,13 +42,7 @@ pub(super) fn controller_of_many<K>(
     context: &Context,
 ) -> (Controller<K>, Arc<Notify>)
 where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-        + Clone
-        + Debug
-        + DeserializeOwned
-        + Send
-        + Sync
-        + 'static,
+    K: Namespaced + Send + Sync + 'static,
 {
     let (known, writer) = reflector::store();
     let listed = Arc::<Notify>::default();
@@ -87,13 +74,7 @@ fn watch_readable<K>(
     context: &Context,
 ) -> impl Stream<Item = watcher::Result<watcher::Event<K>>> + Send + 'static
 where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-        + Clone
-        + Debug
-        + DeserializeOwned
-        + Send
-        + Sync
-        + 'static,
+    K: Namespaced + Send + Sync + 'static,
 {
     let unreadable = UnreadableReporter::new(context);
     let lighter = |mut object: K| {

@@ -3,17 +3,14 @@
 //! Restore tools and `--cascade=orphan` strip owner references. An object that is not recognized
 //! afterwards would never be updated or deleted, so revoked users would keep their access.
 
-use std::fmt::Debug;
-
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::Patch;
-use kube::core::NamespaceResourceScope;
 use kube::{Api, Resource, ResourceExt};
-use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::{ApiError, while_doing};
 use crate::api::patching;
+use crate::scope::Namespaced;
 
 /// The target of an object's owner references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,10 +53,7 @@ pub(super) async fn adopt<K>(
     owner: Option<OwnerReference>,
 ) -> Result<K, ApiError>
 where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-        + Clone
-        + Debug
-        + DeserializeOwned,
+    K: Namespaced,
 {
     let owners: Vec<OwnerReference> = owner.into_iter().collect();
     let metadata =

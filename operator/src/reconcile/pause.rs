@@ -1,15 +1,12 @@
 //! Pauses the reconciliation of a resource.
 
-use std::fmt::Debug;
-
 use kube::api::Patch;
-use kube::core::NamespaceResourceScope;
-use kube::{Api, Resource, ResourceExt};
-use serde::de::DeserializeOwned;
+use kube::{Api, ResourceExt};
 use serde_json::json;
 
 use super::{ApiError, Context, while_doing};
 use crate::api::{Condition, HasConditions, patching};
+use crate::scope::Namespaced;
 
 /// The annotation that pauses a resource when set to `true`.
 const PAUSE: &str = "waybill.dev/pause";
@@ -28,11 +25,7 @@ pub(crate) fn requests_pause(object: &impl ResourceExt) -> bool {
 /// An API request failed.
 pub(super) async fn is_paused<K>(object: &K, context: &Context) -> Result<bool, ApiError>
 where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-        + HasConditions
-        + Clone
-        + Debug
-        + DeserializeOwned,
+    K: Namespaced + HasConditions,
 {
     if !requests_pause(object) {
         return Ok(false);

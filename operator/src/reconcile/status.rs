@@ -1,20 +1,18 @@
 //! Builds conditions and writes statuses.
 
-use std::fmt::Debug;
 use std::time::Duration;
 
 use k8s_openapi::jiff::Timestamp;
 use kube::api::Patch;
-use kube::core::NamespaceResourceScope;
 use kube::{Api, Resource, ResourceExt};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use tracing::info;
 
 use super::outdated_crds;
 use super::{ApiError, Context, while_doing};
 use crate::api::{Condition, ConditionStatus, ConditionType, Reason, applying, patching};
 use crate::names::key;
+use crate::scope::Namespaced;
 
 /// The reason and message that a reconciliation reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,11 +87,7 @@ pub(super) async fn write<K>(
     status: &impl Serialize,
 ) -> Result<bool, ApiError>
 where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-        + Clone
-        + Debug
-        + Serialize
-        + DeserializeOwned,
+    K: Namespaced + Serialize,
 {
     let api: Api<K> =
         Api::namespaced(context.client.clone(), &object.namespace().unwrap_or_default());

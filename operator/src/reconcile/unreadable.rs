@@ -3,14 +3,12 @@
 //! Such resources are left unchanged and do not block others.
 
 use std::collections::HashMap;
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use kube::api::Patch;
-use kube::core::{DeserializeGuard, NamespaceResourceScope};
+use kube::core::DeserializeGuard;
 use kube::{Api, Resource, ResourceExt};
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 use tracing::warn;
 
@@ -18,6 +16,7 @@ use super::Context;
 use super::status::{Outcome, conditions};
 use crate::api::{Reason, patching};
 use crate::names::key;
+use crate::scope::Namespaced;
 
 /// Maximum resources remembered. Further resources are reported on every change.
 const REMEMBERED_MAX: usize = 4096;
@@ -38,10 +37,7 @@ impl UnreadableReporter {
     /// Explains in the resource's status why it is not reconciled.
     pub(crate) async fn report<K>(&self, object: &DeserializeGuard<K>, error: &str)
     where
-        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
-            + Clone
-            + Debug
-            + DeserializeOwned,
+        K: Namespaced,
     {
         let generation = object.meta().generation.unwrap_or(0);
         if !self.is_new(object.uid().unwrap_or_default(), generation) {
