@@ -141,7 +141,7 @@ fn quote_numeric_keys(text: &[u8]) -> Cow<'_, [u8]> {
 }
 
 /// Returns the position after the closing quote of a string whose content starts at `at`.
-fn string_end(text: &[u8], mut at: usize) -> usize {
+pub(super) fn string_end(text: &[u8], mut at: usize) -> usize {
     while let Some(&byte) = text.get(at) {
         at += match byte {
             b'\\' => 2,

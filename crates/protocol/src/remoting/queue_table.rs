@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::body::BodyError;
+use super::body::{BodyError, string_end};
 
 /// Names one queue of one topic at one broker.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
@@ -114,18 +114,6 @@ fn flat_object_end(text: &[u8], mut at: usize) -> Option<usize> {
             _ => {}
         }
     }
-}
-
-/// Returns the position after the closing quote of a string whose content starts at `at`.
-fn string_end(text: &[u8], mut at: usize) -> usize {
-    while let Some(&byte) = text.get(at) {
-        at += match byte {
-            b'\\' => 2,
-            b'"' => return at + 1,
-            _ => 1,
-        };
-    }
-    at
 }
 
 #[cfg(test)]
