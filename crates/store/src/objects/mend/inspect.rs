@@ -3,15 +3,15 @@
 use std::collections::HashSet;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::future::LocalBoxFuture;
+use futures::{Stream, StreamExt};
 
 use super::derive::derive_checkpoint;
 use super::tail::{self, Tail};
 use super::{ObjectProblem, Remedy};
 use crate::error::StoreError;
 use crate::objects::client::Client;
-use crate::objects::format::{Checkpoint, Chunk, Claim, Format, SEAL_BYTES, Seal};
+use crate::objects::format::{Checkpoint, Chunk, Claim, Extent, Format, SEAL_BYTES, Seal};
 use crate::objects::journal::Notes;
 use crate::objects::names;
 use crate::objects::open::claims::{derive_claim, lost_claim, newest_claim};
@@ -143,15 +143,22 @@ impl LogInspection {
         Ok(())
     }
 
+    /// Reads the parts of the checkpoint, in order. One that is missing comes as `None`.
+    pub(super) fn read_parts(
+        &self,
+    ) -> impl Stream<Item = (Extent, Result<Option<Bytes>, StoreError>)> + Unpin {
+        let (client, parts) = (&self.client, self.checkpoint.parts.iter().copied());
+        let read = move |part: Extent| async move {
+            (part, client.find(&part.name(), part.len.into()).await)
+        };
+        concurrently(DOWNLOADS, parts.map(read))
+    }
+
     async fn check_parts(&mut self, progress: &mut dyn FnMut(u64, u64)) -> Result<(), StoreError> {
         let (reader, checkpoint) = (self.reader(), &self.checkpoint);
         let total = checkpoint.parts.iter().map(|part| u64::from(part.len)).sum();
-        let (client, mut problems, mut done) = (&self.client, Vec::new(), 0);
-        let reads = checkpoint
-            .parts
-            .iter()
-            .map(|&part| async move { (part, client.find(&part.name(), part.len.into()).await) });
-        let mut reads = concurrently(DOWNLOADS, reads);
+        let (mut problems, mut done) = (Vec::new(), 0);
+        let mut reads = self.read_parts();
         while let Some((part, found)) = reads.next().await {
             let found = found?;
             // A volume may have moved in with damage, which the part's checksum covers.

@@ -21,8 +21,7 @@ use crate::objects::names;
 use crate::objects::open::acquire::seal_epoch;
 use crate::objects::open::moving::VolumeSnapshot;
 use crate::objects::open::reader::cached_index_file;
-use crate::objects::read::fetch::DOWNLOADS;
-use crate::objects::tasks::{blocking, concurrently};
+use crate::objects::tasks::blocking;
 use crate::options::Options;
 use crate::recovery;
 
@@ -206,13 +205,9 @@ impl Salvage {
     }
 
     async fn copy_parts(&self, progress: &mut dyn FnMut(u64, u64)) -> Result<(), StoreError> {
-        let LogInspection { client, checkpoint, .. } = &self.inspection;
+        let checkpoint = &self.inspection.checkpoint;
         let (reader, files) = (self.inspection.reader(), SegmentFiles::new(&self.volume));
-        let reads = checkpoint
-            .parts
-            .iter()
-            .map(|&part| async move { (part, client.find(&part.name(), part.len.into()).await) });
-        let mut reads = concurrently(DOWNLOADS, reads);
+        let mut reads = self.inspection.read_parts();
         while let Some((part, found)) = reads.next().await {
             let mut bytes = found?.unwrap_or_default();
             blocking(|| {
