@@ -144,6 +144,19 @@ pub struct Redrive<'a> {
     pub dry_run: bool,
 }
 
+impl Redrive<'_> {
+    /// Selects the rest after a page that took `taken` dead letters at the broker's time `now`.
+    /// Returns whether there is a rest.
+    pub fn advance(&mut self, now: i64, next: Option<(u32, u64)>, taken: usize) -> bool {
+        // Without an end, a group that keeps failing would keep the walk going.
+        self.until = self.until.or(Some(now));
+        self.max = self.max.map(|max| max.saturating_sub(taken as u64));
+        let Some(next) = next.filter(|next| *next > self.from) else { return false };
+        self.from = next;
+        self.max != Some(0)
+    }
+}
+
 /// Moves some dead letters back to their topics.
 pub fn redrive(redrive: Redrive<'_>) -> Request<RedriveAnswer> {
     Request::json(select(own::REDRIVE_DEAD_LETTERS, redrive))

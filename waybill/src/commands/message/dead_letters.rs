@@ -213,7 +213,8 @@ impl Broker {
         format: Format,
     ) -> Result<Found, Failure> {
         let mut found = Found::default();
-        while selection.max != Some(0) {
+        let mut has_more = selection.max != Some(0);
+        while has_more {
             let (request, verb) = match selection.dry_run {
                 true => (messages::dead_letters(selection.clone()), "found"),
                 false => (messages::dismiss(selection.clone()), "dismissed"),
@@ -224,10 +225,8 @@ impl Broker {
                 }
                 page => page?,
             };
-            // Without an end, a group that keeps failing would keep the walk going.
-            selection.until = selection.until.or(Some(page.now));
+            has_more = selection.advance(page.now, page.next, page.letters.len());
             found.now = selection.until;
-            selection.max = selection.max.map(|max| max.saturating_sub(page.letters.len() as u64));
             for letter in page.letters {
                 found.times.push(letter.died_at);
                 found.ids.extend((!selection.ids.is_empty()).then(|| letter.message_id.clone()));
@@ -235,9 +234,7 @@ impl Broker {
                     found.letters.push(letter);
                 }
             }
-            let Some(next) = page.next.filter(|next| *next > selection.from) else { break };
-            selection.from = next;
-            if selection.max != Some(0) {
+            if has_more {
                 output::progress(format, &format!("{} {verb} …", found.times.len()));
             }
         }

@@ -3,7 +3,7 @@
 use clap::ArgGroup;
 use serde::Serialize;
 use waybill_admin::messages::{self, Redrive};
-use waybill_protocol::remoting::admin::{RedriveAnswer, RedrivenMessage};
+use waybill_protocol::remoting::admin::RedrivenMessage;
 
 use crate::broker::{Address, Broker};
 use crate::failure::Failure;
@@ -78,13 +78,21 @@ async fn redrive_all(
     done: &mut RedriveReport,
     format: Format,
 ) -> Result<(), Failure> {
-    let (mut from, mut until, mut looked_at) = (Some((0, 0)), None, 0);
-    let most = args.max.unwrap_or(u64::MAX);
-    while let Some(at) = from.filter(|_| done.moved < most) {
-        let answer = broker.redrive(args, at, until, most - done.moved).await?;
-        // Skip messages dead-lettered since the start, or the loop might never end.
-        until = until.or(Some(answer.now));
-        from = answer.next.filter(|next| *next > at);
+    let mut selection = Redrive {
+        group: &args.group,
+        max: args.max.map(|max| max.saturating_sub(done.moved)),
+        ids: args.ids.clone(),
+        dry_run: args.dry_run,
+        ..Redrive::default()
+    };
+    let mut looked_at = 0;
+    let mut has_more = selection.max != Some(0);
+    while has_more {
+        let answer = broker.ask(messages::redrive(selection.clone()).if_supported()).await?;
+        let answer = answer.ok_or_else(|| {
+            Failure::failed("this broker does not redrive dead letters: only Waybill's brokers do")
+        })?;
+        has_more = selection.advance(answer.now, answer.next, answer.moved.len());
         looked_at += answer.looked_at;
         done.moved += answer.moved.len() as u64;
         done.refused += answer.refused.len() as u64;
@@ -93,7 +101,7 @@ async fn redrive_all(
                 done.letters.push(letter);
             }
         }
-        if from.is_some() {
+        if has_more {
             output::progress(
                 format,
                 &format!("{looked_at} scanned, {} moved, {} refused …", done.moved, done.refused),
@@ -144,26 +152,4 @@ fn text(done: &RedriveReport) -> String {
     let went = if done.dry_run { "would be redriven" } else { "redriven" };
     let letters = output::counted(done.moved, "dead letter", "dead letters");
     format!("{table}{more}{letters} of group {} {went}\n", done.group)
-}
-
-impl Broker {
-    async fn redrive(
-        &self,
-        args: &RedriveArgs,
-        at: (u32, u64),
-        until: Option<i64>,
-        most: u64,
-    ) -> Result<RedriveAnswer, Failure> {
-        let redrive = Redrive {
-            group: &args.group,
-            from: at,
-            until,
-            max: args.max.map(|_| most),
-            ids: args.ids.clone(),
-            dry_run: args.dry_run,
-        };
-        self.ask(messages::redrive(redrive).if_supported()).await?.ok_or_else(|| {
-            Failure::failed("this broker does not redrive dead letters: only Waybill's brokers do")
-        })
-    }
 }
