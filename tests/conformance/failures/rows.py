@@ -130,7 +130,7 @@ def row(title: str, kinds: tuple[str, ...] = ("python",), seconds: float = 60, m
     return add
 
 
-@row("client killed, sidecar alive", kinds=("python", "java", "node"), seconds=25)
+@row("client killed, sidecar alive", kinds=("python", "java"), seconds=25, soak=("node",))
 def client_killed(folder, kind, mode):
     """Leases of a minute or a quarter of an hour; all is with the other consumer within 5 s of the detection."""
     with House(folder, sidecar=switch(mode)) as house:
@@ -144,7 +144,7 @@ def client_killed(folder, kind, mode):
         return seen
 
 
-@row("sidecar killed, client alive", kinds=("python", "java", "node"), seconds=80)
+@row("sidecar killed, client alive", kinds=("python",), seconds=80, soak=("java", "node"))
 def sidecar_killed(folder, kind, mode):
     """The client comes back through a second sidecar and acknowledges there with the handles of the first.
 
@@ -201,7 +201,7 @@ def both_killed(folder, kind, mode, gone_after_ms, group, lease_s=60):
         return held, held.all_back(since, 90), since, vouched
 
 
-@row("both killed", kinds=("python", "java"), seconds=20)
+@row("both killed", kinds=("python",), seconds=20, soak=("java",))
 def both_killed_watched(folder, kind, mode):
     """clientGoneAfter 5 s: all is back within that, and the second between the looks of the broker."""
     held, seen, since, vouched = both_killed(folder, kind, mode, 5000, {})
@@ -224,7 +224,7 @@ def both_killed_unwatched(folder, kind, mode):
     return seen
 
 
-@row("client moves to another sidecar", kinds=("python", "java", "node"), seconds=45)
+@row("client moves to another sidecar", kinds=("python", "java"), seconds=45, soak=("node",))
 def client_moves(folder, kind, mode):
     """Both sidecars alive; there, and back again. Leases of 10 s when on, so they need the renewals of the sidecar it left."""
     with House(folder, sidecar=switch(mode, 10, 5)) as house:
@@ -243,7 +243,7 @@ def client_moves(folder, kind, mode):
         return Seen(note=f"moved at once, back at 15 s, acks at 25 s, done in {took:.1f} s")
 
 
-@row("client moved to another sidecar, then killed", kinds=("java", "node"), seconds=35)
+@row("client moved to another sidecar, then killed", kinds=("node",), seconds=35, soak=("java",))
 def moved_and_killed(folder, kind, mode):
     """Both sidecars alive; the first would extend what it gave out for hours. Noticed by the second, all comes back."""
     with House(folder, sidecar=switch(mode)) as house:
@@ -261,7 +261,7 @@ def moved_and_killed(folder, kind, mode):
         return seen
 
 
-@row("broker killed and restarted", kinds=("python", "java"), seconds=50)
+@row("broker killed and restarted", kinds=("python",), seconds=50, soak=("java",))
 def broker_restarted(folder, kind, mode):
     """Down for 2 s in the middle; the holder works on for longer than the short lease, then acknowledges."""
     with House(folder, sidecar=switch(mode, 20, 10)) as house:

@@ -84,7 +84,7 @@ def bad_resources(cluster):
     return f"{len(BAD) + len(IMMUTABLE)} refused"
 
 
-@check("least-resources", needs=["shop"])
+@check("least-resources", needs=["shop"], soak=True)
 def least_resources(cluster):
     """The least of each kind that is legal gets its defaults and a whole status; its namespace can be deleted at once"""
     make_namespace(cluster, "least")

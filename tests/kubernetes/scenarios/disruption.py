@@ -113,7 +113,7 @@ def nothing_lost(cluster):
     return f"{sent} sent, {again} came more than once"
 
 
-@check("proxy-dies", needs=["shop"])
+@check("proxy-dies", needs=["shop"], soak=True)
 def proxy_dies(cluster):
     """The proxy that renews a message dies while its consumer works on: it is acknowledged through another, and never comes again"""
     new_topic(cluster, "contracts")

@@ -131,7 +131,7 @@ def quota(cluster):
     return f"the sidecar may have {has['limits']}"
 
 
-@check("chosen-users", needs=["install"], calm="its one pod must get a sidecar")
+@check("chosen-users", needs=["install"], calm="its one pod must get a sidecar", soak=True)
 def chosen_users(cluster):
     """With assigned user ids, a Broker reports the rejection and its remedy; all pods start"""
     if cluster.minor_version() < 30:

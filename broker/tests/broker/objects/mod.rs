@@ -47,6 +47,7 @@ fn the_crash_and_slow_disk_suites_pass() {
 }
 
 #[test]
+#[ignore = "takes half a minute; make soak runs it"]
 fn the_retention_suites_pass() {
     run_on_objects(&["retention"]);
 }

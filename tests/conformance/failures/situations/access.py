@@ -65,7 +65,7 @@ def send(client, name, topic, body):
     return client.call("send", name=name, topic=topic, body=base64.b64encode(body).decode())
 
 
-@row("access control: credentials and permissions", kinds=("python", "node", "java", "rust"), seconds=70, modes=(BOTH,))
+@row("access control: credentials and permissions", kinds=("python", "java"), seconds=70, modes=(BOTH,), soak=("node", "rust"))
 def credentials(folder, kind, mode):
     """The right user sends and receives. Others are refused at their start or at the call, by name, and nothing of theirs is stored."""
     with House(folder) as house:
@@ -113,7 +113,7 @@ def credentials(folder, kind, mode):
         return Seen(note=f"{len(words)} refusals, {sum(words)} of them told by code or name")
 
 
-@row("access control: users that change", kinds=("python", "java"), seconds=60, modes=(BOTH,))
+@row("access control: users that change", kinds=("python",), seconds=60, modes=(BOTH,), soak=("java",))
 def changes(folder, kind, mode):
     """What a changed file gives and takes, while clients are there; and a bad file that changes nothing."""
     with House(folder) as house:

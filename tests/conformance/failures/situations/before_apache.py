@@ -46,7 +46,7 @@ def unlimited_retries(folder, kind, mode):
         return Seen()
 
 
-@row("both killed, Apache's broker", kinds=("raw",), seconds=130, modes=(BOTH,))
+@row("both killed, Apache's broker", kinds=(), seconds=130, modes=(BOTH,), soak=("raw",))
 def both_killed(folder, kind, mode):
     """20 clients and their sidecar die, once with renewal on and once off: back after the short lease or the consume timeout."""
     with Processes(folder) as house:

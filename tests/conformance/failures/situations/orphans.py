@@ -59,7 +59,7 @@ def all_committed(house, endpoint, client, name, topic, count):
     return took, len(asked) - count
 
 
-@row("many transactions left open: the next producer is asked about all", kinds=("python", "java", "node"), seconds=40, heavy=True, modes=(BOTH,))
+@row("many transactions left open: the next producer is asked about all", kinds=("python",), seconds=40, heavy=True, modes=(BOTH,), soak=("java", "node"))
 def many(folder, kind, mode):
     """Transactions whose producer has gone; one of a published client comes and commits what it is asked about."""
     count = 2000 if kind == "java" else 500  # which answers a few hundred a second

@@ -97,7 +97,7 @@ def fifo_restarts(folder, kind, mode):
         return Seen(duplicates=duplicates, note=f"{len(ordered)} clients × {GROUPS} message groups × {MESSAGES} messages in order")
 
 
-@row("a message that kills its consumers takes nobody along", kinds=("python", "java", "node"), seconds=60, modes=(BOTH,))
+@row("a message that kills its consumers takes nobody along", kinds=("python",), seconds=60, modes=(BOTH,), soak=("java", "node"))
 def killer(folder, kind, mode):
     """Two deliveries: the first client dies alone, the second together with its sidecar. One dead letter, which says so; the others are done."""
     with House(folder, broker={"clientGoneAfter": 15_000}, sidecar=switch("on")) as house:

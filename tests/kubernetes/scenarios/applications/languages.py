@@ -31,7 +31,7 @@ def programs():
     }
 
 
-@check("languages", needs=["shop"])
+@check("languages", needs=["shop"], soak=True)
 def languages(cluster):
     """The examples in Python, Node and Java, word for word, each a Job with a sidecar: each sends, receives, asks for time, acknowledges"""
     make_namespace(cluster, APPS)

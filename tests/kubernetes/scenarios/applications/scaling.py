@@ -137,7 +137,7 @@ def follow_backlog(farm: Farm) -> None:
     expect(len(jobs) == len(set(jobs)) == 11, f"not each job ran once: {farm.started()}")
 
 
-@check("scaling", needs=["shop"], calm="a failover would take longer than the check")
+@check("scaling", needs=["shop"], calm="a failover would take longer than the check", soak=True)
 def scaling(cluster: Cluster) -> str:
     """Workers go 0, 6, 2, 0 by KEDA's contract: idle pods leave first, and each job runs once"""
     deploy(cluster)

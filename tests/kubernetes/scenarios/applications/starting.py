@@ -44,7 +44,7 @@ def expect_all_started(pods, count, what):
     expect(not failed and good == count, f"{what}: of {len(pods)} {good} ended well, these did not: {failed}")
 
 
-@check("start-order", needs=["shop"])
+@check("start-order", needs=["shop"], soak=True)
 def start_order(cluster):
     """Fifty applications that connect once, at their start: none fails. Sidecars whose images come late, before a slow broker that comes later, too"""
     make_namespace(cluster, APPS)
