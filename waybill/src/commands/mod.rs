@@ -13,3 +13,14 @@ pub(crate) mod message;
 pub(crate) mod retention;
 pub(crate) mod store;
 pub(crate) mod topic;
+
+use crate::broker::Address;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    address: Address,
+    /// Include the broker's system entries
+    #[arg(long)]
+    all: bool,
+}

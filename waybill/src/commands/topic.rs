@@ -16,6 +16,7 @@ use waybill_protocol::topic::{
 };
 
 use self::change::Mode;
+use super::ListArgs;
 use super::consent::Consent;
 use super::deduplication::{self, DedupArgs};
 use super::retention::{self, Retention, Unfinished};
@@ -83,15 +84,6 @@ pub(crate) struct NameArgs {
     /// The topic
     #[arg(value_name = "TOPIC", value_parser = names::topic)]
     name: String,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct ListArgs {
-    #[command(flatten)]
-    address: Address,
-    /// Include the broker's system entries
-    #[arg(long)]
-    all: bool,
 }
 
 #[derive(Debug, clap::Args)]

@@ -21,6 +21,7 @@ use waybill_protocol::remoting::{
 pub(crate) use self::change::Change;
 use self::counts::Counts;
 use self::settings::{Overrides, SettingArgs};
+use super::ListArgs;
 use crate::broker::{Address, Broker};
 use crate::failure::Failure;
 use crate::monitor::{Member, Members};
@@ -100,15 +101,6 @@ pub(crate) struct NameArgs {
     /// The consumer group
     #[arg(value_name = "GROUP", value_parser = names::group)]
     name: String,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct ListArgs {
-    #[command(flatten)]
-    address: Address,
-    /// Include the broker's system entries
-    #[arg(long)]
-    all: bool,
 }
 
 #[derive(Debug, clap::Args)]
