@@ -1,22 +1,21 @@
 //! Converts messages between their gRPC and stored forms.
 
+mod delivered;
+mod fields;
+
 use std::net::IpAddr;
 
-use bytes::Bytes;
-use md5::{Digest as _, Md5};
 use prost_types::Timestamp;
 use waybill_protocol::topic::MessageType as TopicType;
 use waybill_protocol::{
-    grpc::v2::{
-        DeadLetterQueue, Digest, DigestType, Encoding, Message, MessageType, Resource,
-        SystemProperties,
-    },
-    message::{StoredMessage, host_text, properties, properties::PropertyError, sys_flag},
+    grpc::v2::{Encoding, Message, MessageType, SystemProperties},
+    message::{properties, properties::PropertyError, sys_flag},
 };
 
+pub(super) use self::delivered::{BodyDigest, MessageWriter};
 use super::errors::Problem;
-use super::{decompress, validate};
-use crate::backend::{OutgoingMessage, PoppedMessage};
+use super::validate;
+use crate::backend::OutgoingMessage;
 
 /// Converts a message to its stored form. `peer` is the default born host.
 pub(super) fn outgoing(message: Message, peer: Option<IpAddr>) -> Result<OutgoingMessage, Problem> {
@@ -99,140 +98,6 @@ pub(super) fn born_ms(system: &SystemProperties, now_ms: i64) -> i64 {
     if ms > 0 { ms } else { now_ms }
 }
 
-/// Converts a leased message to its gRPC form. See [`message`] for `body_max`.
-#[must_use]
-pub(super) fn incoming(popped: PoppedMessage, body_max: usize) -> Message {
-    let PoppedMessage { message: stored, handle, message_id } = popped;
-    let mut message = message(stored, message_id, body_max);
-    if let Some(system) = &mut message.system_properties {
-        system.receipt_handle = Some(handle.to_string());
-    }
-    message
-}
-
-/// Converts a stored message to its gRPC form, without a receipt handle.
-///
-/// The body is passed through and labelled with its encoding. Formats that clients cannot read are
-/// decompressed, up to `body_max` bytes.
-#[must_use]
-pub(super) fn message(stored: StoredMessage, message_id: String, body_max: usize) -> Message {
-    let (body, encoding) = readable(&stored, &message_id, body_max);
-    let mut system = SystemProperties {
-        message_id,
-        body_digest: Some(digest(&body)),
-        body_encoding: encoding.into(),
-        message_type: MessageType::Normal.into(),
-        born_timestamp: Some(timestamp(stored.born_timestamp)),
-        store_timestamp: Some(timestamp(stored.store_timestamp)),
-        store_host: host_text(stored.store_host),
-        queue_id: stored.queue_id,
-        queue_offset: Some(stored.queue_offset),
-        delivery_attempt: Some(stored.reconsume_times.saturating_add(1)),
-        ..SystemProperties::default()
-    };
-    let topic = Some(Resource { resource_namespace: String::new(), name: stored.topic.clone() });
-    let mut message = Message { topic, body, ..Message::default() };
-    read_properties(&stored, &mut message, &mut system);
-    if system.born_host.is_empty() {
-        system.born_host = stored.born_host.ip().to_string();
-    }
-    message.system_properties = Some(system);
-    message
-}
-
-fn read_properties(stored: &StoredMessage, message: &mut Message, system: &mut SystemProperties) {
-    let (mut prepared, mut delayed) = (false, false);
-    let mut lite_offset = None;
-    let mut dead = DeadLetterQueue::default();
-    for (name, value) in properties::iter(&stored.properties) {
-        match name {
-            properties::TAGS => system.tag = Some(value.to_owned()),
-            properties::KEYS => {
-                system.keys =
-                    value.split(' ').filter(|key| !key.is_empty()).map(str::to_owned).collect()
-            }
-            properties::SHARDING_KEY => system.message_group = Some(value.to_owned()),
-            properties::TRACE_CONTEXT => system.trace_context = Some(value.to_owned()),
-            properties::LITE_TOPIC => system.lite_topic = Some(value.to_owned()),
-            properties::PRIORITY => system.priority = value.parse().ok(),
-            properties::INNER_MULTI_QUEUE_OFFSET => lite_offset = value.parse().ok(),
-            properties::BORN_HOST => system.born_host = value.to_owned(),
-            properties::TRAN_MSG => prepared = value == "true",
-            // Set by this sidecar, not by the user.
-            properties::CHECK_IMMUNITY_TIME_IN_SECONDS
-                if stored.sys_flag & sys_flag::TRANSACTION != 0 => {}
-            properties::TIMER_DELIVER_MS => {
-                delayed = true;
-                system.delivery_timestamp =
-                    value.parse().ok().map(timestamp).or(system.delivery_timestamp);
-            }
-            // The due time computed by the broker. The producer's own value takes precedence.
-            properties::TIMER_OUT_MS => {
-                delayed = true;
-                system.delivery_timestamp =
-                    system.delivery_timestamp.or(value.parse().ok().map(timestamp));
-            }
-            properties::DELAY | properties::TIMER_DELAY_SEC | properties::TIMER_DELAY_MS => {
-                delayed = true
-            }
-            properties::DLQ_ORIGIN_TOPIC => dead.topic = value.to_owned(),
-            properties::DLQ_ORIGIN_MESSAGE_ID => dead.message_id = value.to_owned(),
-            _ if validate::is_reserved(name) => {}
-            _ => {
-                message.user_properties.insert(name.to_owned(), value.to_owned());
-            }
-        }
-    }
-    let message_type = match (prepared, delayed, &system.message_group) {
-        (true, _, _) => MessageType::Transaction,
-        (_, true, _) => MessageType::Delay,
-        (_, _, Some(_)) => MessageType::Fifo,
-        _ if system.priority.is_some() => MessageType::Priority,
-        _ if system.lite_topic.is_some() => MessageType::Lite,
-        _ => MessageType::Normal,
-    };
-    system.set_message_type(message_type);
-    if system.lite_topic.is_some() {
-        system.queue_offset = lite_offset.or(system.queue_offset);
-    }
-    if !dead.topic.is_empty() && !dead.message_id.is_empty() {
-        system.dead_letter_queue = Some(dead);
-    }
-}
-
-/// Returns the upper-case MD5 of the transmitted body. All clients check it, and one requires it.
-fn digest(body: &[u8]) -> Digest {
-    let mut digits = [0; 2 * 16];
-    // Neither step can fail: 16 bytes always encode to 32 ASCII digits.
-    let _fits = hex::encode_to_slice(Md5::digest(body), &mut digits);
-    digits.make_ascii_uppercase();
-    let checksum = std::str::from_utf8(&digits).unwrap_or_default().to_owned();
-    Digest { r#type: DigestType::Md5.into(), checksum }
-}
-
-/// Returns the body and encoding to send to a client.
-///
-/// A body that cannot be decompressed is labelled gzip, the only label available. The client then
-/// reports it as corrupt, so it is dead-lettered rather than lost.
-fn readable(stored: &StoredMessage, message_id: &str, body_max: usize) -> (Bytes, Encoding) {
-    if stored.sys_flag & sys_flag::COMPRESSED == 0 {
-        return (stored.body.clone(), Encoding::Identity);
-    }
-    match decompress::decompressed(&stored.body, body_max) {
-        Ok(Some(body)) => (body, Encoding::Identity),
-        Ok(None) => (stored.body.clone(), Encoding::Gzip),
-        Err(error) => {
-            tracing::warn!(
-                topic = stored.topic,
-                message_id,
-                %error,
-                "cannot decompress a message body, delivering it unchanged"
-            );
-            (stored.body.clone(), Encoding::Gzip)
-        }
-    }
-}
-
 /// Converts milliseconds since the epoch to a timestamp.
 #[must_use]
 pub(super) fn timestamp(ms: i64) -> Timestamp {
@@ -242,9 +107,27 @@ pub(super) fn timestamp(ms: i64) -> Timestamp {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use md5::{Digest as _, Md5};
+    use prost::Message as _;
+    use waybill_protocol::grpc::v2::{
+        DeadLetterQueue, DigestType, ReceiveMessageResponse, Resource,
+        receive_message_response::Content,
+    };
+    use waybill_protocol::message::StoredMessage;
 
-    fn stored(pairs: &[(&str, &str)]) -> PoppedMessage {
+    use super::*;
+    use crate::backend::PoppedMessage;
+
+    fn incoming(popped: PoppedMessage, body_max: usize) -> Message {
+        let (topic, mut out) = (Resource { name: "t".into(), ..Resource::default() }, Vec::new());
+        MessageWriter::new(topic, BodyDigest::Md5, body_max).response(&mut out, &popped);
+        match ReceiveMessageResponse::decode(&out[..]).expect("a response").content {
+            Some(Content::Message(message)) => message,
+            other => panic!("no message: {other:?}"),
+        }
+    }
+
+    pub(super) fn stored(pairs: &[(&str, &str)]) -> PoppedMessage {
         let message = StoredMessage {
             topic: "t".into(),
             queue_id: 2,
@@ -387,8 +270,8 @@ mod tests {
             let got = incoming(popped, body_max);
             let system = got.system_properties.expect("system properties");
             assert_eq!(
-                system.body_digest,
-                Some(digest(&got.body)),
+                system.body_digest.clone().map(|digest| digest.checksum),
+                Some(hex::encode_upper(Md5::digest(&got.body))),
                 "the digest covers the transmitted bytes"
             );
             (hex::encode(&got.body), system.body_encoding())

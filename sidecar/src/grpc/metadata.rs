@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hyper::HeaderMap;
 
+use super::convert::BodyDigest;
 use super::errors::Problem;
 use crate::access::{Access, CallerIdentity};
 use crate::limits;
@@ -27,6 +28,8 @@ pub(super) struct Caller {
     pub(super) cpp: bool,
     /// Whether it names the Python client.
     pub(super) python: bool,
+    /// The cheapest digest that the client accepts.
+    pub(super) digest: BodyDigest,
     /// `x-mq-namespace`: the default namespace of the call's resources; may be empty.
     pub(super) namespace: String,
     /// `grpc-timeout`: how long the client waits.
@@ -98,6 +101,7 @@ impl Caller {
             is_old: headers.version.as_deref().is_none_or(|version| version < POLLING_TIME_SINCE),
             cpp: language.eq_ignore_ascii_case("cpp"),
             python: language.eq_ignore_ascii_case("python"),
+            digest: BodyDigest::for_language(language),
             namespace: headers.namespace.as_deref().unwrap_or_default().trim().to_owned(),
             deadline: headers.timeout.as_deref().and_then(parse_timeout),
             link,

@@ -143,7 +143,7 @@ impl Messaging {
 
     async fn receive(self, call: Call) -> Reply {
         let (caller, request) = self.read(call).await?;
-        Ok(call::streaming(receive_message::answer(&self.context, caller, request).await))
+        Ok(call::framed(receive_message::answer(&self.context, caller, request).await))
     }
 
     /// Dispatches ChangeInvisibleDuration, whose handler deals with the call limit itself.

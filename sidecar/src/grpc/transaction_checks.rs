@@ -9,7 +9,9 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::{
-    grpc::v2::{Message, RecoverOrphanedTransactionCommand, TelemetryCommand, telemetry_command},
+    grpc::v2::{
+        Message, RecoverOrphanedTransactionCommand, Resource, TelemetryCommand, telemetry_command,
+    },
     message::{StoredMessage, properties},
     remoting::{
         CheckTransactionStateRequestHeader, Command,
@@ -18,7 +20,8 @@ use waybill_protocol::{
     transaction::TransactionId,
 };
 
-use super::{Metrics, convert, errors};
+use super::convert::{BodyDigest, MessageWriter};
+use super::{Metrics, errors};
 use crate::backend::{Announcer, MessageService};
 use crate::clients::Sessions;
 use crate::limits;
@@ -129,7 +132,9 @@ impl TransactionChecks {
         let message_id =
             properties::get(&stored.properties, properties::UNIQ_KEY).map(str::to_owned);
         let message_id = message_id.or(header.msg_id).unwrap_or_default();
-        let message = convert::message(stored, message_id, limits::BODY_BYTES_MAX);
+        let topic = Resource { resource_namespace: String::new(), name: stored.topic.clone() };
+        let message = MessageWriter::new(topic, BodyDigest::Md5, limits::BODY_BYTES_MAX)
+            .message(&stored, &message_id);
         Some(TransactionCheck { id, message, rotation, since: Instant::now() })
     }
 

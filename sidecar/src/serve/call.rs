@@ -5,7 +5,8 @@
 
 use std::convert::Infallible;
 
-use futures::{FutureExt as _, Stream, stream};
+use bytes::Bytes;
+use futures::{FutureExt as _, Stream, StreamExt as _, stream};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::{
     HeaderMap, Response,
@@ -87,9 +88,7 @@ impl Requests {
 /// # Errors
 /// The message has 4 GiB or more.
 pub fn unary(message: &impl Message) -> Reply {
-    let mut trailers = HeaderMap::with_capacity(1);
-    trailers.insert(STATUS, HeaderValue::from_static("0"));
-    let frames = [Frame::data(framing::encode(message)?), Frame::trailers(trailers)];
+    let frames = [Frame::data(framing::encode(message)?), success()];
     Ok(response(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Status>))))))
 }
 
@@ -103,9 +102,21 @@ pub fn streaming<A: Message + Send + 'static>(
     response(Body::new(EncodeBody::new_server(encoder, messages, None, Default::default(), limit)))
 }
 
+/// Like [`streaming`], for messages that are already framed.
+pub fn framed(chunks: impl Stream<Item = Bytes> + Send + 'static) -> Response<Body> {
+    let frames = chunks.map(Frame::data).chain(stream::once(async { success() }));
+    response(Body::new(StreamBody::new(frames.map(Ok::<_, Status>))))
+}
+
 /// Turns the work of a call into what [`Http2Server`](super::Http2Server) runs.
 pub fn respond(reply: impl Future<Output = Reply> + Send + 'static) -> ResponseFuture {
     Box::pin(reply.map(|reply| Ok::<_, Infallible>(reply.unwrap_or_else(Status::into_http))))
+}
+
+fn success() -> Frame<Bytes> {
+    let mut trailers = HeaderMap::with_capacity(1);
+    trailers.insert(STATUS, HeaderValue::from_static("0"));
+    Frame::trailers(trailers)
 }
 
 fn response(body: Body) -> Response<Body> {

@@ -1,6 +1,6 @@
 //! Decodes a pop response into messages and their receipt handles.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use waybill_protocol::{
     handle::{ReceiptHandle, TopicType},
@@ -27,13 +27,13 @@ struct Deliveries {
     revive_qid: i32,
     /// The start offset per queue. If empty, each queue starts at its first message in the
     /// response.
-    starts: HashMap<Queue, i64>,
+    starts: BTreeMap<Queue, i64>,
     /// The offset to put into the handle, for each message of a queue in ascending order.
-    offsets: HashMap<Queue, Vec<i64>>,
+    offsets: BTreeMap<Queue, Vec<i64>>,
     /// Earlier deliveries of individual messages.
-    counts: HashMap<(Queue, i64), i32>,
+    counts: BTreeMap<(Queue, i64), i32>,
     /// Earlier deliveries of a queue's remaining messages.
-    queue_counts: HashMap<Queue, i32>,
+    queue_counts: BTreeMap<Queue, i32>,
 }
 
 impl MessageService {
@@ -114,10 +114,10 @@ fn queue_of(message: &StoredMessage) -> Queue {
 /// Returns each queue's message offsets in ascending order, and fills in missing start offsets.
 fn queue_offsets(
     stored: &[StoredMessage],
-    starts: &mut HashMap<Queue, i64>,
-) -> HashMap<Queue, Vec<i64>> {
+    starts: &mut BTreeMap<Queue, i64>,
+) -> BTreeMap<Queue, Vec<i64>> {
     let without_starts = starts.is_empty();
-    let mut queue_offsets: HashMap<Queue, Vec<i64>> = HashMap::new();
+    let mut queue_offsets: BTreeMap<Queue, Vec<i64>> = BTreeMap::new();
     for message in stored {
         let queue = queue_of(message);
         if without_starts {
@@ -134,8 +134,8 @@ fn queue_offsets(
 impl Deliveries {
     fn read(header: &PopMessageResponseHeader) -> Result<Self, PopInfoError> {
         let text = |list: &Option<String>| list.clone().unwrap_or_default();
-        let mut counts = HashMap::new();
-        let mut queue_counts = HashMap::new();
+        let mut counts = BTreeMap::new();
+        let mut queue_counts = BTreeMap::new();
         for entry in decode_order_counts(&text(&header.order_count_info))? {
             let queue = (entry.kind, entry.queue_id);
             match entry.offset {
@@ -164,7 +164,7 @@ impl Deliveries {
     fn deliver(
         &self,
         mut message: StoredMessage,
-        queue_offsets: &HashMap<Queue, Vec<i64>>,
+        queue_offsets: &BTreeMap<Queue, Vec<i64>>,
         broker: &str,
         topic: &str,
     ) -> Option<PoppedMessage> {
@@ -190,7 +190,7 @@ impl Deliveries {
     fn handle(
         &self,
         message: &StoredMessage,
-        queue_offsets: &HashMap<Queue, Vec<i64>>,
+        queue_offsets: &BTreeMap<Queue, Vec<i64>>,
         broker: &str,
     ) -> Option<ReceiptHandle> {
         let queue = queue_of(message);

@@ -38,6 +38,24 @@ async fn a_body_comes_as_it_was_sent_with_its_encoding_and_digest() {
     }
 }
 
+/// The Java client compares the text, which has no leading zeros there.
+#[tokio::test]
+async fn a_java_client_gets_a_crc() {
+    let world = World::new().await;
+    let mut peer = world.client("c", simple()).await;
+    peer.send(vec![Message { body: "c".into(), ..message("ID") }]).await;
+    let mut call = peer.request(receive());
+    call.metadata_mut().insert("x-mq-language", "JAVA".parse().expect("a header value"));
+    let mut stream = peer.client.receive_message(call).await.expect("a stream").into_inner();
+    stream.message().await.expect("the status");
+    let content = stream.message().await.expect("a response").and_then(|it| it.content);
+    let Some(v2::receive_message_response::Content::Message(got)) = content else {
+        panic!("no message: {content:?}");
+    };
+    let crc = Digest { r#type: DigestType::Crc32.into(), checksum: "6B9DF6F".into() };
+    assert_eq!(got.system_properties.and_then(|system| system.body_digest), Some(crc));
+}
+
 /// Remoting producers use zlib, which gRPC could label only as GZIP. Some clients fail on that.
 #[tokio::test]
 async fn bodies_that_clients_cannot_read_are_decompressed() {

@@ -5,20 +5,25 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
+use bytes::Bytes;
 use futures::{Stream, future::BoxFuture};
+use prost::Message as _;
 use waybill_protocol::grpc::v2::{
-    ReceiveMessageResponse, Resource, Status, receive_message_response::Content,
+    ReceiveMessageResponse, Status, receive_message_response::Content,
 };
 use waybill_protocol::handle::ReceiptHandle;
 
 use crate::backend::{PopRequest, PoppedMessage};
 use crate::clients::WaitingCall;
-use crate::grpc::{ServiceContext, convert, errors::Problem};
-use crate::namespace;
+use crate::grpc::convert::{self, MessageWriter};
+use crate::grpc::{ServiceContext, errors::Problem};
 use crate::receipts::{ChannelKind, Holder};
+use crate::serve::framing;
 
 /// A larger response may exceed the client's flow control window or its size limit.
 const LARGE_BYTES: usize = 64 * 1024;
+/// Room for a status or a timestamp, or for what a message adds to its body and properties.
+const FIELDS_BYTES: usize = 256;
 
 /// Messages leased for a client. Dropping this before [`Delivery::done`] releases them.
 pub(super) struct Delivery {
@@ -179,8 +184,7 @@ pub(in crate::grpc) struct ReceiveStream {
     began: Instant,
     /// Keeps the client alive while the stream is open.
     _waiting: Option<WaitingCall>,
-    /// The topic under the client's name for it.
-    topic: Resource,
+    writer: MessageWriter,
     state: State,
 }
 
@@ -188,10 +192,9 @@ enum State {
     Polling(BoxFuture<'static, ReceiveOutcome>),
     Status(ReceiveOutcome),
     Messages(std::vec::IntoIter<PoppedMessage>, Option<Delivery>),
-    /// Yields once, which makes the transport wait until the client has read most of the response.
-    /// Otherwise the stream would end before the client could reject a message.
-    Flushing(Option<Delivery>),
-    Ending(Option<Delivery>),
+    /// The transport asks again once the client has read most of the response. If the stream ended
+    /// sooner, the client could not reject a message.
+    Ending(Delivery),
     Done,
 }
 
@@ -201,69 +204,94 @@ impl ReceiveStream {
         context: Arc<ServiceContext>,
         began: Instant,
         waiting: WaitingCall,
-        topic: Resource,
+        writer: MessageWriter,
         poll: impl Future<Output = ReceiveOutcome> + Send + 'static,
     ) -> Self {
-        Self {
-            context,
-            began,
-            _waiting: Some(waiting),
-            topic,
-            state: State::Polling(Box::pin(poll)),
-        }
+        let state = State::Polling(Box::pin(poll));
+        Self { context, began, _waiting: Some(waiting), writer, state }
     }
 
     /// Creates a stream that only reports `problem`.
     pub(super) fn refused(context: Arc<ServiceContext>, began: Instant, problem: &Problem) -> Self {
         let state = State::Status(ReceiveOutcome::refused(problem));
-        Self { context, began, _waiting: None, topic: Resource::default(), state }
+        Self { context, began, _waiting: None, writer: MessageWriter::default(), state }
+    }
+
+    /// Encodes the next part of the response. A small response has only one.
+    fn chunk(
+        &mut self,
+        status: Option<Status>,
+        mut messages: std::vec::IntoIter<PoppedMessage>,
+        mut delivery: Option<Delivery>,
+    ) -> Bytes {
+        let (count, bytes) = next_part(messages.as_slice());
+        let mut out = Vec::with_capacity(bytes + FIELDS_BYTES);
+        if let Some(status) = status {
+            append(&mut out, Content::Status(status));
+        }
+        for message in messages.by_ref().take(count) {
+            if let Some(delivery) = &mut delivery {
+                delivery.written += 1;
+                delivery.bytes += message.message.body.len();
+            }
+            framing::append(&mut out, |out| self.writer.response(out, &message));
+        }
+        let is_large = delivery.as_ref().is_some_and(|it| it.bytes > LARGE_BYTES);
+        if !messages.as_slice().is_empty() || (is_large && count > 0) {
+            self.state = State::Messages(messages, delivery);
+            return out.into();
+        }
+        let now = convert::timestamp(self.context.clock.now_ms());
+        append(&mut out, Content::DeliveryTimestamp(now));
+        match delivery {
+            Some(delivery) if is_large => self.state = State::Ending(delivery),
+            Some(delivery) => delivery.done(),
+            None => {}
+        }
+        out.into()
     }
 }
 
-impl Stream for ReceiveStream {
-    type Item = Result<ReceiveMessageResponse, tonic::Status>;
+/// Returns the number of messages that are encoded together, and an estimate of their size.
+fn next_part(messages: &[PoppedMessage]) -> (usize, usize) {
+    let (mut count, mut bytes) = (0, 0);
+    for PoppedMessage { message, .. } in messages {
+        count += 1;
+        bytes += message.body.len() + message.properties.len() + message.topic.len() + FIELDS_BYTES;
+        if bytes > LARGE_BYTES {
+            break;
+        }
+    }
+    (count, bytes)
+}
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+fn append(out: &mut Vec<u8>, content: Content) {
+    let response = ReceiveMessageResponse { content: Some(content) };
+    // A vector always has room.
+    framing::append(out, |out| _ = response.encode(out));
+}
+
+impl Stream for ReceiveStream {
+    /// Framed `ReceiveMessageResponse`s.
+    type Item = Bytes;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let this = &mut *self;
         if let State::Polling(poll) = &mut this.state {
             let outcome = ready!(poll.as_mut().poll(context));
             this.state = State::Status(outcome);
         }
-        let content = match std::mem::replace(&mut this.state, State::Done) {
+        Poll::Ready(match std::mem::replace(&mut this.state, State::Done) {
             State::Status(ReceiveOutcome { status, messages, delivery }) => {
                 this.context.metrics.call("ReceiveMessage", status.code, this.began.elapsed());
-                this.state = State::Messages(messages.into_iter(), delivery);
-                Content::Status(status)
+                Some(this.chunk(Some(status), messages.into_iter(), delivery))
             }
-            State::Messages(mut messages, mut delivery) => match messages.next() {
-                Some(message) => {
-                    if let Some(delivery) = &mut delivery {
-                        delivery.written += 1;
-                        delivery.bytes += message.message.body.len();
-                    }
-                    this.state = State::Messages(messages, delivery);
-                    let mut message = convert::incoming(message, this.context.body_max());
-                    namespace::show_message(&mut message, &this.topic);
-                    Content::Message(message)
-                }
-                None => {
-                    let large = delivery.as_ref().is_some_and(|it| it.bytes > LARGE_BYTES);
-                    this.state =
-                        if large { State::Flushing(delivery) } else { State::Ending(delivery) };
-                    Content::DeliveryTimestamp(convert::timestamp(this.context.clock.now_ms()))
-                }
-            },
-            State::Flushing(delivery) => {
-                this.state = State::Ending(delivery);
-                context.waker().wake_by_ref();
-                return Poll::Pending;
-            }
-            State::Ending(Some(delivery)) => {
+            State::Messages(messages, delivery) => Some(this.chunk(None, messages, delivery)),
+            State::Ending(delivery) => {
                 delivery.done();
-                return Poll::Ready(None);
+                None
             }
-            State::Ending(None) | State::Done | State::Polling(_) => return Poll::Ready(None),
-        };
-        Poll::Ready(Some(Ok(ReceiveMessageResponse { content: Some(content) })))
+            State::Done | State::Polling(_) => None,
+        })
     }
 }

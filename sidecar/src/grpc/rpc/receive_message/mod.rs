@@ -24,6 +24,7 @@ use crate::backend::{
 };
 use crate::clients::{Profile, is_fifo, max_attempts};
 use crate::config::Config;
+use crate::grpc::convert::MessageWriter;
 use crate::grpc::{
     ServiceContext, call_limits::Permit, errors, errors::Problem, implicit_settings, lite,
     metadata::Caller, permissions, permissions::RequiredPermissions as _,
@@ -75,11 +76,12 @@ pub(in crate::grpc) async fn answer(
     match receive {
         Ok(receive) => {
             let waiting = context.sessions.waiting_call(&receive.pop.client_id);
+            let digest = caller.map(|caller| caller.digest).unwrap_or_default();
             ReceiveStream::polling(
                 context.clone(),
                 began,
                 waiting,
-                topic.unwrap_or_default(),
+                MessageWriter::new(topic.unwrap_or_default(), digest, context.body_max()),
                 poll(context.clone(), receive),
             )
         }
