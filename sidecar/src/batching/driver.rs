@@ -30,6 +30,9 @@ pub(crate) trait BatchSender: Clone + Send + Sync + 'static {
     /// Returns the current plan for a broker. Called at every step, so it must be a cheap lookup.
     fn plan(&self, broker: &str) -> Plan;
 
+    /// Groups new entries for the queue, in their order, and fails those that cannot be sent.
+    fn runs(&self, entries: Vec<Self::Entry>) -> Vec<LeaseRun<Self::Entry>>;
+
     /// Sends entries in one request and completes each of them.
     ///
     /// Returns the entries to requeue if the request was rejected as a whole without effect.
@@ -57,8 +60,9 @@ pub(crate) struct LeaseRun<E> {
 /// Queues entries and forms batches from them.
 pub(crate) struct Batcher<E> {
     core: Mutex<BatchQueue<E>>,
-    /// The brokers with new entries. While there are any, a task is about to send those.
-    due: Mutex<BTreeSet<Arc<str>>>,
+    /// New entries, which the limits on calls bound. While there are any, a task is about to queue
+    /// and send them.
+    arrived: Mutex<Vec<E>>,
     started: Instant,
 }
 
@@ -66,7 +70,7 @@ impl<E: Send + 'static> Batcher<E> {
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
             core: Mutex::new(BatchQueue::new(limits)),
-            due: Mutex::default(),
+            arrived: Mutex::default(),
             started: Instant::now(),
         }
     }
@@ -78,32 +82,40 @@ impl<E: Send + 'static> Batcher<E> {
 
     /// Queues entries. Must be called within a tokio runtime.
     ///
-    /// They are sent once the other runnable tasks have run, which may add to their batch.
-    pub(crate) fn enqueue<C: BatchSender<Entry = E>>(sender: &C, run: LeaseRun<E>) {
-        let (batcher, LeaseRun { broker, target, items }) = (sender.batcher(), run);
-        let full = {
-            let mut core = batcher.core.lock();
-            let full = core.push(&broker, &target, items);
-            sender.waiting(core.waiting());
-            full
-        };
-        for item in full {
-            sender.not_sent(item.value, NotSent::Full);
+    /// They are sorted and sent once the other runnable tasks have run. A burst of calls thus
+    /// shares the look-ups as well as the request.
+    pub(crate) fn enqueue<C: BatchSender<Entry = E>>(sender: &C, entries: impl Iterator<Item = E>) {
+        let mut arrived = sender.batcher().arrived.lock();
+        let was_empty = arrived.is_empty();
+        arrived.extend(entries);
+        let is_first = was_empty && !arrived.is_empty();
+        drop(arrived);
+        if is_first {
+            tokio::spawn(send_arrived(sender.clone()));
         }
-        let mut due = batcher.due.lock();
-        if due.is_empty() {
-            tokio::spawn(send_due(sender.clone()));
-        }
-        due.insert(broker);
     }
 }
 
-async fn send_due<C: BatchSender>(sender: C) {
+async fn send_arrived<C: BatchSender>(sender: C) {
     tokio::task::yield_now().await;
-    let due = std::mem::take(&mut *sender.batcher().due.lock());
-    for broker in due {
+    for broker in queue_arrived(&sender) {
         proceed(&sender, &Handle::current(), &broker, |_| {});
     }
+}
+
+/// Moves the new entries into the queue, and returns their brokers.
+fn queue_arrived<C: BatchSender>(sender: &C) -> BTreeSet<Arc<str>> {
+    let (batcher, mut brokers) = (sender.batcher(), BTreeSet::new());
+    // The lock keeps the next burst from overtaking this one.
+    let mut arrived = batcher.arrived.lock();
+    for LeaseRun { broker, target, items } in sender.runs(std::mem::take(&mut *arrived)) {
+        let full = batcher.core.lock().push(&broker, &target, items);
+        for item in full {
+            sender.not_sent(item.value, NotSent::Full);
+        }
+        brokers.insert(broker);
+    }
+    brokers
 }
 
 fn apply_effects<C: BatchSender>(sender: &C, runtime: &Handle, effects: Vec<Effect<C::Entry>>) {

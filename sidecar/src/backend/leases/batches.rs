@@ -11,7 +11,8 @@ use crate::backend::service::MessageService;
 use crate::backend::state::pending_lease::{LeaseRequest, LeaseResult, PendingLease};
 use crate::{
     batching::{
-        BatchSender, Batcher, LeaseAction, NotSent, Plan, SendMode, Target, core::QueuedLease,
+        BatchSender, Batcher, LeaseAction, LeaseRun, NotSent, Plan, SendMode, Target,
+        core::QueuedLease,
     },
     limits,
 };
@@ -49,6 +50,10 @@ impl BatchSender for MessageService {
             batches_per_target: limits::BATCHES_IN_FLIGHT_PER_TARGET,
             batches: limits::BATCHES_IN_FLIGHT,
         }
+    }
+
+    fn runs(&self, entries: Vec<PendingLease>) -> Vec<LeaseRun<PendingLease>> {
+        self.lease_runs(entries)
     }
 
     async fn send(

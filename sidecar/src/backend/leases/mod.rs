@@ -46,7 +46,8 @@ impl PendingLease {
 
     fn has_same_target(&self, other: &Self) -> bool {
         let (a, b) = (&self.lease, &other.lease);
-        a.handle.broker_name == b.handle.broker_name
+        self.kind() == other.kind()
+            && a.handle.broker_name == b.handle.broker_name
             && a.handle.topic_type == b.handle.topic_type
             && a.group == b.group
             && a.topic == b.topic
@@ -73,7 +74,11 @@ impl MessageService {
     /// # Errors
     /// Per entry: `InvalidReceiptHandle` is final; see [`BackendError::is_retryable`].
     pub async fn ack(&self, leases: Vec<LeaseRef>) -> Vec<Result<(), BackendError>> {
-        self.ack_as(LeaseRequest::Ack { filtered: false }, leases).await
+        let request = |lease| (lease, LeaseRequest::Ack { filtered: false });
+        let results = self.enqueue(leases.into_iter().map(request)).await.unwrap_or_default();
+        let mut acked = Vec::with_capacity(results.len());
+        acked.extend(results.into_iter().map(|result| answered(result).map(drop)));
+        acked
     }
 
     /// Changes invisible durations and returns the new handle of each entry, in order.
@@ -92,33 +97,14 @@ impl MessageService {
             let lease = LeaseRef { group: Arc::clone(group), topic: Arc::clone(topic), handle };
             (lease, LeaseRequest::Change { invisible_ms, cause })
         };
-        self.wait_for(changes.into_iter().map(request)).await
+        let results = self.enqueue(changes.into_iter().map(request)).await;
+        results.unwrap_or_default().into_iter().map(answered).collect()
     }
 
     /// Acks messages that do not match their subscription.
     pub(crate) async fn ack_filtered(&self, leases: Vec<LeaseRef>) {
-        self.ack_as(LeaseRequest::Ack { filtered: true }, leases).await;
-    }
-
-    async fn ack_as(
-        &self,
-        request: LeaseRequest,
-        leases: Vec<LeaseRef>,
-    ) -> Vec<Result<(), BackendError>> {
-        let requests = leases.into_iter().map(|lease| (lease, request));
-        self.wait_for(requests).await.into_iter().map(|result| result.map(drop)).collect()
-    }
-
-    async fn wait_for(
-        &self,
-        requests: impl ExactSizeIterator<Item = (LeaseRef, LeaseRequest)>,
-    ) -> Vec<LeaseResult> {
-        let answers = self.enqueue(requests).await.unwrap_or_default();
-        // An entry lost to a bug still gets a result.
-        answers
-            .into_iter()
-            .map(|result| result.unwrap_or_else(|| Err(BackendError::unanswered_entry())))
-            .collect()
+        let request = |lease| (lease, LeaseRequest::Ack { filtered: true });
+        let _results = self.enqueue(leases.into_iter().map(request)).await;
     }
 
     /// Queues lease operations. A result is `None` only if a bug dropped its entry.
@@ -128,49 +114,50 @@ impl MessageService {
     ) -> oneshot::Receiver<Vec<Option<LeaseResult>>> {
         let (answers, answer) = LeaseResults::of(requests.len());
         let since = Instant::now();
+        let entries = requests.enumerate().map(|(index, (lease, request))| PendingLease {
+            lease,
+            request,
+            since,
+            index,
+            answers: Arc::clone(&answers),
+        });
+        Batcher::enqueue(self, entries);
+        answer
+    }
+
+    /// Groups neighbours with the same target, and refuses the leases that are known to be invalid.
+    fn lease_runs(&self, entries: Vec<PendingLease>) -> Vec<LeaseRun<PendingLease>> {
         let timeout = i64::try_from(self.request_timeout().as_millis()).unwrap_or(i64::MAX);
         let start_by = self.inner.batcher.now().saturating_add(timeout);
-        let mut open: Option<LeaseRun<PendingLease>> = None;
+        let mut runs: Vec<LeaseRun<PendingLease>> = Vec::new();
         let mut group_max = usize::MAX;
-        for (index, (mut lease, request)) in requests.enumerate() {
-            self.inner.replaced_handles.refresh(&mut lease);
-            let refused = self.reject_invalid(&lease);
-            let entry =
-                PendingLease { lease, request, since, index, answers: Arc::clone(&answers) };
-            if let Err(error) = refused {
+        for mut entry in entries {
+            self.inner.replaced_handles.refresh(&mut entry.lease);
+            if let Err(error) = self.reject_invalid(&entry.lease) {
                 self.inner.metrics.lease(entry.kind(), entry.caller(), LeaseOutcome::RefusedHere);
                 entry.respond(Err(error));
                 continue;
             }
-            let item = |entry: PendingLease, group_max| QueuedLease {
+            let last = runs.last().and_then(|run| run.items.last());
+            if !last.is_some_and(|last| last.value.has_same_target(&entry)) {
+                group_max = self.batch_max_of_group(&entry.lease.group);
+                let broker = entry.lease.handle.broker_name.as_str().into();
+                runs.push(LeaseRun { broker, target: entry.target(), items: Vec::new() });
+            }
+            let Some(run) = runs.last_mut() else { continue };
+            run.items.push(QueuedLease {
                 bytes: entry.bytes(),
-                max_entries: group_max,
+                max_entries: entry.max_entries().min(group_max),
                 start_by,
                 number: 0,
                 value: entry,
-            };
-            match &mut open {
-                Some(run)
-                    if run.items.last().is_some_and(|last| last.value.has_same_target(&entry)) =>
-                {
-                    run.items.push(item(entry, group_max));
-                }
-                _ => {
-                    group_max = self.batch_max_of_group(&entry.lease.group);
-                    let run = LeaseRun {
-                        broker: entry.lease.handle.broker_name.as_str().into(),
-                        target: entry.target(),
-                        items: vec![item(entry, group_max)],
-                    };
-                    if let Some(run) = open.replace(run) {
-                        Batcher::enqueue(self, run);
-                    }
-                }
-            }
+            });
         }
-        if let Some(run) = open {
-            Batcher::enqueue(self, run);
-        }
-        answer
+        runs
     }
+}
+
+/// Gives an entry that was lost to a bug a result too.
+fn answered(result: Option<LeaseResult>) -> LeaseResult {
+    result.unwrap_or_else(|| Err(BackendError::unanswered_entry()))
 }

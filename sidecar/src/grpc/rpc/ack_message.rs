@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use waybill_protocol::grpc::v2::{
-    AckMessageRequest, AckMessageResponse, AckMessageResultEntry, Status,
+    AckMessageEntry, AckMessageRequest, AckMessageResponse, AckMessageResultEntry,
 };
 
 use crate::backend::{BackendError, LeaseRef};
@@ -25,17 +25,8 @@ pub(in crate::grpc) async fn answer(
     if request.entries.len() > limits::ACK_ENTRIES {
         return Err(Problem::TooManyEntries);
     }
-    let handles =
-        request.entries.iter().map(|entry| entry.receipt_handle.as_str()).collect::<Vec<_>>();
     let holder = Holder { client: &caller.client_id, group, topic };
-    let results = ack(context, holder, &handles).await;
-    let entries =
-        request.entries.into_iter().zip(results).map(|(entry, status)| AckMessageResultEntry {
-            message_id: entry.message_id,
-            receipt_handle: entry.receipt_handle,
-            status: Some(status),
-        });
-    let entries = entries.collect::<Vec<_>>();
+    let entries = ack(context, holder, request.entries).await;
     let status = errors::overall(
         entries.iter().filter_map(|entry| entry.status.as_ref()),
         &Problem::NoEntry,
@@ -43,30 +34,41 @@ pub(in crate::grpc) async fn answer(
     Ok(AckMessageResponse { status: Some(status), entries })
 }
 
-/// Acks all well-formed handles together and returns one status per handle, in order.
-async fn ack(context: &ServiceContext, holder: Holder<'_>, handles: &[&str]) -> Vec<Status> {
+/// Acks all well-formed handles together and returns one result per entry, in order.
+async fn ack(
+    context: &ServiceContext,
+    holder: Holder<'_>,
+    entries: Vec<AckMessageEntry>,
+) -> Vec<AckMessageResultEntry> {
     let (group, topic): (Arc<str>, Arc<str>) = (holder.group.into(), holder.topic.into());
-    let tickets = handles.iter().map(|text| async move {
-        let handle = validate::handle(text)?;
+    let tickets = entries.iter().map(|entry| async move {
+        let handle = validate::handle(&entry.receipt_handle)?;
         let slot = context.messages.slots().finishing(holder, &handle);
         Ok::<_, Problem>((context.receipts.resolve_for_ack(holder, handle).await, slot))
     });
     let tickets = join_all(tickets).await;
-    let leases = tickets.iter().flatten().map(|(ticket, _)| LeaseRef {
+    let mut leases = Vec::with_capacity(tickets.len());
+    leases.extend(tickets.iter().flatten().map(|(ticket, _)| LeaseRef {
         group: group.clone(),
         topic: topic.clone(),
         handle: ticket.handle().clone(),
-    });
-    let mut results = context.messages.ack(leases.collect()).await.into_iter();
-    let finish = |ticket: Result<(crate::receipts::AckTicket, _), Problem>| match ticket {
-        Err(problem) => problem.status(),
-        Ok((ticket, _slot)) => {
-            let result = results.next().unwrap_or(Err(BackendError::Timeout));
-            ticket.done(outcome(&result));
-            result.map_or_else(|error| Problem::from(error).status(), |()| errors::ok())
-        }
-    };
-    tickets.into_iter().map(finish).collect()
+    }));
+    let mut results = context.messages.ack(leases).await.into_iter();
+    let mut answers = Vec::with_capacity(entries.len());
+    for (AckMessageEntry { message_id, receipt_handle, .. }, ticket) in
+        entries.into_iter().zip(tickets)
+    {
+        let status = match ticket {
+            Err(problem) => problem.status(),
+            Ok((ticket, _slot)) => {
+                let result = results.next().unwrap_or(Err(BackendError::Timeout));
+                ticket.done(outcome(&result));
+                result.map_or_else(|error| Problem::from(error).status(), |()| errors::ok())
+            }
+        };
+        answers.push(AckMessageResultEntry { message_id, receipt_handle, status: Some(status) });
+    }
+    answers
 }
 
 /// Converts an ack's result for the receipt manager.
