@@ -48,6 +48,12 @@ pub(super) enum Requests {
     Open,
 }
 
+/// A call whose request is on its way. Dropping it cancels it.
+pub(super) struct Begun {
+    response: ResponseFuture,
+    requests: SendStream<Bytes>,
+}
+
 /// The responses of one call. Dropping them cancels it.
 pub(super) struct Responses {
     body: RecvStream,
@@ -79,19 +85,22 @@ impl Connection {
         requests: Requests,
         timeout: Duration,
     ) -> Result<Responses, CallError> {
+        self.begin(path, message, requests, timeout).await?.responses().await
+    }
+
+    /// Starts a call. It proceeds while the caller starts others.
+    pub(super) async fn begin(
+        &self,
+        path: &'static str,
+        message: &impl Message,
+        requests: Requests,
+        timeout: Duration,
+    ) -> Result<Begun, CallError> {
         let frame = framing::encode(message)?;
         let (response, mut outgoing) = self.start(self.request(path, timeout)).await?;
         // If the server has already ended the call, its response says why.
         let _ended = outgoing.send_data(frame, requests == Requests::One);
-        let (head, body) = response.await?.into_parts();
-        let succeeded = has_succeeded(&head.headers)?;
-        let content_type = head.headers.get(header::CONTENT_TYPE);
-        if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
-            let status = head.status;
-            return Err(CallError::unavailable(format!("HTTP status {status} without gRPC")));
-        }
-        let decoder = Decoder::new(MESSAGE_BYTES_MAX);
-        Ok(Responses { body, decoder, succeeded, _requests: outgoing })
+        Ok(Begun { response, requests: outgoing })
     }
 
     /// Sends later calls over a new connection, if one can be opened.
@@ -130,6 +139,29 @@ impl Connection {
             }
         };
         Ok(sender.send_request(request, false)?)
+    }
+}
+
+impl Begun {
+    /// Waits for the headers of the response.
+    async fn responses(self) -> Result<Responses, CallError> {
+        let (head, body) = self.response.await?.into_parts();
+        let succeeded = has_succeeded(&head.headers)?;
+        let content_type = head.headers.get(header::CONTENT_TYPE);
+        if !content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+            let status = head.status;
+            return Err(CallError::unavailable(format!("HTTP status {status} without gRPC")));
+        }
+        let decoder = Decoder::new(MESSAGE_BYTES_MAX);
+        Ok(Responses { body, decoder, succeeded, _requests: self.requests })
+    }
+
+    /// Reads a response of one message to its end.
+    pub(super) async fn answer<A: Message + Default>(self) -> Result<A, CallError> {
+        let mut responses = self.responses().await?;
+        let answer = responses.message().await?;
+        while responses.message::<()>().await?.is_some() {}
+        answer.ok_or_else(|| CallError::unavailable("the call ended without a response"))
     }
 }
 

@@ -36,6 +36,9 @@ macro_rules! method {
 }
 use method;
 
+/// One result per entry of an ack.
+type AckResults = Vec<Result<(), CallError>>;
+
 /// One connection to an endpoint, used under one client id.
 #[derive(Clone)]
 pub(crate) struct Client {
@@ -86,11 +89,7 @@ impl Client {
         body: &impl Message,
     ) -> Result<A, CallError> {
         let call = async {
-            let mut responses =
-                self.connection.call(path, body, Requests::One, CALL_TIMEOUT).await?;
-            let answer = responses.message().await?;
-            while responses.message::<()>().await?.is_some() {}
-            answer.ok_or_else(|| CallError::unavailable("the call ended without a response"))
+            self.connection.begin(path, body, Requests::One, CALL_TIMEOUT).await?.answer().await
         };
         timeout(CALL_TIMEOUT, call).await.map_err(|_| CallError::late())?
     }
@@ -202,7 +201,7 @@ impl Client {
         topic: &str,
         group: &str,
         deliveries: Vec<(String, String)>,
-    ) -> Result<Vec<Result<(), CallError>>, CallError> {
+    ) -> Result<AckResults, CallError> {
         let entries = deliveries
             .into_iter()
             .map(|(message_id, receipt_handle)| v2::AckMessageEntry {
@@ -220,14 +219,41 @@ impl Client {
         topic: &str,
         group: &str,
         entries: Vec<v2::AckMessageEntry>,
-    ) -> Result<Vec<Result<(), CallError>>, CallError> {
+    ) -> Result<AckResults, CallError> {
         let body =
             v2::AckMessageRequest { group: resource(group), topic: resource(topic), entries };
-        let answer: v2::AckMessageResponse = self.unary(method!("AckMessage"), &body).await?;
-        if answer.entries.is_empty() {
-            error::check(answer.status)?;
-        }
-        Ok(answer.entries.into_iter().map(|entry| error::check(entry.status)).collect())
+        ack_results(self.unary(method!("AckMessage"), &body).await?)
+    }
+
+    /// Like `ack_entries`, with one concurrent call per entry. Returns the results of each call.
+    ///
+    /// All calls start before the first response is read, so they share one future and one timer.
+    pub(crate) async fn ack_each(
+        &self,
+        topic: &str,
+        group: &str,
+        entries: Vec<v2::AckMessageEntry>,
+    ) -> Vec<Result<AckResults, CallError>> {
+        let (group, topic, count) = (resource(group), resource(topic), entries.len());
+        let mut body = v2::AckMessageRequest { group, topic, entries: Vec::new() };
+        let (mut begun, mut results) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        let calls = async {
+            for entry in entries {
+                body.entries.clear();
+                body.entries.push(entry);
+                let path = method!("AckMessage");
+                begun.push(self.connection.begin(path, &body, Requests::One, CALL_TIMEOUT).await);
+            }
+            for call in begun {
+                results.push(match call {
+                    Ok(call) => call.answer().await.and_then(ack_results),
+                    Err(error) => Err(error),
+                });
+            }
+        };
+        let _late = timeout(CALL_TIMEOUT, calls).await;
+        results.resize_with(count, || Err(CallError::late()));
+        results
     }
 
     /// Sets a delivery's invisible duration, counted from now. Returns the new receipt handle.
@@ -272,6 +298,13 @@ impl Client {
         error::check(answer.status)?;
         Ok(answer.receipt_handle)
     }
+}
+
+fn ack_results(answer: v2::AckMessageResponse) -> Result<AckResults, CallError> {
+    if answer.entries.is_empty() {
+        error::check(answer.status)?;
+    }
+    Ok(answer.entries.into_iter().map(|entry| error::check(entry.status)).collect())
 }
 
 /// Converts `host:port` to the API's type.

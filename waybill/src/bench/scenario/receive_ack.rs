@@ -146,15 +146,13 @@ impl Consumer {
     }
 
     async fn acknowledge(&self, record: &mut Record, deliveries: Vec<v2::AckMessageEntry>) {
-        let calls: Vec<Vec<_>> = match self.ack {
-            Ack::Each => deliveries.into_iter().map(|delivery| vec![delivery]).collect(),
-            Ack::Batch => std::iter::once(deliveries).filter(|all| !all.is_empty()).collect(),
+        let (ReceiveOptions { topic, group, .. }, from) = (&self.receive_options, Instant::now());
+        let results = match self.ack {
+            Ack::Each => self.client.ack_each(topic, group, deliveries).await,
+            Ack::Batch if deliveries.is_empty() => Vec::new(),
+            Ack::Batch => vec![self.client.ack_entries(topic, group, deliveries).await],
         };
-        let from = Instant::now();
-        let calls = calls.into_iter().map(|call| {
-            self.client.ack_entries(&self.receive_options.topic, &self.receive_options.group, call)
-        });
-        for result in futures::future::join_all(calls).await {
+        for result in results {
             match result {
                 Ok(entries) => {
                     let acked = entries.iter().filter(|entry| entry.is_ok()).count();
