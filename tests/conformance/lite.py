@@ -13,8 +13,17 @@ NAMES: list[str] = []
 Check = Callable[[Test], str]
 checks.KNOWN["apache"] |= {
     (None, "lite-timestamp"): ("expected", "Apache ignores a start by timestamp"),
-    (None, "lite-simple"): ("", "Apache serves lite simple consumers from 5.5.1 on"),
+    # Its broker takes 1 from the count of earlier redeliveries, but not below 0, and later adds 1.
+    (None, "lite-suspend"): ("as attempt 2", "Apache counts a suspended first delivery"),
+    # The client adds each letter of a name. Only its next complete set has the name itself, and
+    # such a set evicts nobody.
+    ("python", "lite-exclusive"): (
+        "saw [], expected a1 a2",
+        "the client splits the name, so Apache keeps the former subscriber",
+    ),
 }
+# For the same reason, Apache serves the Python client only with its next set, after up to 30 s.
+SUBSCRIBED_S = 45
 
 
 def check(name: str, needs: str = "lite") -> Callable[[Check], Check]:
@@ -152,11 +161,11 @@ def simple(test: Test) -> str:
     streams.send("a0 a1 x0")
     member = streams.member("lite_consumer", await_s=test.agent.client.await_s)
     streams.subscribe(member, "a")
-    [first] = test.receive_until(member, 1, max=1)
+    [first] = test.receive_until(member, 1, SUBSCRIBED_S, max=1)
     test.change(member, first, 60)
     streams.send("b0")
     streams.subscribe(member, "b")
-    others = test.receive_until(member, 1, ack=True)
+    others = test.receive_until(member, 1, SUBSCRIBED_S, ack=True)
     test.ack(member, first)
     bodies = [one["body"] for one in [first, *others, *test.receive_until(member, 1, ack=True)]]
     expect(bodies == [b"a0", b"b0", b"a1"], f"received {bodies}")
