@@ -1,6 +1,5 @@
 """What a million lite topics cost a broker, and how fast they are beside Apache's."""
 
-import functools
 import json
 import tempfile
 import time
@@ -23,6 +22,11 @@ GET_PARENT_TOPIC_INFO = 200075
 CHUNK = 10_000
 # Its default store maps a file for each lite topic, and fails at some tens of thousands.
 APACHE_LITE = {"enableLmq": "true", "enableMultiDispatch": "true", "storeType": "defaultRocksDB"}
+# No round of `speed` begins that would end later. Stopping the servers takes some seconds more.
+SPEED_LIMIT_S = 220
+WARM_S, MEASURE_S = 90, 4
+# A backlog has the messages that the server takes in this time, within these bounds.
+BACKLOG_S, BACKLOG_MIN, BACKLOG_MAX = 2, 1_000, 50_000
 
 
 def send_request(number: int) -> bytes:
@@ -62,18 +66,42 @@ def many(effort: Effort) -> Stage:
     return rows, info
 
 
+class Loads:
+    """The two loads over gRPC, each message in another lite topic. Each takes seconds."""
+
+    def __init__(self, effort: Effort) -> None:
+        self.names = ["--lite-topics", 100 * effort.consumers]
+        self.seconds = min(effort.send_s, MEASURE_S)
+        self.backlogs: dict[str, int] = {}
+
+    def send(self, peer: Any) -> Any:
+        """Measures sends."""
+        options = ["--topic", f"{PARENT}-send", "--in-flight", 64, "--warmup", "1s"]
+        report = load.run(peer, "send", self.seconds, *options, *self.names)
+        # Sending a backlog is not limited in time, so each server gets one that suits it.
+        backlog = int(against.rate(report) * BACKLOG_S)
+        self.backlogs[peer.name] = min(max(backlog, BACKLOG_MIN), BACKLOG_MAX)
+        return report
+
+    def receive(self, peer: Any) -> Any:
+        """Measures receives with their acks, after `send`."""
+        options = ["--topic", f"{PARENT}-receive", "--in-flight", 16]
+        options += ["--messages", self.backlogs[peer.name]]
+        return load.run(peer, "receive-ack", self.seconds, *options, *self.names)
+
+    def both(self, label: str, peer: Any, other: Any) -> dict[str, Any]:
+        """Runs both loads at one server, while the other stands still."""
+        with against.paused([other]):
+            reports = {"send": self.send(peer), "receive": self.receive(peer)}
+        for name, report in reports.items():
+            say(f"  {label} {name} {against.line(report)}")
+        return reports
+
+
 def speed(effort: Effort) -> Stage:
-    """Measures sends and receives over gRPC, each message in another of a million lite topics."""
-    names = ["--lite-topics", 100 * effort.consumers]
-    loads = {
-        "send": ["send", effort.send_s, "--in-flight", 64],
-        "receive": ["receive-ack", effort.receive_s, "--in-flight", 16, "--messages", 50_000],
-    }
-    rows, raw = [], {}
-
-    def measure(name: str, peer: Any) -> Any:
-        return load.run(peer, *loads[name], "--topic", f"{PARENT}-{name}", *names)
-
+    """Measures sends and receives beside Apache, which is first warmed with both."""
+    end, loads = time.monotonic() + SPEED_LIMIT_S, Loads(effort)
+    raw: dict[str, dict[str, list[Any]]] = {"send": {}, "receive": {}}
     with (
         peers.waybill("async") as ours,
         peers.apache("async", "fs", broker_set=APACHE_LITE) as theirs,
@@ -82,8 +110,22 @@ def speed(effort: Effort) -> Stage:
             wildcard = {"lite.bind.topic": f"{PARENT}-receive", "lite.sub.wildcard": "*"}
             peer.create(f"{PARENT}-send", None, "LITE")
             peer.create(f"{PARENT}-receive", load.GROUP, "LITE", attributes=wildcard)
-        for name in loads:
-            one = functools.partial(measure, name)
-            raw[name] = against.alternate(effort.rounds, [ours, theirs], one, effort.warm_s)
-            rows += against.throughput(f"lite-speed: {name}", raw[name], True)
+        warm_end = time.monotonic() + min(effort.warm_s, WARM_S)
+        while time.monotonic() < warm_end:
+            loads.both("warm", theirs, ours)
+        for number in range(1, effort.rounds + 1):
+            began = time.monotonic()
+            for peer, other in ((ours, theirs), (theirs, ours)):
+                for name, report in loads.both(f"round {number}", peer, other).items():
+                    raw[name].setdefault(peer.name, []).append(report)
+            now = time.monotonic()
+            if now + (now - began) > end:
+                break
+    rows = []
+    for name, reports in raw.items():
+        rows += against.throughput(f"lite-speed: {name}", reports, True)
+        # The warm-up is bounded, so this shows whether it sufficed.
+        first, last = (against.rate(reports[theirs.name][at]) for at in (0, -1))
+        gain = f"lite-speed: {name}, Apache's last round against its first"
+        rows.append(Row(gain, "×", [last / max(first, 1)], None))
     return rows, raw
