@@ -1,26 +1,12 @@
-"""What the harness itself decides: bars, ratios, and that a run keeps the rows of the stages it did not measure."""
+"""What the harness itself decides: bars, ratios, warm-ups and gates."""
 
-import importlib.machinery
-import importlib.util
 import json
-import os
-import pathlib
-import signal
-import sys
-import tempfile
 import unittest
 from unittest import mock
 
-from rig import paths  # isort: skip
 from measures import against, callgrind, latency, leases, receipts
-from report import page
 from rig import load, syncs, warmup
 from rig.rows import Bar, Row, number, spread
-
-# The command itself, which has no .py.
-loader = importlib.machinery.SourceFileLoader("bench_run", str(paths.HERE / "run"))
-bench = importlib.util.module_from_spec(importlib.util.spec_from_loader("bench_run", loader))
-loader.exec_module(bench)
 
 
 class Rows(unittest.TestCase):
@@ -64,46 +50,6 @@ class Disturbance(unittest.TestCase):
             self.assertEqual(report["others"], kept)
 
 
-class Page(unittest.TestCase):
-    def test_a_stage_replaces_its_own_rows_only(self):
-        with tempfile.TemporaryDirectory() as folder, mock.patch.object(paths, "PAGE", pathlib.Path(folder) / "RESULTS.md"):
-            order = ["send", "sync", "start"]
-            one, two, three = (page.Run(command) for command in ("one", "two", "three"))
-            page.write(order, {"start": [Row("start: x", "ms", [400], None, Bar(500))], "sync": [Row("sync, send: y", "", [1])]}, one, [])
-            page.write(order, {"send": [Row("send: z", "/s", [6], [2], Bar(3, False, True))]}, two, [0.5, 1.5])
-            page.write(order, {"start": [Row("start: x", "ms", [300], None, Bar(500))]}, three, [])
-            rows, sources = page.read()
-            self.assertEqual([row[:2] for row in rows], [["send: z, /s", "6.00"], ["sync, send: y", "1.00"], ["start: x, ms", "300"]])
-            self.assertEqual([row[:2] for row in sources],
-                             [["send", "`two`"], ["sync", "`one`"], ["start", "`three`"]])
-            self.assertIn("0.5 to 1.5 cores", sources[0][3])
-
-    def test_what_was_measured_before_a_stage_failed_is_there(self):
-        stages = {"store": lambda *_: ([Row("store: x", "", [1], None, Bar(2))], {"raw": 1}),
-                  "start": lambda *_: ([Row("start: y", "", [3], None, Bar(2))], {"raw": 2}),
-                  "memory": lambda *_: sys.exit("it fails")}
-        with tempfile.TemporaryDirectory() as folder, \
-                mock.patch.object(paths, "PAGE", pathlib.Path(folder) / "RESULTS.md"), \
-                mock.patch.object(paths, "RAW", pathlib.Path(folder) / "results.json"), \
-                mock.patch.dict(bench.ALONE, stages), mock.patch.object(bench, "say", lambda _: None), \
-                mock.patch.object(os, "chdir"), mock.patch.object(signal, "signal"), \
-                mock.patch.object(sys, "argv", ["bench/run", "--no-build", "--only", "store,start,memory"]):
-            with self.assertRaises(SystemExit):
-                bench.main()
-            rows, sources = page.read()
-            self.assertEqual([row[:2] for row in rows], [["store: x", "1.00"], ["start: y", "3.00"]])
-            command = "`bench/run --no-build --only store,start,memory`"
-            self.assertEqual([row[:2] for row in sources], [["store", command], ["start", command]])
-            self.assertEqual(json.loads(paths.RAW.read_text())["stages"], {"store": {"raw": 1}, "start": {"raw": 2}})
-
-    def test_each_stage_names_the_commit_it_was_measured_at(self):
-        with tempfile.TemporaryDirectory() as folder, mock.patch.object(paths, "PAGE", pathlib.Path(folder) / "RESULTS.md"):
-            for commit, stage in (("aaa", "send"), ("bbb-dirty", "start"), ("bbb-dirty", "idle"), ("ccc", "idle")):
-                with mock.patch.object(page, "built_from", lambda commit=commit: commit):
-                    page.write(["send", "start", "idle"], {stage: [Row(f"{stage}: x", "ms", [1])]}, page.Run("run"), [])
-            self.assertEqual([row[2] for row in page.read()[1]], ["aaa", "bbb-dirty", "ccc"])
-
-
 class Instructions(unittest.TestCase):
     def test_a_rise_over_five_percent_is_broken(self):
         self.assertEqual(callgrind.broken({"a": 100, "b": 100}, {"a": 105, "b": 106}), ["b"])
@@ -138,44 +84,29 @@ def extended(rate, n, kind, syncs_seen):
 
 
 class Leases(unittest.TestCase):
-    RATES = {leases.A_SERIAL: 100, leases.A_MANY: 1_000, leases.B_SERIAL: 300, leases.B_MANY: 2_500, leases.C_ONE: 10_000,
-             leases.C_FOUR: 19_000}
+    RATES = {leases.A_SERIAL: 100, leases.A_MANY: 1_000, leases.B_SERIAL: 300, leases.B_MANY: 2_500, leases.C_FOUR: 19_000}
 
     def seen(self):
-        return {(n, kind): [extended(self.RATES[kind], n, kind, 5)] for n in leases.SIZES for kind in leases.kinds(n, {"Apache", "Waybill"})}
+        return {kind: [extended(rate, leases.BAR_N, kind, 5)] for kind, rate in self.RATES.items()}
 
     def test_no_message_is_in_two_requests(self):
         self.assertEqual([leases.B_MANY.under_way(n) for n in (8, 1024)], [8, 128])
         self.assertEqual(leases.C_FOUR.under_way(8), 4)
-        self.assertNotIn(leases.B_MANY, leases.kinds(1, {"Apache", "Waybill"}))
-        self.assertEqual({kind.server for kind in leases.kinds(256, {"Waybill"})}, {"Waybill"})
 
     def test_bars_are_held_against_the_right_way_of_apache(self):
         bars = {row.name: row for row in leases.throughput(self.seen()) if row.bar}
         met = {name: (row.median(), row.met()) for name, row in bars.items()}
         self.assertEqual(met, {
             "leases: 256 messages, one by one, 128 in flight": (2.5, True),
-            "leases: 256 messages, batches of 256, 4 in flight; Apache one by one, serial": (190, True),
+            "leases: the same batches; Apache one by one, serial": (190, True),
             "leases: 256 messages, batches of 256, 4 in flight; Apache one by one, 128 in flight": (19, False),
             "leases: errors of all requests": (0, True)})
 
     def test_a_sync_that_is_under_way_counts_for_no_batch_yet(self):
         report = {"counters": {leases.SYNCS: 104, COUNTED.format(200153): 100}}
         self.assertEqual(leases.per_batch(report, leases.C_FOUR), 1)
-        self.assertGreater(leases.per_batch(report, leases.C_ONE), 1)
-        self.assertIsNone(leases.per_batch({"counters": {}}, leases.C_ONE))
-
-    def test_every_measurement_is_on_the_page_of_details(self):
-        seen = self.seen()
-        lines = [line for line in leases.details(seen, {leases.A_SERIAL: 2.0}, {}).splitlines() if line.startswith("| ")][1:-1]
-        self.assertEqual(len(lines), len(seen))
-        cells = [[cell.strip() for cell in line.split("|")] for line in lines]
-        self.assertIn(["256", "Apache, RocksDB", "one by one, serial", "2.00"], [[*line[1:4], line[-2]] for line in cells])
-
-    def test_every_number_of_batches_in_flight_is_on_the_page(self):
-        swept = {n: [extended(1000 * n, 256, leases.C_ONE, 0)] for n in leases.SWEEP}
-        cells = [[cell.strip() for cell in line.split("|")][1:3] for line in leases.sweep_lines(swept) if line.startswith("| ")][1:]
-        self.assertEqual(cells, [["1", "1,000"], ["2", "2,000"], ["4", "4,000"], ["8", "8,000"], ["16", "16,000"]])
+        self.assertGreater(leases.per_batch(report, leases.Kind("Waybill", "batch", 1)), 1)
+        self.assertIsNone(leases.per_batch({"counters": {}}, leases.C_FOUR))
 
     def test_requests_for_what_a_client_left_are_all_counted(self):
         report = {"counters": {COUNTED.format(200053): 2, COUNTED.format(200153): 10, "other_total": 7},
@@ -228,7 +159,6 @@ class Latency(unittest.TestCase):
         added = {row.name: row for row in rows if "adds" in row.name}
         self.assertEqual(added["latency: ack, p99 that the sidecar adds"].ours, [0.5, 1.5])
         self.assertEqual(added["latency: ack, p99 that the sidecar adds"].met(), True)
-        self.assertIsNone(added["latency: send, p50 that the sidecar adds"].met())
 
 
 if __name__ == "__main__":

@@ -13,8 +13,8 @@ from rig.rows import Bar, Row
 E2E_RATE = 300
 # A measurement is repeated, so many times at most, while strangers use more than so many cores.
 REPEATS, DISTURBED_CORES = 2, 0.3
-# The backlog of a measurement of receives, per second of its duration.
-RECEIVED_PER_SECOND = 2_500
+# The backlog of a measurement of receives, per second of `Effort.receive_s`: each server is busy for seconds.
+BACKLOG, APACHE_BACKLOG = 10_000, 2_500
 
 
 def alternate(rounds, peers, measure, warm_s=0):
@@ -93,36 +93,40 @@ def both(reports, value):
             [value(report) for report in reports["Apache"]] if "Apache" in reports else None)
 
 
-def throughput(stage, reports, bars):
-    """Rows of a closed loop."""
-    return [Row(f"{stage}: throughput", "messages/s", *both(reports, rate), Bar(3, at_most=False, of_ratio=True) if bars else None),
-            Row(f"{stage}: per server CPU-second", "messages", *both(reports, per_cpu),
-                Bar(5, at_most=False, of_ratio=True) if bars else None),
-            Row(f"{stage}: server CPU per message", "µs", *both(reports, micros)),
-            Row(f"{stage}: errors", "", *both(reports, lambda r: sum(r["errors"].values())), Bar(0))]
+def throughput(stage, reports, bars, label=""):
+    """Rows of a closed loop. Errors have one only if there were any."""
+    name = f"{stage}," if ":" in stage else f"{stage}:"
+    rows = [Row(f"{name} throughput", "messages/s", *both(reports, rate), Bar(3, at_most=False, of_ratio=True) if bars else None, label),
+            Row(f"{name} server CPU per message", "µs", *both(reports, micros), Bar(0.2, of_ratio=True) if bars else None)]
+    errors = Row(f"{name} errors", "", *both(reports, lambda r: sum(r["errors"].values())), Bar(0))
+    return rows + [errors] * any(errors.ours + (errors.theirs or []))
 
 
-def send(effort, peers, stage="send", bars=True):
+def repeating_nats(rows, reports):
+    """Beside Apache, Waybill's load is that of the stage `nats`, which has its figures."""
+    return [row.without("ours") if "Apache" in reports and row.unit else row for row in rows]
+
+
+def send(effort, peers):
     """1 KiB, 64 in flight."""
     for peer in peers:
         peer.create("bench-send")
-    options = ["--topic", "bench-send", "--in-flight", 64, "--warmup", "2s"]
-    reports = alternate(effort.rounds, peers, lambda peer: load.run(peer, "send", effort.send_s, *options), effort.warm_s)
-    return throughput(stage, reports, bars), reports
+    options = ["--topic", "bench-send", "--in-flight", 64, "--warmup", "1s"]
+    reports = alternate(effort.rounds, peers, lambda peer: load.run(peer, "send", effort.send_s // 2, *options), effort.warm_s)
+    return repeating_nats(throughput("send", reports, True, "sends"), reports), reports
 
 
 def receive(effort, peers, stage="receive", bars=True):
     """16 receives of 32 in flight, 1 KiB, each message acknowledged by a call of its own, as the clients do."""
     for peer in peers:
         peer.create("bench-receive", load.GROUP)
-    options = ["--topic", "bench-receive", "--in-flight", 16, "--batch", 32]
 
     def measure(peer):
-        messages = RECEIVED_PER_SECOND * effort.receive_s
-        return load.run(peer, "receive-ack", effort.receive_s, *options, "--messages", messages)
+        messages = (APACHE_BACKLOG if peer.is_apache else BACKLOG) * effort.receive_s
+        return load.receive(peer, "bench-receive", messages, max(12, effort.receive_s))
 
     reports = alternate(effort.rounds, peers, measure, effort.warm_s)
-    return throughput(stage, reports, bars), reports
+    return repeating_nats(throughput(stage, reports, bars, "receives"), reports), reports
 
 
 def delay(report, which):
@@ -134,7 +138,7 @@ def at_low_rate(effort, peers):
     """Sends at a fixed rate, receives and acknowledges; reports by the server's name."""
     for peer in peers:
         peer.create("bench-e2e", load.GROUP)
-    options = ["--topic", "bench-e2e", "--in-flight", 64, "--receivers", 8, "--rate", E2E_RATE, "--warmup", "3s"]
+    options = ["--topic", "bench-e2e", "--in-flight", 64, "--receivers", 8, "--rate", E2E_RATE, "--warmup", "1s"]
     return alternate(effort.rounds, peers, lambda peer: load.run(peer, "e2e", effort.e2e_s, *options), effort.warm_s)
 
 

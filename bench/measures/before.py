@@ -1,4 +1,6 @@
-"""Waybill against its first release, both with async flush and otherwise default settings."""
+"""Waybill against its first release or other earlier programs, both with async flush."""
+
+import pathlib
 
 from measures import against, limit
 from measures.limit import Reports, Stage
@@ -17,27 +19,17 @@ def build() -> None:
 
 
 def before(effort: Effort) -> Stage:
-    """Measures the latency at a low rate, and the CPU per message under load."""
-    with peers.waybill("async") as new, peers.waybill("async", programs=PROGRAMS) as old:
-        both = [limit.prepared(new, "Waybill"), limit.prepared(old, "first")]
+    """Measures the latency at a low rate. The first release had no batches by default."""
+    programs = pathlib.Path(effort.earlier) if effort.earlier else PROGRAMS
+    settings, other = (None, "an earlier build") if effort.earlier else ({}, "0.1.0")
+    with peers.waybill("async") as new, peers.waybill("async", settings, programs) as old:
+        both = [limit.prepared(new, "Waybill"), limit.prepared(old, "earlier")]
         timed: Reports = against.at_low_rate(effort, both)
-        sent: Reports = against.alternate(
-            effort.rounds, both, lambda server: limit.send(server, effort.send_s // 2)
-        )
-        backlog = limit.BACKLOG * effort.receive_s // 4
-        got: Reports = against.alternate(
-            effort.rounds, both, lambda server: limit.receive(server, backlog)
-        )
 
     def latency(which: str, bar: Bar | None = None) -> Row:
         ours, theirs = ([against.delay(one, which) for one in timed[peer.name]] for peer in both)
-        name = f"before: {which} at {against.E2E_RATE}/s, against 0.1.0"
-        return Row(name, "ms", ours, theirs, bar)
+        name = f"before: {which} at {against.E2E_RATE}/s, against {other}"
+        row: Row = Row(name, "ms", ours, theirs, bar).without("ours")
+        return row
 
-    rows = [
-        latency("p50"),
-        latency("p99", Bar(1.2, of_ratio=True)),
-        limit.cpu("before: send, CPU against 0.1.0", sent["Waybill"], sent["first"]),
-        limit.cpu("before: receive and ack, CPU against 0.1.0", got["Waybill"], got["first"]),
-    ]
-    return rows, {"e2e": timed, "send": sent, "receive": got}
+    return [latency("p50"), latency("p99", Bar(1.2, of_ratio=True))], timed

@@ -37,9 +37,8 @@ def rows(reports):
     for call in ("send", "ack"):
         for which in ("p50", "p99"):
             direct, through = ([report["latenciesMs"][call][which] for report in reports[way]] for way in ("broker", "sidecar"))
-            made += [Row(f"latency: {call} at the broker, {which} at {RATE}/s", "ms", direct),
-                     Row(f"latency: {call} through the sidecar, {which} at {RATE}/s", "ms", through),
-                     Row(f"latency: {call}, {which} that the sidecar adds", "ms", [b - a for a, b in zip(direct, through)], None,
-                         Bar(ADDED_P99_MS_MAX) if which == "p99" else None)]
+            made += [Row(f"latency: {call} at {RATE}/s, {which}, through the sidecar against at the broker", "ms", through, direct)]
+        made.append(Row(f"latency: {call}, p99 that the sidecar adds", "ms", [b - a for a, b in zip(direct, through)], None,
+                        Bar(ADDED_P99_MS_MAX)))
     errors = [sum(sum(report["errors"].values()) for way in reports.values() for report in way)]
     return [*made, Row("latency: errors", "", errors, None, Bar(0))]

@@ -1,7 +1,7 @@
 """Extending leases: Apache's broker one by one, Waybill's one by one and in batches. And what a client leaves behind.
 
 Apache keeps its leases in RocksDB (popConsumerKVServiceInit, popConsumerKVServiceEnable), which syncs every write, whatever the
-flush mode of messages is; so Waybill is held against it with SYNC_FLUSH, its default. With ASYNC_FLUSH it is shown beside.
+flush mode of messages is; so Waybill is held against it with SYNC_FLUSH, its default.
 """
 
 import contextlib
@@ -10,43 +10,17 @@ import math
 import tempfile
 
 from measures import against
-from report import page
-from rig import load, paths, peers, syncs, warmup
+from rig import load, peers, syncs, warmup
 from rig.effort import say
-from rig.rows import Bar, Row, spread
+from rig.rows import Bar, Row
 
 TOPIC = "bench-leases"
 BAR_N = 256
 CPU_N = 1024
-# 256 first: what is thrown away to warm up is of that size.
-SIZES = (256, 1024, 32, 8, 1)
-ASYNC_SIZES = (256, 1024)
-# Batches of BAR_N in flight, to see how many are best; a short measurement of each in so many rounds.
-SWEEP = (1, 2, 4, 8, 16)
-SWEEP_ROUNDS = 3
 LEFT_BEHIND = 10_000
 ENTRIES_MAX = 1024
 CHANGE, BATCH_CHANGE = 200053, 200153
 SYNCS = "waybill_store_syncs_total"
-HEAD = """# Extending leases
-
-`bench/run --only leases` generates this page; [the results](RESULTS.md#commands-and-hardware) name
-the hardware. Apache keeps its leases in RocksDB (`popConsumerKVServiceInit`,
-`popConsumerKVServiceEnable`), which syncs every write in any flush mode. The fair comparison is
-therefore Waybill's default, SYNC_FLUSH.
-
-Each cell is the median of the rounds, with the lowest and highest in parentheses. Latency is per
-request, whether for one message or a batch. Waybill counts its own syncs; strace counts Apache's in
-a separate run.
-"""
-SWEEP_HEAD = f"""## How many batches in flight
-
-This table uses batches of {BAR_N} against Waybill's broker with SYNC_FLUSH. Concurrent batches
-share a sync, but each waits longer. The sidecar allows four per target
-(`BATCHES_IN_FLIGHT_PER_TARGET`). Further entries enlarge the next batch, up to 1,024, which gains
-more than extra small batches would.
-"""
-DETAILS = paths.HERE / "LEASES.md"
 MEMORY = "/dev/shm"
 
 
@@ -71,23 +45,15 @@ class Kind:
 
 A_SERIAL, A_MANY = Kind("Apache", "each", 1), Kind("Apache", "each", 128)
 B_SERIAL, B_MANY = Kind("Waybill", "each", 1), Kind("Waybill", "each", 128)
-C_ONE, C_FOUR = Kind("Waybill", "batch", 1), Kind("Waybill", "batch", 4)
-KINDS = (A_SERIAL, B_SERIAL, A_MANY, B_MANY, C_ONE, C_FOUR)
-ASYNC = "Waybill async"
-ASYNC_KINDS = tuple(dataclasses.replace(kind, server=ASYNC) for kind in (B_MANY, C_ONE, C_FOUR))
+C_FOUR = Kind("Waybill", "batch", 4)
+KINDS = (A_SERIAL, B_SERIAL, A_MANY, B_MANY, C_FOUR)
 
 
-def kinds(n, servers):
-    """What is measured with n messages: with one, many in flight are the same as one."""
-    wanted = KINDS + (ASYNC_KINDS if n in ASYNC_SIZES else ())
-    return [kind for kind in wanted if kind.server in servers and (kind.in_flight == 1 or kind.under_way(n) > 1)]
-
-
-def leases(effort, alone, keep):
-    """All of it; rows and raw values. `keep`: write the page with the details."""
+def leases(effort, alone):
+    """All of it; rows and raw values."""
     with contextlib.ExitStack() as stack:
         say("  starting brokers, which takes a while")
-        servers = [stack.enter_context(peers.broker("Waybill", "sync")), stack.enter_context(peers.broker(ASYNC, "async"))]
+        servers = [stack.enter_context(peers.broker("Waybill", "sync"))]
         if not alone:
             servers.append(stack.enter_context(peers.apache_broker()))
         servers = {server.name: server for server in servers}
@@ -95,47 +61,28 @@ def leases(effort, alone, keep):
             server.create(TOPIC, load.GROUP)
         seen = alternate(effort, servers)
         synced = watched(effort, servers)
-        swept = sweep(effort, servers["Waybill"], [server for name, server in servers.items() if name != "Waybill"])
-    rows = throughput(seen) + synced_rows(seen, synced)
-    if keep:
-        # The page with the details has the others.
-        rows = [row for row in rows if row.bar]
-        DETAILS.write_text(details(seen, synced, swept))
     cpu = without_disk(effort)
     gone = left_behind(effort)
-    rows += [Row(f"leases: extended per CPU-second of the broker, batches of {CPU_N}, no disk", "messages",
-                 [against.per_cpu(report) for report in cpu], None, Bar(300_000, at_most=False)), *gone_rows(gone)]
-    raw = {f"{n} {kind.server} {kind.name(n)}": reports for (n, kind), reports in seen.items()}
-    raw["in flight"] = {str(in_flight): reports for in_flight, reports in swept.items()}
-    return rows, {**raw, "synced": {str(kind): value for kind, value in synced.items()}, "no disk": cpu, "left behind": gone}
+    rows = [*throughput(seen), *synced_rows(seen, synced),
+            Row(f"leases: extended per CPU-second of the broker, batches of {CPU_N}, no disk", "messages",
+                [against.per_cpu(report) for report in cpu], None, Bar(300_000, at_most=False)), *gone_rows(gone)]
+    raw = {f"{kind.server} {kind.name(BAR_N)}": reports for kind, reports in seen.items()}
+    return rows, {**raw, "no disk": cpu, "left behind": gone}
 
 
 def alternate(effort, servers):
-    """{(n, kind): reports of all rounds}. In a round each kind has its turn, and the others' servers are paused."""
+    """{kind: reports of all rounds}. In a round each kind has its turn, and the other server is paused."""
     seen = {}
     if "Apache" in servers:
         with against.paused([server for server in servers.values() if not server.is_apache]):
             warmup.until_steady(effort.warm_s, lambda: extend(servers["Apache"], A_MANY, BAR_N, effort.lease_s))
-    for n in SIZES:
-        for number in range(0 if n == SIZES[0] else 1, effort.rounds + 1):
-            for kind in kinds(n, servers):
-                with against.paused([server for name, server in servers.items() if name != kind.server]):
-                    report = against.undisturbed(extend, servers[kind.server], kind, n, effort.lease_s)
-                if number > 0:
-                    seen.setdefault((n, kind), []).append(report)
-                say(f"  {f'{number}/{effort.rounds}' if number else 'warm'} {kind.name(n):28} {against.line(report)}")
-    return seen
-
-
-def sweep(effort, server, others):
-    """{batches in flight: reports} of batches of BAR_N at Waybill's broker, alternated."""
-    seen = {in_flight: [] for in_flight in SWEEP}
-    with against.paused(others):
-        for number in range(min(effort.rounds, SWEEP_ROUNDS)):
-            for in_flight in SWEEP:
-                kind = Kind("Waybill", "batch", in_flight)
-                seen[in_flight].append(against.undisturbed(extend, server, kind, BAR_N, effort.lease_s))
-                say(f"  {number + 1} {in_flight:2} batches of {BAR_N} in flight {against.line(seen[in_flight][-1])}")
+    for number in range(effort.rounds + 1):
+        for kind in (kind for kind in KINDS if kind.server in servers):
+            with against.paused([server for name, server in servers.items() if name != kind.server]):
+                report = against.undisturbed(extend, servers[kind.server], kind, BAR_N, effort.lease_s)
+            if number > 0:
+                seen.setdefault(kind, []).append(report)
+            say(f"  {f'{number}/{effort.rounds}' if number else 'warm'} {kind.name(BAR_N):28} {against.line(report)}")
     return seen
 
 
@@ -165,21 +112,15 @@ def watched(effort, servers):
 def throughput(seen):
     """Waybill's messages a second against Apache's, and its errors."""
     rows = []
-    for n in sorted(SIZES):
-        for ours, theirs, factor in ((B_SERIAL, A_SERIAL, None), (B_MANY, A_MANY, 2), (C_FOUR, A_SERIAL, 150), (C_FOUR, A_MANY, 20)):
-            if (n, ours) not in seen or theirs.in_flight > theirs.under_way(n) == 1:
-                continue  # with one message, many in flight are the same as one
-            other = seen.get((n, theirs))
-            against_what = f"; Apache {theirs.name(n)}" if ours.how != theirs.how else ""
-            bar = Bar(factor, at_most=False, of_ratio=True) if factor and n == BAR_N else None
-            rows.append(Row(f"leases: {n} message{'s' * (n > 1)}, {ours.name(n)}{against_what}", "messages/s", rates(seen[n, ours]),
-                            rates(other) if other else None, bar))
-    for (n, kind), reports in seen.items():
-        if kind.server == ASYNC and n == BAR_N:
-            rows.append(Row(f"leases: async, {n} messages, {kind.name(n)}", "messages/s", rates(reports)))
-    errors = [sum(sum(report["errors"].values()) for (_, kind), reports in seen.items() if kind.server == server for report in reports)
+    for ours, theirs, factor, repeated in ((B_SERIAL, A_SERIAL, None, ""), (B_MANY, A_MANY, 2, ""), (C_FOUR, A_MANY, 20, "theirs")):
+        against_what = f"; Apache {theirs.name(BAR_N)}" if ours.how != theirs.how else ""
+        rows.append(Row(f"leases: {BAR_N} messages, {ours.name(BAR_N)}{against_what}", "messages/s", rates(seen[ours]),
+                        rates(seen.get(theirs, [])), factor and Bar(factor, at_most=False, of_ratio=True), repeated=repeated))
+    serial = Row("", "", rates(seen[C_FOUR]), rates(seen.get(A_SERIAL, []))).ratios()
+    rows.append(Row(f"leases: the same batches; Apache {A_SERIAL.name(BAR_N)}", "×", serial, None, Bar(150, at_most=False)))
+    errors = [sum(sum(report["errors"].values()) for kind, reports in seen.items() if kind.server == server for report in reports)
               for server in ("Waybill", "Apache")]
-    return [*rows, Row("leases: errors of all requests", "", errors[:1], errors[1:] if any(k == A_SERIAL for _, k in seen) else None, Bar(0))]
+    return [*rows, Row("leases: errors of all requests", "", errors[:1], errors[1:] if A_SERIAL in seen else None, Bar(0))]
 
 
 def rates(reports):
@@ -189,11 +130,11 @@ def rates(reports):
 
 def synced_rows(seen, synced):
     """Syncs: of Waybill per batch and per message, by its own count; of Apache per message, by strace."""
-    batch = [value for kind in (C_ONE, C_FOUR) for n in SIZES for report in seen[n, kind] if (value := per_batch(report, kind)) is not None]
+    batch = [value for report in seen[C_FOUR] if (value := per_batch(report, C_FOUR)) is not None]
     rows = [Row("leases: syncs per batch, most of all runs", "syncs", [max(batch)] if batch else [], None, Bar(1))]
-    for ours, theirs in ((B_SERIAL, A_SERIAL), (B_MANY, A_MANY), (C_FOUR, A_MANY)):
+    for ours, theirs in ((B_SERIAL, A_SERIAL), (B_MANY, A_MANY)):
         rows.append(Row(f"leases: {BAR_N} messages, syncs per message, {ours.name(BAR_N)}", "syncs",
-                        [per_message(report) for report in seen[BAR_N, ours]], [synced[theirs]] if theirs in synced else None))
+                        [per_message(report) for report in seen[ours]], [synced[theirs]] if theirs in synced else None))
     return rows
 
 
@@ -208,35 +149,6 @@ def per_message(report):
     return report["counters"].get(SYNCS, 0) / max(1, report["messages"])
 
 
-def details(seen, synced, swept):
-    """The page with everything that was measured of each kind and size."""
-    columns = ["messages", "broker", "how", "messages/s", "p50 of a request, ms", "p99, ms", "broker CPU per message, µs", "syncs per message"]
-    cells = []
-    for n in sorted(SIZES):
-        for kind in (kind for size, kind in seen if size == n):
-            reports = seen[n, kind]
-            latencies = [report["latenciesMs"].get("change", {"p50": 0, "p99": 0}) for report in reports]
-            counted = [synced[kind]] if n == BAR_N and kind in synced else []
-            if kind.server != "Apache":
-                counted = [per_message(report) for report in reports]
-            cells.append([str(n), {"Waybill": "Waybill, SYNC_FLUSH", ASYNC: "Waybill, ASYNC_FLUSH"}.get(kind.server, "Apache, RocksDB"),
-                          kind.name(n), spread(rates(reports)), spread([l["p50"] for l in latencies]), spread([l["p99"] for l in latencies]),
-                          spread([against.micros(report) for report in reports]), spread(counted)])
-    return "\n".join([HEAD, *page.table(columns, cells), "", *sweep_lines(swept)]) + "\n"
-
-
-def sweep_lines(swept):
-    """How many batches in flight are best: the part of the page of details."""
-    columns = ["batches in flight", "messages/s", "p50 of a batch, ms", "p99, ms", "broker CPU per message, µs", "syncs per batch"]
-    cells = []
-    for in_flight, reports in swept.items():
-        latencies = [report["latenciesMs"].get("change", {"p50": 0, "p99": 0}) for report in reports]
-        counted = [value for report in reports if (value := per_batch(report, Kind("Waybill", "batch", in_flight))) is not None]
-        cells.append([str(in_flight), spread(rates(reports)), spread([l["p50"] for l in latencies]), spread([l["p99"] for l in latencies]),
-                      spread([against.micros(report) for report in reports]), spread(counted)])
-    return [SWEEP_HEAD, *page.table(columns, cells)]
-
-
 def without_disk(effort):
     """Reports of large batches with the log in memory: what the broker's CPU alone can do."""
     with peers.broker("Waybill", "async", within=MEMORY) as server:
@@ -249,8 +161,7 @@ def without_disk(effort):
 
 def left_behind(effort):
     """Reports of a client that leaves a sidecar, which batches, with many messages."""
-    with tempfile.TemporaryDirectory(prefix="waybill-bench-") as folder, \
-            peers.start_pair(folder, "sync", settings={"enableBatchChangeInvisibleTime": True}) as pair:
+    with tempfile.TemporaryDirectory(prefix="waybill-bench-") as folder, peers.start_pair(folder, "sync") as pair:
         peer = pair.ready()
         peer.create(TOPIC, load.GROUP)
         reports = [load.run(peer, "disconnect", 1, "--topic", TOPIC, "--messages", LEFT_BEHIND, "--in-flight", 16,

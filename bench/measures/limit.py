@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import pathlib
 import subprocess
 import tempfile
 import time
@@ -10,28 +11,32 @@ from collections.abc import Iterator
 from typing import Any
 
 from measures import against, leases
-from rig import load, paths, peers
-import servers
-from rig import usage
+from rig import load, paths, peers, usage
 from rig.effort import Effort, say
 from rig.rows import Bar, Row
+
+import servers
 
 Report = dict[str, Any]
 Reports = dict[str, list[Report]]
 Stage = tuple[list[Row], Any]
 
-BATCHES = {"enableBatchAck": True}
-SINGLY = {"enableBatchAck": False}
 NATS = paths.ROOT / ".cache" / "bench" / "nats"
-# Messages of a backlog, per second of `Effort.receive_s`.
-BACKLOG = 10_000
+BACKLOG = against.BACKLOG
 
 
 class Bare:
     """A server without RocketMQ's administration."""
 
+    is_apache = False
+
     def __init__(self, name: str, endpoint: str, pid: int) -> None:
         self.name, self.endpoint, self.pids = name, endpoint, {name: pid}
+        self.generator, self.at = [paths.RELEASE / "waybill"], ["--endpoint", endpoint]
+        self.drained: set[str] = set()
+
+    def resumed(self, _paused_s: float) -> None:
+        """It forgets nothing during a pause."""
 
 
 @contextlib.contextmanager
@@ -100,8 +105,21 @@ def receive(server: Any, messages: int, topic: str = "bench-receive") -> Report:
     """Receives a backlog with 16 × 32 in flight, and has each ack confirmed."""
     if server.name == "NATS":
         return load_nats(server, "receive", "-messages", messages)
-    options = ["--topic", topic, "--in-flight", 16, "--messages", messages]
-    return flawless(load.run(server, "receive-ack", 120, *options))
+    return flawless(load.receive(server, topic, messages, 120))
+
+
+def sends(effort: Effort, running: list[Any]) -> Reports:
+    """Measures the sends of these servers in turn."""
+    seconds = effort.send_s // 2
+    sent: Reports = against.alternate(effort.rounds, running, lambda one: send(one, seconds))
+    return sent
+
+
+def receives(effort: Effort, running: list[Any]) -> Reports:
+    """Measures the receives of these servers in turn."""
+    backlog = BACKLOG * effort.receive_s
+    got: Reports = against.alternate(effort.rounds, running, lambda one: receive(one, backlog))
+    return got
 
 
 def prepared(server: Any, name: str) -> Any:
@@ -124,40 +142,48 @@ def rate(name: str, ours: list[Report], theirs: list[Report], least: float | Non
     return Row(name, "messages/s", [*map(against.rate, ours)], [*map(against.rate, theirs)], bar)
 
 
-def cost(effort: Effort) -> Stage:
-    """Measures two processes, `standalone`, the empty call and NATS, with async flush."""
+def against_nats(effort: Effort) -> Stage:
+    """Measures broker and sidecar against NATS, with async flush; also a plain build of them."""
     with contextlib.ExitStack() as stack:
-        two = prepared(stack.enter_context(peers.waybill("async", BATCHES)), "Waybill")
-        one = prepared(stack.enter_context(peers.standalone("async", BATCHES)), "one")
-        plain = prepared(stack.enter_context(peers.waybill("async")), "unbatched")
-        singly = stack.enter_context(peers.standalone("async", SINGLY))
-        plain_one = prepared(singly, "one unbatched")
-        empty, peer = stack.enter_context(empty_call()), stack.enter_context(nats("async"))
-        sent: Reports = against.alternate(
-            effort.rounds, [two, empty, peer, one], lambda server: send(server, effort.send_s // 2)
-        )
-        backlog = BACKLOG * effort.receive_s
-        receivers = [two, peer, one, plain, plain_one]
-        got: Reports = against.alternate(
-            effort.rounds, receivers, lambda server: receive(server, backlog)
-        )
-    calls, ack = sent["empty"], "cost: receive and ack"
+        running = [prepared(stack.enter_context(peers.waybill("async")), "Waybill")]
+        running.append(stack.enter_context(nats("async")))
+        if effort.plain:
+            folder = pathlib.Path(effort.plain)
+            plain = stack.enter_context(peers.waybill("async", programs=folder))
+            plain.generator = [folder / "waybill"]
+            running.append(prepared(plain, "plain"))
+        sent, got = sends(effort, running), receives(effort, running)
+    rows = []
+    for what, reports, most in (("send", sent, None), ("receive and ack", got, 1.2)):
+        ours, theirs = reports["Waybill"], reports["NATS"]
+        rows.append(rate(f"nats: {what}", ours, theirs, 1.25))
+        rows[-1].label = f"{what.split()[0]}s"
+        if effort.plain:
+            name = f"nats: {what}, plain build"
+            rows.append(rate(name, reports["plain"], theirs, 0.85).without("theirs"))
+        rows.append(cpu(f"nats: {what}, server CPU", ours, theirs, most))
+    return rows, {"send": sent, "receive": got}
+
+
+def cost(effort: Effort) -> Stage:
+    """Measures two processes against the empty call, `standalone` and a bare sidecar."""
+    with contextlib.ExitStack() as stack:
+        two = prepared(stack.enter_context(peers.waybill("async")), "Waybill")
+        one = prepared(stack.enter_context(peers.standalone("async")), "one")
+        unbatched = prepared(stack.enter_context(peers.waybill("async", {})), "bare")
+        sent = sends(effort, [two, stack.enter_context(empty_call()), one])
+        got = receives(effort, [two, one, unbatched])
+    send_cpu, ack_cpu = "cost: CPU per send", "cost: CPU per receive and ack"
+    acks = cpu(f"{ack_cpu}, against an empty call", got["Waybill"], sent["empty"])
+    against_two = [
+        cpu(f"{send_cpu}, standalone against two processes", sent["one"], sent["Waybill"], 0.8),
+        cpu(f"{ack_cpu}, standalone against two processes", got["one"], got["Waybill"], 0.8),
+        cpu(f"{ack_cpu}, a bare sidecar against a Proxy's", got["bare"], got["Waybill"]),
+    ]
     rows = [
-        cpu("cost: send, CPU against an empty call", sent["Waybill"], calls, 1.4),
-        cpu(f"{ack}, CPU against an empty call", got["Waybill"], calls, 1.4),
-        cpu(f"{ack} without enableBatchAck, the same", got["unbatched"], calls),
-        rate("cost: send, against NATS", sent["Waybill"], sent["NATS"], 1),
-        rate("cost: empty calls, against sends to NATS", calls, sent["NATS"]),
-        rate(f"{ack}, against NATS", got["Waybill"], got["NATS"], 1),
-        cpu("cost: send, CPU against NATS", sent["Waybill"], sent["NATS"]),
-        cpu(f"{ack}, CPU against NATS", got["Waybill"], got["NATS"]),
-        cpu("cost: send, CPU of standalone against two", sent["one"], sent["Waybill"], 0.8),
-        cpu(f"{ack}, CPU of standalone against two", got["one"], got["Waybill"], 0.8),
-        cpu(
-            f"{ack} without enableBatchAck, standalone against two",
-            got["one unbatched"],
-            got["unbatched"],
-        ),
+        cpu(f"{send_cpu}, against an empty call", sent["Waybill"], sent["empty"]).without("ours"),
+        Row(acks.name, "×", acks.ratios()),
+        *(row.without("theirs") for row in against_two),
     ]
     return rows, {"send": sent, "receive": got}
 
@@ -165,10 +191,7 @@ def cost(effort: Effort) -> Stage:
 def durable(effort: Effort) -> Stage:
     """Measures synced sends against NATS, and batches of lease changes against a plain file."""
     with peers.waybill("sync") as server, nats("sync") as peer:
-        both = [prepared(server, "Waybill"), peer]
-        sent: Reports = against.alternate(
-            effort.rounds, both, lambda server: send(server, effort.send_s // 2)
-        )
+        sent = sends(effort, [prepared(server, "Waybill"), peer])
     ours, plain = [], []
     with peers.broker("Waybill", "sync") as broker:
         broker.create(leases.TOPIC, load.GROUP)
@@ -182,7 +205,7 @@ def durable(effort: Effort) -> Stage:
             say(f"  lease changes {ours[-1]:.1f} MB/s, a plain file {plain[-1]:.1f}")
     name = f"durable: lease changes in batches of {leases.BAR_N}, against a plain file"
     rows = [
-        rate("durable: send, against NATS", sent["Waybill"], sent["NATS"], 3),
+        rate("durable: send", sent["Waybill"], sent["NATS"], 3),
         Row(name, "MB/s", ours, plain, Bar(0.7, at_most=False, of_ratio=True)),
     ]
     return rows, sent

@@ -1,20 +1,18 @@
 """What Waybill costs with many consumers, topics, groups and messages."""
 
-import resource
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from measures import against, limit
-from rig import load, peers
-import servers
-from rig import usage
+from measures.limit import Report, Stage
+from rig import load, peers, usage
 from rig.effort import Effort, say
-from measures.limit import Report, Reports, Stage
 from rig.rows import Bar, Row
 
 import remoting
+import servers
 
 PIPELINE = 500
 
@@ -39,8 +37,6 @@ def create_groups(address: str, names: Sequence[str]) -> None:
 
 def waiting(effort: Effort) -> Stage:
     """Measures a sidecar whose consumers each have a connection, a session and a long poll."""
-    files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
     with peers.waybill("async") as server:
         server.create("bench-waiting", load.GROUP)
         kib, share, report = wait(effort, server, server.pids["sidecar"])
@@ -49,7 +45,7 @@ def waiting(effort: Effort) -> Stage:
     limit.flawless(empty_report)
     name = f"waiting: {effort.consumers:,} consumers"
     rows = [
-        Row(f"{name}, memory each, against the empty server", "KiB", [kib], [empty_kib], Bar(15)),
+        Row(f"{name}, memory each, against the empty server", "KiB", [kib], [empty_kib]),
         Row(f"{name}, CPU, the same", "% of a core", [share], [empty_share], Bar(3)),
         Row(f"{name}, errors", "", [sum(report["errors"].values())], None, Bar(0)),
     ]
@@ -86,9 +82,7 @@ def catalog(effort: Effort) -> Stage:
             say(f"  started after {start_s:.2f} s")
             with peers.waybill("async") as one:
                 both = [limit.prepared(many, "many"), limit.prepared(one, "one")]
-                sent: Reports = against.alternate(
-                    effort.rounds, both, lambda server: limit.send(server, effort.send_s // 2)
-                )
+                sent = limit.sends(effort, both)
             memory = sum(map(usage.resident_mib, many.pids.values()))
     p99 = [[report["latenciesMs"]["send"]["p99"] for report in sent[n]] for n in ("many", "one")]
     name = f"catalog: {topics:,} topics, {groups:,} groups"
@@ -119,7 +113,7 @@ def tenfold(effort: Effort) -> Stage:
     """Measures the CPU per message with ten times the load, the backlog and the groups."""
     seconds, backlog = effort.send_s // 2, limit.BACKLOG * effort.receive_s // 4
     seen: dict[tuple[str, int], list[Report]] = {}
-    with peers.waybill("async", limit.BATCHES) as server:
+    with peers.waybill("async") as server:
         limit.prepared(server, "Waybill")
         for factor in (1, 10):
             subscribe(server, f"sent-{factor}", 10 * factor)

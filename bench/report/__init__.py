@@ -1,1 +1,1 @@
-"""What is made of the rows: RESULTS.md."""
+"""What is made of the rows: figures.json, RESULTS.md and speed.svg."""

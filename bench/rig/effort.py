@@ -25,11 +25,24 @@ class Effort:
     aged: int = 10_000_000
     consumers: int = 10_000
     keyed: int = 10_000_000
+    churned: int = 120_000
+    # The scale of the sizes and times of bench/jobs.
+    jobs: float = 1
+    # Folders of other programs; see `bench/run --help`.
     baseline: str = ""
+    plain: str = ""
+    earlier: str = ""
+
+    def lasting(self, seconds):
+        """The same with sends measured for so long, and other loads in proportion."""
+        times = {"send_s": 2 * seconds, "receive_s": 2 * seconds, "idle_s": 7 * seconds}
+        times |= {"e2e_s": seconds + 2, "latency_s": seconds + 2, "lease_s": (seconds + 1) // 2}
+        return dataclasses.replace(self, **times)
 
 
-QUICK = Effort(rounds=1, send_s=3, receive_s=4, e2e_s=5, idle_s=6, lease_s=1, latency_s=3, settle_s=2, warm_s=0, starts=2, store_rounds=1,
-               delayed=20_000, expired=5_000, fifo_each=5, aged=200_000, consumers=1_000, keyed=100_000)
+QUICK = Effort(rounds=1, send_s=3, receive_s=1, e2e_s=2, idle_s=6, lease_s=1, latency_s=3, settle_s=2, warm_s=0, starts=2, store_rounds=1,
+               delayed=20_000, expired=5_000, fifo_each=5, aged=200_000, consumers=1_000, keyed=100_000,
+               churned=1_000, jobs=0.02)
 
 
 def say(text):

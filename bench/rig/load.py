@@ -1,11 +1,13 @@
 """Runs the load generator, `waybill bench`, against a server, and looks at the machine meanwhile."""
 
+import functools
 import json
 import re
 import resource
+import subprocess
 import time
 
-from rig import paths, usage
+from rig import usage
 from rig.effort import say
 
 GROUP = "bench-readers"
@@ -43,7 +45,7 @@ def run_once(peer, scenario, duration_s, *options, at=None, connections=CONNECTI
 
     `at`: options that say where; by default the peer's gRPC endpoint.
     """
-    command = [paths.RELEASE / "waybill", "--output", "json", "bench", scenario, *(at or ["--endpoint", peer.endpoint]),
+    command = [*peer.generator, "--output", "json", "bench", scenario, *(at or peer.at),
                "--group", GROUP, "--connections", connections, "--size", size, "--duration", f"{duration_s}s",
                "--pid", ",".join(map(str, peer.pids.values())), *options]
     machine, ours = usage.Machine.now(), accounted(peer)
@@ -54,6 +56,19 @@ def run_once(peer, scenario, duration_s, *options, at=None, connections=CONNECTI
     report["others"] = machine.cores_since(accounted(peer) - ours)
     report["peer"] = peer.name
     return report
+
+
+def receive(peer, topic, messages, limit_s, *options, **more):
+    """Sends a backlog, and measures receiving it with 16 × 32 in flight. Only the first time waits for the topic to be empty."""
+    skip = ["--no-drain"] if topic in peer.drained and can_skip_drain(*peer.generator) else []
+    peer.drained.add(topic)
+    return run(peer, "receive-ack", limit_s, "--topic", topic, "--in-flight", 16, "--messages", messages, *skip, *options, **more)
+
+
+@functools.cache
+def can_skip_drain(*generator):
+    """Earlier load generators lack the option."""
+    return "--no-drain" in subprocess.check_output([*generator, "bench", "receive-ack", "--help"], text=True)
 
 
 def accounted(peer):

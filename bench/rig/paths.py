@@ -7,8 +7,7 @@ import sys
 HERE = pathlib.Path(__file__).resolve().parent.parent
 ROOT = HERE.parent
 RELEASE = pathlib.Path(os.environ.get("WAYBILL_BENCH_DIR", ROOT / "target" / "release"))
-PAGE = HERE / "RESULTS.md"
-RAW = HERE / "results.json"
+TRIAL = ROOT / ".cache" / "bench" / "trial"
 
 for folder in ("scripts", "tests/conformance", "tests/conformance/apache"):
     sys.path.insert(0, str(ROOT / folder))

@@ -15,9 +15,11 @@ from rig import paths, usage
 os.environ["WAYBILL_BIN_DIR"] = str(paths.RELEASE)
 import remoting  # noqa: E402
 import servers  # noqa: E402
-from apache import Apache  # noqa: E402
+from apache import PATIENT, Apache  # noqa: E402
 
 QUEUES = 8
+# What a Proxy with `brokerRef` sets in its sidecars, and `standalone` in its own.
+PROXY = {"enableBatchAck": True, "enableBatchChangeInvisibleTime": True}
 ROUTE_LIMIT_S = 60
 # A name server forgets brokers after two minutes, and notices that within seconds of being resumed.
 LONG_PAUSE_S, FORGETTING_S = 60, 6
@@ -31,6 +33,9 @@ class Peer:
     def __init__(self, name, endpoint, pids, admin, metrics=None):
         self.name, self.endpoint, self.pids, self.admin, self.metrics = name, endpoint, pids, remoting.Admin(admin), metrics
         self.topics, self.routes_unsure_until = set(), 0.0
+        # How the load generator is started and pointed at it, and the topics that it has emptied.
+        self.generator, self.at, self.drained = [paths.RELEASE / "waybill"], ["--endpoint", endpoint], set()
+        self.queues = QUEUES
 
     @property
     def is_apache(self):
@@ -51,7 +56,7 @@ class Peer:
 
     def create(self, topic, group=None, message_type="NORMAL", **group_settings):
         """Creates a topic, and a group, and waits until the name server knows."""
-        self.admin.create_topic(topic, message_type, queues=QUEUES)
+        self.admin.create_topic(topic, message_type, queues=self.queues)
         self.topics.add(topic)
         if group:
             self.admin.create_group(group, **group_settings)
@@ -100,7 +105,7 @@ def start_pair(folder, flush, auto_create=False, settings=None, programs=paths.R
     """Starts broker and sidecar, two processes that speak over TCP, at once, and waits for neither. `settings`: the sidecar's."""
     remoting_at, broker_admin, endpoint, sidecar_admin = (f"127.0.0.1:{port}" for port in servers.free_ports(4))
     config = pathlib.Path(folder) / "sidecar.yaml"
-    config.write_text(json.dumps(settings or {}))
+    config.write_text(json.dumps(PROXY if settings is None else settings))
     broker = start_broker(folder, flush, remoting_at, broker_admin, auto_create, programs)
     with servers.stopping(broker):
         sidecar = Server("waybill-sidecar", ["--config", config, "--namesrv-addr", remoting_at, "--listen", endpoint,
@@ -120,11 +125,11 @@ def start_broker(folder, flush, at, admin, auto_create=False, programs=paths.REL
 
 
 @contextlib.contextmanager
-def broker(name, flush, within=None):
+def broker(name, flush, within=None, programs=paths.RELEASE):
     """A broker alone, its data in a new folder within a given one."""
     at, admin = (f"127.0.0.1:{port}" for port in servers.free_ports(2))
     with tempfile.TemporaryDirectory(prefix="waybill-bench-", dir=within) as folder:
-        server = start_broker(folder, flush, at, admin)
+        server = start_broker(folder, flush, at, admin, programs=programs)
         with servers.stopping(server):
             server.wait_ready(admin)
             yield Peer(name, at, {"broker": server.process.pid}, at, admin)
@@ -154,9 +159,9 @@ def apache(flush, pop, fixed_heaps=True, broker_set=None):
 
 
 @contextlib.contextmanager
-def apache_broker(pop="rocksdb"):
+def apache_broker(pop="rocksdb", broker_set=None):
     """Apache RocketMQ 5.5.1's broker as it comes, its leases in RocksDB or as `pop` says; and a name server, whose work is not looked at."""
-    running = Apache(pop=pop, heaps=APACHE_HEAPS, fixed_heaps=True)
+    running = Apache(pop=pop, heaps=APACHE_HEAPS, fixed_heaps=True, broker_set=broker_set)
     try:
         running.up(proxy=False)
         usage.go_first(running.pids["broker"])
@@ -170,6 +175,13 @@ def build():
     cargo("--release", "-p", "waybill-broker", "--example", "store_bench")
     cargo("--release", "-p", "waybill-sidecar", "--example", "tracked_bench", "--example", "receipts_bench")
     subprocess.run([paths.ROOT / "scripts" / "pgo"], check=True, stdin=subprocess.DEVNULL, stdout=sys.stderr)
+
+
+def build_plain():
+    """Builds the programs without a profile; their folder."""
+    folder = paths.ROOT / "target" / "plain"
+    cargo("--release", "--target-dir", folder, "-p", "waybill-broker", "-p", "waybill-sidecar", "-p", "waybill")
+    return str(folder / "release")
 
 
 def build_instructions(profile):

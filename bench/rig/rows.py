@@ -3,6 +3,8 @@
 import dataclasses
 import statistics
 
+COLUMNS = ["measured", "Waybill", "other", "ratio", "bar", "met"]
+
 
 @dataclasses.dataclass
 class Bar:
@@ -19,7 +21,7 @@ class Bar:
     def text(self, unit):
         """As it stands in the table."""
         sign = "≤" if self.at_most else "≥"
-        return f"{sign} {self.limit:g} ×" if self.of_ratio else f"{sign} {self.limit:g} {unit}".rstrip()
+        return f"{sign} {self.limit:g} ×" if self.of_ratio else f"{sign} {self.limit:,g} {unit}".rstrip()
 
 
 @dataclasses.dataclass
@@ -31,6 +33,14 @@ class Row:
     ours: list
     theirs: list | None = None
     bar: Bar | None = None
+    # Its name in the picture, if it is in it.
+    label: str = ""
+    # "ours" or "theirs": that side is a load whose figure another row has.
+    repeated: str = ""
+
+    def without(self, side):
+        """The same row, whose cells leave out one side."""
+        return dataclasses.replace(self, repeated=side)
 
     def ratios(self):
         """Waybill's value divided by the peer's, round by round; nothing without a peer."""
@@ -50,8 +60,19 @@ class Row:
         """What the table shows: name, Waybill, the other, ratio, bar, met."""
         met = {True: "yes", False: "**no**", None: ""}[self.met()]
         name = f"{self.name}, {self.unit}" if self.unit else self.name
-        return [name, spread(self.ours), spread(self.theirs), spread(self.ratios(), " ×"),
+        sides = ["" if side == self.repeated else spread(getattr(self, side)) for side in ("ours", "theirs")]
+        return [name, *sides, spread(self.ratios(), " ×"),
                 self.bar.text(self.unit) if self.bar else "", met]
+
+
+def table(columns, rows):
+    """Lines of a Markdown table."""
+    return [line(columns), "|" + "---|" * len(columns), *map(line, rows)]
+
+
+def line(cells):
+    """A line of a Markdown table."""
+    return "| " + " | ".join(cells) + " |"
 
 
 def spread(values, unit=""):
@@ -59,7 +80,7 @@ def spread(values, unit=""):
     if not values:
         return ""
     middle = number(statistics.median(values)) + unit
-    return middle if len(values) == 1 else f"{middle} ({number(min(values))}–{number(max(values))})"
+    return middle if min(values) == max(values) else f"{middle} ({number(min(values))}–{number(max(values))})"
 
 
 def number(value):

@@ -5,6 +5,7 @@ import dataclasses
 import os
 import pathlib
 import platform
+import resource
 import subprocess
 import tempfile
 
@@ -24,6 +25,12 @@ def resident_mib(pid):
         if line.startswith("VmRSS:"):
             return int(line.split()[1]) / 1024
     raise ValueError(f"process {pid} has no memory: it has ended")
+
+
+def allow_many_files():
+    """Raises the limit of open files, for this process and those it starts."""
+    files = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
 
 
 def go_first(pid):
