@@ -21,7 +21,7 @@ def build() -> None:
 def before(effort: Effort) -> Stage:
     """Measures the latency at a low rate. The first release had no batches by default."""
     programs = pathlib.Path(effort.earlier) if effort.earlier else PROGRAMS
-    settings, other = (None, "an earlier build") if effort.earlier else ({}, "0.1.0")
+    settings, other = (peers.PROXY, "an earlier build") if effort.earlier else ({}, "0.1.0")
     with peers.waybill("async") as new, peers.waybill("async", settings, programs) as old:
         both = [limit.prepared(new, "Waybill"), limit.prepared(old, "earlier")]
         timed: Reports = against.at_low_rate(effort, both)

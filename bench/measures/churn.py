@@ -13,6 +13,7 @@ from rig.rows import Bar, Row
 import remoting
 
 DELETE_GROUP, DELETE_TOPIC = 207, 215
+# Rounds that run side by side, with one new client.
 AT_ONCE = 50
 BODY = b"churn"
 
@@ -21,6 +22,12 @@ def send(name: str, number: int) -> bytes:
     """Encodes a SendMessageRequest with one normal message."""
     system = field(3, f"{number:034X}") + field(5, 1) + field(6, 1)
     return field(1, field(1, field(2, name)) + field(3, system) + field(4, BODY))
+
+
+def settings(name: str) -> bytes:
+    """Encodes the TelemetryCommand with which a simple consumer begins."""
+    subscription = field(1, field(2, name)) + field(5, field(1, 20))
+    return field(2, field(1, 3) + field(6, subscription))
 
 
 def receive(name: str) -> bytes:
@@ -36,6 +43,7 @@ def rounds(broker: str, sidecar: grpc_calls.Connection, numbers: range) -> None:
     create = remoting.UPDATE_AND_CREATE_TOPIC
     exchange_all(broker, (remoting.encode_json(create, remoting.topic_header(n)) for n in names))
     create_groups(broker, names)
+    sidecar.calls("Telemetry", [settings(names[0])], stay_open=True)
     for answer in sidecar.calls("SendMessage", [*map(send, names, numbers)]):
         if field(1, 20_000) not in answer:
             raise load.LoadError(f"a send failed: {answer!r}")
@@ -50,12 +58,11 @@ def churn(effort: Effort) -> Stage:
     """Each round has new names, and deletes them while its message is leased."""
     count = effort.churned
     mib: list[float] = []
-    with (
-        peers.standalone("async") as server,
-        contextlib.closing(grpc_calls.Connection(server.endpoint)) as sidecar,
-    ):
+    with peers.standalone("async") as server:
         for first in range(0, count, AT_ONCE):
-            rounds(server.admin.brokers[0], sidecar, range(first, first + AT_ONCE))
+            sidecar = grpc_calls.Connection(server.endpoint, f"waybill-bench-{first}")
+            with contextlib.closing(sidecar):
+                rounds(server.admin.brokers[0], sidecar, range(first, first + AT_ONCE))
             mib.append(usage.resident_mib(server.pids["standalone"]))
             if (first + AT_ONCE) % (count // 10) == 0:
                 say(f"  {first + AT_ONCE:,} rounds: {mib[-1]:.1f} MiB")

@@ -150,7 +150,7 @@ def against_nats(effort: Effort) -> Stage:
         if effort.plain:
             folder = pathlib.Path(effort.plain)
             plain = stack.enter_context(peers.waybill("async", programs=folder))
-            plain.generator = [folder / "waybill"]
+            plain.generator = [str(folder / "waybill")]
             running.append(prepared(plain, "plain"))
         sent, got = sends(effort, running), receives(effort, running)
     rows = []

@@ -71,7 +71,8 @@ def read(folder: pathlib.Path) -> Figures:
     stored = json.loads((folder / FILE).read_text())
 
     def row(fields: dict[str, Any]) -> Row:
-        return Row(**fields | {"bar": fields["bar"] and Bar(**fields["bar"])})
+        bar = fields.pop("bar")
+        return Row(**fields, bar=bar and Bar(**bar))
 
     stages = {
         name: Measured(stage["command"], [*map(row, stage["rows"])])

@@ -88,7 +88,7 @@ def jobs(canvas: Canvas, figures: Figures) -> None:
     """Draws the seconds that a batch of long jobs takes."""
     for row in labelled(figures, ["jobs"]):
         times = {"Waybill": row.ours, "NATS, pull consumers": row.theirs}
-        times |= {"Apache": other.theirs for other in labelled(figures, ["apache-jobs"])}
+        times |= {other.label: other.theirs for other in labelled(figures, ["apache-jobs"])}
         seconds = {name: statistics.median(values) for name, values in times.items() if values}
         canvas.line(f"Time for {row.label}; shorter is better", "title")
         canvas.y += 6

@@ -33,11 +33,12 @@ def frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
 class Connection:
     """A plain-text connection. The requests of one `calls` must be far below 64 KiB in all."""
 
-    def __init__(self, endpoint: str) -> None:
+    def __init__(self, endpoint: str, client_id: str) -> None:
         host, port = endpoint.split(":")
         self.socket = socket.create_connection((host, int(port)), timeout=60)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.reader, self.endpoint, self.stream = self.socket.makefile("rb"), endpoint, -1
+        self.client_id = client_id
         self.socket.sendall(PREFACE + frame(SETTINGS, 0, 0))
 
     def close(self) -> None:
@@ -53,21 +54,21 @@ class Connection:
             ":authority": self.endpoint,
             ":path": f"/apache.rocketmq.v2.MessagingService/{method}",
             "content-type": "application/grpc",
-            "x-mq-client-id": "waybill-bench",
+            "x-mq-client-id": self.client_id,
             "x-mq-language": "PYTHON",
         }
         pairs = headers.items()
         return "".join(f"\0{chr(len(k))}{k}{chr(len(v))}{v}" for k, v in pairs).encode()
 
-    def calls(self, method: str, requests: Sequence[bytes]) -> list[bytes]:
-        """Makes the calls at once, and returns the undecoded bodies of their responses."""
+    def calls(self, method: str, requests: Sequence[bytes], stay_open: bool = False) -> list[bytes]:
+        """Makes the calls at once, and returns their undecoded responses, or the first of each."""
         head, frames, bodies = self.head(method), [], {}
         for request in requests:
             self.stream += 2
             bodies[self.stream] = b""
             message = struct.pack(">BI", 0, len(request)) + request
             frames.append(frame(HEADERS, END_HEADERS, self.stream, head))
-            frames.append(frame(DATA, END_STREAM, self.stream, message))
+            frames.append(frame(DATA, 0 if stay_open else END_STREAM, self.stream, message))
         self.socket.sendall(b"".join(frames))
         waiting, unconfirmed = set(bodies), 0
         while waiting:
@@ -80,9 +81,10 @@ class Connection:
             if kind in (SETTINGS, PING) and not flags & ACK:
                 self.socket.sendall(frame(kind, ACK, 0, payload if kind == PING else b""))
             if kind == DATA:
-                bodies[stream] += payload
                 unconfirmed += len(payload)
-            if kind in (DATA, HEADERS) and flags & END_STREAM:
+            if kind == DATA and stream in waiting:
+                bodies[stream] += payload
+            if kind in (DATA, HEADERS) and flags & END_STREAM or kind == DATA and stay_open:
                 waiting.discard(stream)
             if unconfirmed > WINDOW // 2 or unconfirmed and not waiting:
                 self.socket.sendall(frame(WINDOW_UPDATE, 0, 0, unconfirmed.to_bytes(4)))

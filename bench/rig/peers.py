@@ -15,7 +15,7 @@ from rig import paths, usage
 os.environ["WAYBILL_BIN_DIR"] = str(paths.RELEASE)
 import remoting  # noqa: E402
 import servers  # noqa: E402
-from apache import PATIENT, Apache  # noqa: E402
+from apache import PATIENT as PATIENT, Apache  # noqa: E402
 
 QUEUES = 8
 # What a Proxy with `brokerRef` sets in its sidecars, and `standalone` in its own.
@@ -34,7 +34,7 @@ class Peer:
         self.name, self.endpoint, self.pids, self.admin, self.metrics = name, endpoint, pids, remoting.Admin(admin), metrics
         self.topics, self.routes_unsure_until = set(), 0.0
         # How the load generator is started and pointed at it, and the topics that it has emptied.
-        self.generator, self.at, self.drained = [paths.RELEASE / "waybill"], ["--endpoint", endpoint], set()
+        self.generator, self.at, self.drained = [str(paths.RELEASE / "waybill")], ["--endpoint", endpoint], set()
         self.queues = QUEUES
 
     @property
