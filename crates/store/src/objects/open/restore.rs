@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use futures::future::try_join3;
 use futures::{StreamExt, TryStreamExt};
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -24,6 +25,9 @@ use crate::objects::read::fetch::{DOWNLOADS, FREE_SEGMENTS};
 use crate::objects::tasks::{blocking, concurrently};
 use crate::options::Options;
 use crate::recovery;
+
+/// The index that is in memory at a time. One file of a long log can have 50 MB.
+const INDEX_READ_MIB: u32 = 128;
 
 /// Prepares the directory for recovery. Returns all segments of the log.
 ///
@@ -127,7 +131,8 @@ async fn restore_index(
     }
     let missing = blocking(|| prune_index(dir, &checkpoint.index));
     let missing = missing.map_err(|error| index_error(dir, error))?;
-    let reads = missing.iter().map(|file| fetch_index_file(client, dir, file));
+    let memory = Semaphore::new(INDEX_READ_MIB as usize);
+    let reads = missing.iter().map(|file| fetch_index_file(client, dir, file, &memory));
     let reads = concurrently(INDEX_READS, reads);
     match reads.try_collect::<()>().await {
         Err(error @ StoreError::BadObject { .. }) => {
@@ -165,7 +170,9 @@ async fn fetch_index_file(
     client: &Client,
     dir: &Path,
     file: &IndexObject,
+    memory: &Semaphore,
 ) -> Result<(), StoreError> {
+    let _permit = memory.acquire_many((file.len >> 20).min(INDEX_READ_MIB.into()) as u32).await;
     let bytes = client.index_file(file).await?;
     blocking(|| fs::write(files::locate(dir, &file.path), bytes))
         .map_err(|error| index_error(dir, error))
