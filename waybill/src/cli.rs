@@ -33,10 +33,10 @@ enum Command {
     Console(console::Args),
     /// Show the console's overview in the terminal
     Top(top::Args),
-    /// Manage a broker's topics
+    /// Manage topics
     #[command(subcommand, arg_required_else_help = true)]
     Topic(commands::topic::Command),
-    /// Manage a broker's consumer groups
+    /// Manage consumer groups
     #[command(subcommand, arg_required_else_help = true)]
     Group(commands::group::Command),
     /// Import the topics, consumer groups, users and backlog of a RocketMQ cluster

@@ -7,7 +7,7 @@ use clap::{Arg, Command};
 /// An option with the same help in this many commands goes to the end of the page.
 const COMMON_FROM: usize = 4;
 /// A shorter description is repeated instead of linked.
-const LINKED_FROM_BYTES: usize = 60;
+const LINKED_FROM_BYTES: usize = 50;
 
 const INTRO: &str = "\
 # The command line
@@ -52,7 +52,7 @@ impl Page {
         };
         let all_have = |arg: &&Arg| {
             let has = |below: &Command| arguments(below).any(|it| item(it) == item(arg));
-            self.is_common(arg) && command.get_subcommands().all(has)
+            self.is_common(arg) && is_particular(arg) && command.get_subcommands().all(has)
         };
         let shared: Vec<&Arg> = arguments(first).filter(all_have).collect();
         blocks.extend(names(&shared).map(|names| format!("All these commands take {names}.")));
@@ -68,7 +68,7 @@ impl Page {
         for arg in arguments(command).filter(|arg| !inherited.contains(&item(arg))) {
             let item = item(arg);
             if self.is_common(arg) {
-                common.push(arg);
+                common.extend(is_particular(arg).then_some(arg));
                 continue;
             }
             let first = self.described.entry(item.clone()).or_insert_with(|| name.to_owned());
@@ -82,7 +82,7 @@ impl Page {
             let (anchor, short) = (first.replace(' ', "-"), first.trim_start_matches("waybill "));
             Some(format!("- As for [{short}](#{anchor}): {}\n", names(args)?))
         });
-        list.extend(links.chain(names(&common).map(|names| format!("- {names}\n"))));
+        list.extend(links.chain(names(&common).map(|names| format!("- Also {names}\n"))));
         let usage = command.clone().render_usage().to_string().replace(" [OPTIONS]", "");
         let usage = usage.trim_start_matches("Usage: ");
         let usage = (usage != name).then(|| format!("`{usage}`"));
@@ -113,10 +113,15 @@ fn is_self_evident(arg: &Arg) -> bool {
         && help(arg).split(' ').count() <= 3
 }
 
+fn is_particular(arg: &Arg) -> bool {
+    arg.get_long().is_none_or(|long| !EVERYWHERE.contains(&long))
+}
+
 fn names(args: &[&Arg]) -> Option<String> {
-    let named = args.iter().filter(|arg| arg.get_long().is_none_or(|it| !EVERYWHERE.contains(&it)));
-    let name = |arg: &&Arg| arg.get_long().map_or(format!("`{arg}`"), |long| format!("`--{long}`"));
-    Some(named.map(name).collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
+    let name = |arg: &&Arg| {
+        arg.get_long().map_or_else(|| format!("`{arg}`"), |long| format!("`--{long}`"))
+    };
+    (!args.is_empty()).then(|| args.iter().map(name).collect::<Vec<_>>().join(", "))
 }
 
 /// Renders an argument as an item of a list.

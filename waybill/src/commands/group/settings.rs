@@ -55,11 +55,10 @@ fn option(setting: &'static Setting) -> Arg {
     // The value's name and `absent` already say that the option takes `default`.
     let values = expected(setting);
     let values = values.trim_end_matches(DEFAULT).trim_end_matches(", or ");
+    let values = values.trim_start_matches("a value from ");
     let help = match setting.kind {
         Kind::Switch => format!("{}; {absent}", setting.meaning),
-        _ => {
-            format!("{}: {}; {absent}", setting.meaning, values.trim_start_matches("a value from "))
-        }
+        _ => format!("{}. Takes {values}; {absent}", setting.meaning),
     };
     Arg::new(setting.key)
         .long(setting.option)
