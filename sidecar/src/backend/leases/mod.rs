@@ -147,7 +147,7 @@ impl MessageService {
             let Some(run) = runs.last_mut() else { continue };
             run.items.push(QueuedLease {
                 bytes: entry.bytes(),
-                max_entries: entry.max_entries().min(group_max),
+                max_entries: group_max,
                 start_by,
                 number: 0,
                 value: entry,
