@@ -4,7 +4,7 @@ use futures::future::join_all;
 use waybill_protocol::grpc::v2;
 
 use super::load::{CallFailure, FOREIGN};
-use crate::client::{Client, ReceiveOptions};
+use crate::client::{Client, Receipt, ReceiveOptions};
 use crate::failure::Failure;
 
 /// The default topic and group, and the born host of every generated message.
@@ -43,18 +43,12 @@ pub(super) async fn receive_own(
 }
 
 /// Returns what acknowledges each message.
-pub(super) fn ack_entries(messages: Vec<v2::Message>) -> Vec<v2::AckMessageEntry> {
+pub(super) fn deliveries(messages: Vec<v2::Message>) -> Vec<Receipt> {
     let system = messages.into_iter().filter_map(|message| message.system_properties);
-    let entry = |system: v2::SystemProperties| v2::AckMessageEntry {
+    let entry = |system: v2::SystemProperties| Receipt {
         message_id: system.message_id,
         receipt_handle: system.receipt_handle.unwrap_or_default(),
         lite_topic: system.lite_topic,
     };
     system.map(entry).collect()
-}
-
-/// Returns the message id and receipt handle of each message.
-pub(super) fn deliveries(messages: Vec<v2::Message>) -> Vec<(String, String)> {
-    let system = messages.into_iter().filter_map(|message| message.system_properties);
-    system.map(|system| (system.message_id, system.receipt_handle.unwrap_or_default())).collect()
 }

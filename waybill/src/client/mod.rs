@@ -36,6 +36,14 @@ macro_rules! method {
 }
 use method;
 
+/// Names a delivery in an ack or a change of its lease.
+pub(crate) type Receipt = v2::AckMessageEntry;
+
+/// Returns the receipt of a message that is in no lite topic.
+pub(crate) fn receipt(message_id: &str, handle: &str) -> Receipt {
+    Receipt { message_id: message_id.into(), receipt_handle: handle.into(), lite_topic: None }
+}
+
 /// One result per entry of an ack.
 type AckResults = Vec<Result<(), CallError>>;
 
@@ -195,44 +203,26 @@ impl Client {
         Ok(messages)
     }
 
-    /// Acknowledges (message id, receipt handle) pairs and returns their results in order.
+    /// Acknowledges deliveries and returns their results in order.
     pub(crate) async fn ack(
         &self,
         topic: &str,
         group: &str,
-        deliveries: Vec<(String, String)>,
-    ) -> Result<AckResults, CallError> {
-        let entries = deliveries
-            .into_iter()
-            .map(|(message_id, receipt_handle)| v2::AckMessageEntry {
-                message_id,
-                receipt_handle,
-                lite_topic: None,
-            })
-            .collect();
-        self.ack_entries(topic, group, entries).await
-    }
-
-    /// Like `ack`, for entries that may name a lite topic.
-    pub(crate) async fn ack_entries(
-        &self,
-        topic: &str,
-        group: &str,
-        entries: Vec<v2::AckMessageEntry>,
+        entries: Vec<Receipt>,
     ) -> Result<AckResults, CallError> {
         let body =
             v2::AckMessageRequest { group: resource(group), topic: resource(topic), entries };
         ack_results(self.unary(method!("AckMessage"), &body).await?)
     }
 
-    /// Like `ack_entries`, with one concurrent call per entry. Returns the results of each call.
+    /// Like `ack`, with one concurrent call per entry. Returns the results of each call.
     ///
     /// All calls start before the first response is read, so they share one future and one timer.
     pub(crate) async fn ack_each(
         &self,
         topic: &str,
         group: &str,
-        entries: Vec<v2::AckMessageEntry>,
+        entries: Vec<Receipt>,
     ) -> Vec<Result<AckResults, CallError>> {
         let (group, topic, count) = (resource(group), resource(topic), entries.len());
         let mut body = v2::AckMessageRequest { group, topic, entries: Vec::new() };
@@ -261,7 +251,7 @@ impl Client {
         &self,
         topic: &str,
         group: &str,
-        delivery: (String, String),
+        delivery: Receipt,
         invisible: Duration,
     ) -> Result<String, CallError> {
         self.change_lease((topic, group), delivery, invisible, None).await
@@ -272,7 +262,7 @@ impl Client {
         &self,
         topic: &str,
         group: &str,
-        delivery: (String, String),
+        delivery: Receipt,
     ) -> Result<(), CallError> {
         self.change_lease((topic, group), delivery, Duration::ZERO, Some(true)).await.map(drop)
     }
@@ -280,7 +270,7 @@ impl Client {
     async fn change_lease(
         &self,
         (topic, group): (&str, &str),
-        (message_id, receipt_handle): (String, String),
+        Receipt { message_id, receipt_handle, lite_topic }: Receipt,
         invisible: Duration,
         suspend: Option<bool>,
     ) -> Result<String, CallError> {
@@ -290,8 +280,8 @@ impl Client {
             receipt_handle,
             invisible_duration: Some(proto_duration(invisible)),
             message_id,
+            lite_topic,
             suspend,
-            ..Default::default()
         };
         let answer: v2::ChangeInvisibleDurationResponse =
             self.unary(method!("ChangeInvisibleDuration"), &body).await?;

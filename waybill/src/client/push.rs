@@ -12,7 +12,7 @@ use waybill_protocol::remoting::{ExponentialRetryPolicy, RetrySchedule};
 
 use super::connection::Responses;
 use super::session::{self, HEARTBEAT_EVERY};
-use super::{CallError, Client, ReceiveOptions, error, method, resource};
+use super::{CallError, Client, Receipt, ReceiveOptions, error, method, receipt, resource};
 
 /// The pause between attempts to register again. Leases are adopted only after that.
 const REGISTER_PAUSE: Duration = Duration::from_millis(500);
@@ -38,8 +38,8 @@ impl Delivery {
         }
     }
 
-    fn pair(&self) -> (String, String) {
-        (self.message_id.clone(), self.receipt_handle.clone())
+    fn receipt(&self) -> Receipt {
+        receipt(&self.message_id, &self.receipt_handle)
     }
 }
 
@@ -97,7 +97,7 @@ impl PushConsumer {
     }
 
     pub(crate) async fn ack(&self, delivery: &Delivery) -> Result<(), CallError> {
-        let results = self.client.ack(self.topic(), self.group(), vec![delivery.pair()]).await?;
+        let results = self.client.ack(self.topic(), self.group(), vec![delivery.receipt()]).await?;
         results.into_iter().collect()
     }
 
@@ -106,12 +106,12 @@ impl PushConsumer {
         let delay_ms =
             self.retries.borrow().as_ref().map_or(0, |retries| retries.delay_ms(delivery.attempt));
         let delay = Duration::from_millis(u64::try_from(delay_ms).unwrap_or_default());
-        self.client.change(self.topic(), self.group(), delivery.pair(), delay).await.map(drop)
+        self.client.change(self.topic(), self.group(), delivery.receipt(), delay).await.map(drop)
     }
 
     /// Ends the lease at once, without counting its attempt.
     pub(crate) async fn release(&self, delivery: &Delivery) -> Result<(), CallError> {
-        self.client.release(self.topic(), self.group(), delivery.pair()).await
+        self.client.release(self.topic(), self.group(), delivery.receipt()).await
     }
 
     /// Fails with INVALID_RECEIPT_HANDLE if the lease has ended. Only Waybill has this call.

@@ -8,7 +8,7 @@ use crate::bench::fill::fill;
 use crate::bench::load::{Plan, Record};
 use crate::bench::measurement::{Measurement, conclude};
 use crate::bench::options::Options;
-use crate::client::{Client, ReceiveOptions};
+use crate::client::{Client, Receipt, ReceiveOptions};
 use crate::failure::Failure;
 use crate::output::Format;
 
@@ -54,28 +54,20 @@ async fn worker(
     plan: Arc<Plan>,
     client: Client,
     receive_options: ReceiveOptions,
-    delivery: (String, String),
+    mut delivery: Receipt,
 ) -> Record {
-    let (mut record, (id, mut handle)) = (Record::default(), delivery);
+    let ReceiveOptions { topic, group, .. } = &receive_options;
+    let mut record = Record::default();
     while let Some(due) = plan.next().await {
-        match client
-            .change(
-                &receive_options.topic,
-                &receive_options.group,
-                (id.clone(), handle.clone()),
-                INVISIBLE,
-            )
-            .await
-        {
-            Ok(new) => {
-                handle = new;
+        match client.change(topic, group, delivery.clone(), INVISIBLE).await {
+            Ok(handle) => {
+                delivery.receipt_handle = handle;
                 record.done(&plan, "change", due, 1);
             }
             Err(error) => record.failed(error).await,
         }
     }
     // If the ack fails, the message is redelivered and the next run clears it.
-    let _answer =
-        client.ack(&receive_options.topic, &receive_options.group, vec![(id, handle)]).await;
+    let _answer = client.ack(topic, group, vec![delivery]).await;
     record
 }

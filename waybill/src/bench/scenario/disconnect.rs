@@ -47,7 +47,7 @@ impl Args {
         fill(&options, self.messages, format).await?;
         let leased =
             super::lease_messages(&leaving, &receive_options, self.messages as usize).await?;
-        let leased: HashSet<String> = leased.into_iter().map(|(id, _handle)| id).collect();
+        let leased: HashSet<String> = leased.into_iter().map(|one| one.message_id).collect();
 
         output::progress(format, &format!("leaving with {} messages …", leased.len()));
         let before = Baseline::sample(&options.load).await?;
@@ -69,7 +69,7 @@ impl Args {
                     let Some(messages) = record.received(plan, received).await else { break };
                     let got = super::deliveries(messages);
                     let found =
-                        got.iter().filter(|(id, _handle)| missing.lock().remove(id)).count();
+                        got.iter().filter(|one| missing.lock().remove(&one.message_id)).count();
                     (0..found).for_each(|_| record.done(plan, "visible", decided, 1));
                     deliveries.lock().extend(got);
                     if missing.lock().is_empty() {

@@ -13,7 +13,7 @@ use crate::bench::fill::{Messages, fill};
 use crate::bench::load::{CallFailure, Plan, Record};
 use crate::bench::measurement::{Measurement, conclude};
 use crate::bench::options::{Load, Options};
-use crate::client::{Client, ReceiveOptions};
+use crate::client::{Client, Receipt, ReceiveOptions};
 use crate::failure::Failure;
 use crate::output::Format;
 
@@ -39,7 +39,7 @@ enum Target {
         clients: Clients,
         messages: Messages,
         receive_options: ReceiveOptions,
-        leased: Mutex<Vec<(String, String)>>,
+        leased: Mutex<Vec<Receipt>>,
     },
     Broker {
         direct: DirectClient,

@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use super::clients::Clients;
 use super::foreign::{deliveries, receive_own};
 use super::options::Load;
-use crate::client::ReceiveOptions;
+use crate::client::{Receipt, ReceiveOptions};
 use crate::failure::Failure;
 
 /// Concurrent receives during setup.
@@ -56,7 +56,7 @@ async fn lease_messages(
     consumers: &Clients,
     receive_options: &ReceiveOptions,
     count: usize,
-) -> Result<Vec<(String, String)>, Failure> {
+) -> Result<Vec<Receipt>, Failure> {
     let (leased, mut empty) = (Mutex::new(Vec::new()), 0);
     while leased.lock().len() < count && empty < EMPTY_RECEIVES_MAX {
         let before = leased.lock().len();
@@ -88,11 +88,11 @@ async fn empty_topic(consumers: &Clients, receive_options: &ReceiveOptions) -> R
     const RECEIVES_MAX: usize = 10_000;
     let Some(client) = consumers.for_worker(0) else { return Ok(()) };
     for _receive in 0..RECEIVES_MAX {
-        let entries = super::foreign::ack_entries(receive_own(&client, receive_options).await?);
+        let entries = deliveries(receive_own(&client, receive_options).await?);
         if entries.is_empty() {
             return Ok(());
         }
-        client.ack_entries(&receive_options.topic, &receive_options.group, entries).await?;
+        client.ack(&receive_options.topic, &receive_options.group, entries).await?;
     }
     Err(Failure::failed(format!(
         "the topic {} contains too many other messages",

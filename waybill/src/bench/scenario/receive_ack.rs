@@ -9,7 +9,7 @@ use waybill_protocol::grpc::v2;
 
 use crate::bench::clients::Clients;
 use crate::bench::fill::fill;
-use crate::bench::foreign::{ack_entries, receive_own};
+use crate::bench::foreign::receive_own;
 use crate::bench::load::{Plan, Record};
 use crate::bench::measurement::{Measurement, conclude};
 use crate::bench::options::{Lite, Options};
@@ -132,7 +132,7 @@ impl Consumer {
             };
             let is_answered = received.is_ok();
             let Some(messages) = record.received(&self.plan, received).await else { break };
-            let deliveries = ack_entries(messages);
+            let deliveries = super::deliveries(messages);
             let count = i64::try_from(deliveries.len()).unwrap_or(i64::MAX);
             if is_answered {
                 record.timed(&self.plan, "receive", from);
@@ -150,7 +150,7 @@ impl Consumer {
         let results = match self.ack {
             Ack::Each => self.client.ack_each(topic, group, deliveries).await,
             Ack::Batch if deliveries.is_empty() => Vec::new(),
-            Ack::Batch => vec![self.client.ack_entries(topic, group, deliveries).await],
+            Ack::Batch => vec![self.client.ack(topic, group, deliveries).await],
         };
         for result in results {
             match result {

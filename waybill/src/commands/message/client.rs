@@ -4,7 +4,7 @@ use super::recall::{RecallArgs, recall};
 use super::receive::{ReceiveArgs, receive};
 use super::send::{SendArgs, send};
 use crate::address;
-use crate::client::Client;
+use crate::client::{Client, receipt};
 use crate::failure::{Failure, Protocol};
 use crate::names;
 use crate::output::{self, Format};
@@ -94,8 +94,7 @@ impl Command {
 async fn ack(args: AckArgs, format: Format) -> Result<(), Failure> {
     let client = Client::connect(&args.endpoint.endpoint, "ack", 0).await?;
     // Servers require a message id, but use only the handle.
-    let deliveries =
-        args.handles.iter().map(|handle| ("unknown".to_owned(), handle.clone())).collect();
+    let deliveries = args.handles.iter().map(|handle| receipt("unknown", handle)).collect();
     let results = client.ack(&args.topic, &args.group, deliveries).await?;
     let acked = results.iter().filter(|result| result.is_ok()).count();
     let printed = serde_json::json!({"acked": acked, "refused": results.len() - acked});

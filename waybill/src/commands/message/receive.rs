@@ -161,7 +161,7 @@ async fn hand_over(
         return Err(Failure::failed("the reader of the output has gone").after(&kept));
     }
     let deliveries =
-        received.iter().map(|one| (one.message_id.clone(), one.receipt_handle.clone())).collect();
+        received.iter().map(|one| client::receipt(&one.message_id, &one.receipt_handle)).collect();
     let results = client.ack(&args.topic, &args.group, deliveries).await;
     let results = results.map_err(|error| Failure::from(error).after(&kept))?;
     let failed = received.iter().zip(&results).filter(|(_, result)| result.is_err());
