@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use waybill_admin::leases;
 use waybill_ops::clock::{self, SystemClock};
 use waybill_ops::config::Live;
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    AckMessageRequestHeader, BatchChangeInvisibleBody, BatchChangeInvisibleEntry,
-    BatchChangeInvisibleResult, BatchChangeInvisibleTimeRequestHeader,
+    AckMessageRequestHeader, BatchChangeInvisibleEntry, BatchChangeInvisibleResult,
     ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader, Command,
     SendMessageRequestHeader,
 };
@@ -331,10 +331,6 @@ impl DirectClient {
         all: &mut [Delivery],
     ) -> Result<Vec<CallFailure>, CallFailure> {
         let Some(first) = all.first() else { return Ok(Vec::new()) };
-        let header = BatchChangeInvisibleTimeRequestHeader {
-            consumer_group: self.group.clone(),
-            topic: first.real_topic.clone(),
-        };
         let entries = all.iter().map(|leased| BatchChangeInvisibleEntry {
             queue_id: leased.handle.queue_id,
             extra_info: leased.handle.to_string(),
@@ -342,10 +338,7 @@ impl DirectClient {
             invisible_time: INVISIBLE_MS,
             ..Default::default()
         });
-        let body = BatchChangeInvisibleBody { entries: entries.collect() };
-        let request = Command::request(request::BATCH_CHANGE_MESSAGE_INVISIBLETIME)
-            .with_header(&header)
-            .with_json(&body);
+        let request = leases::change(&self.group, &first.real_topic, entries.collect()).command();
         let answer: BatchChangeInvisibleResult =
             self.call(worker, request).await?.json().map_err(|error| unreadable(&error))?;
         if answer.entries.len() != all.len() {
