@@ -191,16 +191,6 @@ impl Receipts {
         self.resolve_for_ack(holder, client_handle).await
     }
 
-    /// Returns the newest tracked handle for a message id.
-    #[must_use]
-    pub fn find_by_message_id(
-        &self,
-        holder: Holder<'_>,
-        message_id: &str,
-    ) -> Option<ReceiptHandle> {
-        self.shared.read(|core, _| core.newest(holder, Lookup::MessageId(message_id)))
-    }
-
     /// Returns the topics and handles of the messages that a client has neither acked nor nacked.
     #[must_use]
     pub fn unfinished(&self, client: &str) -> Vec<(Arc<str>, ReceiptHandle)> {
