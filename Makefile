@@ -71,5 +71,5 @@ docs: setup ## Regenerate the generated files in docs/, crds/ and charts/
 	cargo run --locked -q -p waybill-operator -- crds && cp crds/*.yaml charts/waybill/crds/
 	charts/dashboards.py && .cache/tools/bin/python charts/readme.py
 
-bench: ## Measure against Apache RocketMQ, NATS and the disk (takes over an hour)
+bench: ## Measure against Apache RocketMQ, NATS and the disk (takes about two hours)
 	@bench/run
