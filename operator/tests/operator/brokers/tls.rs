@@ -269,6 +269,7 @@ async fn a_new_broker_has_a_certificate_from_its_first_pod_on() {
     let proxies = ProxyRig::new();
     let rig = &proxies.rig;
     put_broker(rig, 2, Value::Null);
+    proxies.put(json!({}));
     rig.broker().await;
     assert!(speaks_tls(rig), "sidecars would keep their first, plain connections");
     let files = || rig.api.get("configmaps", "main-broker").expect("it exists")["data"].clone();
@@ -278,7 +279,6 @@ async fn a_new_broker_has_a_certificate_from_its_first_pod_on() {
     assert_eq!(config["tlsClientTrustCertPath"], "/etc/waybill/broker-ca.crt");
     rig.settle().await;
     assert_eq!(files(), first);
-    proxies.put(json!({}));
     proxies.reconcile().await;
     assert!(proxies.configuration().contains("tlsEnable: true"));
     assert_eq!(proxies.made("configmaps")["data"]["broker-ca.crt"], first["broker-ca.crt"]);
