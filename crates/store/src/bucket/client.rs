@@ -91,7 +91,7 @@ impl Bucket {
         let remarks = [
             (
                 is_versioned,
-                "The bucket keeps versions, so which works, but removed objects are still billed. Add \
+                "The bucket keeps versions. That works, but removed objects are still billed. Add \
                  a lifecycle rule that expires noncurrent versions and delete markers, for a log \
                  after a day.",
             ),
