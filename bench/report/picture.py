@@ -104,7 +104,8 @@ def render(figures: Figures) -> str:
     throughput(canvas, figures)
     jobs(canvas, figures)
     if canvas.parts and figures.origin:
-        canvas.line(f"Built with {figures.origin.build}, commit {figures.origin.commit}.", "note")
+        built = f"Built with {figures.origin.build}, commit {figures.origin.commit}."
+        canvas.line(f"Rates are for 1 KiB. All servers flush asynchronously. {built}", "note")
     else:
         canvas.line("Not measured for this commit.", "note")
     size = f'width="{WIDTH}" height="{canvas.y + MARGIN}"'
