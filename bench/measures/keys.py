@@ -123,7 +123,7 @@ def lookups(effort: Effort) -> list[Row]:
         name, large = f"keys: p99 by {kind} among {sizes[1]:,}", p99[kind, sizes[1]]
         small, twice = p99[kind, sizes[0]], Bar(2, of_ratio=True)
         rows.append(Row(name, "ms", large, None, Bar(10)))
-        rows.append(Row(f"{name}, against {sizes[0]:,}", "ms", large, small, twice))
+        rows.append(Row(f"{name}, against {sizes[0]:,}", "ms", large, small, twice).without("ours"))
     return rows
 
 
@@ -163,4 +163,4 @@ def keys(effort: Effort) -> tuple[list[Row], dict[str, list[float]]]:
         Row(f"keys: CPU of a send with {what}", "µs", cpu[a], cpu[b], Bar(bar, of_ratio=True))
         for what, a, b, bar in costs
     ]
-    return [*lookups(effort), *rows], cpu
+    return [*lookups(effort), rows[0], rows[1].without("theirs")], cpu
