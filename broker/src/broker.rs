@@ -55,7 +55,7 @@ pub struct Broker {
     /// Connections to `clusterBrokers`.
     pub(crate) cluster: Arc<dyn Transport>,
     /// The brokers that a deduplicated send asks.
-    pub(crate) peers: crate::server::Peers,
+    pub(crate) peers: tokio::sync::Mutex<Option<Arc<crate::peer_list::PeerList>>>,
     pub(crate) routes: RouteMemory,
     /// Guards the remoting port, but not [`Broker::handle`].
     pub(crate) gate: Gate,

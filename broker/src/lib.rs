@@ -29,6 +29,7 @@ pub mod limits;
 mod metrics;
 mod node;
 mod overrides;
+mod peer_list;
 mod rates;
 mod resume;
 pub mod rows;

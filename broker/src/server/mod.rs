@@ -28,7 +28,6 @@ pub(crate) use access::handle as handle_guarded;
 pub(crate) use listener::{Listener, is_ordered};
 pub use ports::Ports;
 pub(crate) use route::{call_others, others};
-pub(crate) use send_once::peers::Peers;
 pub use waybill_net::remoting::server::{Channel, Peer};
 
 use std::str::FromStr;

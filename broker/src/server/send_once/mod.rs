@@ -4,7 +4,7 @@
 //! ever. Before that, the broker claims its key and asks the other brokers. If one of them has
 //! claimed it too, at least one of the two finds that out, steps back and asks again.
 
-pub(crate) mod peers;
+mod peers;
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::Duration;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::sync::Mutex;
 use tokio::time::Instant;
 use waybill_net::remoting::cluster::drop_deposed;
 use waybill_ops::config::sidecar::addresses;
@@ -14,25 +13,12 @@ use waybill_protocol::remoting::{ClusterInfo, Command, JsonBody};
 
 use crate::Broker;
 use crate::config::BrokerConfig;
+use crate::peer_list::PeerList;
 
 /// The wait for another broker. Producers wait for three seconds.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// A list that lacks a broker is kept for this many times as long as it took to make.
 const PATIENCE: u32 = 10;
-
-/// The other brokers, as they were last found.
-#[derive(Debug, Default)]
-pub(crate) struct Peers(Mutex<Option<Arc<PeerList>>>);
-
-#[derive(Debug)]
-struct PeerList {
-    /// The addresses that were configured.
-    sources: BTreeSet<String>,
-    /// Addresses by the name of the broker.
-    brokers: BTreeMap<String, String>,
-    /// Set if a broker is missing: the time at which to look for it again.
-    retry_at: Option<Instant>,
-}
 
 pub(super) fn has_any(broker: &Broker) -> bool {
     let config = broker.effective_config();
@@ -81,7 +67,7 @@ pub(super) async fn ask<B: JsonBody>(broker: &Broker, request: &Command) -> (Vec
 /// Returns the list of brokers, made anew if it is outdated or is the one that has `failed`.
 async fn current(broker: &Broker, failed: Option<&Arc<PeerList>>) -> Arc<PeerList> {
     let sources = sources(&broker.effective_config());
-    let mut known = broker.peers.0.lock().await;
+    let mut known = broker.peers.lock().await;
     if let Some(list) = &*known
         && list.sources == sources
         && list.retry_at.is_none_or(|at| Instant::now() < at)

@@ -1,0 +1,15 @@
+//! The other brokers, as they were last found.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio::time::Instant;
+
+#[derive(Debug)]
+pub(crate) struct PeerList {
+    /// The addresses that were configured.
+    pub(crate) sources: BTreeSet<String>,
+    /// Addresses by the name of the broker.
+    pub(crate) brokers: BTreeMap<String, String>,
+    /// Set if a broker is missing: the time at which to look for it again.
+    pub(crate) retry_at: Option<Instant>,
+}
