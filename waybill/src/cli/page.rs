@@ -14,8 +14,8 @@ const INTRO: &str = "\
 
 `make docs` generates this page from the program's help. `--help` after any command shows examples
 too. Every command has `--output`, and those that talk to a server have `--tls`, `--tls-ca`,
-[`--cluster` and `--context`](contexts.md). Options that are named without a meaning are
-[common ones](#common-options).
+[`--cluster` and `--context`](contexts.md). Options after *Also* or *take* are
+[common ones](#common-options); there, `--topic` and `--group` are those of `waybill bench`.
 ";
 /// The options that [`INTRO`] covers.
 const EVERYWHERE: [&str; 5] = ["output", "tls", "tls-ca", "cluster", "context"];
