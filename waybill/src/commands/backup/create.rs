@@ -104,6 +104,7 @@ impl Args {
         for source in self.connect().await? {
             logs.push(source.describe().await?);
         }
+        self.choose_name(&manifest::names(repository).await?, SystemClock::new().wall_ms())?;
         let Expiry { removed, diverged } =
             expire::preview(repository, &Summary::planned(logs), keep.into()).await?;
         let result = json!({ "dryRun": true, "removed": removed, "diverged": diverged });

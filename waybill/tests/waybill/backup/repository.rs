@@ -30,6 +30,8 @@ async fn backups_share_closed_segments_and_expire_without_harming_others() {
     assert_eq!((&results[1]["removed"], &results[2]["removed"]), (&json!([]), &json!(["c"])));
     let preview = site.create(&main.address, &["--keep", "2", "--dry-run"]).json();
     assert_eq!(preview["removed"], json!(["b"]));
+    let taken = ["--name", "a", "--keep", "2", "--dry-run"];
+    site.create(&main.address, &taken).fails(1, &["backup a exists"]);
     assert_eq!(site.list("name"), ["other", "b", "a"]);
     // Three closed segments, the ends of three logs, and the foreign file.
     assert_eq!(files(&site.path("repository/parts")).len(), 7);
