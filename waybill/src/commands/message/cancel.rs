@@ -48,9 +48,7 @@ pub(super) async fn run(args: CancelArgs, format: Format) -> Result<(), Failure>
     }
     let dry_run = args.consent.dry_run;
     if args.consent.asks(format) {
-        let preview = args.address.each(async |broker| args.cancel(broker, true).await).await?;
-        let jobs: String = preview.found.iter().map(|(_, it)| args.text(it, true)).collect();
-        args.consent.ask(format, &format!("{jobs}Cancel it?")).await?;
+        args.consent.ask(format, &format!("{}Cancel it?", args.preview().await?)).await?;
     }
     let cancelled = args.address.each(async |broker| args.cancel(broker, dry_run).await).await?;
     cancelled.print(format, &[], |answer| args.text(answer, dry_run))
@@ -78,11 +76,26 @@ impl CancelArgs {
         }
     }
 
-    async fn cancel(&self, broker: &Broker, dry_run: bool) -> Result<Value, Failure> {
+    /// Lists the jobs for the question. A broker that cannot list its own may still cancel them.
+    async fn preview(&self) -> Result<String, Failure> {
+        let previews = self.address.each(async |broker| self.ask(broker, true).await).await?;
+        let listed = previews.found.iter().filter_map(|(_, answer)| answer.as_ref());
+        let mut jobs: String = listed.map(|answer| self.text(answer, true)).collect();
+        if previews.outcome.is_err() || previews.found.iter().any(|(_, it)| it.is_none()) {
+            jobs.push_str("not every broker has said what it would cancel\n");
+        }
+        Ok(jobs)
+    }
+
+    /// Returns `None` if the server does not know the request.
+    async fn ask(&self, broker: &Broker, dry_run: bool) -> Result<Option<Value>, Failure> {
         let (id, key) = (self.id.as_deref(), self.key.as_deref());
         let job = Job { id, key, position: self.queue.zip(self.offset) };
-        let request = search::cancel(&self.group, &self.topic, job, dry_run);
-        let mut answer = broker.ask(request.if_supported()).await?.ok_or_else(|| {
+        broker.ask(search::cancel(&self.group, &self.topic, job, dry_run).if_supported()).await
+    }
+
+    async fn cancel(&self, broker: &Broker, dry_run: bool) -> Result<Value, Failure> {
+        let mut answer = self.ask(broker, dry_run).await?.ok_or_else(|| {
             let what = if dry_run { "preview a cancellation" } else { "cancel jobs" };
             Failure::failed(format!("this server cannot {what}"))
                 .hint("give --broker the address of a Waybill broker as new as this command")
