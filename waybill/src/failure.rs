@@ -1,5 +1,6 @@
 //! Command failures: a message, a hint and an exit code.
 
+use std::io::Write as _;
 use std::process::ExitCode;
 
 use serde_json::json;
@@ -139,7 +140,8 @@ impl Failure {
         let text = self.render(format);
         let text =
             if format == Format::Json { printable_json(&text) } else { printable_lines(&text) };
-        eprint!("{text}");
+        // The exit code must hold even if standard error is closed or full.
+        let _closed = std::io::stderr().write_all(text.as_bytes());
         ExitCode::from(self.kind as u8)
     }
 

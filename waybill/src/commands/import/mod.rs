@@ -368,7 +368,7 @@ fn report(args: &Args, outcomes: &[ImportOutcome], format: Format) -> Result<(),
     };
     // Keep the report out of the resources if they go to standard output.
     if args.resources.as_deref() == Some(Path::new("/dev/stdout")) {
-        eprint!("{}", text(&printed));
+        output::note(text(&printed).trim_end());
     } else {
         output::print(format, &printed, text)?;
     }

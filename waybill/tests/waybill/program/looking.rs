@@ -169,6 +169,17 @@ fn a_message_that_cannot_be_written_is_not_acknowledged() {
 }
 
 #[test]
+fn a_failure_that_cannot_be_written_keeps_its_exit_code() {
+    let (reader, closed) = std::io::pipe().unwrap();
+    drop(reader);
+    let full = std::fs::File::create("/dev/full").unwrap();
+    for errors in [Stdio::from(closed), Stdio::from(full)] {
+        let mut peek = program("message peek --topic t --broker 127.0.0.1:1");
+        assert_eq!(peek.stderr(errors).status().unwrap().code(), Some(69));
+    }
+}
+
+#[test]
 fn a_filtered_receive_says_that_it_skips() {
     let server = Server::start();
     server.send("--lines --tag paid", "a\nb\n").ok();
