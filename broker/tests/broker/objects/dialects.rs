@@ -140,7 +140,7 @@ async fn each_error_names_its_own_cause_in_the_words_of_its_cloud() {
         (s3, 403, "AccessDenied", "", "s3:PutObject"),
         ("s3://bucket--az--x-s3", 403, "AccessDenied", "", "s3express:CreateSession"),
         (oss, 403, "AccessDenied", "", "oss:PutObject"),
-        (oss, 403, "AccessDenied", elsewhere, "which is at oss-x.test"),
+        (oss, 403, "AccessDenied", elsewhere, "another region, at oss-x.test"),
         (oss, 403, "InvalidAccessKeyId", "", "AccessKey pair"),
         (oss, 409, "FileImmutable", "", "retention rule"),
         (cos, 403, "AccessDenied", "", "cos:PutObject"),
