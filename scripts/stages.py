@@ -116,6 +116,11 @@ class Beside:
         self.process.wait()
 
 
+def behind(lock, stage):
+    """Returns the stage, changed so that its command starts once nobody holds the file `lock`."""
+    return dataclasses.replace(stage, command=["sh", "-c", 'flock "$0" true; exec "$@"', str(lock), *stage.command])
+
+
 def disk_left():
     """Bytes that may still be written where the checkout is."""
     return shutil.disk_usage(ROOT).free

@@ -1,5 +1,6 @@
 """Tests of the scripts that judge all other tests."""
 
+import fcntl
 import os
 import pathlib
 import re
@@ -164,6 +165,17 @@ class BesideTheStages(unittest.TestCase):
                 mock.patch("builtins.print"):
             for command, code in (("true", 0), ("false", 1)):
                 self.assertEqual(stages.run_all([stages.Stage("late", [command], 30, background=True)]), code)
+
+    def test_a_stage_behind_a_lock_starts_when_that_is_free_and_keeps_its_exit_code(self):
+        with tempfile.NamedTemporaryFile() as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            stage = stages.behind(lock.name, stages.Stage("late", ["sh", "-c", "exit 7"], 30))
+            with subprocess.Popen(stage.command) as process:
+                try:
+                    self.assertRaises(subprocess.TimeoutExpired, process.wait, 0.3)
+                finally:
+                    fcntl.flock(lock, fcntl.LOCK_UN)
+                self.assertEqual(process.wait(30), 7)
 
 
 class Tree(unittest.TestCase):
