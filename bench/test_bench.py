@@ -59,7 +59,8 @@ class Instructions(unittest.TestCase):
         def count(gate, *runs):
             left = list(runs)
             return callgrind.count("program", "broker-send", 10, gate, lambda *_: left.pop(0)), len(left)
-        self.assertEqual(count(100, 1000, 1050, 1300, 1200, 1100, 900), (100, 1))
+        self.assertEqual(count(None, 1050, 1000, 1300, 1200, 1100, 900), (100, 1))
+        self.assertEqual(count(100, 1040, 900), (104, 1))
         self.assertEqual(count(100, 1100, 1100, 1100, 1100, 1100, 1060, 1040, 900), (104, 1))
         self.assertEqual(count(100, *[1100] * 30), (110, 30 - callgrind.RUNS - callgrind.RUNS_MORE))
         self.assertEqual(count(None, *[1100] * 30), (110, 30 - callgrind.RUNS))

@@ -19,7 +19,8 @@ from rig.effort import say
 GATES = paths.HERE / "instructions.json"
 RISE_MAX = 0.05
 LIMIT_S = 120
-# Paths with threads: how often one waits for another differs from run to run, and only ever adds. The lowest of so many runs counts.
+# Paths with threads: how often one waits for another differs from run to run, and only ever adds. The lowest of so many runs
+# becomes a gate.
 RUNS = 5
 # Runs more, at most, of a path that is over its gate: on a busy machine all of a few may have waited much.
 RUNS_MORE = 20
@@ -94,9 +95,11 @@ def count(program, name, calls, gate, run=total):
     """Instructions of a call of a path that is taken so many times in each `run`. `gate`: what it should not be over, if anything."""
     if not name.startswith("broker-"):
         return run(program, name) / calls
-    lowest = min(run(program, name) for _ in range(RUNS)) / calls
-    for _ in range(RUNS_MORE):
-        if gate is None or lowest <= gate * (1 + RISE_MAX):
+    if gate is None:
+        return min(run(program, name) for _ in range(RUNS)) / calls
+    lowest = run(program, name) / calls
+    for _ in range(RUNS_MORE + RUNS - 1):
+        if lowest <= gate * (1 + RISE_MAX):  # no further run could change the verdict
             break
         lowest = min(lowest, run(program, name) / calls)
     return lowest
