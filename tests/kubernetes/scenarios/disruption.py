@@ -42,7 +42,7 @@ def delete(cluster, namespace, pods):
             "metadata": {"uid": None}})["metadata"]["uid"] != pod["metadata"]["uid"])
 
 
-@check("pods-deleted", needs=["load"])
+@check("pods-deleted", needs=["load"], soak=True)
 def pods_deleted(cluster):
     """Each proxy and each broker is deleted, one by one and all at once: clients go on within 30 s, by names that stay"""
     gaps = {}
