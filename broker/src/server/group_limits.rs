@@ -1,6 +1,6 @@
 //! TAKE_TURN, END_TURN and QUERY_LOAD, which are Waybill's own.
 
-use waybill_protocol::remoting::codes::own;
+use waybill_protocol::remoting::codes::{canonical, own};
 use waybill_protocol::remoting::{Command, JsonBody, LoadQuery, TurnEnd, TurnRequest};
 
 use super::{HandlerResult, Peer, bounded_body, ok, ok_json};
@@ -8,7 +8,7 @@ use crate::Broker;
 
 pub(super) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
     let (core, body) = (broker.core(), bounded_body(command)?);
-    match command.code {
+    match canonical(command.code) {
         own::TAKE_TURN => {
             Ok(ok_json(&core.take_turn(&TurnRequest::from_json(body)?, &peer.closed).await?))
         }

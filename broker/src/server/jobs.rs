@@ -1,7 +1,7 @@
 //! CANCEL_MESSAGE, PREVIEW_CANCEL and NOTE_ERROR, Waybill's requests about a single job.
 
 use waybill_protocol::remoting::Command;
-use waybill_protocol::remoting::codes::own;
+use waybill_protocol::remoting::codes::{canonical, own};
 
 use super::{HandlerResult, ok, required_field, required_number};
 use crate::Broker;
@@ -25,7 +25,7 @@ pub(super) async fn cancel(broker: &Broker, command: &Command) -> HandlerResult 
         }
     };
     let (group, topic) = names(command)?;
-    let jobs = match command.code {
+    let jobs = match canonical(command.code) {
         own::PREVIEW_CANCEL => broker.core().preview_cancel(group, topic, selector).await?,
         _ => broker.core().cancel(group, topic, selector).await?,
     };

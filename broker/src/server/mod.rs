@@ -42,6 +42,8 @@ use crate::limits;
 
 /// A response, or the error to report instead.
 type HandlerResult = Result<Command, BrokerError>;
+/// A handler that has yet to run.
+type Work<'a> = BoxFuture<'a, HandlerResult>;
 
 impl From<HeaderError> for BrokerError {
     fn from(error: HeaderError) -> Self {
@@ -89,9 +91,6 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         request::SEND_BATCH_MESSAGE => {
             Box::pin(send::send(broker, peer, command, send::SendFormat::Batch)).await
         }
-        request::RECALL_MESSAGE => Box::pin(recall::recall(broker, command)).await,
-        request::CONSUMER_SEND_MSG_BACK => Box::pin(send::send_back(broker, command)).await,
-        request::END_TRANSACTION => Box::pin(transaction::end(broker, command)).await,
         request::POP_MESSAGE | own::POP_LITE_TOPICS => {
             Box::pin(pop::pop(broker, peer, command)).await
         }
@@ -99,44 +98,11 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
             Box::pin(pull::pull(broker, peer, command)).await
         }
         request::NOTIFICATION => Box::pin(pop::notification(broker, peer, command)).await,
-        request::POLLING_INFO => pop::polling_info(broker, command),
         request::ACK_MESSAGE => ack::ack(broker, command).await,
         request::BATCH_ACK_MESSAGE => ack::batch_ack(broker, command).await,
         request::CHANGE_MESSAGE_INVISIBLETIME => ack::change(broker, command).await,
         request::BATCH_CHANGE_MESSAGE_INVISIBLETIME => ack::batch_change(broker, command).await,
-        request::UPDATE_AND_CREATE_TOPIC => Box::pin(admin::topics::create(broker, command)).await,
-        request::DELETE_TOPIC_IN_BROKER => Box::pin(admin::topics::delete(broker, command)).await,
-        request::DELETE_TOPIC_IN_NAMESRV => Ok(ok()),
-        request::GET_TOPIC_CONFIG => admin::topics::get(broker, command),
-        request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => {
-            Box::pin(admin::groups::create(broker, command)).await
-        }
-        request::DELETE_SUBSCRIPTIONGROUP => Box::pin(admin::groups::delete(broker, command)).await,
-        request::GET_SUBSCRIPTIONGROUP_CONFIG => {
-            Box::pin(admin::groups::get(broker, command)).await
-        }
-        request::GET_CONSUMER_LIST_BY_GROUP => clients::consumers(broker, command),
-        own::CONFIRM_DELIVERIES => Box::pin(clients::confirm_deliveries(broker, command)).await,
-        own::VOUCH_FOR_CLIENTS => clients::vouch(broker, peer, command),
-        request::GET_MAX_OFFSET => offsets::bound(broker, command, offsets::Bound::Max),
-        request::GET_MIN_OFFSET => offsets::bound(broker, command, offsets::Bound::Min),
-        request::SEARCH_OFFSET_BY_TIMESTAMP => offsets::search(broker, command),
-        request::GET_EARLIEST_MSG_STORETIME => offsets::earliest(broker, command),
-        request::INVOKE_BROKER_TO_RESET_OFFSET => {
-            Box::pin(admin::reset::reset(broker, command)).await
-        }
-        own::COUNT_LEFT => Ok(admin::counts::drain_report(broker)),
-        own::COUNT_MESSAGES => admin::counts::messages(broker, command),
-        own::REDRIVE_DEAD_LETTERS => Box::pin(admin::redrive::redrive(broker, command)).await,
-        request::VIEW_MESSAGE_BY_ID => Box::pin(admin::query::by_position(broker, command)).await,
-        own::FIND_FIRST_SENDS => Box::pin(send_once::first_sends(broker, command)).await,
-        own::DESCRIBE_MESSAGE => Box::pin(admin::query::describe(broker, command)).await,
-        own::INSPECT => Box::pin(admin::inspect::inspect(broker, command)).await,
-        own::TAKE_TURN | own::END_TURN | own::QUERY_LOAD => {
-            Box::pin(group_limits::dispatch(broker, peer, command)).await
-        }
-        own::LIST_LEASES => leases::list(broker, command),
-        _ => Box::pin(dispatch_client_request(broker, peer, command)).await,
+        code => treat(broker, command, handler(broker, peer, command, code)).await,
     };
     let mut answer = answer.unwrap_or_else(|error| refusal(broker, &error));
     let code = canonical(command.code);
@@ -147,43 +113,132 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
     answer.reply_to(command)
 }
 
-/// Routes the requests that come mainly from RocketMQ's remoting clients and tools.
-async fn dispatch_client_request(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
-    let merged = |own| route::with_cluster(broker, command, own);
-    match command.code {
-        request::GET_ROUTEINFO_BY_TOPIC => merged(route::route(broker, command)).await,
-        request::GET_BROKER_CLUSTER_INFO => merged(Ok(route::cluster_info(broker))).await,
-        own::DESCRIBE_CLUSTER => Ok(route::cluster_outline(broker)),
-        request::HEART_BEAT => clients::heartbeat(broker, peer, command).await,
-        request::UNREGISTER_CLIENT => clients::unregister(broker, peer, command),
-        own::REPORT_WRONG_KEYS => clients::report_wrong_keys(broker, peer, command),
-        request::CHECK_CLIENT_CONFIG => pull::check_subscription(command),
-        request::QUERY_CONSUMER_OFFSET => offsets::query(broker, peer, command),
-        request::UPDATE_CONSUMER_OFFSET => offsets::update(broker, peer, command).await,
-        request::LOCK_BATCH_MQ => rebalance::lock(broker, command).await,
-        request::UNLOCK_BATCH_MQ => rebalance::unlock(broker, command),
-        request::QUERY_ASSIGNMENT => merged(rebalance::assign(broker, command)).await,
-        request::SET_MESSAGE_REQUEST_MODE => rebalance::set_mode(broker, command).await,
-        request::SEND_REPLY_MESSAGE | request::SEND_REPLY_MESSAGE_V2 => {
-            reply::reply(broker, peer, command).await
-        }
-        own::CANCEL_MESSAGE | own::PREVIEW_CANCEL => Box::pin(jobs::cancel(broker, command)).await,
-        own::LIST_DEAD_LETTERS | own::DISMISS_DEAD_LETTERS => {
-            Box::pin(admin::redrive::dismiss(broker, command)).await
-        }
-        own::PURGE_TOPIC => Box::pin(admin::redrive::purge(broker, command)).await,
-        own::NOTE_ERROR => jobs::note_error(broker, command).await,
-        request::QUERY_SUBSCRIPTION_BY_CONSUMER => connections::subscription(broker, command),
-        request::GET_CONSUMER_RUNNING_INFO => connections::running_info(broker, command).await,
-        request::CONSUME_MESSAGE_DIRECTLY => connections::consume_directly(broker, command).await,
-        code if canonical(code) == request::LITE_SUBSCRIPTION_CTL => {
-            Box::pin(lite::subscribe(broker, peer, command)).await
-        }
-        code if canonical(code) == own::GET_MANAGED_USERS => {
-            Box::pin(admin::users::managed(broker, peer, command)).await
-        }
-        // Boxed again, so that heartbeats and commits stay cheap.
-        _ => Box::pin(admin::tools::dispatch(broker, command)).await,
+/// Adds the throttling and the merging that the request's row asks for.
+fn treat<'a>(broker: &'a Broker, command: &'a Command, mut work: Work<'a>) -> Work<'a> {
+    let row = Treatment::of(command.code);
+    if row.throttled {
+        work = Box::pin(admin::tools::throttle(broker, command, work));
+    }
+    // The other brokers are called without a permit, or brokers could wait for each other.
+    if row.merged || row.merged_for_tools {
+        work = Box::pin(async move { route::with_cluster(broker, command, work.await).await });
+    }
+    work
+}
+
+/// Returns the handler of any request that [`dispatch`] does not await itself.
+fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i32) -> Work<'a> {
+    use self::admin::*;
+    use waybill_protocol::remoting::codes::{own::*, request::*};
+
+    // One future for each, so that a heartbeat does not pay for the size of the largest.
+    macro_rules! handlers {
+        ($($code:pat => $answer:expr,)*) => {
+            match code { $($code => Box::pin(async move { $answer }),)* }
+        };
+    }
+    handlers! {
+        RECALL_MESSAGE => recall::recall(broker, command).await,
+        END_TRANSACTION => transaction::end(broker, command).await,
+        SEND_REPLY_MESSAGE | SEND_REPLY_MESSAGE_V2 => reply::reply(broker, peer, command).await,
+        FIND_FIRST_SENDS => send_once::first_sends(broker, command).await,
+        CONSUMER_SEND_MSG_BACK => send::send_back(broker, command).await,
+        POLLING_INFO => pop::polling_info(broker, command),
+        CHECK_CLIENT_CONFIG => pull::check_subscription(command),
+        TAKE_TURN | END_TURN | QUERY_LOAD => group_limits::dispatch(broker, peer, command).await,
+        LIST_LEASES => leases::list(broker, command),
+        CANCEL_MESSAGE | PREVIEW_CANCEL => jobs::cancel(broker, command).await,
+        NOTE_ERROR => jobs::note_error(broker, command).await,
+        LITE_SUBSCRIPTION_CTL => lite::subscribe(broker, peer, command).await,
+        GET_BROKER_LITE_INFO..=GET_LITE_GROUP_INFO => lite::describe(broker, command),
+        TRIGGER_LITE_DISPATCH => lite::dispatch_again(broker, command),
+
+        GET_ROUTEINFO_BY_TOPIC => route::route(broker, command),
+        GET_BROKER_CLUSTER_INFO => Ok(route::cluster_info(broker)),
+        DESCRIBE_CLUSTER => Ok(route::cluster_outline(broker)),
+        WIPE_WRITE_PERM_OF_BROKER => route::set_writable(broker, command, false),
+        ADD_WRITE_PERM_OF_BROKER => route::set_writable(broker, command, true),
+        HEART_BEAT => clients::heartbeat(broker, peer, command).await,
+        UNREGISTER_CLIENT => clients::unregister(broker, peer, command),
+        GET_CONSUMER_LIST_BY_GROUP => clients::consumers(broker, command),
+        VOUCH_FOR_CLIENTS => clients::vouch(broker, peer, command),
+        CONFIRM_DELIVERIES => clients::confirm_deliveries(broker, command).await,
+        REPORT_WRONG_KEYS => clients::report_wrong_keys(broker, peer, command),
+        GET_MAX_OFFSET => offsets::bound(broker, command, offsets::Bound::Max),
+        GET_MIN_OFFSET => offsets::bound(broker, command, offsets::Bound::Min),
+        SEARCH_OFFSET_BY_TIMESTAMP => offsets::search(broker, command),
+        GET_EARLIEST_MSG_STORETIME => offsets::earliest(broker, command),
+        QUERY_CONSUMER_OFFSET => offsets::query(broker, peer, command),
+        UPDATE_CONSUMER_OFFSET => offsets::update(broker, peer, command).await,
+        LOCK_BATCH_MQ => rebalance::lock(broker, command).await,
+        UNLOCK_BATCH_MQ => rebalance::unlock(broker, command),
+        QUERY_ASSIGNMENT => rebalance::assign(broker, command),
+        SET_MESSAGE_REQUEST_MODE => rebalance::set_mode(broker, command).await,
+        GET_CONSUMER_CONNECTION_LIST => connections::consumers(broker, command),
+        GET_PRODUCER_CONNECTION_LIST => connections::producers(broker, command),
+        GET_ALL_PRODUCER_INFO => connections::all_producers(broker),
+        QUERY_SUBSCRIPTION_BY_CONSUMER => connections::subscription(broker, command),
+        GET_CONSUMER_RUNNING_INFO => connections::running_info(broker, command).await,
+        CONSUME_MESSAGE_DIRECTLY => connections::consume_directly(broker, command).await,
+
+        UPDATE_AND_CREATE_TOPIC => topics::create(broker, command).await,
+        UPDATE_AND_CREATE_TOPIC_LIST => topics::create_all(broker, command).await,
+        DELETE_TOPIC_IN_BROKER => topics::delete(broker, command).await,
+        DELETE_TOPIC_IN_BROKER_LIST => topics::delete_all(broker, command).await,
+        DELETE_TOPIC_IN_NAMESRV => Ok(ok()),
+        GET_TOPIC_CONFIG => topics::get(broker, command),
+        GET_ALL_TOPIC_CONFIG => topics::all(broker, command),
+        GET_ALL_TOPIC_LIST_FROM_NAMESERVER => Ok(topics::names(broker, command)),
+        GET_TOPICS_BY_CLUSTER => topics::of_cluster(broker, command),
+        GET_SYSTEM_TOPIC_LIST_FROM_NS => Ok(topics::system(broker)),
+        GET_SYSTEM_TOPIC_LIST_FROM_BROKER => Ok(topics::system(broker)),
+        UPDATE_AND_CREATE_SUBSCRIPTIONGROUP => groups::create(broker, command).await,
+        UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST => groups::create_all(broker, command).await,
+        DELETE_SUBSCRIPTIONGROUP => groups::delete(broker, command).await,
+        DELETE_SUBSCRIPTION_GROUP_LIST => groups::delete_all(broker, command).await,
+        GET_SUBSCRIPTIONGROUP_CONFIG => groups::get(broker, command).await,
+        GET_ALL_SUBSCRIPTIONGROUP_CONFIG => groups::all(broker, command),
+        INVOKE_BROKER_TO_RESET_OFFSET => reset::reset(broker, command).await,
+        CLONE_GROUP_OFFSET => reset::clone_offsets(broker, command).await,
+        REDRIVE_DEAD_LETTERS => redrive::redrive(broker, command).await,
+        LIST_DEAD_LETTERS | DISMISS_DEAD_LETTERS => redrive::dismiss(broker, command).await,
+        PURGE_TOPIC => redrive::purge(broker, command).await,
+
+        COUNT_LEFT => Ok(counts::drain_report(broker)),
+        COUNT_MESSAGES => counts::messages(broker, command),
+        QUERY_CONSUME_TIME_SPAN => counts::time_spans(broker, command),
+        GET_CONSUME_STATS => counts::consume_stats(broker, command).await,
+        GET_BROKER_CONSUME_STATS => counts::all_consume_stats(broker, command).await,
+        GET_TOPIC_STATS_INFO => counts::topic_stats(broker, command).await,
+        QUERY_TOPIC_CONSUME_BY_WHO => counts::groups_of(broker, command),
+        QUERY_TOPICS_BY_CONSUMER => counts::topics_of(broker, command),
+        QUERY_MESSAGE => query::by_key(broker, command).await,
+        VIEW_MESSAGE_BY_ID => query::by_position(broker, command).await,
+        DESCRIBE_MESSAGE => query::describe(broker, command).await,
+        INSPECT => inspect::inspect(broker, command).await,
+        GET_BROKER_RUNTIME_INFO => runtime_info::get(broker),
+        VIEW_BROKER_STATS_DATA => stats::view(broker, command),
+
+        GET_BROKER_CONFIG => Ok(broker_config::get(broker)),
+        UPDATE_BROKER_CONFIG => broker_config::update(broker, command).await,
+        PUT_KV_CONFIG => key_values::put(broker, command).await,
+        GET_KV_CONFIG => key_values::get(broker, command),
+        DELETE_KV_CONFIG => key_values::delete(broker, command).await,
+        GET_KVLIST_BY_NAMESPACE => key_values::list(broker, command),
+        AUTH_CREATE_USER..=AUTH_DELETE_USER => user_changes::change(broker, command).await,
+        AUTH_CREATE_ACL..=AUTH_DELETE_ACL => user_changes::change(broker, command).await,
+        AUTH_GET_USER => users::get(broker, command),
+        AUTH_LIST_USER => users::list(broker, command),
+        AUTH_GET_ACL => users::get_acl(broker, command),
+        AUTH_LIST_ACL => users::list_acls(broker, command),
+        GET_MANAGED_USERS => users::managed(broker, peer, command).await,
+        TRANSFER_MESSAGES => transfer::transfer(broker, command).await,
+        STORE_TRANSFERRED => transfer::store(broker, command).await,
+        SHARE_READERS => transfer::share_readers(broker, command).await,
+        DESCRIBE_LOG => backup::describe(broker).await,
+        CHECK_SEGMENT => backup::check(broker, command).await,
+        READ_SEGMENT => backup::read(broker, command).await,
+        _ => tools::throttle(broker, command, Box::pin(tools::reject(code))).await,
     }
 }
 

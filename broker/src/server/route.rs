@@ -9,7 +9,7 @@ use waybill_net::remoting::Transport;
 use waybill_net::remoting::cluster::{ORDERED, OWN_QUEUES, THIS_BROKER_ONLY};
 use waybill_ops::config::sidecar::addresses;
 use waybill_protocol::names::RETRY_PREFIX;
-use waybill_protocol::remoting::codes::response;
+use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
     BrokerData, ClusterInfo, ClusterOutline, Command, GetRouteInfoRequestHeader, MAX_EXT_FIELDS,
     QueueData, TopicConfig, TopicRouteData,
@@ -26,6 +26,12 @@ use crate::limits;
 const DEFAULT_TOPIC: &str = "TBW102";
 /// Follows the cluster's name in the topic to which replies are addressed.
 const REPLY_SUFFIX: &str = "_REPLY_TOPIC";
+/// Responses that would look complete without this broker's part.
+const TOPIC_LISTS: [i32; 3] = [
+    request::GET_ALL_TOPIC_LIST_FROM_NAMESERVER,
+    request::GET_TOPICS_BY_CLUSTER,
+    request::GET_SYSTEM_TOPIC_LIST_FROM_NS,
+];
 
 /// Merges this broker's response with those of the other brokers.
 pub(super) async fn with_cluster(
@@ -33,7 +39,10 @@ pub(super) async fn with_cluster(
     command: &Command,
     own: HandlerResult,
 ) -> HandlerResult {
-    let mut responses = vec![own.unwrap_or_else(|error| error.to_response())];
+    let mut responses = match own {
+        Err(error) if TOPIC_LISTS.contains(&command.code) => return Err(error),
+        own => vec![own.unwrap_or_else(|error| error.to_response())],
+    };
     responses.extend(call_cluster(broker, command).await);
     let others = others(&broker.effective_config(), &broker.announced_address(), command);
     broker

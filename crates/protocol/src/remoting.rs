@@ -8,7 +8,7 @@ pub mod admin;
 mod binary;
 pub mod body;
 mod changed_by;
-pub mod codes;
+mod code_lists;
 mod command;
 mod ext;
 mod frame;
@@ -23,6 +23,12 @@ pub mod removal;
 pub mod requests;
 mod silent;
 mod subscribed;
+
+/// Request and response codes, with RocketMQ's names.
+pub mod codes {
+    pub use super::code_lists::{client_error, own_response, request, response};
+    pub use super::requests::{canonical, own};
+}
 
 pub use body::*;
 pub use changed_by::{CHANGED_BY, ChangedBy};

@@ -2,7 +2,7 @@
 
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::admin::RedriveBody;
-use waybill_protocol::remoting::codes::own;
+use waybill_protocol::remoting::codes::{canonical, own};
 
 use super::counts::json_body;
 use crate::Broker;
@@ -18,7 +18,7 @@ pub(crate) async fn redrive(broker: &Broker, command: &Command) -> HandlerResult
 /// LIST_DEAD_LETTERS and DISMISS_DEAD_LETTERS.
 pub(crate) async fn dismiss(broker: &Broker, command: &Command) -> HandlerResult {
     let mut selection = selection(command)?;
-    selection.dry_run |= command.code == own::LIST_DEAD_LETTERS;
+    selection.dry_run |= canonical(command.code) == own::LIST_DEAD_LETTERS;
     json_body(&broker.core().dismiss(&selection).await?)
 }
 

@@ -1,8 +1,8 @@
 //! How brokers and sidecars treat each request: one row for every request that has a handler.
 
-use super::codes::own::*;
-use super::codes::request::*;
-use super::codes::{canonical, response};
+use self::own::*;
+use super::code_lists::request::{self, *};
+use super::code_lists::response;
 
 /// The treatment of one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +33,8 @@ pub struct Treatment {
     pub fails_silently: bool,
     /// It changes users or returns their keys, so it needs a super user even without authorization.
     pub guards_keys: bool,
+    /// RocketMQ's tools may run only a few at a time, and the response must fit their frames.
+    pub throttled: bool,
 }
 
 /// The permissions that a request needs. Access control reads the fields that are named here.
@@ -135,6 +137,7 @@ impl Treatment {
         names_principal: false,
         fails_silently: false,
         guards_keys: false,
+        throttled: false,
     };
 
     /// Returns the treatment of a request code, which a binary header may have truncated.
@@ -151,8 +154,27 @@ impl Treatment {
     }
 }
 
+/// Restores a request code that a binary header truncated to 16 bits. Other codes are unchanged.
+///
+/// No truncated code collides with a real one; a test checks this.
+pub fn canonical(code: i32) -> i32 {
+    // All oversized codes lie in this range, so other codes cost only two comparisons.
+    const BEYOND_16_BITS: i32 = 200_000;
+    const FIRST: i32 = BEYOND_16_BITS as i16 as i32;
+    let whole = code.wrapping_sub(FIRST).wrapping_add(BEYOND_16_BITS);
+    let known = (FIRST..FIRST + 1000).contains(&code)
+        && (request::name(whole).is_some() || own::name(whole).is_some());
+    if known { whole } else { code }
+}
+
 macro_rules! requests {
-    ($($name:ident: $needs:ident, $relay:ident, $proof:ident, [$($trait:ident),*];)*) => {
+    ($($(#[$about:meta])* $name:ident $(= $code:literal)?:
+        $needs:ident, $relay:ident, $proof:ident, [$($trait:ident),*];)*) => {
+        /// Waybill's own request codes, well above Apache's, which other servers do not support.
+        pub mod own {
+            crate::remoting::code_lists::codes! { $($(#[$about])* $name $(= $code)?,)* }
+        }
+
         /// The codes that have a row.
         pub const CODES: &[i32] = &[$($name),*];
 
@@ -174,7 +196,7 @@ macro_rules! requests {
 }
 
 requests! {
-    // request                        needs         relay        proof    traits
+    // request = own code             needs         relay        proof    traits
 
     // Producers
     SEND_MESSAGE:                     Send,         Broker,      Read,    [];
@@ -198,68 +220,105 @@ requests! {
     UPDATE_CONSUMER_OFFSET:           Consume,      Broker,      Put,     [ordered_if_oneway];
     UNLOCK_BATCH_MQ:                  Locks,        Broker,      Exempt,  [ordered_if_oneway];
     LOCK_BATCH_MQ:                    Locks,        Broker,      Put,     [];
-    CANCEL_MESSAGE:                   Consume,      Never,       Put,     [];
-    PREVIEW_CANCEL:                   Consume,      Never,       Read,    [];
+    /// Finishes a waiting or running job for one group.
+    ///
+    /// Header: consumerGroup, topic, and messageId, key, or queueId and offset. Response: JSON
+    /// `{"cancelled":[…]}`.
+    CANCEL_MESSAGE = 200975:          Consume,      Never,       Put,     [];
+    /// Answers as CANCEL_MESSAGE would, and changes nothing.
+    PREVIEW_CANCEL = 200977:          Consume,      Never,       Read,    [];
     QUERY_ASSIGNMENT:                 Assignment,   AllBrokers,  Read,    [merged_for_tools];
     CHECK_CLIENT_CONFIG:              Subscription, AllBrokers,  Exempt,  [];
     GET_CONSUMER_LIST_BY_GROUP:       Group,        AllBrokers,  Exempt,  [];
-    GET_CONSUMER_CONNECTION_LIST:     Group,        AllBrokers,  Read,    [];
+    GET_CONSUMER_CONNECTION_LIST:     Group,        AllBrokers,  Read,    [throttled];
 
     // All clients
     GET_ROUTEINFO_BY_TOPIC:           Route,        NameServers, Read,    [merged];
     HEART_BEAT:                       Heartbeat,    AllBrokers,  Exempt,  [names_principal];
     UNREGISTER_CLIENT:                GroupIfNamed, AllBrokers,  Exempt,  [names_principal];
-    DESCRIBE_CLUSTER:                 User,         Never,       Lenient, [];
+    /// Names a broker, the others of its cluster, and the endpoint for clients.
+    DESCRIBE_CLUSTER = 200915:        User,         Never,       Lenient, [];
     GET_MAX_OFFSET:                   Topic,        Broker,      Read,    [];
     GET_MIN_OFFSET:                   Topic,        Broker,      Read,    [];
     GET_EARLIEST_MSG_STORETIME:       Topic,        Broker,      Read,    [];
     SEARCH_OFFSET_BY_TIMESTAMP:       Topic,        Broker,      Read,    [];
-    QUERY_MESSAGE:                    Query,        Broker,      Read,    [read_only];
+    QUERY_MESSAGE:                    Query,        Broker,      Read,    [read_only, throttled];
     VIEW_MESSAGE_BY_ID:               Position,     Broker,      Read,    [read_only];
 
     // Sidecars
     BATCH_ACK_MESSAGE:                SuperUser,    Never,       Read,    [];
     BATCH_CHANGE_MESSAGE_INVISIBLETIME: SuperUser,    Never,       Read,    [];
-    CONFIRM_DELIVERIES:               SuperUser,    Never,       Read,    [];
-    NOTE_ERROR:                       SuperUser,    Never,       Read,    [];
+    /// Marks renewed leases as received by their client. Body: `ConfirmedDeliveries`.
+    CONFIRM_DELIVERIES = 200920:      SuperUser,    Never,       Read,    [];
+    /// Stores why a delivery failed. Header: consumerGroup, topic, queueId, offset, popTime.
+    /// Body: the text.
+    NOTE_ERROR = 200976:              SuperUser,    Never,       Read,    [];
     POLLING_INFO:                     SuperUser,    Never,       Read,    [];
     GET_TOPIC_CONFIG:                 SuperUser,    Never,       Lenient, [];
     GET_SUBSCRIPTIONGROUP_CONFIG:     SuperUser,    Never,       Lenient, [];
     GET_BROKER_CLUSTER_INFO:          SuperUser,    Never,       Read,    [merged];
-    POP_LITE_TOPICS:                  SuperUser,    Never,       Read,    [polls];
+    /// Pops from the lite topics that `clientId` reads. Header and response: as POP_MESSAGE.
+    ///
+    /// Unlike POP_LITE_MESSAGE, it yields ordinary receipt handles.
+    POP_LITE_TOPICS = 200925:         SuperUser,    Never,       Read,    [polls];
     LITE_SUBSCRIPTION_CTL:            SuperUser,    Never,       Put,     [];
-    REPORT_WRONG_KEYS:                SuperUser,    Never,       Exempt,  [];
+    /// Reports the users whose clients have a wrong secret key. Body: `WrongKeyReport`.
+    REPORT_WRONG_KEYS = 200940:       SuperUser,    Never,       Exempt,  [];
+    /// Returns the users that tools manage, with their keys, as JSON.
+    ///
+    /// The response has no body if the header field unless has their tag. With the field wait,
+    /// it then comes at their next change, or after 20 s.
     // An old answer is harmless, because the later record of a user wins.
-    GET_MANAGED_USERS:                SuperUser,    Never,       Exempt,  [guards_keys];
+    GET_MANAGED_USERS = 200945:       SuperUser,    Never,       Exempt,  [guards_keys];
     // Only a hint to send a pop.
     NOTIFICATION:                     SuperUser,    Never,       Exempt,  [];
+    /// Reports a sidecar's live clients. Bodies: `VouchBody`, `VouchAnswer` with `Handover`.
     // Of two reports about a client the later one wins, so it must not overtake the earlier.
-    VOUCH_FOR_CLIENTS:                SuperUser,    Never,       Exempt,  [ordered];
+    VOUCH_FOR_CLIENTS = 200902:       SuperUser,    Never,       Exempt,  [ordered];
 
     // Other brokers
-    LIST_LOGS:                        SuperUser,    Never,       Exempt,  [for_process];
-    TAKE_LOG:                         SuperUser,    Never,       Exempt,  [for_process];
-    RELEASE_LOG:                      SuperUser,    Never,       Exempt,  [for_process];
-    STORE_TRANSFERRED:                SuperUser,    Never,       Read,    [];
-    FIND_FIRST_SENDS:                 SuperUser,    Never,       Read,    [];
-    SHARE_READERS:                    SuperUser,    Never,       Read,    [];
+    /// Lists the logs that a process hosts. Optional header: unless. Response: `HostStatus`.
+    ///
+    /// Only a broker with an object store supports this, TAKE_LOG and RELEASE_LOG.
+    LIST_LOGS = 200930:               SuperUser,    Never,       Exempt,  [for_process];
+    /// Makes a process host a log. Header: log; from a peer that has sealed the log, also its
+    /// epoch. Response: `HostedLog`.
+    TAKE_LOG = 200931:                SuperUser,    Never,       Exempt,  [for_process];
+    /// Makes a process drain and seal a log, so that the sender can take it. Header: log.
+    RELEASE_LOG = 200932:             SuperUser,    Never,       Exempt,  [for_process];
+    /// Stores messages from a broker that serves TRANSFER_MESSAGES. Only brokers send it.
+    STORE_TRANSFERRED = 200951:       SuperUser,    Never,       Read,    [];
+    /// Asks another broker for the first sends with some deduplication keys. JSON bodies.
+    FIND_FIRST_SENDS = 200970:        SuperUser,    Never,       Read,    [];
+    /// Tells a broker of groups that read at other brokers, and lists those that read at this
+    /// one. Body and response: JSON `{"topic":["group",…],…}`.
+    SHARE_READERS = 200952:           SuperUser,    Never,       Read,    [];
 
     // Administration: changes
     UPDATE_AND_CREATE_TOPIC:          SuperUser,    Never,       Put,     [];
-    UPDATE_AND_CREATE_TOPIC_LIST:     SuperUser,    Never,       Put,     [];
+    UPDATE_AND_CREATE_TOPIC_LIST:     SuperUser,    Never,       Put,     [throttled];
     DELETE_TOPIC_IN_BROKER:           SuperUser,    Never,       Put,     [];
-    DELETE_TOPIC_IN_BROKER_LIST:      SuperUser,    Never,       Put,     [];
+    DELETE_TOPIC_IN_BROKER_LIST:      SuperUser,    Never,       Put,     [throttled];
     UPDATE_AND_CREATE_SUBSCRIPTIONGROUP: SuperUser,    Never,       Put,     [];
-    UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST: SuperUser,    Never,       Put,     [];
+    UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST: SuperUser,    Never,       Put,     [throttled];
     DELETE_SUBSCRIPTIONGROUP:         SuperUser,    Never,       Put,     [];
-    DELETE_SUBSCRIPTION_GROUP_LIST:   SuperUser,    Never,       Put,     [];
+    DELETE_SUBSCRIPTION_GROUP_LIST:   SuperUser,    Never,       Put,     [throttled];
     INVOKE_BROKER_TO_RESET_OFFSET:    SuperUser,    Never,       Put,     [];
-    CLONE_GROUP_OFFSET:               SuperUser,    Never,       Put,     [];
+    CLONE_GROUP_OFFSET:               SuperUser,    Never,       Put,     [throttled];
     SET_MESSAGE_REQUEST_MODE:         SuperUser,    Never,       Put,     [];
-    REDRIVE_DEAD_LETTERS:             SuperUser,    Never,       Put,     [];
-    DISMISS_DEAD_LETTERS:             SuperUser,    Never,       Put,     [];
-    LIST_DEAD_LETTERS:                SuperUser,    Never,       Read,    [];
-    PURGE_TOPIC:                      SuperUser,    Never,       Put,     [];
+    /// Redrives dead letters to their original topics, up to a limit per request.
+    ///
+    /// Header: consumerGroup; optionally queueId and offset (to resume), storedUntil, max,
+    /// dryRun. Optional body: JSON `{"ids":[…]}`. Response: JSON `{"moved":[…],…}`.
+    REDRIVE_DEAD_LETTERS = 200904:    SuperUser,    Never,       Put,     [];
+    /// Marks dead letters as dealt with. They are selected as for REDRIVE_DEAD_LETTERS.
+    /// Response: JSON `{"letters":[…],…}`.
+    DISMISS_DEAD_LETTERS = 200991:    SuperUser,    Never,       Put,     [];
+    /// Lists what DISMISS_DEAD_LETTERS would dismiss.
+    LIST_DEAD_LETTERS = 200992:       SuperUser,    Never,       Read,    [];
+    /// Removes a topic's queued messages. Header: topic; optionally storedBefore, dryRun.
+    /// Response: JSON `{"messages":…,…}`.
+    PURGE_TOPIC = 200990:             SuperUser,    Never,       Put,     [];
     AUTH_CREATE_USER:                 SuperUser,    Never, Put, [guards_keys, names_principal];
     AUTH_UPDATE_USER:                 SuperUser,    Never, Put, [guards_keys, names_principal];
     AUTH_DELETE_USER:                 SuperUser,    Never, Put, [guards_keys, names_principal];
@@ -267,56 +326,82 @@ requests! {
     AUTH_UPDATE_ACL:                  SuperUser,    Never, Put, [guards_keys, names_principal];
     AUTH_DELETE_ACL:                  SuperUser,    Never, Put, [guards_keys, names_principal];
     DELETE_TOPIC_IN_NAMESRV:          SuperUser,    Never,       Read,    [];
-    UPDATE_BROKER_CONFIG:             SuperUser,    Never,       Read,    [];
-    PUT_KV_CONFIG:                    SuperUser,    Never,       Read,    [];
-    DELETE_KV_CONFIG:                 SuperUser,    Never,       Read,    [];
+    UPDATE_BROKER_CONFIG:             SuperUser,    Never,       Read,    [throttled];
+    PUT_KV_CONFIG:                    SuperUser,    Never,       Read,    [throttled];
+    DELETE_KV_CONFIG:                 SuperUser,    Never,       Read,    [throttled];
     CONSUME_MESSAGE_DIRECTLY:         SuperUser,    Never,       Read,    [];
-    TRANSFER_MESSAGES:                SuperUser,    Never,       Read,    [];
-    WIPE_WRITE_PERM_OF_BROKER:        SuperUser,    Never,       Read,    [merged_for_tools];
-    ADD_WRITE_PERM_OF_BROKER:         SuperUser,    Never,       Read,    [merged_for_tools];
+    /// Makes a read-only broker move its unfinished messages to others, for a few seconds.
+    ///
+    /// Header: targets, some of its `clusterBrokers`, separated by `;`. Response header: moved.
+    TRANSFER_MESSAGES = 200950:       SuperUser,    Never,       Read,    [];
+    WIPE_WRITE_PERM_OF_BROKER:        SuperUser, Never, Read, [merged_for_tools, throttled];
+    ADD_WRITE_PERM_OF_BROKER:         SuperUser, Never, Read, [merged_for_tools, throttled];
 
     // Administration: queries
-    INSPECT:                          SuperUser,    Never,       Lenient, [];
-    GET_BROKER_RUNTIME_INFO:          SuperUser,    Never,       Lenient, [];
-    GET_BROKER_CONFIG:                SuperUser,    Never,       Lenient, [];
-    GET_ALL_TOPIC_LIST_FROM_NAMESERVER: SuperUser,    Never,       Read,    [merged_for_tools];
-    GET_TOPICS_BY_CLUSTER:            SuperUser,    Never,       Read,    [merged_for_tools];
-    GET_SYSTEM_TOPIC_LIST_FROM_NS:    SuperUser,    Never,       Read,    [merged_for_tools];
-    GET_SYSTEM_TOPIC_LIST_FROM_BROKER: SuperUser,    Never,       Read,    [];
-    GET_ALL_TOPIC_CONFIG:             SuperUser,    Never,       Read,    [];
-    GET_ALL_SUBSCRIPTIONGROUP_CONFIG: SuperUser,    Never,       Read,    [];
-    GET_TOPIC_STATS_INFO:             SuperUser,    Never,       Read,    [];
-    GET_CONSUME_STATS:                SuperUser,    Never,       Read,    [];
-    GET_BROKER_CONSUME_STATS:         SuperUser,    Never,       Read,    [];
-    VIEW_BROKER_STATS_DATA:           SuperUser,    Never,       Read,    [];
-    QUERY_CONSUME_TIME_SPAN:          SuperUser,    Never,       Read,    [];
-    QUERY_TOPIC_CONSUME_BY_WHO:       SuperUser,    Never,       Read,    [];
-    QUERY_TOPICS_BY_CONSUMER:         SuperUser,    Never,       Read,    [];
+    /// Reads one view for the console. Header: view. Bodies: see `inspect`.
+    INSPECT = 200910:                 SuperUser,    Never,       Lenient, [];
+    GET_BROKER_RUNTIME_INFO:          SuperUser,    Never,       Lenient, [throttled];
+    GET_BROKER_CONFIG:                SuperUser,    Never,       Lenient, [throttled];
+    GET_ALL_TOPIC_LIST_FROM_NAMESERVER: SuperUser, Never, Read, [merged_for_tools, throttled];
+    GET_TOPICS_BY_CLUSTER:            SuperUser, Never, Read, [merged_for_tools, throttled];
+    GET_SYSTEM_TOPIC_LIST_FROM_NS:    SuperUser, Never, Read, [merged_for_tools, throttled];
+    GET_SYSTEM_TOPIC_LIST_FROM_BROKER: SuperUser,    Never,       Read,    [throttled];
+    GET_ALL_TOPIC_CONFIG:             SuperUser,    Never,       Read,    [throttled];
+    GET_ALL_SUBSCRIPTIONGROUP_CONFIG: SuperUser,    Never,       Read,    [throttled];
+    GET_TOPIC_STATS_INFO:             SuperUser,    Never,       Read,    [throttled];
+    GET_CONSUME_STATS:                SuperUser,    Never,       Read,    [throttled];
+    GET_BROKER_CONSUME_STATS:         SuperUser,    Never,       Read,    [throttled];
+    VIEW_BROKER_STATS_DATA:           SuperUser,    Never,       Read,    [throttled];
+    QUERY_CONSUME_TIME_SPAN:          SuperUser,    Never,       Read,    [throttled];
+    QUERY_TOPIC_CONSUME_BY_WHO:       SuperUser,    Never,       Read,    [throttled];
+    QUERY_TOPICS_BY_CONSUMER:         SuperUser,    Never,       Read,    [throttled];
     QUERY_SUBSCRIPTION_BY_CONSUMER:   SuperUser,    Never,       Read,    [];
     GET_CONSUMER_RUNNING_INFO:        SuperUser,    Never,       Read,    [];
-    GET_PRODUCER_CONNECTION_LIST:     SuperUser,    Never,       Read,    [];
-    GET_ALL_PRODUCER_INFO:            SuperUser,    Never,       Read,    [];
-    GET_BROKER_LITE_INFO:             SuperUser,    Never,       Read,    [];
-    GET_PARENT_TOPIC_INFO:            SuperUser,    Never,       Read,    [];
-    GET_LITE_TOPIC_INFO:              SuperUser,    Never,       Read,    [];
-    GET_LITE_CLIENT_INFO:             SuperUser,    Never,       Read,    [];
-    GET_LITE_GROUP_INFO:              SuperUser,    Never,       Read,    [];
-    TRIGGER_LITE_DISPATCH:            SuperUser,    Never,       Read,    [];
-    GET_KV_CONFIG:                    SuperUser,    Never,       Read,    [];
-    GET_KVLIST_BY_NAMESPACE:          SuperUser,    Never,       Read,    [];
-    AUTH_GET_USER:                    SuperUser,    Never,       Read,    [];
-    AUTH_LIST_USER:                   SuperUser,    Never,       Read,    [];
-    AUTH_GET_ACL:                     SuperUser,    Never,       Read,    [];
-    AUTH_LIST_ACL:                    SuperUser,    Never,       Read,    [];
-    TAKE_TURN:                        SuperUser,    Never,       Exempt,  [];
-    END_TURN:                         SuperUser,    Never,       Exempt,  [];
-    QUERY_LOAD:                       SuperUser,    Never,       Read,    [];
-    LIST_LEASES:                      SuperUser,    Never,       Read,    [];
-    COUNT_MESSAGES:                   SuperUser,    Never,       Read,    [];
-    DESCRIBE_MESSAGE:                 SuperUser,    Never,       Read,    [];
-    DESCRIBE_LOG:                     SuperUser,    Never,       Read,    [];
-    CHECK_SEGMENT:                    SuperUser,    Never,       Read,    [];
-    READ_SEGMENT:                     SuperUser,    Never,       Read,    [];
+    GET_PRODUCER_CONNECTION_LIST:     SuperUser,    Never,       Read,    [throttled];
+    GET_ALL_PRODUCER_INFO:            SuperUser,    Never,       Read,    [throttled];
+    GET_BROKER_LITE_INFO:             SuperUser,    Never,       Read,    [throttled];
+    GET_PARENT_TOPIC_INFO:            SuperUser,    Never,       Read,    [throttled];
+    GET_LITE_TOPIC_INFO:              SuperUser,    Never,       Read,    [throttled];
+    GET_LITE_CLIENT_INFO:             SuperUser,    Never,       Read,    [throttled];
+    GET_LITE_GROUP_INFO:              SuperUser,    Never,       Read,    [throttled];
+    TRIGGER_LITE_DISPATCH:            SuperUser,    Never,       Read,    [throttled];
+    GET_KV_CONFIG:                    SuperUser,    Never,       Read,    [throttled];
+    GET_KVLIST_BY_NAMESPACE:          SuperUser,    Never,       Read,    [throttled];
+    AUTH_GET_USER:                    SuperUser,    Never,       Read,    [throttled];
+    AUTH_LIST_USER:                   SuperUser,    Never,       Read,    [throttled];
+    AUTH_GET_ACL:                     SuperUser,    Never,       Read,    [throttled];
+    AUTH_LIST_ACL:                    SuperUser,    Never,       Read,    [throttled];
+    /// Waits until a sidecar may pop for a group with limits. Body: `TurnRequest`.
+    TAKE_TURN = 200985:               SuperUser,    Never,       Exempt,  [];
+    /// Ends that turn. Body: `TurnEnd`.
+    END_TURN = 200986:                SuperUser,    Never,       Exempt,  [];
+    /// Returns a `GroupLoad`: leases and next messages. Body: `LoadQuery`.
+    QUERY_LOAD = 200987:              SuperUser,    Never,       Read,    [];
+    /// Lists leases and their holders.
+    ///
+    /// Optional header fields: the filters consumerGroup, topic, clientId, queueId and offset;
+    /// and, for paging, afterGroup, afterTopic, afterQueueId and afterOffset from the last
+    /// lease of the previous response. An absent filter matches everything; an empty one is
+    /// rejected. Response: JSON `{"leases":[…],"truncated":bool,…}`.
+    LIST_LEASES = 200901:             SuperUser,    Never,       Read,    [];
+    /// Counts the backlog of groups.
+    ///
+    /// Optional header fields: consumerGroup, topic. Empty values are rejected. Response: JSON
+    /// `{"groups":[…]}`.
+    COUNT_MESSAGES = 200903:          SuperUser,    Never,       Read,    [];
+    /// Reports a message's location and its state in each group.
+    ///
+    /// Header: topic, and messageId or key; optionally beginTimestamp, endTimestamp, maxNum.
+    /// Response: JSON `{"messages":[…],…}`.
+    DESCRIBE_MESSAGE = 200905:        SuperUser,    Never,       Read,    [];
+    /// Lists the log's segments, for a backup. Response: JSON `{"end":…,"segments":[…],…}`.
+    DESCRIBE_LOG = 200960:            SuperUser,    Never,       Read,    [throttled];
+    /// Verifies a segment's records up to a log position. Header: base, seed, end. Response:
+    /// JSON `{"bytes":…,"parts":[SHA-256,…]}`, or QUERY_NOT_FOUND if the segment is gone.
+    CHECK_SEGMENT = 200961:           SuperUser,    Never,       Read,    [throttled];
+    /// Reads at most 4 MiB of a segment. Header: base, seed, offset, bytes.
+    READ_SEGMENT = 200962:            SuperUser,    Never,       Read,    [throttled];
+    /// Counts the messages that removing the broker would lose. Response: `LeftBody`.
     // The operator removes a broker that reports no messages.
-    COUNT_LEFT:                       SuperUser,    Never,       Put,     [];
+    COUNT_LEFT = 200906:              SuperUser,    Never,       Put,     [];
 }

@@ -1,35 +1,23 @@
-//! Request and response codes, with RocketMQ's names.
+//! RocketMQ's codes, and response codes. Waybill's own requests declare theirs in their rows.
 
-/// Declares the code constants and a lookup from code to name.
+/// Declares the code constants and a lookup from code to name. Skips a name without a code.
 macro_rules! codes {
-    ($($(#[$about:meta])* $name:ident = $code:literal,)*) => {
-        $( $(#[$about])* pub const $name: i32 = $code; )*
+    ($($(#[$about:meta])* $name:ident $(= $code:literal)?,)*) => {
+        $( $(#[$about])* $(pub const $name: i32 = $code;)? )*
 
         /// All codes with their names.
-        pub const ALL: &[(&str, i32)] = &[$( (stringify!($name), $code), )*];
+        pub const ALL: &[(&str, i32)] = &[$($( (stringify!($name), $code), )?)*];
 
         /// Returns the name of a code, for logs and metrics.
         pub fn name(code: i32) -> Option<&'static str> {
             match code {
-                $( $name => Some(stringify!($name)), )*
+                $($( $code => Some(stringify!($name)), )?)*
                 _ => None,
             }
         }
     };
 }
-
-/// Restores a request code that a binary header truncated to 16 bits. Other codes are unchanged.
-///
-/// No truncated code collides with a real one; a test checks this.
-pub fn canonical(code: i32) -> i32 {
-    // All oversized codes lie in this range, so other codes cost only two comparisons.
-    const BEYOND_16_BITS: i32 = 200_000;
-    const FIRST: i32 = BEYOND_16_BITS as i16 as i32;
-    let whole = code.wrapping_sub(FIRST).wrapping_add(BEYOND_16_BITS);
-    let known = (FIRST..FIRST + 1000).contains(&code)
-        && (request::name(whole).is_some() || own::name(whole).is_some());
-    if known { whole } else { code }
-}
+pub(super) use codes;
 
 /// Request codes.
 #[allow(missing_docs)] // the names are the documentation
@@ -207,108 +195,6 @@ pub mod request {
         TRIGGER_LITE_DISPATCH = 200079,
         BATCH_ACK_MESSAGE = 200151,
         BATCH_CHANGE_MESSAGE_INVISIBLETIME = 200153,
-    }
-}
-
-/// Waybill's own request codes, well above Apache's.
-///
-/// Other servers respond with REQUEST_CODE_NOT_SUPPORTED.
-pub mod own {
-    codes! {
-        /// Lists leases and their holders.
-        ///
-        /// Optional header fields: the filters consumerGroup, topic, clientId, queueId and offset;
-        /// and, for paging, afterGroup, afterTopic, afterQueueId and afterOffset from the last
-        /// lease of the previous response. An absent filter matches everything; an empty one is
-        /// rejected. Response: JSON `{"leases":[…],"truncated":bool,…}`.
-        LIST_LEASES = 200901,
-        /// Reports a sidecar's live clients. Bodies: `VouchBody`, `VouchAnswer` with `Handover`.
-        VOUCH_FOR_CLIENTS = 200902,
-        /// Counts the backlog of groups.
-        ///
-        /// Optional header fields: consumerGroup, topic. Empty values are rejected. Response: JSON
-        /// `{"groups":[…]}`.
-        COUNT_MESSAGES = 200903,
-        /// Redrives dead letters to their original topics, up to a limit per request.
-        ///
-        /// Header: consumerGroup; optionally queueId and offset (to resume), storedUntil, max,
-        /// dryRun. Optional body: JSON `{"ids":[…]}`. Response: JSON `{"moved":[…],…}`.
-        REDRIVE_DEAD_LETTERS = 200904,
-        /// Removes a topic's queued messages. Header: topic; optionally storedBefore, dryRun.
-        /// Response: JSON `{"messages":…,…}`.
-        PURGE_TOPIC = 200990,
-        /// Marks dead letters as dealt with. They are selected as for REDRIVE_DEAD_LETTERS.
-        /// Response: JSON `{"letters":[…],…}`.
-        DISMISS_DEAD_LETTERS = 200991,
-        /// Lists what DISMISS_DEAD_LETTERS would dismiss.
-        LIST_DEAD_LETTERS = 200992,
-        /// Reports a message's location and its state in each group.
-        ///
-        /// Header: topic, and messageId or key; optionally beginTimestamp, endTimestamp, maxNum.
-        /// Response: JSON `{"messages":[…],…}`.
-        DESCRIBE_MESSAGE = 200905,
-        /// Counts the messages that removing the broker would lose. Response: `LeftBody`.
-        COUNT_LEFT = 200906,
-        /// Finishes a waiting or running job for one group.
-        ///
-        /// Header: consumerGroup, topic, and messageId, key, or queueId and offset. Response: JSON
-        /// `{"cancelled":[…]}`.
-        CANCEL_MESSAGE = 200975,
-        /// Answers as CANCEL_MESSAGE would, and changes nothing.
-        PREVIEW_CANCEL = 200977,
-        /// Stores why a delivery failed. Header: consumerGroup, topic, queueId, offset, popTime.
-        /// Body: the text.
-        NOTE_ERROR = 200976,
-        /// Reads one view for the console. Header: view. Bodies: see `inspect`.
-        INSPECT = 200910,
-        /// Names a broker, the others of its cluster, and the endpoint for clients.
-        DESCRIBE_CLUSTER = 200915,
-        /// Marks renewed leases as received by their client. Body: `ConfirmedDeliveries`.
-        CONFIRM_DELIVERIES = 200920,
-        /// Reports the users whose clients have a wrong secret key. Body: `WrongKeyReport`.
-        REPORT_WRONG_KEYS = 200940,
-        /// Waits until a sidecar may pop for a group with limits. Body: `TurnRequest`.
-        TAKE_TURN = 200985,
-        /// Ends that turn. Body: `TurnEnd`.
-        END_TURN = 200986,
-        /// Returns a `GroupLoad`: leases and next messages. Body: `LoadQuery`.
-        QUERY_LOAD = 200987,
-        /// Pops from the lite topics that `clientId` reads. Header and response: as POP_MESSAGE.
-        ///
-        /// Unlike POP_LITE_MESSAGE, it yields ordinary receipt handles.
-        POP_LITE_TOPICS = 200925,
-        /// Lists the logs that a process hosts. Optional header: unless. Response: `HostStatus`.
-        ///
-        /// Only a broker with an object store supports this and the next two requests.
-        LIST_LOGS = 200930,
-        /// Makes a process host a log. Header: log; from a peer that has sealed the log, also its
-        /// epoch. Response: `HostedLog`.
-        TAKE_LOG = 200931,
-        /// Makes a process drain and seal a log, so that the sender can take it. Header: log.
-        RELEASE_LOG = 200932,
-        /// Returns the users that tools manage, with their keys, as JSON.
-        ///
-        /// The response has no body if the header field unless has their tag. With the field wait,
-        /// it then comes at their next change, or after 20 s.
-        GET_MANAGED_USERS = 200945,
-        /// Makes a read-only broker move its unfinished messages to others, for a few seconds.
-        ///
-        /// Header: targets, some of its `clusterBrokers`, separated by `;`. Response header: moved.
-        TRANSFER_MESSAGES = 200950,
-        /// Stores messages from a broker that serves TRANSFER_MESSAGES. Only brokers send it.
-        STORE_TRANSFERRED = 200951,
-        /// Tells a broker of groups that read at other brokers, and lists those that read at this
-        /// one. Body and response: JSON `{"topic":["group",…],…}`.
-        SHARE_READERS = 200952,
-        /// Lists the log's segments, for a backup. Response: JSON `{"end":…,"segments":[…],…}`.
-        DESCRIBE_LOG = 200960,
-        /// Verifies a segment's records up to a log position. Header: base, seed, end. Response:
-        /// JSON `{"bytes":…,"parts":[SHA-256,…]}`, or QUERY_NOT_FOUND if the segment is gone.
-        CHECK_SEGMENT = 200961,
-        /// Reads at most 4 MiB of a segment. Header: base, seed, offset, bytes.
-        READ_SEGMENT = 200962,
-        /// Asks another broker for the first sends with some deduplication keys. JSON bodies.
-        FIND_FIRST_SENDS = 200970,
     }
 }
 
