@@ -15,15 +15,29 @@ use prometheus_client::registry::Registry;
 use super::state::Reason;
 use super::{Host, HostError};
 
-#[derive(Default)]
-pub(super) struct HostMetrics {
-    pub(super) registry: Arc<Mutex<Registry>>,
-    takeovers: Family<[(&'static str, &'static str); 1], Counter>,
-    failures: Counter,
-    pub(super) fenced: Counter,
+waybill_ops::metrics! {
+    pub(super) struct HostMetrics {
+        /// Logs that this process has taken
+        takeovers: Family<[(&'static str, &'static str); 1], Counter> = "waybill_broker_takeovers";
+        /// Failed attempts to take a log
+        failures: Counter = "waybill_broker_takeover_failures";
+        /// Logs that this process has lost by fencing
+        fenced: Counter = "waybill_broker_fenced";
+    }
+    unregistered {
+        registry: Arc<Mutex<Registry>>,
+    }
 }
 
 impl HostMetrics {
+    pub(super) fn registry(&self) -> Arc<Mutex<Registry>> {
+        Arc::clone(&self.registry)
+    }
+
+    pub(super) fn record_fencing(&self) {
+        self.fenced.inc();
+    }
+
     /// Counts an attempt to open a log. Losing the race to another broker is no failure.
     pub(super) fn record_attempt(&self, reason: Reason, error: Option<&HostError>) {
         match error {
@@ -35,27 +49,13 @@ impl HostMetrics {
 }
 
 pub(super) fn register(host: &Arc<Host>) {
-    let HostMetrics { registry, takeovers, failures, fenced } = &host.metrics;
+    let HostMetrics { registry, takeovers, .. } = &host.metrics;
     // An alert cannot see the increase of a series that begins at 1.
     for reason in Reason::ALL {
         takeovers.get_or_create(&[("reason", reason.label())]).inc_by(0);
     }
     let mut registry = registry.lock();
-    registry.register(
-        "waybill_broker_takeovers",
-        "Logs that this process has taken",
-        takeovers.clone(),
-    );
-    registry.register(
-        "waybill_broker_takeover_failures",
-        "Failed attempts to take a log",
-        failures.clone(),
-    );
-    registry.register(
-        "waybill_broker_fenced",
-        "Logs that this process has lost by fencing",
-        fenced.clone(),
-    );
+    host.metrics.register_table(&mut registry);
     registry.register_collector(Box::new(HostGauges(Arc::downgrade(host))));
 }
 

@@ -242,7 +242,7 @@ impl Host {
 
     /// Returns the metrics of the process as a whole.
     pub(crate) fn registry(&self) -> Arc<Mutex<Registry>> {
-        Arc::clone(&self.metrics.registry)
+        self.metrics.registry()
     }
 
     fn address(&self) -> String {

@@ -244,7 +244,7 @@ impl Tenure {
             match outcome {
                 Err(HostError::Fenced) => {
                     warn!(log = self.name, "fenced: another broker has taken the log");
-                    host.metrics.fenced.inc();
+                    host.metrics.record_fencing();
                     if self.name == host.name {
                         host.decide(PeerEvent::OwnLost);
                     }

@@ -25,17 +25,21 @@ struct Labels {
     reason: &'static str,
 }
 
-/// Counters. Cheap to clone.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Metrics {
-    refused: Family<Labels, Counter>,
-    limiters: Arc<Mutex<HashMap<&'static str, LogLimiter>>>,
+crate::metrics! {
+    /// Counters. Cheap to clone.
+    #[derive(Clone, Debug)]
+    pub(super) struct Metrics {
+        /// Client calls rejected by access control, by reason
+        refused: Family<Labels, Counter> = "waybill_access_refused";
+    }
+    unregistered {
+        limiters: Arc<Mutex<HashMap<&'static str, LogLimiter>>>,
+    }
 }
 
 impl Metrics {
     pub(super) fn register(&self, registry: &mut Registry) {
-        let help = "Client calls rejected by access control, by reason";
-        registry.register("waybill_access_refused", help, self.refused.clone());
+        self.register_table(registry);
     }
 
     /// Records a rejected call.
