@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use arc_swap::ArcSwap;
+use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -375,16 +376,37 @@ impl Broker {
     /// # Errors
     /// The store rejects writes. The next call retries the same clients.
     pub async fn release_lost_clients(&self) -> Result<u64, BrokerError> {
-        let Some(liveness) = &self.liveness else { return Ok(0) };
+        self.release_expired(self.expired_clients()).await
+    }
+
+    /// Returns the clients that no sidecar vouches for any more. Call it once a second.
+    pub fn expired_clients(&self) -> ExpiredClients {
+        let Some(liveness) = &self.liveness else { return ExpiredClients::default() };
         let cut_off = liveness.lock().cut_off();
         self.core().record_likely_deaths(&cut_off);
-        let gone = liveness.lock().sweep(self.now());
+        liveness.lock().judge(self.now())
+    }
+
+    /// Releases the leases of the clients in `gone` that have not returned. Returns their number.
+    ///
+    /// # Errors
+    /// The store rejects writes. The clients then count as expired again.
+    pub async fn release_expired(&self, mut gone: ExpiredClients) -> Result<u64, BrokerError> {
+        let Some(liveness) = &self.liveness else { return Ok(0) };
         if gone == ExpiredClients::default() {
             return Ok(0);
         }
+        let release =
+            self.core().release_clients(&gone, |id, expiry| liveness.lock().is_expired(id, expiry));
+        liveness.lock().forget(&mut gone);
         self.core().forget_members(&gone.lost.iter().map(|id| &**id).collect::<Vec<_>>());
         let clients = gone.lost.len() + gone.silent.len();
-        match self.core().release_clients(&gone).await {
+        let durable = async {
+            let (leases, commits) = release?;
+            join_all(commits).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+            Ok::<_, BrokerError>(leases)
+        };
+        match durable.await {
             Ok(leases) => {
                 self.metrics.clients_gone(clients as u64, leases);
                 if leases > 0 {

@@ -42,6 +42,7 @@ mod users;
 mod verify;
 
 pub use broker::Broker;
+pub use clients::liveness::ExpiredClients;
 pub use config::{BrokerConfig, FlushDiskType, TlsServerMode};
 pub use error::BrokerError;
 pub use metrics::Metrics;

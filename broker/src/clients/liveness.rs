@@ -52,9 +52,16 @@ pub(crate) struct MovedClient {
     pub(crate) has_leases: bool,
 }
 
+/// The way in which a client has expired: see [`ExpiredClients`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Expiry {
+    Lost,
+    Silent,
+}
+
 /// Clients whose last vouch is too old, in no particular order.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct ExpiredClients {
+pub struct ExpiredClients {
     /// Clients whose connection has also ended.
     pub(crate) lost: Vec<Arc<str>>,
     /// Clients that may just be busy.
@@ -229,8 +236,8 @@ impl Liveness {
         }
     }
 
-    /// Removes and returns the expired clients.
-    pub(crate) fn sweep(&mut self, now_ms: i64) -> ExpiredClients {
+    /// Returns the expired clients. They stay watched until [`Liveness::forget`], and may return.
+    pub(crate) fn judge(&mut self, now_ms: i64) -> ExpiredClients {
         let pause = now_ms.saturating_sub(self.swept_ms);
         self.swept_ms = now_ms;
         if pause > ASLEEP_MS {
@@ -239,14 +246,34 @@ impl Liveness {
                 client.evidence.discount_pause(now_ms, pause - SWEEP_MS);
             }
         }
-        let gone_after_ms = self.gone_after_ms;
-        let verdict = |client: &Client| client.evidence.verdict(gone_after_ms);
         let mut gone = ExpiredClients::default();
-        for (name, client) in self.clients.extract_if(|_, it| verdict(it).expires_ms <= now_ms) {
-            let list = if verdict(&client).cut_off { &mut gone.lost } else { &mut gone.silent };
-            list.push(name);
+        for (name, client) in &self.clients {
+            match self.expiry(client) {
+                Some(Expiry::Lost) => gone.lost.push(Arc::clone(name)),
+                Some(Expiry::Silent) => gone.silent.push(Arc::clone(name)),
+                None => {}
+            }
         }
         gone
+    }
+
+    /// Returns whether the last [`Liveness::judge`] would still find a client expired in this way.
+    pub(crate) fn is_expired(&self, client: &str, expiry: Expiry) -> bool {
+        self.clients.get(client).and_then(|known| self.expiry(known)) == Some(expiry)
+    }
+
+    /// Stops watching the clients that are still expired, and removes the others from `gone`.
+    pub(crate) fn forget(&mut self, gone: &mut ExpiredClients) {
+        for (names, expiry) in [(&mut gone.lost, Expiry::Lost), (&mut gone.silent, Expiry::Silent)]
+        {
+            names.retain(|it| self.is_expired(it, expiry) && self.clients.remove(it).is_some());
+        }
+    }
+
+    fn expiry(&self, client: &Client) -> Option<Expiry> {
+        let verdict = client.evidence.verdict(self.gone_after_ms);
+        let expiry = if verdict.cut_off { Expiry::Lost } else { Expiry::Silent };
+        (verdict.expires_ms <= self.swept_ms).then_some(expiry)
     }
 
     /// Returns the clients whose connection has ended, but which may still come back.

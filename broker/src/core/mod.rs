@@ -89,7 +89,8 @@ use waybill_store::Store;
 /// 7. the lite topics of a parent, then the state of one lite group
 ///
 /// The timer's lock is never combined with any of these. The lookup maps are locked only briefly;
-/// among them, `ledgers` comes before `subscribed` and `topics`.
+/// among them, `ledgers` comes before `subscribed` and `topics`. The broker's table of liveness may
+/// be locked under any of these, and its holder takes none of them.
 pub struct Core {
     config: EffectiveConfig,
     clock: Arc<dyn Clock>,

@@ -1,6 +1,7 @@
 //! When a client dies with its sidecar, its leases are released early, after `clientGoneAfter`.
 
 use crate::support::{Got, Rig, got};
+use waybill_broker::ExpiredClients;
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
     CHANGED_BY, ChangeInvisibleTimeRequestHeader, Command, ConfirmedDeliveries, Handover,
@@ -87,6 +88,38 @@ async fn a_lost_client_can_still_acknowledge_until_the_next_delivery() {
     assert_eq!(pass(&rig, 30).await, 1);
     assert_eq!(rig.ack("g", "t", &got[0].handle).await, response::SUCCESS);
     assert!(rig.pop("g", "t", 1, LEASE_MS).await.is_empty());
+}
+
+#[tokio::test]
+async fn a_client_that_polls_between_verdict_and_release_keeps_its_leases() {
+    let rig = rig_with(3).await;
+    held_by(&rig, Some("dead"), 1).await;
+    held_by(&rig, Some("returns"), 1).await;
+    assert_eq!(pass(&rig, 29).await, 0);
+    rig.clock.advance(1_000);
+    let gone = rig.broker.expired_clients();
+    assert_eq!(held_by(&rig, Some("returns"), 1).await[0].id(), "m2");
+    assert_eq!(rig.broker.release_expired(gone).await.unwrap(), 1);
+    let again = held_by(&rig, None, 32).await;
+    assert_eq!(again.iter().map(Got::id).collect::<Vec<_>>(), ["m0"]);
+    assert_eq!(pass(&rig, 29).await, 0);
+    assert_eq!(pass(&rig, 1).await, 2, "the client is still watched");
+}
+
+#[tokio::test]
+async fn a_client_that_moves_between_verdict_and_release_keeps_its_renewed_lease() {
+    let rig = rig_with(1).await;
+    let got = held_by(&rig, Some("c"), 1).await;
+    confirm(&rig, &got).await;
+    vouch(&rig, "old", &["c"], &[]).await;
+    assert_eq!(pass(&rig, 29).await, 0);
+    rig.clock.advance(1_000);
+    let gone = rig.broker.expired_clients();
+    assert_ne!(gone, ExpiredClients::default());
+    assert_eq!(offer(&rig, "new", "c").await.leases.len(), 1);
+    assert_eq!(change_by(&rig, &got[0], "renewal").await, response::SUCCESS);
+    assert_eq!(rig.broker.release_expired(gone).await.unwrap(), 0);
+    assert!(held_by(&rig, None, 1).await.is_empty());
 }
 
 #[tokio::test]

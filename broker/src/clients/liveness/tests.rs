@@ -2,6 +2,15 @@ use super::*;
 
 const GONE: i64 = 30_000;
 
+impl Liveness {
+    /// Both steps of a sweep, with nothing in between.
+    fn sweep(&mut self, now_ms: i64) -> ExpiredClients {
+        let mut gone = self.judge(now_ms);
+        self.forget(&mut gone);
+        gone
+    }
+}
+
 fn all(gone: ExpiredClients) -> Vec<Arc<str>> {
     gone.lost.into_iter().chain(gone.silent).collect()
 }

@@ -3,14 +3,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use futures::future::join_all;
-
-use crate::clients::liveness::ExpiredClients;
+use crate::clients::liveness::{ExpiredClients, Expiry};
 use crate::core::Core;
 use crate::core::delivery::group_topic::GroupTopic;
 use crate::core::delivery::ledger::{ChangedBy, Lease, LeaseChange};
 use crate::error::BrokerError;
-use waybill_store::Admit;
+use waybill_store::{Admit, Commit};
 
 /// A lease that ends within this time may expire before the next check of lost clients.
 const EXPIRING_MS: i64 = 2_000;
@@ -21,24 +19,37 @@ impl Core {
         self.holders.names()
     }
 
-    /// Releases these clients' leases in all groups and returns the number released.
+    /// Releases these clients' leases in all groups. Returns their number, and the commits.
     ///
     /// Silent clients keep leases whose duration they chose themselves. A lease keeps its pop time,
     /// so a client that is still alive can acknowledge until the redelivery. Each group and topic
     /// takes one log record, unless it has too many leases for one batch.
     ///
+    /// `is_expired` is asked under each ledger's lock. A poll counts as a sign of life before it
+    /// takes that lock, so a client that returns meanwhile never loses a lease that it then gets.
+    ///
     /// # Errors
     /// The store rejects writes. The broker then reopens it and retries.
-    pub(crate) async fn release_clients(&self, gone: &ExpiredClients) -> Result<u64, BrokerError> {
-        let (lost, silent) = (self.holders.numbers(&gone.lost), self.holders.numbers(&gone.silent));
-        if lost.is_empty() && silent.is_empty() {
-            return Ok(0);
+    pub(crate) fn release_clients(
+        &self,
+        gone: &ExpiredClients,
+        is_expired: impl Fn(&str, Expiry) -> bool,
+    ) -> Result<(u64, Vec<Commit>), BrokerError> {
+        let lost = gone.lost.iter().map(|id| (&**id, Expiry::Lost));
+        let clients = lost.chain(gone.silent.iter().map(|id| (&**id, Expiry::Silent)));
+        let holders: HashMap<u32, (&str, Expiry)> = clients
+            .map(|(id, expiry)| (self.holders.find(Some(id)), (id, expiry)))
+            .filter(|(holder, _)| *holder != 0)
+            .collect();
+        if holders.is_empty() {
+            return Ok((0, Vec::new()));
         }
         let group_topics: Vec<_> = self.ledgers.read().values().cloned().collect();
         self.store.admit(Admit::State)?;
         let is_over = |lease: &Lease| {
-            lost.contains(&lease.holder)
-                || (silent.contains(&lease.holder) && !lease.client_chose_duration)
+            holders.get(&lease.holder).is_some_and(|&(id, expiry)| {
+                (expiry == Expiry::Lost || !lease.client_chose_duration) && is_expired(id, expiry)
+            })
         };
         let mut leased = self.count_by_holder(&group_topics, is_over);
         leased.extend(self.suspects.last_loads.lock().iter());
@@ -58,8 +69,7 @@ impl Core {
                 group_topic.waiters.wake_each_queue();
             }
         }
-        join_all(commits).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-        Ok(released as u64)
+        Ok((released as u64, commits))
     }
 
     /// Records a death on the expiring leases of disconnected clients, keeping their deadlines.
