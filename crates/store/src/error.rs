@@ -101,23 +101,6 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    pub(crate) fn missing_object(name: &str) -> Self {
-        Self::bad_object(name, "is missing")
-    }
-
-    pub(crate) fn damaged_object(name: &str) -> Self {
-        Self::bad_object(name, "is damaged")
-    }
-
-    pub(crate) fn bad_object(name: &str, problem: &str) -> Self {
-        let reason = format!(
-            "{problem}, {}; restore it, start the broker that last served the log on its cache, \
-             or run waybill store check and waybill store repair with --config",
-            crate::objects::names::consequence(name)
-        );
-        Self::BadObject { name: name.into(), reason: reason.into() }
-    }
-
     /// Wraps an error from the operating system.
     pub(crate) fn io(what: impl AsRef<str>, error: std::io::Error) -> Self {
         Self::Io { what: what.as_ref().into(), error: Arc::new(error) }

@@ -1,5 +1,7 @@
 //! The names of objects, as described in `format.rs`.
 
+use crate::error::StoreError;
+
 pub(crate) const CLAIMS: &str = "epoch/";
 pub(crate) const CHUNKS: &str = "log/";
 pub(crate) const PARTS: &str = "part/";
@@ -43,6 +45,25 @@ pub(super) fn reserve(number: u64) -> String {
 /// Returns a name that sorts shortly before `name`.
 pub(super) fn just_before(name: &str) -> String {
     name.strip_suffix(|_| true).unwrap_or_default().to_owned()
+}
+
+impl StoreError {
+    pub(crate) fn missing_object(name: &str) -> Self {
+        Self::bad_object(name, "is missing")
+    }
+
+    pub(crate) fn damaged_object(name: &str) -> Self {
+        Self::bad_object(name, "is damaged")
+    }
+
+    pub(crate) fn bad_object(name: &str, problem: &str) -> Self {
+        let reason = format!(
+            "{problem}, {}; restore it, start the broker that last served the log on its cache, \
+             or run waybill store check and waybill store repair with --config",
+            consequence(name)
+        );
+        Self::BadObject { name: name.into(), reason: reason.into() }
+    }
 }
 
 /// Says what the loss of an object affects.
