@@ -83,7 +83,22 @@ pub(crate) fn put(out: &mut Vec<u8>, mut value: u64) {
     out.push(value as u8);
 }
 
+#[inline]
 pub(crate) fn take(block: &mut &[u8]) -> Option<u64> {
+    // A word at once: a branch on each byte is mispredicted when lengths vary, as those of hashes do.
+    let word = block.first_chunk().map_or(u64::MAX, |bytes| u64::from_le_bytes(*bytes));
+    let last_bytes = !word & 0x8080_8080_8080_8080;
+    if last_bytes == 0 {
+        return take_bytewise(block);
+    }
+    *block = block.get(last_bytes.trailing_zeros() as usize / 8 + 1..)?;
+    let word = word & (last_bytes ^ (last_bytes - 1));
+    let word = (word & 0x007f_007f_007f_007f) | (word & 0x7f00_7f00_7f00_7f00) >> 1;
+    let word = (word & 0x0000_3fff_0000_3fff) | (word & 0x3fff_0000_3fff_0000) >> 2;
+    Some((word & 0x0000_0000_0fff_ffff) | (word & 0x0fff_ffff_0000_0000) >> 4)
+}
+
+fn take_bytewise(block: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
         let (&byte, rest) = block.split_first()?;
@@ -111,6 +126,21 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn numbers_of_every_length_round_trip(
+            number in any::<u64>(),
+            shift in 0..64u32,
+            rest in prop::collection::vec(any::<u8>(), 0..10),
+        ) {
+            let mut bytes = Vec::new();
+            put(&mut bytes, number >> shift);
+            prop_assert_eq!(take(&mut &bytes[..bytes.len() - 1]), None);
+            bytes.extend(&rest);
+            let mut unread = bytes.as_slice();
+            prop_assert_eq!(take(&mut unread), Some(number >> shift));
+            prop_assert_eq!(unread, rest.as_slice());
+        }
+
         #[test]
         fn blocks_round_trip(
             first in 0..u64::MAX / 2,

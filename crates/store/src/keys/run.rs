@@ -146,7 +146,8 @@ fn encode(page: &mut Vec<u8>, mut last: Posting, posting: Posting) {
     put(page, posting.value - if posting.key == last.key { last.value } else { 0 });
 }
 
-fn decode(mut page: &[u8]) -> Option<Vec<Posting>> {
+/// Returns the postings of a page that are in a range.
+fn decode(mut page: &[u8], range: &RangeInclusive<Posting>) -> Option<Vec<Posting>> {
     let (mut postings, mut last) = (Vec::with_capacity(PAGE_POSTINGS), Posting::default());
     while !page.is_empty() {
         let (scope, key, value) = (take(&mut page)?, take(&mut page)?, take(&mut page)?);
@@ -155,6 +156,12 @@ fn decode(mut page: &[u8]) -> Option<Vec<Posting>> {
             (0, _) => Posting { key: last.key.checked_add(key)?, value, ..last },
             _ => Posting { scope: last.scope.checked_add(scope.try_into().ok()?)?, key, value },
         };
+        if last < *range.start() {
+            continue;
+        }
+        if last > *range.end() {
+            break;
+        }
         postings.push(last);
     }
     Some(postings)
@@ -232,11 +239,15 @@ impl Run {
         }
     }
 
-    fn page(&self, number: usize) -> Result<Vec<Posting>, IndexError> {
+    fn page(
+        &self,
+        number: usize,
+        range: &RangeInclusive<Posting>,
+    ) -> Result<Vec<Posting>, IndexError> {
         let (id, fence) = (self.info.id, |number| self.fences.get(number));
         let at = number.checked_sub(1).and_then(fence).map_or(0, |before| before.end);
         let Some(Fence { end, crc, .. }) = fence(number) else { return Ok(Vec::new()) };
-        decode(&read(&*self.source, id, at, *end, *crc)?).ok_or_else(|| damaged(id))
+        decode(&read(&*self.source, id, at, *end, *crc)?, range).ok_or_else(|| damaged(id))
     }
 
     /// Iterates over the postings in a range, from either end. Pages are read as they are reached.
@@ -246,12 +257,10 @@ impl Run {
     ) -> impl DoubleEndedIterator<Item = Result<Posting, IndexError>> {
         let pages_to = |posting: &Posting| self.fences.partition_point(|it| it.first <= *posting);
         (pages_to(range.start()).saturating_sub(1)..pages_to(range.end())).flat_map(move |number| {
-            let (mut postings, error) = match self.page(number) {
+            let (postings, error) = match self.page(number, &range) {
                 Ok(postings) => (postings, None),
                 Err(error) => (Vec::new(), Some(Err(error))),
             };
-            postings.truncate(postings.partition_point(|posting| posting <= range.end()));
-            postings.drain(..postings.partition_point(|posting| posting < range.start()));
             postings.into_iter().map(Ok).chain(error)
         })
     }
