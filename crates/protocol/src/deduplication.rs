@@ -25,7 +25,7 @@ pub const BY_EXPECTED: &str =
 pub enum DedupBy<'a> {
     /// The producer-assigned id.
     Id,
-    /// All keys, in any order.
+    /// All keys, as they were sent.
     Key,
     /// The value of a user property.
     Property(&'a str),

@@ -2,7 +2,7 @@
 //!
 //! Pure but for [`RunFiles`]. A run covers a stretch of the log, so retention frees whole files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::deduplicated::{self, Firsts};
 use super::gaps::Gaps;
 use super::posting::{FIRST_PROPERTY, Posting};
+use super::recent::Recent;
 use super::run::{self, Run, RunInfo, Source, Span};
 use super::table::{ParkedCursor, Property};
 use super::view::{Postings, merge};
@@ -43,7 +44,7 @@ pub(super) struct Manifest {
 /// The part of the index by key that a checkpoint writes.
 #[derive(Debug)]
 pub(crate) struct KeySnapshot {
-    pub(super) postings: Arc<BTreeSet<Posting>>,
+    pub(super) postings: Arc<Recent>,
     pub(super) deduplication: Arc<Firsts>,
     pub(super) span: Span,
     pub(super) log_start: u64,
@@ -123,7 +124,8 @@ impl KeySnapshot {
             sources.push(Box::new(run.range(all.clone())));
         }
         if with_new {
-            sources.push(Box::new(self.postings.iter().copied().map(Ok)));
+            sources.push(Box::new(self.postings.bucketed(all.clone()).map(Ok)));
+            sources.push(Box::new(self.postings.tree.iter().copied().map(Ok)));
             sources.push(Box::new(deduplicated::sorted(&self.deduplication).into_iter().map(Ok)));
         }
         let live = merge(sources).filter(|it| !matches!(it, Ok(it) if !self.is_live(it)));

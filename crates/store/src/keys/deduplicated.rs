@@ -24,7 +24,7 @@ struct Generations {
     /// The keys that a checkpoint is writing.
     frozen: Option<Arc<Firsts>>,
     /// The runs that have any such key.
-    runs: Vec<Arc<Run>>,
+    runs: Arc<[Arc<Run>]>,
 }
 
 impl Generations {
@@ -42,8 +42,11 @@ impl DeduplicationKeys {
     /// Returns true only if no message that was stored since `since_ms` has this key.
     pub(super) fn is_new(&self, key: u64, since_ms: i64) -> bool {
         let keys = self.0.lock();
+        let (recent, runs) = (keys.recent(key), Arc::clone(&keys.runs));
+        // Each filter misses the CPU's cache, and the committer would wait for that.
+        drop(keys);
         let may_have = |run: &Arc<Run>| run.info.span.newest_ms >= since_ms && run.may_have(key);
-        keys.recent(key) == [None; 2] && !keys.runs.iter().any(may_have)
+        recent == [None; 2] && !runs.iter().any(may_have)
     }
 
     /// Returns the postings of a key that are here and in no run.

@@ -4,7 +4,7 @@
 //! them, a send and its keys are atomic, and the log alone rebuilds the index.
 //!
 //! ```text
-//! apply → posting.rs: the postings of a message → table.rs: recent postings, and what is missing
+//! apply → posting.rs: the postings of a message → table.rs: recent.rs, and what is missing
 //!                                                     │ checkpoint.rs: write, merge, drop
 //! find.rs, by_property.rs ← view.rs: both merged  ← run.rs: sorted, immutable runs (files.rs)
 //! ```
@@ -22,6 +22,7 @@ pub(crate) mod files;
 mod find;
 mod gaps;
 mod posting;
+mod recent;
 mod run;
 pub(crate) mod table;
 #[cfg(test)]

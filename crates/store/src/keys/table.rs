@@ -1,6 +1,6 @@
 //! The part of the index by key that is in memory: recent postings, and what is missing. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -10,11 +10,12 @@ use super::checkpoint::{KeySnapshot, Manifest, Runs};
 use super::deduplicated::DeduplicationKeys;
 use super::gaps::Gaps;
 use super::posting::{self, DEDUPLICATION, FIRST_PROPERTY, LINKED_OFFSET, LINKED_QUEUE, Posting};
+use super::recent::Recent;
 use super::run::{Run, Span};
 use crate::queues::Queues;
 use crate::rows::{Keyspace, QueueKey};
 
-/// The approximate memory use of a posting in a tree or a hash table.
+/// The approximate memory use of a posting in a bucket, a tree or a hash table.
 const POSTING_BYTES: u64 = 40;
 /// The most properties that one queue is indexed by.
 const PROPERTIES_MAX: usize = 16;
@@ -35,9 +36,9 @@ pub(super) type ParkedCursor = (u8, Vec<u8>);
 /// The index by key.
 #[derive(Debug, Default)]
 pub(crate) struct KeyTable {
-    pub(super) active: BTreeSet<Posting>,
+    pub(super) active: Recent,
     /// The postings that a checkpoint is writing.
-    pub(super) frozen: Option<Arc<BTreeSet<Posting>>>,
+    pub(super) frozen: Option<Arc<Recent>>,
     /// Has the first posting of each deduplication key, in place of `active` and `frozen`.
     pub(crate) deduplication: Arc<DeduplicationKeys>,
     /// The number of its active and of its frozen postings, at most.
@@ -120,7 +121,7 @@ impl KeyTable {
 
     /// Records that a parked message has joined a queue. Its properties are not at hand.
     pub(crate) fn link(&mut self, queue: QueueKey, offset: u64, position: u64) {
-        self.active.extend(of_link(queue, offset, position));
+        self.active.tree.extend(of_link(queue, offset, position));
         for property in self.properties.get_mut(&queue).into_iter().flatten() {
             property.gaps.push(offset);
         }

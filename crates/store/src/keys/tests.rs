@@ -51,9 +51,9 @@ struct Rig {
     end: u64,
 }
 
-/// Spreads small numbers like hashes.
+/// Spreads small numbers like hashes: the even ones over 48 bits, as ids, and the others over 64.
 fn key(number: u64) -> u64 {
-    number.wrapping_mul(0x9e37_79b9_7f4a_7c15)
+    number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> if number.is_multiple_of(2) { 16 } else { 0 }
 }
 
 impl Rig {
@@ -150,7 +150,7 @@ proptest! {
 fn runs_stay_few_and_small_and_follow_retention() {
     let mut rig = Rig::default();
     for round in 0..120 {
-        (0..500).for_each(|n| rig.add(posting::ID, key(round * 500 + n) >> 16));
+        (0..500).for_each(|n| rig.add(posting::ID, key((round * 500 + n) * 2)));
         rig.checkpoint(false);
         assert!(rig.table.runs.len() <= 16, "{:?}", rig.table.runs);
     }

@@ -3,8 +3,7 @@
 //! A view is taken under the lock of the state and read without it.
 
 use std::cmp::Reverse;
-use std::collections::binary_heap::PeekMut;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::binary_heap::{BinaryHeap, PeekMut};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -70,6 +69,23 @@ pub(super) enum Amount {
     Keys(usize),
 }
 
+impl Amount {
+    /// Adds this much of some ascending postings to `taken`.
+    fn take(self, postings: impl DoubleEndedIterator<Item = Posting>, taken: &mut Vec<Posting>) {
+        match self {
+            Self::Lowest(max) => taken.extend(postings.take(max)),
+            Self::Highest(max) => taken.extend(postings.rev().take(max)),
+            Self::Keys(max) => {
+                let (mut last, mut keys) = (None, 0);
+                taken.extend(postings.take_while(|posting| {
+                    keys += usize::from(last.replace(posting.key) != Some(posting.key));
+                    keys <= max
+                }));
+            }
+        }
+    }
+}
+
 /// What a read needs of the index at one moment.
 #[derive(Debug)]
 pub(super) struct View {
@@ -83,20 +99,11 @@ pub(super) struct View {
 impl KeyTable {
     pub(super) fn view(&self, selection: Selection, amount: Amount) -> View {
         let mut recent = Vec::new();
-        let sets: [Option<&BTreeSet<Posting>>; 2] = [Some(&self.active), self.frozen.as_deref()];
-        for set in sets.into_iter().flatten() {
-            let selected = set.range(selection.range()).filter(|it| selection.has(it)).copied();
-            match amount {
-                Amount::Lowest(max) => recent.extend(selected.take(max)),
-                Amount::Highest(max) => recent.extend(selected.rev().take(max)),
-                Amount::Keys(max) => {
-                    let (mut last, mut keys) = (None, 0);
-                    recent.extend(selected.take_while(|posting| {
-                        keys += usize::from(last.replace(posting.key) != Some(posting.key));
-                        keys <= max
-                    }));
-                }
-            }
+        for set in [Some(&self.active), self.frozen.as_deref()].into_iter().flatten() {
+            let is_selected = |posting: &Posting| selection.has(posting);
+            amount.take(set.bucketed(selection.range()).filter(is_selected), &mut recent);
+            let in_tree = set.tree.range(selection.range()).copied();
+            amount.take(in_tree.filter(is_selected), &mut recent);
         }
         if selection.scope == DEDUPLICATION {
             let firsts = self.deduplication.postings(*selection.keys.start());
