@@ -181,6 +181,7 @@ def c12(folder, kind, mode):
         topic, group = house.topic_and_group("c12", retry_max_times=10_000)
         send_all(house, a.endpoint, topic, count)
         acked, delivered, unsure, lock, stop = {}, {}, set(), threading.Lock(), threading.Event()
+        asked_at = {}  # when the ack of (id, attempt) began
         client = client_of(house, a.endpoint, group, topic, SIMPLE)
 
         def consume(seed):
@@ -199,13 +200,17 @@ def c12(folder, kind, mode):
                 if not mine:
                     continue
                 time.sleep(max(began + 1 + chance.uniform(-0.05, 0.05) - time.monotonic(), 0))
+                with lock:
+                    asked_at.update(((m.message_id, m.delivery_attempt), time.monotonic()) for m in mine)
                 try:
                     answer = client.ack(group, topic, *(m.receipt_handle for m in mine), ids=[m.message_id for m in mine])
                     codes = [e.status.code for e in answer.entries]
                 except grpc.RpcError:
                     codes = [None] * len(mine)
                 with lock:
-                    acked.update((m.message_id, m.delivery_attempt) for m, code in zip(mine, codes, strict=True) if code == OK)
+                    for m, code in zip(mine, codes, strict=True):
+                        if code == OK:
+                            acked.setdefault(m.message_id, []).append((m.delivery_attempt, time.monotonic()))
                     # Neither done nor refused: it may count, or not.
                     unsure.update(m.message_id for m, code in zip(mine, codes, strict=True) if code not in (OK, BAD_HANDLE))
 
@@ -231,11 +236,12 @@ def c12(folder, kind, mode):
             if found:
                 client.ack(group, topic, *(m.receipt_handle for m in found))
         expect(house.open_at_broker(topic, group) == (0, 0), f"(open, held) = {house.open_at_broker(topic, group)}")
-        # Whenever it came: the one that was acknowledged was the last.
-        returned = [i for i, attempt in acked.items() if delivered[i] > attempt]
+        # Whenever it came: the one that was acknowledged was the last. An earlier one gets OK only once the last has been acknowledged too.
+        earlier = [(i, at) for i, acks in acked.items() for attempt, at in acks if delivered[i] > attempt]
+        returned = {i for i, at in earlier if asked_at.get((i, delivered[i]), float("inf")) > at}
         expect(not returned, f"{len(returned)} of {len(acked)} acknowledged came again")
         expect(len(delivered) == count, f"{count - len(delivered)} of {count} never came")
         missing = delivered.keys() - acked.keys() - drained
         expect(missing <= unsure, f"{len(missing - unsure)} neither acknowledged nor come again, and no ack of them was left without an answer")
-        return Seen(note=f"{kills} times kill -9, {len(acked)} acknowledged, none of them came again; {left:.0f} were left and all came; "
+        return Seen(note=f"{kills} times kill -9, {len(acked)} acknowledged, none of them came again; {len(earlier)} late acks found theirs finished; {left:.0f} were left and all came; "
                          f"{len(missing)} of {len(unsure)} acks without an answer counted")
