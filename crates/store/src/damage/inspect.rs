@@ -195,7 +195,7 @@ fn verify_index(
     };
     let failed = |error| io_error("reading the index in", dir, error);
     let mut all = files::open_all(dir).map_err(failed)?;
-    files::add_checksums(&index, &mut all)?;
+    files::add_checksums(&index, keys::files::checksums(&index)?, &mut all)?;
     let before = problems.len();
     for file in all {
         if file.verify(&fs::read(files::locate(dir, &file.path)).map_err(failed)?).is_err() {

@@ -11,11 +11,12 @@ use lsm_tree::checksum::ChecksummedWriter;
 
 use super::{DAMAGED, DIR, Index, IndexError};
 use crate::error::StoreError;
-use crate::keys;
 use crate::log::modes;
 use crate::rows::{u32_at, u64_at};
 
 const TABLES: &str = "tables/";
+/// How the names of the runs of the index by key begin.
+pub(crate) const RUNS: &str = "keys";
 /// The file that names the manifest in use: `version u64 · checksum u128 · checksum type u8`.
 pub(super) const CURRENT: &str = "current";
 const CURRENT_BYTES: usize = 25;
@@ -35,7 +36,7 @@ pub(crate) struct IndexFile {
 impl IndexFile {
     /// Returns true for a table or a run of keys, which never changes once written.
     pub(crate) fn is_table(&self) -> bool {
-        self.path.starts_with(TABLES) || keys::files::is_run(&self.path)
+        self.path.starts_with(TABLES) || self.path.starts_with(RUNS)
     }
 
     /// Checks the contents of the file against its checksum, if it has one.
@@ -104,8 +105,12 @@ pub(super) fn restrict(dir: &Path) {
     let _ = directories(dir).iter().rev().try_for_each(|dir| modes::restrict_entries(dir));
 }
 
-/// Adds the checksums of the manifest, tables and runs in use to `files`. Fails if one is missing.
-pub(crate) fn add_checksums(index: &Index, files: &mut [IndexFile]) -> Result<(), StoreError> {
+/// Adds the checksums of the manifest, the tables in use and `runs`. Fails if a file is missing.
+pub(crate) fn add_checksums(
+    index: &Index,
+    runs: Vec<(String, u32)>,
+    files: &mut [IndexFile],
+) -> Result<(), StoreError> {
     let version = index.with(|tree| Ok(tree.tree.current_version()))?;
     let current = files.iter().find(|file| file.path == CURRENT);
     let checksum = current.and_then(|current| manifest_checksum(&current.file, version.id()));
@@ -116,7 +121,7 @@ pub(crate) fn add_checksums(index: &Index, files: &mut [IndexFile]) -> Result<()
         let file = files.iter_mut().find(|file| file.path == path);
         file.ok_or_else(|| bad_file(&path))?.checksum = Some(checksum);
     }
-    for (path, crc) in keys::files::checksums(index)? {
+    for (path, crc) in runs {
         let file = files.iter_mut().find(|file| file.path == path);
         file.ok_or_else(|| bad_file(&path))?.crc = Some(crc);
     }

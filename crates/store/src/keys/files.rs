@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::checkpoint::{KeySnapshot, Manifest, RunFiles, Runs};
 use super::run::{self, Run, RunInfo, Source};
 use super::table::KeyTable;
-use crate::index::files::locate;
+use crate::index::files::{RUNS, locate};
 use crate::index::{Index, IndexError};
 use crate::log::modes;
 use crate::log::segment::sync_dir;
@@ -86,18 +86,13 @@ pub(crate) fn checksums(index: &Index) -> Result<Vec<(String, u32)>, IndexError>
     Ok(runs.map(|info| (run::file_name(info.id), info.crc)).collect())
 }
 
-/// Returns whether a path in the directory of the index names a run.
-pub(crate) fn is_run(path: &str) -> bool {
-    path.starts_with(run::FILE_PREFIX)
-}
-
 impl Runs {
     /// Removes the files of all other runs. Their readers keep them open.
     pub(crate) fn remove_others(&self, dir: &Path) {
         let names: Vec<_> = self.runs.iter().map(|run| run::file_name(run.info.id)).collect();
         for entry in fs::read_dir(locate(dir, "")).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
-            if is_run(&name) && !names.contains(&name) {
+            if name.starts_with(RUNS) && !names.contains(&name) {
                 // Best effort: the next checkpoint tries again.
                 let _ = fs::remove_file(entry.path());
             }

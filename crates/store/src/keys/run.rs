@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::posting::{DEDUPLICATION, Posting};
 use crate::index::IndexError;
 use crate::index::blocks::{put, take};
+use crate::index::files::RUNS;
 use crate::rows::{u32_at, u64_at};
 
 const PAGE_POSTINGS: usize = 256;
@@ -175,10 +176,8 @@ fn filter_bits(key: u64, words: usize) -> (usize, u64) {
 
 /// Returns the name of a run's file in the directory of the index.
 pub(super) fn file_name(id: u64) -> String {
-    format!("{FILE_PREFIX}{id}")
+    format!("{RUNS}{id}")
 }
-
-pub(super) const FILE_PREFIX: &str = "keys";
 
 pub(super) fn damaged(id: u64) -> IndexError {
     IndexError::Damaged(format!("{}/{} is damaged or missing", crate::index::DIR, file_name(id)))

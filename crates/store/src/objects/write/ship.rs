@@ -15,6 +15,7 @@ use tracing::{debug, warn};
 use super::clean;
 use crate::error::StoreError;
 use crate::index::files::{self, IndexFile};
+use crate::keys;
 use crate::objects::client::Client;
 use crate::objects::epochs::Removal;
 use crate::objects::format::{Checkpoint, EXTENT_BYTES, Extent, Format, IndexObject, SegmentId};
@@ -42,7 +43,7 @@ impl IndexSnapshot {
         let all = shared.segments.all();
         let covered = all.iter().filter(|segment| segment.end() > start && segment.base < position);
         let mut files = files::open_all(&shared.options.dir).map_err(index_error)?;
-        files::add_checksums(&shared.index, &mut files)?;
+        files::add_checksums(&shared.index, keys::files::checksums(&shared.index)?, &mut files)?;
         Ok(Self {
             position,
             segments: covered.map(|segment| SegmentId::of(segment)).collect(),
