@@ -43,32 +43,23 @@ pub struct Limits {
     pub proxy_protocol: bool,
 }
 
-/// Metrics of client connections. Cheap to clone.
-#[derive(Clone, Debug, Default)]
-pub struct ServeMetrics {
-    open: Gauge,
-    refused: Counter,
-    failed: Counter,
+waybill_ops::metrics! {
+    /// Metrics of client connections. Cheap to clone.
+    #[derive(Clone, Debug)]
+    pub struct ServeMetrics {
+        /// Open client connections
+        open: Gauge = "waybill_sidecar_connections";
+        /// Client connections rejected at the connection limit
+        refused: Counter = "waybill_sidecar_connections_refused";
+        /// Client connections that failed or timed out before the HTTP/2 preface
+        failed: Counter = "waybill_sidecar_handshakes_failed";
+    }
 }
 
 impl ServeMetrics {
     /// Adds the metrics to `registry`.
     pub fn register(&self, registry: &mut Registry) {
-        registry.register(
-            "waybill_sidecar_connections",
-            "Open client connections",
-            self.open.clone(),
-        );
-        registry.register(
-            "waybill_sidecar_connections_refused",
-            "Client connections rejected at the connection limit",
-            self.refused.clone(),
-        );
-        registry.register(
-            "waybill_sidecar_handshakes_failed",
-            "Client connections that failed or timed out before the HTTP/2 preface",
-            self.failed.clone(),
-        );
+        self.register_table(registry);
     }
 }
 
