@@ -119,7 +119,7 @@ async fn a_client_that_moves_between_verdict_and_release_keeps_its_renewed_lease
     assert_eq!(offer(&rig, "new", "c").await.leases.len(), 1);
     assert_eq!(change_by(&rig, &got[0], "renewal").await, response::SUCCESS);
     assert_eq!(rig.broker.release_expired(gone).await.unwrap(), 0);
-    assert!(held_by(&rig, None, 1).await.is_empty());
+    assert!(rig.pop("g", "t", 1, LEASE_MS).await.is_empty());
 }
 
 #[tokio::test]
