@@ -2,11 +2,13 @@
 #   docker build --target broker|sidecar|operator|cli -t waybill-broker:0.2.0 .
 # Each image starts from scratch and has the stripped program, its libraries and a user account.
 # Only cargo downloads anything. scripts/images builds the same images without Docker.
+# With less than 12 GB of memory, add --build-arg CARGO_BUILD_JOBS=1.
 
 # Any image with Rust 1.90 or newer, a C compiler and binutils.
 ARG BUILDER=rust:1-bookworm
 
 FROM ${BUILDER} AS build
+ARG CARGO_BUILD_JOBS=default
 WORKDIR /waybill
 COPY . .
 RUN cargo build --locked --release --bins -p waybill-broker -p waybill-sidecar -p waybill-operator -p waybill
