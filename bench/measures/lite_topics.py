@@ -22,9 +22,9 @@ GET_PARENT_TOPIC_INFO = 200075
 CHUNK = 10_000
 # Its default store maps a file for each lite topic, and fails at some tens of thousands.
 APACHE_LITE = {"enableLmq": "true", "enableMultiDispatch": "true", "storeType": "defaultRocksDB"}
-# No round of `speed` begins that would end later. Stopping the servers takes some seconds more.
-SPEED_LIMIT_S = 220
-WARM_S, MEASURE_S = 90, 4
+# By default it queues 100 ready names for a client, and then idles for seconds.
+APACHE_LITE |= {"maxClientEventCount": "1000000"}
+MEASURE_S = 4
 # A backlog has the messages that the server takes in this time, within these bounds.
 BACKLOG_S, BACKLOG_MIN, BACKLOG_MAX = 2, 1_000, 50_000
 
@@ -99,8 +99,8 @@ class Loads:
 
 
 def speed(effort: Effort) -> Stage:
-    """Measures sends and receives beside Apache, which is first warmed with both."""
-    end, loads = time.monotonic() + SPEED_LIMIT_S, Loads(effort)
+    """Measures sends and receives beside Apache, which is first warmed with each."""
+    loads = Loads(effort)
     raw: dict[str, dict[str, list[Any]]] = {"send": {}, "receive": {}}
     with (
         peers.waybill("async") as ours,
@@ -110,17 +110,13 @@ def speed(effort: Effort) -> Stage:
             wildcard = {"lite.bind.topic": f"{PARENT}-receive", "lite.sub.wildcard": "*"}
             peer.create(f"{PARENT}-send", None, "LITE")
             peer.create(f"{PARENT}-receive", load.GROUP, "LITE", attributes=wildcard)
-        warm_end = time.monotonic() + min(effort.warm_s, WARM_S)
+        warm_end = time.monotonic() + 2 * effort.warm_s
         while time.monotonic() < warm_end:
             loads.both("warm", theirs, ours)
         for number in range(1, effort.rounds + 1):
-            began = time.monotonic()
             for peer, other in ((ours, theirs), (theirs, ours)):
                 for name, report in loads.both(f"round {number}", peer, other).items():
                     raw[name].setdefault(peer.name, []).append(report)
-            now = time.monotonic()
-            if now + (now - began) > end:
-                break
     rows = []
     for name, reports in raw.items():
         rows += against.throughput(f"lite-speed: {name}", reports, True)

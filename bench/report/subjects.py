@@ -45,7 +45,8 @@ SUBJECTS: dict[str, dict[str, str]] = {
         "keys": "`keys` calls a broker directly.",
         "fairness": "So does `fairness`, with one message group or fairness key a batch.",
         "lite": "",
-        "lite-speed": "`lite-speed` uses gRPC and a wildcard group, against Apache with RocksDB.",
+        "lite-speed": """`lite-speed` uses gRPC and a wildcard group. Apache has RocksDB, and
+            a `maxClientEventCount` that holds the whole backlog.""",
     },
     "The limit of the stack": {
         "cost": """The empty call is a send to `bench/empty-call`, which only confirms. The bare
