@@ -65,13 +65,23 @@ public final class Checks {
         } catch (org.apache.rocketmq.client.exception.MQClientException missing) {
             Scene.equal(missing.getResponseCode(), 17);
         }
+        var offered = new TreeSet<String>();
+        Scene.until("every broker in the default route", () -> {
+            offered.clear();
+            s.producer.fetchPublishMessageQueues("TBW102").forEach(queue -> offered.add(queue.getBrokerName()));
+            return offered.size() == Scene.brokers.size();
+        });
         s.producer.setDefaultTopicQueueNums(1);
         for (int number = 0; number < 16; number++) {
             Scene.equal(s.producer.send(new Message(s.name + "-new", "m".getBytes())).getMessageQueue().getQueueId(), 0);
         }
+        // If the client's timer fetched the route after the first send, it has used only that broker.
+        for (String broker : offered) {
+            s.producer.send(new Message(s.name + "-new", "m".getBytes()), new MessageQueue(s.name + "-new", broker, 0));
+        }
         Scene.until("a route", () -> Scene.admin.examineTopicRouteInfo(s.name + "-new").getQueueDatas().size() == Scene.brokers.size());
         consumer.start();
-        Scene.expect(s.received, Collections.nCopies(16, "m"));
+        Scene.expect(s.received, Collections.nCopies(16 + offered.size(), "m"));
     }
 
     static void limits(Scene s) throws Exception {
