@@ -11,6 +11,7 @@ mod view;
 
 use std::fs;
 use std::io;
+use std::iter;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -219,9 +220,10 @@ impl Index {
         mut each: impl FnMut(&[u8], &[u8]) -> Option<bool>,
     ) -> Result<(), IndexError> {
         self.read(|view| {
-            let before = view.range(prefix..=from).next_back().transpose()?;
-            let start = before.as_ref().map_or(from, |row| &row.key.user_key);
-            for row in view.range(start..) {
+            let first = view.range(prefix..=from).next_back();
+            // The first row often suffices, and another seek reads a block of every level.
+            let rest = iter::once_with(|| view.range((Bound::Excluded(from), Bound::Unbounded)));
+            for row in first.into_iter().chain(rest.flatten()) {
                 let (key, value) = row.map(|row| (row.key.user_key, row.value))?;
                 if !key.starts_with(prefix) {
                     break;
