@@ -69,21 +69,25 @@ impl Core {
         look_max: usize,
     ) -> Result<QueryAnswer, BrokerError> {
         let mut answer = QueryAnswer { since_ms: query.since_ms, ..QueryAnswer::default() };
-        let (lookup, mut positions) = match &query.wanted {
+        let lookup = match &query.wanted {
             MessageSelector::Any => return Ok(answer),
-            MessageSelector::Key(key) => {
-                let lookup = Lookup::Key { topic: topic.id, key };
-                (lookup, self.positions_during(lookup, query).await?)
-            }
+            MessageSelector::Key(key) => Lookup::Key { topic: topic.id, key },
             MessageSelector::Id(id) => {
                 answer.oldest_first = time_of_id(id).is_some();
-                (Lookup::Id(id), 0..u64::MAX)
+                Lookup::Id(id)
             }
         };
+        let mut positions = 0..u64::MAX;
+        let mut chunk = self.store.find(lookup, positions.clone(), CHUNK)?;
+        if let (Lookup::Key { .. }, Some(newest)) = (lookup, chunk.first())
+            && chunk.len() >= FEW
+        {
+            positions = self.positions_during(lookup, query, *newest).await?;
+            chunk = self.store.find(lookup, positions.clone(), CHUNK)?;
+        }
         let period = query.since_ms..=query.until_ms;
         let (mut bytes, mut is_in_order, mut reached_ms) = (0, true, query.until_ms);
         'search: loop {
-            let chunk = self.store.find(lookup, positions.clone(), CHUNK)?;
             for position in &chunk {
                 if answer.count() >= query.max && is_in_order && !answer.oldest_first {
                     break 'search;
@@ -125,6 +129,7 @@ impl Core {
             if chunk.len() < CHUNK || answer.count() >= query.max {
                 break;
             }
+            chunk = self.store.find(lookup, positions.clone(), CHUNK)?;
         }
         answer.matches.sort_by_key(|found| std::cmp::Reverse(found.entry.store_time_ms));
         if answer.oldest_first {
@@ -187,11 +192,8 @@ impl Core {
         &self,
         lookup: Lookup<'_>,
         query: &Query,
+        newest_position: u64,
     ) -> Result<Range<u64>, BrokerError> {
-        let newest = self.store.find(lookup, 0..u64::MAX, FEW)?;
-        let Some(last) = newest.first().filter(|_| newest.len() == FEW) else {
-            return Ok(0..u64::MAX);
-        };
         let segments = self.store.segments();
         let is_older = |newest_ms: Option<i64>| newest_ms.is_none_or(|ms| ms < query.since_ms);
         let start = segments.iter().take_while(|it| is_older(it.newest_ms)).last();
@@ -200,7 +202,7 @@ impl Core {
         let start = start.filter(|_| is_in_order).map_or(0, |segment| segment.end);
         // Bisects for the first message that is certainly too new.
         let too_new_ms = query.until_ms.saturating_add(DISORDER_MS);
-        let (mut low, mut high) = (start, last + 1);
+        let (mut low, mut high) = (start, newest_position + 1);
         while low < high && too_new_ms < self.date() {
             let middle = low + (high - low) / 2;
             let probe = self.store.find(lookup, low..middle + 1, 1)?.pop();
