@@ -89,19 +89,11 @@ class Loads:
         options += ["--messages", self.backlogs[peer.name]]
         return load.run(peer, "receive-ack", self.seconds, *options, *self.names)
 
-    def both(self, label: str, peer: Any, other: Any) -> dict[str, Any]:
-        """Runs both loads at one server, while the other stands still."""
-        with against.paused([other]):
-            reports = {"send": self.send(peer), "receive": self.receive(peer)}
-        for name, report in reports.items():
-            say(f"  {label} {name} {against.line(report)}")
-        return reports
-
 
 def speed(effort: Effort) -> Stage:
     """Measures sends and receives beside Apache, which is first warmed with each."""
     loads = Loads(effort)
-    raw: dict[str, dict[str, list[Any]]] = {"send": {}, "receive": {}}
+    rows, raw = [], {}
     with (
         peers.waybill("async") as ours,
         peers.apache("async", "fs", broker_set=APACHE_LITE) as theirs,
@@ -110,18 +102,7 @@ def speed(effort: Effort) -> Stage:
             wildcard = {"lite.bind.topic": f"{PARENT}-receive", "lite.sub.wildcard": "*"}
             peer.create(f"{PARENT}-send", None, "LITE")
             peer.create(f"{PARENT}-receive", load.GROUP, "LITE", attributes=wildcard)
-        warm_end = time.monotonic() + 2 * effort.warm_s
-        while time.monotonic() < warm_end:
-            loads.both("warm", theirs, ours)
-        for number in range(1, effort.rounds + 1):
-            for peer, other in ((ours, theirs), (theirs, ours)):
-                for name, report in loads.both(f"round {number}", peer, other).items():
-                    raw[name].setdefault(peer.name, []).append(report)
-    rows = []
-    for name, reports in raw.items():
-        rows += against.throughput(f"lite-speed: {name}", reports, True)
-        # The warm-up is bounded, so this shows whether it sufficed.
-        first, last = (against.rate(reports[theirs.name][at]) for at in (0, -1))
-        gain = f"lite-speed: {name}, Apache's last round against its first"
-        rows.append(Row(gain, "×", [last / max(first, 1)], None))
+        for name, measure in (("send", loads.send), ("receive", loads.receive)):
+            raw[name] = against.alternate(effort.rounds, [ours, theirs], measure, effort.warm_s)
+            rows += against.throughput(f"lite-speed: {name}", raw[name], True)
     return rows, raw
