@@ -4,6 +4,8 @@ A broker alone is measured, over remoting, so that no sidecar's time hides the d
 """
 
 import contextlib
+import dataclasses
+import itertools
 import pathlib
 import random
 import struct
@@ -22,6 +24,16 @@ QUERY_MESSAGE, SEND_BATCH_MESSAGE = 12, 320
 BATCH, IN_FLIGHT, LOOKUPS = 1_000, 64, 2_000
 SMALL_BODY, BODY = b"x" * 16, b"x" * 1024
 WINDOW = "+waybill.dedup.window.ms=3600000,+waybill.dedup.by=key"
+TWICE = Bar(2, of_ratio=True)
+
+
+@dataclasses.dataclass
+class FilledStore:
+    """A running broker with messages to search for."""
+
+    folder: str
+    connection: remoting.Connection
+    messages: int
 
 
 @contextlib.contextmanager
@@ -104,27 +116,46 @@ def lookup_p99(connection: remoting.Connection, stored: int, by_id: bool) -> flo
     return sorted(times)[len(times) * 99 // 100]
 
 
+def cache(folder: str) -> None:
+    """Reads a store into the page cache. Some hosts evict pages that were idle for seconds."""
+    for path in pathlib.Path(folder).rglob("*"):
+        # A checkpoint may remove a file meanwhile.
+        with contextlib.suppress(FileNotFoundError, IsADirectoryError), path.open("rb") as file:
+            while file.read(2**20):
+                pass
+
+
+def search(stores: list[FilledStore], kind: str, is_cached: bool, rounds: int) -> list[Row]:
+    """Measures one kind of search in a small and a large store, which take turns."""
+    p99: list[list[float]] = [[], []]
+    for _, (store, times) in itertools.product(range(rounds), zip(stores, p99, strict=True)):
+        if is_cached:
+            cache(store.folder)
+        times.append(lookup_p99(store.connection, store.messages, kind == "id"))
+    name = f"keys: p99 by {kind} among {stores[1].messages:,}" + ", in the page cache" * is_cached
+    small, large = p99
+    ratio = Row(f"{name}, against {stores[0].messages:,}", "ms", large, small, TWICE)
+    return [Row(name, "ms", large, None, Bar(10)), ratio.without("ours")]
+
+
 def lookups(effort: Effort) -> list[Row]:
     """Measures searches among a tenth of the messages and among all, and the size of the index."""
-    sizes, p99 = (effort.keyed // 10, effort.keyed), {}
-    with tempfile.TemporaryDirectory(prefix="waybill-bench-") as folder:
-        with broker(folder, paths.RELEASE) as (connection, _):
-            create(connection)
-            for start, end in zip((0, sizes[0]), sizes, strict=True):
-                say(f"  filling up to {end:,} messages")
-                fill(connection, start, end)
-                for kind in ("id", "key"):
-                    rounds = range(effort.rounds)
-                    p99[kind, end] = [lookup_p99(connection, end, kind == "id") for _ in rounds]
-        runs = pathlib.Path(folder).glob("data/index/keys*")
+    stores, rows = [], []
+    with contextlib.ExitStack() as folders:
+        with contextlib.ExitStack() as brokers:
+            for messages in (effort.keyed // 10, effort.keyed):
+                folder = folders.enter_context(tempfile.TemporaryDirectory(prefix="waybill-bench-"))
+                connection, _ = brokers.enter_context(broker(folder, paths.RELEASE))
+                say(f"  storing {messages:,} messages")
+                create(connection)
+                fill(connection, 0, messages)
+                stores.append(FilledStore(folder, connection, messages))
+            for is_cached, kind in itertools.product((False, True), ("id", "key")):
+                rows += search(stores, kind, is_cached, effort.rounds)
+        runs = pathlib.Path(stores[1].folder).glob("data/index/keys*")
         each = sum(run.stat().st_size for run in runs) / effort.keyed
-    rows = [Row("keys: index for a message with an id and a key", "bytes", [each], None, Bar(40))]
-    for kind in ("id", "key"):
-        name, large = f"keys: p99 by {kind} among {sizes[1]:,}", p99[kind, sizes[1]]
-        small, twice = p99[kind, sizes[0]], Bar(2, of_ratio=True)
-        rows.append(Row(name, "ms", large, None, Bar(10)))
-        rows.append(Row(f"{name}, against {sizes[0]:,}", "ms", large, small, twice).without("ours"))
-    return rows
+    size = Row("keys: index for a message with an id and a key", "bytes", [each], None, Bar(40))
+    return [size, *rows]
 
 
 def send_cpu(count: int, programs: pathlib.Path, attributes: str, is_indexed: bool) -> float:
