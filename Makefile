@@ -1,6 +1,6 @@
-# `make run` starts a demo and `make test` runs the tests. Both install missing tools.
+# `make run` starts a demo; `make test` and `make system` run the tests. All install missing tools.
 .DEFAULT_GOAL := help
-.PHONY: help setup build binaries cross-binaries release run demo test check soak unit conformance conformance-release lint fmt docs bench sim e2e
+.PHONY: help setup build binaries cross-binaries release run demo test system tiers check soak unit conformance conformance-release lint fmt docs bench sim e2e
 
 help: ## Show this list
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 22
@@ -28,20 +28,28 @@ release: binaries $(IMAGES) ## Pack images, chart and manifests into target/dist
 	scripts/images --from target/release --out target/images
 	rm -rf target/dist
 	scripts/release --out target/dist --registry "$(REGISTRY)" target/images $(IMAGES)
+	@scripts/test --due
 
 run: ## Build, and show jobs spread over workers of which one is killed
 	@scripts/demo/run
 
 demo: run ## The same as run
 
-test: ## Run lint, the tests, the published clients and the demo
-	@scripts/test
+test: tiers ## Run lint, the Rust tests, simulation, demo and Python client (needs Rust and Python)
+	@:
+
+system: tiers ## Run the other clients, failures, object stores and Kubernetes (root, Java, Node, Go)
+	@:
+
+# `make test system` is one run: the tiers share setup, build, idle time and the closing line.
+tiers:
+	@scripts/test $(addprefix --tier=,$(filter test system,$(MAKECMDGOALS)))
 
 check: ## Format, clippy and unit tests of the crates that changed
 	@scripts/check
 
-soak: setup ## Run the long checks that seldom fail
-	@scripts/test --soak
+soak: ## Run the long checks, the oldest pass first; MINUTES=60 starts none after an hour
+	@scripts/test --soak $(if $(MINUTES),--minutes=$(MINUTES))
 
 unit: ## Run only the Rust tests
 	@scripts/setup unit

@@ -36,6 +36,8 @@ class Stage:
     alone: bool = False
     background: bool = False
     skips: str = "see its log"  # why it skips checks, unless it says what this machine lacks
+    tiers: tuple = ("system",)  # the targets of make that run it
+    continues: bool = False  # it uses what the stage before it made, so the two stay together
 
 
 @dataclasses.dataclass
@@ -174,11 +176,12 @@ def count(text):
             found[1] += number(line, r"(\d+) timed out") + number(line, r"(\d+) exec failed")
         elif line.startswith("test result:"):  # cargo test
             found = [number(line, rf"(\d+) {word}\b") for word in ("passed", "failed", "ignored")]
-        elif re.match(r"Ran \d+ tests? in ", line):  # Python's unittest: all, and in a later line those that failed
+        elif re.match(r"Ran \d+ tests? in ", line):  # Python's unittest: all, and in a later line those that failed or were skipped
             found = [number(line, r"Ran (\d+)"), 0, 0]
-        elif re.fullmatch(r"FAILED \(.*\)", line):
+        elif re.fullmatch(r"(OK|FAILED) \(.*\)", line):
             bad = number(line, r"failures=(\d+)") + number(line, r"errors=(\d+)")
-            found = [-bad, bad, 0]
+            skipped = number(line, r"skipped=(\d+)")
+            found = [-bad - skipped, bad, skipped]
         elif re.fullmatch(r"(\w+: )?\d+ passed, \d+ failed(, \d+ skipped)?", line):  # our own
             found = [number(line, rf"(\d+) {word}\b") for word in ("passed", "failed", "skipped")]
         else:
@@ -193,8 +196,10 @@ def number(line, pattern):
     return int(match.group(1)) if match else 0
 
 
-def run_all(stages, beside=None):
-    """Runs the stages, `beside` them what is Beside them, prints the table and the closing line, and returns the exit code."""
+def run_all(stages, beside=None, ended=lambda outcome: None):
+    """Runs the stages, `beside` them what is Beside them, prints the table and the closing line, and returns the exit code.
+
+    `ended` gets the Outcome of each stage in the foreground at once."""
     outcomes = []
     if disk_left() < DISK_NEEDED:
         print(f"== {disk_left() / 1e9:.1f} GB of disk are left; from nothing, a whole run needs {DISK_NEEDED / 1e9:.0f} GB", flush=True)
@@ -209,16 +214,17 @@ def run_all(stages, beside=None):
             for other in paused:
                 other.signal(signal.SIGSTOP)
             outcomes.append(run(stage))
+            ended(outcomes[-1])
             for other in paused:
                 other.signal(signal.SIGCONT)
             if stage.essential and outcomes[-1].failed:
                 print(f"== the rest is not run: it needs {stage.name}", flush=True)
                 break
         outcomes += [finish(stage, running) for stage, running in background]
-    print(f"\n{'stage':14}{'passed':>8}{'failed':>8}{'skipped':>9}{'seconds':>9}{'GB left':>9}")
+    print(f"\n{'stage':20}{'passed':>8}{'failed':>8}{'skipped':>9}{'seconds':>9}{'GB left':>9}")
     for o in outcomes:
-        print(f"{o.name:14}{o.passed:8}{o.failed:8}{o.skipped:9}{o.seconds:9.0f}{o.disk_left / 1e9:9.1f}")
-    print(f"{'all':14}{'':25}{sum(o.seconds for o in outcomes):9.0f}\n")
+        print(f"{o.name:20}{o.passed:8}{o.failed:8}{o.skipped:9}{o.seconds:9.0f}{o.disk_left / 1e9:9.1f}")
+    print(f"{'all':20}{'':25}{sum(o.seconds for o in outcomes):9.0f}\n")
     passed, failed, skipped = (sum(getattr(o, w) for o in outcomes) for w in ("passed", "failed", "skipped"))
     closing = f"{passed} passed, {failed} failed" + (f", {skipped} skipped" if skipped else "")
     (LOGS / "closing-line.txt").write_text(closing + "\n")
@@ -226,7 +232,7 @@ def run_all(stages, beside=None):
     print(closing, flush=True)
     if skipped:
         print("skipped: " + "; ".join(f"{o.skipped} in {o.name} ({o.skip_reason})" for o in outcomes if o.skipped), flush=True)
-    return 1 if failed or len(outcomes) < len(stages) else 0
+    return 1 if failed else 0
 
 
 def tell_failed(outcomes):

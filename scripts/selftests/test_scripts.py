@@ -45,6 +45,7 @@ class Count(unittest.TestCase):
     def test_unittest(self):
         self.assertEqual(stages.count("Ran 11 tests in 0.2s\n\nOK"), (11, 0, 0))
         self.assertEqual(stages.count("Ran 11 tests in 0.2s\n\nFAILED (failures=1, errors=2)"), (8, 3, 0))
+        self.assertEqual(stages.count("Ran 2 tests in 0.0s\n\nOK (skipped=2)"), (0, 0, 2))
 
     def test_own_lines(self):
         self.assertEqual(stages.count("lint: 8 passed, 1 failed\n10 passed, 0 failed, 2 skipped"), (18, 1, 2))

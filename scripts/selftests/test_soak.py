@@ -1,11 +1,20 @@
-"""What `make test` leaves out, `make soak` runs."""
+"""`make soak` runs what the tiers leave out, the oldest pass first, and records each result."""
 
+import contextlib
+import io
+import re
 import runpy
 import subprocess
+import tempfile
 import unittest
+from pathlib import Path
+from unittest import mock
 
-from stages import ROOT
+import soak
+import stages
+from stages import ROOT, Stage
 
+TEST = runpy.run_path(str(ROOT / "scripts" / "test"))
 RUNNER = "tests/kubernetes/run"
 
 
@@ -17,8 +26,123 @@ def listed(*options: str) -> list[str]:
 
 class Soak(unittest.TestCase):
     def test_every_long_check_on_kubernetes_has_a_stage(self) -> None:
-        stages = runpy.run_path(str(ROOT / "scripts" / "test"))["soak_stages"]()
-        words = " ".join(word for stage in stages for word in stage.command).split()
+        words = " ".join(word for stage in TEST["soak_stages"]() for word in stage.command).split()
         named = [f"--only={words[at + 1]}" for at, word in enumerate(words) if word == "--only"]
         long = {line.split()[0] for line in listed() if "[soak]" in line}
         self.assertEqual(long - {line.split()[0] for line in listed(*named)}, set())
+
+    def test_the_page_has_every_stage_and_the_record_no_other(self):
+        known = {stage.name for stage in TEST["soak_stages"]()}
+        page = (ROOT / "docs" / "testing.md").read_text()
+        self.assertEqual(known - set(re.findall(r"`([\w-]+)`", page)), set())
+        self.assertEqual(soak.read().keys() - known, set())
+
+
+def shell(name, script="true", **more):
+    return Stage(name, ["sh", "-c", script], 30, **more)
+
+
+def names(chosen):
+    return [stage.name for stage in chosen]
+
+
+def row(name, last_pass, date=None, commit="0000000"):
+    """Returns the row of a pass, or of a failure at the later `date`."""
+    return soak.Row(name, commit, date or last_pass, "failed" if date else "passed", "1", last_pass)
+
+
+class Record(unittest.TestCase):
+    def setUp(self):
+        folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.enterContext(mock.patch.multiple(soak, ROOT=folder, RECORD=folder / "soak.tsv"))
+        self.enterContext(mock.patch.multiple(stages, LOGS=folder, show=mock.DEFAULT))
+        self.printed = self.enterContext(contextlib.redirect_stdout(io.StringIO()))
+        soak.git("init")
+        self.given()
+
+    def given(self, *rows):
+        soak.write({row.stage: row for row in rows})
+
+    def commit(self):
+        author = ["-c", "user.name=a", "-c", "user.email=a@example.org", "-c", "commit.gpgsign=no"]
+        soak.git(*author, "commit", "--allow-empty", "--message=a").check_returncode()
+        return soak.head()
+
+    def run_soak(self, *long):
+        """Runs `scripts/test --soak` with these stages, and returns its exit code."""
+        stand_ins = {
+            "stages": lambda: [shell("build", essential=True)],
+            "soak_stages": lambda: list(long),
+        }
+        with (
+            mock.patch.dict(TEST["main"].__globals__, stand_ins),
+            mock.patch("sys.argv", ["test", "--soak"]),
+            contextlib.chdir(ROOT),
+        ):
+            return TEST["main"]()
+
+    def test_each_stage_rewrites_its_own_row_and_a_failure_keeps_the_last_pass(self):
+        commit, other = self.commit(), row("other", "2020-01-01")
+        self.given(row("good", "2020-01-02"), row("bad", "2020-01-03"), other)
+        code = self.run_soak(shell("good"), shell("bad", "false"), shell("new", "false"))
+        self.assertEqual(code, 1)
+        rows = soak.read()
+        self.assertEqual(rows.pop("other"), other)
+        self.assertEqual(
+            {name: (row.commit, row.result, row.last_pass) for name, row in rows.items()},
+            {
+                "good": (commit, "passed", rows["good"].date),
+                "bad": (commit, "failed", "2020-01-03"),
+                "new": (commit, "failed", soak.NEVER),
+            },
+        )
+        self.assertGreater(rows["good"].date, "2020-01-03")
+
+    def test_a_stage_that_skips_every_check_has_not_passed(self):
+        self.run_soak(shell("no-root", "echo '0 passed, 0 failed, 2 skipped'"))
+        self.assertEqual(soak.read(), {})
+
+    def test_the_oldest_pass_runs_first_and_is_recorded_before_the_next_starts(self):
+        self.given(row("second", "2020-01-02"), row("first", "2020-01-01"))
+        self.commit()
+        second = shell("second", f"grep '^first.{soak.head()}' {soak.RECORD}")
+        self.assertEqual(self.run_soak(second, shell("first")), 0)
+
+    def test_stages_without_a_pass_come_first_and_take_turns(self):
+        self.given(
+            row("passed", "2020-01-02"),
+            row("broken", "2020-01-01", date="2020-01-05"),
+            row("tried-again", soak.NEVER, date="2020-01-04"),
+            row("tried", soak.NEVER, date="2020-01-03"),
+        )
+        long = [shell(name) for name in ("passed", "broken", "tried-again", "tried", "new")]
+        expected = ["new", "tried", "tried-again", "broken", "passed"]
+        self.assertEqual(names(soak.oldest_first(long)), expected)
+
+    def test_a_release_is_packed_before_it_is_installed(self):
+        long = TEST["soak_stages"]()
+        self.given(*(row(stage.name, "2020-01-01") for stage in long if stage.name != "packed"))
+        self.assertEqual(names(soak.oldest_first(long))[:2], ["release", "packed"])
+
+    def test_the_budget_starts_after_the_build_and_parts_no_chain(self):
+        chosen = [shell("build", essential=True), shell("a"), shell("b")]
+        chosen += [shell("c", continues=True), shell("d"), shell("e")]
+        started = []
+        # Each stage takes 40 minutes.
+        for stage in soak.within(chosen, 60, clock=lambda: len(started) * 40 * 60):
+            started.append(stage.name)
+        self.assertEqual(started, ["build", "a", "b", "c"])
+        self.assertIn("left for the next run: d, e", self.printed.getvalue())
+
+    def test_only_a_pass_after_the_release_counts_for_the_next(self):
+        before, release, after = self.commit(), self.commit(), self.commit()
+        self.given(
+            row("before", "2020-01-01", commit=before),
+            row("at", "2020-01-02", commit=release),
+            row("after", "2020-01-03", commit=after),
+            row("broken", "2020-01-03", date="2020-01-04", commit=after),
+            row("elsewhere", "2020-01-05"),
+        )
+        long = [shell(name) for name in ("before", "at", "after", "broken", "elsewhere", "new")]
+        due = [line.split(":")[0] for line in soak.due(long, release)]
+        self.assertEqual(due, ["before", "at", "broken", "elsewhere", "new"])

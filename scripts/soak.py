@@ -1,0 +1,130 @@
+"""The record of the soak stages in tests/soak.tsv, and the order and budget that follow from it."""
+
+import csv
+import dataclasses
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
+
+from stages import ROOT, Outcome, Stage
+
+RECORD = ROOT / "tests" / "soak.tsv"
+
+
+@dataclasses.dataclass(frozen=True)
+class Row:
+    """The last run of a stage. Dates are in UTC, in a form that sorts."""
+
+    stage: str
+    commit: str
+    date: str
+    result: str
+    seconds: str
+    # A failure keeps this date. It is NEVER if the stage has no recorded pass.
+    last_pass: str
+
+
+NEVER = "-"
+
+
+def read() -> dict[str, Row]:
+    """Returns the rows by stage. A stage that has never run has none."""
+    with RECORD.open(newline="") as file:
+        return {row["stage"]: Row(**row) for row in csv.DictReader(file, delimiter="\t")}
+
+
+def write(rows: dict[str, Row]) -> None:
+    """Replaces the record in one step, so that an interrupted run cannot cut it."""
+    lines = [[field.name for field in dataclasses.fields(Row)]]
+    lines += [list(dataclasses.astuple(rows[name])) for name in sorted(rows)]
+    new = RECORD.with_suffix(".new")
+    new.write_text("".join("\t".join(line) + "\n" for line in lines))
+    new.replace(RECORD)
+
+
+def git(*arguments: str) -> subprocess.CompletedProcess[str]:
+    """Runs git in the checkout."""
+    return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True)
+
+
+def head() -> str:
+    """Returns the commit that is checked out."""
+    return git("rev-parse", "--short=8", "HEAD").stdout.strip() or "unknown"
+
+
+def record(outcome: Outcome, commit: str) -> None:
+    """Rewrites the row of a stage, unless all its checks were skipped."""
+    if not outcome.passed and not outcome.failed:
+        return
+    rows, name = read(), outcome.name
+    date = datetime.now(UTC).strftime("%Y-%m-%dT%H:%MZ")
+    if not outcome.failed:
+        result, last_pass = "passed", date
+    elif name in rows:
+        result, last_pass = "failed", rows[name].last_pass
+    else:
+        result, last_pass = "failed", NEVER
+    rows[name] = Row(name, commit, date, result, f"{outcome.seconds:.0f}", last_pass)
+    write(rows)
+
+
+def oldest_first(stages: list[Stage]) -> list[Stage]:
+    """Sorts by last pass, then by last run. A stage stays behind the one that it continues."""
+    rows = read()
+
+    def dates(stage: Stage) -> tuple[str, str]:
+        if row := rows.get(stage.name):
+            return row.last_pass, row.date
+        return NEVER, NEVER
+
+    chains: list[list[Stage]] = []
+    for stage in stages:
+        if stage.continues:
+            chains[-1].append(stage)
+        else:
+            chains.append([stage])
+    chains.sort(key=lambda chain: min(map(dates, chain)))
+    return [stage for chain in chains for stage in chain]
+
+
+def within(
+    stages: list[Stage], minutes: int, clock: Callable[[], float] = time.monotonic
+) -> Iterator[Stage]:
+    """Yields stages until `minutes` have passed, not counting setup and build."""
+    end = clock() + minutes * 60
+    for at, stage in enumerate(stages):
+        if clock() >= end and not stage.continues:
+            left = ", ".join(later.name for later in stages[at:])
+            print(f"\n== {minutes} minutes have passed; left for the next run: {left}", flush=True)
+            return
+        yield stage
+        if stage.essential:
+            end = clock() + minutes * 60
+
+
+def is_later(commit: str, release: str) -> bool:
+    """Whether `commit` is in the history of this checkout, after `release`."""
+    later = git("rev-list", "--ancestry-path", f"{release}..HEAD").stdout.split()
+    return any(known.startswith(commit) for known in later)
+
+
+def due(stages: list[Stage], release: str) -> list[str]:
+    """Returns a line for each stage whose last run is no pass of a commit after `release`."""
+    rows, lines = read(), []
+    for stage in stages:
+        row = rows.get(stage.name)
+        if row is None:
+            lines.append(f"{stage.name}: no recorded run")
+        elif row.result != "passed" or not is_later(row.commit, release):
+            lines.append(f"{stage.name}: {row.result} at {row.commit}, {row.date}")
+    return lines
+
+
+def print_due(stages: list[Stage], release: str) -> None:
+    """Names the stages that should run before the next release."""
+    if lines := due(stages, release):
+        print(f"Soak stages without a pass since the last release ({release}); run `make soak`:")
+        print("\n".join(f"  {line}" for line in lines))
+    else:
+        print(f"Every soak stage has passed since the last release ({release}).")
