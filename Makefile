@@ -30,7 +30,7 @@ release: binaries $(IMAGES) ## Pack images, chart and manifests into target/dist
 	scripts/release --out target/dist --registry "$(REGISTRY)" target/images $(IMAGES)
 	@scripts/test --due
 
-run: ## Build, and show jobs spread over workers of which one is killed
+run: ## Build, and show jobs that outlive a killed worker and a stopped broker
 	@scripts/demo/run
 
 demo: run ## The same as run

@@ -31,9 +31,14 @@ class Server:
 
     def __init__(self, name, arguments, folder, environment=()):
         self.name, self.log = name, pathlib.Path(folder) / f"{name}.log"
+        self.command, self.environment = [BIN / name, *map(str, arguments)], os.environ | dict(environment)
+        self.start()
+
+    def start(self):
+        """Starts the process, also again after `stop`."""
         with open(self.log, "wb") as log:
-            self.process = subprocess.Popen([BIN / name, *map(str, arguments)], stdin=subprocess.DEVNULL,
-                                            stdout=subprocess.PIPE, stderr=log, text=True, env=os.environ | dict(environment))
+            self.process = subprocess.Popen(self.command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log, text=True,
+                                            env=self.environment)
 
     def first_line(self):
         """The first line of its standard output: printed when it is ready."""
@@ -140,4 +145,5 @@ def cluster():
                                                 "--admin-listen", sidecar_admin], folder)
             with stopping(second):
                 second.wait_ready(sidecar_admin)
-                yield {"endpoint": endpoint, "broker": broker, "admin": sidecar_admin, "brokerAdmin": broker_admin}
+                yield {"endpoint": endpoint, "broker": broker, "admin": sidecar_admin, "brokerAdmin": broker_admin,
+                       "brokerProcess": first}
