@@ -85,7 +85,7 @@ pub struct Lease {
     pub changed_by: ChangedBy,
     /// The holder's number; 0 if unknown.
     pub holder: u32,
-    /// Hash of the message group; `None` if leased while consumption was unordered.
+    /// Number of the message group; `None` if leased while consumption was unordered.
     pub order_group: Option<u32>,
     /// Whether a redelivery repeats this attempt number (`suspend`).
     pub uncounted: bool,

@@ -201,3 +201,36 @@ async fn blocked_messages_beyond_the_in_flight_limit_do_not_stop_another_message
     }
     assert_eq!(done, (0..120).map(|number| format!("a{number}")).collect::<Vec<_>>());
 }
+
+/// Java's hash is the same for these names.
+const COLLIDING: [&str; 3] = ["AaAa", "AaBB", "BBBB"];
+
+/// The backlogs are long enough for lanes, and the names outlast each other in turn.
+#[tokio::test]
+async fn message_groups_with_equal_hashes_are_served_side_by_side_and_in_order() {
+    for first_done in 0..COLLIDING.len() {
+        let mut rig = rig(1).await;
+        for number in 0..70 {
+            for name in COLLIDING {
+                rig.send_in_group("t", &format!("{name}-{number:02}"), name).await;
+            }
+        }
+        let mut leased = Vec::new();
+        for name in COLLIDING {
+            leased.extend(rig.pop("g", "t", 1, 60_000).await);
+            assert_eq!(leased.last().map(Got::id), Some(format!("{name}-00")));
+        }
+        assert!(rig.pop("g", "t", 32, 60_000).await.is_empty());
+        for turn in 0..COLLIDING.len() {
+            rig = rig.reopen();
+            let at = (first_done + turn) % COLLIDING.len();
+            let name = COLLIDING[at];
+            // The hash may be free by now, but the name still has a lease.
+            rig.send_in_group("t", &format!("{name}-70"), name).await;
+            assert!(rig.pop("g", "t", 32, 60_000).await.is_empty());
+            assert_eq!(rig.ack("g", "t", &leased[at].handle).await, response::SUCCESS);
+            let rest: Vec<_> = (1..=70).map(|number| format!("{name}-{number:02}")).collect();
+            assert_eq!(rig.drain_in_order("g", "t").await, rest);
+        }
+    }
+}

@@ -1,5 +1,6 @@
 //! The lease ledger: single rules, stored rows, and long random histories checked against a model.
 
+mod collisions;
 mod company;
 mod keys;
 mod model;

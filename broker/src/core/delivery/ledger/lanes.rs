@@ -10,6 +10,7 @@ use smallvec::SmallVec;
 use waybill_protocol::message::properties::SHARDING_KEY;
 
 use super::Ledger;
+use super::order::spare_number;
 use super::queue::Queue;
 use super::types::{
     Lane, LaneId, LaneRow, Lease, LedgerChange, NO_GROUP, NextOfKey, PropertyName, Source,
@@ -99,12 +100,14 @@ impl Lanes {
         }
         // A message that cannot be read now must not pass for finished.
         let Some(key) = source.key(queue, offset, property.as_str()) else { return true };
-        let order_group = match self.are_by(SHARDING_KEY) {
-            true => source.message_group(queue, offset).unwrap_or(NO_GROUP),
-            false => NO_GROUP,
+        let is_in = |order_group| {
+            let lane = self.get(LaneId { order_group, key });
+            lane.is_some_and(|lane| (lane.from..=lane.last).contains(&offset))
         };
-        let lane = self.get(LaneId { order_group, key });
-        lane.is_some_and(|lane| (lane.from..=lane.last).contains(&offset))
+        if !self.are_by(SHARDING_KEY) {
+            return is_in(NO_GROUP);
+        }
+        is_in(source.message_group(queue, offset).unwrap_or(NO_GROUP)) || is_in(spare_number(key))
     }
 
     /// Reports the rows that have changed.
@@ -238,11 +241,11 @@ impl Queue {
             if self.lane_head(queue, id, source)? != from {
                 continue;
             }
-            let order_group = self.order().map(|_| source.message_group(queue, from));
+            let is_ordered = self.order().is_some();
+            let order_group = is_ordered.then(|| self.order_group_of(queue, from, source));
             if source.is_waiting() {
                 return None;
             }
-            let order_group = order_group.map(|group| group.unwrap_or(NO_GROUP));
             let lease = Lease { order_group, ..Lease::DEFERRED };
             self.put(from, lease);
             changes.push(LedgerChange::Put(queue, from, lease));

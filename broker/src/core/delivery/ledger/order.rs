@@ -2,13 +2,26 @@
 //!
 //! A message group is available while none of its rows is live. Available groups are served
 //! longest-waiting first.
+//!
+//! Rows store a group's number, which is Java's hash of its name unless another name has that
+//! number already: see [`Queue::order_group_of`].
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
 
+use smallvec::SmallVec;
+use waybill_protocol::message::properties::SHARDING_KEY;
+
+use super::queue::Queue;
+use super::types::{LaneId, NO_GROUP, Source};
+
 #[derive(Clone, Debug, Default)]
 struct Group {
     rows: BTreeSet<u64>,
+    /// The wide hashes of the names that are known to have this number.
+    names: SmallVec<[u64; 1]>,
+    /// Whether `names` has all of them. That of a group restored from its rows starts empty.
+    knows_all_names: bool,
     /// The messages that wait in a lane, behind the rows.
     in_lanes: u64,
     live: usize,
@@ -86,7 +99,8 @@ impl Order {
     /// Returns whether a new message must wait: an open predecessor is a retry or not part of
     /// `pop`.
     pub(super) fn blocks(&self, group: u32, pop: u64) -> bool {
-        self.groups.get(&group).is_some_and(|g| g.pop != pop || g.retry || g.taken < g.len())
+        let blocks = |g: &Group| g.len() > 0 && (g.pop != pop || g.retry || g.taken < g.len());
+        self.groups.get(&group).is_some_and(blocks)
     }
 
     /// Returns whether `pop` leased a retry in this group, which blocks first deliveries.
@@ -146,5 +160,60 @@ impl Order {
             self.groups.remove(&group);
         }
         is && !was
+    }
+}
+
+/// Returns the number that a name has while another name has its usual one.
+pub(super) fn spare_number(name: u64) -> u32 {
+    (name >> 32) as u32
+}
+
+impl Queue {
+    /// Returns the number of a message's group, for the row or lane that the caller then adds.
+    ///
+    /// Names whose 32-bit hashes are equal must not block each other. The later one therefore takes
+    /// a spare number, and keeps it for as long as it has open messages.
+    pub(super) fn order_group_of(
+        &mut self,
+        queue: u32,
+        offset: u64,
+        source: &mut dyn Source,
+    ) -> u32 {
+        let usual = source.message_group(queue, offset).unwrap_or(NO_GROUP);
+        let Some(name) = source.key(queue, offset, SHARDING_KEY) else { return usual };
+        let (Some(order), lanes) = self.order_and_lanes() else { return usual };
+        let mut has_name = |number: u32, group: &mut Group| {
+            if group.names.contains(&name) {
+                return true;
+            }
+            // An unreadable message may be of this name, and must not be overtaken.
+            let may_match = |row: &u64| {
+                let is_readable = source.message_group(queue, *row).is_some();
+                !is_readable || source.key(queue, *row, SHARDING_KEY).is_none_or(|key| key == name)
+            };
+            let is_found = !group.knows_all_names
+                && (lanes.get(LaneId { order_group: number, key: name }).is_some()
+                    || group.rows.iter().rev().any(may_match));
+            if is_found {
+                group.names.push(name);
+            }
+            is_found
+        };
+        let spare = spare_number(name);
+        if order.groups.get_mut(&spare).is_some_and(|group| has_name(spare, group)) {
+            return spare;
+        }
+        let new = || Group { knows_all_names: true, ..Group::default() };
+        let group = order.groups.entry(usual).or_insert_with(new);
+        if has_name(usual, group) {
+            return usual;
+        }
+        if group.len() == 0 {
+            group.names.push(name);
+            return usual;
+        }
+        // A name shares a number only if others have both of its own.
+        order.groups.entry(spare).or_insert_with(new).names.push(name);
+        spare
     }
 }

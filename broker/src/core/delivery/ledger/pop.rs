@@ -9,7 +9,7 @@ use super::lanes::LANES_MAX;
 use super::queue::Queue;
 use super::types::{
     ChangedBy, Choice, HolderLoad, Lane, LaneId, Lease, LeasedBatch, LeasedMessage, LedgerChange,
-    MAX_COUNT, MAX_MS, NO_GROUP, PopArgs, Progress, PropertyName, Source, Verdict,
+    MAX_COUNT, MAX_MS, PopArgs, Progress, PropertyName, Source, Verdict,
 };
 use super::{Ledger, takeable};
 
@@ -138,13 +138,13 @@ impl Ledger {
             if queue.get(offset).is_none_or(|lease| lease.order_group.is_some()) {
                 continue;
             }
-            let group = source.message_group(id, offset);
+            let group = queue.order_group_of(id, offset, source);
             if source.is_waiting() {
                 self.groupless = std::iter::once((id, offset)).chain(rows).collect();
                 return;
             }
             if let Some((mut lease, _)) = queue.remove(offset) {
-                lease.order_group = Some(group.unwrap_or(NO_GROUP));
+                lease.order_group = Some(group);
                 queue.put(offset, lease);
             }
         }
@@ -415,10 +415,10 @@ impl PopScan<'_> {
 
     fn take_or_defer(&mut self, id: u32, queue: &mut Queue, offset: u64) {
         let mut lease = Lease::DEFERRED;
-        if let Some(order) = queue.order() {
-            let group = self.source.message_group(id, offset).unwrap_or(NO_GROUP);
+        if queue.order().is_some() {
+            let group = queue.order_group_of(id, offset, self.source);
             lease.order_group = Some(group);
-            if order.blocks(group, self.number) {
+            if queue.order().is_some_and(|order| order.blocks(group, self.number)) {
                 if !self.add_to_lane(id, queue, offset, group) {
                     queue.put(offset, lease);
                     self.changes.push(LedgerChange::Put(id, offset, lease));

@@ -201,6 +201,10 @@ impl Queue {
         self.order.as_mut()
     }
 
+    pub(super) fn order_and_lanes(&mut self) -> (Option<&mut Order>, &Lanes) {
+        (self.order.as_mut(), &self.lanes)
+    }
+
     /// Adds a row, or replaces one in the same order group. Returns whether a group became
     /// available.
     #[inline(always)]

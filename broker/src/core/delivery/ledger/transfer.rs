@@ -10,9 +10,7 @@ use std::collections::HashMap;
 
 use super::Ledger;
 use super::queue::Queue;
-use super::types::{
-    ChangedBy, DeliveryRef, Lease, LedgerChange, MAX_COUNT, NO_GROUP, Source, Verdict,
-};
+use super::types::{ChangedBy, DeliveryRef, Lease, LedgerChange, MAX_COUNT, Source, Verdict};
 
 /// A request for the next messages of one queue to transfer.
 #[derive(Clone, Copy, Debug)]
@@ -110,9 +108,9 @@ impl TransferScan<'_> {
                 Verdict::Stop => return,
                 Verdict::Filtered | Verdict::Gone => {}
                 Verdict::Deliver => {
-                    let order_group = queue.order().map(|_| {
-                        self.source.message_group(self.args.queue, offset).unwrap_or(NO_GROUP)
-                    });
+                    let is_ordered = queue.order().is_some();
+                    let order_group = is_ordered
+                        .then(|| queue.order_group_of(self.args.queue, offset, self.source));
                     let lease = Lease { order_group, ..Lease::DEFERRED };
                     if !self.block(queue, offset, lease) {
                         self.lease(queue, offset, lease);
