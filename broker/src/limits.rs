@@ -10,8 +10,6 @@ pub const POP_MAX_BYTES: usize = 12 * 1024 * 1024;
 pub const POP_LATE_MS: i64 = 500;
 /// Time that a pop may spend skipping filtered messages, if its poll time is shorter.
 pub const SCAN_MS_MAX: i64 = 1_000;
-/// A long poll ends this much early, so that the response arrives in time.
-pub const POLL_EARLY_MS: i64 = 50;
 /// The cap on `pollTime`. Apache has none, but its clients ask for at most 20 seconds.
 pub const POLL_MS_MAX: i64 = 5 * 60_000;
 /// The longest invisible duration: seven days. The sidecar's own limit is 12 hours.

@@ -28,6 +28,22 @@ fn assert_second_attempt(rig: &Rig, answer: &Command) {
 }
 
 #[tokio::test]
+async fn a_long_poll_waits_until_its_last_millisecond() {
+    let rig = Rig::new();
+    one_message(&rig).await;
+    rig.drain_ids("g", "t").await;
+    let poll = PopMessageRequestHeader { poll_time: 1, ..rig.pop_command("g", "t", 1, 1_000) };
+    // The broker's clock stands still, so that millisecond never passes.
+    let mut answer = Box::pin(rig.pop_raw(poll));
+    tokio::select! {
+        answer = &mut answer => panic!("the poll ended early: {answer:?}"),
+        () = rig.until_waiting("g", "t", 1) => {}
+    }
+    rig.clock.advance(1);
+    assert_eq!(answer.await.code, response::POLLING_TIMEOUT);
+}
+
+#[tokio::test]
 async fn a_long_poll_is_answered_when_a_lease_expires() {
     let rig = Rig::new();
     one_message(&rig).await;

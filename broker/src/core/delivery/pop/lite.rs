@@ -74,7 +74,6 @@ impl Core {
         if self.now() > poll_end.saturating_add(limits::POP_LATE_MS) {
             return Err(BrokerError::PollingTimeout);
         }
-        let wait_end = poll_end - limits::POLL_EARLY_MS;
         let scan_end = poll_end.max(self.now().saturating_add(limits::SCAN_MS_MAX));
         let (demand, mut waiting) = (self.lite_demand(pop, max), None);
         loop {
@@ -108,7 +107,7 @@ impl Core {
                 self.fetch_body(position).await?;
             }
             let (now, goes_on) = (self.now(), choice.scans_on || choice.away.is_some());
-            let is_over = if goes_on { now > scan_end } else { now >= wait_end };
+            let is_over = if goes_on { now > scan_end } else { now >= poll_end };
             if is_over || gone.is_cancelled() || self.stop.is_cancelled() {
                 return Err(BrokerError::PollingTimeout);
             }
@@ -121,7 +120,7 @@ impl Core {
                 waiting = Some(self.enter(&resolved, WaitKind::Pop)?);
                 continue;
             }
-            let until = armed_ms.min(wait_end).min(limit_ms.unwrap_or(i64::MAX));
+            let until = armed_ms.min(poll_end).min(limit_ms.unwrap_or(i64::MAX));
             let pause = Duration::from_millis(u64::try_from(until - now).unwrap_or(0) + 1);
             tokio::select! {
                 () = own => {}

@@ -150,8 +150,7 @@ impl Core {
         if let Some(answer) = self.pop_available(pop, &resolved, gone).await?.0 {
             return Ok(answer);
         }
-        let wait_end = poll_end - limits::POLL_EARLY_MS;
-        if pop.poll_ms <= 0 || self.now() >= wait_end {
+        if pop.poll_ms <= 0 || self.now() >= poll_end {
             return Err(BrokerError::PollingTimeout);
         }
         let _waiting = self.enter(&resolved, WaitKind::Pop)?;
@@ -177,14 +176,14 @@ impl Core {
                 return Ok(answer);
             }
             let now = self.now();
-            if now >= wait_end || self.stop.is_cancelled() {
+            if now >= poll_end || self.stop.is_cancelled() {
                 return Err(BrokerError::PollingTimeout);
             }
             // One timer suffices, as a poll that leaves wakes the next.
             let group_topic = &resolved.group_topic;
             let timer = timers.limit_ms.and_then(|_| group_topic.limit_timer.try_lock().ok());
             let times = [timers.next_deadline_ms, timers.limit_ms.filter(|_| timer.is_some())];
-            let until = times.into_iter().flatten().fold(wait_end, i64::min);
+            let until = times.into_iter().flatten().fold(poll_end, i64::min);
             let pause =
                 Duration::from_millis(u64::try_from(until - now).unwrap_or(0).saturating_add(1));
             let woken = async {
@@ -219,7 +218,7 @@ impl Core {
         pop: &Pop,
         gone: &CancellationToken,
     ) -> Result<ResolvedPop, BrokerError> {
-        let wait_end = pop.born_ms.saturating_add(pop.poll_ms.max(0)) - limits::POLL_EARLY_MS;
+        let poll_end = pop.born_ms.saturating_add(pop.poll_ms.max(0));
         let max = self.config.load().max_pop_polling_size;
         let _waiting = Arc::new(Waiters::default())
             .enter(WaitKind::Notification, &self.polls, max, max)
@@ -228,7 +227,7 @@ impl Core {
             if !self.config.load().auto_create_subscription_group {
                 self.group(&pop.group)?;
             }
-            let left = u64::try_from(wait_end - self.now()).unwrap_or(0);
+            let left = u64::try_from(poll_end - self.now()).unwrap_or(0);
             if left == 0 || gone.is_cancelled() || self.stop.is_cancelled() {
                 return Err(BrokerError::PollingTimeout);
             }

@@ -41,7 +41,7 @@ impl Core {
         if self.peek(pop, &resolved)?.0 {
             return Ok(Notice::Messages);
         }
-        let end = pop.born_ms.saturating_add(pop.poll_ms.max(0)) - limits::POLL_EARLY_MS;
+        let end = pop.born_ms.saturating_add(pop.poll_ms.max(0));
         if self.now() >= end {
             return Ok(Notice::Nothing);
         }
