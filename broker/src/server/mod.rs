@@ -166,7 +166,7 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         REPORT_WRONG_KEYS => clients::report_wrong_keys(broker, peer, command),
         GET_MAX_OFFSET => offsets::bound(broker, command, offsets::Bound::Max),
         GET_MIN_OFFSET => offsets::bound(broker, command, offsets::Bound::Min),
-        SEARCH_OFFSET_BY_TIMESTAMP => offsets::search(broker, command),
+        SEARCH_OFFSET_BY_TIMESTAMP => offsets::search(broker, command).await,
         GET_EARLIEST_MSG_STORETIME => offsets::earliest(broker, command),
         QUERY_CONSUMER_OFFSET => offsets::query(broker, peer, command),
         UPDATE_CONSUMER_OFFSET => offsets::update(broker, peer, command).await,

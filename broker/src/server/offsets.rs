@@ -9,6 +9,7 @@ use super::pull::mode_of;
 use super::{HandlerResult, Peer, is_from_rocketmq, ok, ok_with, queue_number};
 use crate::Broker;
 use crate::core::delivery::pull::offsets::Committer;
+use crate::core::lite::reset::{WakePolls, split_queue_name};
 use crate::core::{PullMode, Reset, ResetTo};
 use crate::error::BrokerError;
 
@@ -83,6 +84,13 @@ pub(super) async fn update(broker: &Broker, peer: &Peer, command: &Command) -> H
     let offset = u64::try_from(header.commit_offset).map_err(|_| {
         BrokerError::InvalidParameter(format!("commitOffset {} is below 0", header.commit_offset))
     })?;
+    if let Some(names) = split_queue_name(&topic) {
+        // Only tools commit in a lite topic, as the first step of a reset.
+        let reset =
+            Reset { group, topic: topic.clone(), queue: Some(queue), to: ResetTo::Offset(offset) };
+        Box::pin(super::admin::reset::reset_lite(broker, &reset, names, WakePolls::Later)).await?;
+        return Ok(ok());
+    }
     super::route::check_routed(broker, command, &topic)?;
     let core = broker.core();
     let consumer = {
@@ -128,11 +136,15 @@ pub(super) fn bound(broker: &Broker, command: &Command, which: Bound) -> Handler
     Ok(ok_with(&OffsetResponseHeader { offset: offset.cast_signed() }))
 }
 
-pub(super) fn search(broker: &Broker, command: &Command) -> HandlerResult {
+pub(super) async fn search(broker: &Broker, command: &Command) -> HandlerResult {
     let header: SearchOffsetRequestHeader = command.header()?;
     let upper = header.boundary_type.is_some_and(|boundary| boundary.eq_ignore_ascii_case("upper"));
     let queue = queue_number(header.queue_id)?;
-    let offset = broker.core().search_offset(&header.topic, queue, header.timestamp, upper);
+    let core = broker.core();
+    let offset = match split_queue_name(&header.topic) {
+        Some(names) if !upper => Box::pin(core.search_lite_offset(names, header.timestamp)).await,
+        _ => core.search_offset(&header.topic, queue, header.timestamp, upper),
+    };
     let offset = or_empty(broker, command, offset)?;
     Ok(ok_with(&OffsetResponseHeader { offset: offset.cast_signed() }))
 }

@@ -4,6 +4,7 @@
 //! - `readers`: a group's subscriptions, and the names that may have work for each member (pure)
 //! - `group`: a group's positions, and the state of one name
 //! - `subscribe`: changes of subscriptions and start positions
+//! - `reset`: moves a group in one lite topic, for tools
 //! - `choose`: the messages of one pop; `delivery/pop/lite.rs` waits for them
 //! - `expiry`: removes idle lite topics, silent members and the rows of deleted ones
 //! - `inspect`: views for tools, metrics and the console
@@ -21,6 +22,7 @@ pub(super) mod group;
 pub(super) mod heads;
 pub(crate) mod inspect;
 pub(super) mod readers;
+pub(crate) mod reset;
 mod subscribe;
 mod unread;
 

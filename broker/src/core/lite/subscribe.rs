@@ -73,6 +73,7 @@ impl Core {
             for (name, to) in starts {
                 self.move_to(&at, &mut ledger, &mut state, &name, to)?;
             }
+            state.wake(&at);
             let notice = |(client, name): (Client, Name)| {
                 Some((state.contacts.get(&client)?.channel.clone(), client, name))
             };
@@ -126,8 +127,8 @@ impl Core {
         Err(BrokerError::LiteSubscriptionQuota(format!("{reason}; unsubscribe or raise the limit")))
     }
 
-    /// Moves the group in one lite topic, and discards its open batch.
-    fn move_to(
+    /// Moves the group in one lite topic, and discards its open batch. The caller wakes the polls.
+    pub(super) fn move_to(
         &self,
         at: &GroupTopic,
         ledger: &mut Ledger,
@@ -145,12 +146,11 @@ impl Core {
         state.put(at, name, position, &mut batch);
         drop(self.store.submit(batch));
         state.readers.offer(name);
-        state.wake(at);
         Ok(())
     }
 
     /// Returns the position that an option names, or `None` if the group's stays.
-    async fn find_start(
+    pub(super) async fn find_start(
         &self,
         at: &GroupTopic,
         name: &str,
@@ -173,14 +173,26 @@ impl Core {
             }
             LiteStart::Timestamp(time_ms) => (0, time_ms),
         };
+        let cursor = self.search_start(at.topic, name, &head, (offset, time_ms)).await?;
+        Ok(Some(Position::at(&head, cursor)))
+    }
+
+    /// Returns the first retained message from this offset and store time on, or else the end.
+    pub(super) async fn search_start(
+        &self,
+        topic: u32,
+        name: &str,
+        head: &Head,
+        (offset, time_ms): (u64, i64),
+    ) -> Result<Cursor, BrokerError> {
         if offset >= head.count {
-            return Ok(Some(Position::at(&head, head.end())));
+            return Ok(head.end());
         }
         let is_start = |at: u64, entry: &Entry| at >= offset && entry.store_time_ms >= time_ms;
         let mut cursor = head.start();
         loop {
-            match self.search_page(at.topic, name, &head, &mut cursor, is_start) {
-                Ok(true) => return Ok(Some(Position::at(&head, cursor))),
+            match self.search_page(topic, name, head, &mut cursor, is_start) {
+                Ok(true) => return Ok(cursor),
                 Ok(false) => tokio::task::yield_now().await,
                 Err(StoreError::Away(position)) => self.fetch_body(position).await?,
                 Err(error) => return Err(error.into()),

@@ -1,11 +1,14 @@
 //! The requests that set a group's offsets.
 
+use std::collections::BTreeMap;
+
 use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::queue_table;
 use waybill_protocol::remoting::{Command, MessageQueue, ResetOffsetRequestHeader};
 
 use crate::Broker;
 use crate::clients::registry::is_broadcasting;
+use crate::core::lite::reset::{WakePolls, split_queue_name};
 use crate::core::{Reset, ResetTo};
 use crate::error::BrokerError;
 use crate::server::{HandlerResult, ok, queue_number, required_field};
@@ -20,7 +23,12 @@ pub(crate) async fn reset(broker: &Broker, command: &Command) -> HandlerResult {
         None => ResetTo::Time(header.timestamp),
     };
     let reset = Reset { group: header.group, topic: header.topic, queue, to };
-    let offsets = broker.core().reset(&reset).await?;
+    let offsets = match split_queue_name(&reset.topic) {
+        Some(names) => BTreeMap::from_iter(
+            reset_lite(broker, &reset, names, WakePolls::Now).await?.map(|at| (0, at)),
+        ),
+        None => broker.core().reset(&reset).await?,
+    };
     let mut clients = broker.clients();
     let broadcasting = clients.members(&reset.group).filter(|(_, member)| is_broadcasting(member));
     let connections: Vec<u64> = broadcasting.map(|(client, _)| client.connection).collect();
@@ -41,6 +49,24 @@ pub(crate) async fn reset(broker: &Broker, command: &Command) -> HandlerResult {
         })
         .collect();
     Ok(ok().with_body(queue_table::write("offsetTable", &rows, &[])?))
+}
+
+/// Resets a group in one lite topic. Returns its offset, or `None` if another broker may have it.
+pub(in crate::server) async fn reset_lite(
+    broker: &Broker,
+    reset: &Reset,
+    (parent, name): (&str, &str),
+    wake: WakePolls,
+) -> Result<Option<u64>, BrokerError> {
+    let offset = broker.core().reset_lite(reset, (parent, name), wake).await?;
+    // Without a queue, tools ask every broker.
+    let is_meant = reset.queue.is_some() || broker.effective_config().cluster_brokers.is_empty();
+    if offset.is_none() && is_meant {
+        return Err(BrokerError::NotFound(format!(
+            "this broker has no lite topic {name:.255} in {parent}; check the name and the broker"
+        )));
+    }
+    Ok(offset)
 }
 
 /// CLONE_GROUP_OFFSET: resets a group to the offsets of another, in one topic or in all.

@@ -110,6 +110,43 @@ async fn a_subscription_starts_where_its_option_says() {
 }
 
 #[tokio::test]
+async fn a_tool_resets_a_group_in_one_lite_topic() {
+    let rig = rig(&[]).await;
+    subscribe(&rig, "c", &["a", "b"]).await;
+    send(&rig, "a0 b0").await;
+    rig.clock.advance(1_000);
+    let later = format!("timestamp={}", rig.clock_now());
+    send(&rig, "a1 a2").await;
+    drain(&rig, "c").await;
+    let call = async |rig: &Rig, code, fields: &str| {
+        let mut command = Command::request(code);
+        let fields =
+            format!("topic=%LMQ%$p$a group=g consumerGroup=g isForce=true timestamp=0 {fields}");
+        for (name, value) in fields.split(' ').filter_map(|field| field.split_once('=')) {
+            command.ext.set(name, value);
+        }
+        rig.call(command).await
+    };
+    let (reset, commit) = (request::INVOKE_BROKER_TO_RESET_OFFSET, request::UPDATE_CONSUMER_OFFSET);
+    for (code, fields, wanted) in [
+        (commit, "queueId=0 commitOffset=2", "a2"),
+        (reset, "queueId=0 offset=0", "a0 a1 a2"),
+        (reset, later.as_str(), "a1 a2"),
+        (reset, "timestamp=-1", ""),
+    ] {
+        assert_eq!(call(&rig, code, fields).await.code, response::SUCCESS, "{fields}");
+        assert_eq!(drain(&rig, "c").await, wanted, "{fields}");
+    }
+    let found =
+        call(&rig, request::SEARCH_OFFSET_BY_TIMESTAMP, &format!("queueId=0 {later}")).await;
+    assert_eq!(found.ext.get("offset"), Some("1"));
+    assert_eq!(call(&rig, reset, "queueId=1").await.code, response::INVALID_PARAMETER);
+    assert_eq!(call(&rig, reset, "topic=%LMQ%$p$none").await.code, response::QUERY_NOT_FOUND);
+    assert_eq!(call(&rig, reset, "queueId=0 offset=1").await.code, response::SUCCESS);
+    assert_eq!(drain(&rig.reopen(), "c").await, "a1 a2");
+}
+
+#[tokio::test]
 async fn quotas_limit_lite_topics_and_subscriptions() {
     let rig = Rig::with(|config| {
         (config.enable_lmq_quota, config.max_lmq_consume_queue_num) = (true, 2);
