@@ -197,7 +197,8 @@ def send_header(topic, message_id, sys_flag=0):
             "i": f"UNIQ_KEY\x01{message_id}\x02WAIT\x01true\x02", "j": 0, "k": "false", "m": "false"}
 
 
-def group_body(group, retry_max_times=16, orderly=False, retry_ms=None, consume_timeout_min=15, slots=None, attributes=None):
+def group_body(group, retry_max_times=16, orderly=False, retry_ms=None, consume_timeout_min=15, slots=None, attributes=None,
+               retry_formula=None):
     """Body of UPDATE_AND_CREATE_SUBSCRIPTIONGROUP; retry_ms is a customised back-off list in milliseconds."""
     config = {"groupName": group, "consumeEnable": True, "consumeFromMinEnable": True,
               "consumeBroadcastEnable": True, "consumeMessageOrderly": orderly, "retryQueueNums": 1,
@@ -207,6 +208,8 @@ def group_body(group, retry_max_times=16, orderly=False, retry_ms=None, consume_
     config["attributes"] |= {f"+{key}": value for key, value in (attributes or {}).items()}
     if retry_ms:
         config["groupRetryPolicy"] = {"type": "CUSTOMIZED", "customizedRetryPolicy": {"next": list(retry_ms)}}
+    if retry_formula:
+        config["groupRetryPolicy"] = {"type": "EXPONENTIAL", "exponentialRetryPolicy": retry_formula}
     return json.dumps(config).encode()
 
 

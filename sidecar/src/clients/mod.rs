@@ -22,7 +22,7 @@ use waybill_protocol::grpc::v2::{Resource, Settings, TelemetryCommand};
 pub use self::profile::Profile;
 pub use self::report::{LivenessAnswer, LivenessReport, Vouch};
 pub(crate) use self::settings::{
-    carry_over, command as settings_command, is_fifo, max_attempts, merge,
+    carry_over, command as settings_command, is_fifo, max_attempts, merge, misreads_delays,
 };
 pub use self::table::RegistryFull;
 use self::table::{Call, ClientTable, DepartedClient};

@@ -4,15 +4,18 @@ use prost_types::Duration;
 use waybill_protocol::{
     grpc::v2::{
         Code, CustomizedBackoff, ExponentialBackoff, Language, RetryPolicy, Settings, Status,
-        TelemetryCommand, retry_policy::Strategy, settings::PubSub, telemetry_command::Command,
+        TelemetryCommand, Ua, retry_policy::Strategy, settings::PubSub, telemetry_command::Command,
     },
     lite::{LiteGroup, NAME_BYTES_MAX},
-    remoting::{ExponentialRetryPolicy, RetrySchedule, SubscriptionGroupConfig},
+    remoting::{RetrySchedule, SubscriptionGroupConfig},
 };
 
 use super::client_metrics;
 use crate::config::Config;
 use crate::namespace;
+
+/// The newest version of the Node client that is known to take seconds for milliseconds.
+const NODE_LAST_MISREADING: [u32; 3] = [1, 0, 8];
 
 /// Returns the effective settings. `group` matters only for consumers.
 #[must_use]
@@ -34,9 +37,7 @@ pub(crate) fn merge(own: &Settings, group: &SubscriptionGroupConfig, config: &Co
             let quota = LiteGroup::of(&group.attributes).client_quota;
             subscription.lite_subscription_quota = quota.try_into().ok();
             subscription.max_lite_topic_size = NAME_BYTES_MAX.try_into().ok();
-            let language =
-                own.user_agent.as_ref().map_or(Language::Unspecified, |agent| agent.language());
-            merged.backoff_policy = Some(consumer_backoff(group, language));
+            merged.backoff_policy = Some(consumer_backoff(group, own.user_agent.as_ref()));
         }
         None => {}
     }
@@ -63,46 +64,92 @@ fn producer_backoff(config: &Config) -> RetryPolicy {
     }
 }
 
-/// Returns the retry policy in a form that the client supports. The published Node client supports
-/// only formulas, and the published Python client only lists.
-fn consumer_backoff(group: &SubscriptionGroupConfig, language: Language) -> RetryPolicy {
-    let schedule = match (RetrySchedule::of(group), language) {
-        // In ordered groups the client retries locally, so it needs a formula. In others it nacks
-        // with zero delay and the sidecar applies the list.
-        (RetrySchedule::List(next), Language::NodeJs) if group.consume_message_orderly => {
-            RetrySchedule::Formula(formula_of(&next))
+/// Returns the retry policy in a form that the client reads rightly.
+fn consumer_backoff(group: &SubscriptionGroupConfig, agent: Option<&Ua>) -> RetryPolicy {
+    let schedule = RetrySchedule::of(group);
+    let strategy = match agent {
+        Some(agent) if agent.language() == Language::NodeJs => {
+            node_strategy(schedule, group.consume_message_orderly, agent)
         }
-        (schedule, Language::NodeJs) => schedule,
-        (RetrySchedule::Formula(policy), _)
-            if policy.initial >= policy.max || policy.multiplier <= 1 =>
-        {
-            RetrySchedule::List(vec![policy.initial.min(policy.max)])
-        }
-        (schedule @ RetrySchedule::Formula(_), Language::Python) => {
-            RetrySchedule::List(list_of(&schedule))
-        }
-        (schedule, _) => schedule,
-    };
-    let strategy = match schedule {
-        RetrySchedule::List(next) => Strategy::CustomizedBackoff(CustomizedBackoff {
-            next: next.into_iter().map(millis).collect(),
-        }),
-        RetrySchedule::Formula(policy) => Strategy::ExponentialBackoff(ExponentialBackoff {
-            initial: Some(millis(policy.initial)),
-            max: Some(millis(policy.max)),
-            multiplier: int32(policy.multiplier) as f32,
-        }),
+        Some(agent) if agent.language() == Language::Python => python_strategy(schedule),
+        _ => match schedule {
+            RetrySchedule::List(next) => list(next),
+            RetrySchedule::Formula(policy)
+                if policy.initial >= policy.max || policy.multiplier <= 1 =>
+            {
+                list(vec![policy.initial.min(policy.max)])
+            }
+            RetrySchedule::Formula(policy) => {
+                formula(policy.initial, policy.max, int32(policy.multiplier) as f32)
+            }
+        },
     };
     RetryPolicy { max_attempts: max_attempts(group), strategy: Some(strategy) }
 }
 
-/// Approximates a list by a formula with the same first delay, maximum and initial growth.
-fn formula_of(next: &[i64]) -> ExponentialRetryPolicy {
-    let first = next.first().copied().unwrap_or_default();
-    let second = next.get(1).copied().unwrap_or(first);
+/// The published Python client reads only lists, and drops fractions of a second.
+fn python_strategy(schedule: RetrySchedule) -> Strategy {
+    let next = match schedule {
+        RetrySchedule::List(next) => next,
+        formula @ RetrySchedule::Formula(_) => list_of(&formula),
+    };
+    list(next.into_iter().map(|ms| ms.saturating_add(999) / 1_000 * 1_000).collect())
+}
+
+/// The published Node client reads only formulas, and takes their seconds for milliseconds.
+fn node_strategy(schedule: RetrySchedule, is_ordered: bool, agent: &Ua) -> Strategy {
+    let (initial_ms, max_ms, multiplier) = match schedule {
+        // It nacks with zero delay, and the sidecar applies the list.
+        RetrySchedule::List(next) if !is_ordered => return list(next),
+        // It retries by itself.
+        RetrySchedule::List(next) => covering_formula(&next),
+        RetrySchedule::Formula(policy) => {
+            (policy.initial, policy.max, int32(policy.multiplier) as f32)
+        }
+    };
+    // A later version that read seconds as such would wait a thousand times too long.
+    let version: Vec<u32> =
+        agent.version.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
+    let factor = if version.as_slice() <= NODE_LAST_MISREADING.as_slice() { 1_000 } else { 1 };
+    formula(initial_ms.saturating_mul(factor), max_ms.saturating_mul(factor), multiplier)
+}
+
+/// Returns the first delay, maximum and multiplier of the flattest formula that is nowhere shorter
+/// than a list.
+fn covering_formula(next: &[i64]) -> (i64, i64, f32) {
     let max = next.iter().copied().max().unwrap_or_default();
-    let multiplier = if max > first { (second / first.max(1)).max(2) } else { 1 };
-    ExponentialRetryPolicy { initial: first, max, multiplier }
+    // No multiplier makes zero grow.
+    let first = next.first().copied().unwrap_or_default().max(1).min(max);
+    let mut multiplier = 1.0_f64;
+    for (steps, delay) in (1_u32..).zip(next.iter().skip(1)) {
+        let growth = *delay as f64 / first.max(1) as f64;
+        multiplier = multiplier.max(growth.powf(1.0 / f64::from(steps)));
+    }
+    (first, max, multiplier as f32)
+}
+
+fn list(next_ms: Vec<i64>) -> Strategy {
+    let next = next_ms.into_iter().map(millis).collect();
+    Strategy::CustomizedBackoff(CustomizedBackoff { next })
+}
+
+fn formula(initial_ms: i64, max_ms: i64, multiplier: f32) -> Strategy {
+    let (initial, max) = (Some(millis(initial_ms)), Some(millis(max_ms)));
+    Strategy::ExponentialBackoff(ExponentialBackoff { initial, max, multiplier })
+}
+
+/// Returns whether the delay in a push consumer's nack may differ from the one that it was told.
+///
+/// Applications cannot choose it with these clients, except by suspending an ordered lite topic.
+#[must_use]
+pub(crate) fn misreads_delays(merged: &Settings, suspend: bool) -> bool {
+    match merged.user_agent.as_ref().map(Ua::language) {
+        // It reads only the first settings that it gets.
+        Some(Language::Python) => !suspend,
+        // It ignores lists, and marks every nack of a lite consumer as a suspension.
+        Some(Language::NodeJs) => !suspend || !is_fifo(merged),
+        _ => false,
+    }
 }
 
 /// Lists a formula's delays until they stop growing.
@@ -159,7 +206,7 @@ fn int32(number: i64) -> i32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use waybill_protocol::grpc::v2::{Metric, Publishing, Resource, Subscription, Ua};
+    use waybill_protocol::grpc::v2::{Metric, Publishing, Resource, Subscription};
     use waybill_protocol::remoting::{
         CustomizedRetryPolicy, GroupRetryPolicy, GroupRetryPolicyType,
     };
@@ -256,7 +303,12 @@ mod tests {
     }
 
     fn told(language: Language, group: &SubscriptionGroupConfig) -> Strategy {
-        let user_agent = Some(Ua { language: language.into(), ..Default::default() });
+        told_at(language, "1.0.8", group)
+    }
+
+    fn told_at(language: Language, version: &str, group: &SubscriptionGroupConfig) -> Strategy {
+        let (language, version) = (language.into(), version.to_owned());
+        let user_agent = Some(Ua { language, version, ..Default::default() });
         let own = Settings { user_agent, ..consumer() };
         let policy = merge(&own, group, &Config::default()).backoff_policy.expect("a policy");
         policy.strategy.expect("a strategy")
@@ -287,9 +339,10 @@ mod tests {
         }
         assert_eq!(
             told(Language::NodeJs, &group),
-            formula(1, 1, 1.0),
-            "this client cannot read lists"
+            formula(1_000, 1_000, 1.0),
+            "this client cannot read lists, and takes seconds for milliseconds"
         );
+        assert_eq!(told_at(Language::NodeJs, "1.0.10", &group), formula(1, 1, 1.0));
     }
 
     /// Python misreads a formula as 17 attempts one second apart, and Node a list as one attempt.
@@ -306,7 +359,7 @@ mod tests {
         let group_retry_policy = GroupRetryPolicy { customized_retry_policy, ..Default::default() };
         let listed = SubscriptionGroupConfig { group_retry_policy, ..Default::default() };
         let ordered = SubscriptionGroupConfig { consume_message_orderly: true, ..listed.clone() };
-        assert_eq!(told(Language::NodeJs, &ordered), formula(1, 60, 3.0));
+        assert_eq!(told(Language::NodeJs, &ordered), formula(1_000, 60_000, 60_f32.sqrt()));
         assert_eq!(
             told(Language::NodeJs, &listed),
             list(&[1, 3, 60]),

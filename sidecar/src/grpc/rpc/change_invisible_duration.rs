@@ -8,6 +8,7 @@ use waybill_protocol::{
 
 use crate::backend::BackendError;
 use crate::batching::{Cause, LeaseChange};
+use crate::clients::misreads_delays;
 use crate::grpc::{
     ServiceContext, call_limits::Permit, errors, errors::Problem, lite, metadata::Caller, validate,
 };
@@ -23,8 +24,13 @@ pub(in crate::grpc) async fn answer(
 ) -> Result<ChangeInvisibleDurationResponse, Problem> {
     let topic = validate::topic(request.topic.as_ref())?;
     let group = validate::group(request.group.as_ref())?;
-    let kind =
-        context.sessions.profile(&caller.client_id).map(|profile| lite::behaviour(&profile.own));
+    let (kind, is_misread) = match context.sessions.profile(&caller.client_id) {
+        Some(profile) => (
+            Some(lite::behaviour(&profile.own)),
+            misreads_delays(&profile.merged, request.suspend()),
+        ),
+        None => (None, false),
+    };
     let nack = kind.is_some_and(nacks_by_change);
     let config = context.config.get();
     let asked_ms = match nack {
@@ -35,9 +41,10 @@ pub(in crate::grpc) async fn answer(
     };
     let handle = validate::handle(&request.receipt_handle)?;
     let holder = Holder { client: &caller.client_id, group, topic };
-    let invisible_ms = match asked_ms {
-        0 if !request.suspend() && nack => backoff_ms(context, holder, &handle).await.unwrap_or(0),
-        ms => ms,
+    let invisible_ms = if nack && (is_misread || (asked_ms == 0 && !request.suspend())) {
+        backoff_ms(context, holder, &handle, asked_ms).await.unwrap_or(asked_ms)
+    } else {
+        asked_ms
     };
     let _slot = nack.then(|| context.messages.slots().finishing(holder, &handle));
     let _permit = permit.inspect_err(|_| {
@@ -86,16 +93,18 @@ fn nacks_by_change(kind: ClientType) -> bool {
     kind == ClientType::PushConsumer
 }
 
-/// Returns the group's retry delay for a nack with zero duration; the first if the lease is
-/// untracked, as after a restart.
+/// Returns the group's retry delay for the nack of a client that does not know it.
 ///
-/// A client that does not understand the policy requests zero and would use up all attempts at
-/// once. The published Node client does this for lists of delays.
+/// The attempt of an untracked lease is unknown, as after a restart. The client's own delay is then
+/// the better guess, unless it is zero, which would use up all attempts at once.
 async fn backoff_ms(
     context: &ServiceContext,
     holder: Holder<'_>,
     handle: &ReceiptHandle,
+    asked_ms: i64,
 ) -> Option<i64> {
-    let earlier = context.receipts.earlier_deliveries(holder, handle).unwrap_or(0);
-    context.backoff_ms(holder, earlier).await
+    let tracked = context.receipts.earlier_deliveries(holder, handle);
+    let earlier = tracked.or((asked_ms == 0).then_some(0))?;
+    let delay_ms = context.backoff_ms(holder, earlier).await?;
+    Some(delay_ms.min(context.config.get().max_invisible_time_ms.max(0)))
 }

@@ -1,7 +1,7 @@
 //! Tests which party chooses the redelivery delay of a nacked message.
 
 use crate::grpc::common::*;
-use waybill_protocol::grpc::v2::{Code, ReceiveMessageRequest};
+use waybill_protocol::grpc::v2::{Code, Language, ReceiveMessageRequest, Settings, Ua};
 use waybill_protocol::remoting::ChangeInvisibleTimeRequestHeader;
 use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::{
@@ -72,6 +72,28 @@ async fn a_groups_policy_overrides_the_default_schedule() {
     peer.send(vec![message("ID")]).await;
     release(&world, &mut peer, &auto_renew(), &[0, 0, 0]).await;
     assert_eq!(asked_for(&world), [1_000, 2_000, 2_000]);
+}
+
+fn in_language(language: Language, settings: Settings) -> Settings {
+    Settings { user_agent: Some(Ua { language: language.into(), ..Ua::default() }), ..settings }
+}
+
+/// These clients may go on with the delays that the group had when they started.
+#[tokio::test]
+async fn the_group_decides_for_the_push_consumers_of_python_and_node_only() {
+    for (language, kind, how, wanted) in [
+        (Language::Python, push(), auto_renew(), [10_000, 30_000]),
+        (Language::NodeJs, push(), auto_renew(), [10_000, 30_000]),
+        (Language::Java, push(), auto_renew(), [5, 3_000]),
+        (Language::Python, simple(), receive(), [5, 3_000]),
+        (Language::NodeJs, simple(), receive(), [5, 3_000]),
+    ] {
+        let world = World::new().await;
+        let mut peer = world.client("c", in_language(language, kind)).await;
+        peer.send(vec![message("ID")]).await;
+        release(&world, &mut peer, &how, &[5, 3_000]).await;
+        assert_eq!(asked_for(&world), wanted, "{language:?}");
+    }
 }
 
 /// For a simple consumer zero means at once. A push consumer's untracked nack gets the first delay.
