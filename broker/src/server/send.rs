@@ -98,7 +98,7 @@ pub(super) async fn send(
         && let Some(policy) = Deduplication::of(&info.config.attributes)
     {
         let window = (&*info, policy);
-        match send_once::claim_new(broker, &core, window, &mut send) {
+        match send_once::claim_new(broker, &core, command, window, &mut send) {
             Ok(new) => claim = Some(new),
             Err(keys) => {
                 let once = send_once::send(broker, command, window, (send, keys), half_of);

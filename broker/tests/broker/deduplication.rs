@@ -2,12 +2,13 @@
 
 use crate::support::Rig;
 use futures::FutureExt;
-use waybill_protocol::deduplication::Receipts;
+use waybill_broker::core::Redrive;
+use waybill_protocol::deduplication::{REPEAT_INDEXES, REPEATS, Receipts};
 use waybill_protocol::message::{BatchItem, encode_batch, properties, sys_flag};
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
     Command, CreateTopicRequestHeader, EndTransactionRequestHeader, SendMessageRequestHeader,
-    SendMessageResponseHeader,
+    SendMessageResponseHeader, SubscriptionGroupConfig,
 };
 
 async fn configure(rig: &Rig, attributes: &str) -> Command {
@@ -58,6 +59,41 @@ async fn a_repeat_gets_the_first_answer_until_the_window_ends() {
 }
 
 #[tokio::test]
+async fn neither_a_dead_letter_nor_its_redrive_opens_or_prolongs_a_window() {
+    for age_ms in [59_000, 61_000] {
+        let rig = rig("key").await;
+        let strict = SubscriptionGroupConfig {
+            group_name: "strict".into(),
+            retry_max_times: 0,
+            ..Default::default()
+        };
+        rig.group_with(strict).await;
+        let first = send(&rig, "a", &[("KEYS", "k")]).await;
+        assert_eq!(rig.pop("strict", "t", 1, 1_000).await.len(), 1);
+        rig.clock.advance(age_ms);
+        assert!(rig.pop("strict", "t", 1, 1_000).await.is_empty());
+        let letters = rig.pop("g", "%DLQ%strict", 1, 1_000).await;
+        let redrive = Redrive { group: "strict".into(), max: 1, ..Redrive::default() };
+        assert_eq!(rig.broker.core().redrive(&redrive).await.unwrap().moved.len(), 1);
+        if age_ms < 60_000 {
+            assert_eq!(send(&rig, "repeat", &[("KEYS", "k")]).await, first);
+            rig.clock.advance(1_000);
+        }
+        send(&rig, "b", &[("KEYS", "k")]).await;
+        assert_eq!(rig.drain_ids("g", "t").await, ["a", "b"]);
+        assert_eq!(rig.drain_ids("strict", "t").await, ["a", "b"]);
+        assert_eq!(properties::get(&letters[0].message.properties, properties::DEDUP_KEY), None);
+    }
+}
+
+#[tokio::test]
+async fn a_producer_cannot_choose_the_start_of_a_window() {
+    let rig = rig("key").await;
+    let first = send(&rig, "a", &[("KEYS", "k"), (properties::DEDUP_SINCE, "1")]).await;
+    assert_eq!(send(&rig, "b", &[("KEYS", "k")]).await, first);
+}
+
+#[tokio::test]
 async fn each_lite_topic_has_its_own_keys() {
     let rig = Rig::new();
     let attributes = "+message.type=LITE,+waybill.dedup.window.ms=60000,+waybill.dedup.by=key";
@@ -92,6 +128,10 @@ async fn each_message_of_a_batch_is_judged_by_itself() {
     });
     let batch = Command { code: request::SEND_BATCH_MESSAGE, ..command("", &[], 0) };
     let answer = rig.ok(batch.with_body(encode_batch(&items).unwrap())).await;
+    assert_eq!(
+        [REPEATS, REPEAT_INDEXES].map(|name| answer.ext.get(name)),
+        [Some("2"), Some("1,3")]
+    );
     let Receipts { receipts } = answer.json().unwrap();
     let ids: Vec<_> = receipts.iter().map(|receipt| &receipt.message_id).collect();
     assert_eq!(ids, ["a", "old", "c", "a", "e", "f"]);

@@ -144,6 +144,33 @@ async fn send_with(rig: &Rig, id: &str, sys_flag: i32, name: &str, value: &str) 
     rig.ok(command.with_body(plain.body)).await;
 }
 
+#[tokio::test]
+async fn a_transferred_message_keeps_the_window_of_its_original() {
+    for has_reader in [true, false] {
+        let pair = Pair::new().await;
+        let attributes = Some("+waybill.dedup.window.ms=60000,+waybill.dedup.by=key".to_owned());
+        let header = remoting::CreateTopicRequestHeader {
+            attributes,
+            ..remoting::CreateTopicRequestHeader::new("t", 1)
+        };
+        pair.source
+            .ok(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header))
+            .await;
+        if has_reader {
+            pair.group("g", false, 16).await;
+        }
+        send_with(&pair.source, "first", 0, properties::KEYS, "k").await;
+        pair.source.clock.advance(59_000);
+        pair.target.clock.advance(59_000);
+        assert_eq!(pair.transfer().await, 1);
+        send_with(&pair.target, "repeat", 0, properties::KEYS, "k").await;
+        pair.target.clock.advance(1_000);
+        send_with(&pair.target, "new", 0, properties::KEYS, "k").await;
+        pair.target.group("g").await;
+        assert_eq!(pair.target.drain_ids("g", "t").await, ["first", "new"]);
+    }
+}
+
 /// The case of `every_request` for both codes.
 pub(crate) async fn each_group_gets_only_its_unfinished_messages() {
     let pair = Pair::new().await;

@@ -77,9 +77,11 @@ pub fn send_copy(producer_group: &str, message: StoredMessage) -> Request<i64> {
 /// Like [`send_copy`], but reads whether the copy was stored: a topic's window of deduplication
 /// may take it for a repeat.
 pub fn offer_copy(producer_group: &str, message: StoredMessage) -> Request<bool> {
-    Request::new(copy_command(producer_group, message), |answer| {
-        Ok(answer.ext.get("repeats").is_none())
-    })
+    Request::new(copy_command(producer_group, message), |answer| Ok(is_stored(&answer)))
+}
+
+fn is_stored(answer: &Command) -> bool {
+    answer.ext.get(waybill_protocol::deduplication::REPEATS).is_none()
 }
 
 fn copy_command(producer_group: &str, message: StoredMessage) -> Command {
@@ -97,14 +99,14 @@ fn copy_command(producer_group: &str, message: StoredMessage) -> Command {
     Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(message.body)
 }
 
-/// Sends a message whose properties are in their raw wire form.
+/// Sends a message whose properties are in their raw wire form. Returns `false` for a repeat.
 pub fn send(
     topic: &str,
     queue_id: i32,
     born_timestamp: i64,
     properties: String,
     body: Vec<u8>,
-) -> Request<()> {
+) -> Request<bool> {
     let header = SendMessageRequestHeader {
         producer_group: topic.to_owned(),
         topic: topic.to_owned(),
@@ -114,7 +116,8 @@ pub fn send(
         properties: Some(properties),
         ..Default::default()
     };
-    Request::done(Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(body))
+    let command = Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(body);
+    Request::new(command, |answer| Ok(is_stored(&answer)))
 }
 
 /// Recalls a delayed message.

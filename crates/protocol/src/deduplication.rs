@@ -19,6 +19,14 @@ pub const WINDOW_MS: RangeInclusive<i64> = 1_000..=30 * 86_400_000;
 /// The valid values of [`BY`], for errors.
 pub const BY_EXPECTED: &str =
     "id, key or property:NAME, with a name of 1 to 128 letters, digits, '_', '-' or '.'";
+/// The field of a send that names its user, as established by the port that admitted it.
+pub const SENDER: &str = "waybillSender";
+/// The field of a send's response with the number of repeats, if there are any.
+pub const REPEATS: &str = "repeats";
+/// The field beside [`REPEATS`] with their indexes in the send, from 0 and separated by commas.
+pub const REPEAT_INDEXES: &str = "repeatIndexes";
+/// The message of the status of a repeat's entry in a gRPC response. Its code is OK.
+pub const REPEAT_STATUS: &str = "REPEAT";
 
 /// What makes two messages the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

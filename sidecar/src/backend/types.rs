@@ -30,6 +30,8 @@ pub struct SendRequest {
     pub born_timestamp: i64,
     /// The shared message group, if any, which selects the queue.
     pub message_group: Option<String>,
+    /// The access key of the user who sends, if authentication is on.
+    pub sender: Option<String>,
     /// The timeout of the broker request.
     pub timeout: Duration,
 }
@@ -65,7 +67,16 @@ pub struct SendResult {
     /// The handle that recalls a delayed message, if the broker issued one.
     pub recall_handle: Option<String>,
     /// One per message if any was a repeat, whose answer is that of its first send. Else empty.
-    pub receipts: Vec<Receipt>,
+    pub receipts: Vec<SendReceipt>,
+}
+
+/// The answer for one message of a send that had a repeat.
+#[derive(Clone, Debug)]
+pub struct SendReceipt {
+    /// The answer to the first send of the message, which may be this one.
+    pub first: Receipt,
+    /// Whether the broker reported that it did not store the message again.
+    pub is_repeat: bool,
 }
 
 /// Selects messages of a topic.

@@ -162,6 +162,7 @@ impl DirectClient {
             sys_flag: 0,
             born_timestamp: clock::now_ms(),
             message_group,
+            sender: None,
             timeout: TIMEOUT,
         };
         self.service.send(request).await.map(drop).map_err(refused)

@@ -145,7 +145,36 @@ async fn sidecars_agree_on_a_broker_if_the_brokers_do_not_know_each_other() {
     for kind in [MessageType::Normal, MessageType::Transaction] {
         let keys: Vec<_> = (0..16).map(|n| format!("{kind:?}{n}")).collect();
         let firsts = join_all(keys.iter().map(|key| send(&one, key, key, kind))).await;
-        let repeats = join_all(keys.iter().map(|key| send(&other, "again", key, kind))).await;
+        let mut repeats = join_all(keys.iter().map(|key| send(&other, "again", key, kind))).await;
+        for repeat in &mut repeats {
+            let message = &mut repeat.status.as_mut().unwrap().message;
+            assert_eq!(std::mem::replace(message, "OK".to_owned()), "REPEAT");
+        }
         assert_eq!(repeats, firsts);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn of_concurrent_sends_with_one_id_all_but_one_are_marked() {
+    let both = brokers(true).await;
+    let (grpc, _) = sidecar(&both).await;
+    let entries = join_all((0..8).map(|_| send(&grpc, "id", "k", MessageType::Normal))).await;
+    let mut marks = Vec::from_iter(entries.into_iter().map(|entry| entry.status.unwrap().message));
+    marks.sort();
+    assert_eq!(marks, [&["OK"][..], &["REPEAT"; 7]].concat());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_broker_knows_whose_delayed_message_it_has() {
+    let both = brokers(true).await;
+    let send = async |rig: &BrokerRig, user: &str| {
+        let properties = "UNIQ_KEY\x01id\x02KEYS\x01k\x02TIMER_DELAY_SEC\x013600";
+        let fields =
+            format!("a=p b=t c=TBW102 d=1 e=0 f=0 g=1 h=0 i={properties} waybillSender={user}");
+        let answer = remoting(&rig.address, request::SEND_MESSAGE_V2, &fields).await;
+        answer.ext.get("recallHandle").unwrap().to_owned()
+    };
+    let first = send(&both[0], "ann").await;
+    assert_ne!(send(&both[1], "bob").await, first);
+    assert_eq!(send(&both[1], "ann").await, first);
 }

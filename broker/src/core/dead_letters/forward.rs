@@ -11,6 +11,7 @@ use tracing::{info, warn};
 use waybill_protocol::message::{StoredMessage, offset_msg_id, properties, sys_flag};
 use waybill_protocol::names::{RETRY_PREFIX, dlq_topic};
 
+use crate::core::deduplication::copies::leave_window;
 use crate::core::delivery::candidates::LogCandidates;
 use crate::core::delivery::journal::Outcome;
 use crate::core::delivery::ledger::{AckOutcome, LeasedMessage};
@@ -273,6 +274,7 @@ impl Core {
         // topic.
         message.sys_flag &= !sys_flag::FOR_ONE_GROUP;
         properties::remove(&mut message.properties, properties::ORIGIN_GROUP);
+        leave_window(&mut message.properties);
         let mut raw = message.properties.clone();
         record_origin(&mut raw, &origin_topic, &offset_id);
         if properties::get(&raw, properties::DELAY).is_some() {

@@ -17,6 +17,7 @@ use waybill_protocol::topic::perm;
 use super::marks::MarkTable;
 use super::origin;
 use crate::core::Core;
+use crate::core::deduplication::copies::leave_window;
 use crate::core::lite::heads::Quota;
 use crate::core::topics::send::{EncodedMessage, check_queue, encode};
 use crate::error::BrokerError;
@@ -318,6 +319,8 @@ fn restore_message(mut message: StoredMessage, group: &str, origin: &str) -> Sto
     ] {
         properties::remove(&mut message.properties, name);
     }
+    // A client or an older version may have written the dead letter.
+    leave_window(&mut message.properties);
     if !origin.starts_with(RETRY_PREFIX) {
         properties::remove(&mut message.properties, properties::RETRY_TOPIC);
     }

@@ -4,6 +4,7 @@
 //! indexes. The window thus has no state of its own: it survives whatever the message survives.
 
 pub(super) mod claims;
+pub(super) mod copies;
 
 use std::hash::Hasher;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::rows::topic::TopicInfo;
 use claims::Claim;
 use waybill_store::{Keyspace, Location, Lookup};
 
-/// The newest messages with a key that are examined. All but one of them were rolled back.
+/// The newest messages with a key that are examined. Most that do not count were rolled back.
 const CANDIDATES_MAX: usize = 64;
 
 /// The hash of a deduplication key, so wide that no two keys have the same. It is stored.
@@ -42,13 +43,27 @@ impl DigestText {
     }
 }
 
+/// Returns the stored form of a user's name, which consumers of the message can see.
+fn sender_text(user: &str) -> DigestText {
+    DigestText::of(SipHasher13::new().hash(user.as_bytes()).as_u128())
+}
+
+/// Records the user who can recall or roll back a message that has a digest.
+pub(crate) fn stamp_sender(user: &str, message: &mut OutgoingMessage) {
+    properties::add(&mut message.properties, properties::DEDUP_SENDER, sender_text(user).as_str());
+}
+
+/// Returns whether a message is known to be from a user other than `sender`.
+fn is_from_another(message: &StoredMessage, sender: Option<&str>) -> bool {
+    let stored = properties::get(&message.properties, properties::DEDUP_SENDER);
+    stored.zip(sender).is_some_and(|(stored, user)| stored != sender_text(user).as_str())
+}
+
 /// Adds the digest of its key to a message, and returns it. A message may have no key.
 pub(crate) fn stamp(by: DedupBy<'_>, message: &mut OutgoingMessage) -> Option<Digest> {
     let raw = &mut message.properties;
     // A consumer may pass on a message with all its properties.
-    if raw.contains(properties::DEDUP_KEY) {
-        properties::remove(raw, properties::DEDUP_KEY);
-    }
+    copies::leave_window(raw);
     let kind = match by {
         DedupBy::Id => properties::UNIQ_KEY,
         DedupBy::Key => properties::KEYS,
@@ -124,12 +139,15 @@ impl Core {
 
     /// Returns the answer that the message with this key got, if it is within the topic's window.
     ///
-    /// One that was rolled back, recalled or dropped does not count: its repeat would be lost.
+    /// One that was rolled back, recalled or dropped does not count: its repeat would be lost. Nor
+    /// does one that a user other than `sender` can still withdraw: each of the two would decide
+    /// the fate of the other's message.
     pub(crate) async fn first_send(
         &self,
         topic: &TopicInfo,
         window_ms: i64,
         digest: Digest,
+        sender: Option<&str>,
     ) -> Result<Option<Receipt>, BrokerError> {
         let text = DigestText::of(digest);
         let (key, since_ms) = (text.as_str(), self.date().saturating_sub(window_ms));
@@ -146,10 +164,22 @@ impl Core {
             if message.store_timestamp <= since_ms {
                 break;
             }
-            let location = self.store.locate(position)?;
-            if let Some(location) = location.filter(|it| it.queue().topic == topic.id) {
-                return self.receipt(&message, position, location).map(Some);
+            if copies::window_start_ms(&message).is_none_or(|start_ms| start_ms <= since_ms) {
+                continue;
             }
+            let location = self.store.locate(position)?;
+            let Some(location) = location.filter(|it| it.queue().topic == topic.id) else {
+                continue;
+            };
+            let is_foreign = is_from_another(&message, sender);
+            if is_foreign && matches!(location, Location::Parked(..)) {
+                continue;
+            }
+            let mut receipt = self.receipt(&message, position, location)?;
+            if is_foreign {
+                receipt.recall_handle = None;
+            }
+            return Ok(Some(receipt));
         }
         Ok(None)
     }

@@ -19,6 +19,7 @@ use super::record::record_changes;
 use crate::core::Core;
 use crate::core::dead_letters::forward::DeadLetter;
 use crate::core::dead_letters::origin;
+use crate::core::deduplication::copies::leave_window;
 use crate::core::topics::send::{EncodedMessage, encode};
 use crate::error::BrokerError;
 use crate::limits;
@@ -141,6 +142,7 @@ impl Core {
         let topic = self.catalog.topic(origin).filter(|_| !origin.starts_with(RETRY_PREFIX))?;
         let readers = self.topic_queues(topic.id).group_topics();
         readers.iter().find(|reader| reader.group_name == group)?;
+        leave_window(&mut message.properties);
         properties::set(&mut message.properties, properties::ORIGIN_GROUP, group);
         let copy = StoredMessage {
             topic: topic.config.topic_name.clone(),

@@ -5,6 +5,7 @@ use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 
 use super::{Destination, Shipment};
 use crate::core::Core;
+use crate::core::deduplication::copies::keep_window;
 use crate::core::delivery::record::record_changes;
 use crate::core::lite::heads::Quota;
 use crate::core::topics::queues::current_queue;
@@ -99,10 +100,14 @@ impl Core {
             .map_err(|error| BrokerError::Illegal(error.to_string()))?;
         topic.clone_into(&mut message.topic);
         message.queue_id = queue.cast_signed();
-        message.store_timestamp = self.date();
-        message.store_host = self.store_host();
         if let Some(GroupInfo { config, .. }) = group {
             properties::set(&mut message.properties, properties::ORIGIN_GROUP, &config.group_name);
+        }
+        // This reads the original's time and flags.
+        keep_window(&mut message);
+        message.store_timestamp = self.date();
+        message.store_host = self.store_host();
+        if group.is_some() {
             message.sys_flag |= sys_flag::FOR_ONE_GROUP;
         }
         encode(&message)

@@ -10,7 +10,9 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use waybill_protocol::deduplication::{Deduplication, Receipt, Receipts};
+use waybill_protocol::deduplication::{
+    Deduplication, REPEAT_INDEXES, REPEATS, Receipt, Receipts, SENDER,
+};
 use waybill_protocol::message::{java_hash, offset_msg_id, properties};
 use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, JsonBody, SendMessageResponseHeader};
@@ -34,6 +36,8 @@ struct FirstSendsQuery {
     topic: String,
     /// Digests, in hexadecimal.
     keys: Vec<String>,
+    /// The user who sends, if known.
+    sender: Option<String>,
 }
 
 /// The response to FIND_FIRST_SENDS.
@@ -55,11 +59,21 @@ impl JsonBody for FirstSends {}
 pub(super) fn claim_new(
     broker: &Broker,
     core: &Core,
+    command: &Command,
     (topic, policy): (&TopicInfo, Deduplication<'_>),
     send: &mut Send,
 ) -> Result<Claim, Vec<Option<Digest>>> {
     let keys: Vec<_> =
         send.messages.iter_mut().map(|one| deduplication::stamp(policy.by, one)).collect();
+    if let Some(user) = command.ext.get(SENDER) {
+        let is_half = conventions::is_half(send);
+        for (message, key) in send.messages.iter_mut().zip(&keys) {
+            let is_parked = is_half || conventions::delayed_by(&message.properties).is_some();
+            if is_parked && key.is_some() {
+                deduplication::stamp_sender(user, message);
+            }
+        }
+    }
     if keys.len() > limits::SEND_BATCH_MAX || peers::has_any(broker) {
         return Err(keys);
     }
@@ -76,10 +90,12 @@ pub(super) async fn send(
 ) -> HandlerResult {
     let core = broker.core();
     core.check_messages(&send)?;
-    let (claim, mut receipts) = find_firsts(broker, &core, (topic, policy), &keys).await?;
+    let sender = command.ext.get(SENDER);
+    let (claim, mut receipts) = find_firsts(broker, &core, (topic, policy), &keys, sender).await?;
 
     // A batch may repeat itself. `firsts` has the index of the first message with each key.
     let (mut seen, mut firsts, mut ids) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut repeats = Vec::new();
     for (at, message) in std::mem::take(&mut send.messages).into_iter().enumerate() {
         let first = match keys.get(at).copied().flatten().map(|key| seen.entry(key)) {
             Some(Entry::Occupied(earlier)) => *earlier.get(),
@@ -91,9 +107,11 @@ pub(super) async fn send(
             let id = properties::get(&message.properties, properties::UNIQ_KEY);
             ids.push((at, id.unwrap_or_default().to_owned()));
             send.messages.push(message);
+        } else {
+            repeats.push(at);
         }
     }
-    let (name, repeats) = (&topic.config.topic_name, keys.len() - ids.len());
+    let name = &topic.config.topic_name;
     if ids.is_empty() {
         drop(claim);
         core.prove_ownership().await?;
@@ -113,15 +131,22 @@ pub(super) async fn send(
             }
         }
     }
-    broker.metrics.deduplicated(name, repeats, keys.iter().filter(|key| key.is_none()).count());
-    let receipts = match repeats {
+    let keyless = keys.iter().filter(|key| key.is_none()).count();
+    broker.metrics.deduplicated(name, repeats.len(), keyless);
+    let receipts = match repeats.len() {
         0 => receipts.into_iter().flatten().collect(),
         _ => firsts.iter().filter_map(|first| receipts.get(*first)?.clone()).collect(),
     };
-    Ok(answer(broker, command, receipts, repeats))
+    Ok(answer(broker, command, receipts, &repeats))
 }
 
-fn answer(broker: &Broker, command: &Command, receipts: Vec<Receipt>, repeats: usize) -> Command {
+/// Builds the response. `repeats` are the indexes of the messages that were not stored.
+fn answer(
+    broker: &Broker,
+    command: &Command,
+    receipts: Vec<Receipt>,
+    repeats: &[usize],
+) -> Command {
     let join = |part: fn(&Receipt) -> &str| Vec::from_iter(receipts.iter().map(part)).join(",");
     let first = receipts.first();
     let is_own = !is_from_rocketmq(command);
@@ -136,10 +161,12 @@ fn answer(broker: &Broker, command: &Command, receipts: Vec<Receipt>, repeats: u
             batch_uniq_id: (is_own && receipts.len() > 1).then(|| join(|it| &it.message_id)),
         },
     );
-    if repeats > 0 {
-        answer.ext.set("repeats", repeats.to_string());
+    if repeats.is_empty() {
+        return answer;
     }
-    if repeats > 0 && is_own { answer.with_json(&Receipts { receipts }) } else { answer }
+    answer.ext.set(REPEATS, repeats.len().to_string());
+    answer.ext.set(REPEAT_INDEXES, Vec::from_iter(repeats.iter().map(usize::to_string)).join(","));
+    if is_own { answer.with_json(&Receipts { receipts }) } else { answer }
 }
 
 /// Claims the keys, and returns for each the answer to its first send, if any broker has one.
@@ -148,6 +175,7 @@ async fn find_firsts(
     core: &Core,
     (topic, policy): (&TopicInfo, Deduplication<'_>),
     keys: &[Option<Digest>],
+    sender: Option<&str>,
 ) -> Result<(Claim, Vec<Option<Receipt>>), BrokerError> {
     let name = &topic.config.topic_name;
     for round in 0..ROUNDS {
@@ -155,7 +183,7 @@ async fn find_firsts(
         let (mut receipts, mut unknown) = (Vec::with_capacity(keys.len()), Vec::new());
         for (at, key) in keys.iter().enumerate() {
             let first = match key {
-                Some(key) => core.first_send(topic, policy.window_ms, *key).await?,
+                Some(key) => core.first_send(topic, policy.window_ms, *key, sender).await?,
                 None => None,
             };
             unknown.extend(key.filter(|_| first.is_none()).map(|key| (at, key)));
@@ -166,7 +194,12 @@ async fn find_firsts(
         }
         let keys =
             unknown.iter().map(|(_, key)| DigestText::of(*key).as_str().to_owned()).collect();
-        let query = FirstSendsQuery { from: broker.name().to_owned(), topic: name.clone(), keys };
+        let query = FirstSendsQuery {
+            from: broker.name().to_owned(),
+            topic: name.clone(),
+            keys,
+            sender: sender.map(str::to_owned),
+        };
         let request = Command::request(own::FIND_FIRST_SENDS).with_json(&query);
         let (answers, are_all) = Box::pin(peers::ask::<FirstSends>(broker, &request)).await;
         let is_pending = answers.iter().any(|answer| answer.pending);
@@ -207,7 +240,7 @@ pub(super) async fn first_sends(broker: &Broker, command: &Command) -> HandlerRe
         let key = Digest::from_str_radix(key, 16)
             .map_err(|_| BrokerError::InvalidParameter("a key is no digest".into()))?;
         let is_claimed = core.is_claimed(&topic, key);
-        match core.first_send(&topic, window_ms, key).await? {
+        match core.first_send(&topic, window_ms, key, query.sender.as_deref()).await? {
             Some(receipt) => answer.found.push((index, receipt)),
             None => answer.pending |= is_claimed,
         }

@@ -24,7 +24,9 @@ use crate::config::{ConfigError, Live};
 pub struct CallerIdentity(Option<CallSignature>);
 
 impl CallerIdentity {
-    pub(super) fn access_key(&self) -> Option<&str> {
+    /// Returns the caller's access key, or `None` if authentication is off.
+    #[must_use]
+    pub fn access_key(&self) -> Option<&str> {
         self.0.as_ref().map(CallSignature::access_key)
     }
 }

@@ -151,6 +151,10 @@ names! {
     LAST_ERROR = "WAYBILL_LAST_ERROR" internal,
     /// The digest by which repeats of the message are recognised. A Waybill extension.
     DEDUP_KEY = "__DEDUP_KEY" reserved,
+    /// The time at which the original of a transferred message was stored. A Waybill extension.
+    DEDUP_SINCE = "__DEDUP_SINCE" reserved,
+    /// The hash of the user who can still withdraw the message. A Waybill extension.
+    DEDUP_SENDER = "__DEDUP_SENDER" reserved,
     /// The lite topic.
     LITE_TOPIC = "__LITE_TOPIC" reserved,
     /// The priority.

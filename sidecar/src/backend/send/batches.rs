@@ -1,7 +1,7 @@
 //! Combines the messages of concurrent calls into one batch request.
 //!
 //! A batch stays open only while other tasks are runnable, so a lone message waits for nothing.
-//! Its messages share one header, and therefore their topic, flags and millisecond of birth.
+//! Its messages share one header, and therefore their topic, user, flags and millisecond of birth.
 
 use tokio::sync::oneshot;
 

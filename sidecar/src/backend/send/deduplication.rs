@@ -1,13 +1,30 @@
-//! Sends the repeats of a message to the same broker, which recognises them without asking others.
+//! Sends the repeats of a message to the same broker, which recognises them without asking others,
+//! and reads its answer.
 
+use std::collections::HashSet;
 use std::hash::Hasher;
 
 use siphasher::sip::SipHasher13;
-use waybill_protocol::deduplication::Deduplication;
+use waybill_protocol::deduplication::{Deduplication, REPEAT_INDEXES, REPEATS, Receipts};
+use waybill_protocol::remoting::Command;
 
 use crate::backend::routes::{TopicRoute, WriteQueue};
 use crate::backend::service::MessageService;
-use crate::backend::types::SendRequest;
+use crate::backend::types::{SendReceipt, SendRequest};
+
+/// Reads the body of the response to a send that had a repeat.
+#[cold]
+pub(super) fn receipts(answer: &Command) -> Vec<SendReceipt> {
+    // The messages are stored, whatever else a broker may put here.
+    let Receipts { receipts } = answer.json().unwrap_or_default();
+    let indexes = answer.ext.get(REPEAT_INDEXES).unwrap_or_default().split(',');
+    let repeats: HashSet<usize> = indexes.filter_map(|index| index.parse().ok()).collect();
+    // An older broker only counts them.
+    let count = answer.ext.get(REPEATS).and_then(|count| count.parse().ok());
+    let are_all = count == Some(receipts.len());
+    let receipt = |(at, first)| SendReceipt { first, is_repeat: are_all || repeats.contains(&at) };
+    receipts.into_iter().enumerate().map(receipt).collect()
+}
 
 impl MessageService {
     /// Returns whether the cached settings of a topic have a window of deduplication.

@@ -10,7 +10,7 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use waybill_protocol::{
-    deduplication::Receipts,
+    deduplication::SENDER,
     message::{BatchItem, encode_batch, java_hash},
     remoting::{
         Command, SendMessageRequestHeader, SendMessageResponseHeader,
@@ -163,7 +163,11 @@ fn command(request: &SendRequest) -> Result<Command, BackendError> {
         batch: Some(code == request::SEND_BATCH_MESSAGE),
         broker_name: None,
     };
-    Ok(Command::request(code).with_header(&header).with_body(body))
+    let mut command = Command::request(code).with_header(&header).with_body(body);
+    if let Some(sender) = &request.sender {
+        command.ext.set(SENDER, sender);
+    }
+    Ok(command)
 }
 
 fn batch_body(messages: &[OutgoingMessage]) -> Result<Bytes, BackendError> {
@@ -205,14 +209,14 @@ fn read_answer(
         }
     };
     let header: SendMessageResponseHeader = answer.header().map_err(unreadable)?;
-    let Receipts { receipts } = match answer.body.is_empty() {
-        true => Receipts::default(),
-        // The messages are stored, whatever else a broker may put here.
-        false => answer.json().unwrap_or_default(),
-    };
+    let receipts =
+        if answer.body.is_empty() { Vec::new() } else { deduplication::receipts(answer) };
     Ok(SendResult {
         status,
-        broker_name: receipts.first().map_or(&queue.broker_name, |it| &it.broker_name).clone(),
+        broker_name: receipts
+            .first()
+            .map_or(&queue.broker_name, |it| &it.first.broker_name)
+            .clone(),
         receipts,
         queue_id: header.queue_id,
         queue_offset: header.queue_offset,

@@ -31,6 +31,7 @@ impl OpenSends {
                 && batch.request.born_timestamp == request.born_timestamp
                 && batch.request.sys_flag == request.sys_flag
                 && batch.request.topic == request.topic
+                && batch.request.sender == request.sender
                 && batch.home == home
         };
         match open.iter_mut().rev().take(limits::SEND_BATCHES_SEARCHED).find(fits) {

@@ -4,8 +4,10 @@ use std::net::IpAddr;
 
 use waybill_protocol::topic::MessageType as TopicType;
 use waybill_protocol::{
+    deduplication::REPEAT_STATUS,
     grpc::v2::{
-        Code, Message, SendMessageRequest, SendMessageResponse, SendResultEntry, SystemProperties,
+        Code, Message, SendMessageRequest, SendMessageResponse, SendResultEntry, Status,
+        SystemProperties,
     },
     message::{offset_of_msg_id, sys_flag},
     transaction::TransactionId,
@@ -47,7 +49,10 @@ pub(in crate::grpc) async fn answer(
     let mut failure = None;
     let one_by_one = messages.iter().any(|message| goes_alone(system(message)));
     let peer = caller.link.peer.map(|address| address.ip());
-    for request in requests(context, messages, one_by_one, &topic, now_ms, peer)? {
+    for mut request in requests(context, messages, one_by_one, &topic, now_ms, peer)? {
+        if let Some(user) = caller.pass.access_key() {
+            request.sender = Some(user.to_owned());
+        }
         let count = request.messages.len();
         let half = request.sys_flag & sys_flag::TRANSACTION == sys_flag::TRANSACTION_PREPARED;
         let half_of = half.then_some(topic.as_str());
@@ -127,6 +132,7 @@ fn requests(
                 sys_flag,
                 born_timestamp,
                 message_group,
+                sender: None,
                 timeout: context.broker_timeout(),
             }),
         }
@@ -169,7 +175,7 @@ pub(in crate::grpc) fn check_types_against(
 fn stored(
     result: &SendResult,
     at: usize,
-    message_id: String,
+    mut message_id: String,
     half_of: Option<&str>,
 ) -> SendResultEntry {
     let problem = match result.status {
@@ -181,17 +187,28 @@ fn stored(
     if let Some(problem) = problem {
         return SendResultEntry { status: Some(problem.status()), ..SendResultEntry::default() };
     }
-    let first = result.receipts.get(at);
-    let first_id = first.map(|first| first.message_id.clone()).filter(|id| !id.is_empty());
-    let message_id = first_id.unwrap_or(message_id);
-    let offset = result.queue_offset.saturating_add(i64::try_from(at).unwrap_or(i64::MAX));
+    let mut is_repeat = false;
+    let mut offset = result.queue_offset.saturating_add(i64::try_from(at).unwrap_or(i64::MAX));
+    if let Some(receipt) = result.receipts.get(at) {
+        let first = &receipt.first;
+        (is_repeat, offset) = (receipt.is_repeat, first.queue_offset);
+        if !first.message_id.is_empty() && first.message_id != message_id {
+            is_repeat = true;
+            message_id.clone_from(&first.message_id);
+        }
+    }
+    let status = if is_repeat {
+        Status { code: Code::Ok.into(), message: REPEAT_STATUS.to_owned() }
+    } else {
+        errors::ok()
+    };
     SendResultEntry {
-        status: Some(errors::ok()),
+        status: Some(status),
         transaction_id: half_of
             .and_then(|topic| transaction_id(result, topic))
             .unwrap_or_else(|| message_id.clone()),
         message_id,
-        offset: first.map_or(offset, |first| first.queue_offset),
+        offset,
         recall_handle: result.recall_handle.clone().unwrap_or_default(),
     }
 }

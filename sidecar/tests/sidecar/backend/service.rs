@@ -32,6 +32,7 @@ pub(crate) fn send_request(messages: usize) -> SendRequest {
         sys_flag: 0x1,
         born_timestamp: 77,
         message_group: None,
+        sender: None,
         timeout: Duration::from_secs(2),
     }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use waybill_ops::clock;
+use waybill_protocol::deduplication::REPEAT_STATUS;
 use waybill_protocol::grpc::v2;
 use waybill_protocol::recall::RecallHandle;
 
@@ -77,7 +78,8 @@ pub(super) async fn send(args: SendArgs, format: Format) -> Result<(), Failure> 
     let content = Content { body: body(&args)?, ..Content::default() };
     let client = Client::connect(&args.endpoint.endpoint, "send", 0).await?;
     let session = Session::producer(&client, &args.topic).await?;
-    let message = message(&args, content, MessageIds::new().next());
+    let id = MessageIds::new().next();
+    let message = message(&args, content, id.clone());
     let due_ms = message
         .system_properties
         .as_ref()
@@ -88,6 +90,9 @@ pub(super) async fn send(args: SendArgs, format: Format) -> Result<(), Failure> 
     let Some(result) = results.into_iter().next() else {
         return Err(Failure::failed("the server answered OK, but without a message id"));
     };
+    if is_repeat(&result, &id) {
+        note_repeat("the message", &result, &args.topic);
+    }
     if !result.recall_handle.is_empty() {
         let v2::SendResultEntry { message_id, recall_handle, .. } = &result;
         // A repeat has the first send's handle. Apache's handles have an adjusted time.
@@ -109,6 +114,20 @@ pub(super) async fn send(args: SendArgs, format: Format) -> Result<(), Failure> 
     output::print(format, &printed, |_json| format!("sent {} to {}", result.message_id, args.topic))
 }
 
+/// Returns whether the message with this id was not stored. An older server only changes the id.
+fn is_repeat(result: &v2::SendResultEntry, id: &str) -> bool {
+    let is_marked = result.status.as_ref().is_some_and(|status| status.message == REPEAT_STATUS);
+    is_marked || (!result.message_id.is_empty() && result.message_id != id)
+}
+
+/// Reports a repeat on standard error, because scripts rely on its output being the first one's.
+fn note_repeat(subject: &str, result: &v2::SendResultEntry, topic: &str) {
+    output::note(&format!(
+        "{subject} was not stored: it is a repeat of {} within the deduplication window of {topic}",
+        result.message_id
+    ));
+}
+
 /// Sends one line after the other, so that a failure leaves a known number of them sent.
 async fn send_lines(args: &SendArgs, format: Format) -> Result<(), Failure> {
     let mut lines = lines::read(input(args)?, args.json_lines);
@@ -117,18 +136,20 @@ async fn send_lines(args: &SendArgs, format: Format) -> Result<(), Failure> {
     let (ids, mut sent, mut reported) = (MessageIds::new(), 0_u64, Instant::now());
     let count = |sent| output::counted(sent, "message", "messages");
     while let Some((number, content)) = lines.recv().await {
+        let id = ids.next();
         let result = match content {
             Ok(content) => {
-                client.send(vec![message(args, content, ids.next())]).await.map_err(Failure::from)
+                client.send(vec![message(args, content, id.clone())]).await.map_err(Failure::from)
             }
             Err(reason) if sent == 0 => Err(Failure::failed(reason)),
             Err(reason) => Err(Failure::failed(reason)
                 .hint(format!("correct the line, and send the rest with tail -n +{number}"))),
         };
-        if let Err(failure) = result {
-            return Err(
-                failure.after(&format!("sent {}, then stopped at line {number}", count(sent)))
-            );
+        let results = result.map_err(|failure| {
+            failure.after(&format!("sent {}, then stopped at line {number}", count(sent)))
+        })?;
+        if let Some(repeat) = results.iter().find(|result| is_repeat(result, &id)) {
+            note_repeat(&format!("line {number}"), repeat, &args.topic);
         }
         sent += 1;
         if reported.elapsed() >= PROGRESS_INTERVAL {

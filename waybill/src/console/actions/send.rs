@@ -115,6 +115,10 @@ pub(super) async fn run(args: &SendArgs, broker: &Broker, queue: i32) -> Result<
     let id = properties::get(&message.properties, properties::UNIQ_KEY).unwrap_or_default();
     let report = format!("sent {id} to {topic}");
     let body = message.body.to_vec();
-    broker.ask(messages::send(&topic, queue, clock::now_ms(), message.properties, body)).await?;
-    Ok(report)
+    let send = messages::send(&topic, queue, clock::now_ms(), message.properties, body);
+    if broker.ask(send).await? {
+        Ok(report)
+    } else {
+        Ok(format!("not stored: it is a repeat within the deduplication window of {topic}"))
+    }
 }

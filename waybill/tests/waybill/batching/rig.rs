@@ -189,6 +189,7 @@ pub(crate) async fn send_to(
         sys_flag: 0,
         born_timestamp: 1,
         message_group: None,
+        sender: None,
         timeout: PATIENCE,
     };
     service.send(request).await.expect("stored");

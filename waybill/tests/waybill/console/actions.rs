@@ -214,6 +214,15 @@ fn a_message_from_the_form_arrives_as_it_was_typed() {
 }
 
 #[test]
+fn the_form_says_that_a_message_was_a_repeat() {
+    let shop = Shop::open();
+    shop.admin("topic create once --dedup-window 1h --dedup-by key");
+    let form = "/confirm?action=send&topic=once&body=b&keys=k";
+    shop.browser.confirm(&shop.browser.get(form)).lacks("not stored");
+    shop.browser.confirm(&shop.browser.get(form)).has(&["not stored: it is a repeat"]);
+}
+
+#[test]
 fn the_form_and_a_sidecar_choose_the_same_queue_for_a_message_group() {
     let shop = Shop::open();
     shop.admin("topic create lanes --type fifo --queues 64");

@@ -100,6 +100,26 @@ fn a_repeated_delayed_send_prints_the_due_time_of_the_first() {
 }
 
 #[test]
+fn a_send_says_that_it_was_a_repeat() {
+    let dir = Dir::new();
+    let waybill = Standalone::start(dir.path(), &[]);
+    let window = ["--dedup-window", "1h", "--dedup-by", "key"];
+    waybill.admin(&[&["topic", "create", "t", "--type", "mixed"][..], &window].concat()).ok();
+    let send =
+        |more: &[&str]| waybill.client(&[&["message", "send", "--topic", "t"], more].concat()).ok();
+    let first = send(&["--key", "k", "--body", "b"]);
+    assert_eq!(first.err, "");
+    assert_eq!(send(&["--key", "k", "--body", "b"]).out, first.out);
+    for more in [&[][..], &["--output", "json"], &["--delay", "3s"]] {
+        let said = send(&[&["--key", "k", "--body", "b"], more].concat()).err;
+        assert!(said.starts_with("the message was not stored: it is a repeat of "), "{said}");
+    }
+    let lines = dir.file("lines", "one\ntwo\n");
+    let said = send(&["--key", "l", "--lines", "--file", lines.to_str().unwrap()]).err;
+    assert!(said.contains("line 2 was not stored") && !said.contains("line 1"), "{said}");
+}
+
+#[test]
 fn a_resend_that_is_a_repeat_fails() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);

@@ -4,5 +4,6 @@
 mod body_tags;
 pub(crate) mod managed;
 mod origins;
+mod repeats;
 mod rig;
 mod walk;

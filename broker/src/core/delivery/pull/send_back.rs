@@ -9,6 +9,7 @@ use waybill_protocol::names::retry_topic_of_group;
 use waybill_protocol::remoting::{RetrySchedule, SubscriptionGroupConfig};
 
 use crate::core::dead_letters::forward::record_origin;
+use crate::core::deduplication::copies::leave_window;
 use crate::core::delay::{level_ms, leveled, note_timer};
 use crate::core::delivery::ledger::{ChangeOutcome, ChangedBy, LeaseChange};
 use crate::core::{Core, Forward, OutgoingMessage, Send};
@@ -86,6 +87,7 @@ impl Core {
         let queues = topic.config.write_queue_nums.cast_unsigned();
         let queue = self.topic_queues(topic.id).next_round_robin(queues);
         let mut raw = message.properties.clone();
+        leave_window(&mut raw);
         // The retry's own delay replaces the evidence of an earlier one.
         note_timer(&mut raw, message.born_timestamp, None);
         let id = offset_msg_id(self.store_host(), position.cast_signed());

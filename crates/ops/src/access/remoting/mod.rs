@@ -5,6 +5,7 @@ mod requests;
 mod signature;
 
 use serde::{Deserialize, Serialize};
+use waybill_protocol::deduplication::SENDER;
 use waybill_protocol::remoting::codes::{canonical, own, request};
 use waybill_protocol::remoting::{Command, Treatment};
 
@@ -86,8 +87,9 @@ impl Access {
         let is_unlimited = user.is_some_and(|user| user.super_user) || !self.authorizes();
         // Only sidecars may speak for other users and clients, and they are super users.
         let is_trusted = port == Port::Broker && is_unlimited;
-        let is_claim =
-            |name: &str| name == PRINCIPAL || (name == HOLDER && code == request::POP_MESSAGE);
+        let is_claim = |name: &str| {
+            name == PRINCIPAL || name == SENDER || (name == HOLDER && code == request::POP_MESSAGE)
+        };
         let is_removed =
             |name: &str| signature::FIELDS.contains(&name) || (!is_trusted && is_claim(name));
         if request.ext.iter().any(|(name, _)| is_removed(name)) {
@@ -95,6 +97,14 @@ impl Access {
         }
         if plan.claims_origin && !is_unlimited {
             request.ext.set(UNVERIFIED_ORIGIN, "true");
+        }
+        // A sidecar that names no user, as older ones do, is not the sender itself.
+        if plan.is_send
+            && !(is_trusted && request.is_from_waybill())
+            && request.ext.get(SENDER).is_none()
+            && let Some(key) = caller.access_key()
+        {
+            request.ext.set(SENDER, key);
         }
         if Treatment::of(code).names_principal
             && request.ext.get(PRINCIPAL).is_none()

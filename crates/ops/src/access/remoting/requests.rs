@@ -83,6 +83,8 @@ pub struct RequestPlan {
     pub(super) position: Option<i64>,
     /// Whether the request sends to a retry topic or a dead-letter topic.
     pub(super) claims_origin: bool,
+    /// Whether the request stores messages.
+    pub(super) is_send: bool,
     topics: Vec<(String, &'static [Action])>,
     groups: Vec<String>,
 }
@@ -105,6 +107,7 @@ impl RequestPlan {
             destination,
             is_poll: row.polls,
             guards_keys: row.guards_keys,
+            is_send: matches!(row.needs, Needs::Send | Needs::SendV2),
             ..Self::default()
         };
         let mut plan = plan.require(row.needs, command)?;
