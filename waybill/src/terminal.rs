@@ -1,4 +1,4 @@
-//! The size and the keys of a terminal.
+//! The size and the keys of a terminal, and whether a person is at it.
 //!
 //! `stty` does the work. Without it, the size is 80 × 24 and a key needs Enter.
 
@@ -12,6 +12,20 @@ use tokio::sync::oneshot;
 pub(crate) struct Size {
     pub(crate) columns: usize,
     pub(crate) rows: usize,
+}
+
+/// Returns whether a person typed this command. A script has its caller's terminal too.
+///
+/// An interactive shell makes each command the leader of a process group, and a script does not.
+/// The leader of a whole session has no shell above it, as under `ssh -t` or `docker run -t`.
+pub(crate) fn is_typed() -> bool {
+    // The system calls would do, but rustix cannot return the 0 of a leader outside a container.
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let pid = stat.split(' ').next();
+    // The program's name may have spaces. State and parent follow it.
+    let mut fields = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(2);
+    let (group, session) = (fields.next(), fields.next());
+    group == pid && session != pid
 }
 
 fn stty(terminal: impl Into<Stdio>, arguments: &[&str]) -> Option<String> {

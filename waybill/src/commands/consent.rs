@@ -1,4 +1,4 @@
-//! The options of commands that destroy data, and the question that a terminal gets.
+//! The options of commands that destroy data, and the question that a person gets.
 
 use std::io::{IsTerminal, Write, stderr, stdin, stdout};
 
@@ -7,13 +7,14 @@ use waybill_ops::text::printable_lines;
 
 use crate::failure::Failure;
 use crate::output::Format;
+use crate::{profile, terminal};
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct Consent {
     /// Say what would be lost, and change nothing
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Do not ask before data is lost. Only a terminal is asked, and never with --output json
+    /// Do not ask before data is lost. A script is never asked, nor is anyone with --output json
     #[arg(long, short)]
     yes: bool,
 }
@@ -22,7 +23,7 @@ impl Consent {
     /// Returns whether [`Consent::ask`] would put its question.
     pub(super) fn asks(self, format: Format) -> bool {
         let is_watched = stdin().is_terminal() && stdout().is_terminal() && stderr().is_terminal();
-        is_watched && !self.dry_run && !self.yes && format != Format::Json
+        is_watched && terminal::is_typed() && !self.dry_run && !self.yes && format != Format::Json
     }
 
     /// Fails unless the user agrees or is not asked. Returns whether the user was asked.
@@ -30,8 +31,9 @@ impl Consent {
         if !self.asks(format) {
             return Ok(false);
         }
+        let question = format!("{question} (at {})", profile::target());
         // Without a visible question, the answer is still no.
-        let _closed = write!(stderr(), "{} [y/N] ", printable_lines(question));
+        let _closed = write!(stderr(), "{} [y/N] ", printable_lines(&question));
         let (answered, answer) = oneshot::channel();
         // A thread reads, so that the runtime can still act on Ctrl-C.
         std::thread::spawn(move || answered.send(stdin().lines().next().and_then(Result::ok)));

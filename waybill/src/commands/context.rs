@@ -219,11 +219,11 @@ fn show(address: &Address, format: Format) -> Result<(), Failure> {
     let nothing = profile::Choice::default();
     let profile::Choice { context, settings } = profile::choice().unwrap_or(&nothing);
     let (members, user) = (profile::members(), settings.access_key.as_deref());
-    let (endpoint, tls) = (profile::endpoint(), tls_text(settings));
+    let (endpoint, tls) = (profile::known_endpoint(), tls_text(settings));
     let mut text = field("context", &or_dash(context.as_deref()))
         + &field("user", &or_dash(user))
         + &field("TLS", &tls)
-        + &field("endpoint", endpoint);
+        + &field("endpoint", &or_dash(endpoint));
     let mut brokers = Vec::new();
     for member in members {
         let state = match &member.moved_to {

@@ -15,6 +15,8 @@ use crate::failure::Failure;
 /// A broker answers from memory, and a frozen one should not hold up every command for long.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const ENDPOINT_PORT: u16 = 8081;
+const BROKER_PORT: u16 = 10_911;
+const NAME_SERVER_PORT: u16 = 9_876;
 
 /// One broker of a cluster.
 #[derive(Debug)]
@@ -40,8 +42,28 @@ enum Reply {
 pub(super) struct Entrance(Vec<(String, Result<Reply, Failure>)>);
 
 /// Returns the address of another port at the same host.
-pub(super) fn beside(address: &str, port: u16) -> String {
+fn beside(address: &str, port: u16) -> String {
     format!("{}:{port}", address.rsplit_once(':').map_or(address, |(host, _)| host))
+}
+
+fn port(address: &str) -> Option<u16> {
+    address.rsplit_once(':')?.1.parse().ok()
+}
+
+fn has_usual_port(address: &str) -> bool {
+    matches!(port(address), Some(BROKER_PORT | NAME_SERVER_PORT))
+}
+
+/// Returns the endpoint that the broker at `address` names, if that can be reached from here.
+fn named_endpoint(address: &str, outline: &ClusterOutline) -> Option<String> {
+    match outline.endpoint.parse::<SocketAddr>() {
+        // Such an address means the broker's own machine. A forwarded port is on another one.
+        Ok(local) if local.ip().is_unspecified() || local.ip().is_loopback() => {
+            let is_direct = has_usual_port(address) || port(address) == port(&outline.address);
+            is_direct.then(|| beside(address, local.port()))
+        }
+        _other => Some(outline.endpoint.clone()).filter(|named| !named.is_empty()),
+    }
 }
 
 fn client(address: &str) -> Broker {
@@ -85,6 +107,24 @@ impl Entrance {
         }
     }
 
+    /// Opens the broker at the usual port of an endpoint's host, if it names that endpoint.
+    pub(super) async fn behind(endpoint: &str) -> Result<Self, Failure> {
+        let address = beside(endpoint, BROKER_PORT);
+        let unknown = format!("only the endpoint {endpoint} is named, and no broker");
+        let failure = match outline(&client(&address)).await {
+            Ok(Some(outline))
+                if named_endpoint(&address, &outline).as_deref() == Some(endpoint) =>
+            {
+                return Ok(Self(vec![(address, Ok(Reply::Broker(outline)))]));
+            }
+            Ok(_stranger) => {
+                Failure::usage(format!("{unknown}: the one at {address} does not name it"))
+            }
+            Err(failure) => failure.after(&unknown),
+        };
+        Err(failure.hint("--cluster, WAYBILL_CLUSTER or waybill context update NAME --cluster"))
+    }
+
     fn first(&self) -> Option<(&str, &Reply)> {
         self.0.iter().find_map(|(address, reply)| Some((address.as_str(), reply.as_ref().ok()?)))
     }
@@ -94,21 +134,15 @@ impl Entrance {
         self.first().map(|(address, _)| address)
     }
 
-    /// Returns the endpoint that the broker names, or else the usual port at its host.
+    /// Returns the endpoint that the broker names, or else the usual one of a server that has the
+    /// usual ports. Port 8081 next to any other may belong to another cluster.
     pub(super) fn endpoint(&self) -> Option<String> {
-        let (address, reply) = self.first()?;
-        let named = match reply {
-            Reply::Broker(outline) => outline.endpoint.as_str(),
-            Reply::NameServer(_) | Reply::Alone => "",
-        };
-        Some(match named.parse::<SocketAddr>() {
-            // Such an address means the broker's own machine.
-            Ok(local) if local.ip().is_unspecified() || local.ip().is_loopback() => {
-                beside(address, local.port())
+        match self.first()? {
+            (address, Reply::Broker(outline)) if !outline.endpoint.is_empty() => {
+                named_endpoint(address, outline)
             }
-            _ if named.is_empty() => beside(address, ENDPOINT_PORT),
-            _other => named.to_owned(),
-        })
+            (address, _) => has_usual_port(address).then(|| beside(address, ENDPOINT_PORT)),
+        }
     }
 
     /// Returns the configured addresses that are worth a request.

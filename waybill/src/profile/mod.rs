@@ -5,6 +5,7 @@
 
 mod discovery;
 pub(crate) mod file;
+mod inherit;
 mod settings;
 
 use std::sync::OnceLock;
@@ -14,12 +15,15 @@ use clap::{ArgMatches, FromArgMatches};
 use waybill_net::tls::Trust;
 
 pub(crate) use self::discovery::Member;
+pub(crate) use self::inherit::{Variables, for_children};
 pub(crate) use self::settings::{Settings, parse_cluster};
 use crate::broker::TlsOptions;
 use crate::failure::Failure;
 
 const HEADING: &str = "Options of commands that connect";
-const BROKER_PORT: u16 = 10_911;
+const CONTEXT: &str = "WAYBILL_CONTEXT";
+/// The value of [`CONTEXT`] that turns the current context off. No context can have this name.
+const NO_CONTEXT: &str = "-";
 const DEFAULT_BROKER: &str = "127.0.0.1:10911";
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:8081";
 /// The options that name one server.
@@ -27,6 +31,8 @@ const ADDRESS_OPTIONS: [&str; 4] = ["broker", "endpoint", "namesrv", "direct"];
 
 static CHOICE: OnceLock<Choice> = OnceLock::new();
 static SERVERS: OnceLock<Servers> = OnceLock::new();
+/// The addresses that the command acts on.
+static TARGET: OnceLock<String> = OnceLock::new();
 
 /// The options that every command has.
 #[derive(Debug, Default, clap::Args)]
@@ -78,7 +84,12 @@ pub(crate) async fn select(matches: &ArgMatches) -> Result<(), Failure> {
         return Err(Failure::usage(format!("--cluster cannot be combined with --{option}")));
     }
     let tls = has("tls").then(|| TlsOptions::from_arg_matches(command).ok()).flatten();
-    let given = Settings { cluster: options.cluster, ..tls.unwrap_or_default().settings() };
+    let value = |id| command.try_get_one::<String>(id).ok().flatten().cloned();
+    let given = Settings {
+        cluster: options.cluster,
+        endpoint: value("endpoint").filter(|_| is_given("endpoint")),
+        ..tls.unwrap_or_default().settings()
+    };
     let choice = choose(given, options.context, address_option.is_some())?;
     let Choice { context, settings } = CHOICE.get_or_init(|| choice);
     if address_option.is_none() {
@@ -89,19 +100,26 @@ pub(crate) async fn select(matches: &ArgMatches) -> Result<(), Failure> {
         })?;
         SERVERS.get_or_init(|| servers);
     }
+    TARGET.get_or_init(|| match address_option.and_then(value) {
+        Some(address) => address,
+        None if has("endpoint") => endpoint().to_owned(),
+        None => brokers().join(", "),
+    });
     Ok(())
 }
 
 fn choose(given: Settings, named: Option<String>, names_server: bool) -> Result<Choice, Failure> {
     let variables = Settings::from_environment()?;
+    let of_variable = settings::variable(CONTEXT);
+    let is_off = of_variable.as_deref() == Some(NO_CONTEXT);
     let (context, below) = if let Some(name) = named {
         // A forgotten variable must not send `--context staging` elsewhere.
         let settings = file::load()?.get(&name)?.over(variables.keys_only());
         (Some(name), settings)
-    } else if let Some(name) = settings::variable("WAYBILL_CONTEXT") {
+    } else if let Some(name) = of_variable.filter(|_| !is_off) {
         let settings = variables.over(file::load()?.get(&name)?);
         (Some(name), settings)
-    } else if names_server || given.has_address() || variables.has_address() {
+    } else if is_off || names_server || given.has_address() || variables.has_address() {
         // The keys of the current context are not meant for another server.
         (None, variables)
     } else {
@@ -114,17 +132,20 @@ fn choose(given: Settings, named: Option<String>, names_server: bool) -> Result<
 
 async fn find(settings: &Settings, needs_broker: bool, all: bool) -> Result<Servers, Failure> {
     let (seeds, endpoint) = settings.addresses()?;
-    let seeds = match &endpoint {
-        Some(_) if !needs_broker => Vec::new(),
-        Some(endpoint) if seeds.is_empty() => vec![discovery::beside(endpoint, BROKER_PORT)],
-        _other => seeds,
+    let entrance = match &endpoint {
+        Some(_) if !needs_broker => return Ok(Servers { endpoint, ..Servers::default() }),
+        Some(endpoint) if seeds.is_empty() => discovery::Entrance::behind(endpoint).await?,
+        None if seeds.is_empty() => return Ok(Servers::default()),
+        _other => discovery::Entrance::open(seeds).await?,
     };
-    if seeds.is_empty() {
-        return Ok(Servers { endpoint, ..Servers::default() });
+    let endpoint = endpoint.or_else(|| entrance.endpoint());
+    if endpoint.is_none() && !needs_broker {
+        let address = entrance.address().unwrap_or_default();
+        return Err(Failure::usage(format!("{address} names no endpoint that is valid from here"))
+            .hint("--endpoint, WAYBILL_ENDPOINT or waybill context update NAME --endpoint"));
     }
-    let entrance = discovery::Entrance::open(seeds).await?;
     Ok(Servers {
-        endpoint: endpoint.or_else(|| entrance.endpoint()),
+        endpoint,
         name_server: entrance.address().map(str::to_owned),
         members: if all { entrance.members().await } else { Vec::new() },
     })
@@ -133,6 +154,15 @@ async fn find(settings: &Settings, needs_broker: bool, all: bool) -> Result<Serv
 /// Returns the effective settings, or none for a command that talks to no server.
 pub(crate) fn choice() -> Option<&'static Choice> {
     CHOICE.get()
+}
+
+/// Names the servers that the command acts on, with their context.
+pub(crate) fn target() -> String {
+    let addresses = TARGET.get().map_or("", String::as_str);
+    match choice().and_then(|choice| choice.context.as_ref()) {
+        Some(context) => format!("{addresses}, context {context}"),
+        None => addresses.to_owned(),
+    }
 }
 
 /// Returns the access key and the secret key.
@@ -168,6 +198,13 @@ pub(crate) fn brokers() -> Vec<&'static str> {
 /// Returns the default of `--namesrv`.
 pub(crate) fn name_server() -> &'static str {
     SERVERS.get().and_then(|servers| servers.name_server.as_deref()).unwrap_or(DEFAULT_BROKER)
+}
+
+/// Returns the endpoint, unless a cluster was named that does not tell its own.
+pub(crate) fn known_endpoint() -> Option<&'static str> {
+    let is_unknown =
+        SERVERS.get().is_some_and(|it| it.name_server.is_some() && it.endpoint.is_none());
+    (!is_unknown).then(endpoint)
 }
 
 /// Returns the default of `--endpoint`.

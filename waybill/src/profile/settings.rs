@@ -9,9 +9,10 @@ use crate::address;
 use crate::credentials::{ACCESS_KEY, SECRET_KEY};
 use crate::failure::Failure;
 
-const CLUSTER: &str = "WAYBILL_CLUSTER";
-const ENDPOINT: &str = "WAYBILL_ENDPOINT";
-const TLS: &str = "WAYBILL_TLS";
+pub(super) const CLUSTER: &str = "WAYBILL_CLUSTER";
+pub(super) const ENDPOINT: &str = "WAYBILL_ENDPOINT";
+pub(super) const TLS: &str = "WAYBILL_TLS";
+pub(super) const TLS_CA: &str = "WAYBILL_TLS_CA";
 
 /// The settings of one source. It has a secret, so it cannot be debug-printed.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -61,7 +62,7 @@ impl Settings {
             cluster: variable(CLUSTER),
             endpoint: variable(ENDPOINT),
             tls,
-            tls_ca: variable("WAYBILL_TLS_CA").map(PathBuf::from),
+            tls_ca: variable(TLS_CA).map(PathBuf::from),
             access_key: std::env::var(ACCESS_KEY).ok(),
             secret_key: std::env::var(SECRET_KEY).ok(),
         })

@@ -13,7 +13,7 @@ use crate::body::Body;
 use crate::client::{self, Client, ReceiveOptions, Session};
 use crate::failure::Failure;
 use crate::output::{self, Format};
-use crate::{names, quantity};
+use crate::{names, quantity, terminal};
 
 /// The servers' default bounds for a long poll.
 const WAIT_MIN: Duration = Duration::from_secs(5);
@@ -35,8 +35,8 @@ pub(crate) struct ReceiveArgs {
     /// Receive only messages whose properties meet this SQL92 condition
     #[arg(long, value_name = "CONDITION", conflicts_with = "tags")]
     sql: Option<String>,
-    /// Confirm that the whole group skips, for good, the messages that the filter passes over. In
-    /// a terminal, a filter needs this
+    /// Confirm that the whole group skips, for good, the messages that the filter passes over.
+    /// Typed at a terminal, a filter needs this; a script gets a warning
     #[arg(long)]
     skip_others: bool,
     /// Maximum number of messages to receive
@@ -89,7 +89,9 @@ pub(super) async fn receive(args: ReceiveArgs, format: Format) -> Result<(), Fai
         format!("group {} skips the messages that the filter passes over, for good", args.group)
     });
     // Scripts that filter keep working, with a warning.
-    if let Some(skipping) = skipping.as_ref().filter(|_| std::io::stdout().is_terminal()) {
+    let is_person =
+        format == Format::Text && std::io::stdout().is_terminal() && terminal::is_typed();
+    if let Some(skipping) = skipping.as_ref().filter(|_| is_person) {
         return Err(Failure::usage(format!("with a filter, {skipping}"))
             .hint("waybill message peek only looks; --skip-others receives anyway"));
     }

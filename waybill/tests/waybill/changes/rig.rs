@@ -1,11 +1,10 @@
 //! A server with a topic `t` and a group `g`, and commands as lines of words.
 
 use std::io::Write;
-use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::support::process::{CommandResult, Dir, Standalone};
+use crate::support::process::{CommandResult, Dir, Standalone, on_terminal, typed};
 
 pub(super) struct Server {
     pub(super) waybill: Standalone,
@@ -60,13 +59,11 @@ impl Server {
         out.lines().map(str::to_owned).collect()
     }
 
-    /// Runs a command in a terminal and types an answer. Returns whether it succeeded, and the
+    /// Types a command at a terminal, and then an answer. Returns whether it succeeded, and the
     /// screen; `None` without util-linux's `script`.
     pub(super) fn in_terminal(&self, line: &str, answer: &str) -> Option<(bool, String)> {
-        let (program, broker) = (env!("CARGO_BIN_EXE_waybill"), &self.waybill.broker);
-        let mut script = Command::new("script");
-        script.args(["-qec", &format!("exec '{program}' {line} --broker {broker}"), "/dev/null"]);
-        let started = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let line = typed(&format!("{line} --broker {}", self.waybill.broker));
+        let started = on_terminal(&line).spawn();
         let mut child = started.inspect_err(|error| println!("SKIPPED: {error}")).ok()?;
         let mut keys = child.stdin.take()?;
         // A command that does not ask may have ended.

@@ -91,6 +91,7 @@ fn a_terminal_is_asked_before_data_is_lost() {
         let Some((is_done, screen)) = server.in_terminal(line, "") else { return };
         assert!(!is_done && screen.contains("2 unfinished"), "{screen}");
         assert!(screen.contains("[y/N]") && screen.contains("nothing was changed"), "{screen}");
+        assert!(screen.contains(&format!("(at {}) [y/N]", server.waybill.broker)), "{screen}");
     }
     assert_eq!(server.json("group describe g")["topics"][0]["lag"], 2);
     assert!(server.in_terminal("topic purge t", "y").unwrap().0);
@@ -98,5 +99,27 @@ fn a_terminal_is_asked_before_data_is_lost() {
     for line in ["group delete g --yes", "topic delete t"] {
         let (is_done, screen) = server.in_terminal(line, "n").unwrap();
         assert!(is_done && !screen.contains("[y/N]"), "{screen}");
+    }
+}
+
+#[test]
+fn a_script_that_has_a_terminal_is_not_asked() {
+    use crate::support::process::{PROGRAM, on_terminal};
+    // The second form is that of `ssh -t` and `docker run -t`.
+    for form in ["'PROGRAM' LINE; exit $?", "exec 'PROGRAM' LINE"] {
+        let server = Server::start("", "");
+        server.send("--lines --tag paid", "a\nb").ok();
+        let (endpoint, broker) = (&server.waybill.endpoint, &server.waybill.broker);
+        for line in [
+            format!("message receive --topic t --group g --tags paid --endpoint {endpoint}"),
+            format!("group reset --group g --topic t --to latest --broker {broker}"),
+            format!("group delete g --broker {broker}"),
+            format!("topic delete t --broker {broker}"),
+        ] {
+            let script = form.replace("LINE", &line).replace("PROGRAM", PROGRAM);
+            // Its input ends, so a question would be answered with no.
+            let Ok(done) = on_terminal(&script).output() else { return };
+            assert!(done.status.success(), "{script}: {}", String::from_utf8_lossy(&done.stdout));
+        }
     }
 }

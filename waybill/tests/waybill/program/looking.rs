@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::support::process::{CommandResult, Dir, Standalone};
+use crate::support::process::{CommandResult, Dir, Standalone, on_terminal, typed};
 
 /// A server with a topic `t` and a group `g`.
 struct Server {
@@ -214,9 +214,7 @@ fn text_of_a_producer_neither_steers_nor_forges_lines() {
 
 /// Runs a shell line in a terminal of 80 × 24, or returns `None` without util-linux's `script`.
 fn in_terminal(line: &str) -> Option<std::process::Child> {
-    let line = format!("stty rows 24 cols 80; exec '{}' {line}", env!("CARGO_BIN_EXE_waybill"));
-    let mut script = Command::new("script");
-    script.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut script = on_terminal(&format!("stty rows 24 cols 80; {}", typed(line)));
     script.spawn().inspect_err(|error| println!("SKIPPED: no terminal: {error}")).ok()
 }
 

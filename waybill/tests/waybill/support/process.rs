@@ -69,7 +69,12 @@ impl Standalone {
 
     /// Like `start`, with all listeners on `free`, an address with port 0.
     pub(crate) fn start_at(free: &str, dir: &Path) -> Self {
-        Self::spawn(Command::new(PROGRAM), &options_at(free, dir), dir, &[])
+        Self::start_at_with(free, dir, &[])
+    }
+
+    /// Like `start_at`, with more options.
+    pub(crate) fn start_at_with(free: &str, dir: &Path, more: &[&str]) -> Self {
+        Self::spawn(Command::new(PROGRAM), &options_at(free, dir), dir, more)
     }
 
     /// Like `start`, with the broker at an address that an earlier server had.
@@ -83,11 +88,17 @@ impl Standalone {
 
     /// Kills the server, and starts another with its data and its endpoint.
     pub(crate) fn crash_and_restart(self, dir: &Path) -> Self {
+        self.crash_for(dir, || {})
+    }
+
+    /// Like `crash_and_restart`, and does something during the outage.
+    pub(crate) fn crash_for(self, dir: &Path, meanwhile: impl FnOnce()) -> Self {
         let mut options = options(dir);
         let listen = options.iter().position(|option| option == "--listen").expect("an option");
         options[listen + 1] = self.endpoint.clone();
         drop(self);
         let _reserved = reserve(&options[listen + 1]);
+        meanwhile();
         Self::spawn(Command::new(PROGRAM), &options, dir, &[])
     }
 
@@ -311,4 +322,17 @@ impl Dir {
         std::fs::write(&path, text).expect("a file");
         path
     }
+}
+
+/// Returns util-linux's `script`, set to run a shell line on a terminal of its own.
+pub(crate) fn on_terminal(line: &str) -> Command {
+    let mut script = Command::new("script");
+    script.args(["-qec", line, "/dev/null"]).env("SHELL", "/bin/sh");
+    script.stdin(Stdio::piped()).stdout(Stdio::piped());
+    script
+}
+
+/// Returns the shell line that runs the program as an interactive shell does, with job control.
+pub(crate) fn typed(arguments: &str) -> String {
+    format!("set -m; '{PROGRAM}' {arguments}; exit $?")
 }

@@ -52,7 +52,8 @@ keys! {
     cluster_brokers: String =
         "clusterBrokers", String::new(), Text(are_addresses, "a list of host:port"), "", Dynamic;
     /// The gRPC endpoint that the `waybill` command uses for sending and receiving when it is given
-    /// only a broker of this cluster. Empty: port 8081 at that broker's host.
+    /// only a broker of this cluster. Empty: port 8081 at that broker's host, if the command
+    /// reaches the broker on port 10911 or 9876.
     client_endpoint: String =
         "clientEndpoint", String::new(), Text(is_address, "host:port"), "", Dynamic;
     /// PEM file with the CAs of `clusterBrokers`. Setting it makes connections to them use TLS.
