@@ -54,7 +54,8 @@ spec:
       containers:
         - name: worker
           image: waybill:0.2.0
-          args: [work, --topic, renders, --group, renderers, --,
+          # The last minute of the grace period is for stopping a job and releasing its message.
+          args: [work, --topic, renders, --group, renderers, --drain-timeout, 59m, --,
                  /waybill, bench, send, --topic, frames, --rate, "1", --duration, 60s]
           resources:
             requests: {cpu: 10m, memory: 32Mi}

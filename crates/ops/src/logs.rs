@@ -54,7 +54,8 @@ impl fmt::Display for LogFormat {
 pub fn init(format: LogFormat, default_filter: &str) {
     let wanted = std::env::var(FILTER_VARIABLE).ok().filter(|v| !v.trim().is_empty());
     let (filter, warning) = parse_filter(wanted.as_deref().unwrap_or(default_filter));
-    let builder = tracing_subscriber::fmt().with_env_filter(filter);
+    // The report of a failed write goes to standard error too, and panics if that is closed.
+    let builder = tracing_subscriber::fmt().log_internal_errors(false).with_env_filter(filter);
     // An error means that a subscriber is already set, as in tests. That one stays.
     let _already_set = match format {
         LogFormat::Text => {

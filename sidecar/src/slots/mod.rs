@@ -5,9 +5,11 @@
 //!
 //! - `member`: the slots of one consumer (pure)
 //! - `window`: their number under `auto` (pure)
+//! - `stated`: the number that a consumer may state instead
 //! - `table`: all consumers, and the guards of polls and acks
 
 mod member;
+pub mod stated;
 mod table;
 mod window;
 

@@ -11,9 +11,27 @@ use crate::profile;
 /// 2021-01-01T00:00:00Z, from which message ids count their seconds.
 const MESSAGE_ID_EPOCH_MS: i64 = 1_609_459_200_000;
 
+/// The purpose of the client of `waybill work`.
+pub(crate) const WORK: &str = "work";
+
+/// Returns this machine's name, reduced to what a client id can carry.
+fn host_name() -> Option<String> {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
+    let mut name = name.or_else(|_| std::env::var("HOSTNAME")).ok()?;
+    name.retain(|c| c.is_ascii_graphic() && c != '@');
+    Some(name).filter(|name| !name.is_empty())
+}
+
 /// Returns the metadata of every call, with a client id unique to this process and `number`.
 pub(super) fn headers(purpose: &str, number: usize) -> HeaderMap {
-    let id = format!("waybill-{purpose}@{}@{}@{number}", std::process::id(), clock::now_ms());
+    let mut id = format!("waybill-{purpose}@{}@{}@{number}", std::process::id(), clock::now_ms());
+    // As in the published clients' ids, by which the operator finds a worker's pod. Scripts know
+    // the other commands by the start of their ids.
+    if purpose == WORK
+        && let Some(host) = host_name()
+    {
+        id = format!("{host}@{id}");
+    }
     let mut headers = HeaderMap::new();
     let client_id = HeaderValue::try_from(id).unwrap_or(HeaderValue::from_static("waybill"));
     headers.insert("x-mq-client-id", client_id);

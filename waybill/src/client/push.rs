@@ -9,6 +9,7 @@ use tokio_util::task::AbortOnDropHandle;
 use waybill_protocol::grpc::NoteErrorRequest;
 use waybill_protocol::grpc::v2::{self, retry_policy::Strategy, telemetry_command::Command};
 use waybill_protocol::remoting::{ExponentialRetryPolicy, RetrySchedule};
+use waybill_sidecar::slots::stated;
 
 use super::connection::Responses;
 use super::session::{self, HEARTBEAT_EVERY};
@@ -55,11 +56,18 @@ pub(crate) struct PushConsumer {
 }
 
 impl PushConsumer {
-    /// Registers `client` as a consumer of all messages of `topic` in `group`.
-    pub(crate) async fn open(client: Client, topic: &str, group: &str) -> Result<Self, CallError> {
+    /// Registers `client` as a consumer of all messages of `topic` in `group`, which runs up to
+    /// `concurrency` of them at once.
+    pub(crate) async fn open(
+        client: Client,
+        topic: &str,
+        group: &str,
+        concurrency: u16,
+    ) -> Result<Self, CallError> {
         client.query_route(topic).await?;
         let subscription = session::subscription(topic, group, super::tags("*"));
-        let settings = session::settings(v2::ClientType::PushConsumer, subscription);
+        let mut settings = session::settings(v2::ClientType::PushConsumer, subscription);
+        settings.user_agent.get_or_insert_default().platform = stated::platform(concurrency);
         let (stream, first) = session::open_stream(&client, settings.clone()).await?;
         let (sender, retries) = watch::channel(retry_schedule(first));
         let registration =

@@ -4,10 +4,14 @@
 //! - `job`: one delivery, from its start to its ack
 //! - `input`: what the program gets of a message
 //! - `process`: the program and its process group
+//! - `output`: its standard output and error
+//! - `signals`: the requests to stop
 
 mod input;
 mod job;
+mod output;
 mod process;
+mod signals;
 mod worker;
 
 use std::ffi::OsString;
@@ -19,8 +23,9 @@ use waybill_ops::logs::{self, LogFormat};
 
 use self::job::JobContext;
 use self::process::Program;
+use self::signals::Signals;
 use self::worker::Worker;
-use crate::client::{Client, PushConsumer};
+use crate::client::{Client, PushConsumer, WORK};
 use crate::commands::message::client::Endpoint;
 use crate::failure::{Failure, Protocol};
 use crate::output::Format;
@@ -34,8 +39,10 @@ the message; anything else fails the attempt, and the group's retries and dead l
 Its environment has WAYBILL_TOPIC, WAYBILL_GROUP, WAYBILL_MESSAGE_ID, WAYBILL_ATTEMPT, WAYBILL_TAG,
 WAYBILL_KEYS, WAYBILL_MESSAGE_GROUP, WAYBILL_PROPERTIES (JSON) and WAYBILL_PROPERTY_<NAME>.
 
-After SIGTERM or Ctrl-C, the worker finishes its jobs and takes no new one. A second signal stops
-the jobs and releases their messages.
+A job that runs `waybill` itself connects as the worker does.
+
+After SIGTERM, Ctrl-C or SIGHUP, the worker finishes its jobs and takes no new one. A second SIGTERM
+or Ctrl-C, or the end of --drain-timeout, stops the jobs and releases their messages.
 
 Examples:
   waybill work --topic videos --group encoders -- ./encode.sh
@@ -53,6 +60,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
     concurrency: u16,
+    /// Time for the jobs to finish after a signal. The rest is stopped and released, without
+    /// counting the attempt. By default there is no limit
+    #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
+    drain_timeout: Option<Duration>,
     /// Time from SIGTERM to SIGKILL for a job that must stop, as when its lease is lost
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = quantity::duration)]
     kill_after: Duration,
@@ -71,12 +82,12 @@ impl Args {
                 .hint("--log-format json"));
         }
         logs::init(self.log_format, "info");
-        let signals = worker::Signals::catch()?;
+        let signals = Signals::catch()?;
         let program = Program::find(self.command)?;
         let endpoint = &self.endpoint.endpoint;
         // Workers in containers share their process id, and may start in the same millisecond.
-        let client = Client::connect(endpoint, "work", rand::random::<u32>() as usize).await?;
-        let consumer = PushConsumer::open(client, &self.topic, &self.group)
+        let client = Client::connect(endpoint, WORK, rand::random::<u32>() as usize).await?;
+        let consumer = PushConsumer::open(client, &self.topic, &self.group, self.concurrency)
             .await
             .map_err(|error| Failure::from(error).expecting(endpoint, Protocol::Grpc))?;
         let (topic, group, concurrency) = (&self.topic, &self.group, self.concurrency);
@@ -88,6 +99,6 @@ impl Args {
             abort: CancellationToken::new(),
             unchecked_warning: std::sync::Once::new(),
         };
-        Worker::new(Arc::new(context), concurrency.into()).run(signals).await
+        Worker::new(Arc::new(context), concurrency.into(), self.drain_timeout).run(signals).await
     }
 }

@@ -1,12 +1,12 @@
 //! A job's program, in a process group of its own so that a signal reaches its children too.
 //!
-//! The pipes and the wait block, so each has a thread.
+//! The input and the wait block, so each has a thread.
 
 use std::ffi::OsString;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::Duration;
 
@@ -15,15 +15,14 @@ use rustix::fs::{Access, access};
 use rustix::process::{
     Pid, Signal, WaitOptions, kill_process_group, test_kill_process_group, waitpgid,
 };
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
+use super::output::{Destination, Relay};
 use crate::failure::Failure;
+use crate::profile::{self, Variables};
 
-/// How much of the end of standard error is kept.
-const TAIL_BYTES: usize = 2_048;
-/// How long standard error may stay open after the group has ended.
-const TAIL_WAIT: Duration = Duration::from_secs(1);
 /// How often a group is checked while it ends.
 const GROUP_POLL: Duration = Duration::from_millis(20);
 
@@ -31,13 +30,24 @@ const GROUP_POLL: Duration = Duration::from_millis(20);
 pub(super) struct Program {
     name: OsString,
     arguments: Vec<OsString>,
+    /// The worker's connection, for a job that runs `waybill` itself.
+    connection: Variables,
+    destination: Destination,
+    /// Cancelled when a job's output finds no reader.
+    pub(super) output_closed: CancellationToken,
 }
 
 impl Program {
     /// Checks that the program exists and is executable, before any message depends on it.
     pub(super) fn find(command: Vec<OsString>) -> Result<Self, Failure> {
         let mut words = command.into_iter();
-        let program = Self { name: words.next().unwrap_or_default(), arguments: words.collect() };
+        let program = Self {
+            name: words.next().unwrap_or_default(),
+            arguments: words.collect(),
+            connection: profile::for_children()?,
+            destination: Destination::find(),
+            output_closed: CancellationToken::new(),
+        };
         let is_executable = |path: &Path| path.is_file() && access(path, Access::EXEC_OK).is_ok();
         let name = Path::new(&program.name);
         let is_found = match std::env::var_os("PATH") {
@@ -61,19 +71,32 @@ impl Program {
         variables: Vec<(String, String)>,
         body: Bytes,
     ) -> io::Result<Process> {
-        let mut child = Command::new(&self.name)
+        let mut command = Command::new(&self.name);
+        for (name, value) in &self.connection {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        let destination = Some(self.destination).filter(|it| !it.is_hung_up());
+        let mut child = command
             .args(&self.arguments)
             .envs(variables)
             .stdin(Stdio::piped())
+            .stdout(self.destination.for_job())
             .stderr(Stdio::piped())
             .process_group(0)
             .spawn()?;
-        let (stdin, stderr) = (child.stdin.take(), child.stderr.take());
+        let (stdin, stdout, stderr) =
+            (child.stdin.take(), child.stdout.take(), child.stderr.take());
         let (exited, exit) = oneshot::channel();
-        let (tail_sender, tail) = watch::channel(Vec::new());
-        let process = Process { group: Pid::from_child(&child), exit, tail, has_ended: false };
+        let group = Pid::from_child(&child);
+        let mut process =
+            Process { group, exit, destination, stdout: None, stderr: None, has_ended: false };
         thread::Builder::new().spawn(move || reap(child, exited))?;
-        thread::Builder::new().spawn(move || stderr.map(|stderr| relay(stderr, &tail_sender)))?;
+        process.stdout =
+            stdout.map(|it| Relay::stdout(it, self.output_closed.clone())).transpose()?;
+        process.stderr = stderr.map(Relay::stderr).transpose()?;
         // A program need not read its input.
         thread::Builder::new().spawn(move || stdin.map(|mut stdin| stdin.write_all(&body)))?;
         Ok(process)
@@ -84,7 +107,10 @@ impl Program {
 pub(super) struct Process {
     group: Pid,
     exit: oneshot::Receiver<io::Result<ExitStatus>>,
-    tail: watch::Receiver<Vec<u8>>,
+    /// The worker's standard output, unless it had hung up before the start.
+    destination: Option<Destination>,
+    stdout: Option<Relay>,
+    stderr: Option<Relay>,
     has_ended: bool,
 }
 
@@ -94,23 +120,39 @@ impl Process {
         (&mut self.exit).await.map_err(io::Error::other)?
     }
 
-    /// Ends what is left of the group, and returns the end of standard error.
-    pub(super) async fn end(mut self, kill_after: Duration) -> String {
-        if kill_process_group(self.group, Signal::TERM).is_ok() {
-            let group = self.group;
-            let ended = async {
-                while test_kill_process_group(group).is_ok() {
-                    sleep(GROUP_POLL).await;
-                }
-            };
-            if timeout(kill_after, ended).await.is_err() {
-                let _ended = kill_process_group(group, Signal::KILL);
+    /// Returns whether the group's last process exits within `limit`.
+    pub(super) async fn group_exits(&self, limit: Duration) -> bool {
+        let exited = async {
+            while test_kill_process_group(self.group).is_ok() {
+                sleep(GROUP_POLL).await;
             }
+        };
+        timeout(limit, exited).await.is_ok()
+    }
+
+    /// Ends what is left of the group, and returns the end of standard error.
+    pub(super) async fn end(&mut self, kill_after: Duration) -> String {
+        if kill_process_group(self.group, Signal::TERM).is_ok()
+            && !self.group_exits(kill_after).await
+        {
+            let _ended = kill_process_group(self.group, Signal::KILL);
         }
         self.has_ended = true;
-        let closed = async { while self.tail.changed().await.is_ok() {} };
-        let _still_open = timeout(TAIL_WAIT, closed).await;
-        String::from_utf8_lossy(&self.tail.borrow()).trim().to_owned()
+        let Some(stderr) = &mut self.stderr else { return String::new() };
+        stderr.closed().await;
+        stderr.tail()
+    }
+
+    /// Waits until the worker has passed on the standard output of the ended group.
+    pub(super) async fn flushed(&mut self) {
+        if let Some(stdout) = &mut self.stdout {
+            stdout.flushed().await;
+        }
+    }
+
+    /// Returns whether the program was writing to a terminal that has been closed.
+    pub(super) fn has_lost_terminal(&self) -> bool {
+        self.destination.is_some_and(Destination::is_hung_up)
     }
 }
 
@@ -127,22 +169,4 @@ fn reap(mut child: Child, exited: oneshot::Sender<io::Result<ExitStatus>>) {
     let group = Pid::from_child(&child);
     let _stopped = exited.send(child.wait());
     while waitpgid(group, WaitOptions::empty()).is_ok() {}
-}
-
-/// Copies standard error to the worker's, and keeps its end.
-fn relay(mut stderr: ChildStderr, tail: &watch::Sender<Vec<u8>>) {
-    let mut buffer = [0; 8_192];
-    loop {
-        let chunk = match stderr.read(&mut buffer) {
-            Ok(count @ 1..) => buffer.get(..count).unwrap_or_default(),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Ok(_) | Err(_) => return,
-        };
-        tail.send_modify(|tail| {
-            tail.extend_from_slice(chunk);
-            tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
-        });
-        // A closed log must not fail the job.
-        let _closed = io::stderr().write_all(chunk);
-    }
 }

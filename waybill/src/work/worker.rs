@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use waybill_ops::logs::LogLimiter;
 use waybill_protocol::grpc::v2;
 
 use super::job::{JobContext, JobOutcome, is_lasting};
+use super::signals::{Signals, StopRequest};
 use crate::client::{CallError, Delivery};
 use crate::failure::Failure;
 
@@ -20,32 +20,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 type Received = Result<Option<v2::Message>, CallError>;
 
-/// SIGTERM and Ctrl-C.
-pub(super) struct Signals {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl Signals {
-    pub(super) fn catch() -> Result<Self, Failure> {
-        let catch = |kind| {
-            signal(kind).map_err(|error| Failure::failed(format!("cannot catch signals: {error}")))
-        };
-        let terminate = catch(SignalKind::terminate())?;
-        Ok(Self { terminate, interrupt: catch(SignalKind::interrupt())? })
-    }
-
-    async fn next(&mut self) {
-        tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
-        }
-    }
-}
-
 pub(super) struct Worker {
     context: Arc<JobContext>,
     concurrency: usize,
+    /// The time from the first signal until the jobs are stopped.
+    drain_timeout: Option<Duration>,
+    /// The end of that time, while it runs.
+    drain_deadline: Option<Instant>,
     /// A job counts until its lease has ended.
     jobs: JoinSet<Result<JobOutcome, Failure>>,
     /// No receive starts before this time.
@@ -55,21 +36,30 @@ pub(super) struct Worker {
     /// A receive has succeeded, so names and credentials were right.
     has_received: bool,
     is_signalled: bool,
+    /// One of the signals was SIGTERM or Ctrl-C.
+    is_terminated: bool,
     /// The first reason to end with an error.
     failure: Option<Failure>,
     receive_log: LogLimiter,
 }
 
 impl Worker {
-    pub(super) fn new(context: Arc<JobContext>, concurrency: usize) -> Self {
+    pub(super) fn new(
+        context: Arc<JobContext>,
+        concurrency: usize,
+        drain_timeout: Option<Duration>,
+    ) -> Self {
         Self {
             context,
             concurrency,
+            drain_timeout,
+            drain_deadline: None,
             jobs: JoinSet::new(),
             paused_until: Instant::now(),
             next_pause: PAUSE,
             has_received: false,
             is_signalled: false,
+            is_terminated: false,
             failure: None,
             receive_log: LogLimiter::default(),
         }
@@ -80,6 +70,7 @@ impl Worker {
         // A drain lets the receive end. If it were cancelled with a message on its way, that
         // message would stay leased until the worker ends, and lose an attempt.
         let mut receive: Option<BoxFuture<'static, Received>> = None;
+        let output_closed = self.context.program.output_closed.clone();
         while !(self.is_draining() && self.jobs.is_empty() && receive.is_none()) {
             let is_free =
                 receive.is_none() && !self.is_draining() && self.jobs.len() < self.concurrency;
@@ -88,9 +79,16 @@ impl Worker {
                 let context = Arc::clone(&self.context);
                 receive = Some(async move { context.consumer.receive().await }.boxed());
             }
+            let drain_end = OptionFuture::from(self.drain_deadline.map(sleep_until));
             tokio::select! {
                 biased;
-                () = signals.next() => self.on_signal(),
+                request = signals.next() => self.on_signal(request),
+                Some(()) = drain_end => self.on_drain_timeout(),
+                // Further jobs would be acknowledged although their output is lost.
+                () = output_closed.cancelled(), if !self.is_draining() => {
+                    tracing::warn!(jobs = self.jobs.len(), "standard output is closed, draining");
+                    self.failure = Some(Failure::failed("the reader of the jobs' output has gone"));
+                }
                 Some(ended) = self.jobs.join_next() => {
                     let ended = ended.unwrap_or_else(|bug| Err(Failure::failed(bug.to_string())));
                     self.on_job_end(ended);
@@ -111,14 +109,27 @@ impl Worker {
         self.is_signalled || self.failure.is_some()
     }
 
-    fn on_signal(&mut self) {
-        if std::mem::replace(&mut self.is_signalled, true) {
+    fn on_signal(&mut self, request: StopRequest) {
+        if !std::mem::replace(&mut self.is_signalled, true) {
+            self.drain_deadline = self.drain_timeout.and_then(|it| Instant::now().checked_add(it));
+            tracing::info!(jobs = self.jobs.len(), "draining; a second signal stops the jobs");
+        }
+        if request == StopRequest::Terminate && std::mem::replace(&mut self.is_terminated, true) {
             self.context.abort.cancel();
             if !self.jobs.is_empty() {
                 self.failure.get_or_insert(Failure::failed("a second signal stopped the jobs"));
             }
-        } else {
-            tracing::info!(jobs = self.jobs.len(), "draining; a second signal stops the jobs");
+        }
+    }
+
+    fn on_drain_timeout(&mut self) {
+        self.drain_deadline = None;
+        self.context.abort.cancel();
+        if !self.jobs.is_empty() {
+            tracing::warn!(
+                jobs = self.jobs.len(),
+                "the time for draining is over, stopping the jobs"
+            );
         }
     }
 
@@ -129,8 +140,9 @@ impl Worker {
             Ok(None) => {}
             Ok(Some(message)) if self.is_draining() => {
                 let delivery = Delivery::of(&message);
-                self.jobs
-                    .spawn(async move { context.report(&delivery, JobOutcome::Released).await });
+                self.jobs.spawn(async move {
+                    context.report(&delivery, JobOutcome::Released, None).await
+                });
             }
             Ok(Some(message)) => {
                 self.jobs.spawn(async move { context.run(message).await });

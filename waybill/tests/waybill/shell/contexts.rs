@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use super::Shell;
 use crate::support::process::{Dir, Standalone};
 
-fn at_home(dir: &Dir) -> (Shell, PathBuf) {
+pub(super) fn at_home(dir: &Dir) -> (Shell, PathBuf) {
     let file = dir.path().join("settings/contexts.yaml");
     (Shell(vec![("WAYBILL_CONTEXTS_FILE", file.display().to_string())]), file)
 }
 
 /// Starts a server that needs keys and has a certificate. Returns it with the certificate's path.
-fn guarded(dir: &Dir) -> (Standalone, String) {
+pub(super) fn guarded(dir: &Dir) -> (Standalone, String) {
     let file = |name, text: &str| dir.file(name, text).display().to_string();
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let certificate = file("tls.crt", &made.cert.pem());

@@ -3,6 +3,7 @@
 mod cluster;
 mod contexts;
 mod manners;
+mod named_server;
 
 use std::io::Write;
 use std::process::{Output, Stdio};

@@ -34,7 +34,7 @@ use crate::namespace;
 use crate::receipts::{
     self, ChannelKind, Holder, LeaseSettings, Mode, Offer, ReceivedLease, Registration,
 };
-use crate::slots::SlotPoll;
+use crate::slots::{SlotPoll, stated};
 
 /// A validated receive.
 struct Receive {
@@ -128,7 +128,8 @@ async fn check(
     let (mode, invisible_ms) = lease.resolve(&config, &settings);
     let last_slots = || context.messages.slots().setting(&caller.client_id, group);
     let buffers = mode.is_some() && kind != ClientType::SimpleConsumer;
-    let slots = ConsumerSlots::new(settings.slots.unwrap_or_else(last_slots), buffers);
+    let stated = stated::concurrency(&profile.own);
+    let slots = ConsumerSlots::new(settings.slots.unwrap_or_else(last_slots), buffers, stated);
     let batch_max =
         i32::try_from(config.grpc_client_consumer_long_polling_batch_size).unwrap_or(1).max(1);
     let singly =
@@ -178,13 +179,19 @@ struct ConsumerSlots {
     effective: Slots,
     /// The client may buffer messages whose leases this sidecar manages.
     buffers: bool,
+    /// The number of jobs that the client says it runs at once.
+    stated: Option<u16>,
 }
 
 impl ConsumerSlots {
     /// Other consumers ask only for what they can begin, so they need no `auto`.
-    fn new(of_group: Slots, buffers: bool) -> Self {
-        let is_needless = of_group == Slots::Auto && !buffers;
-        Self { effective: if is_needless { Slots::Unlimited } else { of_group }, buffers }
+    fn new(of_group: Slots, buffers: bool, stated: Option<u16>) -> Self {
+        let effective = match (of_group, stated) {
+            (Slots::Auto, _) if !buffers => Slots::Unlimited,
+            (Slots::Auto, Some(stated)) => Slots::Exact(stated.into()),
+            _other => of_group,
+        };
+        Self { effective, buffers, stated }
     }
 }
 
@@ -360,7 +367,8 @@ async fn outdated(
         };
         if lease.resolve(&context.config.get(), &GroupSettings::of(&group))
             != (mode, pop.invisible_ms)
-            || ConsumerSlots::new(Slots::of(&group.attributes), slots.buffers) != slots
+            || ConsumerSlots::new(Slots::of(&group.attributes), slots.buffers, slots.stated)
+                != slots
             || GroupLimits::of(&group.attributes) != limits
         {
             return;

@@ -1,0 +1,20 @@
+//! The number of jobs that a consumer says it runs at once, which `auto` then need not infer.
+//!
+//! The API has no field for it, so `waybill work` names it as its platform. Other servers ignore
+//! that.
+
+use waybill_protocol::grpc::v2::Settings;
+
+const PREFIX: &str = "waybill-work/";
+
+/// Returns the platform of a user agent that runs up to `concurrency` jobs at once.
+#[must_use]
+pub fn platform(concurrency: u16) -> String {
+    format!("{PREFIX}{concurrency}")
+}
+
+/// Returns the number that a client's settings state; at least 1.
+pub(crate) fn concurrency(settings: &Settings) -> Option<u16> {
+    let number = settings.user_agent.as_ref()?.platform.strip_prefix(PREFIX)?;
+    number.parse().ok().filter(|number| *number > 0)
+}
