@@ -79,7 +79,7 @@ spec:
                       rule: self == oldSelf
                 consumeTimeoutMinutes:
                   default: 15
-                  description: "How long a push consumer may work on a message, in minutes."
+                  description: "The length of a push consumer's lease if renewal is off, in minutes. Otherwise it has no\neffect, and leases.renewMaxMs limits the work. status.leases shows the limit in effect."
                   format: int32
                   maximum: 1440.0
                   minimum: 1.0
@@ -432,9 +432,7 @@ spec:
                         format: int64
                         type: integer
                       ineffective:
-                        description: >-
-                          The fields of spec.leases that this Proxy's own settings keep from taking
-                          effect.
+                        description: "The fields of spec.leases, and consumeTimeoutMinutes, that take no effect behind this Proxy."
                         items:
                           type: string
                         type: array
@@ -450,6 +448,13 @@ spec:
                         type: boolean
                       renewMaxMs:
                         description: "How long leases are renewed, in milliseconds."
+                        format: int64
+                        type: integer
+                      workLimitFrom:
+                        description: The setting that decides workLimitMs.
+                        type: string
+                      workLimitMs:
+                        description: "How long a push consumer may work on a message, in milliseconds."
                         format: int64
                         type: integer
                     type: object

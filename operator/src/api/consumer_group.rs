@@ -54,7 +54,8 @@ pub struct ConsumerGroupSpec {
     /// How often and when a message is redelivered.
     #[serde(default)]
     pub retry: Retry,
-    /// How long a push consumer may work on a message, in minutes.
+    /// The length of a push consumer's lease if renewal is off, in minutes. Otherwise it has no
+    /// effect, and leases.renewMaxMs limits the work. status.leases shows the limit in effect.
     #[serde(default = "consume_timeout_minutes")]
     #[schemars(range(min = 1, max = 1440))]
     pub consume_timeout_minutes: i32,
@@ -304,9 +305,13 @@ pub struct EffectiveLeases {
     pub invisible_ms: i64,
     /// How long leases are renewed, in milliseconds.
     pub renew_max_ms: i64,
+    /// How long a push consumer may work on a message, in milliseconds.
+    pub work_limit_ms: i64,
+    /// The setting that decides workLimitMs.
+    pub work_limit_from: String,
     /// Maximum acknowledgements or lease extensions in one broker request; 1 without batching.
     pub batch_max: i64,
-    /// The fields of spec.leases that this Proxy's own settings keep from taking effect.
+    /// The fields of spec.leases, and consumeTimeoutMinutes, that take no effect behind this Proxy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ineffective: Vec<String>,
 }

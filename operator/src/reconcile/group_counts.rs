@@ -121,7 +121,7 @@ async fn update_status(
     let now = GroupStatus {
         counts: counts.map_or(reported.counts, |(counts, _)| *counts),
         bypassed: counts.iter().flat_map(|(_, keys)| keys).cloned().collect(),
-        leases: settings.combine(&group.spec.leases),
+        leases: settings.combine(&group.spec),
         ..reported.clone()
     };
     if !ready || *reported == now || group.meta().deletion_timestamp.is_some() {

@@ -2,12 +2,16 @@
 
 use kube::ResourceExt;
 use waybill_ops::config::sidecar::Config;
+use waybill_protocol::remoting::SubscriptionGroupConfig;
 
-use crate::api::{Broker, EffectiveLeases, Leases, Proxy};
+use crate::api::{Broker, ConsumerGroupSpec, EffectiveLeases, Proxy};
 use crate::manifests::{settings, uses};
 
 /// Maximum Proxies listed in a status.
 const PROXIES_MAX: usize = 20;
+const MINUTE_MS: i64 = 60_000;
+/// The field that only takes effect without renewal.
+const CONSUME_TIMEOUT: &str = "consumeTimeoutMinutes";
 /// The Proxy settings that the fields of `spec.leases` depend on.
 const PREREQUISITES: [(&str, &str); 4] = [
     ("renew", "spec.renewal.enableProxyAutoRenew"),
@@ -31,13 +35,14 @@ impl ProxySettings {
         Self(users.filter_map(of_proxy).take(PROXIES_MAX).collect())
     }
 
-    /// Returns `status.leases` of a group with these overrides.
-    pub(super) fn combine(&self, leases: &Leases) -> Vec<EffectiveLeases> {
-        self.0.iter().map(|(proxy, config)| combine(proxy, config, leases)).collect()
+    /// Returns `status.leases` of a group.
+    pub(super) fn combine(&self, spec: &ConsumerGroupSpec) -> Vec<EffectiveLeases> {
+        self.0.iter().map(|(proxy, config)| combine(proxy, config, spec)).collect()
     }
 }
 
-fn combine(proxy: &str, config: &Config, leases: &Leases) -> EffectiveLeases {
+fn combine(proxy: &str, config: &Config, spec: &ConsumerGroupSpec) -> EffectiveLeases {
+    let leases = &spec.leases;
     let renew = config.enable_proxy_auto_renew
         && leases.renew.unwrap_or(config.enable_grpc_channel_receipt_handle_renew);
     let batches = config.enable_batch_ack || config.enable_batch_change_invisible_time;
@@ -52,21 +57,46 @@ fn combine(proxy: &str, config: &Config, leases: &Leases) -> EffectiveLeases {
     ];
     let fields = PREREQUISITES.iter().zip(is_ineffective).filter(|(_, is)| *is);
     let invisible_ms = leases.invisible_ms.unwrap_or(config.default_invisible_time_ms);
+    let mut ineffective: Vec<_> = fields.map(|((field, _), _)| (*field).to_owned()).collect();
+    // The API server fills in the default, so only another value shows an intention.
+    let default_minutes = SubscriptionGroupConfig::default().consume_timeout_minute;
+    if renew && spec.consume_timeout_minutes != default_minutes {
+        ineffective.push(CONSUME_TIMEOUT.to_owned());
+    }
+    let timeout_ms = i64::from(spec.consume_timeout_minutes) * MINUTE_MS;
+    let (work_limit_ms, work_limit_from) = match (renew, leases.renew_max_ms) {
+        (true, Some(own)) => (own, "spec.leases.renewMaxMs"),
+        (true, None) => (config.renew_max_time_ms, "the Proxy's renewMaxTimeMillis"),
+        (false, _) if timeout_ms > config.max_invisible_time_ms => {
+            (config.max_invisible_time_ms, "the Proxy's maxInvisibleTimeMills")
+        }
+        (false, _) => (timeout_ms, "spec.consumeTimeoutMinutes"),
+    };
     EffectiveLeases {
         proxy: proxy.to_owned(),
         renew,
         invisible_ms: invisible_ms.min(config.max_invisible_time_ms),
         renew_max_ms: leases.renew_max_ms.unwrap_or(config.renew_max_time_ms),
         batch_max: leases.batch_max.map_or(batch_max, |own| own.min(batch_max)),
-        ineffective: fields.map(|((field, _), _)| (*field).to_owned()).collect(),
+        work_limit_ms,
+        work_limit_from: work_limit_from.to_owned(),
+        ineffective,
     }
 }
 
 /// Describes a field that takes effect behind no Proxy.
 pub(super) fn ineffective(all: &[EffectiveLeases]) -> Option<String> {
     let proxy = &all.first()?.proxy;
-    let (field, prerequisite) = PREREQUISITES.iter().find(|(field, _)| {
-        all.iter().all(|leases| leases.ineffective.iter().any(|it| it == field))
-    })?;
-    Some(format!("spec.leases.{field} has no effect: turn on {prerequisite} of the Proxy {proxy}"))
+    let is_unused = |field: &str| all.iter().all(|it| it.ineffective.iter().any(|it| it == field));
+    if let Some((field, prerequisite)) = PREREQUISITES.iter().find(|(field, _)| is_unused(field)) {
+        return Some(format!(
+            "spec.leases.{field} has no effect: turn on {prerequisite} of the Proxy {proxy}"
+        ));
+    }
+    is_unused(CONSUME_TIMEOUT).then(|| {
+        format!(
+            "spec.{CONSUME_TIMEOUT} has no effect while leases are renewed: set \
+             spec.leases.renewMaxMs instead, or spec.leases.renew to false"
+        )
+    })
 }

@@ -130,6 +130,7 @@ async fn a_group_shows_its_lease_settings_in_effect_and_reports_those_without() 
     let (leases, reason, _) = behind("edge", json!({})).await;
     let expected = json!({
         "proxy": "edge", "renew": true, "invisibleMs": 10_000, "renewMaxMs": 10_800_000, "batchMax": 4,
+        "workLimitMs": 10_800_000, "workLimitFrom": "the Proxy's renewMaxTimeMillis",
     });
     assert_eq!((leases, reason), (json!([expected]), Reason::Applied));
     let unbatched = json!({ "enableBatchAck": false, "enableBatchChangeInvisibleTime": false });
@@ -143,6 +144,16 @@ async fn a_group_shows_its_lease_settings_in_effect_and_reports_those_without() 
     }
     let (leases, reason, _) = behind("second", json!({ "batch": { "maxEntries": 2 } })).await;
     assert_eq!((&leases[1]["batchMax"], reason), (&json!(2), Reason::Applied));
+
+    for (leases, limit_ms, expected) in [
+        (json!({ "renewMaxMs": 5_000 }), 5_000, Reason::SettingIneffective),
+        (json!({ "renew": false }), 60_000, Reason::Applied),
+    ] {
+        let spec = json!({ "groupName": "Billing", "consumeTimeoutMinutes": 1, "leases": leases });
+        rig.api.put(&group("billing", spec));
+        let (leases, reason, message) = behind("edge", json!({})).await;
+        assert_eq!((&leases[0]["workLimitMs"], reason), (&json!(limit_ms), expected), "{message}");
+    }
 }
 
 #[tokio::test]

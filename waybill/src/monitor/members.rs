@@ -73,6 +73,8 @@ impl Member {
 pub(crate) struct Members {
     pub(crate) slots: Slots,
     pub(crate) by_id: BTreeMap<String, Member>,
+    /// The lowest limit on work that the members' sidecars report.
+    pub(crate) sidecar_work_limit_ms: Option<i64>,
 }
 
 impl Members {
@@ -86,6 +88,8 @@ impl Members {
                 (member.address, member.sidecar) = (seen.address, seen.sidecar);
             }
             member.namesake = member.namesake.or(seen.namesake);
+            self.sidecar_work_limit_ms =
+                self.sidecar_work_limit_ms.into_iter().chain(seen.sidecar_work_limit_ms).min();
             member.jobs += seen.leases;
             member.slots = member.slots.max(seen.slots);
             let age = |at: i64| detail.now.saturating_sub(at);

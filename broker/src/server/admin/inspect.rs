@@ -146,6 +146,7 @@ fn group(broker: &Broker, name: &str) -> Result<GroupDetail, BrokerError> {
             client.address.replace(member.address).filter(|_| !is_broadcasting(settings));
     }
     for (id, client) in &mut detail.clients {
+        client.sidecar_work_limit_ms = broker.work_limit_ms(id);
         if let Some((address, sidecar)) = broker.client_location(id) {
             (client.address, client.sidecar) = (Some(address), sidecar);
         }

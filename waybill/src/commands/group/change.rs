@@ -3,7 +3,7 @@
 use waybill_admin::groups;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
-use super::{CreateArgs, Group, GroupArgs, NameArgs, missing};
+use super::{CreateArgs, Group, GroupArgs, NameArgs, missing, work_limit};
 use crate::broker::Broker;
 use crate::commands::consent::{on_brokers, partly};
 use crate::failure::Failure;
@@ -22,11 +22,15 @@ struct Report {
     group: Group,
     result: &'static str,
     brokers: usize,
+    warnings: Vec<String>,
 }
 
 impl<'a> Change<'a> {
     pub(super) async fn run(self, format: Format) -> Result<(), Failure> {
         let report = self.put(&self.name().address.brokers()).await?;
+        for warning in &report.warnings {
+            output::note(&format!("warning: {warning}"));
+        }
         let printed = serde_json::json!({"group": report.group, "result": report.result});
         output::print(format, &printed, |_json| self.text(&report))
     }
@@ -58,6 +62,16 @@ impl<'a> Change<'a> {
             Self::Resume(_) => wanted.consume_enable = true,
         }
         wanted
+    }
+
+    /// Describes the settings that take no effect after this change.
+    pub(crate) fn warnings(self, wanted: &SubscriptionGroupConfig) -> Vec<String> {
+        match self {
+            Self::Create(CreateArgs { group: args, .. }) | Self::Update(args) => {
+                work_limit::ineffective(wanted, args.consume_timeout_minutes.is_some())
+            }
+            Self::Pause(_) | Self::Resume(_) => Vec::new(),
+        }
     }
 
     /// Checks every broker before it changes any.
@@ -104,12 +118,13 @@ impl<'a> Change<'a> {
             Some(broker) if model.is_none() => broker.group(name).await?,
             _ => None,
         };
-        let group = Group::from(created.unwrap_or_else(|| self.wanted(model.as_ref())));
+        let config = created.unwrap_or_else(|| self.wanted(model.as_ref()));
+        let (warnings, group) = (self.warnings(&config), Group::from(config));
         let brokers = if steps.is_empty() { brokers.len() } else { steps.len() };
-        Ok(Report { group, result, brokers })
+        Ok(Report { group, result, brokers, warnings })
     }
 
-    fn text(self, Report { group, result, brokers }: &Report) -> String {
+    fn text(self, Report { group, result, brokers, .. }: &Report) -> String {
         let done = format!("group {} {result}{}", group.name, on_brokers(*brokers));
         match self {
             Self::Pause(_) => format!("{done}: consumers keep what they have, and get nothing new"),

@@ -7,6 +7,7 @@ mod members;
 mod reset;
 pub(crate) mod retry;
 pub(crate) mod settings;
+mod work_limit;
 
 use std::collections::BTreeMap;
 
@@ -21,6 +22,7 @@ use waybill_protocol::remoting::{
 pub(crate) use self::change::Change;
 use self::counts::Counts;
 use self::settings::{Overrides, SettingArgs};
+pub(crate) use self::work_limit::WorkLimit;
 use super::ListArgs;
 use crate::broker::{Address, Broker};
 use crate::failure::Failure;
@@ -47,7 +49,7 @@ pub(crate) enum Command {
     #[command(after_help = "\
 Examples:
   waybill group create billing
-  waybill group create billing --retry-max-times 3 --consume-timeout-minutes 30
+  waybill group create billing --retry-max-times 3 --renew-max-time 30m
   waybill group create reports --slots 1
   waybill group create reports --renew off --consume-timeout-minutes 60")]
     Create(CreateArgs),
@@ -124,8 +126,8 @@ pub(crate) struct GroupArgs {
     /// each wait doubles (1s..10m) or grows by another factor (1s..10m:3); default is 10s to 2h
     #[arg(long, value_name = "DELAYS|default", value_parser = retry::parse)]
     retry_delays: Option<GroupRetryPolicy>,
-    /// How long a push consumer may work on a message: 1m to 24h, or a number of minutes; 15m for
-    /// a new group
+    /// The length of a push consumer's lease if renewal is off; otherwise --renew-max-time limits
+    /// the work. Takes 1m to 24h, or a number of minutes; 15m for a new group
     #[arg(long, visible_alias = "consume-timeout", value_name = "DURATION")]
     #[arg(allow_negative_numbers = true, value_parser = consume_timeout)]
     consume_timeout_minutes: Option<i32>,
@@ -148,6 +150,7 @@ struct Group {
     orderly: bool,
     retry_max_times: i32,
     consume_timeout_minutes: i32,
+    work_limit: WorkLimit,
     retry_policy: &'static str,
     /// The group's own delays, as `--retry-delays` takes them.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -203,19 +206,19 @@ async fn list(args: ListArgs, format: Format) -> Result<(), Failure> {
     let name: fn(&Group) -> &str = |group| &group.name;
     listed.await?.print_catalog(format, name, |groups| {
         let rows = groups.iter().map(|group| {
-            let numbers = [group.retry_max_times, group.consume_timeout_minutes]
-                .map(|number| number.to_string());
-            let [retries, minutes] = numbers;
             [
                 group.name.clone(),
                 group.order().to_owned(),
-                retries,
-                minutes,
+                group.retry_max_times.to_string(),
+                group.work_limit.minutes(),
+                group.work_limit.source().to_owned(),
                 if group.has_default_policy { "default" } else { group.retry_policy }.to_owned(),
                 if group.consume_enabled { "" } else { "paused" }.to_owned(),
             ]
         });
-        output::table(["GROUP", "ORDER", "RETRIES", "TIMEOUT (MINUTES)", "RETRY POLICY", ""], rows)
+        let heading =
+            ["GROUP", "ORDER", "RETRIES", "TIMEOUT (MINUTES)", "TIMEOUT FROM", "RETRY POLICY", ""];
+        output::table(heading, rows)
     })
 }
 
@@ -236,12 +239,13 @@ async fn describe(args: NameArgs, format: Format) -> Result<(), Failure> {
         counts = counts.into_iter().chain(more).reduce(Counts::plus);
     }
     let (_, config) = first.ok_or_else(|| missing(&args.name))?;
+    let work_limit = WorkLimit::of(&config).with_members(&members);
     let described = GroupDescription {
         members: &members.by_id,
         waits: waits(&config),
         attributes: config.attributes.clone(),
         counts,
-        group: Group::from(config),
+        group: Group { work_limit, ..Group::from(config) },
     };
     output::print(format, &described, |GroupDescription { group, waits, counts, .. }| {
         let counts = counts
@@ -249,9 +253,10 @@ async fn describe(args: NameArgs, format: Format) -> Result<(), Failure> {
             .map_or_else(|| "this broker does not count messages\n".to_owned(), Counts::text);
         let details = settings::details(&group.attributes);
         format!(
-            "group {}: {}\nwaits before a retry: {waits}\n{details}{counts}{}",
+            "group {}: {}\nlimit on work: {}\nwaits before a retry: {waits}\n{details}{counts}{}",
             group.name,
             group.settings(),
+            group.work_limit.text(),
             members::text(&group.name, &members)
         )
     })?;
@@ -316,6 +321,7 @@ impl From<SubscriptionGroupConfig> for Group {
         Self {
             has_default_policy: config.group_retry_policy == Default::default(),
             retry_delays: retry::typed(&config),
+            work_limit: WorkLimit::of(&config),
             slots: Slots::of(&config.attributes).to_string(),
             name: config.group_name,
             consume_enabled: config.consume_enable,
@@ -343,11 +349,11 @@ impl Group {
         let enabled = if self.consume_enabled { "" } else { ", paused" };
         let delays = self.retry_delays.as_ref().map(|delays| format!(" after {delays}"));
         format!(
-            "order {}, {}{}, {} to consume{enabled}{}",
+            "order {}, {}{}, {}{enabled}{}",
             self.order(),
             output::counted(self.retry_max_times, "retry", "retries"),
             delays.unwrap_or_default(),
-            output::counted(self.consume_timeout_minutes, "minute", "minutes"),
+            self.work_limit.summary(self.consume_timeout_minutes),
             settings::summary(&self.attributes)
         )
     }

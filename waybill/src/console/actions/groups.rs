@@ -1,5 +1,7 @@
 //! The plans that pause, resume or change a group.
 
+use std::collections::BTreeSet;
+
 use waybill_protocol::remoting::inspect::{Change, GroupDetail, GroupQuery};
 
 use super::step::{CommandLine, Operation};
@@ -52,6 +54,7 @@ pub(super) async fn pause_or_resume(visit: &Visit, action: &str) -> Result<Plan,
 /// Changes the settings that the request names. An empty value stands for the default.
 pub(super) async fn change(visit: &Visit) -> Result<Plan, Problem> {
     let (mut plan, name, parts) = begin(visit, "Change the settings of").await?;
+    let mut warnings = BTreeSet::new();
     for (broker, detail) in &parts {
         let mut line = CommandLine::new("group create --update").operand(&name);
         let mut changes = Vec::new();
@@ -71,13 +74,16 @@ pub(super) async fn change(visit: &Visit) -> Result<Plan, Problem> {
         let step = line.for_broker(visit, broker)?;
         let change = match (&step.operation, &detail.config) {
             (Operation::Group(Command::Create(args)), Some(config)) => {
-                Change::Group(Box::new(group::Change::Create(args).wanted(Some(config))))
+                let wanted = group::Change::Create(args).wanted(Some(config));
+                warnings.extend(group::Change::Create(args).warnings(&wanted));
+                Change::Group(Box::new(wanted))
             }
             _older => Change::State,
         };
         plan.steps.push(step.making(change));
         plan.effects.extend(changes);
     }
+    plan.effects.extend(warnings.into_iter().map(|warning| format!("Warning: {warning}.")));
     plan.effects.push("Consumers keep the messages that they have.".to_owned());
     Ok(plan)
 }

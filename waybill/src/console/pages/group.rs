@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::inspect::{GroupDetail, GroupQuery};
 
+use crate::commands::group::WorkLimit;
 use crate::console::access::Right;
 use crate::console::layout::Page;
 use crate::console::plot::{tile, tiles};
@@ -48,11 +49,13 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
         rows,
         "The group has not read any topic.",
     );
+    let mut members = Members::default();
+    parts.iter().for_each(|(_, detail)| members.add(detail));
     let content = html! {
         (notices(visit, |notice| notice.group.as_ref() == Some(&name)).unwrap_or_default())
         (tiles(visit, &Subject::Group(name.clone()), &GROUP_METRICS))
         (super::fairness::bypassed(&parts))
-        (members(&name, &parts))
+        (members_card(&name, &members, &parts))
         (super::jobs::card_of(visit, &parts))
         (outdated(parts.iter().map(|(_, detail)| (detail.now, detail.counted_at))))
         (super::fairness::keys(visit, &parts))
@@ -66,6 +69,9 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let subtitle = html! {
         "Consumer group, " (counted(first.max_attempts.into(), "attempt")) " per message"
         @if first.ordered { ", ordered" }
+        @if let Some(config) = &first.config {
+            ". Limit on work: " (WorkLimit::of(config).with_members(&members).text())
+        }
         @if paused > 0 { " " span.badge.warn { "Paused" } }
     };
     let buttons = html! {
@@ -101,9 +107,7 @@ fn most_lag(count: usize) -> Markup {
     html! { @if count > ROWS { "The " (ROWS) " of " (exact(count as u64)) " with the most lag" } }
 }
 
-fn members(group: &str, parts: &Answers<GroupDetail>) -> Markup {
-    let mut members = Members::default();
-    parts.iter().for_each(|(_, detail)| members.add(detail));
+fn members_card(group: &str, members: &Members, parts: &Answers<GroupDetail>) -> Markup {
     let rows = html! {
         @for (id, client) in &members.by_id {
             @let leases = link("/leases", &[("group", group), ("client", id)]);

@@ -42,7 +42,7 @@ pub(in crate::console) fn fields(detail: &GroupDetail) -> Vec<Field> {
             field("retry-delays", "retry delays", DELAYS, delays, DEFAULT),
             field(
                 "consume-timeout-minutes",
-                "minutes to consume",
+                "minutes without renewal",
                 TIMEOUT,
                 minutes.to_string(),
                 "15",
@@ -64,7 +64,7 @@ pub(in crate::console) fn fields(detail: &GroupDetail) -> Vec<Field> {
 
 const RETRIES: &str = "Retries before a message is dead-lettered";
 const DELAYS: &str = "The wait before each retry, such as 10s,1m,5m; the last one repeats";
-const TIMEOUT: &str = "How long a lease lasts if it is not renewed";
+const TIMEOUT: &str = "How long a lease lasts if renewal is off; it has no effect otherwise";
 const ORDER: &str = "Whether the messages of a message group are delivered in order: true or false";
 
 pub(super) fn form(visit: &Visit, group: &str, detail: &GroupDetail) -> Markup {

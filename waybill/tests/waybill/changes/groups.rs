@@ -49,3 +49,24 @@ fn retry_delays_are_shown_as_they_were_typed() {
     let reset = server.json("group update g --retry-delays default");
     assert_eq!((&reset["result"], reset["group"].get("retryDelays")), (&json!("updated"), None));
 }
+
+#[test]
+fn a_group_shows_the_limit_on_work_that_applies() {
+    let server = Server::start("", "");
+    let cases = [
+        ("--consume-timeout 1m", "--consume-timeout has no", "3h, unless", "180", "sidecarDefault"),
+        ("--renew-max-time 90s", "--consume-timeout has no", "1m30s, the", "1.50", "renewMaxTime"),
+        ("--renew off", "--renew-max-time has no", "1m, the", "1", "consumeTimeout"),
+    ];
+    for (options, warning, limit, minutes, source) in cases {
+        let warned = server.admin(&format!("group update g {options}")).ok().err;
+        assert!(warned.contains(warning) && warned.lines().count() == 1, "{warned}");
+        let shown = server.admin("group describe g").ok().out;
+        assert!(shown.contains(&format!("limit on work: {limit}")), "{shown}");
+        assert_eq!(shown.contains("1 minute to consume"), source == "consumeTimeout", "{shown}");
+        assert_eq!(server.json("group describe g")["workLimit"]["source"], source);
+        let listed = server.admin("group list").ok().out;
+        assert_eq!(listed.lines().nth(1).unwrap().split_whitespace().nth(3), Some(minutes));
+    }
+    assert_eq!(server.admin("group update g --renew-max-time default").ok().err, "");
+}

@@ -1,5 +1,7 @@
 //! `waybill work`. Jobs are shell scripts that leave files, and wait for files from the test.
 
+mod unix;
+
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -44,8 +46,13 @@ impl Shop {
     }
 
     fn worker(&self, arguments: &[&str]) -> Worker {
+        self.worker_from(Command::new(env!("CARGO_BIN_EXE_waybill")), arguments)
+    }
+
+    /// Starts a worker with a command that ends in the program's name.
+    fn worker_from(&self, mut command: Command, arguments: &[&str]) -> Worker {
         let log = self.dir.path().join(format!("worker-{}", rand::random::<u32>()));
-        let child = Command::new(env!("CARGO_BIN_EXE_waybill"))
+        let child = command
             .args(["work", "--topic", "jobs", "--group", "workers"])
             .args(["--endpoint", &self.waybill.endpoint])
             .args(arguments)
@@ -101,7 +108,11 @@ impl Worker {
     }
 
     fn terminate(&self) {
-        let killed = Command::new("kill").args(["-TERM", &self.child.id().to_string()]).status();
+        self.signal("-TERM");
+    }
+
+    fn signal(&self, name: &str) {
+        let killed = Command::new("kill").args([name, &self.child.id().to_string()]).status();
         assert!(killed.is_ok_and(|status| status.success()));
     }
 

@@ -295,6 +295,8 @@ bodies! {
         sidecar: Option<IpAddr>,
         /// The address of another remoting consumer with this id, which gets the same messages.
         namesake: Option<SocketAddr>,
+        /// The `renewMaxTimeMillis` of its sidecar, if that has reported it.
+        sidecar_work_limit_ms: Option<i64>,
     }
 
     /// Requests open leases.
