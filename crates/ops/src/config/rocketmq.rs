@@ -1,7 +1,7 @@
 //! Reads configuration files written for RocketMQ, unchanged.
 //!
 //! Known keys take effect. One log message lists the others with their replacements, but a key
-//! that protects messages or access is never dropped: it stops the start.
+//! that protects messages or access is never dropped: it is honoured, or stops the start.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -27,6 +27,8 @@ pub struct MigrationGuide {
     pub spellings: &'static [(&'static str, &'static str)],
     /// Unsupported keys that must not be ignored.
     pub guards: &'static [Guard],
+    /// Guarded keys that are honoured through one of the program's own.
+    pub floors: &'static [Floor],
     /// Unsupported keys with advice. `*` is a wildcard; exact names win, then the first match.
     pub others: &'static [(&'static [&'static str], &'static str)],
 }
@@ -40,6 +42,17 @@ pub struct Guard {
     pub harmless: &'static [&'static str],
     /// The consequence of ignoring any other value, and the remedy.
     pub remedy: &'static str,
+}
+
+/// A key of RocketMQ that sets the least value of one of the program's numbers.
+#[derive(Debug)]
+pub struct Floor {
+    /// RocketMQ's name. Its guard decides on harmless and unreadable values.
+    pub key: &'static str,
+    /// The program's key.
+    pub raises: &'static str,
+    /// Returns the least value that a text asks for.
+    pub least: fn(&str) -> Option<u64>,
 }
 
 /// The guard of both programs against settings for mutual TLS.
@@ -68,6 +81,14 @@ impl MigrationGuide {
     fn guard(&self, key: &str) -> Option<&'static Guard> {
         let key = normalize(key);
         self.guards.iter().find(|guard| guard.keys.iter().any(|name| normalize(name) == key))
+    }
+
+    /// Returns the program's key that an entry raises, with its least value.
+    fn floor(&self, key: &str, value: &Value) -> Option<(&'static str, u64)> {
+        let floor = self.floors.iter().find(|floor| normalize(floor.key) == normalize(key))?;
+        let is_harmless = self.guard(key).is_some_and(|guard| is_one_of(value, guard.harmless));
+        let least = (floor.least)(&text_of(value)).filter(|_| !is_harmless)?;
+        Some((floor.raises, least))
     }
 
     /// Returns the protecting key that an unknown entry seems to set: by a typo, behind a prefix
@@ -225,7 +246,12 @@ pub(super) fn read<T: DeserializeOwned + Validate>(
     let mut known: Map<String, Value> = Map::new();
     // Each field with its spelling and line in the file.
     let mut written: Vec<(&str, String, Option<usize>)> = Vec::new();
+    let mut floors = Vec::new();
     for FileEntry { key, value, line } in entries.set {
+        if let Some((field, least)) = guide.floor(&key, &value) {
+            floors.push((field, least, key, line));
+            continue;
+        }
         let at = |reason: &str| {
             let line = line.or_else(|| line_of(text, &key));
             Finding { line, key: Some(key.clone()), reason: reason.to_owned() }
@@ -262,6 +288,21 @@ pub(super) fn read<T: DeserializeOwned + Validate>(
             Err(reason) => errors.add(|| at(&reason)),
         }
     }
+    for (field, least, key, line) in floors {
+        match known
+            .get(field)
+            .cloned()
+            .or_else(|| default_of::<T>(field))
+            .and_then(|it| it.as_u64())
+        {
+            Some(higher) if higher > least => ignored.add_ignored(|| Finding {
+                line: line.or_else(|| line_of(text, &key)),
+                key: Some(key.clone()),
+                reason: format!("{field} is {higher}, and the higher value applies"),
+            }),
+            _lower => drop(known.insert(field.to_owned(), least.into())),
+        }
+    }
     match build_valid(known, adjust) {
         Ok(value) if errors.is_empty() => return Ok(ParsedConfig { value, ignored }),
         Ok(_value) => {}
@@ -272,6 +313,12 @@ pub(super) fn read<T: DeserializeOwned + Validate>(
     Err(errors
         .into_error(path)
         .unwrap_or_else(|| ConfigError::file(path, "cannot be used".to_owned())))
+}
+
+fn default_of<T: DeserializeOwned + Validate>(field: &str) -> Option<Value> {
+    let config = serde_json::from_value::<T>(Map::new().into()).ok()?;
+    let mut defaults = T::table().into_iter().zip(config.table_values());
+    defaults.find(|(key, _)| key.name == field).map(|(_, value)| value)
 }
 
 /// Whether the file turns on a protection that the overrides turn off.

@@ -156,3 +156,21 @@ fn standalone_does_not_start_open_when_its_broker_file_demands_users() {
     run(&arguments.iter().map(String::as_str).collect::<Vec<_>>())
         .fails(64, &["authenticationEnabled: would be off", "--sidecar-config"]);
 }
+
+#[test]
+fn the_keys_against_forced_cleaning_are_honoured() {
+    for (text, percent) in [
+        ("cleanFileForciblyEnable=false\ndiskMaxUsedSpaceRatio=80", 100),
+        ("diskSpaceCleanForciblyRatio=90", 90),
+        ("diskSpaceCleanForciblyRatio=0.8\ndiskMaxUsedSpaceRatio=95", 95),
+    ] {
+        let dir = Dir::new();
+        let config = file(&dir, "broker.conf", text);
+        let server = Standalone::start(dir.path(), &["--broker-config", &config]);
+        let shown: String = server.get("/config").split_whitespace().collect();
+        assert!(
+            shown.contains(&format!("\"diskMaxUsedSpaceRatio\":{percent},")),
+            "{text}: {shown}"
+        );
+    }
+}

@@ -1,7 +1,7 @@
 //! Advice on the keys of RocketMQ's `broker.conf` that Waybill's broker does not have.
 
 use crate::config::MigrationGuide;
-use crate::config::rocketmq::{CLIENT_CERTIFICATES, Guard};
+use crate::config::rocketmq::{CLIENT_CERTIFICATES, Floor, Guard};
 
 const ROOT: &str = "everything is stored under storePathRootDir";
 const NO_NAME_SERVER: &str =
@@ -11,6 +11,13 @@ const NO_REPLICAS: &str =
 const OPEN: &str = "would leave the broker open to all; convert plain_acl.yml with \
      `waybill import` and set authenticationEnabled, authorizationEnabled and usersFilePath \
      instead (docs/access-control.md)";
+
+/// Reads a share of the disk, which RocketMQ's files give as `90` or `0.9`.
+fn percent(text: &str) -> Option<u64> {
+    let number: f64 = text.trim_end_matches(['%', ' ']).parse().ok()?;
+    let percent = if number <= 1.0 { number * 100.0 } else { number };
+    (0.0..=100.0).contains(&percent).then(|| percent.round() as u64)
+}
 
 pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
     file: "broker.conf",
@@ -35,6 +42,18 @@ pub(super) static BROKER_CONF: MigrationGuide = MigrationGuide {
             harmless: &["85", "0.85"],
             remedy: "messages are dropped early above diskMaxUsedSpaceRatio instead; remove the \
                      key, and set that one, in percent",
+        },
+    ],
+    floors: &[
+        Floor {
+            key: "cleanFileForciblyEnable",
+            raises: "diskMaxUsedSpaceRatio",
+            least: |text| text.eq_ignore_ascii_case("false").then_some(100),
+        },
+        Floor {
+            key: "diskSpaceCleanForciblyRatio",
+            raises: "diskMaxUsedSpaceRatio",
+            least: percent,
         },
     ],
     others: &[

@@ -44,6 +44,7 @@ static GUIDE: MigrationGuide = MigrationGuide {
         harmless: &["false"],
         remedy: "nobody would be asked",
     }],
+    floors: &[],
     others: &[
         (&["brokerRole", "ha*"], "there are no replicas"),
         (&["brokerNameX"], "has a meaning there"),
@@ -248,8 +249,9 @@ fn a_key_that_protects_is_honoured_or_stops_the_start() {
         "rocketmq.broker.authenticationEnabled=true",
         "fileReserveTime=720",
         "messageDelayLevels=1h",
-        "cleanFileForciblyEnable=false",
-        "diskSpaceCleanForciblyRatio=0.95",
+        "cleanFileForciblyEnable=never",
+        "diskSpaceCleanForciblyRatio=950",
+        "cleanFileForciblyEnabled=false",
         "tls.server.need.client.auth=require",
         "tls.enable=true",
     ] {

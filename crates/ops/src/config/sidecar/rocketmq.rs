@@ -33,6 +33,7 @@ pub(super) static PROXY_JSON: MigrationGuide = MigrationGuide {
             remedy: "a sidecar has no delay levels; move the key to the brokers' file",
         },
     ],
+    floors: &[],
     others: &[
         (
             &["proxyMode"],
