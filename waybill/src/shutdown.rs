@@ -1,18 +1,34 @@
 //! Signal handling for commands that have nothing to drain.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use futures::future::{FutureExt, pending, select};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// By shell convention, a program ended by a signal exits with this plus the signal's number.
 const SIGNAL_EXIT_BASE: i32 = 128;
 
+/// Whether the command has taken the first signal over.
+static IS_DEFERRED: AtomicBool = AtomicBool::new(false);
+
 /// Exits immediately on SIGTERM or Ctrl-C. Must be called within a runtime.
 ///
 /// The kernel normally does this, but a container's first process ignores unhandled signals.
 pub(crate) fn exit_on_signal() {
     // Skip the runtime's shutdown, which would wait for a command blocked on a pipe.
-    let signalled = signalled();
-    tokio::spawn(async { std::process::exit(signalled.await) });
+    let first = signalled();
+    tokio::spawn(async {
+        let code = first.await;
+        let is_deferred = IS_DEFERRED.load(Ordering::SeqCst);
+        std::process::exit(if is_deferred { signalled().await } else { code })
+    });
+}
+
+/// Like [`signalled`], for a command with something left to say. A second signal still exits.
+pub(crate) fn deferred() -> impl Future<Output = i32> + Send {
+    let first = signalled();
+    IS_DEFERRED.store(true, Ordering::SeqCst);
+    first
 }
 
 /// Catches SIGTERM and Ctrl-C from now on. Resolves to the exit code for the first to arrive.

@@ -33,6 +33,8 @@ pub(super) struct Content {
     pub(super) keys: Vec<String>,
     pub(super) properties: BTreeMap<String, String>,
     pub(super) message_group: Option<String>,
+    pub(super) priority: Option<i32>,
+    pub(super) lite_topic: Option<String>,
 }
 
 /// Yields each line that is not empty with its number. A thread reads, since a pipe may block.
@@ -146,6 +148,11 @@ fn from_json(object: &str) -> Result<Content, String> {
             }
             "tag" => content.tag = Some(text(value)?),
             "messageGroup" => content.message_group = Some(text(value)?),
+            "liteTopic" => content.lite_topic = Some(text(value)?),
+            "priority" => {
+                let priority = text(value)?.parse().ok().filter(|priority| *priority >= 0);
+                content.priority = Some(priority.ok_or("priority is not a whole number from 0")?);
+            }
             "keys" if value.starts_with('[') => {
                 content.keys = parts(value).into_iter().map(text).collect::<Result<_, _>>()?;
             }
@@ -159,8 +166,8 @@ fn from_json(object: &str) -> Result<Content, String> {
             name if IGNORED.contains(&name) => {}
             name => {
                 return Err(format!(
-                    "{name:?} is none of body, bodyBase64, tag, keys, properties and \
-                     messageGroup; --lines sends the whole line as a body"
+                    "{name:?} is none of body, bodyBase64, tag, keys, properties, messageGroup, \
+                     priority and liteTopic; --lines sends the whole line as a body"
                 ));
             }
         }

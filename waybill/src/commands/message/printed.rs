@@ -28,6 +28,8 @@ pub(super) struct Message {
     message_group: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     lite_topic: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    priority: Option<i32>,
     properties: BTreeMap<String, String>,
     #[serde(flatten)]
     body: Body,
@@ -53,6 +55,7 @@ impl From<StoredMessage> for Message {
                 .collect(),
             message_group: property(properties::SHARDING_KEY).map(str::to_owned),
             lite_topic: property(properties::LITE_TOPIC).map(str::to_owned),
+            priority: property(properties::PRIORITY).and_then(|text| text.parse().ok()),
             properties: user.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             body: Body::from(&message.body[..]),
         }
@@ -69,6 +72,7 @@ impl Message {
             format!("message {}\n", printable(&self.message_id)),
             field("at", &format!("queue {}, {offset}", self.queue_id)),
             self.lite_topic.as_deref().map(|name| field("lite", name)).unwrap_or_default(),
+            self.priority.map(|it| field("priority", &it.to_string())).unwrap_or_default(),
             field("born", &timestamp::text(self.born_timestamp)),
             field("stored", &timestamp::text(self.store_timestamp)),
             content(self.tag.as_deref(), &self.keys, &self.properties, &self.body),

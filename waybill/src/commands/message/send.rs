@@ -15,7 +15,7 @@ use super::lines::{self, BODY_BYTES_MAX, Content};
 use crate::client::{Client, MessageIds, Session, resource};
 use crate::failure::Failure;
 use crate::output::{self, Format};
-use crate::{names, quantity, timestamp};
+use crate::{names, quantity, shutdown, timestamp};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -36,7 +36,8 @@ pub(crate) struct SendArgs {
     #[arg(long, conflicts_with = "body")]
     lines: bool,
     /// Like --lines, with a JSON object per line: body or bodyBase64, and optionally tag, keys,
-    /// properties and messageGroup. `waybill message tail --output json` writes such lines
+    /// properties, messageGroup, priority and liteTopic. `waybill message tail --output json`
+    /// writes such lines
     #[arg(long, conflicts_with_all = ["body", "lines"])]
     json_lines: bool,
     /// A tag that consumers can filter by
@@ -135,7 +136,19 @@ async fn send_lines(args: &SendArgs, format: Format) -> Result<(), Failure> {
     let session = Session::producer(&client, &args.topic).await?;
     let (ids, mut sent, mut reported) = (MessageIds::new(), 0_u64, Instant::now());
     let count = |sent| output::counted(sent, "message", "messages");
-    while let Some((number, content)) = lines.recv().await {
+    let mut signal = std::pin::pin!(shutdown::deferred());
+    let mut last_line = 0;
+    let interrupted = loop {
+        // A signal never cuts a send short, so the count is exact.
+        let (number, content) = tokio::select! {
+            biased;
+            exit_code = &mut signal => break Some(exit_code),
+            line = lines.recv() => match line {
+                Some(line) => line,
+                None => break None,
+            },
+        };
+        last_line = number;
         let id = ids.next();
         let result = match content {
             Ok(content) => {
@@ -156,6 +169,13 @@ async fn send_lines(args: &SendArgs, format: Format) -> Result<(), Failure> {
             output::progress(format, &format!("sent {} …", count(sent)));
             reported = Instant::now();
         }
+    };
+    if let Some(exit_code) = interrupted {
+        let (count, next) = (count(sent), last_line + 1);
+        Failure::failed(format!("sent {count}, then a signal stopped the command"))
+            .hint(format!("send the rest with tail -n +{next}"))
+            .report(format);
+        std::process::exit(exit_code);
     }
     session.close().await?;
     let printed = serde_json::json!({"sent": sent});
@@ -202,11 +222,13 @@ fn message(args: &SendArgs, content: Content, message_id: String) -> v2::Message
     let now_ms = clock::now_ms();
     let delay_ms = args.delay.map(|delay| i64::try_from(delay.as_millis()).unwrap_or(i64::MAX));
     let message_group = content.message_group.or_else(|| args.message_group.clone());
+    let priority = content.priority.or(args.priority);
+    let lite_topic = content.lite_topic.or_else(|| args.lite_topic.clone());
     let message_type = match (&message_group, delay_ms) {
         (Some(_), _) => v2::MessageType::Fifo,
         (None, Some(_)) => v2::MessageType::Delay,
-        (None, None) if args.priority.is_some() => v2::MessageType::Priority,
-        (None, None) if args.lite_topic.is_some() => v2::MessageType::Lite,
+        (None, None) if priority.is_some() => v2::MessageType::Priority,
+        (None, None) if lite_topic.is_some() => v2::MessageType::Lite,
         (None, None) => v2::MessageType::Normal,
     };
     v2::Message {
@@ -220,8 +242,8 @@ fn message(args: &SendArgs, content: Content, message_id: String) -> v2::Message
             message_type: message_type.into(),
             born_timestamp: Some(timestamp(now_ms)),
             message_group,
-            priority: args.priority,
-            lite_topic: args.lite_topic.clone(),
+            priority,
+            lite_topic,
             delivery_timestamp: delay_ms.map(|delay_ms| timestamp(now_ms.saturating_add(delay_ms))),
             ..Default::default()
         }),

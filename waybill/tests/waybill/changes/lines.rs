@@ -1,8 +1,12 @@
 //! `waybill message send` with files as users save them.
 
+use std::io::Write;
+use std::process::{Command, Stdio};
+
 use serde_json::json;
 
 use super::rig::Server;
+use crate::support::process::{program, until};
 
 #[test]
 fn json_values_arrive_as_they_were_written() {
@@ -38,4 +42,38 @@ fn a_bad_line_is_named_with_its_cause() {
         server.send(option, file).fails(1, said);
     }
     assert_eq!(server.stored(), ["1"]);
+}
+
+#[test]
+fn a_printed_message_is_sent_again_with_its_priority_or_lite_topic() {
+    for (kind, option, field, value) in [
+        ("priority", "--priority 5", "priority", json!(5)),
+        ("lite", "--lite-topic a", "liteTopic", json!("a")),
+    ] {
+        let server = Server::start(&format!("--type {kind}"), "");
+        server.send(option, "x").ok();
+        let line = server.admin("message tail --topic t --max 1 --output json").ok().out;
+        server.send("--json-lines", line).ok();
+        let stored = server.json("message peek --topic t");
+        assert_eq!([&stored[0][field], &stored[1][field]], [&value, &value]);
+    }
+}
+
+#[test]
+fn an_interrupted_send_says_how_many_lines_are_stored() {
+    let server = Server::start("", "");
+    let send =
+        ["message", "send", "--topic", "t", "--lines", "--endpoint", &server.waybill.endpoint];
+    let mut sender =
+        program().args(send).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut input = sender.stdin.take().unwrap();
+    std::thread::spawn(move || while input.write_all(b"job\n").is_ok() {});
+    let stored = || server.json("topic purge t --dry-run")["messages"].as_u64().unwrap();
+    until("some lines are sent", || stored() > 1);
+    Command::new("kill").args(["-INT", &sender.id().to_string()]).status().unwrap();
+    let done = sender.wait_with_output().unwrap();
+    let said = String::from_utf8_lossy(&done.stderr);
+    assert_eq!(done.status.code(), Some(130), "{said}");
+    assert!(said.contains(&format!("sent {} messages, then", stored())), "{said}");
+    assert!(said.contains(&format!("tail -n +{}\n", stored() + 1)), "{said}");
 }
