@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Runs the last release's own suites, from the Git history, against today's programs.
 
-Its failure suite runs with one program of each version, both ways.
+Its failure suite runs with one program of each version, both ways, and its commands run on a
+pseudo-terminal too.
 Whatever worked then must work now. A check may fail only if last_release.tsv gives the reason, and
 a listed check that passes is an error too. WAYBILL_BIN_DIR has today's programs (target/debug).
 """
@@ -12,13 +13,14 @@ import re
 import shlex
 import subprocess
 import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import first_release
 
 COMMIT = "d62f8e3c"
 DIFFERENCES = Path(__file__).with_suffix(".tsv")
+ON_TERMINAL = Path(__file__).resolve().with_name("on_terminal.py")
 PROGRAMS = Path(os.environ.get("WAYBILL_BIN_DIR", first_release.ROOT / "target" / "debug"))
 
 
@@ -32,6 +34,8 @@ class Suite:
     failed: str
     # The program that is the release's own.
     older: str = ""
+    # Whether each command that runs to its end gets a terminal.
+    on_terminal: bool = False
 
 
 FAILURE = r" *[\d.]+s (?P<check>.+?) +(?P<result>✓|FAIL)(?: |$)"
@@ -45,10 +49,11 @@ SUITES = {
         "conformance/remoting/run", r"(?P<result>ok|FAILED) (?P<check>[^\s:]+)", "FAILED"
     ),
     # The other modules link the release's own broker. The metrics tests demand equality with the
-    # release's page, which any new metric breaks.
+    # release's page, which any new metric breaks. The test of keys waits for ever for the
+    # rejection of brokerIP1, which standalone now honours.
     "commands": Suite(
         "cargo test --locked --target-dir target -p waybill --test waybill -- "
-        "program:: console:: --skip program::metrics",
+        "program:: console:: --skip program::metrics --skip keys_that_options_control",
         r"test (?P<check>\S+) \.\.\. (?P<result>ok|FAILED)",
         "FAILED",
     ),
@@ -57,6 +62,11 @@ SUITES = {
     ),
     "old-broker": Suite("conformance/failures/run --no-apache", FAILURE, "FAIL", "waybill-broker"),
 }
+SUITES["terminal"] = replace(SUITES["commands"], on_terminal=True)
+# The place where the release's tests run a command to its end. The variable is read at run time,
+# so both suites share one build.
+RUN = "let Output { status, stdout, stderr } = Command::new(PROGRAM)"
+REDIRECTED_RUN = RUN.replace("PROGRAM", 'std::env::var("WAYBILL_COMMAND").unwrap()')
 
 
 def redirect_tests(tree: Path) -> None:
@@ -65,6 +75,11 @@ def redirect_tests(tree: Path) -> None:
         text = path.read_text()
         if "CARGO_BIN_EXE_waybill" in text:
             path.write_text(text.replace("CARGO_BIN_EXE_waybill", "WAYBILL_UNDER_TEST"))
+    support = tree / "waybill" / "tests" / "waybill" / "support" / "process.rs"
+    text = support.read_text()
+    if RUN not in text:
+        sys.exit(f"{support} runs commands in another way: adapt RUN in {__file__}")
+    support.write_text(text.replace(RUN, REDIRECTED_RUN))
 
 
 def read_results(suite: Suite, lines: list[str]) -> dict[str, bool]:
@@ -78,6 +93,7 @@ def read_results(suite: Suite, lines: list[str]) -> dict[str, bool]:
 
 def read_differences(name: str) -> set[str]:
     """Returns the checks of a suite that are known to fail."""
+    name = "commands" if name == "terminal" else name
     rows = [line.split("\t") for line in DIFFERENCES.read_text().splitlines()[1:]]
     return {check for suite, check, reason in rows if suite == name and reason}
 
@@ -113,6 +129,7 @@ def run(tree: Path, suite: Suite, options: list[str]) -> tuple[list[str], int]:
     environment = os.environ | {
         "WAYBILL_BIN_DIR": str(programs),
         "WAYBILL_UNDER_TEST": str(programs / "waybill"),
+        "WAYBILL_COMMAND": str(ON_TERMINAL if suite.on_terminal else programs / "waybill"),
     }
     command, lines = [*shlex.split(suite.command), *options], []
     with subprocess.Popen(

@@ -1,8 +1,10 @@
 """Tests of the comparison with the last release."""
 
+import os
+import subprocess
 import unittest
 
-from last_release import SUITES, judge, read_differences, read_results
+from last_release import ON_TERMINAL, SUITES, judge, read_differences, read_results
 
 
 class LastRelease(unittest.TestCase):
@@ -27,3 +29,14 @@ class LastRelease(unittest.TestCase):
     def test_a_suite_that_breaks_off_fails(self) -> None:
         self.assertTrue(judge({}, set(), 0))
         self.assertTrue(judge({"a": True}, set(), 101))
+
+    def test_a_command_on_a_terminal_keeps_its_streams_and_its_exit_code(self) -> None:
+        script = "test -t 0 -a -t 1 -a -t 2 && ! read answer && echo out && echo err >&2; exit 3"
+        done = subprocess.run(
+            [ON_TERMINAL, "-c", script],
+            env=os.environ | {"WAYBILL_UNDER_TEST": "sh"},
+            capture_output=True,
+            check=False,
+            timeout=30,
+        )
+        self.assertEqual((done.returncode, done.stdout, done.stderr), (3, b"out\n", b"err\n"))
