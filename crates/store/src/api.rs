@@ -69,7 +69,7 @@ impl Threads {
     ) -> Result<Engine, StoreError> {
         Ok(Engine::Threads(Self {
             committer: spawn("store-committer", shared, |_| commit())?,
-            space: spawn("store-space", shared, |shared| shared.space.run())?,
+            space: spawn("store-space", shared, |shared| shared.space.run(&shared.segments))?,
             flusher: match shared.options.flush {
                 Flush::Sync => None,
                 Flush::Async => Some(spawn("store-flusher", shared, run_flusher)?),
@@ -117,7 +117,8 @@ impl Store {
         engine: impl FnOnce(&Arc<Shared>) -> Result<Engine, StoreError>,
     ) -> Result<Self, StoreError> {
         // Reserving now reveals a full disk before the first request.
-        shared.space.reserve();
+        shared.space.add_spares(&shared.segments);
+        shared.space.reserve(&shared.segments);
         let engine = Mutex::new(Some(engine(&shared)?));
         Ok(Self(Arc::new(OpenStore { shared, engine })))
     }
@@ -133,7 +134,7 @@ impl Store {
             Some(Engine::ManualOnObjects { pipeline, .. }) => pipeline.step(),
             Some(Engine::Threads(_)) | None => return,
         }
-        self.shared().space.reserve();
+        self.shared().space.reserve(&self.shared().segments);
     }
 
     /// Writes everything committed since the last checkpoint to the index.

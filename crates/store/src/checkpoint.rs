@@ -75,10 +75,11 @@ pub(crate) fn run(shared: &Shared) -> Result<(), IndexError> {
         }
         last = Instant::now();
         remove_old_segments(shared);
-        shared
-            .alarm
-            .full
-            .store(matches!(&result, Err(error) if error.is_full()), Ordering::Relaxed);
+        let is_full = matches!(&result, Err(error) if error.is_full());
+        shared.alarm.full.store(is_full, Ordering::Relaxed);
+        if is_full && shared.link.is_none() {
+            remove_ahead_of_index(shared);
+        }
         if closing && (result.is_err() || !shared.is_changed()) {
             return result;
         }
@@ -116,12 +117,28 @@ fn ship(shared: &Shared, closing: bool) {
 
 /// Removes the segments before the log start recorded in the index, which no longer needs them.
 fn remove_old_segments(shared: &Shared) {
-    while let Some(removed) =
-        shared.segments.remove_first(shared.indexed_start(), &*shared.options.disk)
-    {
+    remove_segments(shared, shared.indexed_start());
+}
+
+/// Removes the dropped segments although the index lacks their truncation, for want of that space.
+///
+/// The log is complete from its start, so a crash costs a rebuild of the index at most.
+fn remove_ahead_of_index(shared: &Shared) {
+    let (start, end) = {
+        let state = shared.state.read();
+        (state.start(), state.applied().position)
+    };
+    if shared.is_removing() && wait_until_durable(shared, end).is_ok() {
+        remove_segments(shared, start);
+    }
+}
+
+fn remove_segments(shared: &Shared, until: u64) {
+    while let Some(removed) = shared.segments.remove_first(until, &*shared.options.disk) {
         match removed {
             Ok(segment) => {
-                info!(base = segment.base, bytes = segment.size, "removed a log segment")
+                info!(base = segment.base, bytes = segment.size, "removed a log segment");
+                shared.space.retry_now();
             }
             Err(error) => {
                 warn!(%error, "cannot remove a log segment, retrying");

@@ -19,8 +19,9 @@
 //! ```
 //!
 //! On disk: `lock`, `log/<base position>.log` (see `log/segment.rs` and `log/record.rs`),
-//! `confirmed` (see `log/confirmed.rs`) and `index/` (see `rows/index.rs` and `keys/`). With
-//! [`Options::objects`] these are only a cache, and the log is in an object store (see `objects/`).
+//! `confirmed` (see `log/confirmed.rs`), `spare-*` (see `log/spares.rs`) and `index/` (see
+//! `rows/index.rs` and `keys/`). With [`Options::objects`] these are only a cache, and the log is
+//! in an object store (see `objects/`).
 
 // The public interface.
 mod api;
@@ -90,6 +91,7 @@ pub use options::{Drive, Flush, Options};
 pub use read_ahead::ReadAhead;
 pub use stats::Stats;
 pub use truncate::live_scan::LiveScan;
+pub use truncate::room::ReservedSpace;
 pub use truncate::{Truncation, TruncationPlan};
 pub use types::{Admit, EntryMeta, Health, SegmentInfo};
 

@@ -16,7 +16,7 @@ use super::damage::refusal::{self, RequiredEnd};
 use super::delayed_counts::{COUNTED, DelayedCounts};
 use super::error::{StoreError, io_error};
 use super::index::{self, Index, IndexError};
-use super::keys::{self, table::KeyTable};
+use super::keys::{self, checkpoint::Runs, table::KeyTable};
 use super::lock::DirLock;
 use super::log::confirmed::{self, Confirmed, ConfirmedFile};
 use super::log::modes::{self, LOG_DIR};
@@ -27,11 +27,12 @@ use super::log::segment::{self, SEGMENT_HEADER, Segment};
 use super::log::segment_stats::SegmentStatsTable;
 use super::log::segments::{self, Segments};
 use super::log::space::Space;
+use super::log::spares::Spares;
 use super::log::writer::Writer;
 use super::options::Options;
 use super::queues::Queues;
 use super::shared::{IndexCoverage, Shared};
-use super::state::State;
+use super::state::{Snapshot, State};
 use crate::rows;
 use crate::rows::index::AppliedPosition;
 use crate::rows::parked::ParkedMessage;
@@ -174,18 +175,12 @@ fn recover(
     };
     let state =
         RwLock::new(State::new(queues, segment_stats, delayed, keys, indexed_start, start.applied));
-    let indexed = replay(&log_dir, &segments, start, end, &state, &index, &options)?;
+    let spares = Spares::open(&options);
+    let indexed = replay(&segments, start, end, &state, &index, &spares, &options)?;
     recount_if_uncertain(&state, &index)?;
 
     let next_base = tail.current.0.end();
-    let space = Space::new(
-        log_dir,
-        options.segment_bytes,
-        options.space_retry_interval,
-        options.disk.clone(),
-        tail.next,
-        next_base,
-    );
+    let space = Space::new(&options, spares, tail.next, next_base);
     let writer = Writer::new(options.disk.clone(), tail.current, end.position);
     let segments = Segments::new(segments, end.position);
     let shared = Shared::new(options, segments, space, state, index, &writer, indexed);
@@ -481,15 +476,15 @@ fn check(
 ///
 /// Returns the part of the log that the index covers.
 fn replay(
-    log_dir: &Path,
     segments: &[Arc<Segment>],
     start: ReplayStart,
     end: End,
     state: &RwLock<State>,
     index: &Index,
+    spares: &Spares,
     options: &Options,
 ) -> Result<IndexCoverage, StoreError> {
-    let read_error = |error| io_error("reading the log in", log_dir, error);
+    let read_error = |error| io_error("reading the log in", &options.log_dir(), error);
     let mut scanner =
         Scanner::new(segments, start.segment, start.applied.position).map_err(read_error)?;
     let mut indexed =
@@ -499,9 +494,13 @@ fn replay(
         state.write().apply(base, header.position, header.record_len(), body);
         if state.read().bytes() >= options.index_overlay_bytes {
             let snapshot = state.write().freeze();
-            let runs = checkpoint::write(index, &snapshot, options)?;
+            let runs = write_checkpoint(index, &snapshot, spares, options)?;
             state.write().thaw(&snapshot, &runs);
-            index.compact()?;
+            match index.compact() {
+                // A later checkpoint compacts.
+                Err(error) if error.is_full() => index.reopen()?,
+                compacted => compacted?,
+            }
             indexed = IndexCoverage { position: snapshot.applied.position, start: snapshot.start };
         }
     }
@@ -509,4 +508,19 @@ fn replay(
         return Err(read_error(std::io::Error::other("the log changed while it was read")));
     }
     Ok(indexed)
+}
+
+/// Gives the spares to the index if it needs them: a store that does not open frees nothing.
+fn write_checkpoint(
+    index: &Index,
+    snapshot: &Snapshot,
+    spares: &Spares,
+    options: &Options,
+) -> Result<Runs, IndexError> {
+    loop {
+        match checkpoint::write(index, snapshot, options) {
+            Err(error) if error.is_full() && spares.release() => index.reopen()?,
+            written => return written,
+        }
+    }
 }

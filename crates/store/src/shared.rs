@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 
@@ -128,9 +128,8 @@ impl Shared {
                 Err(StoreError::DiskFull)
             }
             Admit::Append if crowded => Err(StoreError::Busy),
-            Admit::State
-                if is_full
-                    && self.free_bytes() < pending + self.options.segment_bytes / RESERVE =>
+            Admit::State | Admit::Deletion
+                if is_full && self.space_left_for(kind).is_none_or(|left| left < pending) =>
             {
                 Err(StoreError::DiskFull)
             }
@@ -142,17 +141,38 @@ impl Shared {
         }
     }
 
+    /// Returns the bytes that a change of this kind may use on a full disk, or `None`.
+    #[cold]
+    fn space_left_for(&self, kind: Admit) -> Option<u64> {
+        let margin = self.options.segment_bytes / RESERVE;
+        let is_truncating = self.truncating.load(Ordering::Acquire);
+        if kind == Admit::Deletion {
+            let spare = if is_truncating { self.space.spare_bytes() } else { 0 };
+            return (self.free_bytes() + spare).checked_sub(margin / 2);
+        }
+        // The active segment was a spare, which the truncation needs until it has freed another.
+        if self.space.owes_spare() && (is_truncating || self.is_removing()) {
+            return None;
+        }
+        self.free_bytes().checked_sub(margin)
+    }
+
+    /// Returns true while the files of dropped segments still take space.
+    pub(crate) fn is_removing(&self) -> bool {
+        self.segments.has_files_before(self.log_start())
+    }
+
     /// Checks that copies of this size leave a full disk's last space to acks and restated rows.
     pub(crate) fn admit_copies(&self, bytes: u64) -> Result<(), StoreError> {
         let needed = bytes + 2 * self.options.segment_bytes / RESERVE;
-        match self.space.is_full() && self.free_bytes() < needed {
+        match self.space.is_full() && self.free_bytes() + self.space.spare_bytes() < needed {
             true => Err(StoreError::DiskFull),
             false => Ok(()),
         }
     }
 
     /// Returns the free space in the active segment.
-    fn free_bytes(&self) -> u64 {
+    pub(crate) fn free_bytes(&self) -> u64 {
         self.segment_end.get().saturating_sub(self.segments.committed())
     }
 

@@ -30,8 +30,10 @@ pub struct SegmentInfo {
 pub enum Admit {
     /// New messages, which are rejected first when space runs out.
     Append,
-    /// Acks, leases and settings. They are small and often free space, so they may use the reserve.
+    /// Acks, leases and settings. They may use the rest of the active segment.
     State,
+    /// Deletions, which let a truncation free space. They are accepted a little longer.
+    Deletion,
 }
 
 /// Whether the store accepts changes.

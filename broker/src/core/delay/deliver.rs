@@ -97,6 +97,9 @@ impl Core {
             let request =
                 parse_delay(&message.properties, now, max_ms, &config.message_delay_level)
                     .map_err(|refused| BrokerError::Illegal(refused.to_string()))?;
+            if request.is_some() {
+                self.check_space_for_delay()?;
+            }
             delays.push(request.map(|request| {
                 message.properties = request.properties;
                 request.due_ms

@@ -203,6 +203,18 @@ impl Core {
         Ok(properties::get(raw, properties::UNIQ_KEY) == Some(id))
     }
 
+    /// Continues the removals that a full disk has interrupted.
+    pub(in crate::core) async fn forget_delayed_of_deleted_topics(
+        &self,
+    ) -> Result<(), BrokerError> {
+        for (topic, _) in self.store.delayed_counts() {
+            if self.catalog.topic_by_id(topic).is_none() {
+                self.forget_delayed(topic).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Removes a deleted topic's delayed messages, which would otherwise pin the log until due.
     ///
     /// Rows that are being moved are dropped by that move.
@@ -215,7 +227,7 @@ impl Core {
         }
         let mut dropped = 0;
         let mut pages = self.store.pages(Keyspace::Timer, limits::TIMER_BATCH);
-        while self.store.admit(Admit::State).is_ok() {
+        while self.store.admit(Admit::Deletion).is_ok() {
             let pending = {
                 // Read under the lock, so that each row either still exists or is claimed in the
                 // timer.

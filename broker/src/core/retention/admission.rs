@@ -3,12 +3,15 @@
 //! A log at its limit need not be full: only a retention pass can tell whether its oldest segments
 //! are free. Beyond the limit, such topics therefore spend an allowance, which each pass renews
 //! unless it finds the log pinned.
+//!
+//! Delayed messages are refused once they fill the disk up to its limit. They need the rest of it
+//! to enter their queues and to be consumed.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 use super::pass::policy;
-use super::plan::budget;
+use super::plan::{PinReason, Policy, budget};
 use super::state::RetentionReport;
 use crate::core::topics::attributes::keeps_unfinished;
 use crate::core::{Core, Send};
@@ -29,6 +32,7 @@ pub(in crate::core) struct Admission {
     allowance: AtomicI64,
     /// The allowance is in use, so the next pass should not wait.
     wants_pass: AtomicBool,
+    refuses_delayed: AtomicBool,
 }
 
 impl Core {
@@ -36,8 +40,13 @@ impl Core {
     pub(in crate::core) fn update_admission(&self, report: Option<&RetentionReport>) {
         let (policy, segments) = (policy(self), self.store.segments());
         let (Some(first), Some(last)) = (segments.first(), segments.last()) else { return };
-        let disk = (policy.disk_max_percent < 100).then(|| self.store.disk_usage().ok()).flatten();
-        let (budget, _) = budget(policy, last.end - first.base, disk);
+        let disk = self.limited_disk(policy).ok().flatten();
+        let log_bytes = last.end - first.base;
+        let (on_disk, _) = budget(Policy { log_bytes_max: 0, ..policy }, log_bytes, disk);
+        let pinned_by = report.and_then(|report| report.pinned_by);
+        let is_by_delays = matches!(pinned_by, Some(PinReason::Timer | PinReason::Arrival));
+        self.admission.refuses_delayed.store(is_by_delays && log_bytes > on_disk, Relaxed);
+        let (budget, _) = budget(policy, log_bytes, disk);
         let (limit, allowance) = match report {
             Some(report) if report.pinned > 0 => (0, 0),
             Some(_) => (first.base.saturating_add(budget), last.end - last.base),
@@ -55,6 +64,18 @@ impl Core {
         send: &Send,
     ) -> Result<(), BrokerError> {
         if self.is_at_limit() { self.spend_allowance(topic, send) } else { Ok(()) }
+    }
+
+    /// Refuses a delayed message if such messages fill the disk up to its limit.
+    pub(in crate::core) fn check_space_for_delay(&self) -> Result<(), BrokerError> {
+        if !self.admission.refuses_delayed.load(Relaxed) {
+            return Ok(());
+        }
+        Err(BrokerError::SendsSuspended(
+            "delayed messages fill the disk up to diskMaxUsedSpaceRatio; let some be consumed, or \
+             grow the volume"
+                .to_owned(),
+        ))
     }
 
     #[inline]

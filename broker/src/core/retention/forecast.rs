@@ -39,11 +39,10 @@ impl Retention<'_> {
     /// The store is unreadable.
     pub(crate) async fn forecast_unread(&self) -> Result<Vec<UnreadCount>, BrokerError> {
         let core = &*self.core;
-        let store = core.store();
         let policy = policy(core);
         let uptime = self.uptime(core);
         let segments = self.segments_to_judge(core, &uptime).await?;
-        let disk = if policy.disk_max_percent < 100 { Some(store.disk_usage()?) } else { None };
+        let disk = core.limited_disk(policy)?;
         let soon_ms = policy.age_ms / AGE_MARGIN_DIVISOR;
         let soon = plan(uptime.now().saturating_add(soon_ms), sooner(policy), &segments, disk);
         let mut unread = match soon.start() {

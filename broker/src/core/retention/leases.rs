@@ -43,7 +43,7 @@ impl Core {
         self.floor.raise(mins, &self.store);
         for group_topic in self.group_topics() {
             let Some(mins) = of_topic.get(&group_topic.topic) else { continue };
-            self.store.admit(Admit::State)?;
+            self.store.admit(Admit::Deletion)?;
             if let Some(commit) = self.raise_ledger_floor(&group_topic, mins, keep) {
                 commit.await?;
             }

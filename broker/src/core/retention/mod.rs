@@ -1,13 +1,14 @@
 //! Retention: truncates the log by age and disk usage, and moves pinned messages.
 //!
 //! - `plan`: chooses the segments to drop; pure
+//! - `room`: whether truncations fit on a nearly full disk; pure
 //! - `uptime`: measures message age; pure
 //! - `pass`, `state`: one pass over the log, and the state kept between passes
 //! - `pins`: the queued messages to keep
 //! - `admission`: refuses the sends that a full log could not drop
 //! - `floor`, `leases`: coordination with consumers
 //! - `purge`: removes a topic's messages on request
-//! - `space`: whether a transfer from another broker fits
+//! - `space`: the disk as retention counts it, and whether a transfer from another broker fits
 //! - `unread`, `forecast`: reports on unread messages that are dropped, or soon will be
 //!
 //! # Rules
@@ -21,7 +22,11 @@
 //!   log cannot keep within its space otherwise.
 //! - Segments that mostly consist of pinned messages stay, until enough follows them that is free.
 //!   If the log then exceeds its space, topics that keep unfinished messages refuse sends.
-//! - A delayed or half message ages from its arrival in its queue.
+//!   If delayed messages exceed the disk's limit, further ones are refused.
+//! - A delayed or half message ages from its arrival in its queue. While space is short, it gives
+//!   way once all groups have finished it.
+//! - A message is dropped for space only by truncations that fit on the disk and gain some. None
+//!   begins before the files of the last one are gone.
 //! - With a topic's `reserve.time`, older messages leave their queues up to the first leased one.
 //!   Their bytes are freed with their segment.
 //! - The log may always use a twentieth of the disk. If other files exceed the ratio on their own,
@@ -35,6 +40,7 @@ mod pass;
 mod pins;
 mod plan;
 mod purge;
+mod room;
 mod space;
 mod state;
 pub(super) mod unread;

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use super::pins::Keep;
+use super::pins::{Arrivals, Keep};
 use super::plan::{Obstacles, PinReason, Plan, Policy, TruncationCause, plan, plan_around};
 use super::state::{RetentionReport, RetentionState};
 use crate::core::Core;
@@ -27,7 +27,7 @@ const LIVING_BYTES: u64 = 4 * 1024 * 1024;
 const GAIN_FACTOR: u64 = 2;
 /// One truncation moves at most this many segments' worth, which bounds the space that it needs.
 const MOVE_SEGMENTS: u64 = 4;
-/// On a full disk, it moves only this part of a segment.
+/// With a full bucket or cache, it moves only this part of a segment.
 const FULL_DISK_MOVE_DIVISOR: u64 = 4;
 
 /// Retention at work on the current core, with state that outlives that core.
@@ -100,7 +100,15 @@ impl Retention<'_> {
             return Ok(RetentionReport::default());
         }
         let policy = policy(core);
-        let disk = if policy.disk_max_percent < 100 { Some(store.disk_usage()?) } else { None };
+        let is_full = core.is_volume_full();
+        if (is_full || policy.disk_max_percent < 100) && store.is_removing() {
+            // The disk does not show yet what the last pass has freed.
+            return Ok(RetentionReport { dropped: 0, moved: 0, remaining: 1, ..self.report() });
+        }
+        if is_full {
+            core.forget_delayed_of_deleted_topics().await?;
+        }
+        let disk = core.limited_disk(policy)?;
         let uptime = self.uptime(core);
         let segments = self.segments_to_judge(core, &uptime).await?;
         let wanted = plan(uptime.now(), policy, &segments, disk);
@@ -113,24 +121,35 @@ impl Retention<'_> {
 
         let size = segments.first().map_or(0, |first| first.end - first.base);
         let move_max = match store.health() {
-            Health::DiskFull => size / FULL_DISK_MOVE_DIVISOR,
+            Health::DiskFull if store.has_objects() => size / FULL_DISK_MOVE_DIVISOR,
             _ => size.max(store.batch_bytes_max()) * MOVE_SEGMENTS,
         };
+        let room = core.scarce_room().await?;
+        let newest_ms = segments.last().and_then(|active| active.newest_ms);
+        let oldest_ms = uptime.now().saturating_sub(policy.age_ms);
+        let arrivals = if is_full && newest_ms.is_some_and(|newest_ms| newest_ms < oldest_ms) {
+            Arrivals::Expired
+        } else if is_full || wanted.excess_now > 0 {
+            Arrivals::Unfinished
+        } else {
+            Arrivals::All
+        };
+        let expired = wanted.end_of_expired();
         let (mut plan, mut keep) = (wanted, Keep::Waiting);
-        let mut pins = core.pins(keep).await;
+        let mut pins = core.pins(keep, arrivals).await;
         let closed = segments.last().map_or(expire, |active| active.base);
         // Most passes need to know only the segments that are due. As a last resort, messages that
         // only wait for their redelivery give way, like any other unconsumed message.
         for (until, kept) in [(expire, keep), (closed, keep), (closed, Keep::Leased)] {
             if kept != keep {
-                let fewer = core.pins(kept).await;
+                let fewer = core.pins(kept, arrivals).await;
                 if fewer == pins {
                     break;
                 }
                 (pins, keep) = (fewer, kept);
             }
             let bytes = store.pinned_bytes(until, expire, &pins).await?;
-            let obstacles = Obstacles { bytes, until, move_max };
+            let obstacles = Obstacles { bytes, until, move_max, room, is_full };
             plan = plan_around(uptime.now(), policy, &segments, disk, &obstacles);
             if plan.excess == 0 {
                 break;
@@ -146,14 +165,23 @@ impl Retention<'_> {
             self.warn_of_excess(&plan, policy, report.pinned_by);
         }
         let restated_bytes = self.state.lock().restated_bytes;
-        let is_worthwhile = plan.remaining > 0 || plan.bytes() >= GAIN_FACTOR * restated_bytes;
+        let is_worthwhile =
+            is_full || plan.remaining > 0 || plan.bytes() >= GAIN_FACTOR * restated_bytes;
         let Some(start) = plan.start().filter(|_| is_worthwhile) else {
             report.postponed += plan.drop.len() + plan.remaining;
             debug!(?report, restated_bytes, "a truncation would free too little space");
             return Ok(self.remember(report));
         };
         self.remember(report);
-        let done = self.truncate(start, expire, &pins, keep).await?;
+        if expire > start.max(expired) {
+            // The segments up to `expire` stay for now, and so do their young messages. Only those
+            // give way that arrived there, and whose bytes lie in the dropped ones.
+            for (queue, min) in store.mins_from(expire).await? {
+                let pins = pins.entry(queue).or_default();
+                pins.arrivals_from = pins.arrivals_from.max(min);
+            }
+        }
+        let done = self.truncate(start, expired, &pins, keep).await?;
         self.state.lock().restated_bytes = done.restated_bytes;
         plan.drop.retain(|(segment, _)| segment.end <= done.start);
         self.report_truncation(&plan.drop, done);
@@ -177,7 +205,7 @@ impl Retention<'_> {
             mins.entry(*queue).or_insert_with(|| store.bounds(*queue).0);
         }
         core.raise_floor(&mins, keep).await?;
-        Ok(store.truncate(cut, &core.pins(Keep::All).await).await?)
+        Ok(store.truncate(cut, &core.pins(Keep::All, Arrivals::All).await).await?)
     }
 
     /// Drops messages older than their topic's `reserve.time` and returns their number.
@@ -250,8 +278,8 @@ impl Retention<'_> {
                 longest,
                 segments = pinned,
                 by = by.label(),
-                "pinned messages fill the log beyond its space limit; topics that keep unfinished \
-                 messages refuse sends"
+                "pinned messages fill the log beyond its space limit; sends of further ones may \
+                 be refused"
             ),
             None => warn!(
                 excess,

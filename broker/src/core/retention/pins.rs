@@ -21,18 +21,65 @@ pub(super) enum Keep {
     All,
 }
 
+/// The delayed and half messages that their recent arrival in a queue pins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Arrivals {
+    All,
+    /// Those that a group has yet to finish, and all of a topic without groups.
+    Unfinished,
+    /// None, because they are old, although their segment is still the active one.
+    Expired,
+}
+
 impl Core {
     /// Returns the pins of all topics. Scans all leases.
-    pub(super) async fn pins(&self, keep: Keep) -> Pins {
+    pub(super) async fn pins(&self, keep: Keep, arrivals: Arrivals) -> Pins {
         let mut pins = Pins::new();
         for topic in self.catalog.topics() {
             let mut of_topic = self.pins_of(&topic, keep);
+            if arrivals != Arrivals::All {
+                self.unpin_arrivals(&topic, arrivals, &mut of_topic);
+            }
             if !of_topic.is_empty() {
                 pins.append(&mut of_topic);
                 tokio::task::yield_now().await;
             }
         }
         pins
+    }
+
+    fn unpin_arrivals(&self, topic: &TopicInfo, arrivals: Arrivals, pins: &mut Pins) {
+        let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
+        let key = |queue| QueueKey { topic: topic.id, queue };
+        let bounds: Vec<_> =
+            (0..queues.cast_unsigned()).map(|queue| self.store.bounds(key(queue))).collect();
+        let mut ends: Vec<_> = bounds.iter().map(|(_, next)| *next).collect();
+        if arrivals == Arrivals::Unfinished {
+            let group_topics = self.topic_queues(topic.id).group_topics();
+            if group_topics.is_empty() {
+                return;
+            }
+            for group_topic in group_topics {
+                let Some(ledger) = group_topic.open_ledger() else { continue };
+                for (queue, end) in (0..).zip(&mut ends) {
+                    *end = ledger.first_unread(queue).min(*end);
+                }
+                // A pinned message moves, so the lower bound may pass it.
+                for (queue, offset, _) in ledger.iter() {
+                    let pins = pins.get(&key(queue));
+                    let is_safe = pins.is_some_and(|it| it.offsets.binary_search(&offset).is_ok())
+                        || bounds.get(queue as usize).is_some_and(|(min, _)| offset < *min);
+                    if let Some(end) = ends.get_mut(queue as usize).filter(|_| !is_safe) {
+                        *end = offset.min(*end);
+                    }
+                }
+            }
+        }
+        for (queue, (end, (min, _))) in (0..).zip(ends.into_iter().zip(bounds)) {
+            if end > min {
+                pins.entry(key(queue)).or_default().arrivals_from = end;
+            }
+        }
     }
 
     /// Returns the pins of a topic, with an entry for each queue that has open rows.

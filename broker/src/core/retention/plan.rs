@@ -4,11 +4,15 @@ use std::collections::BTreeMap;
 
 use waybill_store::{DiskUsage, PinnedBytes, SegmentInfo};
 
+use super::room::{Room, SegmentCost};
+
 /// The log may always use 1/`OWN_SHARE` of the disk, since freeing so little would not help.
 const OWN_SHARE: u64 = 20;
 
 /// Dropping segments must free 1/`MOVE_GAIN` of their size, or moving would cost too much.
 const MOVE_GAIN: i128 = 4;
+/// The same on a full disk, where the broker can do nothing better.
+const FULL_DISK_MOVE_GAIN: i128 = 1024;
 
 /// The configured retention limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,6 +97,10 @@ pub(super) struct Obstacles {
     pub(super) until: u64,
     /// The most bytes to move in one truncation.
     pub(super) move_max: u64,
+    /// Set if the disk is so full that a truncation may not fit.
+    pub(super) room: Option<Room>,
+    /// Whether the disk is full, so that sends are refused.
+    pub(super) is_full: bool,
 }
 
 impl Obstacles {
@@ -105,12 +113,17 @@ impl Obstacles {
         self.within(segment, &PinReason::ALL)
     }
 
+    fn costs<'a>(&self, segments: impl Iterator<Item = &'a SegmentInfo>) -> Vec<SegmentCost> {
+        segments.map(|it| SegmentCost { size: size(it), pinned: self.of(it) }).collect()
+    }
+
     /// Returns the number of leading segments that is most worth dropping.
     fn reach<'a>(&self, segments: impl Iterator<Item = &'a SegmentInfo>) -> usize {
+        let factor = if self.is_full { FULL_DISK_MOVE_GAIN } else { MOVE_GAIN };
         let (mut gain, mut best) = (0, (0, 0));
         for (count, segment) in (1..).zip(segments) {
             let [size, pinned] = [size(segment), self.of(segment)].map(i128::from);
-            gain += (size - pinned) * MOVE_GAIN - size;
+            gain += (size - pinned) * factor - size;
             best = best.max((gain, count));
         }
         best.1
@@ -143,6 +156,12 @@ impl Plan {
         self.drop.last().map(|(segment, _)| segment.end)
     }
 
+    /// Returns the end of the leading segments that are dropped for their age, or 0.
+    pub(super) fn end_of_expired(&self) -> u64 {
+        let expired = self.drop.iter().take_while(|(_, cause)| *cause == TruncationCause::Age);
+        expired.last().map_or(0, |(segment, _)| segment.end)
+    }
+
     /// Returns the number of bytes dropped.
     #[must_use]
     pub fn bytes(&self) -> u64 {
@@ -161,7 +180,13 @@ pub fn plan(
     segments: &[SegmentInfo],
     disk: Option<DiskUsage>,
 ) -> Plan {
-    let none = Obstacles { bytes: BTreeMap::new(), until: u64::MAX, move_max: 0 };
+    let none = Obstacles {
+        bytes: BTreeMap::new(),
+        until: u64::MAX,
+        move_max: 0,
+        room: None,
+        is_full: false,
+    };
     plan_around(now_ms, policy, segments, disk, &none)
 }
 
@@ -182,12 +207,15 @@ pub(super) fn plan_around(
     let known = closed.iter().take_while(|segment| segment.end <= obstacles.until);
     let oldest_ms = now_ms.saturating_sub(policy.age_ms);
     let freed = |segment: &SegmentInfo| size(segment).saturating_sub(obstacles.of(segment));
+    let costs = obstacles.costs(known.clone());
+    let break_even = obstacles.room.map_or(Some(0), |room| room.break_even(&costs));
+    let at_least = if plan.excess > 0 { break_even.unwrap_or(0) } else { 0 };
     let mut excess = plan.excess;
     for segment in known.clone() {
         // A segment without messages is dropped with its predecessors.
         let cause = match segment.newest_ms {
             newest if newest.is_none_or(|newest_ms| newest_ms < oldest_ms) => TruncationCause::Age,
-            _ if excess > 0 => TruncationCause::Disk,
+            _ if excess > 0 || plan.drop.len() < at_least => TruncationCause::Disk,
             _ => break,
         };
         excess = excess.saturating_sub(freed(segment));
@@ -196,6 +224,7 @@ pub(super) fn plan_around(
     // Under pressure, the following segments will go soon, so their space pays for the move too.
     let horizon = if plan.excess > 0 { usize::MAX } else { plan.drop.len() };
     let reach = obstacles.reach(known.take(horizon)).min(plan.drop.len());
+    let reach = if break_even.is_some_and(|count| count <= reach) { reach } else { 0 };
     let pinned = plan.drop.split_off(reach);
     let share = |by: &PinReason| -> u64 {
         pinned.iter().map(|(segment, _)| obstacles.within(segment, &[*by])).sum()
@@ -208,6 +237,9 @@ pub(super) fn plan_around(
         moved += obstacles.of(segment);
         moved <= obstacles.move_max
     });
+    if let Some(room) = obstacles.room {
+        plan.drop.truncate(room.step(&costs));
+    }
     plan.remaining = reach - plan.drop.len();
     plan
 }
@@ -216,9 +248,14 @@ pub(super) fn plan_around(
 pub(super) fn budget(policy: Policy, log_bytes: u64, disk: Option<DiskUsage>) -> (u64, bool) {
     let most = if policy.log_bytes_max == 0 { u64::MAX } else { policy.log_bytes_max };
     let Some(disk) = disk else { return (most, false) };
-    let allowed = (u128::from(disk.total) * u128::from(policy.disk_max_percent) / 100) as u64;
+    let allowed = allowed_bytes(policy, disk);
     let others = disk.used.saturating_sub(log_bytes);
     (most.min(allowed.saturating_sub(others).max(disk.total / OWN_SHARE)), others > allowed)
+}
+
+/// Returns the most bytes that all files on the disk may use.
+pub(super) fn allowed_bytes(policy: Policy, disk: DiskUsage) -> u64 {
+    (u128::from(disk.total) * u128::from(policy.disk_max_percent) / 100) as u64
 }
 
 fn size(segment: &SegmentInfo) -> u64 {
@@ -319,7 +356,7 @@ mod tests {
     fn pinned(bytes: &[u64], move_max: u64) -> Obstacles {
         let delayed = |delayed: &u64| PinnedBytes { delayed: *delayed, ..PinnedBytes::default() };
         let bytes = (0..).step_by(100).zip(bytes.iter().map(delayed)).collect();
-        Obstacles { bytes, until: u64::MAX, move_max }
+        Obstacles { bytes, until: u64::MAX, move_max, room: None, is_full: false }
     }
 
     #[test]

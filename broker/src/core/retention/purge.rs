@@ -38,7 +38,7 @@ impl Core {
         if dry_run {
             return Ok(purged);
         }
-        self.store.admit(Admit::State)?;
+        self.store.admit(Admit::Deletion)?;
         let mins: HashMap<_, _> = spans.iter().map(|(queue, _, end)| (key(*queue), *end)).collect();
         // The ledgers go first, so that a crash leaves no lease without its message.
         self.end_messages(&mins, Keep::Nothing).await?;

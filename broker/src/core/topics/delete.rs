@@ -35,7 +35,7 @@ impl Core {
     }
 
     async fn delete_topic_if(&self, name: &str, only_empty: bool) -> Result<(), BrokerError> {
-        self.store.admit(Admit::State)?;
+        self.store.admit(Admit::Deletion)?;
         let Some(topic) = self.catalog.topic(name) else { return Ok(()) };
         let commit = {
             let mut batch = Batch::new();
@@ -117,7 +117,7 @@ impl Core {
     /// # Errors
     /// The store rejects writes.
     pub async fn delete_group(&self, name: &str) -> Result<(), BrokerError> {
-        self.store.admit(Admit::State)?;
+        self.store.admit(Admit::Deletion)?;
         let Some(group) = self.catalog.group(name) else { return Ok(()) };
         let commit = {
             let mut batch = Batch::new();

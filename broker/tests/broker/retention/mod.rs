@@ -1,7 +1,9 @@
 //! Retention by age and by disk usage, tested through requests. Pinned messages are kept.
 
 mod crash;
+mod full_disk;
 mod pins;
+mod small_disk;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -160,7 +162,9 @@ impl Disk for FakeDisk {
         let log: u64 = std::fs::read_dir(dir.join("log"))?
             .map(|file| file.unwrap().metadata().unwrap().len())
             .sum();
-        Ok(DiskUsage { used: self.others.load(Ordering::SeqCst) + log, total: self.total })
+        let spares = ["spare-0", "spare-1"].map(|name| dir.join(name).metadata());
+        let spares: u64 = spares.into_iter().flatten().map(|file| file.len()).sum();
+        Ok(DiskUsage { used: self.others.load(Ordering::SeqCst) + log + spares, total: self.total })
     }
 }
 
@@ -215,7 +219,7 @@ async fn a_filling_disk_drops_the_oldest_unpinned_messages() {
 async fn until_removed(rig: &Rig) {
     let core = rig.broker.core();
     let removed = async {
-        while core.store().segments()[0].base != core.store().stats().log_start {
+        while core.store().is_removing() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

@@ -118,6 +118,10 @@ impl Inspection {
         let indexed = covered.map_or((0, 0), |(applied, start)| (start, applied.position));
         let survey = Survey::of(&options, Proofs { confirmed, indexed }, progress)?;
         let index = index.zip(covered).and_then(|(index, (applied, _))| {
+            // A full disk has removed those segments before their checkpoint.
+            if survey.precedes_log(applied.position) && !survey.is_lost(applied.position) {
+                return None;
+            }
             if !matches_log(&survey, applied) {
                 problems.push(index_problem(dir, "", "it belongs to another log"));
                 return None;

@@ -11,4 +11,5 @@ pub(super) mod segment;
 pub(super) mod segment_stats;
 pub(super) mod segments;
 pub(super) mod space;
+pub(super) mod spares;
 pub(super) mod writer;

@@ -80,10 +80,7 @@ impl Segment {
                 .mode(modes::of_segments(dir))
                 .open(&unfinished)?;
             disk.allocate(&file, size)?;
-            write_all(disk, &file, &mut [IoSlice::new(&segment.header())], 0)?;
-            disk.sync(&file)?;
-            fs::rename(&unfinished, &segment.path)?;
-            sync_dir(dir)?;
+            segment.join_log(&file, &unfinished, dir, disk)?;
             Ok(file)
         };
         match create() {
@@ -94,6 +91,33 @@ impl Segment {
                 Err(error)
             }
         }
+    }
+
+    /// Like [`Segment::create`], from the file `blank`, which has `size` bytes of reserved blocks.
+    pub(crate) fn from_blank(
+        blank: &Path,
+        dir: &Path,
+        base: u64,
+        size: u64,
+        disk: &dyn Disk,
+    ) -> io::Result<(Self, File)> {
+        let segment = Self::new(dir, base, size);
+        let file = OpenOptions::new().read(true).write(true).open(blank);
+        match file.and_then(|file| segment.join_log(&file, blank, dir, disk).map(|()| file)) {
+            Ok(file) => Ok((segment, file)),
+            Err(_) => {
+                // The log may be on another device.
+                disk.remove(blank)?;
+                Self::create(dir, base, size, disk)
+            }
+        }
+    }
+
+    fn join_log(&self, file: &File, from: &Path, dir: &Path, disk: &dyn Disk) -> io::Result<()> {
+        write_all(disk, file, &mut [IoSlice::new(&self.header())], 0)?;
+        disk.sync(file)?;
+        fs::rename(from, &self.path)?;
+        sync_dir(dir)
     }
 
     pub(crate) fn header(&self) -> [u8; SEGMENT_HEADER as usize] {

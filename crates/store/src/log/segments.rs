@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{Buf, Bytes};
 use parking_lot::{Mutex, RwLock};
@@ -26,6 +26,8 @@ pub(crate) struct Segments {
     files: Mutex<Vec<(u64, Arc<File>)>>,
     /// The end of the committed data. Reads must stay below it.
     committed: AtomicU64,
+    /// True while a file is deleted that the list no longer has.
+    removing: AtomicBool,
 }
 
 impl Segments {
@@ -70,15 +72,24 @@ impl Segments {
             let mut list = self.list.write();
             let first =
                 list.first().filter(|segment| segment.end() <= until && list.len() > 1)?.clone();
+            self.removing.store(true, Ordering::Release);
             list.remove(0);
             first
         };
         self.close_file(first.base);
-        if let Err(error) = disk.remove(&first.path) {
-            self.list.write().insert(0, first);
-            return Some(Err(error));
+        let removed = disk.remove(&first.path);
+        if removed.is_err() {
+            self.list.write().insert(0, first.clone());
         }
-        Some(Ok(first))
+        self.removing.store(false, Ordering::Release);
+        Some(removed.map(|()| first))
+    }
+
+    /// Returns true if a file before the log's start, `start`, may still exist.
+    pub(crate) fn has_files_before(&self, start: u64) -> bool {
+        let list = self.list.read();
+        list.first().is_some_and(|first| first.end() <= start)
+            || self.removing.load(Ordering::Acquire)
     }
 
     /// Closes the file of the segment at `base`, so that the next read opens it again.

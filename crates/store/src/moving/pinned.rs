@@ -1,6 +1,6 @@
 //! Finds the pinned messages in the oldest part of the log.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -28,6 +28,14 @@ pub struct QueuePins {
     pub offsets: Vec<u64>,
     /// All messages from this offset on. The queue's lower bound stops here.
     pub from: Option<u64>,
+    /// Below this offset, a recent arrival in the queue does not pin a message that was parked.
+    pub arrivals_from: u64,
+}
+
+impl QueuePins {
+    fn has(&self, offset: u64) -> bool {
+        self.from.is_some_and(|from| offset >= from) || self.offsets.binary_search(&offset).is_ok()
+    }
 }
 
 /// The bytes that moving a segment's pinned messages would write.
@@ -114,6 +122,7 @@ pub(super) struct PinScan<'a> {
     /// Arrivals whose Link lies before this position are no longer pinned.
     expire: u64,
     log_start: u64,
+    pins: &'a Pins,
     /// Origin and position of the copies before `until`, sorted.
     copies: Vec<(u64, u64)>,
     /// Parked rows come before arrivals, so that a message that is linked meanwhile is found.
@@ -134,6 +143,7 @@ impl<'a> PinScan<'a> {
             until,
             expire,
             log_start: store.shared().log_start(),
+            pins,
             copies: store.copies_in(0..until).await?,
             rows: parked.into_iter().chain([RowPages::arrivals_before(until)]).collect(),
             queues: pins.iter().map(|(key, pins)| (*key, &pins.offsets[..], pins.from)).collect(),
@@ -162,8 +172,12 @@ impl<'a> PinScan<'a> {
             return Some(self.message(source, row.queue, row.position, row.len));
         }
         let row = ArrivalRow::read(key, value).filter(|row| row.linked_at >= self.expire)?;
-        self.store.shared().state.read().queues.known_bounds(row.queue)?;
-        Some(self.message(PinSource::Arrival(row), row.queue, row.origin, row.len))
+        let state = self.store.shared().state.read();
+        state.queues.known_bounds(row.queue)?;
+        let pins = self.pins.get(&row.queue);
+        let from = state.queues.bounds(row.queue).0.max(pins.map_or(0, |it| it.arrivals_from));
+        let is_pinned = row.offset >= from || pins.is_some_and(|pins| pins.has(row.offset));
+        is_pinned.then(|| self.message(PinSource::Arrival(row), row.queue, row.origin, row.len))
     }
 
     /// Reads the next entries of a queue, and puts back what remains of it.
@@ -237,6 +251,28 @@ impl Store {
             }
         }
         Ok(by_segment)
+    }
+
+    /// Returns for each queue the offset after its last arrival from before `until` without a pin.
+    pub(crate) async fn unpinned_arrivals(
+        &self,
+        until: u64,
+        pins: &Pins,
+    ) -> Result<HashMap<QueueKey, u64>, StoreError> {
+        let (mut ends, mut pages) = (HashMap::new(), RowPages::arrivals_before(until));
+        if pins.values().all(|pins| pins.arrivals_from == 0) {
+            return Ok(ends);
+        }
+        while let Some(rows) = pages.next(self).await? {
+            for row in rows.iter().filter_map(|(key, value)| ArrivalRow::read(key, value)) {
+                let Some(pins) = pins.get(&row.queue) else { continue };
+                if row.offset < pins.arrivals_from && !pins.has(row.offset) {
+                    let end = ends.entry(row.queue).or_default();
+                    *end = (row.offset + 1).max(*end);
+                }
+            }
+        }
+        Ok(ends)
     }
 
     /// Returns origin and position of the latest copies that lie in `positions`, sorted.

@@ -4,7 +4,8 @@
 //! segments. Truncation therefore first restates every row and every queue's bounds at the end of
 //! the log. It then writes a Start operation (see [`super::log::record`]) with the new start. The
 //! truncation takes effect when that record is durable, and the old segments are removed after the
-//! next checkpoint. A crash at any step leaves the log complete from its first segment.
+//! next checkpoint, even if that finds no space. A crash at any step leaves the log complete from
+//! its first segment.
 //!
 //! The committer restates the rows, because only it can rule out concurrent changes. It uses small
 //! batches, interleaved with other commits. A row that changes during the truncation is written
@@ -14,6 +15,7 @@
 //! restated, because they are never older than the payload or its latest copy.
 
 pub(crate) mod live_scan;
+pub(crate) mod room;
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -143,8 +145,9 @@ impl Store {
     /// Plans to start the log at the segment that contains `to`.
     ///
     /// The queues lose the messages that joined them before the segment of `expire`, which may be a
-    /// later one, but none from [`QueuePins::from`](super::QueuePins::from) on. Reads every queue
-    /// entry that would be dropped.
+    /// later one, but none from [`QueuePins::from`](super::QueuePins::from) on. They also lose
+    /// those up to the last arrival that `pins` gives up. Reads every queue entry that would be
+    /// dropped.
     ///
     /// # Errors
     /// [`StoreError::Busy`] while another plan exists, [`StoreError::Index`],
@@ -162,6 +165,7 @@ impl Store {
         let [start, expire] = [to, expire.max(to)].map(|at| shared.segments.base_of(at.min(end)));
         let queues: Vec<_> = shared.state.read().queues.all_bounds().collect();
         let (mut mins, mut trimmed, mut pinned_from) = (HashMap::new(), HashMap::new(), Vec::new());
+        let unpinned = self.unpinned_arrivals(start, pins).await?;
         for (queue, first, next) in queues {
             let kept = self.first_after(queue, first..next, start).await?;
             trimmed.insert(queue, first..kept);
@@ -169,6 +173,7 @@ impl Store {
             if expire > start {
                 min = self.first_after(queue, kept.max(old_min)..next, expire).await?;
             }
+            min = min.max(unpinned.get(&queue).copied().unwrap_or(0));
             if let Some(from) = pins.get(&queue).and_then(|pins| pins.from) {
                 min = min.min(from);
                 pinned_from.push((queue, min.max(old_min)));
@@ -268,17 +273,16 @@ impl Store {
             return Ok(Truncation { start: now, restated_bytes: 0, moved: 0, moved_bytes: 0 });
         }
         let mut pins = pins.clone();
-        pins.values_mut().for_each(|pins| pins.from = None);
+        pins.values_mut().for_each(|pins| (pins.from, pins.arrivals_from) = (None, 0));
+        for (queue, min) in &mins {
+            pins.entry(*queue).or_default().arrivals_from = *min;
+        }
         for (queue, from) in pinned_from {
             pins.entry(queue).or_default().from = Some(from);
         }
         let (moved, moved_bytes) = self.move_pinned((start, expire), &pins, &trimmed).await?;
         let mut restated_bytes = 0;
-        for keyspace in Keyspace::ALL
-            .into_iter()
-            .filter(|keyspace| !ParkedMessage::KEYSPACES.contains(keyspace))
-            .filter(|keyspace| *keyspace != Keyspace::Moved)
-        {
+        for keyspace in restated_keyspaces() {
             let mut next = Some(Vec::new());
             while let Some(from) = next {
                 let progress = Arc::new(Mutex::new(RestateProgress::default()));
@@ -315,10 +319,18 @@ impl Store {
         let shared = self.shared();
         while shared.overlay_bytes() > 2 * shared.options.index_overlay_bytes
             && shared.commit_queue.rejection().is_none()
+            // A checkpoint may need the space that this truncation frees.
+            && !shared.alarm.is_full()
         {
             tokio::time::sleep(CHECKPOINT_WAIT).await;
         }
     }
+}
+
+/// Returns the keyspaces whose rows do not move with their messages.
+fn restated_keyspaces() -> impl Iterator<Item = Keyspace> {
+    let moves = |it: &Keyspace| ParkedMessage::KEYSPACES.contains(it) || *it == Keyspace::Moved;
+    Keyspace::ALL.into_iter().filter(move |keyspace| !moves(keyspace))
 }
 
 /// The size of a batch of restated rows, and the key to continue from.

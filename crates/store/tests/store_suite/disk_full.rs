@@ -1,9 +1,10 @@
 //! A full disk: messages are rejected, state changes continue, and recovery is automatic.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use waybill_store::{Admit, Batch, EntryMeta, Health, Keyspace, Store, StoreError};
+use waybill_store::{Admit, Batch, EntryMeta, Health, Inspection, Keyspace, Store, StoreError};
 
 use crate::support::*;
 
@@ -245,4 +246,55 @@ fn excess_pending_writes_are_rejected_temporarily() {
     drop(blocked);
     wait(commit).unwrap();
     store.admit(Admit::Append).unwrap();
+}
+
+/// Fills five segments, and waits for the spares that such a log has.
+fn with_spares(dir: &Path, disk: &Arc<TestDisk>) -> (Store, Model) {
+    let (store, mut model) = (open_on(dir, disk), Model::default());
+    for round in 0..5 {
+        model.commit(&store, &[put(&[round], b"row"), append(1, &[round; 60_000])]);
+    }
+    eventually("the next segment", || log_files(dir).len() == 6);
+    assert_eq!(store.reserved_space().spare, 2 * 64 * 1024);
+    (store, model)
+}
+
+#[test]
+fn dropped_segments_are_removed_although_no_checkpoint_fits() {
+    for is_index_before_start in [true, false] {
+        let (dir, disk) = (temp_dir(), Arc::new(TestDisk::without_sync()));
+        let (store, mut model) = with_spares(dir.path(), &disk);
+        store.close().unwrap();
+        let store = open_on(dir.path(), &disk);
+        disk.index_full.store(true, Ordering::SeqCst);
+        model.commit(&store, &[append(1, &[7; 60_000])]);
+        model.truncate(&store, if is_index_before_start { u64::MAX } else { 70_000 });
+        eventually("the removal", || !store.is_removing());
+        assert_eq!(store.stats().checkpoints, 0);
+        let image = crash_image(dir.path());
+        let inspection = Inspection::of(image.path(), &mut |_, _| {}).unwrap();
+        assert_eq!(inspection.findings().problems, []);
+        drop(inspection);
+        model.check(&open(image.path()), 0..0);
+    }
+}
+
+#[test]
+fn a_truncation_has_the_spares_when_state_changes_have_used_all_other_space() {
+    let (dir, disk) = (temp_dir(), Arc::new(TestDisk::without_sync()));
+    let (store, mut model) = with_spares(dir.path(), &disk);
+    disk.full.store(true, Ordering::SeqCst);
+    model.commit(&store, &[append(1, &[7; 20_000])]);
+    eventually("the refusal", || store.admit(Admit::Append).is_err());
+    for number in (0_u32..).take_while(|_| store.admit(Admit::State).is_ok()) {
+        model.commit(&store, &[put(&number.to_be_bytes(), &[2; 500])]);
+    }
+    store.admit(Admit::Deletion).unwrap();
+    assert_eq!(store.reserved_space().spare, 2 * 64 * 1024);
+    model.truncate(&store, 200_000);
+    model.check(&store, 0..0);
+    model.check(&open(crash_image(dir.path()).path()), 0..0);
+    disk.full.store(false, Ordering::SeqCst);
+    eventually("the resumption", || store.health() == Health::Ok);
+    assert_eq!(store.reserved_space().spare, 2 * 64 * 1024);
 }

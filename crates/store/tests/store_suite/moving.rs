@@ -138,7 +138,7 @@ fn ten_messages(store: &Store) -> Model {
 }
 
 fn pins(offsets: &[u64], from: Option<u64>) -> Pins {
-    Pins::from([(queue(7, 0), QueuePins { offsets: offsets.to_vec(), from })])
+    Pins::from([(queue(7, 0), QueuePins { offsets: offsets.to_vec(), from, arrivals_from: 0 })])
 }
 
 #[test]

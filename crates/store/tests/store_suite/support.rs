@@ -87,8 +87,10 @@ pub(crate) struct TestDisk {
     pub(crate) short_writes: AtomicBool,
     /// No segment can be reserved.
     pub(crate) full: AtomicBool,
-    /// The index cannot be written.
+    /// The index has no space.
     pub(crate) index_full: AtomicBool,
+    /// The index cannot be written for another reason.
+    pub(crate) fail_index: AtomicBool,
     /// No file can be removed.
     pub(crate) keeps_files: AtomicBool,
     pub(crate) syncs: AtomicU64,
@@ -165,6 +167,7 @@ impl Disk for TestDisk {
     }
 
     fn before_index_write(&self) -> io::Result<()> {
+        error_if(&self.fail_index, io::ErrorKind::Other)?;
         error_if(&self.index_full, io::ErrorKind::StorageFull)
     }
 }

@@ -210,19 +210,19 @@ pub(crate) fn park(keyspace: Keyspace, time_ms: u64, payload: &[u8]) -> Change {
 }
 
 #[test]
-fn nothing_is_dropped_while_the_index_cannot_be_written() {
+fn nothing_is_dropped_while_the_index_fails_although_it_has_space() {
     let dir = temp_dir();
     let disk = Arc::new(TestDisk::without_sync());
     let store = open_on(dir.path(), &disk);
     let mut model = fill(&store);
-    disk.index_full.store(true, Ordering::SeqCst);
+    disk.fail_index.store(true, Ordering::SeqCst);
     let start = truncate(&store, u64::MAX).unwrap().start;
     assert!(start > 0);
     eventually("a checkpoint is attempted", || store.stats().failed_checkpoints > 3);
     assert_eq!(bases(dir.path())[0], 0);
     model.forget_before(start);
     model.check(&store, 0..0);
-    disk.index_full.store(false, Ordering::SeqCst);
+    disk.fail_index.store(false, Ordering::SeqCst);
     eventually("the segments are removed", || bases(dir.path())[0] == start);
     model.check(&store, 0..0);
 }

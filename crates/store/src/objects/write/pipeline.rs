@@ -189,7 +189,7 @@ impl Pipeline {
         // Without threads, nobody else reserves the segments for a long backlog.
         let records = records.inspect(|_| {
             if matches!(options.drive, Drive::Manual { .. }) {
-                space.reserve();
+                space.reserve(segments);
             }
         });
         self.writer.write(records, space, segments, flusher)

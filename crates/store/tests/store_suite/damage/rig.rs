@@ -66,9 +66,10 @@ impl Specimen {
         crash_image(self.dir.path())
     }
 
-    /// Returns the paths of all files within the store.
+    /// Returns the paths of all files within the store, except the blank spares.
     pub(super) fn files(&self) -> Vec<PathBuf> {
-        let all = contents(self.dir.path()).into_keys();
+        let is_spare = |path: &PathBuf| path.ends_with("spare-0") || path.ends_with("spare-1");
+        let all = contents(self.dir.path()).into_keys().filter(|path| !is_spare(path));
         all.map(|path| path.strip_prefix(self.dir.path()).unwrap().to_owned()).collect()
     }
 
