@@ -1,7 +1,9 @@
 //! Every row on disk: its key, its value and their versions, with one file per keyspace.
 //!
-//! Rows only encode and decode. The feature that owns a row adds it to a batch.
+//! Rows only encode and decode. The feature that owns a row adds it to a batch. `aftermath`
+//! judges the rows of a damaged store for a repair.
 
+pub mod aftermath;
 pub(crate) mod clients;
 pub mod decision;
 pub mod group;

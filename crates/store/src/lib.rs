@@ -75,7 +75,9 @@ pub use batch::Batch;
 pub use bucket::client::Bucket;
 pub use bucket::options::{BucketCredentials, BucketOptions};
 pub use commit::{Commit, Committed};
-pub use damage::{Additions, Findings, Inspection, Problem, Repaired, UnknownLoss, finish_repair};
+pub use damage::{
+    Additions, Findings, Inspection, Problem, Repaired, Replayed, UnknownLoss, finish_repair,
+};
 pub use error::StoreError;
 pub use keys::{KeyCount, KeyCounts, KeyHash, KeyPage, Location, Lookup};
 pub use log::disk::{Disk, DiskUsage, RealDisk};
@@ -85,7 +87,8 @@ pub use objects::{
     ObjectOptions, ObjectStats, Objects, Ownership,
 };
 pub use objects::{
-    LARGE_PUT_BYTES, LogInspection, ObjectProblem, Salvage, observe, probe, probe_size,
+    LARGE_PUT_BYTES, LogInspection, ObjectProblem, Salvage,
+    observe, probe, probe_size,
 };
 pub use options::{Drive, Flush, Options};
 pub use read_ahead::ReadAhead;

@@ -2,6 +2,7 @@
 
 mod crash;
 mod damage;
+mod repair;
 mod slow_disk;
 mod small_log;
 mod start;

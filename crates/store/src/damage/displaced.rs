@@ -1,6 +1,7 @@
 //! Follows the copies of messages, to tell which of those that left their place are lost.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::Range;
 
 use super::survey::Survey;
 use crate::rows::moved::{self, ArrivalRow, CopyRow};
@@ -61,6 +62,20 @@ impl Displaced {
     pub(super) fn clear_rows(&mut self) {
         self.entries.clear();
         self.bounds.clear();
+    }
+
+    /// Returns the lower bound of a queue, if a row has it.
+    pub(super) fn bound(&self, queue: QueueKey) -> Option<u64> {
+        self.bounds.get(&queue).copied()
+    }
+
+    /// Returns for each queue the offsets from its first moved message to its last.
+    pub(super) fn spans(&self) -> BTreeMap<QueueKey, Range<u64>> {
+        let mut spans = BTreeMap::new();
+        for (queue, offset) in self.entries.keys() {
+            spans.entry(*queue).or_insert(*offset..*offset).end = offset.saturating_add(1);
+        }
+        spans
     }
 
     /// Reduces [`Self::entries`] to those whose payloads are gone.

@@ -24,6 +24,8 @@ pub(super) struct DamagedArea {
     pub(super) saved: Vec<Range<u64>>,
     /// The number of all operations, if the area is one record with an intact header.
     pub(super) operations: Option<u32>,
+    /// False if all that the area has lost are payloads.
+    pub(super) may_have_rows: bool,
 }
 
 impl DamagedArea {
@@ -145,7 +147,25 @@ impl<'a> View<'a> {
     }
 
     fn area(&self, range: Range<u64>, operations: Option<u32>) -> DamagedArea {
-        DamagedArea { saved: self.salvage(range.clone(), range.end), range, operations }
+        let saved = self.salvage(range.clone(), range.end);
+        let may_have_rows =
+            !operations.is_some_and(|it| self.lacks_only_payloads(&range, it, &saved));
+        DamagedArea { saved, range, operations, may_have_rows }
+    }
+
+    /// Returns true if the damaged operations of a record look like payloads that fill it exactly.
+    fn lacks_only_payloads(&self, record: &Range<u64>, count: u32, saved: &[Range<u64>]) -> bool {
+        let (mut position, mut saved) = (record.start + HEADER as u64, saved.iter().peekable());
+        for _ in 0..count {
+            if let Some(intact) = saved.next_if(|intact| intact.start == position) {
+                position = intact.end;
+            } else if let Some(len) = record::payload_len(self.from(position)) {
+                position += APPEND_HEAD as u64 + u64::from(len);
+            } else {
+                return false;
+            }
+        }
+        saved.next().is_none() && position.next_multiple_of(ALIGN as u64) == record.end
     }
 
     /// Finds the intact operations that start before `until`, in a range that starts with a record.

@@ -8,6 +8,7 @@
 //! displaced the copies of moved messages, and which of those messages are lost
 //! tally     the messages that the mended log lacks
 //! inspect   all of that for `waybill store check`
+//! replay    the surviving rows, for their owner to judge
 //! repair    builds the new store, and swaps it in
 //! ```
 
@@ -18,8 +19,10 @@ pub(crate) mod layout;
 mod mend;
 pub(crate) mod refusal;
 pub(crate) mod repair;
+mod replay;
 mod survey;
 mod tally;
 
 pub use inspect::{Findings, Inspection, Problem, UnknownLoss};
 pub use repair::{Additions, Repaired, finish_repair};
+pub use replay::Replayed;

@@ -220,6 +220,10 @@ impl Inspection {
             let key = rows::moved::entry_key(*queue, *offset);
             corrections.add(|batch| batch.delete(Keyspace::Moved, &key))?;
         }
+        for (queue, bound) in &self.tally.derived_bounds {
+            let key = rows::moved::bound_key(*queue);
+            corrections.add(|batch| batch.put(Keyspace::Moved, &key, &bound.to_le_bytes()))?;
+        }
         for (keyspace, key, value) in &additions.rows {
             corrections.add(|batch| batch.put(*keyspace, key, value))?;
         }

@@ -34,6 +34,8 @@ pub(super) struct SurveyedSegment {
 pub(super) struct Hole {
     pub(super) range: Range<u64>,
     pub(super) messages_max: u64,
+    /// False if it has lost only payloads.
+    pub(super) may_have_rows: bool,
     /// The positions of the intact operations within it, in order.
     pub(super) saved: Vec<u64>,
 }
@@ -188,7 +190,12 @@ impl Survey {
             let description = format!("the log is missing from this file to position {first}");
             self.report(&segment::path(log_dir, log_start), description);
             let messages_max = layout::messages_max(first - log_start);
-            self.holes.push(Hole { range: log_start..first, messages_max, saved: Vec::new() });
+            self.holes.push(Hole {
+                range: log_start..first,
+                messages_max,
+                may_have_rows: true,
+                saved: Vec::new(),
+            });
         }
     }
 
@@ -206,7 +213,12 @@ impl Survey {
             for area in layout.areas.iter().filter(|area| area.lost_max() > 0) {
                 let saved = area.saved.iter().map(|range| range.start).collect();
                 let (range, messages_max) = (area.range.clone(), area.lost_max());
-                self.holes.push(Hole { range, messages_max, saved });
+                self.holes.push(Hole {
+                    range,
+                    messages_max,
+                    may_have_rows: area.may_have_rows,
+                    saved,
+                });
             }
             self.next_base = layout.segment.end();
             self.segments.push(surveyed);
@@ -220,7 +232,7 @@ impl Survey {
         {
             let range = self.next_base..self.next_base + SEGMENT_HEADER;
             let messages_max = layout::messages_max(self.segment_bytes);
-            self.holes.push(Hole { range, messages_max, saved: Vec::new() });
+            self.holes.push(Hole { range, messages_max, may_have_rows: true, saved: Vec::new() });
         }
     }
 
@@ -248,7 +260,12 @@ impl Survey {
             let mut saved = std::mem::take(&mut layout.trailing);
             saved.retain(|operation| operation.end <= until);
             layout.end = saved.last().map_or(end, |last| padded(last.end as usize) as u64);
-            layout.areas.push(DamagedArea { range: end..until, saved, operations: None });
+            layout.areas.push(DamagedArea {
+                range: end..until,
+                saved,
+                operations: None,
+                may_have_rows: true,
+            });
             // Otherwise the writer may have skipped this part, and the next file has the problem.
             let is_proven = linked.is_some() || until < segment_end || layout.written_end > end;
             listed.extend(Some(end..until).filter(|_| is_proven && !surveyed.is_missing));
@@ -261,7 +278,12 @@ impl Survey {
             layout.end += HEADER as u64;
             if layout.areas.is_empty() {
                 let range = first..layout.end;
-                layout.areas.push(DamagedArea { range, saved: Vec::new(), operations: None });
+                layout.areas.push(DamagedArea {
+                    range,
+                    saved: Vec::new(),
+                    operations: None,
+                    may_have_rows: false,
+                });
             }
         }
         for Range { start, end } in listed.iter().take(AREAS_LISTED) {

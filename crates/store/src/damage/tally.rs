@@ -31,6 +31,8 @@ pub(super) struct QueueTally {
     pub(super) next: u64,
     /// The log position at which `next` was last certain.
     pub(super) seen_at: u64,
+    /// The log position at which its bounds were last stated.
+    trimmed_at: u64,
     pub(super) lost: Vec<Range<u64>>,
     /// The links whose payloads are gone unless they were copied.
     links: Vec<DisplacedLink>,
@@ -64,6 +66,10 @@ pub(super) struct Tally {
     /// The store time of the last message before those.
     pub(super) known_until_ms: Option<i64>,
     pub(super) displaced: Displaced,
+    /// The lower bounds of the queues with moved messages whose rows for that may be lost.
+    pub(super) derived_bounds: BTreeMap<QueueKey, u64>,
+    /// The topics that an intact operation has dropped.
+    gone_topics: BTreeSet<u32>,
     is_past_index: bool,
 }
 
@@ -81,7 +87,7 @@ impl Tally {
                 true => hole.messages_max,
                 false => hole.messages_max.min(layout::messages_max(range.end - range.start)),
             };
-            Hole { range, messages_max, saved: Vec::new() }
+            Hole { range, messages_max, may_have_rows: hole.may_have_rows, saved: Vec::new() }
         });
         let mut tally = Self { unknown: unknown.collect(), ..Self::default() };
         let (mut index, total) = (index, survey.segments.len() as u64 * survey.segment_bytes);
@@ -101,10 +107,27 @@ impl Tally {
             progress((number as u64 + 1) * survey.segment_bytes, total);
         }
         index.map_or(Ok(()), |index| tally.adopt(survey, index))?;
+        tally.derive_bounds();
         for number in tally.settle_copies(survey) {
             tally.relink(survey, number)?;
         }
         Ok(tally)
+    }
+
+    /// Makes moved messages reachable if the statement of their queue's bounds may be lost.
+    fn derive_bounds(&mut self) {
+        let Some(hole) = self.unknown.iter().rfind(|hole| hole.may_have_rows) else { return };
+        for (key, moved) in self.displaced.spans() {
+            // The rows of a dropped topic stay until their copies are dropped.
+            if self.gone_topics.contains(&key.topic) || self.dropped.contains(&key.topic) {
+                continue;
+            }
+            let queue = self.queues.entry(key).or_default();
+            if queue.trimmed_at < hole.range.end {
+                (queue.min, queue.next) = (queue.min.max(moved.end), queue.next.max(moved.end));
+                self.derived_bounds.insert(key, self.displaced.bound(key).unwrap_or(moved.start));
+            }
+        }
     }
 
     /// Decides which of the displaced messages are lost, now that all copies are known.
@@ -179,11 +202,12 @@ impl Tally {
             }
             Operation::Trim { queue, min, next } => {
                 let queue = self.observe(survey, queue, position, next);
-                queue.min = queue.min.max(min);
+                (queue.min, queue.trimmed_at) = (queue.min.max(min), position);
             }
             Operation::DropTopic { topic } => {
                 self.queues.retain(|queue, _| queue.topic != topic);
                 self.samples.remove(&topic);
+                self.gone_topics.insert(topic);
             }
             Operation::Start { position } => self.displaced.note_start(position),
         }
@@ -245,7 +269,7 @@ impl Tally {
         let mut topics = HashSet::new();
         for (key, min, next) in recovery::load_queues(&old.index)?.all_bounds() {
             let queue = self.observe(survey, key, old.position, next);
-            queue.min = queue.min.max(min);
+            (queue.min, queue.trimmed_at) = (queue.min.max(min), old.position);
             topics.insert(key.topic);
         }
         self.dropped = self.queues.keys().map(|queue| queue.topic).collect();
@@ -284,5 +308,5 @@ fn without_lost_links(
         start..start + stored.len()
     });
     let range = header.position..header.position + header.record_len();
-    Some(DamagedArea { range, saved: saved.collect(), operations: None })
+    Some(DamagedArea { range, saved: saved.collect(), operations: None, may_have_rows: false })
 }

@@ -33,7 +33,7 @@ pub(crate) struct Problem {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Loss {
     pub(crate) description: String,
-    /// The number of messages, if it is known.
+    /// The number of messages if it is known, or the most that a group may skip.
     pub(crate) messages: Option<u64>,
     pub(crate) topic: Option<String>,
     pub(crate) queue: Option<u32>,

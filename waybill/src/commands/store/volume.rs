@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
+use waybill_broker::rows::aftermath::{Aftermath, SkippedBacklog};
 use waybill_broker::rows::topic::TopicInfo;
 use waybill_protocol::message::StoredMessage;
 use waybill_protocol::remoting::TopicConfig;
+use waybill_protocol::topic::MessageType;
 use waybill_store::{
     Additions, Inspection, Keyspace, ParkedMessage, QueueKey, StoreError, UnknownLoss,
 };
@@ -43,6 +45,7 @@ pub(super) struct Volume<'a> {
     dir: &'a Path,
     inspection: Inspection,
     topics: Topics,
+    aftermath: Aftermath,
 }
 
 impl<'a> Volume<'a> {
@@ -50,22 +53,27 @@ impl<'a> Volume<'a> {
         let mut progress = Progress::new(format);
         let mut progress = |done, total| progress.report("reading", done, total);
         let inspection = Inspection::of(dir, &mut progress).map_err(failure)?;
-        Ok(Self { dir, topics: Topics::of(&inspection), inspection })
+        let topics = Topics::of(&inspection);
+        let aftermath = Aftermath::of(&inspection, |id| topics.is_lite(id)).map_err(failure)?;
+        Ok(Self { dir, inspection, topics, aftermath })
     }
 
     pub(super) fn report(&self) -> Report {
-        report(self.dir, &self.inspection, &self.topics)
+        report(self.dir, &self.inspection, &self.topics, &self.aftermath.skipped)
     }
 
     pub(super) fn repair(self, format: Format) -> Result<Repair, Failure> {
-        let (Self { inspection, topics, .. }, mut progress) = (self, Progress::new(format));
+        let (Self { inspection, topics, aftermath, .. }, mut progress) =
+            (self, Progress::new(format));
         let mut progress = |done, total| {
             progress.report("repairing", done, total);
             if done == total {
                 output::progress(format, "building the index …");
             }
         };
-        let repaired = inspection.repair(&topics.additions(), &mut progress).map_err(failure)?;
+        let mut additions = topics.additions();
+        additions.rows.extend(aftermath.rows);
+        let repaired = inspection.repair(&additions, &mut progress).map_err(failure)?;
         let skipped = repaired.skipped.iter().map(|(queue, offsets)| {
             format!("{}: new messages start at offset {}", topics.queue(*queue), offsets.end)
         });
@@ -115,6 +123,11 @@ impl Topics {
         name.unwrap_or_else(|| format!("number {id}"))
     }
 
+    fn is_lite(&self, id: u32) -> bool {
+        let topic = self.by_id.get(&id);
+        topic.is_some_and(|topic| MessageType::of(&topic.config.attributes) == MessageType::Lite)
+    }
+
     fn queue(&self, queue: QueueKey) -> String {
         format!("topic {}, queue {}", self.name(queue.topic), queue.queue)
     }
@@ -147,7 +160,12 @@ fn recreate(inspection: &Inspection, id: u32) -> Option<TopicInfo> {
     Some(TopicInfo { id, created_ms: 0, config })
 }
 
-fn report(dir: &Path, inspection: &Inspection, topics: &Topics) -> Report {
+fn report(
+    dir: &Path,
+    inspection: &Inspection,
+    topics: &Topics,
+    skipped: &[SkippedBacklog],
+) -> Report {
     let findings = inspection.findings();
     let problems = findings.problems.iter().map(|problem| Problem {
         file: problem.file.display().to_string(),
@@ -161,6 +179,7 @@ fn report(dir: &Path, inspection: &Inspection, topics: &Topics) -> Report {
         ..Loss::default()
     });
     let losses = queued.chain(parked_losses(topics, &findings.lost_parked)).chain(settings);
+    let losses = losses.chain(skipped.iter().map(|backlog| skipped_loss(topics, backlog)));
     Report {
         target: dir.display().to_string(),
         bytes: findings.bytes,
@@ -179,6 +198,27 @@ fn queued_loss(topics: &Topics, queue: QueueKey, offsets: &Range<u64>) -> Loss {
         description: format!("{}: {which}", topics.queue(queue)),
         messages: Some(messages),
         topic: Some(topics.name(queue.topic)),
+        queue: Some(queue.queue),
+        first_offset: Some(first),
+        last_offset: Some(last),
+    }
+}
+
+fn skipped_loss(topics: &Topics, backlog: &SkippedBacklog) -> Loss {
+    let SkippedBacklog { group, queue, offsets, messages_max } = backlog;
+    let (topic, first, last) = (topics.name(queue.topic), offsets.start, offsets.end - 1);
+    let description = format!(
+        "{}: the backlog of group {group}, up to {} at offsets {first} to {last}. They are intact, \
+         but may count as done; waybill group reset --group {group} --topic {topic} --queue {} \
+         --to earliest delivers them, and finished ones again",
+        topics.queue(*queue),
+        counted(*messages_max, "message", "messages"),
+        queue.queue
+    );
+    Loss {
+        description,
+        messages: Some(*messages_max),
+        topic: Some(topic),
         queue: Some(queue.queue),
         first_offset: Some(first),
         last_offset: Some(last),
@@ -213,7 +253,8 @@ fn unknown_loss(UnknownLoss { messages_max, after_ms }: UnknownLoss) -> Loss {
     let description = format!(
         "changes made {when}, of which no index has a copy: up to {} in all, or settings, \
          acknowledgements and leases. Acknowledged messages may come again. A message whose lease \
-         is lost may count as done; waybill group reset delivers it again",
+         is lost may count as done, and a group whose position is lost starts like a new one; \
+         waybill group reset delivers their messages again",
         counted(messages_max, "message", "messages")
     );
     Loss { description, ..Loss::default() }

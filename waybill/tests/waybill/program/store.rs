@@ -109,6 +109,28 @@ fn after_a_kill_neither_the_last_offset_nor_a_topic_is_lost_silently() {
 }
 
 #[test]
+fn a_repair_counts_the_backlog_that_a_group_may_skip_and_says_how_to_get_it() {
+    let dir = Dir::new();
+    let waybill = Standalone::start(dir.path(), &[]);
+    waybill.admin(&["topic", "create", "orders", "--queues", "1"]).ok();
+    waybill.admin(&["group", "create", "billing", "--fairness-key", "tenant"]).ok();
+    for tenant in ["tenant=busy", "tenant=busy", "tenant=busy", "tenant=calm"] {
+        waybill
+            .client(&["message", "send", "--topic", "orders", "--body", "x", "--property", tenant])
+            .ok();
+    }
+    let receive = ["message", "receive", "--topic", "orders", "--group", "billing"];
+    waybill.client(&[&receive[..], &["--max", "2", "--ack"]].concat()).ok();
+    drop(waybill);
+    // The head of the row that names the property of the queue's lanes.
+    damage(&dir, "\x01\x0f\x0c\x00\x07\x00\x00\x00");
+    let said = store("repair", &dir.path().join("data"), &["--dry-run"]).ok().out;
+    let backlog = "the backlog of group billing, up to 2 messages at offsets 1 to 2";
+    let remedy = "waybill group reset --group billing --topic orders --queue 0 --to earliest";
+    assert!(said.contains(backlog) && said.contains(remedy), "{said}");
+}
+
+#[test]
 fn a_check_of_a_cache_asks_for_the_configuration() {
     let dir = Dir::new();
     drop(with_orders(&dir));
