@@ -87,7 +87,7 @@ pub use objects::{
     ObjectOptions, ObjectStats, Objects, Ownership,
 };
 pub use objects::{
-    LARGE_PUT_BYTES, LogInspection, ObjectProblem, Salvage,
+    LARGE_PUT_BYTES, LISTING_DELAY_MAX, LISTING_PAUSE, LogInspection, ObjectProblem, Salvage,
     observe, probe, probe_size,
 };
 pub use options::{Drive, Flush, Options};

@@ -121,6 +121,20 @@ async fn an_s3_server_can_be_addressed_in_virtual_hosted_style() {
 }
 
 #[tokio::test]
+async fn a_domain_that_is_bound_to_a_bucket_is_used_as_it_is() {
+    let site = Site::new();
+    let endpoint = format!("cname+http://files.localhost:{}", site.port);
+    let at_domain = |url| {
+        let options = site.options(url, "credentials", KEYS);
+        Bucket::new(&BucketOptions { endpoint: endpoint.clone(), ..options })
+    };
+    put(&at_domain("oss://bucket").unwrap()).await.unwrap();
+    let request = site.requests().concat();
+    assert!(request.starts_with("PUT /x/1 ") && request.contains("host: files.localhost:"));
+    assert_eq!(at_domain("s3://bucket").unwrap_err().key, "objectStoreEndpoint");
+}
+
+#[tokio::test]
 async fn each_error_names_its_own_cause_in_the_words_of_its_cloud() {
     let site = Site::new();
     let (s3, oss, cos) = ("s3://bucket", "oss://bucket", "cos://bucket");
@@ -143,6 +157,8 @@ async fn each_error_names_its_own_cause_in_the_words_of_its_cloud() {
         (oss, 403, "AccessDenied", elsewhere, "another region, at oss-x.test"),
         (oss, 403, "InvalidAccessKeyId", "", "AccessKey pair"),
         (oss, 409, "FileImmutable", "", "retention rule"),
+        (oss, 400, "PublicEndpointForbidden", "", "internal.aliyuncs.com, or to a domain"),
+        (AZURE, 403, "KeyBasedAuthenticationNotPermitted", "", "Workload ID or a managed identity"),
         (cos, 403, "AccessDenied", "", "cos:PutObject"),
         (cos, 403, "SignatureDoesNotMatch", "", "SecretId and SecretKey"),
         (AZURE, 403, "AuthorizationPermissionMismatch", "", "Storage Blob Data Contributor"),

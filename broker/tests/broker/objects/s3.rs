@@ -62,6 +62,23 @@ async fn an_object_is_created_once_and_a_lost_response_is_no_conflict() {
     assert!(matches!(for_backups, Err(ObjectError::Unavailable(_))), "{for_backups:?}");
 }
 
+#[test]
+fn a_log_is_created_and_continued_in_a_bucket_that_lists_late() {
+    use waybill_store::{Batch, Keyspace, ObjectOptions, Options, Store};
+    let (server, _keys, options) = setup();
+    *server.listing_delay.lock() = Duration::from_millis(600);
+    for start in 0..3_u8 {
+        let cache = tempfile::tempdir().unwrap();
+        let objects = Some(ObjectOptions::new(Arc::new(Bucket::new(&options).unwrap()), "tests"));
+        let small = Options { segment_bytes: 1 << 20, objects, ..Options::new(cache.path()) };
+        let store = Store::open(small).unwrap();
+        assert_eq!(store.scan(Keyspace::Meta, &[]).unwrap().len(), usize::from(start));
+        let mut batch = Batch::new();
+        batch.put(Keyspace::Meta, &[start], b"row");
+        tokio::runtime::Runtime::new().unwrap().block_on(store.submit(batch)).unwrap();
+    }
+}
+
 #[tokio::test]
 async fn a_probe_removes_only_what_earlier_ones_have_left() {
     let objects = waybill_store::MemoryObjects::default();

@@ -7,6 +7,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -24,6 +25,9 @@ pub struct S3Server {
     pub headers: Arc<Mutex<HashMap<String, String>>>,
     /// A status and an error code that replace the next response. Status 0 closes the connection.
     pub failure: Arc<Mutex<Option<(u16, &'static str)>>>,
+    /// How long listings omit a new object.
+    pub listing_delay: Arc<Mutex<Duration>>,
+    created: Arc<Mutex<HashMap<String, Instant>>>,
 }
 
 /// Writes keys as Kubernetes mounts a Secret.
@@ -41,7 +45,14 @@ impl S3Server {
     pub fn start_with(objects: MemoryObjects, tls: Option<Arc<rustls::ServerConfig>>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let server = Self { address, objects, headers: Arc::default(), failure: Arc::default() };
+        let server = Self {
+            address,
+            objects,
+            headers: Arc::default(),
+            failure: Arc::default(),
+            listing_delay: Arc::default(),
+            created: Arc::default(),
+        };
         let shared = server.clone();
         std::thread::spawn(move || {
             for socket in listener.incoming().flatten() {
@@ -102,6 +113,7 @@ impl S3Server {
                 .get(key)
                 .map_or_else(|| error(404, "NoSuchKey", head), |body| (200, body)),
             ("PUT", Some(key)) if head.contains("if-none-match: *") => {
+                self.created.lock().entry(key.to_owned()).or_insert_with(Instant::now);
                 match self.objects.create(key, body).now_or_never().unwrap().unwrap() {
                     Creation::Created => (200, Bytes::new()),
                     Creation::Exists => error(412, "PreconditionFailed", head),
@@ -119,6 +131,8 @@ impl S3Server {
         let field = |name: &str| query.get(name).map_or("", String::as_str);
         let after = field("continuation-token").max(field("start-after"));
         let mut listed = self.objects.list(field("prefix"), after).now_or_never().unwrap().unwrap();
+        let (created, delay) = (self.created.lock(), *self.listing_delay.lock());
+        listed.retain(|it| created.get(&it.name).is_none_or(|at| at.elapsed() >= delay));
         listed.sort_by(|one, other| one.name.cmp(&other.name));
         let mut page = String::new();
         for object in listed.iter().take(PAGE) {

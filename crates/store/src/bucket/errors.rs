@@ -9,7 +9,7 @@ use reqwest::header::HeaderMap;
 
 use super::dialect::{Dialect, Verb};
 use super::interface::ObjectError;
-use super::options::is_name;
+use super::options::{CUSTOM_DOMAIN, is_name};
 
 /// What a response says is wrong.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,6 +21,8 @@ enum Cause {
     Clock,
     Region,
     AddressStyle,
+    PublicEndpoint,
+    SharedKey,
     Right,
     Network,
     Kms,
@@ -45,6 +47,8 @@ const CODES: &[(Cause, &[&str])] = &[
     (Cause::Region, &["AuthorizationHeaderMalformed", "InvalidRegion", "InvalidRegionName"]),
     (Cause::AddressStyle, &["SecondLevelDomainForbidden", "PathStyleDomainForbidden"]),
     (Cause::AddressStyle, &["VirtualHostDomainRequired", "PathStyleRequestNotAllowed"]),
+    (Cause::PublicEndpoint, &["PublicEndpointForbidden"]),
+    (Cause::SharedKey, &["KeyBasedAuthenticationNotPermitted"]),
     (Cause::Network, &["AuthorizationFailure", "AuthorizationSourceIPMismatch"]),
     (Cause::Quota, &["InsufficientCapacity", "XMinioStorageFull"]),
     (Cause::Account, &["AccountProblem", "UserProjectAccountProblem", "AccountIsDisabled"]),
@@ -207,6 +211,18 @@ impl ErrorResponse {
             Cause::AddressStyle => "the store needs virtual-hosted style: use oss:// for Alibaba \
                                     and cos:// for Tencent, otherwise set objectStoreVirtualHosted"
                 .into(),
+            Cause::PublicEndpoint => format!(
+                "the account may not use the public endpoint; set objectStoreEndpoint to the \
+                 region's internal one, such as https://oss-cn-hangzhou-internal.aliyuncs.com, or \
+                 to a domain that is bound to the bucket, as \
+                 {CUSTOM_DOMAIN}https://files.example.com"
+            ),
+            Cause::SharedKey => format!(
+                "the account forbids shared key access, which covers its keys and their SAS \
+                 tokens; use the identity of the pod or machine ({}, and choose that with \
+                 objectStoreCredentials), or a user delegation SAS",
+                dialect.identity_remedy()
+            ),
             Cause::NoConditions => "use an object store that supports If-None-Match on puts, or \
                                     oss:// for Alibaba and cos:// for Tencent"
                 .into(),

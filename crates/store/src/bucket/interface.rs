@@ -12,8 +12,8 @@ pub type ObjectFuture<'a, T> = BoxFuture<'a, Result<T, ObjectError>>;
 
 /// The objects of one log, by names relative to its prefix.
 ///
-/// Each call is one attempt: retries and timeouts are the caller's. Reads and listings must show
-/// every object that was created before they began.
+/// Each call is one attempt: retries and timeouts are the caller's. A read must show every object
+/// that was created before it began, and a listing within [`crate::LISTING_DELAY_MAX`].
 pub trait Objects: Debug + Send + Sync {
     /// Names the object store and the prefix in messages.
     fn location(&self) -> String;

@@ -13,6 +13,8 @@ pub(super) const CA_KEY: &str = "objectStoreCaPath";
 pub(super) const CREDENTIALS_KEY: &str = "objectStoreCredentialsPath";
 const ENDPOINT_KEY: &str = "objectStoreEndpoint";
 const REGION_KEY: &str = "objectStoreRegion";
+/// Marks an endpoint that is bound to one bucket, and so needs no bucket's name before it.
+pub(super) const CUSTOM_DOMAIN: &str = "cname+";
 const VIRTUAL_KEY: &str = "objectStoreVirtualHosted";
 const DEFAULT_REGION: &str = "us-east-1";
 const URL_FORMS: &str = "must be s3://bucket, gs://bucket, az://account/container, oss://bucket \
@@ -84,7 +86,16 @@ impl BucketOptions {
             let reason = format!("has no meaning for {}; remove it", target.dialect.scheme());
             return Err(Invalid::new(VIRTUAL_KEY, reason));
         }
-        target.address = target.address_at(self.parse_endpoint()?)?;
+        target.address = match (self.parse_endpoint()?, self.endpoint.starts_with(CUSTOM_DOMAIN)) {
+            (Some(url), true) if target.dialect.forbid_header().is_some() => {
+                Some(url.as_str().trim_end_matches('/').to_owned())
+            }
+            (_, true) => {
+                let reason = format!("may begin with {CUSTOM_DOMAIN} only for oss:// and cos://");
+                return Err(Invalid::new(ENDPOINT_KEY, reason));
+            }
+            (endpoint, false) => target.address_at(endpoint)?,
+        };
         Ok(target)
     }
 
@@ -160,7 +171,8 @@ impl BucketOptions {
                 && url.path().split('/').all(|part| part.is_empty() || is_name(part))
                 && !self.endpoint.contains(['@', '?', '#'])
         };
-        match Url::parse(&self.endpoint).ok().filter(is_valid) {
+        let endpoint = self.endpoint.strip_prefix(CUSTOM_DOMAIN).unwrap_or(&self.endpoint);
+        match Url::parse(endpoint).ok().filter(is_valid) {
             None if !self.endpoint.is_empty() => Err(Invalid::new(
                 ENDPOINT_KEY,
                 "must be http://host:port or https://host:port, or empty for the cloud's own",

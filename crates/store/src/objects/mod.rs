@@ -40,7 +40,7 @@ pub use crate::bucket::interface::{Creation, ObjectError, ObjectFuture, ObjectIn
 pub use crate::bucket::memory::MemoryObjects;
 pub use mend::{LogInspection, ObjectProblem, Salvage};
 pub use open::observe::{LogStatus, observe};
-pub use open::probe::{LARGE_PUT_BYTES, probe, probe_size};
+pub use open::probe::{LARGE_PUT_BYTES, LISTING_DELAY_MAX, LISTING_PAUSE, probe, probe_size};
 pub use options::{ObjectOptions, Ownership};
 pub use proof::Moment;
 pub use stats::ObjectStats;

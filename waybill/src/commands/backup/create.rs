@@ -6,12 +6,12 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use serde_json::json;
 use waybill_ops::clock::{Clock, SystemClock};
-use waybill_store::{Creation, SegmentOutline};
+use waybill_store::{Creation, ObjectInfo, SegmentOutline};
 
 use super::expire::{self, expire};
 use super::history::{Expiry, Summary};
 use super::lock::Lock;
-use super::manifest::{self, LATEST, LogCopy, Manifest, PARTS, SegmentCopy, VERSION};
+use super::manifest::{self, BACKUPS, LATEST, LogCopy, Manifest, PARTS, SegmentCopy, VERSION};
 use super::progress::{Progress, size};
 use super::repository::{Access, Repository};
 use super::source::{CopyError, Description, Source};
@@ -221,10 +221,16 @@ async fn publish(
     manifest: &Manifest,
     lock: &mut Lock<'_>,
 ) -> Result<(), Failure> {
-    let stored = repository.sizes(PARTS).await?;
-    if let Some(problem) = manifest.logs.iter().find_map(|log| log.missing_parts(&stored)) {
-        return Err(Failure::failed(format!("backup {} is {problem}", manifest.name))
-            .hint("again, and check that nothing else removes files from the repository"));
+    let problem_in = |files: &[ObjectInfo]| {
+        let stored = files.iter().map(|file| (file.name.clone(), file.size)).collect();
+        manifest.logs.iter().find_map(|log| log.missing_parts(&stored))
+    };
+    let files = repository.list_current(PARTS, |files| problem_in(files).is_none()).await?;
+    if let Some(problem) = problem_in(&files) {
+        return Err(Failure::failed(format!("backup {} is {problem}", manifest.name)).hint(
+            "again, and check that nothing else removes files from the repository, and that its \
+             listings are current",
+        ));
     }
     lock.renew().await?;
     let (file, bytes) = (manifest::file_of(&manifest.name), manifest.encode());
@@ -234,7 +240,9 @@ async fn publish(
     {
         return Err(exists(&manifest.name));
     }
-    Ok(())
+    // The next command should find the backup.
+    let is_listed = |files: &[ObjectInfo]| files.iter().any(|it| it.name == file);
+    repository.list_current(BACKUPS, is_listed).await.map(drop)
 }
 
 struct Copier<'a, 'r> {

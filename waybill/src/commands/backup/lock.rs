@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use waybill_store::ObjectInfo;
 
 use super::repository::Repository;
 use crate::failure::Failure;
@@ -39,13 +40,20 @@ impl<'a> Lock<'a> {
             let file = self.file.insert(new_name()).clone();
             repository.create(&file, Bytes::new()).await?;
             self.renewed = Instant::now();
-            let mut files = repository.list(LOCKS).await?;
-            let own = files.iter().find(|it| it.name == file).map(|it| it.modified_ms);
+            // A listing that lacks this file may lack another writer's, too.
+            let own_in =
+                |files: &[ObjectInfo]| Some(files.iter().find(|it| it.name == file)?.modified_ms);
+            let mut files = repository.list_current(LOCKS, |files| own_in(files).is_some()).await?;
+            let Some(own) = own_in(&files) else {
+                let message = format!("the listing of {} omits a new file", repository.location);
+                let hint = "a store with consistent listings, and no cache before it";
+                return Err(Failure::failed(message).hint(hint));
+            };
             files.retain(|it| it.name != file && it.name.ends_with(EXTENSION));
             if files.is_empty() {
                 return Ok(());
             }
-            let is_stale = |ms: i64| own.is_some_and(|own| own.abs_diff(ms) > STALE_MS);
+            let is_stale = |ms: i64| own.abs_diff(ms) > STALE_MS;
             let (stale, live): (Vec<_>, _) = files.iter().partition(|it| is_stale(it.modified_ms));
             for file in stale {
                 repository.remove(&file.name).await?;

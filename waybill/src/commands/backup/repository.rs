@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use waybill_store::{
-    Bucket, BucketOptions, Creation, ObjectError, ObjectFuture, ObjectInfo, Objects,
+    Bucket, BucketOptions, Creation, LISTING_DELAY_MAX, LISTING_PAUSE, ObjectError, ObjectFuture,
+    ObjectInfo, Objects,
 };
 
 use crate::bucket::{BucketArgs, URL_FORMS, with_options};
@@ -111,6 +112,22 @@ impl Repository {
             Storage::Directory(dir) => {
                 on_disk("list", dir.join(folder), move |path| list(path, folder)).await
             }
+        }
+    }
+
+    /// Lists a folder until `is_current` accepts it, or a bucket has had its time to catch up.
+    pub(super) async fn list_current(
+        &self,
+        folder: &'static str,
+        is_current: impl Fn(&[ObjectInfo]) -> bool,
+    ) -> Result<Vec<ObjectInfo>, Failure> {
+        let (began, is_bucket) = (Instant::now(), matches!(self.storage, Storage::Bucket(_)));
+        loop {
+            let files = self.list(folder).await?;
+            if is_current(&files) || !is_bucket || began.elapsed() >= LISTING_DELAY_MAX {
+                return Ok(files);
+            }
+            tokio::time::sleep(LISTING_PAUSE).await;
         }
     }
 

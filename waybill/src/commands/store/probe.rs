@@ -7,7 +7,10 @@ use bytes::Bytes;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 use waybill_broker::config::BrokerConfig;
-use waybill_store::{Bucket, LARGE_PUT_BYTES, ObjectError, ObjectFuture, Objects, PART_BYTES};
+use waybill_store::{
+    Bucket, LARGE_PUT_BYTES, LISTING_DELAY_MAX, LISTING_PAUSE, ObjectError, ObjectFuture, Objects,
+    PART_BYTES,
+};
 
 use crate::bucket::{BucketArgs, reword};
 use crate::failure::Failure;
@@ -26,6 +29,7 @@ const TIMED_PUTS: usize = 21;
 const SMALL: &[u8] = &[b'w'; 1024];
 const FOLDER: &str = "test/";
 const FIRST: &str = "test/first";
+const LAST: &str = "test/last";
 const ABSENT: &str = "test/absent";
 
 #[derive(Debug, clap::Args)]
@@ -104,7 +108,7 @@ impl Report {
             return;
         }
         let was_read = repeat(SHORT_STEP, || Box::pin(read(bucket))).await;
-        let listed = repeat(SHORT_STEP, || Box::pin(list(bucket))).await;
+        let listed = wait_until_listed(bucket, FIRST).await;
         let (can_read, can_list) = self.record_reads(was_read, listed);
         let can_remove = self.record("remove", repeat(SHORT_STEP, || bucket.remove(FIRST)).await);
         let mut is_clean = can_remove;
@@ -117,7 +121,11 @@ impl Report {
                 can_read && (takes_log || put_large(bucket, part, SHORT_STEP).await.is_ok());
             self.log = can_read && self.record("fence", fence(fenced).await) && takes_log;
             self.time_puts(bucket).await;
-            is_clean = repeat(SHORT_STEP, || Box::pin(clean(bucket))).await.is_ok();
+            // Once the listing has this object, it has the earlier ones.
+            if repeat(SHORT_STEP, || bucket.create(LAST, SMALL.into())).await.is_ok() {
+                is_clean = wait_until_listed(bucket, LAST).await.is_ok();
+            }
+            is_clean &= repeat(SHORT_STEP, || Box::pin(clean(bucket))).await.is_ok();
         }
         if !is_clean {
             self.remarks
@@ -246,9 +254,14 @@ async fn read(bucket: &Bucket) -> Result<(), ObjectError> {
     Err(ObjectError::Rejected(reason.to_owned()))
 }
 
-async fn list(bucket: &Bucket) -> Result<(), ObjectError> {
-    if bucket.list(FOLDER, "").await?.iter().any(|object| object.name == FIRST) {
-        return Ok(());
+async fn wait_until_listed(bucket: &Bucket, name: &str) -> Result<(), ObjectError> {
+    let began = Instant::now();
+    while began.elapsed() < LISTING_DELAY_MAX {
+        let objects = repeat(SHORT_STEP, || bucket.list(FOLDER, "")).await?;
+        if objects.iter().any(|object| object.name == name) {
+            return Ok(());
+        }
+        sleep(LISTING_PAUSE).await;
     }
     let reason = "a listing omits a new object; use a store with consistent listings";
     Err(ObjectError::Rejected(reason.to_owned()))

@@ -45,8 +45,9 @@ pub(super) fn is_endpoint(url: &str) -> bool {
         !server.contains(['@', '/'])
             && (address::check(server).is_ok() || address::check(&format!("{server}:1")).is_ok())
     };
+    let plain = url.strip_prefix("cname+").unwrap_or(url);
     url.is_empty()
-        || url.strip_prefix("https://").or(url.strip_prefix("http://")).is_some_and(is_server)
+        || plain.strip_prefix("https://").or(plain.strip_prefix("http://")).is_some_and(is_server)
 }
 
 pub(super) fn are_peers(list: &str) -> bool {

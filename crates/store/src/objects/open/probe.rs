@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use tokio::time::{Instant, timeout as within};
+use tokio::time::{Instant, sleep, timeout as within};
 
 use crate::bucket::interface::{Creation, Objects};
 use crate::error::StoreError;
@@ -20,6 +20,10 @@ const WRITERS: u8 = 16;
 const ROUNDS: usize = 3;
 /// No further round starts after this time.
 const TIME_LIMIT: Duration = Duration::from_millis(500);
+/// How long a listing may lack a new object. Tencent documents such a delay for COS.
+pub const LISTING_DELAY_MAX: Duration = Duration::from_secs(10);
+/// The pause between two listings that wait for an object.
+pub const LISTING_PAUSE: Duration = Duration::from_millis(250);
 /// No running probe has an object of this age.
 const LEFT_MS: i64 = 3_600_000;
 /// The leftovers that one round removes.
@@ -39,7 +43,15 @@ pub async fn probe(objects: Arc<dyn Objects>, timeout: Duration) -> Result<(), S
     for _ in 0..ROUNDS {
         let name = format!("{}{:032x}", names::PROBES, random_id()?);
         let defect = find_defect(&client, &name).await?;
+        let is_unlisted = defect.is_none() && !wait_until_listed(&client, &name).await?;
         client.remove(&name).await?;
+        if is_unlisted {
+            return Err(client.unusable(&format!(
+                "a listing still omits a new object after {} s; use a store with consistent \
+                 listings, and remove any cache before it",
+                LISTING_DELAY_MAX.as_secs()
+            )));
+        }
         if let Some(defect) = defect {
             let reason = format!("it cannot fence a broker, because {defect}; {remedy}");
             return Err(client.unusable(&reason));
@@ -83,6 +95,18 @@ pub async fn probe_size(
     )))
 }
 
+/// Returns false if the wait was in vain. After it, listings have caught up with earlier owners.
+async fn wait_until_listed(client: &Client, name: &str) -> Result<bool, StoreError> {
+    let deadline = Instant::now() + LISTING_DELAY_MAX;
+    while !is_listed(client, name).await? {
+        if Instant::now() >= deadline {
+            return Ok(false);
+        }
+        sleep(LISTING_PAUSE).await;
+    }
+    Ok(true)
+}
+
 /// Also removes what earlier probes left: a repeated put can arrive after its object's removal.
 async fn is_listed(client: &Client, name: &str) -> Result<bool, StoreError> {
     let all = client.list(names::PROBES).await?;
@@ -106,8 +130,6 @@ async fn find_defect(client: &Client, name: &str) -> Result<Option<String>, Stor
         format!("{} of {WRITERS} concurrent puts of one name succeeded", winners.len())
     } else if client.read(name, 0).await?.as_ref() != winners.first() {
         "a rejected put changed an object".to_owned()
-    } else if !is_listed(client, name).await? {
-        "a listing omitted a new object".to_owned()
     } else {
         return Ok(None);
     };

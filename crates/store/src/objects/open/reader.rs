@@ -57,10 +57,20 @@ impl<'a> Reader<'a> {
                 && copy.epoch <= claim.epoch
         });
         let known_name = known.as_ref().map(Checkpoint::name);
+        // The first claimant has just shipped the origin, which a listing may still lack.
+        let is_own_origin = |it: &&Checkpoint| {
+            (it.epoch, it.number) == (claim.origin.epoch, claim.origin.number)
+                && it.epoch + 1 == claim.epoch
+        };
         // An owner may replace its checkpoint between the listing and the read.
         for _ in 0..ROUNDS {
             let listing = self.client.list(names::CHECKPOINTS).await?;
-            let Some(newest) = epochs::newest_checkpoint(&listing, claim.origin) else { continue };
+            let Some(newest) = epochs::newest_checkpoint(&listing, claim.origin) else {
+                match known.as_ref().filter(is_own_origin) {
+                    Some(origin) => return Ok(origin.clone()),
+                    None => continue,
+                }
+            };
             if known_name.as_ref() == Some(&newest.name)
                 && let Some(known) = known
             {
