@@ -1,8 +1,9 @@
 //! The options for reaching a bucket, which `backup` and `store probe` share.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use waybill_store::{Bucket, BucketCredentials, BucketOptions};
+use waybill_store::{BucketCredentials, BucketOptions, ObjectFolder, open_objects};
 
 use crate::failure::Failure;
 
@@ -52,7 +53,7 @@ impl BucketArgs {
     }
 
     /// Checks the options, without sending a request.
-    pub(crate) fn open(&self, url: &str) -> Result<Bucket, Failure> {
+    pub(crate) fn open(&self, url: &str) -> Result<Arc<dyn ObjectFolder>, Failure> {
         let Some(credentials) = self.credentials() else {
             let hint = with_options(url, "objectStoreCredentialsPath or objectStoreCredentials");
             return Err(Failure::usage(format!("{url} needs credentials")).hint(hint));
@@ -65,7 +66,7 @@ impl BucketArgs {
             credentials,
             ca_path: self.bucket_ca.clone(),
         };
-        Bucket::new(&options).map_err(|invalid| {
+        open_objects(&options).map_err(|invalid| {
             Failure::usage(with_options(url, &format!("{}: {}", invalid.key, invalid.reason)))
         })
     }

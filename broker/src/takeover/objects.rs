@@ -10,7 +10,7 @@ use super::HostError;
 use crate::config::BrokerConfig;
 use crate::core::store_options;
 use waybill_store::{
-    Bucket, BucketCredentials, BucketOptions, ObjectOptions, Objects, Options, Store,
+    BucketCredentials, BucketOptions, ObjectOptions, Objects, Options, Store, open_objects,
 };
 
 /// The room that each log keeps in its bucket, for acks and deletions at a full quota.
@@ -25,7 +25,7 @@ pub(crate) fn bucket(config: &BrokerConfig) -> Result<ObjectSource, Invalid> {
         return Err(Invalid::new("objectStoreUrl", reason));
     }
     let authorities = config.object_store_ca_path.clone();
-    let bucket = Bucket::new(&BucketOptions {
+    let bucket = open_objects(&BucketOptions {
         url: config.object_store_url.clone(),
         endpoint: config.object_store_endpoint.clone(),
         region: config.object_store_region.clone(),
@@ -36,7 +36,7 @@ pub(crate) fn bucket(config: &BrokerConfig) -> Result<ObjectSource, Invalid> {
         },
         ca_path: (!authorities.as_os_str().is_empty()).then_some(authorities),
     })?;
-    Ok(Arc::new(move |log| Arc::new(bucket.below(log))))
+    Ok(Arc::new(move |log| bucket.folder(log)))
 }
 
 /// Stamps chunks with the date, from which the next owner derives the lease time.

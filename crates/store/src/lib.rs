@@ -73,6 +73,7 @@ pub use backup::export::{LogOutline, PART_BYTES, SegmentContents, SegmentOutline
 pub use backup::import::Import;
 pub use batch::Batch;
 pub use bucket::client::Bucket;
+pub use bucket::open::{ObjectFolder, open_objects};
 pub use bucket::options::{BucketCredentials, BucketOptions};
 pub use commit::{Commit, Committed};
 pub use damage::{

@@ -1,6 +1,7 @@
 //! The broker with its log in an object store.
 
 mod cold;
+mod contract;
 mod dialects;
 mod fenced;
 mod s3;

@@ -5,8 +5,6 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use super::dialect::Dialect;
-
 /// One request to an object store. It may take effect even if it fails or is dropped.
 pub type ObjectFuture<'a, T> = BoxFuture<'a, Result<T, ObjectError>>;
 
@@ -20,7 +18,7 @@ pub trait Objects: Debug + Send + Sync {
 
     /// Returns the advice for when this store lets a put overwrite an object.
     fn fence_remedy(&self) -> String {
-        Dialect::S3.fence_remedy()
+        "use an object store that creates objects atomically".to_owned()
     }
 
     /// Creates an object atomically, unless its name is in use.

@@ -2,6 +2,7 @@
 
 pub(crate) mod interface;
 pub(crate) mod memory;
+pub(crate) mod open;
 
 // The client for real buckets.
 pub(crate) mod client;

@@ -5,12 +5,13 @@ use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use waybill_store::{
-    Bucket, BucketOptions, Creation, LISTING_DELAY_MAX, LISTING_PAUSE, ObjectError, ObjectFuture,
-    ObjectInfo, Objects,
+    BucketOptions, Creation, LISTING_DELAY_MAX, LISTING_PAUSE, ObjectError, ObjectFolder,
+    ObjectFuture, ObjectInfo,
 };
 
 use crate::bucket::{BucketArgs, URL_FORMS, with_options};
@@ -45,14 +46,14 @@ pub(super) struct Repository {
 
 enum Storage {
     Directory(PathBuf),
-    Bucket(Bucket),
+    Bucket(Arc<dyn ObjectFolder>),
 }
 
 impl Repository {
     /// Checks the options, without sending a request.
     pub(super) fn open(location: &str, access: &Access) -> Result<Self, Failure> {
         let storage = if BucketOptions::has_scheme(location) {
-            Storage::Bucket(access.bucket.open(location)?.without_fence())
+            Storage::Bucket(access.bucket.open(location)?.for_locked_writer())
         } else if is_directory_name(location) && !access.bucket.are_given() {
             Storage::Directory(location.into())
         } else {

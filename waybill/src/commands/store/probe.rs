@@ -8,8 +8,8 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 use waybill_broker::config::BrokerConfig;
 use waybill_store::{
-    Bucket, LARGE_PUT_BYTES, LISTING_DELAY_MAX, LISTING_PAUSE, ObjectError, ObjectFuture, Objects,
-    PART_BYTES,
+    LARGE_PUT_BYTES, LISTING_DELAY_MAX, LISTING_PAUSE, ObjectError, ObjectFolder, ObjectFuture,
+    Objects, PART_BYTES,
 };
 
 use crate::bucket::{BucketArgs, reword};
@@ -81,7 +81,7 @@ impl Args {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         // A folder of its own keeps the probe away from any log or backup in the bucket.
         let folder = format!("probe-{:016x}", rand::random::<u64>());
-        let bucket = self.bucket.open(&self.url)?.below(&folder);
+        let bucket = self.bucket.open(&self.url)?.folder(&folder);
         let mut report = Report { url: self.url, ..Report::default() };
         report.examine(&bucket, &folder).await;
         output::print(format, &report, Report::text)?;
@@ -94,8 +94,8 @@ impl Args {
 }
 
 impl Report {
-    async fn examine(&mut self, fenced: &Bucket, folder: &str) {
-        let bucket = &fenced.without_fence();
+    async fn examine(&mut self, fenced: &Arc<dyn ObjectFolder>, folder: &str) {
+        let bucket = &*fenced.for_locked_writer();
         let written = repeat(SHORT_STEP, || bucket.create(FIRST, SMALL.into())).await;
         self.is_unreachable = matches!(written, Err(ObjectError::Unavailable(_)));
         let lacks_right =
@@ -131,11 +131,11 @@ impl Report {
             self.remarks
                 .push(format!("The probe could not remove its folder {folder}/; delete it."));
         }
-        self.remarks.extend(bucket.remarks().into_iter().map(str::to_owned));
+        self.remarks.extend(bucket.advice().into_iter().map(str::to_owned));
     }
 
     /// Tests without an object, so that one run names every missing right.
-    async fn examine_other_rights(&mut self, bucket: &Bucket) {
+    async fn examine_other_rights(&mut self, bucket: &dyn Objects) {
         let was_read = repeat(SHORT_STEP, || bucket.read(ABSENT)).await;
         let listed = repeat(SHORT_STEP, || bucket.list(FOLDER, "")).await;
         self.record_reads(was_read.map(drop), listed.map(drop));
@@ -161,7 +161,7 @@ impl Report {
         result.is_ok()
     }
 
-    async fn time_puts(&mut self, bucket: &Bucket) {
+    async fn time_puts(&mut self, bucket: &dyn Objects) {
         let mut times = Vec::new();
         let puts = async {
             for number in 0..TIMED_PUTS {
@@ -245,7 +245,7 @@ async fn repeat<'a, T>(
     value.ok_or(last)
 }
 
-async fn read(bucket: &Bucket) -> Result<(), ObjectError> {
+async fn read(bucket: &dyn Objects) -> Result<(), ObjectError> {
     let (found, absent) = (bucket.read(FIRST).await?, bucket.read(ABSENT).await?);
     if found.as_deref() == Some(SMALL) && absent.is_none() {
         return Ok(());
@@ -254,7 +254,7 @@ async fn read(bucket: &Bucket) -> Result<(), ObjectError> {
     Err(ObjectError::Rejected(reason.to_owned()))
 }
 
-async fn wait_until_listed(bucket: &Bucket, name: &str) -> Result<(), ObjectError> {
+async fn wait_until_listed(bucket: &dyn Objects, name: &str) -> Result<(), ObjectError> {
     let began = Instant::now();
     while began.elapsed() < LISTING_DELAY_MAX {
         let objects = repeat(SHORT_STEP, || bucket.list(FOLDER, "")).await?;
@@ -267,7 +267,7 @@ async fn wait_until_listed(bucket: &Bucket, name: &str) -> Result<(), ObjectErro
     Err(ObjectError::Rejected(reason.to_owned()))
 }
 
-async fn put_large(bucket: &Bucket, size: usize, limit: Duration) -> Result<(), ObjectError> {
+async fn put_large(bucket: &dyn Objects, size: usize, limit: Duration) -> Result<(), ObjectError> {
     let (name, bytes) = (format!("{FOLDER}large-{size}"), Bytes::from(vec![0; size]));
     let Err(error) = repeat(limit, || bucket.create(&name, bytes.clone())).await else {
         return Ok(());
@@ -280,11 +280,11 @@ async fn put_large(bucket: &Bucket, size: usize, limit: Duration) -> Result<(), 
     Err(ObjectError::Rejected(format!("a put of {} MiB fails: {error}{hint}", size >> 20)))
 }
 
-async fn fence(bucket: &Bucket) -> Result<(), ObjectError> {
+async fn fence(bucket: &Arc<dyn ObjectFolder>) -> Result<(), ObjectError> {
     let began = Instant::now();
     let tests = async {
         for _ in (0..FENCE_TESTS).take_while(|_| began.elapsed() < LONG_STEP / 4) {
-            waybill_store::probe(Arc::new(bucket.clone()), LONG_STEP / 2).await?;
+            waybill_store::probe(bucket.clone(), LONG_STEP / 2).await?;
         }
         Ok::<_, waybill_store::StoreError>(())
     };
@@ -297,7 +297,7 @@ async fn fence(bucket: &Bucket) -> Result<(), ObjectError> {
     Err(ObjectError::Rejected(after_location.map_or(&*reason, |(_, rest)| rest).to_owned()))
 }
 
-async fn clean(bucket: &Bucket) -> Result<(), ObjectError> {
+async fn clean(bucket: &dyn Objects) -> Result<(), ObjectError> {
     let objects = bucket.list("", "").await?;
     futures::future::try_join_all(objects.iter().map(|it| bucket.remove(&it.name))).await.map(drop)
 }

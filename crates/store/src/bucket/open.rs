@@ -1,0 +1,45 @@
+//! Opens the object store that a URL names. Programs know no implementation but through this.
+
+use std::sync::Arc;
+
+use waybill_ops::config::Invalid;
+
+use super::client::Bucket;
+use super::interface::Objects;
+use super::options::BucketOptions;
+
+/// The objects below a URL, which may be divided among logs and backups.
+pub trait ObjectFolder: Objects {
+    /// Returns the objects below `name`.
+    fn folder(&self, name: &str) -> Arc<dyn ObjectFolder>;
+
+    /// Returns the same objects for a writer that has a lock of its own, and needs no atomic puts.
+    fn for_locked_writer(&self) -> Arc<dyn ObjectFolder>;
+
+    /// Returns what an operator should know about the store, as far as requests have shown it.
+    fn advice(&self) -> Vec<&'static str>;
+}
+
+/// Checks the options and reads the files that they name, without sending a request.
+///
+/// The scheme of [`BucketOptions::url`] selects the implementation.
+///
+/// # Errors
+/// Names the configuration key whose value or file is unusable.
+pub fn open_objects(options: &BucketOptions) -> Result<Arc<dyn ObjectFolder>, Invalid> {
+    Ok(Arc::new(Bucket::new(options)?))
+}
+
+impl ObjectFolder for Bucket {
+    fn folder(&self, name: &str) -> Arc<dyn ObjectFolder> {
+        Arc::new(self.below(name))
+    }
+
+    fn for_locked_writer(&self) -> Arc<dyn ObjectFolder> {
+        Arc::new(self.without_fence())
+    }
+
+    fn advice(&self) -> Vec<&'static str> {
+        self.remarks()
+    }
+}
