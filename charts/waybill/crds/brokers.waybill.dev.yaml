@@ -112,7 +112,7 @@ spec:
                           description: "The server, as `https://host:port` or `http://host:port`. If absent, the cloud's public one."
                           maxLength: 512
                           nullable: true
-                          pattern: "^https?://[^/@]+/?$"
+                          pattern: "^(cname[+])?https?://[^/@]+/?$"
                           type: string
                         image:
                           description: "Image of the Jobs, with the `waybill` command. Defaults to the operator's --console-image."
@@ -544,7 +544,7 @@ spec:
                           description: "The server, as `https://host:port` or `http://host:port`. If absent, the cloud's public one."
                           maxLength: 512
                           nullable: true
-                          pattern: "^https?://[^/@]+/?$"
+                          pattern: "^(cname[+])?https?://[^/@]+/?$"
                           type: string
                         instanceIdentity:
                           default: false
@@ -622,7 +622,7 @@ spec:
                               description: "The server, as `https://host:port` or `http://host:port`. If absent, the cloud's public one."
                               maxLength: 512
                               nullable: true
-                              pattern: "^https?://[^/@]+/?$"
+                              pattern: "^(cname[+])?https?://[^/@]+/?$"
                               type: string
                             image:
                               description: "Image of the Jobs, with the `waybill` command. Defaults to the operator's --console-image."

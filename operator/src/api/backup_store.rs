@@ -21,7 +21,7 @@ pub struct BackupStore {
     pub url: String,
     /// The server, as `https://host:port` or `http://host:port`. If absent, the cloud's public one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 512), regex(pattern = r"^https?://[^/@]+/?$"))]
+    #[schemars(length(max = 512), regex(pattern = r"^(cname[+])?https?://[^/@]+/?$"))]
     pub endpoint: Option<String>,
     /// Region of a bucket at Amazon, Alibaba or Tencent. Defaults to us-east-1.
     #[serde(default, skip_serializing_if = "Option::is_none")]

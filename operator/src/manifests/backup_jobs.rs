@@ -167,7 +167,7 @@ impl JobBuilder<'_> {
             let reason = "is absent, and the operator has no --console-image";
             return Err(InvalidSpec::new(format!("{field}.image"), reason));
         }
-        let is_https = store.endpoint.as_ref().is_none_or(|url| url.starts_with("https:"));
+        let is_https = store.endpoint.as_ref().is_none_or(|url| url.contains("https://"));
         match &store.ca_secret_name {
             Some(name) => run.add_secret("s3-ca", name, Some("ca.crt")),
             None if is_https && store.image.is_none() => {
