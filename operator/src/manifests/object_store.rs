@@ -68,7 +68,7 @@ pub(super) fn add_keys(
 
 fn check_spec(broker: &Broker, objects: &ObjectStore) -> Result<(), InvalidSpec> {
     let spec = &broker.spec;
-    let is_https = objects.endpoint.as_ref().is_none_or(|url| url.starts_with("https:"));
+    let is_https = objects.endpoint.as_ref().is_none_or(|url| url.contains("https://"));
     let reason = if spec.storage.ephemeral {
         "cannot be used with spec.storage.ephemeral, whose data would not survive the move"
     } else if spec.backup.as_ref().is_some_and(|it| it.objects.is_none()) && !objects.move_out {
