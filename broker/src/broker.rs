@@ -382,7 +382,8 @@ impl Broker {
     /// Returns the clients that no sidecar vouches for any more. Call it once a second.
     pub fn expired_clients(&self) -> ExpiredClients {
         let Some(liveness) = &self.liveness else { return ExpiredClients::default() };
-        let cut_off = liveness.lock().cut_off();
+        let mut cut_off = liveness.lock().cut_off();
+        cut_off.retain(|client| !liveness.lock().has_left(client));
         self.core().record_likely_deaths(&cut_off);
         liveness.lock().judge(self.now())
     }
@@ -396,8 +397,11 @@ impl Broker {
         if gone == ExpiredClients::default() {
             return Ok(0);
         }
-        let release =
-            self.core().release_clients(&gone, |id, expiry| liveness.lock().is_expired(id, expiry));
+        let release = self.core().release_clients(
+            &gone,
+            |id, expiry| liveness.lock().is_expired(id, expiry),
+            |id| liveness.lock().has_left(id),
+        );
         liveness.lock().forget(&mut gone);
         self.core().forget_members(&gone.lost.iter().map(|id| &**id).collect::<Vec<_>>());
         let clients = gone.lost.len() + gone.silent.len();

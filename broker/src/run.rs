@@ -13,6 +13,7 @@ use waybill_ops::config::Validate;
 use crate::Broker;
 use crate::broker::unusable;
 use crate::config::{BrokerConfig, EffectiveConfig};
+use crate::core::delivery::grace::{OutageWatch, WATCH_INTERVAL};
 use crate::core::retention::RetentionReport;
 use crate::core::{DeliveryStep, UnreadCount};
 use crate::error::BrokerError;
@@ -95,11 +96,12 @@ impl Broker {
 
     /// Runs the periodic work until the broker stops.
     ///
-    /// This covers delayed messages, dead letters, retention and health checks. [`Broker::serve`]
-    /// starts it; callers that use only [`Broker::handle`] must run it themselves.
+    /// This covers outages, delayed messages, dead letters, retention and health checks.
+    /// [`Broker::serve`] starts it; callers that use only [`Broker::handle`] must run it.
     pub fn run_housekeeping(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             tokio::join!(
+                self.watch_outages(),
                 self.deliver_delayed(),
                 self.end_last_attempts(),
                 self.run_retention(),
@@ -109,6 +111,19 @@ impl Broker {
                 self.check_health()
             );
         })
+    }
+
+    async fn watch_outages(&self) {
+        let mut watch = OutageWatch::default();
+        loop {
+            if self.core().watch_outage(&mut watch) {
+                self.offer_leases_again();
+            }
+            tokio::select! {
+                () = self.stopping().cancelled() => return,
+                () = tokio::time::sleep(WATCH_INTERVAL) => {}
+            }
+        }
     }
 
     async fn run_sampling(self: Arc<Self>) {

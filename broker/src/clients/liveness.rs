@@ -262,6 +262,11 @@ impl Liveness {
         self.clients.get(client).and_then(|known| self.expiry(known)) == Some(expiry)
     }
 
+    /// Returns whether a client has shut down cleanly, which is no fault of its messages.
+    pub(crate) fn has_left(&self, client: &str) -> bool {
+        self.clients.get(client).is_some_and(|known| known.evidence.has_left())
+    }
+
     /// Stops watching the clients that are still expired, and removes the others from `gone`.
     pub(crate) fn forget(&mut self, gone: &mut ExpiredClients) {
         for (names, expiry) in [(&mut gone.lost, Expiry::Lost), (&mut gone.silent, Expiry::Silent)]

@@ -106,6 +106,11 @@ impl Evidence {
         }
     }
 
+    /// Returns whether the last report is that of a clean shutdown.
+    pub(super) fn has_left(&self) -> bool {
+        self.testimonies.last().is_some_and(|last| last.presence == Presence::Left)
+    }
+
     /// Returns the number of sidecars that have vouched after `oldest_ms` and not withdrawn.
     pub(super) fn vouchers(&self, oldest_ms: i64) -> usize {
         self.testimonies.iter().filter(|it| it.vouches_since(oldest_ms)).count()

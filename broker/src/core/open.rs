@@ -133,6 +133,7 @@ impl Core {
         core.restore_late_acks();
         core.open_named_topics();
         core.restore_lite()?;
+        core.prolong_restored_leases();
         core.save_lease_clock(false);
         Ok(core)
     }

@@ -45,6 +45,7 @@ pub(super) async fn change(broker: &Broker, command: &Command) -> HandlerResult 
         client_chose_duration: command.ext.get(NAMED_BY_CLIENT).map(|said| said == "true"),
         died_with: number(command.ext.get(HOLDER_DIED_WITH)),
         works_on: command.ext.get(HOLDER_WORKS_ON) == Some("true"),
+        has_stopped: command.ext.get(HOLDER_WORKS_ON) == Some("false"),
     };
     let outcomes = broker.core().change(&header.consumer_group, &header.topic, &[entry]).await?;
     match outcomes.first() {
@@ -239,6 +240,7 @@ fn change_entry(
         client_chose_duration: entry.named_by_client,
         died_with: entry.holder_died_with,
         works_on: entry.holder_works_on == Some(true),
+        has_stopped: entry.holder_works_on == Some(false),
     })
 }
 

@@ -283,7 +283,6 @@ impl Tenure {
         let opening = spawn_blocking(|| Broker::open_in(gate, config, clock, |all| *all = options));
         let broker = opening.await.map_err(failed)?.map_err(failed)?;
         host.decide(PeerEvent::Opened(&self.name));
-        broker.core().prolong_inherited_leases();
         if self.name == host.name {
             broker.set_port(host.port.load(Ordering::Relaxed));
             if !host.started.load(Ordering::Relaxed) {
@@ -309,7 +308,7 @@ impl Tenure {
             biased;
             () = core.store().fenced() => Err(HostError::Fenced),
             () = self.release.cancelled() => Ok(epoch),
-            reason = supervise(&broker) => Err(HostError::Failed(reason)),
+            reason = cache_failure(&broker) => Err(HostError::Failed(reason)),
         };
         self.enter(host, Phase::Closing(Arc::clone(&broker)));
         core.stop_polls();
@@ -327,21 +326,12 @@ impl Tenure {
     }
 }
 
-/// Keeps leases alive through outages of the object store. Returns the reason if the cache fails.
-async fn supervise(broker: &Broker) -> String {
-    let (core, mut outage_ms) = (broker.core(), None);
+/// Waits until the cache fails, and returns the reason.
+async fn cache_failure(broker: &Broker) -> String {
     loop {
         sleep(CHECK_INTERVAL).await;
         if let Some(reason) = broker.store_failure() {
             return reason;
-        }
-        let stalled_for = stats(broker).stalled_for;
-        if stalled_for >= STALL {
-            let stalled_ms = i64::try_from(stalled_for.as_millis()).unwrap_or(i64::MAX);
-            core.prolong_leases(*outage_ms.get_or_insert(core.now() - stalled_ms), false);
-        } else if let Some(since_ms) = outage_ms.take() {
-            core.prolong_leases(since_ms, true);
-            broker.offer_leases_again();
         }
     }
 }

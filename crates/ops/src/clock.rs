@@ -24,6 +24,11 @@ pub trait Clock: Send + Sync {
     fn boot(&self) -> &str {
         ""
     }
+
+    /// Returns whether a test moves the clock, so that a jump is no sign of a frozen process.
+    fn is_manual(&self) -> bool {
+        false
+    }
 }
 
 impl<T: Clock + ?Sized> Clock for Arc<T> {
@@ -41,6 +46,10 @@ impl<T: Clock + ?Sized> Clock for Arc<T> {
 
     fn boot(&self) -> &str {
         self.as_ref().boot()
+    }
+
+    fn is_manual(&self) -> bool {
+        self.as_ref().is_manual()
     }
 }
 
@@ -188,6 +197,10 @@ impl Clock for ManualClock {
 
     fn boot(&self) -> &str {
         "by hand"
+    }
+
+    fn is_manual(&self) -> bool {
+        true
     }
 }
 

@@ -54,6 +54,8 @@ pub(super) struct BrokerFeatures {
     known: RwLock<HashMap<String, BrokerInfo>>,
     /// The times of recent connection failures.
     failures: RwLock<HashMap<String, Instant>>,
+    /// The language of each broker's latest response, which outlasts its connection.
+    languages: RwLock<HashMap<String, Language>>,
 }
 
 impl BrokerFeatures {
@@ -69,6 +71,12 @@ impl BrokerFeatures {
             ..BrokerInfo::default()
         };
         self.known.write().insert(broker.to_owned(), peer);
+        self.languages.write().insert(broker.to_owned(), language);
+    }
+
+    /// Returns whether the broker's latest response, however old, came from Waybill.
+    pub(super) fn was_waybill(&self, broker: &str) -> bool {
+        self.languages.read().get(broker) == Some(&Language::Rust)
     }
 
     /// Forgets a broker after a connection failure, as it may come back as another program.

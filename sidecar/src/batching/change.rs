@@ -30,8 +30,10 @@ pub enum Cause {
     },
     /// The work takes too long. The holder carries on, so its late ack still counts.
     WorkLimit,
-    /// The client left, or the sidecar is stopping.
+    /// The client's connection ended, and the sidecar cannot tell why.
     Release,
+    /// The client or the sidecar has stopped cleanly, which is not the message's fault.
+    Stopped,
     /// The client died.
     HolderDied {
         /// The number of leases that it had.
@@ -54,7 +56,7 @@ impl Cause {
     pub fn suspends(self) -> bool {
         match self {
             Self::Extension { suspend } | Self::Nack { suspend } => suspend,
-            _ => matches!(self, Self::Undelivered | Self::Unwanted),
+            _ => matches!(self, Self::Stopped | Self::Undelivered | Self::Unwanted),
         }
     }
 
@@ -64,6 +66,16 @@ impl Cause {
         if let Self::HolderDied { leases } = self { Some(leases) } else { None }
     }
 
+    /// Returns whether the holder keeps working on a message that it loses, if that is known.
+    #[must_use]
+    pub fn works_on(self) -> Option<bool> {
+        match self {
+            Self::WorkLimit => Some(true),
+            Self::Stopped => Some(false),
+            _ => None,
+        }
+    }
+
     /// Returns what a Waybill broker records, and the metric label `caller`.
     pub(crate) fn names(self) -> (ChangedBy, &'static str) {
         match self {
@@ -71,7 +83,9 @@ impl Cause {
             Self::Extension { .. } => (ChangedBy::Extension, "Extension"),
             Self::Nack { .. } => (ChangedBy::Client, "Client"),
             Self::WorkLimit => (ChangedBy::Return, "WorkLimit"),
-            Self::Release | Self::HolderDied { .. } => (ChangedBy::Return, "Disconnect"),
+            Self::Release | Self::Stopped | Self::HolderDied { .. } => {
+                (ChangedBy::Return, "Disconnect")
+            }
             Self::Undelivered | Self::Rejected => (ChangedBy::Return, "Undelivered"),
             Self::Unwanted => (ChangedBy::Return, "Filter"),
         }

@@ -1,6 +1,7 @@
 //! Tracks this sidecar's clients: their settings, telemetry streams and liveness.
 
 mod client_metrics;
+mod ignored;
 mod profile;
 mod report;
 mod reporter;
@@ -19,6 +20,8 @@ use tokio_util::sync::CancellationToken;
 use waybill_ops::{clock::Clock, config::Live};
 use waybill_protocol::grpc::v2::{Resource, Settings, TelemetryCommand};
 
+use self::ignored::IgnoredDeliveries;
+pub use self::ignored::WrittenMessage;
 pub use self::profile::Profile;
 pub use self::report::{LivenessAnswer, LivenessReport, Vouch};
 pub(crate) use self::settings::{
@@ -43,6 +46,8 @@ pub struct Sessions {
 struct Inner {
     /// Locked before `receipts`, which therefore agrees with it on who is lost.
     table: Mutex<ClientTable<CommandSender>>,
+    /// Locked after `table`.
+    ignored: Mutex<IgnoredDeliveries>,
     vouch: Arc<dyn Vouch>,
     receipts: Receipts,
     config: Arc<Live<Config>>,
@@ -69,6 +74,7 @@ impl Sessions {
     ) -> Self {
         let inner = Inner {
             table: Mutex::default(),
+            ignored: Mutex::default(),
             vouch,
             receipts,
             config,
@@ -190,6 +196,25 @@ impl Sessions {
         self.inner.changed.send_replace(());
     }
 
+    /// Records messages for a client that discards them if it is stopping.
+    pub fn watch_delivery(&self, client_id: &str, messages: Vec<WrittenMessage>) {
+        self.inner.ignored.lock().written(self.inner.clock.steady_ms(), client_id, messages);
+    }
+
+    /// Records a call that such a client does not make while it is stopping.
+    pub fn record_running(&self, client_id: &str) {
+        self.inner.ignored.lock().is_running(client_id);
+    }
+
+    /// Records such a client's heartbeat.
+    pub fn record_heartbeat(&self, client_id: &str) {
+        let may_be_stopping = self.inner.ignored.lock().heartbeat(client_id);
+        if may_be_stopping {
+            // The brokers' answers tell whether its other calls go to another sidecar.
+            self.vouch_now(client_id);
+        }
+    }
+
     /// Keeps a client alive for a long poll, until the guard is dropped.
     #[must_use]
     pub fn waiting_call(&self, client_id: &str) -> WaitingCall {
@@ -228,7 +253,7 @@ impl Sessions {
         let known = table.terminate(now_ms, client_id);
         if known {
             self.inner.producers.notify_one();
-            self.inner.receipts.client_lost(client_id, None);
+            self.inner.receipts.client_stopped(client_id);
             self.inner.changed.send_replace(());
         }
         known
@@ -270,6 +295,7 @@ impl Sessions {
         let (departures, has_brokers) =
             (table.sweep(now_ms, expired_ms), !table.brokers().is_empty());
         drop(table);
+        self.inner.ignored.lock().sweep(now_ms);
         for DepartedClient { client_id, forgotten, consumes, silent } in departures {
             tracing::debug!(client_id, forgotten, silent, "the client has stopped calling");
             self.inner.changed.send_replace(());

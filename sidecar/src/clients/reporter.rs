@@ -11,10 +11,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 use waybill_protocol::remoting::AdoptableLease;
 
-use super::Sessions;
 use super::report::{LivenessAnswer, LivenessReport};
 use super::table::Fate;
+use super::{Sessions, WrittenMessage};
 use crate::limits;
+use crate::receipts::{ChannelKind, Holder};
 
 impl Sessions {
     /// Runs a reporter for each broker until it is dropped. [`Sessions::run`] includes this.
@@ -88,6 +89,9 @@ impl Sessions {
         for (client_id, busy_ms) in &answer.busy_ms {
             table.record_busy(client_id, now_ms.saturating_sub(*busy_ms));
         }
+        if !answer.failed && answer.gone_after_ms.is_some() {
+            self.release_ignored(broker, &report, &answer);
+        }
         let mut departed = Vec::new();
         if answer.failed {
             table.report_failed(broker, &report);
@@ -112,6 +116,24 @@ impl Sessions {
                 sessions.release(&client_id, Some(&broker));
             }
         });
+    }
+
+    /// Releases the messages from `broker` that stopping clients have discarded.
+    fn release_ignored(&self, broker: &str, report: &LivenessReport, answer: &LivenessAnswer) {
+        let mut ignored = self.inner.ignored.lock();
+        // A broker reports on the work of exactly those clients that other sidecars may have too.
+        answer.busy_ms.keys().for_each(|client_id| ignored.is_running(client_id));
+        for client in &report.alive {
+            let messages = ignored.take(client, broker);
+            if !messages.is_empty() {
+                let (client_id, leases) = (client, messages.len());
+                tracing::info!(client_id, leases, "releasing messages that a stopping client got");
+            }
+            for WrittenMessage { group, topic, handle } in messages {
+                let holder = Holder { client, group: &group, topic: &topic };
+                self.inner.receipts.release_undelivered(holder, ChannelKind::Grpc, vec![handle]);
+            }
+        }
     }
 
     /// Releases a departed client's leases, unless it has moved or returned.

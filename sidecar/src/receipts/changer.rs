@@ -64,6 +64,21 @@ pub trait Changer: Send + Sync + 'static {
         changes: Vec<LeaseChange>,
     ) -> Vec<Result<ReceiptHandle, ChangeError>>;
 
+    /// Acknowledges deliveries whose client could not. Returns a result per handle, in order.
+    async fn acknowledge(
+        &self,
+        _group: &Arc<str>,
+        _topic: &Arc<str>,
+        handles: Vec<ReceiptHandle>,
+    ) -> Vec<Result<(), ChangeError>> {
+        vec![Err(ChangeError::Refused); handles.len()]
+    }
+
+    /// Returns whether a broker prolongs leases after an outage. Must be a cheap lookup.
+    fn has_grace(&self, _broker: &str) -> bool {
+        false
+    }
+
     /// Returns how many leases one call can change in the time of one request.
     ///
     /// The limit is lower for brokers without batches. Called often and under a lock, so it must be

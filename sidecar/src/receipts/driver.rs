@@ -18,11 +18,11 @@ const SETTLE_AT_ONCE: usize = 256;
 
 pub(super) async fn run(shared: Arc<Shared>, changer: Arc<dyn Changer>, stop: CancellationToken) {
     loop {
-        let (entries, work_ms) = (
-            |broker: &str| changer.batch_limit(broker),
-            |group: &str| changer.work_limit_ms(group),
-        );
-        let (step, next) = shared.step(Limits { entries: &entries, work_ms: &work_ms });
+        let (step, next) = shared.step(Limits {
+            entries: &|broker| changer.batch_limit(broker),
+            work_ms: &|group| changer.work_limit_ms(group),
+            has_grace: &|broker| changer.has_grace(broker),
+        });
         match step {
             RenewalStep::Send(batch) => {
                 let limit = shared.read(|core, _| core.policy().request_timeout_ms);
@@ -67,6 +67,7 @@ async fn call(
     for (item, asked) in batch.batch.items.iter().zip(&mut batch.asked) {
         *asked = match item.invisibility {
             Invisibility::For(invisible_ms) => Some(invisible_ms),
+            Invisibility::Forever => None,
             Invisibility::Backoff(times) => match delays.get(&times) {
                 Some(delay) => *delay,
                 None => {
@@ -88,19 +89,25 @@ async fn call(
             })
         })
         .collect::<Vec<_>>();
-    let mut answers = Vec::new().into_iter();
+    let Batch { group, topic, items, .. } = &batch.batch;
+    let is_ack = |item: &BatchItem| item.invisibility == Invisibility::Forever;
+    let acks: Vec<_> = items.iter().filter(|it| is_ack(it)).map(|it| it.handle.clone()).collect();
+    let (mut changed, mut acked) = (Vec::new().into_iter(), Vec::new().into_iter());
     if !changes.is_empty() {
-        answers = changer
-            .change_invisible(&batch.batch.group, &batch.batch.topic, changes)
-            .await
-            .into_iter();
+        changed = changer.change_invisible(group, topic, changes).await.into_iter();
     }
-    let result = |asked: &Option<i64>| match asked {
-        Some(_) => answers.next().unwrap_or(Err(ChangeError::Other)),
+    if !acks.is_empty() {
+        acked = changer.acknowledge(group, topic, acks).await.into_iter();
+    }
+    let result = |(item, asked): (&BatchItem, &Option<i64>)| match asked {
+        Some(_) => changed.next().unwrap_or(Err(ChangeError::Other)),
+        None if is_ack(item) => {
+            acked.next().unwrap_or(Err(ChangeError::Other)).map(|()| item.handle.clone())
+        }
         // The backoff is unknown, so the lease is left to expire.
         None => Err(ChangeError::Refused),
     };
-    batch.asked.iter().map(result).collect()
+    items.iter().zip(&batch.asked).map(result).collect()
 }
 
 /// A request whose items are settled exactly once, even if its task panics or is dropped.

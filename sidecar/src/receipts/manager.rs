@@ -12,7 +12,7 @@ use waybill_protocol::{
 
 use super::{
     changer::Changer,
-    core::{DropReason, Intent, Lookup, ReceiptTable},
+    core::{DropReason, Intent, Lookup, NEVER, ReceiptTable},
     driver, outlived_log, overload_log,
     policy::Policy,
     scrape::Scrape,
@@ -132,12 +132,13 @@ impl Receipts {
     /// untracked.
     ///
     /// Waits, at most `request_timeout_ms`, only for a renewal at a broker that replaces handles.
+    /// If the ticket is dropped, the manager sends the ack itself.
     pub async fn resolve_for_ack(
         &self,
         holder: Holder<'_>,
         client_handle: ReceiptHandle,
     ) -> AckTicket {
-        AckTicket::new(self.resolve(holder, client_handle, Intent::Finish).await)
+        AckTicket::new(self.resolve_as(holder, client_handle, Intent::Finish, Some(NEVER)).await)
     }
 
     /// Like [`Self::resolve_for_ack`], but waits for any renewal, so that the broker applies the
@@ -182,13 +183,13 @@ impl Receipts {
         });
     }
 
-    /// Like [`Self::resolve_for_ack`].
+    /// Like [`Self::resolve_for_ack`], but a dropped ticket leaves the lease as it was.
     pub async fn resolve_for_forward(
         &self,
         holder: Holder<'_>,
         client_handle: ReceiptHandle,
     ) -> AckTicket {
-        self.resolve_for_ack(holder, client_handle).await
+        AckTicket::new(self.resolve(holder, client_handle, Intent::Finish).await)
     }
 
     /// Returns the topics and handles of the messages that a client has neither acked nor nacked.
@@ -232,6 +233,14 @@ impl Receipts {
     /// [`Policy::remember_gone_ms`].
     pub fn client_lost(&self, client: &str, group: Option<&str>) {
         self.shared.with(|core, now| core.client_lost(now, client, group));
+    }
+
+    /// Releases the leases of a client that has stopped cleanly, without counting an attempt.
+    pub fn client_stopped(&self, client: &str) {
+        self.shared.with(|core, now| {
+            core.record_stop(client);
+            core.client_lost(now, client, None);
+        });
     }
 
     /// Releases the leases of a client that died, but keeps those on `brokers`.
@@ -308,7 +317,7 @@ impl Receipts {
         self.resolve_as(holder, client_handle, intent, None).await
     }
 
-    /// For a nack, `nack` is the time at which the message should become visible.
+    /// `nack` is the time at which the message should become visible, if the call gives it up.
     async fn resolve_as(
         &self,
         holder: Holder<'_>,

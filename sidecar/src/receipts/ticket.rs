@@ -25,7 +25,7 @@ pub(super) struct Ticket {
     tracked: Option<(Arc<Shared>, Id)>,
     stage: Stage,
     pub(super) handle: ReceiptHandle,
-    /// For a nack, the time at which the message should become visible.
+    /// For a nack or an ack, the time at which the message should become visible.
     nack: Option<i64>,
 }
 
@@ -55,8 +55,8 @@ impl Ticket {
     }
 }
 
-/// The outcome of a cancelled or panicked call is unknown, so the handle stays. A nack still
-/// applies.
+/// The outcome of a cancelled or panicked call is unknown, so the handle stays. An ack or nack
+/// still applies.
 impl Drop for Ticket {
     fn drop(&mut self) {
         let Some((shared, id)) = self.tracked.take() else { return };
@@ -79,7 +79,7 @@ impl Drop for Ticket {
 /// The right to ack (or to forward to the dead-letter topic) one message.
 ///
 /// Dropped without [`AckTicket::done`] (the call was cancelled) it counts as
-/// [`AckOutcome::Failed`].
+/// [`AckOutcome::Pending`], or for a forward as [`AckOutcome::Failed`].
 pub struct AckTicket(Ticket);
 
 impl AckTicket {

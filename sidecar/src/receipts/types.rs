@@ -64,6 +64,9 @@ pub enum AckOutcome {
     Done,
     /// The broker reported INVALID_RECEIPT_HANDLE, and the handle is dropped.
     Gone,
+    /// The ack did not reach the broker, or its result is unknown. The manager retries it, because
+    /// not every client does.
+    Pending,
     /// Any other failure. The handle stays and is renewed, so that the client can retry.
     Failed,
 }

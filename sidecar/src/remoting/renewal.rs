@@ -60,9 +60,7 @@ impl Renewal {
                 let ticket = receipts.resolve_for_ack(holder, handle).await;
                 command.ext.set(HANDLE, ticket.handle().to_string());
                 let answer = forward(command).await;
-                // Clients do not repeat a failed ack, so its lease must expire.
-                let is_done = answer.as_ref().is_ok_and(|answer| answer.code == response::SUCCESS);
-                ticket.done(if is_done { AckOutcome::Done } else { AckOutcome::Gone });
+                ticket.done(ack_outcome(&answer));
                 answer
             }
             // Clients change a duration to report a failure.
@@ -80,7 +78,7 @@ impl Renewal {
                 Ok(answer)
             }
             (request::UNREGISTER_CLIENT, ..) => {
-                receipts.client_lost(&client, None);
+                receipts.client_stopped(&client);
                 forward(command).await
             }
             _ => forward(command).await,
@@ -115,6 +113,16 @@ impl Renewal {
         for (_, client) in self.0.lock().drain() {
             receipts.client_lost(&client, None);
         }
+    }
+}
+
+/// Clients do not repeat a failed ack. So the sidecar does, or else lets the lease expire.
+fn ack_outcome(answer: &Response) -> AckOutcome {
+    match answer.as_ref().map(|answer| answer.code) {
+        Ok(response::SUCCESS) => AckOutcome::Done,
+        Ok(response::SYSTEM_BUSY | response::SERVICE_NOT_AVAILABLE) => AckOutcome::Pending,
+        Err(error) if error.is_retryable() => AckOutcome::Pending,
+        Ok(_) | Err(_) => AckOutcome::Gone,
     }
 }
 

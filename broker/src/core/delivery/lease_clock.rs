@@ -3,8 +3,13 @@
 //! The clock starts at wall time, so lease times read as dates, but it then runs independently. A
 //! restart within the same boot resumes it exactly. After a reboot or a move to another machine,
 //! the wall clock is the only measure of the downtime.
+//!
+//! A running broker winds the clock, and it stops soon after the last winding. So a process that
+//! was frozen sees no lease expire before [`super::grace`] has prolonged it.
 
+use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 use waybill_ops::clock::Clock;
@@ -15,13 +20,19 @@ use waybill_store::{Admit, Batch, Keyspace, Store, StoreError};
 
 /// Drift against the wall clock, in milliseconds, at which the row is rewritten.
 const DRIFT_MS: i64 = 200;
+/// The time for which the clock runs after a winding.
+const WOUND_MS: i64 = 3_000;
 
 /// Steady time plus an offset that is fixed at startup.
 pub(in crate::core) struct LeaseClock {
     clock: Arc<dyn Clock>,
     anchor_ms: i64,
-    /// The lease time of the previous owner's last write to the object store.
-    pub(super) inherited_ms: Option<i64>,
+    /// The lease time at which the clock stops; `i64::MAX` until it is first wound.
+    stops_ms: AtomicI64,
+    /// The latest lease time at which the log is known to have been served, before this start.
+    pub(super) served_ms: i64,
+    /// The lease time at which the clock was last saved before this start, as at a clean stop.
+    pub(super) saved_ms: i64,
     written: Mutex<Option<LeaseClockRow>>,
 }
 
@@ -40,26 +51,50 @@ impl LeaseClock {
         let row: Option<LeaseClockRow> = row.and_then(|row| serde_json::from_slice(&row).ok());
         let stamp = store.object_stats().map(|stats| stats.inherited_time_ms).filter(|ms| *ms > 0);
         let inherited_ms = stamp.zip(row.as_ref()).map(|(ms, row)| ms.saturating_add(row.ahead_ms));
+        let saved_ms = row.as_ref().map_or(0, |row| row.seen_ms);
+        let served_ms = latest_ms.max(saved_ms).max(inherited_ms.unwrap_or(0));
         // Another machine's date may be behind the previous owner's.
         let is_same_boot =
             row.as_ref().is_some_and(|row| !row.boot.is_empty() && row.boot == clock.boot());
         let latest_ms = latest_ms.max(inherited_ms.filter(|_| !is_same_boot).unwrap_or(0));
         let anchor_ms = anchor(&*clock, row.as_ref(), latest_ms, idle);
-        Ok(Self { clock, anchor_ms, inherited_ms, written: Mutex::new(row) })
+        let stops_ms = AtomicI64::new(i64::MAX);
+        Ok(Self { clock, anchor_ms, stops_ms, served_ms, saved_ms, written: Mutex::new(row) })
     }
 
     pub(in crate::core) fn now(&self) -> i64 {
+        self.elapsed().min(self.stops_ms.load(Ordering::Relaxed))
+    }
+
+    /// Returns the lease time as if the clock never stopped.
+    fn elapsed(&self) -> i64 {
         self.clock.steady_ms().saturating_add(self.anchor_ms)
+    }
+
+    /// Winds the clock. If it has already stopped, returns the time since the last winding instead.
+    pub(super) fn wind_unless_stopped(&self) -> Option<Range<i64>> {
+        let (now, stops_ms) = (self.elapsed(), self.stops_ms.load(Ordering::Relaxed));
+        if now > stops_ms {
+            return Some(stops_ms - WOUND_MS..now);
+        }
+        if !self.clock.is_manual() {
+            self.stops_ms.store(now.saturating_add(WOUND_MS), Ordering::Relaxed);
+        }
+        None
+    }
+
+    /// Lets a clock that has stopped jump to the present.
+    pub(super) fn catch_up(&self) {
+        self.stops_ms.fetch_max(self.elapsed().saturating_add(WOUND_MS), Ordering::Relaxed);
     }
 
     /// Returns a row to write if the stored one is out of date or `force` is set.
     fn row(&self, force: bool) -> Option<LeaseClockRow> {
-        let now = self.now();
         let row = LeaseClockRow {
             boot: self.clock.boot().to_owned(),
             anchor_ms: self.anchor_ms,
-            ahead_ms: now.saturating_sub(self.clock.wall_ms()),
-            seen_ms: now,
+            ahead_ms: self.elapsed().saturating_sub(self.clock.wall_ms()),
+            seen_ms: self.now(),
         };
         let mut written = self.written.lock();
         let is_current = written.as_ref().is_some_and(|written| {
@@ -89,7 +124,7 @@ fn anchor(clock: &dyn Clock, row: Option<&LeaseClockRow>, latest_ms: i64, idle: 
 impl Core {
     /// Returns the amount to add to a lease time to get a date: the sum of the clock's steps.
     pub(in crate::core) fn date_shift(&self) -> i64 {
-        let shift = self.date().saturating_sub(self.now());
+        let shift = self.date().saturating_sub(self.lease_clock.elapsed());
         // The clocks are not read at the same instant, which must not make dates flicker.
         if (-DRIFT_MS..=DRIFT_MS).contains(&shift) { 0 } else { shift }
     }

@@ -7,7 +7,7 @@ pub(super) mod ack;
 pub(super) mod cancel;
 pub(super) mod candidates;
 pub(super) mod filter;
-mod grace;
+pub(crate) mod grace;
 pub(super) mod group_topic;
 pub(super) mod holders;
 pub(super) mod journal;

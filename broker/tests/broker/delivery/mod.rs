@@ -5,6 +5,7 @@ mod filters;
 mod jobs;
 mod leases;
 mod order;
+mod outages;
 mod polls;
 mod redrive;
 mod reset;

@@ -20,7 +20,9 @@ pub const HOLDER_DIED_WITH: &str = "holderDiedWith";
 /// response. Without the field there is no limit.
 pub const HELD_MAX: &str = "heldMax";
 
-/// Ext field of a CHANGE_MESSAGE_INVISIBLETIME that ends a lease at the limit on work: `true`.
+/// Ext field of a CHANGE_MESSAGE_INVISIBLETIME that ends a lease which its holder has not finished.
 ///
-/// The holder keeps working, so its ack counts even after the message has been redelivered.
+/// It is `true` at the limit on work: the holder keeps working, so its ack counts even after the
+/// message has been redelivered. It is `false` if the holder or its sidecar has stopped cleanly:
+/// the broker then follows `suspend` only a few times for each message.
 pub const HOLDER_WORKS_ON: &str = "holderWorksOn";

@@ -44,8 +44,8 @@ impl MessageService {
         if let Some(leased) = cause.died_with() {
             request.ext.set(HOLDER_DIED_WITH, leased.to_string());
         }
-        if cause == Cause::WorkLimit {
-            request.ext.set(HOLDER_WORKS_ON, "true");
+        if let Some(works_on) = cause.works_on() {
+            request.ext.set(HOLDER_WORKS_ON, works_on.to_string());
         }
         let mut timeout = self.request_timeout();
         if cause == Cause::Renewal && self.inner.features.is_apache(&lease.handle.broker_name) {
@@ -77,7 +77,7 @@ impl MessageService {
                 lite_topic: None,
                 suspend: cause.suspends(),
                 holder_died_with: cause.died_with(),
-                holder_works_on: (cause == Cause::WorkLimit).then_some(true),
+                holder_works_on: cause.works_on(),
                 changed_by: cause.names().0.word().map(str::to_owned),
                 ..BatchChangeInvisibleEntry::default()
             });

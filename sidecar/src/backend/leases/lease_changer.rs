@@ -11,6 +11,7 @@ use waybill_protocol::{
 
 use crate::backend::error::BackendError;
 use crate::backend::service::MessageService;
+use crate::backend::types::LeaseRef;
 use crate::{
     batching::{LeaseAction, LeaseChange, SendMode},
     receipts::{ChangeError, Changer, MAX_REQUESTS_PER_BROKER},
@@ -26,6 +27,21 @@ impl Changer for MessageService {
     ) -> Vec<Result<ReceiptHandle, ChangeError>> {
         let results = self.change_leases(group, topic, changes).await;
         results.into_iter().map(|result| result.map_err(to_change_error)).collect()
+    }
+
+    async fn acknowledge(
+        &self,
+        group: &Arc<str>,
+        topic: &Arc<str>,
+        handles: Vec<ReceiptHandle>,
+    ) -> Vec<Result<(), ChangeError>> {
+        let lease = |handle| LeaseRef { group: group.clone(), topic: topic.clone(), handle };
+        let results = self.ack(handles.into_iter().map(lease).collect()).await;
+        results.into_iter().map(|result| result.map_err(to_change_error)).collect()
+    }
+
+    fn has_grace(&self, broker: &str) -> bool {
+        self.inner.features.was_waybill(broker)
     }
 
     fn batch_limit(&self, broker: &str) -> usize {

@@ -62,7 +62,10 @@ async fn ack(
             Err(problem) => problem.status(),
             Ok((ticket, _slot)) => {
                 let result = results.next().unwrap_or(Err(BackendError::Timeout));
-                ticket.done(outcome(&result));
+                ticket.done(match &result {
+                    Err(error) if error.is_retryable() => AckOutcome::Pending,
+                    result => outcome(result),
+                });
                 result.map_or_else(|error| Problem::from(error).status(), |()| errors::ok())
             }
         };
@@ -71,7 +74,7 @@ async fn ack(
     answers
 }
 
-/// Converts an ack's result for the receipt manager.
+/// Converts the result of an ack or a forward for the receipt manager.
 pub(in crate::grpc) fn outcome(result: &Result<(), BackendError>) -> AckOutcome {
     match result {
         Ok(()) => AckOutcome::Done,

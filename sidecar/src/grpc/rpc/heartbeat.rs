@@ -35,6 +35,9 @@ pub(in crate::grpc) async fn answer(
         ClientType::PushConsumer | ClientType::SimpleConsumer => {
             validate::group(request.group.as_ref())?;
             refresh(context, caller, &profile);
+            if caller.python {
+                context.sessions.record_heartbeat(&caller.client_id);
+            }
         }
         _ => return Err(Problem::WrongClientType("heartbeat")),
     }

@@ -20,9 +20,12 @@ const ANY_QUEUE: i32 = -1;
 
 pub(in crate::grpc) async fn answer(
     context: &ServiceContext,
-    _caller: &Caller,
+    caller: &Caller,
     request: QueryAssignmentRequest,
 ) -> Result<QueryAssignmentResponse, Problem> {
+    if caller.python {
+        context.sessions.record_running(&caller.client_id);
+    }
     let topic = validate::topic(request.topic.as_ref())?;
     let group = validate::group(request.group.as_ref())?;
     let endpoints = reachable(validate::endpoints(request.endpoints)?, &context.config.get());

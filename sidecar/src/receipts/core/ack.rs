@@ -8,6 +8,9 @@ use crate::receipts::{
     types::{AckOutcome, ChangeOutcome, Holder},
 };
 
+/// The time at which an acknowledged message becomes visible. A pending ack waits like a nack.
+pub const NEVER: i64 = i64::MAX;
+
 /// A client's operation on a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Intent {
@@ -92,6 +95,10 @@ impl ReceiptTable {
             AckOutcome::Done => self.drop_entry(slot, DropReason::Done),
             AckOutcome::Gone => self.drop_entry(slot, DropReason::Gone),
             AckOutcome::Failed => self.end_operation(now, slot),
+            AckOutcome::Pending => {
+                self.queue_nack(now, slot, NEVER);
+                self.end_operation(now, slot);
+            }
         }
     }
 

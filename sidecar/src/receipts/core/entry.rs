@@ -39,7 +39,7 @@ pub(super) enum DueAction {
     RenewalFailed,
     /// The client nacked the message or took too long. Only late acks still need the handle.
     Relinquished,
-    /// Send the client's nack, which has not reached the broker yet.
+    /// Send the client's nack or ack, which has not reached the broker yet.
     Nack,
     /// Release the lease as soon as possible.
     Release,

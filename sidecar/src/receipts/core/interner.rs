@@ -12,6 +12,7 @@ use super::{
     completions::CompletionLog,
     entry::{NONE, Target},
 };
+use crate::batching::Cause;
 
 /// A client in one group.
 pub(super) struct Owner {
@@ -42,8 +43,8 @@ pub(super) struct Client {
     pub(super) gone_from: Vec<Arc<str>>,
     /// The time at which these marks expire.
     pub(super) gone_until: i64,
-    /// The number of messages that it had when it died.
-    pub(super) died_with: Option<u32>,
+    /// The cause for releasing its leases, if it is known to have died or stopped.
+    pub(super) ended_by: Option<Cause>,
 }
 
 impl Client {
@@ -55,7 +56,7 @@ impl Client {
             gone: false,
             gone_from: Vec::new(),
             gone_until: i64::MIN,
-            died_with: None,
+            ended_by: None,
         }
     }
 

@@ -12,7 +12,7 @@ use super::{
     entry::{DueAction, TrackedLease},
 };
 use crate::batching::Cause;
-use crate::receipts::types::{Holder, Offer, ReceivedLease};
+use crate::receipts::types::{DrainPolicy, Holder, Offer, ReceivedLease};
 
 /// Time for a client to fetch a suspect again once that has become visible.
 const RESERVED_MS: i64 = 1_000;
@@ -31,19 +31,32 @@ pub(super) struct Isolation {
 impl ReceiptTable {
     /// Records that a client died, so that its releases report how many messages it had.
     pub fn record_death(&mut self, client: &str) {
-        let leased = u32::try_from(self.unfinished(client).count()).unwrap_or(u32::MAX);
+        let leases = u32::try_from(self.unfinished(client).count()).unwrap_or(u32::MAX);
+        self.record_end(client, Cause::HolderDied { leases });
+    }
+
+    /// Records that a client stopped cleanly, so that its releases count no attempt.
+    pub fn record_stop(&mut self, client: &str) {
+        self.record_end(client, Cause::Stopped);
+    }
+
+    fn record_end(&mut self, client: &str, cause: Cause) {
         let number = self.names.find_client(client);
         if let Some(client) = number.and_then(|number| self.names.clients.get_mut(number)) {
-            // The first count stands, although brokers confirm the departure one by one.
-            client.died_with.get_or_insert(leased);
+            // The first cause stands, although brokers confirm the departure one by one.
+            client.ended_by.get_or_insert(cause);
         }
     }
 
     /// Returns the cause for releasing a delivered lease, which depends on how its holder ended.
     pub(super) fn release_cause(&self, slot: u32) -> Cause {
         let owner = self.entries.get(slot).and_then(|entry| self.names.owners.get(entry.owner));
-        let died_with = owner.and_then(|owner| self.names.clients.get(owner.client)?.died_with);
-        died_with.map_or(Cause::Release, |leases| Cause::HolderDied { leases })
+        let ended_by = owner.and_then(|owner| self.names.clients.get(owner.client)?.ended_by);
+        match (ended_by, self.draining) {
+            (Some(cause), _) => cause,
+            (None, Some(DrainPolicy::Release)) => Cause::Stopped,
+            (None, _) => Cause::Release,
+        }
     }
 
     /// Returns whether a client may get these messages. Rejecting suspects reserves the client.

@@ -11,7 +11,7 @@
 //!    ▲ new handle, failed     │ invalid                             │ done, invalid
 //!    └────────────────────────┴──▶ dropped ◀────────────────────────┤ failed: as before
 //!   client lost, undelivered, drain: Releasing ─ done, invalid, expired ─▶ dropped
-//!   failed nack: the same, with the client's delay
+//!   failed nack or ack: the same, with the client's delay or as an ack
 //! ```
 //!
 //! No operation blocks. Tickets carry their entry's generation, and requests also carry their own
@@ -24,6 +24,7 @@ mod counters;
 mod entry;
 mod interner;
 mod isolation;
+mod outage;
 mod overload;
 mod register;
 mod release;
@@ -41,7 +42,7 @@ use hashbrown::HashTable;
 use waybill_protocol::handle::ReceiptHandle;
 
 pub use self::{
-    ack::{Intent, PendingOperation},
+    ack::{Intent, NEVER, PendingOperation},
     counters::{Counters, DropReason},
     overload::{Limit, OverloadReport},
     renew::{Batch, BatchItem, Invisibility, Limits, OutlivedLease, RenewalStep},
@@ -109,7 +110,7 @@ pub struct ReceiptTable {
     order: DeliveryOrder,
     /// Processing time limits in milliseconds, for groups that override the policy.
     work_limits: HashMap<Arc<str>, i64>,
-    /// The visibility time of each nack that has not reached the broker, by slot.
+    /// The visibility time of each nack or ack that has not reached the broker, by slot.
     nacks: HashMap<u32, i64>,
     /// The time from which the work on each adopted lease counts, by slot. May be negative.
     adopted: HashMap<u32, i64>,

@@ -61,7 +61,7 @@ impl ReceiptTable {
         let Some(number) = self.names.find_client(client) else { return };
         let Some(found) = self.names.clients.get_mut(number) else { return };
         found.gone = false;
-        found.died_with = None;
+        found.ended_by = None;
         found.gone_from.clear();
         let owners = found.owners.clone();
         self.names.release_client(number);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
-    DropReason, ReceiptTable, RequestId,
+    DropReason, NEVER, ReceiptTable, RequestId,
     entry::{DueAction, QueueState},
     schedule::HandleStability,
 };
@@ -33,6 +33,8 @@ pub enum Invisibility {
     For(i64),
     /// The group's retry delay after this many earlier deliveries.
     Backoff(i32),
+    /// The request is an ack.
+    Forever,
 }
 
 /// One handle's part of a request.
@@ -87,6 +89,8 @@ pub struct Limits<'a> {
     pub entries: &'a dyn Fn(&str) -> usize,
     /// Returns a group's limit for [`ReceiptTable::set_work_limit`], or `None` if it is unknown.
     pub work_ms: &'a dyn Fn(&str) -> Option<i64>,
+    /// Returns whether a broker prolongs leases after an outage.
+    pub has_grace: &'a dyn Fn(&str) -> bool,
 }
 
 /// The result of [`ReceiptTable::step`].
@@ -103,8 +107,9 @@ pub enum RenewalStep {
 impl ReceiptTable {
     /// Returns the next request that may be sent now. Call it until it returns `None`.
     pub fn next_batch(&mut self, now: i64) -> Option<Batch> {
+        let limits = Limits { entries: &|_| usize::MAX, work_ms: &|_| None, has_grace: &|_| false };
         loop {
-            match self.step(now, Limits { entries: &|_| usize::MAX, work_ms: &|_| None }) {
+            match self.step(now, limits) {
                 RenewalStep::Send(batch) => return Some(batch),
                 RenewalStep::Again => {}
                 RenewalStep::Idle => return None,
@@ -119,6 +124,7 @@ impl ReceiptTable {
         self.forget_gone_clients(now);
         let mut again = false;
         for lane in 0..self.schedule.lanes() {
+            self.schedule.look_up_grace(lane, now, limits.has_grace);
             let more = self.move_due(now, lane);
             while self.schedule.has_capacity(lane, self.policy.max_requests_per_broker) {
                 let Some(target) = self.schedule.most_urgent(lane) else { break };
@@ -271,6 +277,9 @@ impl ReceiptTable {
             }
             // The lease is released, even if the client has returned meanwhile.
             (_, DueAction::Release) => return self.drop_entry(slot, DropReason::Released),
+            (_, DueAction::Nack) if self.nacks.get(&slot) == Some(&NEVER) => {
+                return self.drop_entry(slot, DropReason::Done);
+            }
             (_, DueAction::Nack) => self.set_action(slot, DueAction::Relinquished),
             _ => {
                 self.counters.renewed += 1;
@@ -284,7 +293,7 @@ impl ReceiptTable {
 
     fn failed(&mut self, now: i64, slot: u32, cause: Cause, error: ChangeError) {
         let max = self.policy.max_renew_retry_times;
-        let Some(entry) = self.entries.get_mut(slot) else { return };
+        let Some(entry) = self.entries.get(slot) else { return };
         // If the client left, returned or nacked meanwhile, the failed action is obsolete.
         let tried = action_of(cause);
         if error != ChangeError::Gone
@@ -293,6 +302,10 @@ impl ReceiptTable {
         {
             return self.schedule(now, slot);
         }
+        if self.retry_in_outage(now, slot, error) {
+            return;
+        }
+        let Some(entry) = self.entries.get_mut(slot) else { return };
         entry.retries = entry.retries.saturating_add(1);
         let (action, retries, left) =
             (entry.action, u32::from(entry.retries), entry.deadline.saturating_sub(now));
@@ -401,7 +414,7 @@ impl ReceiptTable {
         deadline: i64,
         action: DueAction,
     ) -> Option<DueAction> {
-        if deadline <= now {
+        if deadline <= now && !self.outlasts_outage(now, slot) {
             let why = match action {
                 DueAction::Renew => DropReason::Late,
                 DueAction::Keep => DropReason::Expired,
@@ -457,7 +470,10 @@ impl ReceiptTable {
             DueAction::Nack => {
                 let visible_at = self.nacks.get(&slot).copied().unwrap_or(now);
                 let cause = if undelivered { Cause::Rejected } else { Cause::NACK };
-                (cause, Invisibility::For(visible_at.saturating_sub(now).max(0)))
+                match visible_at {
+                    NEVER => (cause, Invisibility::Forever),
+                    _ => (cause, Invisibility::For(visible_at.saturating_sub(now).max(0))),
+                }
             }
             _ => self.renewal(now, slot)?,
         };
@@ -527,9 +543,11 @@ fn action_of(cause: Cause) -> DueAction {
     match cause {
         Cause::Renewal | Cause::Extension { .. } | Cause::WorkLimit => DueAction::Renew,
         Cause::Nack { .. } | Cause::Rejected => DueAction::Nack,
-        Cause::Release | Cause::HolderDied { .. } | Cause::Undelivered | Cause::Unwanted => {
-            DueAction::Release
-        }
+        Cause::Release
+        | Cause::Stopped
+        | Cause::HolderDied { .. }
+        | Cause::Undelivered
+        | Cause::Unwanted => DueAction::Release,
     }
 }
 
@@ -543,7 +561,7 @@ fn retry_delay(left: i64, more: u32) -> i64 {
     delay.max(RETRY_FIRST_MS).min(last).max(0)
 }
 
-fn round_down(at: i64) -> i64 {
+pub(super) fn round_down(at: i64) -> i64 {
     at.saturating_sub(at.rem_euclid(TICK_MS))
 }
 

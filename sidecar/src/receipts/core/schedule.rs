@@ -42,6 +42,8 @@ struct Lane {
     ready: BTreeSet<(i64, u32)>,
     requests: usize,
     handles: HandleStability,
+    /// The broker prolongs leases after an outage.
+    has_grace: bool,
 }
 
 #[derive(Default)]
@@ -75,6 +77,7 @@ impl RenewalSchedule {
                     ready: BTreeSet::new(),
                     requests: 0,
                     handles: HandleStability::Unknown,
+                    has_grace: false,
                 });
                 self.lanes.len() - 1
             });
@@ -96,6 +99,19 @@ impl RenewalSchedule {
     pub(super) fn learn(&mut self, lane: u32, handles: HandleStability) {
         if let Some(lane) = self.lanes.get_mut(lane as usize) {
             lane.handles = handles;
+        }
+    }
+
+    pub(super) fn has_grace(&self, lane: u32) -> bool {
+        self.lanes.get(lane as usize).is_some_and(|lane| lane.has_grace)
+    }
+
+    /// Asks whether the lane's broker prolongs leases after an outage, if an entry is due.
+    pub(super) fn look_up_grace(&mut self, lane: u32, now: i64, has_grace: &dyn Fn(&str) -> bool) {
+        if let Some(lane) = self.lanes.get_mut(lane as usize)
+            && lane.waiting.first().is_some_and(|first| at_of(*first) <= now)
+        {
+            lane.has_grace = has_grace(&lane.broker);
         }
     }
 

@@ -93,24 +93,26 @@ async fn an_ack_needs_no_settings() {
 }
 
 #[tokio::test]
-async fn a_broker_that_is_busy_makes_an_ack_retryable() {
+async fn an_ack_that_a_busy_broker_missed_is_retryable_and_is_repeated_for_the_client() {
     let world = World::new().await;
     let mut peer = world.client("c", push()).await;
-    peer.send(messages(1)).await;
-    let handles =
-        peer.receive(v2::ReceiveMessageRequest { auto_renew: true, ..receive() }).await.handles();
-    for (fault, wanted) in [
+    for (n, (fault, wanted)) in [
         (Fault::Code(response::SYSTEM_BUSY), Code::TooManyRequests),
         (Fault::Timeout, Code::ProxyTimeout),
         (Fault::Code(response::SYSTEM_ERROR), Code::InternalServerError),
-    ] {
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        peer.send(messages(1)).await;
+        let request = v2::ReceiveMessageRequest { auto_renew: true, ..receive() };
+        let handles = peer.receive(request).await.handles();
         world.brokers.fail(request::ACK_MESSAGE, fault);
         assert_eq!(code(peer.ack(&handles).await.status), wanted);
-        assert_eq!(world.receipts.stats().tracked, 1, "the lease is still kept for the client");
+        world.until("the lease ends", || world.receipts.stats().tracked == 0).await;
+        assert_eq!(world.brokers.acked("g"), n + 1, "the sidecar has repeated the ack");
+        assert_eq!(code(peer.ack(&handles).await.status), Code::Ok, "a repeated ack is harmless");
     }
-    assert_eq!(code(peer.ack(&handles).await.status), Code::Ok);
-    assert_eq!(world.receipts.stats().tracked, 0);
-    assert_eq!(code(peer.ack(&handles).await.status), Code::Ok, "a repeated ack is harmless");
 }
 
 /// Both handles name the same lease.

@@ -1,6 +1,7 @@
 //! Tests the whole receipt manager with fake brokers and tokio's paused clock.
 
 mod drain;
+mod outage;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -35,6 +36,7 @@ struct Behaviour {
     panics: bool,
     back_off: Option<i64>,
     batch_limit: usize,
+    has_grace: bool,
 }
 
 impl Default for Behaviour {
@@ -48,6 +50,7 @@ impl Default for Behaviour {
             panics: false,
             back_off: Some(10_000),
             batch_limit: usize::MAX,
+            has_grace: false,
         }
     }
 }
@@ -62,6 +65,7 @@ struct Brokers {
     started: Instant,
     behaviour: Mutex<Behaviour>,
     calls: Mutex<Vec<Call>>,
+    acked: Mutex<Vec<ReceiptHandle>>,
     asked_back_off: Mutex<usize>,
     /// Current and peak requests in flight, by broker.
     under_way: Mutex<HashMap<String, (usize, usize)>>,
@@ -112,6 +116,23 @@ impl Changer for Brokers {
         changes.iter().take(behaviour.at_most).map(answer).collect()
     }
 
+    async fn acknowledge(
+        &self,
+        _group: &Arc<str>,
+        _topic: &Arc<str>,
+        handles: Vec<ReceiptHandle>,
+    ) -> Vec<Result<(), ChangeError>> {
+        let (count, error) = (handles.len(), self.behaviour.lock().error);
+        if error.is_none() {
+            self.acked.lock().extend(handles);
+        }
+        vec![error.map_or(Ok(()), Err); count]
+    }
+
+    fn has_grace(&self, _broker: &str) -> bool {
+        self.behaviour.lock().has_grace
+    }
+
     fn batch_limit(&self, _broker: &str) -> usize {
         self.behaviour.lock().batch_limit
     }
@@ -139,6 +160,7 @@ impl World {
             started: Instant::now(),
             behaviour: Mutex::default(),
             calls: Mutex::default(),
+            acked: Mutex::default(),
             asked_back_off: Mutex::default(),
             under_way: Mutex::default(),
         });
@@ -306,11 +328,11 @@ async fn a_change_that_waits_for_an_ack_continues_when_the_message_is_acked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_ticket_counts_as_failed() {
+async fn a_dropped_ticket_of_a_forward_or_an_extension_counts_as_failed() {
     let world = World::new(Policy::default());
     let first = handle(1, 77);
     world.hold(&first, Mode::Renew);
-    drop(world.receipts.resolve_for_ack(HOLDER, first.clone()).await);
+    drop(world.receipts.resolve_for_forward(HOLDER, first.clone()).await);
     drop(world.receipts.resolve_for_change(HOLDER, first.clone(), 1).await);
     pass(50_000).await;
     assert_eq!(world.brokers.changes(), 1);

@@ -167,6 +167,7 @@ fn no_handle_is_tracked_forever() {
             let ms = match item.invisibility {
                 Invisibility::For(ms) => ms,
                 Invisibility::Backoff(_) => 10_000,
+                Invisibility::Forever => unreachable!("no ack is pending"),
             };
             world.answer(&batch, &item, ms, Ok(extended(&item.handle, ms)));
         }

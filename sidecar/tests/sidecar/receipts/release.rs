@@ -197,7 +197,7 @@ fn a_drain_releases_everything() {
     assert_eq!(world.batches()[0].items.len(), 4);
     // An ack in flight takes precedence. If it fails, the release goes ahead.
     world.end_ack(&acking, AckOutcome::Failed);
-    assert_eq!(world.only_item().1.cause, Cause::Release);
+    assert_eq!(world.only_item().1.cause, Cause::Stopped);
     // Last-moment pops are released too, even for a client that returns.
     world.core.client_returned(world.now, HOLDER.client);
     assert!(world.hold(&handle(9, 77), Mode::Renew).client_gone);

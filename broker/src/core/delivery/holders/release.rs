@@ -1,6 +1,6 @@
 //! Releases the leases of lost and silent clients.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use crate::clients::liveness::{ExpiredClients, Expiry};
@@ -27,6 +27,7 @@ impl Core {
     ///
     /// `is_expired` is asked under each ledger's lock. A poll counts as a sign of life before it
     /// takes that lock, so a client that returns meanwhile never loses a lease that it then gets.
+    /// The leases of a client that `has_left` cleanly are released without recording a death.
     ///
     /// # Errors
     /// The store rejects writes. The broker then reopens it and retries.
@@ -34,6 +35,7 @@ impl Core {
         &self,
         gone: &ExpiredClients,
         is_expired: impl Fn(&str, Expiry) -> bool,
+        has_left: impl Fn(&str) -> bool,
     ) -> Result<(u64, Vec<Commit>), BrokerError> {
         let lost = gone.lost.iter().map(|id| (&**id, Expiry::Lost));
         let clients = lost.chain(gone.silent.iter().map(|id| (&**id, Expiry::Silent)));
@@ -51,6 +53,8 @@ impl Core {
                 (expiry == Expiry::Lost || !lease.client_chose_duration) && is_expired(id, expiry)
             })
         };
+        let left = holders.iter().filter(|(_, (id, _))| has_left(id));
+        let left: HashSet<u32> = left.map(|(holder, _)| *holder).collect();
         let mut leased = self.count_by_holder(&group_topics, is_over);
         leased.extend(self.suspects.last_loads.lock().iter());
         let mut released = 0;
@@ -58,6 +62,11 @@ impl Core {
         for group_topic in group_topics {
             let mut changes = Vec::new();
             let Some(mut ledger) = group_topic.open_ledger() else { continue };
+            if !left.is_empty() {
+                let has_stopped = |lease: &Lease| left.contains(&lease.holder) && is_over(lease);
+                released +=
+                    ledger.release_of_stopped_holders(self.now(), has_stopped, &mut changes);
+            }
             let died_with = |lease: &Lease| {
                 is_over(lease).then(|| leased.get(&lease.holder).copied().unwrap_or(1))
             };

@@ -49,20 +49,18 @@ impl Ledger {
         }
     }
 
-    /// Moves the deadlines after `since_ms`, up to `until_ms`, for which `deadline` has a new one.
+    /// Replaces the leases that were live at `since_ms`, where `amended` returns a new one.
     ///
     /// Unlike a change, this revives expired leases, skips released ones and counts nothing.
-    pub fn prolong(
+    pub fn amend_leased(
         &mut self,
         since_ms: i64,
-        until_ms: i64,
-        deadline: impl Fn(&Lease) -> Option<i64>,
+        amended: impl Fn(&Lease) -> Option<Lease>,
     ) -> Vec<LedgerChange> {
-        let prolonged = self.expiring(since_ms, until_ms).filter_map(|(delivery, lease)| {
-            let lease = Lease { invisible_ms: deadline(lease)? - lease.pop_time_ms, ..*lease };
-            Some(LedgerChange::Put(delivery.queue, delivery.offset, lease))
+        let changes = self.expiring(since_ms, i64::MAX).filter_map(|(delivery, lease)| {
+            Some(LedgerChange::Put(delivery.queue, delivery.offset, amended(lease)?))
         });
-        let changes: Vec<_> = prolonged.collect();
+        let changes: Vec<_> = changes.collect();
         for change in &changes {
             if let LedgerChange::Put(id, offset, lease) = *change
                 && let Some(queue) = self.queues.get_mut(&id)

@@ -7,10 +7,34 @@
 
 use super::Ledger;
 use super::queue::Queue;
-use super::types::{DeliveryRef, HolderLoad, Lease, MAX_COUNT, PopArgs};
+use super::types::{
+    ChangedBy, DeliveryRef, HolderLoad, Lease, LeaseChange, LedgerChange, MAX_COUNT, PopArgs,
+};
 
 /// Time that a suspect waits for a lightly loaded holder before one is reserved for it.
 const WAIT_MS: i64 = 60_000;
+/// Clean stops that cost a message no attempt. After so many, the message may be their cause.
+const SPARED_STOPS: u32 = 8;
+
+impl Queue {
+    /// Records that the holder of `lease` has stopped cleanly. Returns whether that is uncounted.
+    #[cold]
+    pub(super) fn spares_stop(&mut self, offset: u64, lease: &Lease) -> bool {
+        if lease.is_released() {
+            // This is a retry after a lost response.
+            return lease.uncounted;
+        }
+        // Finished messages are forgotten here, so that acks need not.
+        if self.stops.len() > 2 * self.open_len() {
+            let mut stops = std::mem::take(&mut self.stops);
+            stops.retain(|offset, _| self.get(*offset).is_some());
+            self.stops = stops;
+        }
+        let stops = self.stops.entry(offset).or_default();
+        *stops = stops.saturating_add(1);
+        *stops <= SPARED_STOPS
+    }
+}
 
 impl Lease {
     /// Returns whether a holder of this message has died.
@@ -82,6 +106,24 @@ impl Ledger {
     #[must_use]
     pub fn has_suspects(&self) -> bool {
         self.queues.values().any(Queue::has_suspects)
+    }
+
+    /// Releases the leases whose holder `has_stopped` cleanly, and returns their number.
+    pub fn release_of_stopped_holders(
+        &mut self,
+        now_ms: i64,
+        has_stopped: impl Fn(&Lease) -> bool,
+        changes: &mut Vec<LedgerChange>,
+    ) -> usize {
+        let stopped = self.expiring(now_ms, i64::MAX).filter(|(_, lease)| has_stopped(lease));
+        let releases: Vec<_> = stopped
+            .map(|(delivery, _)| LeaseChange {
+                has_stopped: true,
+                ..LeaseChange::new(delivery, 0, ChangedBy::Broker)
+            })
+            .collect();
+        self.change_many(now_ms, &releases, changes);
+        releases.len()
     }
 
     /// Returns the leases that clients are working on.

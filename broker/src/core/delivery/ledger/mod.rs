@@ -233,6 +233,7 @@ impl Ledger {
             Some(leased) if !lease.is_released() => lease.record_death(leased),
             // This is a retry after a lost response; the death is already recorded.
             Some(_) => {}
+            None if args.has_stopped => lease.uncounted = queue.spares_stop(offset, &lease),
             None => lease.uncounted = !args.count,
         }
         lease.changed_by = args.by;

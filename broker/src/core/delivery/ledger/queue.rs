@@ -31,6 +31,8 @@ pub(super) struct Queue {
     pub(super) census: CachedCensus,
     /// Offset and pop time of the deliveries whose ack counts even after a redelivery.
     pub(super) late_acks: BTreeSet<(u64, i64)>,
+    /// The number of holders that stopped cleanly with a message, by offset. In memory only.
+    pub(super) stops: BTreeMap<u64, u32>,
     pub(super) lanes: Lanes,
     /// Unread messages below this offset are read one by one to learn their keys.
     pub(super) no_jump_before: u64,
@@ -66,6 +68,7 @@ impl Queue {
             pull: PullState::default(),
             census: CachedCensus::default(),
             late_acks: BTreeSet::new(),
+            stops: BTreeMap::new(),
             lanes: Lanes::default(),
             no_jump_before: 0,
             changed: None,

@@ -155,6 +155,8 @@ pub struct LeaseChange {
     pub died_with: Option<u32>,
     /// Whether the limit on work ends the lease while its holder keeps working.
     pub works_on: bool,
+    /// Whether the holder has stopped cleanly, which counts as an attempt only if it keeps happening.
+    pub has_stopped: bool,
 }
 
 impl LeaseChange {
@@ -169,6 +171,7 @@ impl LeaseChange {
             client_chose_duration: None,
             died_with: None,
             works_on: false,
+            has_stopped: false,
         }
     }
 

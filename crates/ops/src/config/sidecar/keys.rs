@@ -210,7 +210,8 @@ keys! {
     /// Maximum time that a client may work on a message before it is redelivered. Time in the
     /// client's own buffer is not counted.
     renew_max_time_ms: i64 = "renewMaxTimeMillis", 3 * HOUR, Number(0, 365 * DAY), "ms", Dynamic;
-    /// Consecutive failed renewals after which a lease is no longer renewed.
+    /// Consecutive failed renewals after which a lease is no longer renewed. Those that a Waybill
+    /// broker misses because it is away or overloaded do not count.
     max_renew_retry_times: i64 = "maxRenewRetryTimes", 3, Number(0, 1_000), "", Dynamic;
     /// Delay before the messages of a departed client are redelivered.
     invisible_time_ms_when_clear: i64 =

@@ -22,7 +22,7 @@ use crate::access::CallerIdentity;
 use crate::backend::{
     BackendError, ForwardRequest, LeaseRef, PopRequest, PopResult, PopStatus, PoppedMessage,
 };
-use crate::clients::{Profile, is_fifo, max_attempts};
+use crate::clients::{Profile, WrittenMessage, is_fifo, max_attempts};
 use crate::config::Config;
 use crate::grpc::convert::MessageWriter;
 use crate::grpc::{
@@ -50,6 +50,8 @@ struct Receive {
     max_attempts: i32,
     /// The client processes the messages it has read even if the stream breaks off.
     keeps_written: bool,
+    /// The batch size of a client that discards messages while it stops; otherwise 0.
+    watched_batch: usize,
     permit: Permit,
 }
 
@@ -100,6 +102,9 @@ async fn check(
     request: ReceiveMessageRequest,
 ) -> Result<Receive, Problem> {
     context.access.authorize(&caller.pass, request.required_permissions())?;
+    if caller.python {
+        context.sessions.record_running(&caller.client_id);
+    }
     let permit = context.call_limits.receive()?;
     context.record_activity(caller)?;
     let queue = request.message_queue.clone().unwrap_or_default();
@@ -160,6 +165,7 @@ async fn check(
         grant: None,
     };
     let pass = caller.pass.clone();
+    let is_watched = caller.python && kind == ClientType::PushConsumer && mode.is_some();
     Ok(Receive {
         pop,
         pass,
@@ -169,6 +175,11 @@ async fn check(
         limits: settings.limits,
         max_attempts: settings.max_attempts,
         keeps_written: caller.cpp,
+        watched_batch: if is_watched {
+            usize::try_from(request.batch_size).unwrap_or(0)
+        } else {
+            0
+        },
         permit,
     })
 }
@@ -296,8 +307,18 @@ impl GroupSettings {
 
 /// Waits for messages.
 async fn poll(context: Arc<ServiceContext>, receive: Receive) -> ReceiveOutcome {
-    let Receive { pop, pass, lease, mode, slots, limits, max_attempts, keeps_written, permit } =
-        receive;
+    let Receive {
+        pop,
+        pass,
+        lease,
+        mode,
+        slots,
+        limits,
+        max_attempts,
+        keeps_written,
+        watched_batch,
+        permit,
+    } = receive;
     let _waits = context.metrics.track_receive();
     let end = tokio::time::Instant::now()
         + Duration::from_millis(u64::try_from(pop.poll_ms).unwrap_or_default());
@@ -345,9 +366,17 @@ async fn poll(context: Arc<ServiceContext>, receive: Receive) -> ReceiveOutcome 
     if full {
         context.call_limits.delay_rejection(&context.stop).await;
     }
-    MessageSorter { context: &context, pop: &pop, mode, max_attempts, keeps_written, end }
-        .sort(result, slot_poll)
-        .await
+    MessageSorter {
+        context: &context,
+        pop: &pop,
+        mode,
+        max_attempts,
+        keeps_written,
+        watched_batch,
+        end,
+    }
+    .sort(result, slot_poll)
+    .await
 }
 
 /// Completes when a sidecar or group setting changes the lease that this poll should request.
@@ -383,6 +412,7 @@ struct MessageSorter<'a> {
     mode: Option<Mode>,
     max_attempts: i32,
     keeps_written: bool,
+    watched_batch: usize,
     /// The end of the poll.
     end: tokio::time::Instant,
 }
@@ -426,6 +456,10 @@ impl MessageSorter<'_> {
                         (self.mode != Some(Mode::Renew)).then_some(self.pop.invisible_ms);
                     slot_poll.deliver(&self.pop.topic, handles, fixed_ms);
                 }
+                // A full batch may fill the client's buffer, and then no receive follows either.
+                if messages.len() < self.watched_batch {
+                    self.watch(&messages);
+                }
                 return ReceiveOutcome::found(errors::ok(), messages, delivery);
             }
             None => {
@@ -435,6 +469,16 @@ impl MessageSorter<'_> {
             }
         }
         ReceiveOutcome::refused(&Problem::NoNewMessage)
+    }
+
+    /// Has the messages released if it turns out that the client has discarded them.
+    fn watch(&self, messages: &[PoppedMessage]) {
+        let written = messages.iter().map(|message| WrittenMessage {
+            group: self.pop.group.clone(),
+            topic: self.pop.topic.clone(),
+            handle: message.handle.clone(),
+        });
+        self.context.sessions.watch_delivery(&self.pop.client_id, written.collect());
     }
 
     /// Separates the deliverable messages. Some brokers compare only tag hashes, or leave

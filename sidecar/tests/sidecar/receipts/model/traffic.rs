@@ -39,6 +39,7 @@ fn asked(item: &BatchItem) -> i64 {
     match item.invisibility {
         Invisibility::For(ms) => ms,
         Invisibility::Backoff(_) => BACK_OFF,
+        Invisibility::Forever => unreachable!("the model leaves failed acks to its clients"),
     }
 }
 
@@ -421,6 +422,7 @@ impl World {
         let Some(delivery) = operation.delivery else { return };
         let delivery = &mut self.deliveries[delivery];
         match outcome {
+            AckOutcome::Pending => unreachable!("the model leaves failed acks to its clients"),
             AckOutcome::Failed => delivery.answer_lost |= matches!(done, Some(Ok(_))),
             AckOutcome::Done | AckOutcome::Gone => delivery.forget("acked"),
         }
