@@ -162,6 +162,13 @@ impl BrokerNode {
         true
     }
 
+    /// Stops the broker cleanly.
+    pub async fn stop(&self) {
+        let Some(broker) = self.broker() else { return };
+        self.kill().await;
+        broker.close();
+    }
+
     /// Cuts the power of a machine whose broker was killed, and reboots it.
     pub fn cut_power(&self) {
         self.disk.cut_power();

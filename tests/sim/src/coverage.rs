@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 /// The events that a thousand seeds must cover.
-const REQUIRED_EVENTS: [&str; 56] = [
+const REQUIRED_EVENTS: [&str; 59] = [
     "acked_in_calm",
     "acks_in_drain",
     "broker_clock_steps",
     "broker_kills",
     "buffered_beyond_limit",
     "calm_drains",
+    "clean_stops",
     "client_kills",
     "committed",
     "cuts",
@@ -20,6 +21,7 @@ const REQUIRED_EVENTS: [&str; 56] = [
     "drains_release",
     "failed_changes",
     "failed_nacks",
+    "finished_in_outage",
     "flips_off",
     "flips_on",
     "forwards",
@@ -41,6 +43,7 @@ const REQUIRED_EVENTS: [&str; 56] = [
     "lethal_dead_letters",
     "lite",
     "lite_again",
+    "long_outages",
     "moved_handles",
     "nacks",
     "oversized_dead_letters",

@@ -44,10 +44,12 @@ pub enum Scenario {
     Restarts,
     /// Consumers move, die, or return as their departure is reported. A broker falls silent.
     Reports,
+    /// Brokers are away for longer than a lease, and push consumers stop cleanly. No job fails.
+    Outages,
 }
 
 impl Scenario {
-    /// Eight seeds in eighteen have one of the special scenarios.
+    /// Nine seeds in eighteen have one of the special scenarios.
     fn of(seed: u64) -> Self {
         match seed % 18 {
             0 => Self::HalfOpen,
@@ -56,6 +58,7 @@ impl Scenario {
             8 => Self::Reports,
             9 => Self::Lethal,
             12 => Self::Oversized,
+            14 => Self::Outages,
             15 => Self::Failures,
             16 => Self::Restarts,
             _ => Self::Mixed,
@@ -232,6 +235,18 @@ impl Plan {
                 renew_ahead_ms: 10_000,
                 renewal_ms: 21_000,
                 work_ms: 35_000,
+                ..calm
+            },
+            Scenario::Outages => Self {
+                sidecars: 1,
+                chaos_ms: 100_000,
+                gone_after_ms: 30_000,
+                renew: true,
+                lease_ms: 21_000,
+                renew_ahead_ms: 10_000,
+                renewal_ms: 21_000,
+                work_ms: 30_000,
+                attempts: *rng.pick(&[1, 3]),
                 ..calm
             },
             Scenario::Reports => Self {

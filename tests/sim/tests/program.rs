@@ -52,7 +52,7 @@ const CAUGHT_WITHIN: [(&str, u64, u64); 18] = [
 ];
 
 /// Waybill's own earlier bugs, each with the promise that it breaks and the seed to try first.
-const BROKEN_PROMISES: [(&str, &str, u64); 16] = [
+const BROKEN_PROMISES: [(&str, &str, u64); 18] = [
     ("silent-connection-kept", "Connections", 18),
     ("failed-change-drops-handle", "Handles", 1),
     ("failed-nack-renewed", "Handles", 73),
@@ -61,6 +61,8 @@ const BROKEN_PROMISES: [(&str, &str, u64); 16] = [
     ("leases-follow-wall-clock", "Leases", 31),
     ("renewal-ends-with-sidecar", "Leases", 16),
     ("return-overtakes-departure", "Leases", 8),
+    ("outage-ends-leases", "Outages", 14),
+    ("clean-stop-counts", "Outages", 14),
     ("departure-reported-once", "Liveness", 8),
     ("death-counts-for-all", "Bystanders", 9),
     ("unread-response-counts", "Bystanders", 12),

@@ -40,6 +40,9 @@ impl Audit {
         if self.dead.insert((group.to_owned(), name.clone()), self.now).is_some() {
             self.violation(format!("{name} for {group} was dead-lettered twice"));
         }
+        if self.never_fails(group) {
+            self.broken(Promise::Outages, format!("{name} never failed, but was dead-lettered"));
+        }
         let bystander = self.is_bystander(&name);
         if bystander && self.may_be_misjudged(group) && self.plan.attempts < DEFAULT_ATTEMPTS {
             self.note("misjudged_dead_letters");

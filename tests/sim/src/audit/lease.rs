@@ -61,6 +61,8 @@ pub struct MessageHistory {
     pub suspect: bool,
     /// The true time at which an ack was first answered OK.
     pub acked_at: Option<i64>,
+    /// The true time at which a consumer last finished its work.
+    pub(super) finished_at: Option<i64>,
     /// An ack that did nothing was answered OK.
     pub hollow: bool,
     /// Set once a dead-letter request reaches the broker; true once it is confirmed.
@@ -115,7 +117,8 @@ impl MessageHistory {
                 ));
             }
             self.suspect |= new.after_death;
-            let least = last.attempt + i32::from(!last.suspended && !new.after_death);
+            let least =
+                last.attempt + i32::from(!last.suspended && !new.after_death && !new.after_crash);
             if new.attempt < least {
                 wrong.push(format!("delivery {} of the message is called {}", least, new.attempt));
             }
@@ -154,7 +157,7 @@ impl MessageHistory {
         change: &BatchChangeInvisibleEntry,
     ) {
         if let Some(last) = self.last.as_mut().filter(|last| last.pop_time == pop_time) {
-            self.outlived.extend(change.holder_works_on.map(|_| pop_time));
+            self.outlived.extend((change.holder_works_on == Some(true)).then_some(pop_time));
             last.suspended |= change.suspend;
             last.holder_died |= change.holder_died_with.is_some();
             last.claims.push(DeadlineClaim {
@@ -256,6 +259,11 @@ impl Delivery {
         self.possible_ends().max().unwrap_or(i64::MAX)
     }
 
+    /// Whether no change of the lease was confirmed.
+    pub(super) fn is_unchanged(&self) -> bool {
+        self.claims.iter().filter(|claim| claim.confirmed).count() == 1
+    }
+
     fn possible_ends(&self) -> impl Iterator<Item = i64> {
         let superseded = |claim: &DeadlineClaim| {
             let ended = claim.answered.unwrap_or(u64::MAX);
@@ -282,4 +290,6 @@ pub struct PoppedMessage<'a> {
     pub since: i64,
     /// Whether the previous holder may have counted as dead, which need not cost an attempt.
     pub after_death: bool,
+    /// Whether a crash may have swallowed the previous delivery, which then costs no attempt.
+    pub after_crash: bool,
 }

@@ -11,6 +11,7 @@ pub mod lease;
 mod limits;
 mod maintenance;
 mod order;
+mod outages;
 mod reports;
 pub(crate) mod requests;
 mod slots;
@@ -38,6 +39,8 @@ pub enum Promise {
     Handles,
     /// A living consumer keeps its messages.
     Leases,
+    /// An outage of a broker or a clean stop costs no attempt, and repeats no finished job.
+    Outages,
     /// Reports about a client reach each broker, one at a time.
     Liveness,
     /// A harmful message costs no other message an attempt.
@@ -199,6 +202,8 @@ pub struct Audit {
     /// The true time at which each dead letter was found, by group and body.
     dead: BTreeMap<(String, String), i64>,
     fault_windows: Vec<FaultWindow>,
+    /// The true times at which consumers stopped cleanly.
+    stops: Vec<i64>,
     active: BTreeMap<(MessageLocation, String), ActiveLease>,
     /// Findings such as a confirmed ack of a stale delivery. Each is a violation unless the message
     /// turns out to be dead-lettered, after deliveries whose responses never left the broker.
@@ -238,6 +243,7 @@ impl Audit {
             histories: BTreeMap::new(),
             dead: BTreeMap::new(),
             fault_windows: Vec::new(),
+            stops: Vec::new(),
             active: BTreeMap::new(),
             suspicions: Vec::new(),
             violations: Vec::new(),
@@ -356,7 +362,7 @@ impl Audit {
             || self.may_be_released(
                 broker,
                 delivery,
-                delivery.latest_end().min(self.lease_time(broker)),
+                self.latest_end(broker, delivery).min(self.lease_time(broker)),
             )
     }
 

@@ -129,7 +129,7 @@ pub(crate) fn changes(command: &Command) -> Vec<BatchChangeInvisibleEntry> {
         invisible_time: header.invisible_time,
         suspend: header.suspend == Some(true),
         holder_died_with: command.ext.get(HOLDER_DIED_WITH).and_then(|text| text.parse().ok()),
-        holder_works_on: command.ext.get(HOLDER_WORKS_ON).map(|_| true),
+        holder_works_on: command.ext.get(HOLDER_WORKS_ON).and_then(|text| text.parse().ok()),
         ..Default::default()
     }]
 }

@@ -100,7 +100,9 @@ impl Audit {
         let overdue = self.open_deliveries().find_map(|(location, group, delivery)| {
             let (promise, what) = if self.is_nack_overdue(&location.broker, delivery) {
                 (Promise::Handles, "is still invisible after the delay of its nack")
-            } else if self.is_dead_letter_overdue(location, delivery) {
+            } else if self.is_dead_letter_overdue(location, delivery)
+                && !self.may_be_spared(&location.broker, group, delivery)
+            {
                 (Promise::DeadLetters, "is no dead letter two seconds after its last attempt")
             } else {
                 return None;
@@ -136,7 +138,7 @@ impl Audit {
             return false;
         }
         let (broker, since) = (&location.broker, self.now - DEAD_LETTER_MS);
-        let end = delivery.latest_end();
+        let end = self.latest_end(broker, delivery);
         // The death of a holder counts as an attempt only for the message that caused it.
         let counts = self.bodies.get(location) == self.plan.culprit.as_ref()
             || !self.may_count_as_death(broker, delivery);

@@ -214,12 +214,14 @@ impl Audit {
             let _ = write!(line, " {location}={body}#{attempt}");
             self.note("deliveries");
             self.check_attempt(group, &body, attempt);
+            self.check_spared(&location, group, attempt);
             self.record_message(location.clone(), &body);
             self.check_choice(&location, group, &body, since);
             let history = self.histories.get(&(location.clone(), group.to_owned()));
             let last = history.and_then(|history| history.last.as_ref());
             let new = PoppedMessage {
                 after_death: last.is_some_and(|last| self.may_count_as_death(&asked.broker, last)),
+                after_crash: last.is_some_and(|it| self.may_be_spared(&asked.broker, group, it)),
                 pop_time: header.pop_time,
                 invisible: header.invisible_time,
                 wanted_ms,

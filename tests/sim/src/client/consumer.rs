@@ -85,7 +85,15 @@ impl Consumer {
         beats.spawn(self.clone().heartbeats());
         let mut together: Vec<ClientDelivery> = Vec::new();
         loop {
-            let Some(messages) = self.receive().await else { return false };
+            let messages = match self.receive().await {
+                Some(messages) => messages,
+                // The published clients keep their telemetry stream while a broker is away.
+                None if sim.plan.scenario == Scenario::Outages => {
+                    sim.sleep(1_000).await;
+                    continue;
+                }
+                None => return false,
+            };
             for (delivery, body) in &messages {
                 sim.log(
                     &self.client.id,

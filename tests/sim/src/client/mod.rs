@@ -100,6 +100,15 @@ impl Client {
         request
     }
 
+    /// Tells the sidecar that this consumer has stopped cleanly.
+    pub async fn terminate(&self, group: &str) {
+        let request = v2::NotifyClientTerminationRequest { group: Some(resource(group)) };
+        let mut rpc = self.rpc();
+        let call = rpc.notify_client_termination(self.request(request));
+        // The auditor sees the result at the broker.
+        let _ = tokio::time::timeout(CALL_TIMEOUT, call).await;
+    }
+
     /// Opens a telemetry stream and sends the settings. Dropping the result closes the stream.
     async fn open(&self, settings: Settings) -> Option<tokio::task::JoinSet<()>> {
         let (commands, outgoing) = tokio::sync::mpsc::channel(4);

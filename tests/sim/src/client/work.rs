@@ -69,6 +69,7 @@ impl Consumer {
             (_, 0..8) if simple => Outcome::ExtendAndAck,
             // Failures end with the faults, so that every message is finished eventually.
             _ if sim.is_healed() || sim.plan.culprit.is_some() => Outcome::Ack,
+            (Scenario::Outages, _) if !simple => Outcome::Ack,
             (_, 8..20) | (Scenario::Failures, 30..75) => Outcome::Nack,
             (Scenario::Mixed | Scenario::Failures, 20..26) if simple => Outcome::Abandon,
             (Scenario::Failures, 20..22) => Outcome::Abandon,
@@ -183,6 +184,7 @@ impl Consumer {
         let sim = &self.client.sim;
         let _awake = self.awake.read().await;
         let calm = sim.audit().stops_working(&self.client.id, &delivery);
+        sim.audit().finished(&delivery);
         for _ in 0..ACK_TRIES {
             let began = sim.now();
             let sidecar = self.client.sidecar();

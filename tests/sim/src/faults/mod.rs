@@ -3,6 +3,7 @@
 pub mod clock_steps;
 pub mod downtime;
 pub mod maintenance;
+mod outages;
 pub mod slow_disks;
 
 use std::sync::Arc;
@@ -41,7 +42,7 @@ pub struct World {
 
 /// A live consumer.
 pub struct Consumer {
-    id: String,
+    client: Client,
     kind: ConsumerKind,
     group: &'static str,
     /// Dropping this kills the consumer.
@@ -58,8 +59,8 @@ impl World {
         let client = Client::new(&self.sim, &self.net, &self.sidecars, &id, first);
         self.sim.log(&id, format_args!("STARTED"));
         let mut life = JoinSet::new();
-        life.spawn(consume(client, kind, group));
-        self.consumers.push(Consumer { id, kind, group, _life: life });
+        life.spawn(consume(client.clone(), kind, group));
+        self.consumers.push(Consumer { client, kind, group, _life: life });
     }
 
     /// Injects faults for the planned period.
@@ -77,6 +78,9 @@ impl World {
                 self.restart_sidecar().await;
             }
             return;
+        }
+        if sim.plan.scenario == Scenario::Outages {
+            return self.inject_outages(end).await;
         }
         if sim.plan.scenario == Scenario::Reports {
             while sim.now() < end {
@@ -193,9 +197,9 @@ impl World {
         let last = i64::try_from(self.consumers.len()).unwrap_or(1) - 1;
         let number = usize::try_from(self.sim.rng().within(0..=last)).unwrap_or(0);
         let dead = self.consumers.swap_remove(number);
-        self.sim.log(&dead.id, format_args!("KILLED"));
+        self.sim.log(&dead.client.id, format_args!("KILLED"));
         self.sim.audit().note("client_kills");
-        self.sim.audit().died(&dead.id);
+        self.sim.audit().died(&dead.client.id);
         self.consumer(dead.kind, dead.group);
     }
 
@@ -249,7 +253,7 @@ impl World {
     }
 
     fn cut_client_link(&self) {
-        let Some(client) = self.consumers.first().map(|consumer| consumer.id.clone()) else {
+        let Some(client) = self.consumers.first().map(|consumer| consumer.client.id.clone()) else {
             return;
         };
         let sidecar = self.sim.rng().pick(&self.sidecars).clone();

@@ -9,8 +9,8 @@ use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::remoting::codes::{own, request};
 use waybill_protocol::remoting::{
-    BatchChangeInvisibleBody, BatchChangeInvisibleEntry, Command, HOLDER_DIED_WITH, JsonBody,
-    NAMED_BY_CLIENT,
+    BatchChangeInvisibleBody, BatchChangeInvisibleEntry, Command, HOLDER_DIED_WITH,
+    HOLDER_WORKS_ON, JsonBody, NAMED_BY_CLIENT,
 };
 
 use super::Bug;
@@ -40,6 +40,9 @@ pub(super) async fn alter_request(bug: Bug, now: i64, mut command: Command) -> C
                 alter_change(bug, now, &mut entry);
                 command.ext.set_number("invisibleTime", entry.invisible_time);
                 command.ext.set("suspend", entry.suspend.to_string());
+                if entry.holder_works_on.is_none() {
+                    command.ext.set(HOLDER_WORKS_ON, "");
+                }
                 if entry.holder_died_with.is_none() {
                     command.ext.set(HOLDER_DIED_WITH, "");
                 }
@@ -56,8 +59,13 @@ pub(super) async fn alter_request(bug: Bug, now: i64, mut command: Command) -> C
 }
 
 fn alter_change(bug: Bug, now: i64, entry: &mut BatchChangeInvisibleEntry) {
-    let age = entry.extra_info.parse().map_or(0, |handle: ReceiptHandle| now - handle.pop_time);
+    let Ok(handle) = entry.extra_info.parse::<ReceiptHandle>() else { return };
+    let age = now - handle.pop_time;
     match bug {
+        Bug::OutageEndsLeases if age >= handle.invisible_time => entry.invisible_time = 0,
+        Bug::CleanStopCounts if entry.holder_works_on == Some(false) => {
+            (entry.suspend, entry.holder_works_on) = (false, None);
+        }
         Bug::BufferTimeCountsAsWork if age >= RENEW_MAX_MS => entry.invisible_time = 0,
         Bug::DeathCountsForAll => entry.holder_died_with = None,
         Bug::UnreadResponseCounts => entry.suspend = false,

@@ -105,6 +105,10 @@ pub enum Bug {
     ReturnOvertakesDeparture,
     /// A broker that misses the report of a departure is not sent it again.
     DepartureReportedOnce,
+    /// A lease ends if its deadline passes while its broker is away.
+    OutageEndsLeases,
+    /// A consumer's clean stop counts as an attempt for its messages.
+    CleanStopCounts,
     /// A repeated send is stored again, in spite of the window of deduplication.
     RepeatStoredAgain,
     /// Subscriptions to lite topics do not survive a restart.
@@ -477,6 +481,19 @@ impl Changer for FaultyChanger {
             .map(answer)
             .map(|result| result.unwrap_or(Err(ChangeError::Refused)))
             .collect()
+    }
+
+    async fn acknowledge(
+        &self,
+        group: &Arc<str>,
+        topic: &Arc<str>,
+        handles: Vec<ReceiptHandle>,
+    ) -> Vec<Result<(), ChangeError>> {
+        self.real.acknowledge(group, topic, handles).await
+    }
+
+    fn has_grace(&self, broker: &str) -> bool {
+        self.real.has_grace(broker)
     }
 
     fn batch_limit(&self, broker: &str) -> usize {

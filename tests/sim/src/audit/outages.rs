@@ -1,0 +1,63 @@
+//! Checks that outages and clean stops cost no job, and knows the grace that leases get.
+
+use super::client::ClientDelivery;
+use super::lease::Delivery;
+use super::{Audit, MessageLocation, Promise};
+use crate::plan::{GROUPS, Scenario};
+
+/// The longest that a lease is prolonged beyond the end of an outage.
+const GRACE_MS: i64 = 31_000;
+
+impl Audit {
+    /// Records that a consumer has stopped cleanly.
+    pub fn stopped(&mut self, client: &str) {
+        self.note("clean_stops");
+        self.stops.push(self.now);
+        self.receive_ended(client);
+        self.active.retain(|_, active| active.client != client);
+    }
+
+    /// Records that a consumer has done a job, and is about to say so.
+    pub fn finished(&mut self, delivery: &ClientDelivery) {
+        if self.excused(self.now, &[&delivery.location.broker]) {
+            self.note("finished_in_outage");
+        }
+        let now = self.now;
+        self.history(&delivery.location, &delivery.group).finished_at = Some(now);
+    }
+
+    /// Whether the group's jobs never fail, so that only Waybill can make them run again.
+    pub(super) fn never_fails(&self, group: &str) -> bool {
+        self.plan.scenario == Scenario::Outages && group == GROUPS[0]
+    }
+
+    /// Checks the delivery of a job that never fails.
+    pub(super) fn check_spared(&mut self, location: &MessageLocation, group: &str, attempt: i32) {
+        if !self.never_fails(group) {
+            return;
+        }
+        if attempt > 1 {
+            let what = format!("{location} never failed, but is at attempt {attempt}");
+            self.broken(Promise::Outages, what);
+        }
+        // A consumer that stops at this very moment may take its ack with it.
+        let (finished_at, stops) = (self.history(location, group).finished_at, &self.stops);
+        if finished_at.is_some_and(|at| !stops.iter().any(|stop| (at..=at + 10).contains(stop))) {
+            self.broken(Promise::Outages, format!("{location} was finished, but runs again"));
+        }
+    }
+
+    /// Returns the latest deadline that a lease may have, with the grace after a broker's fault.
+    pub(super) fn latest_end(&self, broker: &str, delivery: &Delivery) -> i64 {
+        let faults = self.fault_windows.iter().filter(|it| it.affects(delivery.alive, &[broker]));
+        let ahead = self.lease_time(broker) - self.now;
+        faults
+            .map(|fault| fault.until.saturating_add(ahead + GRACE_MS))
+            .fold(delivery.latest_end(), i64::max)
+    }
+
+    /// Whether a broker's crash may have kept a delivery from counting: nobody had changed it.
+    pub(super) fn may_be_spared(&self, broker: &str, group: &str, delivery: &Delivery) -> bool {
+        group != GROUPS[1] && delivery.is_unchanged() && self.excused(delivery.alive, &[broker])
+    }
+}
