@@ -36,6 +36,7 @@ from situations import handles  # noqa: E402,F401  (the same)
 from situations import lethal  # noqa: E402,F401  (the same)
 from situations import long_work  # noqa: E402,F401  (the same)
 from situations import adoption  # noqa: E402,F401  (the same)
+from situations import outages  # noqa: E402,F401  (the same)
 from situations import surprises  # noqa: E402,F401  (the same)
 from house import SUITE, clients  # noqa: E402
 
