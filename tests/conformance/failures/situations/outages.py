@@ -89,8 +89,9 @@ def relayed(folder: Path, kind: str, mode: str) -> Seen:
             house.admin.send("jobs", job, job.encode())
         names = {"consumerGroup": "workers", "topic": "jobs", "bname": "broker-a"}
         pop = {"queueId": -1, "maxMsgNums": 2, "invisibleTime": LEASE_S * 1000, "initMode": 0}
+        pop |= {"pollTime": 0, "bornTime": 0}
         with remoting.Connection(host, int(port)) as link:
-            popped = link.request(remoting.POP_MESSAGE, names | pop | {"pollTime": 0, "bornTime": 0})
+            popped = link.request(remoting.POP_MESSAGE, names | pop)
 
             def ack(offset: int) -> int:
                 handle = f"0 {popped.ext['popTime']} {LEASE_S * 1000} 0 0 broker-a 0 {offset}"
