@@ -39,7 +39,7 @@ def freeze(house: House) -> Callable[[], None]:
 def work_through(folder: Path, kind: str, outage: Outage) -> Seen:
     """One job ends during an outage that is longer than its lease, and one goes on."""
     with House(folder, sidecar=switch(ON, LEASE_S, 2)) as house:
-        scene = Scene(house, kind, retry_max_times=0, slots=1)
+        scene = Scene(house, kind, retry_max_times=0, slots="1")
         for name in ("ends", "goes-on"):
             scene.client.push(name, scene.group, scene.topic, hold=True)
         for job in ("a", "b"):
@@ -114,7 +114,7 @@ def relayed(folder: Path, kind: str, mode: str) -> Seen:
 def stop_during_job(folder: Path, kind: str, slots: int, finishes_first: bool) -> Seen:
     """A worker begins to stop during a job, and then three more arrive."""
     with House(folder) as house:
-        scene = Scene(house, kind, retry_max_times=0, slots=slots)
+        scene = Scene(house, kind, retry_max_times=0, slots=str(slots))
         scene.start_push(hold=True)
         scene.send("long")
         scene.wait_for_runs(1)

@@ -29,7 +29,7 @@ enum Fate {
 /// Returns the release or nack that a request stands for, delivered or not.
 fn ending_of(cause: Cause) -> Option<Cause> {
     match cause {
-        Cause::Release | Cause::Undelivered => Some(Cause::Release),
+        Cause::Release | Cause::Stopped | Cause::Undelivered => Some(Cause::Release),
         Cause::NACK | Cause::Rejected => Some(Cause::NACK),
         _ => None,
     }
@@ -81,7 +81,11 @@ impl World {
         assert!(!delivery.let_go, "an abandoned lease gets no request");
         let ending = ending_of(item.cause);
         assert_eq!(ending, delivery.ending(), "released leases are not renewed");
-        assert_eq!(item.cause.suspends(), delivery.returning && delivery.undelivered);
+        let is_by_drain = ending == Some(Cause::Release) && draining == Some(DrainPolicy::Release);
+        assert_eq!(
+            item.cause.suspends(),
+            is_by_drain || (delivery.returning && delivery.undelivered)
+        );
         let worked = now - delivery.held_since >= self.core.policy().renew_max_time_ms;
         if ending.is_none() {
             assert_ne!(
