@@ -4,8 +4,9 @@
 //! [`pop_anywhere`](super::pop_anywhere).
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use waybill_protocol::remoting::{Elsewhere, GroupLimits, LoadQuery};
 
 use super::pop::PopAnswer;
@@ -19,6 +20,9 @@ use crate::slots::SlotPoll;
 
 /// Coprime to 100, so that the pops that leave the order of levels are spread evenly.
 const SPREAD: usize = 61;
+
+/// The pause after a failed pop. The next turn may choose the same broker, which fails at once.
+const FAILURE_PAUSE: Duration = Duration::from_millis(20);
 
 impl MessageService {
     /// Like [`Self::pop`], and with `slots` like [`Self::pop_within`]. Cancellation safe.
@@ -117,6 +121,8 @@ impl MessageService {
                 // The pop may have leased messages, and so has used the turn.
                 Err(failure) if failure.is_retryable() => {
                     self.listen(receiver.failed(broker, failure, RETRY), request.fifo);
+                    drop(turn);
+                    sleep_until(end.min(Instant::now() + FAILURE_PAUSE)).await;
                     return Ok(None);
                 }
                 Err(error) => {
