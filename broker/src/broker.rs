@@ -364,6 +364,16 @@ impl Broker {
         handover
     }
 
+    /// See [`crate::Node::wait_for_reconnects`].
+    pub fn wait_for_reconnects(&self, slow: &dyn Fn(&str) -> bool) {
+        let mut clients = self.core().holders();
+        clients.retain(|client| slow(client));
+        let until_ms = self.core().prolong_for_reconnects(&clients);
+        if let Some(liveness) = &self.liveness {
+            clients.iter().for_each(|client| liveness.lock().wait_for(client, until_ms));
+        }
+    }
+
     /// Lets sidecars adopt again the leases that they gave up renewing during an outage.
     pub(crate) fn offer_leases_again(&self) {
         if let Some(liveness) = &self.liveness {

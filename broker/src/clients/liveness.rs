@@ -32,6 +32,8 @@ struct Client {
     since_ms: i64,
     /// Leases up to this pop time may have come through a sidecar that no longer renews them.
     shared_until_ms: Option<i64>,
+    /// Until this time the client may still be reconnecting, unless a sidecar has reported on it.
+    awaited_until_ms: i64,
 }
 
 /// A report came over a connection that its sidecar has since replaced.
@@ -95,6 +97,13 @@ impl Liveness {
         self.watch(now_ms, client, true)
     }
 
+    /// Lets a watched client's first vouch take until `until_ms`.
+    pub(crate) fn wait_for(&mut self, client: &str, until_ms: i64) {
+        if let Some(known) = self.clients.get_mut(client) {
+            known.awaited_until_ms = until_ms;
+        }
+    }
+
     /// Puts clients back after a failed release, so that the next sweep returns them again.
     pub(crate) fn not_released(&mut self, now_ms: i64, gone: &ExpiredClients) {
         let nobody: Arc<str> = "".into();
@@ -124,6 +133,7 @@ impl Liveness {
             work_limit_ms: None,
             since_ms: now_ms,
             shared_until_ms: None,
+            awaited_until_ms: i64::MIN,
         };
         self.clients.insert(client.into(), new);
         true
@@ -276,6 +286,9 @@ impl Liveness {
     }
 
     fn expiry(&self, client: &Client) -> Option<Expiry> {
+        if self.swept_ms < client.awaited_until_ms && client.evidence.testimonies.is_empty() {
+            return None;
+        }
         let verdict = client.evidence.verdict(self.gone_after_ms);
         let expiry = if verdict.cut_off { Expiry::Lost } else { Expiry::Silent };
         (verdict.expires_ms <= self.swept_ms).then_some(expiry)

@@ -76,6 +76,14 @@ impl Node {
         Ok(Self(Logs::Objects(Host::new(Gate::load(config)?, objects, clock)?)))
     }
 
+    /// Gives the `slow` holders of a volume's leases the time that gRPC takes to reconnect. Call it
+    /// before serving, if their sidecar was away with the broker.
+    pub fn wait_for_reconnects(&self, slow: &dyn Fn(&str) -> bool) {
+        if let Logs::Volume(broker) = &self.0 {
+            broker.wait_for_reconnects(slow);
+        }
+    }
+
     /// Serves until `stop`, then drains requests and closes each log, or hands it to a peer.
     ///
     /// The future fails if the own log in an object store cannot be opened at the start. It waits

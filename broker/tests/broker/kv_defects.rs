@@ -314,7 +314,9 @@ async fn a_failed_write_of_a_redelivery_or_a_dead_letter_loses_nothing() {
         .await;
         rig.group("undertaker").await;
         rig.send("t", "m").await;
-        assert_eq!(rig.pop("g", "t", 1, 10_000).await.len(), 1);
+        let direct =
+            PopMessageRequestHeader { client_id: None, ..rig.pop_command("g", "t", 1, 10_000) };
+        assert_eq!(got(&rig.pop_raw(direct).await).len(), 1);
         rig.clock.advance(10_000);
         disk.0.store(true, Ordering::SeqCst);
         let failed = rig.pop_raw(rig.pop_command("g", "t", 1, 10_000)).await;
@@ -338,6 +340,9 @@ async fn a_failed_write_of_a_redelivery_or_a_dead_letter_loses_nothing() {
             .await
             .expect("the store is opened again");
         housekeeping.abort();
+        assert_eq!(answer.code, response::POLLING_TIMEOUT, "the lease has a grace period");
+        rig.clock.advance(6_000);
+        let answer = rig.pop_raw(rig.pop_command("g", "t", 1, 10_000)).await;
         if attempts_left {
             assert_eq!(got(&answer)[0].id(), "m");
         } else {

@@ -7,6 +7,7 @@
 //! Pausing the lease clock instead would leave it behind the date for good, and remoting clients
 //! compare the times in receipt handles with their own clock.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::warn;
@@ -27,6 +28,11 @@ const STEP_MS: i64 = 1_000;
 /// Writes that are rejected or delayed for this long are an outage.
 const BLOCKED_MS: i64 = 2_000;
 
+/// gRPC's longest pause between two tries to connect, with its jitter.
+const RECONNECT_PAUSE_MAX_MS: i64 = 144_000;
+/// Time for a client that has reconnected to make a call, and for its sidecar to adopt its leases.
+const RESUME_MS: i64 = 10_000;
+
 /// The state between two calls of [`Core::watch_outage`], in lease time.
 #[derive(Debug, Default)]
 pub(crate) struct OutageWatch {
@@ -44,6 +50,27 @@ impl Core {
                 lease.pop_time_ms > saved_ms && is_managed(lease) && !lease.is_adoptable();
             lease.uncounted |= may_be_undelivered;
         });
+    }
+
+    /// Prolongs the restored leases of clients that must reconnect to their sidecar. Returns the
+    /// time by which they have done so.
+    pub(crate) fn prolong_for_reconnects(&self, clients: &[Arc<str>]) -> i64 {
+        let (now, holders) = (self.now(), self.holders.numbers(clients));
+        let served_ms = self.lease_clock.served_ms.min(now);
+        // gRPC's pauses grow by 1.6 with a jitter of a fifth, so each is below 3/4 of those before.
+        let pause_ms = ((now - served_ms) / 4 * 3).min(RECONNECT_PAUSE_MAX_MS);
+        let until_ms = now + pause_ms + RESUME_MS;
+        if pause_ms + RESUME_MS > MANAGED_GRACE_MS && !holders.is_empty() {
+            self.amend_leases(served_ms, true, |lease| {
+                if is_managed(lease) && holders.contains(&lease.holder) {
+                    // The lease outlasts the wait, so that a dead holder's is released as such.
+                    let least_ms = until_ms + PLAIN_GRACE_MS - lease.pop_time_ms;
+                    lease.invisible_ms = lease.invisible_ms.max(least_ms);
+                }
+            });
+            return until_ms;
+        }
+        now
     }
 
     /// Keeps leases alive through an outage of the running broker. Returns true at its end.

@@ -105,6 +105,22 @@ async fn a_delivery_that_a_crash_may_have_swallowed_costs_no_attempt() {
     assert_eq!(again, [("swallowed".to_owned(), 1)]);
 }
 
+#[tokio::test]
+async fn clients_whose_sidecar_was_away_too_get_the_time_to_reconnect() {
+    for (is_slow, expected_s) in [(true, 85), (false, 30)] {
+        let rig = with_jobs(Rig::new(), &["job"]).await;
+        begin(&rig, MINUTE).await;
+        let rig = restart(rig, true, 100_000);
+        rig.broker.wait_for_reconnects(&|_| is_slow);
+        let mut waited_s = 0;
+        while waited_s < 200 && rig.broker.release_lost_clients().await.unwrap() == 0 {
+            rig.clock.advance(1_000);
+            waited_s += 1;
+        }
+        assert_eq!(waited_s, expected_s, "the lease is live until its holder counts as lost");
+    }
+}
+
 /// A clock whose jumps look like those after a frozen process.
 struct MachineClock(Arc<ManualClock>);
 
