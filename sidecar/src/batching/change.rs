@@ -28,6 +28,8 @@ pub enum Cause {
         /// The client asked not to count this delivery as an attempt.
         suspend: bool,
     },
+    /// The client is stopping, and gives up a job that it has interrupted.
+    Interrupted,
     /// The work takes too long. The holder carries on, so its late ack still counts.
     WorkLimit,
     /// The client's connection ended, and the sidecar cannot tell why.
@@ -56,7 +58,10 @@ impl Cause {
     pub fn suspends(self) -> bool {
         match self {
             Self::Extension { suspend } | Self::Nack { suspend } => suspend,
-            _ => matches!(self, Self::Stopped | Self::Undelivered | Self::Unwanted),
+            _ => matches!(
+                self,
+                Self::Interrupted | Self::Stopped | Self::Undelivered | Self::Unwanted
+            ),
         }
     }
 
@@ -71,7 +76,7 @@ impl Cause {
     pub fn works_on(self) -> Option<bool> {
         match self {
             Self::WorkLimit => Some(true),
-            Self::Stopped => Some(false),
+            Self::Interrupted | Self::Stopped => Some(false),
             _ => None,
         }
     }
@@ -81,7 +86,7 @@ impl Cause {
         match self {
             Self::Renewal => (ChangedBy::Renewal, "Renewal"),
             Self::Extension { .. } => (ChangedBy::Extension, "Extension"),
-            Self::Nack { .. } => (ChangedBy::Client, "Client"),
+            Self::Nack { .. } | Self::Interrupted => (ChangedBy::Client, "Client"),
             Self::WorkLimit => (ChangedBy::Return, "WorkLimit"),
             Self::Release | Self::Stopped | Self::HolderDied { .. } => {
                 (ChangedBy::Return, "Disconnect")

@@ -22,6 +22,7 @@ use super::{
         ChannelKind, DrainPolicy, DrainReport, Holder, Offer, ReceivedLease, Registration, Stats,
     },
 };
+use crate::batching::Cause;
 
 /// Slots released under one lock when the sidecar stops.
 const RELEASE_AT_ONCE: u32 = 1_024;
@@ -174,6 +175,13 @@ impl Receipts {
         self.shared.with(|core, now| {
             core.nack_found(now, holder, Lookup::Handle(client_handle), visible_at(now))
         });
+    }
+
+    /// Makes the retries of a delivery's nack count no attempt, if `cause` does not.
+    pub fn set_nack_cause(&self, holder: Holder<'_>, handle: &ReceiptHandle, cause: Cause) {
+        if cause.suspends() {
+            self.shared.with(|core, _| core.set_nack_cause(holder, Lookup::Handle(handle), cause));
+        }
     }
 
     /// Takes over a nack that did not reach the broker, if its lease is not tracked here.

@@ -267,6 +267,18 @@ impl Client {
         self.change_lease((topic, group), delivery, Duration::ZERO, Some(true)).await.map(drop)
     }
 
+    /// Like [`Self::release`], for a job that has begun and may be the reason for its worker's stop.
+    pub(crate) async fn release_interrupted(
+        &self,
+        topic: &str,
+        group: &str,
+        delivery: Receipt,
+    ) -> Result<(), CallError> {
+        let delay_ms = waybill_sidecar::slots::stated::INTERRUPTED_DELAY_MS;
+        let delay = Duration::from_millis(delay_ms.unsigned_abs());
+        self.change_lease((topic, group), delivery, delay, Some(true)).await.map(drop)
+    }
+
     async fn change_lease(
         &self,
         (topic, group): (&str, &str),

@@ -122,6 +122,11 @@ impl PushConsumer {
         self.client.release(self.topic(), self.group(), delivery.receipt()).await
     }
 
+    /// Like [`Self::release`], but the attempt counts if that keeps happening to the job.
+    pub(crate) async fn release_interrupted(&self, delivery: &Delivery) -> Result<(), CallError> {
+        self.client.release_interrupted(self.topic(), self.group(), delivery.receipt()).await
+    }
+
     /// Fails with INVALID_RECEIPT_HANDLE if the lease has ended. Only Waybill has this call.
     pub(crate) async fn check_lease(&self, delivery: &Delivery) -> Result<(), CallError> {
         let body = v2::ChangeInvisibleDurationRequest {

@@ -1,10 +1,13 @@
 //! One delivery: runs the program, watches the lease and reports the result.
 
 use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 use std::sync::Once;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use rustix::process::Signal;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use waybill_ops::logs::LogLimiter;
 use waybill_protocol::grpc::v2;
@@ -24,6 +27,8 @@ const REPORT_PAUSE: Duration = Duration::from_millis(500);
 const REJECTED_LIMIT: Duration = Duration::from_secs(300);
 /// How long a report may still take once the jobs are stopped.
 const ABORTED_LIMIT: Duration = Duration::from_secs(5);
+/// The time by which a job may get a signal before its worker does.
+const SIGNAL_SPREAD: Duration = Duration::from_millis(200);
 /// The exit codes of a shell that cannot execute, or cannot find, a command.
 const SHELL_CANNOT_START: [i32; 2] = [126, 127];
 
@@ -34,6 +39,8 @@ pub(super) struct JobContext {
     pub(super) kill_after: Duration,
     /// Stops all jobs.
     pub(super) abort: CancellationToken,
+    /// The worker has been told to stop.
+    pub(super) signalled: CancellationToken,
     pub(super) unchecked_warning: Once,
 }
 
@@ -48,6 +55,8 @@ pub(super) enum JobOutcome {
     MissingCommand,
     /// The message is released, and the attempt does not count.
     Released,
+    /// Like `Released`, for a job that the worker's stop has ended.
+    Interrupted,
 }
 
 impl JobContext {
@@ -95,12 +104,13 @@ impl JobContext {
         let exit = tokio::select! {
             biased;
             exit = process.exited() => Ok(exit),
-            () = self.abort.cancelled() => Err(JobOutcome::Released),
+            () = self.abort.cancelled() => Err(JobOutcome::Interrupted),
             () = self.lease_lost(delivery) => {
                 tracing::warn!(
                     message_id,
                     attempt,
-                    "the job's lease is lost or it is cancelled, stopping the job"
+                    "the job's lease is lost or it is cancelled, stopping the job; the limit on \
+                     work ends a lease too, and waybill group describe shows it"
                 );
                 // The broker knows already, but a nack frees the slot in the sidecar at once.
                 Err(JobOutcome::Failed)
@@ -131,6 +141,10 @@ impl JobContext {
                 tracing::info!(message_id, attempt, took_ms, "job succeeded");
                 return (JobOutcome::Succeeded, None);
             }
+            Ok(Ok(status)) if self.shares_signal(status).await => {
+                tracing::warn!(message_id, attempt, took_ms, stderr, "job stopped with its worker");
+                return (JobOutcome::Interrupted, None);
+            }
             Ok(Ok(status)) => (status.to_string(), status.code()),
             Ok(Err(error)) => (error.to_string(), None),
         };
@@ -142,6 +156,14 @@ impl JobContext {
             _ => JobOutcome::Failed,
         };
         (outcome, Some(error_text(&stderr, &reason)))
+    }
+
+    /// Returns whether a job has ended by the SIGTERM that also stops the worker. systemd sends it
+    /// to all processes of a service.
+    async fn shares_signal(&self, status: ExitStatus) -> bool {
+        let term = Signal::TERM.as_raw();
+        let is_terminated = status.signal() == Some(term) || status.code() == Some(128 + term);
+        is_terminated && timeout(SIGNAL_SPREAD, self.signalled.cancelled()).await.is_ok()
     }
 
     /// Returns `time` after the jobs are stopped, or after this call if that is later.
@@ -206,6 +228,7 @@ impl JobContext {
                     self.consumer.nack(delivery).await
                 }
                 JobOutcome::Released => self.consumer.release(delivery).await,
+                JobOutcome::Interrupted => self.consumer.release_interrupted(delivery).await,
             };
             let Err(error) = reported else { return Ok(()) };
             if error.is(v2::Code::InvalidReceiptHandle) {

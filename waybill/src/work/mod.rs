@@ -97,6 +97,7 @@ impl Args {
             program,
             kill_after: self.kill_after,
             abort: CancellationToken::new(),
+            signalled: CancellationToken::new(),
             unchecked_warning: std::sync::Once::new(),
         };
         Worker::new(Arc::new(context), concurrency.into(), self.drain_timeout).run(signals).await

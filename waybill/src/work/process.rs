@@ -132,7 +132,9 @@ impl Process {
 
     /// Ends what is left of the group, and returns the end of standard error.
     pub(super) async fn end(&mut self, kill_after: Duration) -> String {
+        // A job that has tried to read the terminal is suspended, and could not act on the signal.
         if kill_process_group(self.group, Signal::TERM).is_ok()
+            && kill_process_group(self.group, Signal::CONT).is_ok()
             && !self.group_exits(kill_after).await
         {
             let _ended = kill_process_group(self.group, Signal::KILL);

@@ -35,7 +35,6 @@ pub(super) struct Worker {
     next_pause: Duration,
     /// A receive has succeeded, so names and credentials were right.
     has_received: bool,
-    is_signalled: bool,
     /// One of the signals was SIGTERM or Ctrl-C.
     is_terminated: bool,
     /// The first reason to end with an error.
@@ -58,7 +57,6 @@ impl Worker {
             paused_until: Instant::now(),
             next_pause: PAUSE,
             has_received: false,
-            is_signalled: false,
             is_terminated: false,
             failure: None,
             receive_log: LogLimiter::default(),
@@ -106,11 +104,12 @@ impl Worker {
     }
 
     fn is_draining(&self) -> bool {
-        self.is_signalled || self.failure.is_some()
+        self.context.signalled.is_cancelled() || self.failure.is_some()
     }
 
     fn on_signal(&mut self, request: StopRequest) {
-        if !std::mem::replace(&mut self.is_signalled, true) {
+        if !self.context.signalled.is_cancelled() {
+            self.context.signalled.cancel();
             self.drain_deadline = self.drain_timeout.and_then(|it| Instant::now().checked_add(it));
             tracing::info!(jobs = self.jobs.len(), "draining; a second signal stops the jobs");
         }

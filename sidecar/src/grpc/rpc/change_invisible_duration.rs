@@ -13,6 +13,7 @@ use crate::grpc::{
     ServiceContext, call_limits::Permit, errors, errors::Problem, lite, metadata::Caller, validate,
 };
 use crate::receipts::{ChangeOutcome, Holder};
+use crate::slots::stated;
 
 /// Handles the call. It checks `permit` itself, because a nack must stop renewal even under
 /// overload.
@@ -24,12 +25,13 @@ pub(in crate::grpc) async fn answer(
 ) -> Result<ChangeInvisibleDurationResponse, Problem> {
     let topic = validate::topic(request.topic.as_ref())?;
     let group = validate::group(request.group.as_ref())?;
-    let (kind, is_misread) = match context.sessions.profile(&caller.client_id) {
+    let (kind, is_misread, is_worker) = match context.sessions.profile(&caller.client_id) {
         Some(profile) => (
             Some(lite::behaviour(&profile.own)),
             misreads_delays(&profile.merged, request.suspend()),
+            stated::concurrency(&profile.own).is_some(),
         ),
-        None => (None, false),
+        None => (None, false, false),
     };
     let nack = kind.is_some_and(nacks_by_change);
     let config = context.config.get();
@@ -46,6 +48,18 @@ pub(in crate::grpc) async fn answer(
     } else {
         asked_ms
     };
+    // Without settings, a failed call is retried in case it is a nack. An extension gets no more
+    // than it asked for.
+    let may_be_nack = kind.is_none_or(nacks_by_change);
+    let suspend = request.suspend();
+    let cause = if !may_be_nack {
+        Cause::Extension { suspend }
+    } else if is_worker && suspend && asked_ms == stated::INTERRUPTED_DELAY_MS {
+        Cause::Interrupted
+    } else {
+        Cause::Nack { suspend }
+    };
+    context.receipts.set_nack_cause(holder, &handle, cause);
     let _slot = nack.then(|| context.messages.slots().finishing(holder, &handle));
     let _permit = permit.inspect_err(|_| {
         if nack {
@@ -56,11 +70,6 @@ pub(in crate::grpc) async fn answer(
         true => context.receipts.resolve_for_nack(holder, handle, invisible_ms).await,
         false => context.receipts.resolve_for_change(holder, handle, invisible_ms).await,
     };
-    // Without settings, a failed call is retried in case it is a nack. An extension gets no more
-    // than it asked for.
-    let may_be_nack = kind.is_none_or(nacks_by_change);
-    let suspend = request.suspend();
-    let cause = if may_be_nack { Cause::Nack { suspend } } else { Cause::Extension { suspend } };
     let change = LeaseChange { handle: ticket.handle().clone(), invisible_ms, cause };
     let result = context
         .messages
@@ -71,6 +80,7 @@ pub(in crate::grpc) async fn answer(
     if may_be_nack && !ticket.is_tracked() && result.as_ref().is_err_and(BackendError::is_retryable)
     {
         context.receipts.adopt_nack(holder, ticket.handle(), invisible_ms);
+        context.receipts.set_nack_cause(holder, ticket.handle(), cause);
     }
     if !nack {
         context.messages.slots().extend(holder, ticket.handle(), invisible_ms);

@@ -3,6 +3,7 @@
 use waybill_protocol::handle::ReceiptHandle;
 
 use super::{DropReason, Id, Lookup, ReceiptTable, entry::DueAction, schedule::HandleStability};
+use crate::batching::Cause;
 use crate::receipts::{
     changer::ChangeError,
     types::{AckOutcome, ChangeOutcome, Holder},
@@ -159,6 +160,13 @@ impl ReceiptTable {
     pub fn nack_found(&mut self, now: i64, holder: Holder<'_>, find: Lookup<'_>, visible_at: i64) {
         if let Some(id) = self.find(holder, find).and_then(|slot| self.id_of(slot)) {
             self.nack(now, id, visible_at);
+        }
+    }
+
+    /// Sets the cause with which a delivery's nack is retried.
+    pub fn set_nack_cause(&mut self, holder: Holder<'_>, find: Lookup<'_>, cause: Cause) {
+        if let Some(slot) = self.find(holder, find) {
+            self.nack_causes.insert(slot, cause);
         }
     }
 

@@ -60,6 +60,7 @@ use super::{
     policy::Policy,
     types::{DrainPolicy, Holder, Stats},
 };
+use crate::batching::Cause;
 
 /// A release has the priority of a lease that expires within this time.
 const RELEASE_WITHIN_MS: i64 = 5_000;
@@ -112,6 +113,8 @@ pub struct ReceiptTable {
     work_limits: HashMap<Arc<str>, i64>,
     /// The visibility time of each nack or ack that has not reached the broker, by slot.
     nacks: HashMap<u32, i64>,
+    /// The causes of the nacks that count no attempt, by slot.
+    nack_causes: HashMap<u32, Cause>,
     /// The time from which the work on each adopted lease counts, by slot. May be negative.
     adopted: HashMap<u32, i64>,
     /// Deliveries up to this time have been passed on for confirmation.
@@ -143,6 +146,7 @@ impl ReceiptTable {
             order: DeliveryOrder::default(),
             work_limits: HashMap::new(),
             nacks: HashMap::new(),
+            nack_causes: HashMap::new(),
             adopted: HashMap::new(),
             confirmed_until: i64::MIN,
             outlived: Vec::new(),

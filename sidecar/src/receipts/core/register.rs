@@ -182,6 +182,9 @@ impl ReceiptTable {
         if !self.adopted.is_empty() {
             self.adopted.remove(&slot);
         }
+        if !self.nack_causes.is_empty() {
+            self.nack_causes.remove(&slot);
+        }
         if action == DueAction::Nack {
             self.nacks.remove(&slot);
         }

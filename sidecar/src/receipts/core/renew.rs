@@ -469,7 +469,8 @@ impl ReceiptTable {
             }
             DueAction::Nack => {
                 let visible_at = self.nacks.get(&slot).copied().unwrap_or(now);
-                let cause = if undelivered { Cause::Rejected } else { Cause::NACK };
+                let usual = if undelivered { Cause::Rejected } else { Cause::NACK };
+                let cause = self.nack_causes.get(&slot).copied().unwrap_or(usual);
                 match visible_at {
                     NEVER => (cause, Invisibility::Forever),
                     _ => (cause, Invisibility::For(visible_at.saturating_sub(now).max(0))),
@@ -542,7 +543,7 @@ impl ReceiptTable {
 fn action_of(cause: Cause) -> DueAction {
     match cause {
         Cause::Renewal | Cause::Extension { .. } | Cause::WorkLimit => DueAction::Renew,
-        Cause::Nack { .. } | Cause::Rejected => DueAction::Nack,
+        Cause::Nack { .. } | Cause::Interrupted | Cause::Rejected => DueAction::Nack,
         Cause::Release
         | Cause::Stopped
         | Cause::HolderDied { .. }

@@ -138,6 +138,7 @@ async fn send_lines(args: &SendArgs, format: Format) -> Result<(), Failure> {
     let count = |sent| output::counted(sent, "message", "messages");
     let mut signal = std::pin::pin!(shutdown::deferred());
     let mut last_line = 0;
+    let mut repeats = 0_u64;
     let interrupted = loop {
         // A signal never cuts a send short, so the count is exact.
         let (number, content) = tokio::select! {
@@ -163,6 +164,7 @@ async fn send_lines(args: &SendArgs, format: Format) -> Result<(), Failure> {
         })?;
         if let Some(repeat) = results.iter().find(|result| is_repeat(result, &id)) {
             note_repeat(&format!("line {number}"), repeat, &args.topic);
+            repeats += 1;
         }
         sent += 1;
         if reported.elapsed() >= PROGRESS_INTERVAL {
@@ -179,7 +181,13 @@ async fn send_lines(args: &SendArgs, format: Format) -> Result<(), Failure> {
     }
     session.close().await?;
     let printed = serde_json::json!({"sent": sent});
-    output::print(format, &printed, |_json| format!("sent {} to {}", count(sent), args.topic))
+    let dropped = match repeats {
+        0 => String::new(),
+        repeats => format!("; {repeats} of them repeated earlier ones, and were not stored"),
+    };
+    output::print(format, &printed, |_json| {
+        format!("sent {} to {}{dropped}", count(sent), args.topic)
+    })
 }
 
 fn input(args: &SendArgs) -> Result<Box<dyn Read + Send>, Failure> {

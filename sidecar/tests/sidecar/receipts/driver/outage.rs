@@ -42,6 +42,18 @@ async fn a_client_that_stopped_during_the_outage_has_its_lease_released() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_release_that_counts_no_attempt_is_retried_as_such() {
+    for cause in [Cause::Nack { suspend: true }, Cause::Interrupted] {
+        let world = outage(true);
+        world.receipts.set_nack_cause(HOLDER, &handle(1, 77), cause);
+        let ticket = world.receipts.resolve_for_nack(HOLDER, handle(1, 77), 0).await;
+        ticket.done(ChangeOutcome::NackPending);
+        pass(HOUR).await;
+        assert_eq!(recover(&world).await, [cause]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_ack_that_failed_or_was_cancelled_is_sent_after_the_outage() {
     for is_cancelled in [false, true] {
         let world = outage(true);

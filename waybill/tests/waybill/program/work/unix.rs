@@ -129,6 +129,29 @@ fn after_the_time_for_draining_a_job_saves_its_state_and_keeps_its_attempt() {
 }
 
 #[test]
+fn a_job_that_ends_by_the_signal_of_its_worker_keeps_its_attempt() {
+    let shop = Shop::open(&["--retry-max-times", "0"]);
+    shop.send(&["a"]);
+    let mut worker = shop.script(&[], "kill $PPID $$; sleep 10");
+    assert_eq!(worker.exit_code(), Some(0));
+    assert_eq!(shop.next_delivery(), json!(["a", 1]));
+}
+
+#[test]
+fn a_job_that_keeps_stopping_its_workers_becomes_a_dead_letter() {
+    let shop = Shop::open(&["--retry-max-times", "0"]);
+    shop.send(&["a"]);
+    for _ in 0..9 {
+        let mut worker = shop.script(&["--drain-timeout", "0s"], "kill $PPID; sleep 10");
+        assert_eq!(worker.exit_code(), Some(0));
+    }
+    until("the job is a dead letter", || {
+        let listed = shop.waybill.admin(&["message", "dead-letters", "--group", "workers"]).out;
+        listed.contains("no attempts left")
+    });
+}
+
+#[test]
 fn a_result_is_reported_after_an_outage_unless_the_time_for_draining_is_over() {
     let shop = Shop::open(&[]);
     shop.send(&["a", "b"]);
