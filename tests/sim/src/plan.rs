@@ -242,9 +242,9 @@ impl Plan {
                 chaos_ms: 100_000,
                 gone_after_ms: 30_000,
                 renew: true,
-                lease_ms: 21_000,
-                renew_ahead_ms: 10_000,
-                renewal_ms: 21_000,
+                lease_ms: 8_000,
+                renew_ahead_ms: 4_000,
+                renewal_ms: 8_000,
                 work_ms: 30_000,
                 attempts: *rng.pick(&[1, 3]),
                 ..calm

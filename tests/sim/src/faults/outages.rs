@@ -11,7 +11,9 @@ impl World {
             sim.sleep_within(3_000..=15_000).await;
             self.stop_push_consumer().await;
             sim.sleep_within(0..=10_000).await;
-            let (broker, down) = (self.any_broker(), sim.rng().within(25_000..=70_000));
+            // Many jobs outlast a short outage, and all end during a long one.
+            let longest = *sim.rng().pick(&[15_000, 15_000, 70_000]);
+            let (broker, down) = (self.any_broker(), sim.rng().within(9_000..=longest));
             sim.audit().note("long_outages");
             sim.audit().record_interruption(&[&broker.name], down + REPORTS_RESUME_MS);
             let how = sim.rng().within(0..=2);
