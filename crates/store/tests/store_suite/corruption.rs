@@ -129,6 +129,8 @@ fn a_record_that_was_lost_from_an_unfinished_group_is_not_corruption_wherever_th
     let image = crash_image(dir.path());
     unconfirm(image.path());
     edit(image.path(), first, |bytes| bytes[..100].fill(0));
+    // If the image has a spare, that would replace the removed segment at once.
+    let _absent = std::fs::remove_file(image.path().join("spare-0"));
     let full = Arc::new(TestDisk::default());
     full.full.store(true, Ordering::SeqCst);
     let store = open_on(image.path(), &full);
