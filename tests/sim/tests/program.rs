@@ -61,7 +61,7 @@ const BROKEN_PROMISES: [(&str, &str, u64); 18] = [
     ("leases-follow-wall-clock", "Leases", 34),
     ("renewal-ends-with-sidecar", "Leases", 16),
     ("return-overtakes-departure", "Leases", 8),
-    ("outage-ends-leases", "Outages", 14),
+    ("outage-ends-leases", "Outages", 32),
     ("clean-stop-counts", "Outages", 14),
     ("departure-reported-once", "Liveness", 62),
     ("death-counts-for-all", "Bystanders", 9),

@@ -9,12 +9,12 @@ use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
     AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, Command, DeleteTopicRequestHeader,
-    PopMessageRequestHeader, PopMessageResponseHeader, SendMessageRequestHeader,
+    NAMED_BY_CLIENT, PopMessageRequestHeader, PopMessageResponseHeader, SendMessageRequestHeader,
 };
 
 use super::{Cluster, LOG, SCRAP_TOPIC};
 use crate::broker::Endpoint;
-use crate::plan::TOPIC;
+use crate::plan::{GROUPS, TOPIC};
 
 /// The longest extension. The auditor would take a longer one for a sidecar's renewal.
 const EXTENSION_MS: i64 = 5_900;
@@ -73,7 +73,10 @@ pub(super) async fn consume(cluster: Arc<Cluster>, group: &'static str, client: 
             ..Default::default()
         };
         let until = sim.now() + invisible_time;
-        let answer = cluster.request(Command::request(request::POP_MESSAGE).with_header(&header));
+        let mut pop = Command::request(request::POP_MESSAGE).with_header(&header);
+        // A takeover treats the leases of the two kinds of consumer differently.
+        pop.ext.set(NAMED_BY_CLIENT, (group == GROUPS[1]).to_string());
+        let answer = cluster.request(pop);
         let Some(answer) = answer.await.filter(|answer| answer.code == response::SUCCESS) else {
             continue;
         };
