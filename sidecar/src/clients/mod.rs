@@ -201,7 +201,12 @@ impl Sessions {
         self.inner.ignored.lock().written(self.inner.clock.steady_ms(), client_id, messages);
     }
 
-    /// Records a call that such a client does not make while it is stopping.
+    /// Records that such a client has asked for its assignments.
+    pub fn record_assignment(&self, client_id: &str) {
+        self.inner.ignored.lock().assigned(self.inner.clock.steady_ms(), client_id);
+    }
+
+    /// Records another call that such a client does not make while it is stopping.
     pub fn record_running(&self, client_id: &str) {
         self.inner.ignored.lock().is_running(client_id);
     }

@@ -7,8 +7,8 @@ use waybill_protocol::grpc::v2::Settings;
 
 const PREFIX: &str = "waybill-work/";
 
-/// The delay in the uncounted release of a job that such a worker has interrupted. The broker spares
-/// a job only a few of these, whereas one that never began is released without a delay or a limit.
+/// The delay in the uncounted release of a job that such a worker has interrupted. Only a
+/// few of these are uncounted. A job that never began is released without a delay or a limit.
 pub const INTERRUPTED_DELAY_MS: i64 = 1;
 
 /// Returns the platform of a user agent that runs up to `concurrency` jobs at once.

@@ -267,7 +267,7 @@ impl Client {
         self.change_lease((topic, group), delivery, Duration::ZERO, Some(true)).await.map(drop)
     }
 
-    /// Like [`Self::release`], for a job that has begun and may be the reason for its worker's stop.
+    /// Like [`Self::release`], for a job that has begun and may have caused its worker's stop.
     pub(crate) async fn release_interrupted(
         &self,
         topic: &str,

@@ -24,7 +24,7 @@ pub(in crate::grpc) async fn answer(
     request: QueryAssignmentRequest,
 ) -> Result<QueryAssignmentResponse, Problem> {
     if caller.python {
-        context.sessions.record_running(&caller.client_id);
+        context.sessions.record_assignment(&caller.client_id);
     }
     let topic = validate::topic(request.topic.as_ref())?;
     let group = validate::group(request.group.as_ref())?;

@@ -1,6 +1,6 @@
 //! Keeps leases through the outage of a broker that prolongs them afterwards.
 //!
-//! The deadline that this sidecar knows says nothing then, so only the broker's answer ends a lease.
+//! The deadline that this sidecar knows says nothing then, so only the broker ends a lease.
 
 use super::{ReceiptTable, entry::DueAction, renew::round_down};
 use crate::receipts::changer::ChangeError;

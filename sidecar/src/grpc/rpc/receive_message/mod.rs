@@ -165,7 +165,9 @@ async fn check(
         grant: None,
     };
     let pass = caller.pass.clone();
-    let is_watched = caller.python && kind == ClientType::PushConsumer && mode.is_some();
+    // The published client names every attempt.
+    let is_published = caller.python && pop.attempt_id.as_ref().is_some_and(|id| !id.is_empty());
+    let is_watched = is_published && kind == ClientType::PushConsumer && mode.is_some();
     Ok(Receive {
         pop,
         pass,
