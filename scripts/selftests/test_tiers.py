@@ -104,6 +104,15 @@ class Commands(unittest.TestCase):
             self.assertEqual(done.stdout.splitlines()[-1], "--tier=test --tier=system")
             self.assertEqual(bool(done.returncode), bool(code))
 
+    def test_the_runner_of_the_rust_tests_is_chosen_after_setup(self):
+        command = chosen("--tier=test")["rust"].command
+        shutil.copy(ROOT / "scripts/unit", self.root / "scripts")
+        script(self.root / "bin/cargo", 'echo "$1"')
+        environment = {"PATH": f"{self.root / 'bin'}:{os.environ['PATH']}"}
+        self.assertEqual(self.run_there(*command, environment=environment).stdout, "test\n")
+        script(self.root / ".cache/tools/bin/cargo-nextest", 'echo "$1"')
+        self.assertEqual(self.run_there(*command, environment=environment).stdout, "nextest\n")
+
     def test_the_first_tier_is_set_up_with_rust_and_python_alone(self):
         programs = self.root / "bin"
         for name in ("cargo", "cc"):
