@@ -49,10 +49,12 @@ class Tiers(unittest.TestCase):
         )
         self.assertEqual({client for _, client in client_runs("--tier=test")}, {"python", "raw"})
 
-    def test_the_tiers_have_every_client_of_the_suite(self):
+    def test_the_tiers_and_the_soak_have_every_client_of_the_suite(self):
         usage = subprocess.check_output([ROOT / "tests/conformance/run", "--help"], text=True)
         self.assertIn(f"default: {','.join(CONFORMANCE['CLIENTS'])} ", " ".join(usage.split()))
-        self.assertEqual({client for _, client in client_runs()}, set(CONFORMANCE["CLIENTS"]))
+        clients = {client for _, client in client_runs()}
+        clients.add(chosen("--soak")["conformance-rust"].command[-1])
+        self.assertEqual(clients, set(CONFORMANCE["CLIENTS"]))
 
     def test_options_that_would_be_ignored_are_refused(self):
         for words in (
