@@ -1,16 +1,19 @@
 """What the operator costs with a thousand topics and a thousand groups."""
+import functools
 import time
 
-from house import ROOT, check, expect, wait_for
+from house import CLUSTER, ROOT, check, expect, wait_for
 
 from .configuration import metrics
+from .own_memory import anonymous_bytes
 from .shop import OPERATORS, RELEASE, broker_address, make_namespace, tool
 
 MANY = "many"
 EACH = 1000
 IDLE_S = 15
 IMAGE_MIB = 40
-RESIDENT_MIB = 20
+# Without code, of which the kernel decides how much is resident (README.md).
+ANONYMOUS_MIB = 16
 # The code of a program counts as its memory where it was run, and that of the development profile is three times as much: programs with
 # such images are only held to what a thousand of each may add, which is the same.
 DEVELOPMENT_IMAGE_MIB = 25
@@ -67,6 +70,9 @@ def measures(cluster):
     took = time.monotonic() - began
     time.sleep(2)
     resident, cpu = operators(cluster)
+    on_node = functools.partial(cluster.command, CLUSTER / "inside", "--all")
+    anonymous = max(anonymous_bytes(on_node, pod["status"]["containerStatuses"][0]["containerID"])
+                    for pod in cluster.wait_pods(RELEASE, OPERATORS, 2))
     each_s = (cpu - cpu_before) / (2 * EACH)
     wait_for("nothing is written any more", 60, lambda: quiet(cluster), every=0)
     written, started = versions(cluster), time.monotonic()
@@ -82,7 +88,7 @@ def measures(cluster):
     applied_s = time.monotonic() - applied
     images = {path.stem: path.stat().st_size / 2 ** 20 for path in (ROOT / ".cache" / "images").glob("waybill*.tar")}
     told = (f"{2 * EACH} in {took:.0f} s, {each_s * 1000:.1f} ms of processor each, {share * 100:.2f} % of a core when idle, resident {before / 2 ** 20:.1f} then "
-            f"{resident / 2 ** 20:.1f} MiB, a topic on its broker {applied_s:.2f} s after kubectl began and {time.monotonic() - done:.2f} s after it ended, "
+            f"{resident / 2 ** 20:.1f} MiB, {anonymous / 2 ** 20:.1f} of them anonymous, a topic on its broker {applied_s:.2f} s after kubectl began and {time.monotonic() - done:.2f} s after it ended, "
             f"images {', '.join(f'{name} {size:.0f}' for name, size in sorted(images.items()))} MiB")
     expect(silent, f"something was written while nothing changed: {told}")
     expect(each_s <= CPU_S, told)
@@ -90,6 +96,6 @@ def measures(cluster):
     expect(share <= (IDLE_SHARE_DEVELOPMENT if development else IDLE_SHARE), told)
     expect(max(images.values()) <= IMAGE_MIB, told)
     expect((resident - before) / 2 ** 20 <= ADDED_MIB, told)
-    expect(resident / 2 ** 20 <= RESIDENT_MIB or development, told)
+    expect(anonymous / 2 ** 20 <= ANONYMOUS_MIB or development, told)
     cluster.kubectl("delete", "namespace", MANY, "--wait=false")
     return told
