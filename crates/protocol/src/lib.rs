@@ -1,6 +1,7 @@
 //! The wire formats of RocketMQ clients, the sidecar and brokers, without I/O, tasks or clocks.
 #![forbid(unsafe_code)]
 
+pub mod blocked;
 pub mod deduplication;
 pub mod filter;
 pub mod group_settings;

@@ -1,6 +1,7 @@
 //! Tests of the wire formats. They share one program because each program links all of gRPC.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, unreachable_pub)]
 
+mod blocked;
 mod bodies;
 mod codes;
 mod descriptors;

@@ -1,0 +1,16 @@
+//! Why a job waits. A Waybill extension.
+//!
+//! `reasons.rs` has one row for each reason. Commands, console, metrics, scaler and manual read the
+//! rows through the methods of [`Blocked`], so a new reason needs no edit there.
+
+mod backlog;
+mod explanation;
+mod reasons;
+mod row;
+mod waiting;
+
+pub use backlog::{Backlog, LimitShare, MemberLoad, SharedLimit};
+pub use explanation::{BLOCKED, BlockedKey, BlockedMessage, EXPLAIN, Explanation};
+pub use reasons::Blocked;
+pub use row::{ReasonRow, UnknownReason};
+pub use waiting::{ReasonCount, Waiting};

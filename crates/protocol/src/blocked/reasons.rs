@@ -1,0 +1,101 @@
+//! The reasons for which a job waits. The first that applies is the job's reason.
+//!
+//! [`ReasonRow`](super::ReasonRow) explains the columns. `until` names the field with the end of
+//! the wait, in Unix milliseconds. After a change, run `make docs`.
+
+super::row::reasons! {
+    // The job.
+    NotDue { at_ms: i64 } => {
+        label: "not_due",
+        sentence: "the delivery time has not come",
+        remedy: "Wait, or cancel the message with `waybill message recall`.",
+        needs_worker: false,
+        until: at_ms,
+    }
+    RetryDelay { until_ms: i64 } => {
+        label: "retry_delay",
+        sentence: "the delay before a retry has not ended",
+        remedy: "Wait, or shorten later delays with `waybill group update --retry-delays`.",
+        needs_worker: false,
+        until: until_ms,
+    }
+    MessageGroup => {
+        label: "message_group",
+        sentence: "an earlier message of the same message group or lite topic is unfinished",
+        remedy: "Let it finish, or find it with `waybill lease list` and cancel it.",
+        needs_worker: false,
+    }
+
+    // Broker, group and queue.
+    StoreUnavailable => {
+        label: "store_unavailable",
+        sentence: "the broker cannot use its store",
+        remedy: "See the broker's log for the cause.",
+        needs_worker: false,
+    }
+    Paused => {
+        label: "paused",
+        sentence: "the group is paused",
+        remedy: "Resume it with `waybill group resume`.",
+        needs_worker: false,
+    }
+    NotReadable => {
+        label: "not_readable",
+        sentence: "the topic or its broker may not be read",
+        remedy: "Allow reading in the topic's permission and in `brokerPermission`.",
+        needs_worker: false,
+    }
+    Pulled => {
+        label: "pulled",
+        sentence: "a consumer that pulls has claimed the queue",
+        remedy: "Let it catch up, or add such consumers, up to one for each queue.",
+        // Consumers that pull share the queues, so such a group scales with its backlog.
+        needs_worker: true,
+    }
+    InFlight { max: u32 } => {
+        label: "in_flight",
+        sentence: "the queue is at its limit on unacknowledged messages ({max})",
+        remedy: "Acknowledge messages sooner, or raise `popInflightMessageThreshold`.",
+        needs_worker: false,
+        alarm: "is at its in-flight limit",
+    }
+    KeyLeases { max: u32 } => {
+        label: "key_leases",
+        sentence: "the fairness key is at its limit on leases ({max})",
+        remedy: "Wait, or raise it with `waybill group update --max-key-leases`.",
+        needs_worker: false,
+    }
+    GroupLeases { max: u32 } => {
+        label: "group_leases",
+        sentence: "the group is at its limit on leases ({max})",
+        remedy: "Wait, or raise it with `waybill group update --max-leases`.",
+        needs_worker: false,
+    }
+    GroupRate { per_s: u32 } => {
+        label: "group_rate",
+        sentence: "the group is at its limit on deliveries ({per_s} a second)",
+        remedy: "Wait, or raise it with `waybill group update --max-rate`.",
+        needs_worker: false,
+    }
+
+    // The consumers.
+    Suspect => {
+        label: "suspect",
+        sentence: "a message whose holders died needs a consumer with few other jobs",
+        remedy: "Start another worker, and find out why the others died.",
+        needs_worker: true,
+    }
+    NoConsumer => {
+        label: "no_consumer",
+        sentence: "no consumer is connected",
+        remedy: "Start a worker, or check its endpoint, group and credentials.",
+        needs_worker: true,
+        alarm: "has no members",
+    }
+    Slots { busy: u32 } => {
+        label: "slots",
+        sentence: "all slots are busy ({busy})",
+        remedy: "Start more workers, or give each more with `waybill group update --slots`.",
+        needs_worker: true,
+    }
+}
