@@ -24,7 +24,8 @@ use crate::{
     clients::Sessions,
     config::{Config, ShutdownPolicy, effective, report_changes},
     effective_config::with_groups,
-    grpc::{self, GrpcServices, Messaging, ServiceParts, TransactionChecks},
+    grpc::{self, GrpcServices, TransactionChecks},
+    messaging::{Messaging, Metrics, ServiceParts},
     readiness::Readiness,
     receipts::{DrainPolicy, Policy, Receipts},
     remoting::{self, RemotingPort},
@@ -126,7 +127,7 @@ impl App {
         let voucher = Arc::new(Voucher::new(messages.clone()));
         let sessions =
             Sessions::new(receipts.clone(), voucher, Arc::clone(&config), Arc::clone(&clock));
-        let grpc_metrics = grpc::Metrics::default();
+        let call_metrics = Metrics::default();
         let messaging = Messaging::new(ServiceParts {
             messages: messages.clone(),
             receipts: receipts.clone(),
@@ -134,17 +135,17 @@ impl App {
             access: access.clone(),
             config: Arc::clone(&config),
             clock,
-            metrics: grpc_metrics.clone(),
+            metrics: call_metrics.clone(),
             draining: draining.clone(),
             stop: calls_stop.clone(),
         });
         let transaction_checks =
-            TransactionChecks::new(messages.clone(), sessions.clone(), grpc_metrics.clone());
+            TransactionChecks::new(messages.clone(), sessions.clone(), call_metrics.clone());
         let served = grpc::router(messaging, &started_with).await?;
         let serve_metrics = ServeMetrics::default();
         let mut registry = Registry::default();
         backend_metrics.register(&mut registry);
-        grpc_metrics.register(&mut registry);
+        call_metrics.register(&mut registry);
         access.register(&mut registry);
         receipts.register_metrics(&mut registry);
         serve_metrics.register(&mut registry);

@@ -10,6 +10,8 @@ pub mod drain_socket;
 mod effective_config;
 pub mod grpc;
 pub mod limits;
+pub mod link;
+pub mod messaging;
 mod namespace;
 mod readiness;
 pub mod receipts;

@@ -19,10 +19,9 @@ use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::grpc::v2;
 use waybill_sidecar::config::Config;
-use waybill_sidecar::serve::call::{self, Reply, Requests};
-use waybill_sidecar::serve::{
-    Http2Server, Limits, Link, ResponseFuture, ServeMetrics, Tls, incoming,
-};
+use waybill_sidecar::grpc::call::{self, Reply, Requests};
+use waybill_sidecar::link::Link;
+use waybill_sidecar::serve::{Http2Server, Limits, ResponseFuture, ServeMetrics, Tls, incoming};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

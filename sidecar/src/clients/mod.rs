@@ -31,8 +31,8 @@ pub use self::table::RegistryFull;
 use self::table::{Call, ClientTable, DepartedClient};
 use crate::config::Config;
 use crate::limits;
+use crate::link::Link;
 use crate::receipts::Receipts;
-use crate::serve::Link;
 
 /// Sends commands to a client's telemetry stream. Boxed, as even an empty channel has 32 slots.
 pub type CommandSender = mpsc::Sender<Result<Box<TelemetryCommand>, tonic::Status>>;

@@ -15,7 +15,7 @@ use waybill_protocol::grpc::v2::{Resource, Settings};
 use super::profile::Profile;
 use super::report::{LivenessReport, Presence};
 use crate::limits;
-use crate::serve::{Link, LinkState};
+use crate::link::{Link, LinkState};
 
 /// The table has no space for another client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

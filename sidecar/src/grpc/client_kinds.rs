@@ -6,8 +6,9 @@ use futures::FutureExt;
 use waybill_protocol::grpc::v2::{ClientType, Settings};
 use waybill_protocol::lite::parent_of;
 
-use super::{ServiceContext, errors::Problem, lite::is_lite, metadata::Caller};
+use super::{lite::is_lite, metadata::GrpcCaller};
 use crate::clients::Profile;
+use crate::messaging::{Messaging, Problem};
 
 /// Checks the `client_type` of a request. An unknown value belongs to a newer protocol.
 pub(super) fn check(kind: i32) -> Result<(), Problem> {
@@ -28,8 +29,8 @@ pub(super) fn check_receiver(own: &Settings) -> Result<(), Problem> {
 /// Like [`check`], for a client without settings. Records a rejected one, whose receives would
 /// otherwise pass for those of an ordinary consumer.
 pub(super) fn check_unconfigured(
-    context: &ServiceContext,
-    caller: &Caller,
+    context: &Messaging,
+    caller: &GrpcCaller,
     kind: i32,
     group: Option<&str>,
 ) -> Result<(), Problem> {

@@ -13,9 +13,9 @@ use waybill_protocol::{
 };
 
 pub(super) use self::delivered::{BodyDigest, MessageWriter};
-use super::errors::Problem;
 use super::validate;
 use crate::backend::OutgoingMessage;
+use crate::messaging::Problem;
 
 /// Converts a message to its stored form. `peer` is the default born host.
 pub(super) fn outgoing(message: Message, peer: Option<IpAddr>) -> Result<OutgoingMessage, Problem> {

@@ -4,11 +4,11 @@ use waybill_protocol::grpc::v2::Message;
 use waybill_protocol::message::java_hash;
 use waybill_protocol::topic::MessageType;
 
-use super::errors::Problem;
 use super::rpc::send_message::check_types_against;
 use super::{convert, validate};
 use crate::backend::{OutgoingMessage, bucket_of};
 use crate::config::Config;
+use crate::messaging::Problem;
 
 /// Validates a message as a sidecar with the default configuration does, and converts it.
 ///

@@ -13,17 +13,18 @@ use waybill_protocol::grpc::v2::{
 };
 use waybill_protocol::lite::parent_of;
 
-use super::{ServiceContext, errors::Problem, metadata::Caller};
+use super::metadata::GrpcCaller;
 use crate::clients::{Profile, merge};
 use crate::limits;
+use crate::messaging::{Messaging, Problem};
 
 /// Returns the profile of a receiving consumer.
 ///
 /// Waits a second for missing settings, then rejects the call. Once the consumer has polled long
 /// enough that no settings can be expected, they are inferred.
 pub(super) async fn profile(
-    context: &ServiceContext,
-    caller: &Caller,
+    context: &Messaging,
+    caller: &GrpcCaller,
     (group, topic): (&str, &str),
     request: &ReceiveMessageRequest,
 ) -> Result<Profile, Problem> {

@@ -9,8 +9,9 @@ use waybill_protocol::remoting::{Command, LiteAction, LiteSubscription};
 use waybill_protocol::topic::MessageType;
 
 use super::rpc::telemetry::first_topic;
-use super::{ServiceContext, errors, errors::Problem, validate};
+use super::{errors, validate};
 use crate::clients::{Profile, Sessions};
+use crate::messaging::{Messaging, Problem};
 
 /// Returns whether a client reads lite topics.
 pub(super) fn is_lite(kind: ClientType) -> bool {
@@ -59,7 +60,7 @@ pub(super) fn check_name(name: &str) -> Result<(), Problem> {
 
 /// Checks the messages of a send of which at least one names a lite topic.
 pub(super) async fn check_send(
-    context: &ServiceContext,
+    context: &Messaging,
     topic: &str,
     messages: &[Message],
 ) -> Result<(), Problem> {
@@ -83,7 +84,7 @@ pub(super) async fn check_send(
 }
 
 /// Has brokers forget a terminating lite consumer. Otherwise they do so after some minutes.
-pub(super) fn leave(context: &ServiceContext, client_id: &str, profile: &Profile) {
+pub(super) fn leave(context: &Messaging, client_id: &str, profile: &Profile) {
     let (Some(group), Some(topic)) = (&profile.group, first_topic(&profile.own)) else { return };
     if !is_lite(profile.own.client_type()) {
         return;

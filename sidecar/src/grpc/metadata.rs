@@ -7,21 +7,19 @@ use std::time::Duration;
 use hyper::HeaderMap;
 
 use super::convert::BodyDigest;
-use super::errors::Problem;
 use crate::access::{Access, CallerIdentity};
 use crate::limits;
-use crate::serve::Link;
+use crate::link::Link;
+use crate::messaging::{Caller, Problem};
 
 /// Clients before this version do not know ILLEGAL_POLLING_TIME.
 const POLLING_TIME_SINCE: &str = "5.0.3";
 
 /// The metadata of a call that the sidecar uses.
 #[derive(Debug)]
-pub(super) struct Caller {
-    /// `x-mq-client-id`: the identity of the client everywhere.
-    pub(super) client_id: String,
-    /// The identity used for access control.
-    pub(super) pass: CallerIdentity,
+pub(super) struct GrpcCaller {
+    /// The part that every protocol has. Its client id is `x-mq-client-id`.
+    caller: Caller,
     /// Whether `x-mq-client-version` predates ILLEGAL_POLLING_TIME.
     is_old: bool,
     /// Whether `x-mq-language` names the C++ client.
@@ -34,8 +32,14 @@ pub(super) struct Caller {
     pub(super) namespace: String,
     /// `grpc-timeout`: how long the client waits.
     pub(super) deadline: Option<Duration>,
-    /// The connection that the call came over.
-    pub(super) link: Arc<Link>,
+}
+
+impl std::ops::Deref for GrpcCaller {
+    type Target = Caller;
+
+    fn deref(&self) -> &Caller {
+        &self.caller
+    }
 }
 
 /// The first value of each header that the sidecar reads.
@@ -72,7 +76,7 @@ impl<'a> Headers<'a> {
     }
 }
 
-impl Caller {
+impl GrpcCaller {
     /// Authenticates a call and returns its caller.
     pub(super) fn admit(
         metadata: &HeaderMap,
@@ -80,13 +84,17 @@ impl Caller {
         access: &Access,
     ) -> Result<Self, Problem> {
         let headers = Headers::of(metadata);
-        let pass =
+        let identity =
             access.authenticate(headers.authorization.as_deref(), headers.date_time.as_deref())?;
-        Self::read(&headers, pass, link)
+        Self::read(&headers, identity, link)
     }
 
     /// Reads call metadata. Only the client id is required; other malformed values are ignored.
-    fn read(headers: &Headers<'_>, pass: CallerIdentity, link: Arc<Link>) -> Result<Self, Problem> {
+    fn read(
+        headers: &Headers<'_>,
+        identity: CallerIdentity,
+        link: Arc<Link>,
+    ) -> Result<Self, Problem> {
         let client_id = headers.client_id.as_deref().unwrap_or_default().trim();
         if client_id.is_empty() {
             return Err(Problem::ClientIdRequired);
@@ -96,15 +104,13 @@ impl Caller {
         }
         let language = headers.language.as_deref().unwrap_or_default();
         Ok(Self {
-            client_id: client_id.to_owned(),
-            pass,
+            caller: Caller { client_id: client_id.to_owned(), identity, link },
             is_old: headers.version.as_deref().is_none_or(|version| version < POLLING_TIME_SINCE),
             cpp: language.eq_ignore_ascii_case("cpp"),
             python: language.eq_ignore_ascii_case("python"),
             digest: BodyDigest::for_language(language),
             namespace: headers.namespace.as_deref().unwrap_or_default().trim().to_owned(),
             deadline: headers.timeout.as_deref().and_then(parse_timeout),
-            link,
         })
     }
 
@@ -137,12 +143,12 @@ fn parse_timeout(text: &str) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    fn caller(pairs: &[(&'static str, &str)]) -> Result<Caller, Problem> {
+    fn caller(pairs: &[(&'static str, &str)]) -> Result<GrpcCaller, Problem> {
         let mut map = HeaderMap::new();
         for (key, value) in pairs {
             map.append(*key, value.parse().expect("a header value"));
         }
-        Caller::read(&Headers::of(&map), CallerIdentity::default(), Arc::default())
+        GrpcCaller::read(&Headers::of(&map), CallerIdentity::default(), Arc::default())
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use waybill_protocol::grpc::v2::{self, Resource, settings::PubSub};
 
 use crate::access::{Action, Need, Resource as AccessResource};
+use crate::messaging::permissions::in_group;
 
 /// A request that acts on topics or groups.
 pub(super) trait RequiredPermissions {
@@ -24,16 +25,6 @@ fn topic<'a>(topic: Option<&'a Resource>, any_of: &'static [Action]) -> Option<N
 
 fn group(group: Option<&Resource>) -> Option<Need<'_>> {
     name(group).map(in_group)
-}
-
-/// Returns the permission to consume in a group.
-pub(super) fn in_group(name: &str) -> Need<'_> {
-    Need { resource: AccessResource::Group(name), any_of: SUB }
-}
-
-/// Returns the permissions to consume a topic in a group.
-pub(super) fn consuming<'a>(topic: &'a str, group: &'a str) -> [Need<'a>; 2] {
-    [Need { resource: AccessResource::Topic(topic), any_of: SUB }, in_group(group)]
 }
 
 macro_rules! needs {

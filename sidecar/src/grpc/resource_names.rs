@@ -5,7 +5,7 @@ use waybill_protocol::{
     names::validate_namespace,
 };
 
-use super::errors::{Problem, ResourceKind};
+use crate::messaging::{Problem, ResourceKind};
 use crate::namespace;
 
 /// A request that names topics or groups.

@@ -6,8 +6,9 @@ use tonic::{codegen::Service as _, service::Routes};
 use tonic_health::server::HealthReporter;
 use waybill_protocol::grpc::{FILE_DESCRIPTOR_SET, keda};
 
-use super::{Messaging, scaler};
+use super::{scaler, service::MessagingService};
 use crate::config::Config;
+use crate::messaging::Messaging;
 use crate::serve::{Http2Server, ResponseFuture};
 
 /// The name of the messaging service in health checks.
@@ -27,7 +28,7 @@ pub struct GrpcServices {
 /// # Errors
 /// The built-in descriptors cannot be decoded.
 pub async fn router(
-    messaging: Messaging,
+    messaging: Arc<Messaging>,
     config: &Config,
 ) -> Result<GrpcServices, tonic_reflection::server::Error> {
     let inbound = usize::try_from(config.grpc_max_inbound_message_size).unwrap_or_default();
@@ -41,9 +42,9 @@ pub async fn router(
     let router = Http2Server::new(config, move |request, link| -> ResponseFuture {
         let path = request.uri().path().get(1..).unwrap_or_default();
         if path.starts_with(SERVICE) {
-            messaging.clone().respond(request, link, inbound)
+            MessagingService { context: Arc::clone(&messaging) }.respond(request, link, inbound)
         } else if path.starts_with(scaler::SERVICE) {
-            scaler::respond(Arc::clone(&messaging.context), request)
+            scaler::respond(Arc::clone(&messaging), request)
         } else {
             Box::pin(others.clone().call(request))
         }

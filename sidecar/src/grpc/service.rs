@@ -9,8 +9,8 @@ use hyper::{HeaderMap, Request, Uri, body::Incoming};
 use prost::Message;
 use waybill_protocol::grpc::v2::{self, Code, Status};
 
-use super::call_limits::{Family, Permit};
-use super::metadata::Caller;
+use super::SERVICE;
+use super::metadata::GrpcCaller;
 use super::permissions::RequiredPermissions;
 use super::resource_names::ResourceNames;
 use super::rpc::{
@@ -18,14 +18,16 @@ use super::rpc::{
     heartbeat, note_error, notify_client_termination, query_assignment, query_route,
     recall_message, receive_message, send_message, sync_lite_subscription, telemetry,
 };
-use super::{SERVICE, ServiceContext, ServiceParts, errors::Problem};
-use crate::serve::call::{self, Reply, Requests};
-use crate::serve::{Link, ResponseFuture};
+use crate::grpc::call::{self, Reply, Requests};
+use crate::grpc::{PROTOCOL, errors};
+use crate::link::Link;
+use crate::messaging::{Family, Messaging, Permit, Problem};
+use crate::serve::ResponseFuture;
 
 /// `apache.rocketmq.v2.MessagingService`. Cheap to clone.
 #[derive(Clone)]
-pub struct Messaging {
-    pub(super) context: Arc<ServiceContext>,
+pub(super) struct MessagingService {
+    pub(super) context: Arc<Messaging>,
 }
 
 /// A call whose headers have arrived.
@@ -36,15 +38,9 @@ struct Call {
 }
 
 /// The caller, or the reason why the call is rejected.
-type Authenticated = Result<Caller, Problem>;
+type Authenticated = Result<GrpcCaller, Problem>;
 
-impl Messaging {
-    /// Creates the service.
-    #[must_use]
-    pub fn new(parts: ServiceParts) -> Self {
-        Self { context: Arc::new(ServiceContext::new(parts)) }
-    }
-
+impl MessagingService {
     /// Starts a call whose request messages have at most `max_bytes`.
     pub(super) fn respond(
         self,
@@ -78,7 +74,7 @@ impl Messaging {
             "ReceiveMessage" => call::respond(self.receive(call)),
             "ChangeInvisibleDuration" => call::respond(self.change(call)),
             "Telemetry" => call::respond(async move {
-                let caller = Caller::admit(&call.headers, call.link, &self.context.access)
+                let caller = GrpcCaller::admit(&call.headers, call.link, &self.context.access)
                     .map_err(|problem| problem.stream_error())?;
                 Ok(call::streaming(telemetry::answer(&self.context, caller, call.requests)))
             }),
@@ -114,7 +110,7 @@ impl Messaging {
         call: Call,
     ) -> Result<(Authenticated, Q), tonic::Status> {
         let request = call.requests.single().await?;
-        Ok((Caller::admit(&call.headers, call.link, &self.context.access), request))
+        Ok((GrpcCaller::admit(&call.headers, call.link, &self.context.access), request))
     }
 
     /// Admits a call and checks its request.
@@ -123,7 +119,7 @@ impl Messaging {
         caller: Authenticated,
         family: Family,
         request: &mut Q,
-    ) -> Result<(Caller, Permit), Problem> {
+    ) -> Result<(GrpcCaller, Permit), Problem> {
         let caller = caller?;
         let permit = self.context.call_limits.call(family)?;
         self.check(&caller, request)?;
@@ -133,12 +129,12 @@ impl Messaging {
     /// Records the caller's activity, resolves the namespaces in a request and authorizes it.
     fn check<Q: ResourceNames + RequiredPermissions>(
         &self,
-        caller: &Caller,
+        caller: &GrpcCaller,
         request: &mut Q,
     ) -> Result<(), Problem> {
         self.context.record_activity(caller)?;
         request.resolve(&caller.namespace)?;
-        Ok(self.context.access.authorize(&caller.pass, request.required_permissions())?)
+        Ok(self.context.access.authorize(&caller.identity, request.required_permissions())?)
     }
 
     async fn receive(self, call: Call) -> Reply {
@@ -173,13 +169,18 @@ impl Messaging {
         result: Result<A, Problem>,
     ) -> Reply {
         let answer = result.unwrap_or_else(|problem| A::refused(problem.status()));
-        self.context.metrics.call(method, answer.code(), began.elapsed());
+        self.context.metrics.call(PROTOCOL, method, errors::name(answer.code()), began.elapsed());
         call::unary(&answer)
     }
 
     async fn unimplemented(self, method: &'static str, call: Call) -> Reply {
         call.requests.single::<()>().await?;
-        self.context.metrics.call(method, Code::NotImplemented.into(), Duration::ZERO);
+        self.context.metrics.call(
+            PROTOCOL,
+            method,
+            errors::name(Code::NotImplemented.into()),
+            Duration::ZERO,
+        );
         Err(tonic::Status::unimplemented(format!("Method {SERVICE}/{method} is unimplemented")))
     }
 }

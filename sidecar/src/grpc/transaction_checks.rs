@@ -21,10 +21,11 @@ use waybill_protocol::{
 };
 
 use super::convert::{BodyDigest, MessageWriter};
-use super::{Metrics, errors};
+use super::errors;
 use crate::backend::{Announcer, MessageService};
 use crate::clients::Sessions;
 use crate::limits;
+use crate::messaging::Metrics;
 use crate::namespace;
 
 /// Announces producers to brokers and forwards transaction checks to them.

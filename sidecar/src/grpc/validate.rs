@@ -14,10 +14,10 @@ use waybill_protocol::{
     names,
 };
 
-use super::errors::Problem;
 use crate::backend::{Filter, FilterKind};
 use crate::config::Config;
 use crate::limits;
+use crate::messaging::Problem;
 
 /// Validates and returns a topic name.
 pub(super) fn topic(resource: Option<&Resource>) -> Result<&str, Problem> {

@@ -12,7 +12,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::body::Body;
 
-use super::{io::ClientIo, link::Link};
+use super::io::ClientIo;
+use crate::link::Link;
 use crate::{config::Config, limits};
 
 /// The time a client has to answer an HTTP/2 ping.

@@ -11,7 +11,8 @@ use std::{
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, ReadBuf};
 use waybill_net::tls::Stream;
 
-use super::{link::Link, slot::ConnectionSlot};
+use super::slot::ConnectionSlot;
+use crate::link::Link;
 
 /// The first bytes from every HTTP/2 client.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -4,11 +4,8 @@
 //! only after it has sent the HTTP/2 preface.
 
 mod accept;
-pub mod call;
-pub mod framing;
 mod http2;
 mod io;
-mod link;
 mod proxy;
 mod slot;
 mod tls;
@@ -17,6 +14,5 @@ pub use self::{
     accept::{Limits, ServeMetrics, incoming},
     http2::{Http2Server, ResponseFuture, after_others},
     io::ClientIo,
-    link::{Link, LinkState},
     tls::Tls,
 };

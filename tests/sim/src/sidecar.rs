@@ -18,7 +18,8 @@ use waybill_sidecar::access::Access;
 use waybill_sidecar::backend::{BackendMetrics, MessageService, Voucher, remote_options};
 use waybill_sidecar::clients::Sessions;
 use waybill_sidecar::config::Config;
-use waybill_sidecar::grpc::{Messaging, Metrics, ServiceParts, router};
+use waybill_sidecar::grpc::router;
+use waybill_sidecar::messaging::{Messaging, Metrics, ServiceParts};
 use waybill_sidecar::receipts::{Changer, DrainPolicy, Policy, Receipts};
 use waybill_sidecar::serve::ClientIo;
 

@@ -13,8 +13,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, header};
 use prost::Message;
 use tokio::sync::Mutex;
 use tonic::Status;
+use waybill_sidecar::grpc::framing::{self, Decoder};
 use waybill_sidecar::serve::after_others;
-use waybill_sidecar::serve::framing::{self, Decoder};
 
 use super::{CALL_TIMEOUT, CallError, socket};
 use crate::profile;

@@ -11,13 +11,14 @@ use waybill_protocol::grpc::v2::{
 };
 
 use crate::backend::{BackendError, LeaseRef};
-use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{errors, metadata::GrpcCaller, validate};
 use crate::limits;
+use crate::messaging::{Messaging, Problem};
 use crate::receipts::{AckOutcome, Holder};
 
 pub(in crate::grpc) async fn answer(
-    context: &ServiceContext,
-    caller: &Caller,
+    context: &Messaging,
+    caller: &GrpcCaller,
     request: AckMessageRequest,
 ) -> Result<AckMessageResponse, Problem> {
     let topic = validate::topic(request.topic.as_ref())?;
@@ -36,7 +37,7 @@ pub(in crate::grpc) async fn answer(
 
 /// Acks all well-formed handles together and returns one result per entry, in order.
 async fn ack(
-    context: &ServiceContext,
+    context: &Messaging,
     holder: Holder<'_>,
     entries: Vec<AckMessageEntry>,
 ) -> Vec<AckMessageResultEntry> {

@@ -9,17 +9,16 @@ use waybill_protocol::{
 use crate::backend::BackendError;
 use crate::batching::{Cause, LeaseChange};
 use crate::clients::misreads_delays;
-use crate::grpc::{
-    ServiceContext, call_limits::Permit, errors, errors::Problem, lite, metadata::Caller, validate,
-};
+use crate::grpc::{errors, lite, metadata::GrpcCaller, validate};
+use crate::messaging::{Messaging, Permit, Problem};
 use crate::receipts::{ChangeOutcome, Holder};
 use crate::slots::stated;
 
 /// Handles the call. It checks `permit` itself, because a nack must stop renewal even under
 /// overload.
 pub(in crate::grpc) async fn answer(
-    context: &ServiceContext,
-    caller: &Caller,
+    context: &Messaging,
+    caller: &GrpcCaller,
     request: ChangeInvisibleDurationRequest,
     permit: Result<Permit, Problem>,
 ) -> Result<ChangeInvisibleDurationResponse, Problem> {
@@ -108,7 +107,7 @@ fn nacks_by_change(kind: ClientType) -> bool {
 /// The attempt of an untracked lease is unknown, as after a restart. The client's own delay is then
 /// the better guess, unless it is zero, which would use up all attempts at once.
 async fn backoff_ms(
-    context: &ServiceContext,
+    context: &Messaging,
     holder: Holder<'_>,
     handle: &ReceiptHandle,
     asked_ms: i64,

@@ -8,11 +8,12 @@
 use waybill_protocol::grpc::v2::{ChangeInvisibleDurationRequest, ChangeInvisibleDurationResponse};
 
 use crate::backend::LeaseRef;
-use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{errors, metadata::GrpcCaller, validate};
+use crate::messaging::{Messaging, Problem};
 
 pub(in crate::grpc) async fn answer(
-    context: &ServiceContext,
-    _caller: &Caller,
+    context: &Messaging,
+    _caller: &GrpcCaller,
     request: ChangeInvisibleDurationRequest,
 ) -> Result<ChangeInvisibleDurationResponse, Problem> {
     let lease = LeaseRef {

@@ -8,11 +8,12 @@ use waybill_protocol::{
 };
 
 use crate::backend::{BackendError, EndTransaction};
-use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{errors, metadata::GrpcCaller, validate};
+use crate::messaging::{Messaging, Problem};
 
 pub(in crate::grpc) async fn answer(
-    context: &ServiceContext,
-    _caller: &Caller,
+    context: &Messaging,
+    _caller: &GrpcCaller,
     request: EndTransactionRequest,
 ) -> Result<EndTransactionResponse, Problem> {
     let topic = validate::topic(request.topic.as_ref())?;

@@ -6,18 +6,19 @@ use waybill_protocol::grpc::v2::{
 
 use super::ack_message;
 use crate::backend::{ForwardRequest, LeaseRef};
-use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{errors, metadata::GrpcCaller, validate};
+use crate::messaging::{Messaging, Problem};
 use crate::receipts::Holder;
 
 pub(in crate::grpc) async fn answer(
-    context: &ServiceContext,
-    caller: &Caller,
+    context: &Messaging,
+    caller: &GrpcCaller,
     request: ForwardMessageToDeadLetterQueueRequest,
 ) -> Result<ForwardMessageToDeadLetterQueueResponse, Problem> {
     let topic = validate::topic(request.topic.as_ref())?;
     let group = validate::group(request.group.as_ref())?;
     let handle = validate::handle(&request.receipt_handle)?;
-    if context.access.limits(&caller.pass) {
+    if context.access.limits(&caller.identity) {
         let named = LeaseRef { group: group.into(), topic: topic.into(), handle: handle.clone() };
         context.messages.check_position(&named).await?;
     }

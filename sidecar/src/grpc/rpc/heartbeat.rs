@@ -8,13 +8,12 @@ use waybill_protocol::grpc::v2::{
 };
 
 use crate::clients::{Profile, merge};
-use crate::grpc::{
-    ServiceContext, client_kinds, errors, errors::Problem, lite, metadata::Caller, validate,
-};
+use crate::grpc::{client_kinds, errors, lite, metadata::GrpcCaller, validate};
+use crate::messaging::{Messaging, Problem};
 
 pub(in crate::grpc) async fn answer(
-    context: &ServiceContext,
-    caller: &Caller,
+    context: &Messaging,
+    caller: &GrpcCaller,
     request: HeartbeatRequest,
 ) -> Result<HeartbeatResponse, Problem> {
     let Some(profile) = context.sessions.profile(&caller.client_id) else {
@@ -58,7 +57,7 @@ fn client_type(profile: &Profile) -> ClientType {
 ///
 /// Never waits for a broker, because clients drop connections with late heartbeats. A lookup
 /// started here is ready by the next heartbeat.
-fn refresh(context: &ServiceContext, caller: &Caller, profile: &Profile) {
+fn refresh(context: &Messaging, caller: &GrpcCaller, profile: &Profile) {
     let Some(group) = &profile.group else { return };
     let known = context
         .messages

@@ -8,13 +8,14 @@ use waybill_protocol::grpc::v2::{ChangeInvisibleDurationResponse, Resource};
 
 use crate::access::Need;
 use crate::backend::LeaseRef;
-use crate::grpc::permissions::{RequiredPermissions, consuming};
+use crate::grpc::permissions::RequiredPermissions;
 use crate::grpc::resource_names::ResourceNames;
-use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{errors, metadata::GrpcCaller, validate};
+use crate::messaging::{Messaging, Problem, permissions::consuming};
 
 pub(in crate::grpc) async fn answer(
-    context: &ServiceContext,
-    _caller: &Caller,
+    context: &Messaging,
+    _caller: &GrpcCaller,
     request: NoteErrorRequest,
 ) -> Result<ChangeInvisibleDurationResponse, Problem> {
     let lease = LeaseRef {

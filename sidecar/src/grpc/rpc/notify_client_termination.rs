@@ -2,11 +2,12 @@
 
 use waybill_protocol::grpc::v2::{NotifyClientTerminationRequest, NotifyClientTerminationResponse};
 
-use crate::grpc::{ServiceContext, errors, errors::Problem, lite, metadata::Caller, validate};
+use crate::grpc::{errors, lite, metadata::GrpcCaller, validate};
+use crate::messaging::{Messaging, Problem};
 
 pub(in crate::grpc) async fn answer(
-    context: &ServiceContext,
-    caller: &Caller,
+    context: &Messaging,
+    caller: &GrpcCaller,
     request: NotifyClientTerminationRequest,
 ) -> Result<NotifyClientTerminationResponse, Problem> {
     if request.group.as_ref().is_some_and(|group| !group.name.is_empty()) {

@@ -11,16 +11,17 @@ use waybill_protocol::lite::parent_of;
 use super::query_route::{permission, reachable};
 use crate::backend::BackendError;
 use crate::backend::routes::{MASTER, TopicRoute};
-use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{errors, metadata::GrpcCaller, validate};
 use crate::limits;
+use crate::messaging::{Messaging, Problem};
 use crate::namespace;
 
 /// Stands for all queues of a broker.
 const ANY_QUEUE: i32 = -1;
 
 pub(in crate::grpc) async fn answer(
-    context: &ServiceContext,
-    caller: &Caller,
+    context: &Messaging,
+    caller: &GrpcCaller,
     request: QueryAssignmentRequest,
 ) -> Result<QueryAssignmentResponse, Problem> {
     if caller.python {

@@ -17,13 +17,14 @@ use waybill_protocol::{
 
 use crate::backend::routes::TopicRoute;
 use crate::config::Config;
-use crate::grpc::{ServiceContext, errors, errors::Problem, metadata::Caller, validate};
+use crate::grpc::{errors, metadata::GrpcCaller, validate};
 use crate::limits;
+use crate::messaging::{Messaging, Problem};
 use crate::namespace;
 
 pub(in crate::grpc) async fn answer(
-    context: &ServiceContext,
-    _caller: &Caller,
+    context: &Messaging,
+    _caller: &GrpcCaller,
     request: QueryRouteRequest,
 ) -> Result<QueryRouteResponse, Problem> {
     let topic = validate::topic(request.topic.as_ref())?;

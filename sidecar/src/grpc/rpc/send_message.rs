@@ -14,16 +14,15 @@ use waybill_protocol::{
 };
 
 use crate::backend::{SendRequest, SendResult, SendStatus};
-use crate::grpc::{
-    ServiceContext, convert, errors, errors::Problem, lite, metadata::Caller, validate,
-};
+use crate::grpc::{convert, errors, lite, metadata::GrpcCaller, validate};
+use crate::messaging::{Messaging, Problem};
 
 /// Retry and dead-letter topics accept every message type.
 const UNTYPED_PREFIXES: [&str; 2] = ["%RETRY%", "%DLQ%"];
 
 pub(in crate::grpc) async fn answer(
-    context: &ServiceContext,
-    caller: &Caller,
+    context: &Messaging,
+    caller: &GrpcCaller,
     request: SendMessageRequest,
 ) -> Result<SendMessageResponse, Problem> {
     let config = context.config.get();
@@ -50,7 +49,7 @@ pub(in crate::grpc) async fn answer(
     let one_by_one = messages.iter().any(|message| goes_alone(system(message)));
     let peer = caller.link.peer.map(|address| address.ip());
     for mut request in requests(context, messages, one_by_one, &topic, now_ms, peer)? {
-        if let Some(user) = caller.pass.access_key() {
+        if let Some(user) = caller.identity.access_key() {
             request.sender = Some(user.to_owned());
         }
         let count = request.messages.len();
@@ -108,7 +107,7 @@ fn goes_alone(system: &SystemProperties) -> bool {
 
 /// Builds the broker requests, normally a single batch.
 fn requests(
-    context: &ServiceContext,
+    context: &Messaging,
     messages: Vec<Message>,
     one_by_one: bool,
     topic: &str,
@@ -142,7 +141,7 @@ fn requests(
 
 /// Checks that each message type matches the topic's, if type checking is enabled.
 pub(in crate::grpc) async fn check_types(
-    context: &ServiceContext,
+    context: &Messaging,
     topic: &str,
     types: impl IntoIterator<Item = TopicType>,
 ) -> Result<(), Problem> {

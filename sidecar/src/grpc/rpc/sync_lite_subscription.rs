@@ -7,11 +7,12 @@ use waybill_protocol::grpc::v2::{
 use waybill_protocol::lite::parent_of;
 use waybill_protocol::remoting::{LiteAction, LiteStart, LiteSubscription};
 
-use crate::grpc::{ServiceContext, errors, errors::Problem, lite, metadata::Caller, validate};
+use crate::grpc::{errors, lite, metadata::GrpcCaller, validate};
+use crate::messaging::{Messaging, Problem};
 
 pub(in crate::grpc) async fn answer(
-    context: &ServiceContext,
-    caller: &Caller,
+    context: &Messaging,
+    caller: &GrpcCaller,
     request: SyncLiteSubscriptionRequest,
 ) -> Result<SyncLiteSubscriptionResponse, Problem> {
     let topic = validate::topic(request.topic.as_ref())?;

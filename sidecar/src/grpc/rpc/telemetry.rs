@@ -17,17 +17,19 @@ use waybill_protocol::{
 
 use crate::backend::BackendError;
 use crate::clients::{CommandSender, Profile, carry_over, merge, settings_command};
+use crate::grpc::call::Requests;
+use crate::grpc::{PROTOCOL, errors};
 use crate::grpc::{
-    ServiceContext, client_kinds, errors::Problem, metadata::Caller,
-    permissions::RequiredPermissions as _, resource_names::ResourceNames as _, validate,
+    client_kinds, metadata::GrpcCaller, permissions::RequiredPermissions as _,
+    resource_names::ResourceNames as _, validate,
 };
 use crate::limits;
-use crate::serve::call::Requests;
+use crate::messaging::{Messaging, Problem};
 
 /// Responds immediately, because some clients wait for the headers before sending anything.
 pub(in crate::grpc) fn answer(
-    context: &Arc<ServiceContext>,
-    caller: Caller,
+    context: &Arc<Messaging>,
+    caller: GrpcCaller,
     inbound: Requests,
 ) -> impl Stream<Item = Result<TelemetryCommand, tonic::Status>> + use<> {
     let (sender, receiver) = mpsc::channel(limits::TELEMETRY_QUEUE);
@@ -38,8 +40,8 @@ pub(in crate::grpc) fn answer(
 }
 
 struct TelemetrySession {
-    context: Arc<ServiceContext>,
-    caller: Caller,
+    context: Arc<Messaging>,
+    caller: GrpcCaller,
     stream: u64,
     sender: CommandSender,
 }
@@ -54,7 +56,7 @@ impl TelemetrySession {
             let command = tokio::select! {
                 // Boxed, or every waiting client would hold room for two commands.
                 command = inbound.message::<Box<TelemetryCommand>>() => command,
-                refusal = self.context.access.revoked(&self.caller.pass, needs) => {
+                refusal = self.context.access.revoked(&self.caller.identity, needs) => {
                     // If the queue is full, the client's next call reports the error.
                     let _full = self.sender.try_send(Err(Problem::from(refusal).stream_error()));
                     break;
@@ -80,7 +82,12 @@ impl TelemetrySession {
                 Box::new(told)
             });
             let code = answer.as_ref().map_or_else(Problem::code, |_| Code::Ok);
-            self.context.metrics.call("Telemetry", code.into(), began.elapsed());
+            self.context.metrics.call(
+                PROTOCOL,
+                "Telemetry",
+                errors::name(code.into()),
+                began.elapsed(),
+            );
             let refused = answer.is_err();
             let answer = answer.map_err(|problem| problem.stream_error());
             if self.sender.send(answer).await.is_err() || refused {
@@ -105,7 +112,7 @@ impl TelemetrySession {
     ) -> Result<(Arc<Settings>, TelemetryCommand), Problem> {
         own.resolve(&self.caller.namespace)?;
         let group = check(&own)?;
-        self.context.access.authorize(&self.caller.pass, own.required_permissions())?;
+        self.context.access.authorize(&self.caller.identity, own.required_permissions())?;
         let merged = Arc::new(self.merged(&own, group.as_deref()).await?);
         let command = settings_command(&merged);
         let own = Arc::new(own);

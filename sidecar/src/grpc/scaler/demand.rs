@@ -8,7 +8,7 @@ use waybill_protocol::topic::perm;
 use super::trigger::{SIGNED_TEXT, Trigger};
 use crate::access::{AccessError, CallerIdentity};
 use crate::backend::{BackendError, JobCount, Jobs};
-use crate::grpc::{ServiceContext, permissions};
+use crate::messaging::{Messaging, permissions};
 
 /// The jobs that can run: those in flight, and the ready ones that a free worker would get.
 pub(super) struct Demand {
@@ -19,10 +19,7 @@ pub(super) struct Demand {
 
 impl Demand {
     /// Counts the jobs, if the trigger's user may consume them.
-    pub(super) async fn measure(
-        context: &ServiceContext,
-        trigger: &Trigger,
-    ) -> Result<Self, Status> {
+    pub(super) async fn measure(context: &Messaging, trigger: &Trigger) -> Result<Self, Status> {
         let (caller, group) = (admit(context, trigger)?, trigger.group.as_str());
         let JobCount { mut topics, incomplete } =
             context.messages.count_jobs(group).await.map_err(backend_status)?;
@@ -62,10 +59,7 @@ impl Demand {
 }
 
 /// Returns the jobs that one worker takes: the trigger's number, the group's slots, or 1.
-pub(super) async fn jobs_per_worker(
-    context: &ServiceContext,
-    trigger: &Trigger,
-) -> Result<u64, Status> {
+pub(super) async fn jobs_per_worker(context: &Messaging, trigger: &Trigger) -> Result<u64, Status> {
     admit(context, trigger)?;
     if let Some(number) = trigger.jobs_per_worker {
         return Ok(number);
@@ -90,13 +84,13 @@ fn within_limits(jobs: Jobs, config: &SubscriptionGroupConfig) -> Jobs {
     Jobs { ready: jobs.ready.min(free), ..jobs }
 }
 
-async fn is_readable(context: &ServiceContext, topic: &str) -> bool {
+async fn is_readable(context: &Messaging, topic: &str) -> bool {
     let config = context.messages.current_topic_config(topic).await.ok();
     config.is_none_or(|config| config.perm & perm::READ != 0)
 }
 
 /// Checks that the trigger's user may consume in the group.
-fn admit(context: &ServiceContext, trigger: &Trigger) -> Result<CallerIdentity, Status> {
+fn admit(context: &Messaging, trigger: &Trigger) -> Result<CallerIdentity, Status> {
     let (access, header) = (&context.access, trigger.authorization.as_deref());
     let caller = access.authenticate(header, Some(SIGNED_TEXT)).map_err(access_status)?;
     access.authorize(&caller, [permissions::in_group(&trigger.group)]).map_err(access_status)?;

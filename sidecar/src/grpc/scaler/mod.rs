@@ -19,11 +19,10 @@ use waybill_protocol::grpc::keda::{
 
 use self::demand::{Demand, jobs_per_worker};
 use self::trigger::Trigger;
-use super::ServiceContext;
-use super::call_limits::{Family, Permit};
+use crate::grpc::call::{self, Reply, Requests};
 use crate::limits;
+use crate::messaging::{Family, Messaging, Permit};
 use crate::serve::ResponseFuture;
-use crate::serve::call::{self, Reply, Requests};
 
 /// The name of the service.
 pub(super) const SERVICE: &str = "externalscaler.ExternalScaler";
@@ -35,11 +34,11 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts a call.
-pub(super) fn respond(context: Arc<ServiceContext>, request: Request<Incoming>) -> ResponseFuture {
+pub(super) fn respond(context: Arc<Messaging>, request: Request<Incoming>) -> ResponseFuture {
     call::respond(answer(context, request))
 }
 
-async fn answer(context: Arc<ServiceContext>, request: Request<Incoming>) -> Reply {
+async fn answer(context: Arc<Messaging>, request: Request<Incoming>) -> Reply {
     let (head, body) = request.into_parts();
     let requests = Requests::new(&head.headers, body, limits::TRIGGER_BYTES)?;
     let method = head.uri.path().rsplit('/').next().unwrap_or_default();
@@ -67,7 +66,7 @@ async fn answer(context: Arc<ServiceContext>, request: Request<Incoming>) -> Rep
 
 /// One admitted call. Each answer checks the trigger's keys again.
 struct Query {
-    context: Arc<ServiceContext>,
+    context: Arc<Messaging>,
     trigger: Trigger,
     _permit: Permit,
 }

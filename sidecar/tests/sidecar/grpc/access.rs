@@ -398,7 +398,7 @@ async fn a_request_that_is_withheld_does_not_outlive_its_key() {
     let rotated = USERS.replace("sender-secret", "a-new-secret");
     guarded.rewrite(&rotated, |shown| shown["generation"] == 2).await;
     let frame =
-        waybill_sidecar::serve::framing::encode(&v2::SendMessageRequest { messages: messages(1) });
+        waybill_sidecar::grpc::framing::encode(&v2::SendMessageRequest { messages: messages(1) });
     release.send(hyper::body::Frame::data(frame.expect("a frame"))).expect("an open call");
     let body = response.await.expect("a response").into_body().collect().await.expect("a body");
     let answer: v2::SendMessageResponse =

@@ -8,7 +8,7 @@ use tower::ServiceExt as _;
 use waybill_protocol::grpc::v2;
 use waybill_sidecar::config::Config;
 use waybill_sidecar::grpc::SERVICE;
-use waybill_sidecar::serve::framing::encode;
+use waybill_sidecar::grpc::framing::encode;
 
 use crate::grpc::common::*;
 

@@ -16,9 +16,10 @@ use waybill_protocol::handle::ReceiptHandle;
 use crate::backend::{PopRequest, PoppedMessage};
 use crate::clients::WaitingCall;
 use crate::grpc::convert::{self, MessageWriter};
-use crate::grpc::{ServiceContext, errors::Problem};
+use crate::grpc::framing;
+use crate::grpc::{PROTOCOL, errors};
+use crate::messaging::{Messaging, Problem};
 use crate::receipts::{ChannelKind, Holder};
-use crate::serve::framing;
 
 /// A larger response may exceed the client's flow control window or its size limit.
 const LARGE_BYTES: usize = 64 * 1024;
@@ -27,7 +28,7 @@ const FIELDS_BYTES: usize = 256;
 
 /// Messages leased for a client. Dropping this before [`Delivery::done`] releases them.
 pub(super) struct Delivery {
-    context: Arc<ServiceContext>,
+    context: Arc<Messaging>,
     client: String,
     group: String,
     topic: String,
@@ -51,7 +52,7 @@ struct SingleMessage {
 
 impl Delivery {
     pub(super) fn new(
-        context: Arc<ServiceContext>,
+        context: Arc<Messaging>,
         pop: &PopRequest,
         keeps_written: bool,
         messages: &[PoppedMessage],
@@ -180,7 +181,7 @@ impl ReceiveOutcome {
 /// A reset or broken stream counts as undelivered, because clients pass messages to the application
 /// only after a successful call. The C++ client is the exception and passes on all it has read.
 pub(in crate::grpc) struct ReceiveStream {
-    context: Arc<ServiceContext>,
+    context: Arc<Messaging>,
     began: Instant,
     /// Keeps the client alive while the stream is open.
     _waiting: Option<WaitingCall>,
@@ -201,7 +202,7 @@ enum State {
 impl ReceiveStream {
     /// Creates a stream that waits for `poll`.
     pub(super) fn polling(
-        context: Arc<ServiceContext>,
+        context: Arc<Messaging>,
         began: Instant,
         waiting: WaitingCall,
         writer: MessageWriter,
@@ -212,7 +213,7 @@ impl ReceiveStream {
     }
 
     /// Creates a stream that only reports `problem`.
-    pub(super) fn refused(context: Arc<ServiceContext>, began: Instant, problem: &Problem) -> Self {
+    pub(super) fn refused(context: Arc<Messaging>, began: Instant, problem: &Problem) -> Self {
         let state = State::Status(ReceiveOutcome::refused(problem));
         Self { context, began, _waiting: None, writer: MessageWriter::default(), state }
     }
@@ -283,7 +284,12 @@ impl Stream for ReceiveStream {
         }
         Poll::Ready(match std::mem::replace(&mut this.state, State::Done) {
             State::Status(ReceiveOutcome { status, messages, delivery }) => {
-                this.context.metrics.call("ReceiveMessage", status.code, this.began.elapsed());
+                this.context.metrics.call(
+                    PROTOCOL,
+                    "ReceiveMessage",
+                    errors::name(status.code),
+                    this.began.elapsed(),
+                );
                 Some(this.chunk(Some(status), messages.into_iter(), delivery))
             }
             State::Messages(messages, delivery) => Some(this.chunk(None, messages, delivery)),

@@ -4,7 +4,6 @@
 //! releases them unless the stream is read to its end. A cancelled poll releases its own messages.
 
 mod delivery;
-mod refused;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +16,6 @@ use waybill_protocol::{
 };
 
 use self::delivery::{Delivery, ReceiveOutcome, ReceiveStream};
-pub(in crate::grpc) use self::refused::StreamResets;
 use crate::access::CallerIdentity;
 use crate::backend::{
     BackendError, ForwardRequest, LeaseRef, PopRequest, PopResult, PopStatus, PoppedMessage,
@@ -26,10 +24,10 @@ use crate::clients::{Profile, WrittenMessage, is_fifo, max_attempts};
 use crate::config::Config;
 use crate::grpc::convert::MessageWriter;
 use crate::grpc::{
-    ServiceContext, call_limits::Permit, errors, errors::Problem, implicit_settings, lite,
-    metadata::Caller, permissions, permissions::RequiredPermissions as _,
+    errors, implicit_settings, lite, metadata::GrpcCaller, permissions::RequiredPermissions as _,
     resource_names::ResourceNames as _, validate,
 };
+use crate::messaging::{Messaging, Permit, Problem, permissions};
 use crate::namespace;
 use crate::receipts::{
     self, ChannelKind, Holder, LeaseSettings, Mode, Offer, ReceivedLease, Registration,
@@ -62,8 +60,8 @@ const ISOLATION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the response stream, which starts at once on an error and otherwise after the poll.
 pub(in crate::grpc) async fn answer(
-    context: &Arc<ServiceContext>,
-    caller: Result<Caller, Problem>,
+    context: &Arc<Messaging>,
+    caller: Result<GrpcCaller, Problem>,
     mut request: ReceiveMessageRequest,
 ) -> ReceiveStream {
     let began = Instant::now();
@@ -97,11 +95,11 @@ pub(in crate::grpc) async fn answer(
 }
 
 async fn check(
-    context: &Arc<ServiceContext>,
-    caller: &Caller,
+    context: &Arc<Messaging>,
+    caller: &GrpcCaller,
     request: ReceiveMessageRequest,
 ) -> Result<Receive, Problem> {
-    context.access.authorize(&caller.pass, request.required_permissions())?;
+    context.access.authorize(&caller.identity, request.required_permissions())?;
     if caller.python {
         context.sessions.record_running(&caller.client_id);
     }
@@ -164,7 +162,7 @@ async fn check(
         subscribed_topics: profile.subscribed_with(topic),
         grant: None,
     };
-    let pass = caller.pass.clone();
+    let pass = caller.identity.clone();
     // The published client names every attempt.
     let is_published = caller.python && pop.attempt_id.as_ref().is_some_and(|id| !id.is_empty());
     let is_watched = is_published && kind == ClientType::PushConsumer && mode.is_some();
@@ -271,7 +269,7 @@ struct GroupSettings {
 impl GroupSettings {
     /// Fetches the current settings. On a temporary failure, uses those last sent to the client.
     async fn read(
-        context: &ServiceContext,
+        context: &Messaging,
         profile: &Profile,
         group: &str,
         topic: &str,
@@ -308,7 +306,7 @@ impl GroupSettings {
 }
 
 /// Waits for messages.
-async fn poll(context: Arc<ServiceContext>, receive: Receive) -> ReceiveOutcome {
+async fn poll(context: Arc<Messaging>, receive: Receive) -> ReceiveOutcome {
     let Receive {
         pop,
         pass,
@@ -383,7 +381,7 @@ async fn poll(context: Arc<ServiceContext>, receive: Receive) -> ReceiveOutcome 
 
 /// Completes when a sidecar or group setting changes the lease that this poll should request.
 async fn outdated(
-    context: &ServiceContext,
+    context: &Messaging,
     pop: &PopRequest,
     lease: LeaseSource,
     (mode, slots, limits): (Option<Mode>, ConsumerSlots, GroupLimits),
@@ -409,7 +407,7 @@ async fn outdated(
 
 /// Sorts popped messages into those to deliver, discard and dead-letter.
 struct MessageSorter<'a> {
-    context: &'a Arc<ServiceContext>,
+    context: &'a Arc<Messaging>,
     pop: &'a PopRequest,
     mode: Option<Mode>,
     max_attempts: i32,
@@ -538,7 +536,7 @@ impl RejectedMessages {
     }
 
     /// Acks filtered messages and dead-letters exhausted ones. Failures are redelivered on expiry.
-    async fn finish(self, context: &ServiceContext, pop: &PopRequest) {
+    async fn finish(self, context: &Messaging, pop: &PopRequest) {
         let (group, topic): (Arc<str>, Arc<str>) =
             (pop.group.as_str().into(), pop.topic.as_str().into());
         let lease = |message: PoppedMessage| LeaseRef {

@@ -22,7 +22,8 @@ use waybill_sidecar::access::Access;
 use waybill_sidecar::backend::{BackendMetrics, MessageService, Voucher};
 use waybill_sidecar::clients::Sessions;
 use waybill_sidecar::config::Config;
-use waybill_sidecar::grpc::{Messaging, Metrics, ServiceParts, router};
+use waybill_sidecar::grpc::router;
+use waybill_sidecar::messaging::{Messaging, Metrics, ServiceParts};
 use waybill_sidecar::receipts::{Policy, Receipts};
 use waybill_sidecar::serve::{Limits, ServeMetrics, Tls, incoming};
 

@@ -17,10 +17,8 @@ use prost::Message;
 use tonic::{Status, body::Body, codec::Codec as _, codec::EncodeBody, metadata::MetadataValue};
 use waybill_protocol::grpc::Codec;
 
-use super::{
-    framing::{self, Decoder},
-    http2::ResponseFuture,
-};
+use super::framing::{self, Decoder};
+use crate::serve::ResponseFuture;
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
@@ -108,7 +106,7 @@ pub fn framed(chunks: impl Stream<Item = Bytes> + Send + 'static) -> Response<Bo
     response(Body::new(StreamBody::new(frames.map(Ok::<_, Status>))))
 }
 
-/// Turns the work of a call into what [`Http2Server`](super::Http2Server) runs.
+/// Turns the work of a call into what [`Http2Server`](crate::serve::Http2Server) runs.
 pub fn respond(reply: impl Future<Output = Reply> + Send + 'static) -> ResponseFuture {
     Box::pin(reply.map(|reply| Ok::<_, Infallible>(reply.unwrap_or_else(Status::into_http))))
 }

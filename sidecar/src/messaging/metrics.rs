@@ -10,8 +10,6 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 
-use super::errors;
-
 /// Upper bounds of the latency buckets, in milliseconds.
 const LATENCY_MS: [f64; 12] =
     [0.5, 1.0, 2.0, 5.0, 10.0, 25.0, 50.0, 100.0, 500.0, 1_000.0, 5_000.0, 20_000.0];
@@ -49,7 +47,7 @@ struct OutcomeLabels {
 }
 
 waybill_ops::metrics! {
-    /// The metrics of the gRPC service. Cheap to clone.
+    /// The metrics of all adapters. Cheap to clone.
     #[derive(Debug, Clone)]
     pub struct Metrics {
         /// Client calls, by method and response code
@@ -83,52 +81,57 @@ impl Metrics {
     }
 
     /// Records a finished call.
-    pub(super) fn call(&self, method: &'static str, code: i32, took: Duration) {
-        let (protocol_type, request_code) = ("grpc", method);
-        let labels = RpcLabels { protocol_type, request_code, response_code: errors::name(code) };
+    pub(crate) fn call(
+        &self,
+        protocol_type: &'static str,
+        request_code: &'static str,
+        response_code: &'static str,
+        took: Duration,
+    ) {
+        let labels = RpcLabels { protocol_type, request_code, response_code };
         self.calls.get_or_create(&labels).inc();
         let labels = MethodLabels { protocol_type, request_code };
         self.latency.get_or_create(&labels).observe(took.as_secs_f64() * 1_000.0);
     }
 
     /// Counts stored messages.
-    pub(super) fn stored(&self, messages: usize, bytes: usize) {
+    pub(crate) fn stored(&self, messages: usize, bytes: usize) {
         self.messages_in.inc_by(messages as u64);
         self.bytes_in.inc_by(bytes as u64);
     }
 
     /// Counts delivered messages.
-    pub(super) fn delivered(&self, messages: usize, bytes: usize) {
+    pub(crate) fn delivered(&self, messages: usize, bytes: usize) {
         self.messages_out.inc_by(messages as u64);
         self.bytes_out.inc_by(bytes as u64);
     }
 
     /// Counts messages that could not be written to a client.
-    pub(super) fn undelivered(&self, messages: usize) {
+    pub(crate) fn undelivered(&self, messages: usize) {
         self.undelivered.inc_by(messages as u64);
     }
 
     /// Counts a message that a client did not read although it was sent alone.
-    pub(super) fn refused(&self) {
+    pub(crate) fn refused(&self) {
         self.refused.inc();
     }
 
     /// Counts a transaction check and whether it reached a producer.
-    pub(super) fn count_check(&self, told: bool) {
+    pub(crate) fn count_check(&self, told: bool) {
         let outcome = if told { "told" } else { "nobody" };
         self.checks.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
     /// Counts a receive as waiting until the guard is dropped.
     #[must_use]
-    pub(super) fn track_receive(&self) -> ReceiveGuard {
+    pub(crate) fn track_receive(&self) -> ReceiveGuard {
         self.waiting.inc();
         ReceiveGuard(self.waiting.clone())
     }
 }
 
 /// One waiting receive.
-pub(super) struct ReceiveGuard(Gauge);
+pub(crate) struct ReceiveGuard(Gauge);
 
 impl Drop for ReceiveGuard {
     fn drop(&mut self) {

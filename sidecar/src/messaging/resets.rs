@@ -15,7 +15,7 @@ const SWEEP_INTERVAL_MS: i64 = 1_000;
 
 /// The clients that recently reset a stream, per consumer group.
 #[derive(Debug, Default)]
-pub(in crate::grpc) struct StreamResets {
+pub(crate) struct StreamResets {
     known: Mutex<ResetTable>,
 }
 
@@ -53,12 +53,12 @@ struct ResetClient {
 
 impl StreamResets {
     /// Returns whether a client is limited to one message per receive.
-    pub(super) fn is_limited_to_one(&self, now_ms: i64, client: &str, group: &str) -> bool {
+    pub(crate) fn is_limited_to_one(&self, now_ms: i64, client: &str, group: &str) -> bool {
         self.known.lock().get(now_ms, client, group).is_some()
     }
 
     /// Records a fully read response whose largest message had `bytes` bytes.
-    pub(super) fn read(&self, now_ms: i64, client: &str, group: &str, bytes: usize) {
+    pub(crate) fn read(&self, now_ms: i64, client: &str, group: &str, bytes: usize) {
         if let Some(state) = self.known.lock().get(now_ms, client, group) {
             state.read_bytes = state.read_bytes.max(bytes);
         }
@@ -67,7 +67,7 @@ impl StreamResets {
     /// Records a reset and limits the client to one message per receive for a while.
     ///
     /// If it was already limited, returns the size of the largest message it has read since.
-    pub(super) fn reset(&self, now_ms: i64, client: &str, group: &str) -> Option<usize> {
+    pub(crate) fn reset(&self, now_ms: i64, client: &str, group: &str) -> Option<usize> {
         let singly_until_ms = now_ms.saturating_add(limits::SINGLE_DELIVERY_MS);
         let mut known = self.known.lock();
         if let Some(state) = known.get(now_ms, client, group) {

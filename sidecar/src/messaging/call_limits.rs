@@ -8,15 +8,15 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
-use super::errors::Problem;
+use super::problem::Problem;
 use crate::limits;
 
 /// Admits one call until dropped.
-pub(super) type Permit = OwnedSemaphorePermit;
+pub type Permit = OwnedSemaphorePermit;
 
 /// Groups of calls with separate limits, so that one cannot starve another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Family {
+pub enum Family {
     /// QueryRoute, QueryAssignment.
     Route,
     /// SendMessage, ForwardMessageToDeadLetterQueue, RecallMessage, EndTransaction.
@@ -31,7 +31,7 @@ pub(super) enum Family {
 
 /// One semaphore per kind of call.
 #[derive(Debug)]
-pub(super) struct CallLimits {
+pub(crate) struct CallLimits {
     route: Arc<Semaphore>,
     producer: Arc<Semaphore>,
     consumer: Arc<Semaphore>,
@@ -60,7 +60,7 @@ impl Default for CallLimits {
 }
 
 impl CallLimits {
-    pub(super) fn call(&self, family: Family) -> Result<Permit, Problem> {
+    pub(crate) fn call(&self, family: Family) -> Result<Permit, Problem> {
         let semaphore = match family {
             Family::Route => &self.route,
             Family::Producer => &self.producer,
@@ -71,18 +71,18 @@ impl CallLimits {
         semaphore.clone().try_acquire_owned().map_err(|_| Problem::FlowLimit)
     }
 
-    pub(super) fn receive(&self) -> Result<Permit, Problem> {
+    pub(crate) fn receive(&self) -> Result<Permit, Problem> {
         self.receives.clone().try_acquire_owned().map_err(|_| Problem::FlowLimit)
     }
 
     /// Delays the rejection of a receive briefly, or until `stop`.
-    pub(super) async fn delay_rejection(&self, stop: &CancellationToken) {
+    pub(crate) async fn delay_rejection(&self, stop: &CancellationToken) {
         if let Ok(_waits) = self.refusals.try_acquire() {
             let _stopped = tokio::time::timeout(limits::REJECTION_DELAY, stop.cancelled()).await;
         }
     }
 
-    pub(super) fn send_bytes(&self, bytes: usize) -> Result<Permit, Problem> {
+    pub(crate) fn send_bytes(&self, bytes: usize) -> Result<Permit, Problem> {
         let kib = u32::try_from(bytes.div_ceil(1024)).unwrap_or(u32::MAX);
         self.send_kib.clone().try_acquire_many_owned(kib).map_err(|_| Problem::FlowLimit)
     }

@@ -31,7 +31,7 @@ pub enum LinkState {
 }
 
 impl Link {
-    pub(super) fn new(peer: SocketAddr) -> Self {
+    pub(crate) fn new(peer: SocketAddr) -> Self {
         Self { state: AtomicU8::new(OPEN), peer: Some(peer) }
     }
 
@@ -51,7 +51,7 @@ impl Link {
     }
 
     /// Reading or writing failed.
-    pub(super) fn failed(&self, error: &io::Error) {
+    pub(crate) fn failed(&self, error: &io::Error) {
         use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
         if matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof) {
             self.mark_closed_by_peer();
