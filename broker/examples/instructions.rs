@@ -14,7 +14,7 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use waybill_broker::core::delivery::ledger::{
+use waybill_broker::core::ledger::{
     ChangedBy, DeliveryRef, HolderLoad, LeaseChange, Ledger, LedgerChange, PopArgs, Source, Verdict,
 };
 use waybill_broker::{Broker, BrokerConfig, FlushDiskType, Peer};

@@ -9,7 +9,7 @@
 
 use std::hint::black_box;
 
-use waybill_broker::core::delivery::ledger::{
+use waybill_broker::core::ledger::{
     ChangedBy, DeliveryRef, HolderLoad, LeaseChange, Ledger, LedgerChange, PopArgs, Source, Verdict,
 };
 use waybill_broker::rows::lease::{LEASE_VALUE_MAX, write_lease};

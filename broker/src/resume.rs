@@ -6,7 +6,7 @@ use crate::clients::absent::RETURN_MS;
 use crate::clients::registry::{Clients, is_broadcasting};
 use crate::config::BrokerConfig;
 use crate::core::Core;
-use crate::core::delivery::pull::is_popping;
+use crate::core::receive::pull::is_popping;
 use crate::error::BrokerError;
 
 /// Restores members and queue locks, and reserves for the members what they may have in hand.

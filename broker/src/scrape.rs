@@ -12,7 +12,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 
 use crate::Broker;
 use crate::core::UnreadCount;
-use crate::core::delivery::ledger::Counts;
+use crate::core::ledger::Counts;
 use crate::core::retention::PinReason;
 use crate::metrics::{ByGroup, ByTopic, ByTopicAndGroup};
 use waybill_store::Health;

@@ -4,19 +4,15 @@
 //! order of the changes. A response waits for its batch. If a batch fails, [`crate::Broker`]
 //! discards the core and rebuilds it from the store, so no change ever needs undoing.
 
-mod appearance;
-pub(crate) mod dead_letters;
-pub(crate) mod deduplication;
-pub mod delay;
-pub mod delivery;
-mod inspect;
-pub(crate) mod lite;
-mod objects;
+pub mod append;
+pub(crate) mod inspect;
+pub mod ledger;
+pub(crate) mod manage;
 mod open;
+pub(crate) mod receive;
 pub mod retention;
-pub mod topics;
-pub mod transactions;
-mod transfer;
+pub(crate) mod settle;
+pub mod state;
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -27,27 +23,27 @@ use parking_lot::{Mutex, RwLock};
 use tokio_util::sync::CancellationToken;
 use waybill_ops::clock::Clock;
 
-pub use dead_letters::forward::Forward;
-pub use dead_letters::redrive::Redrive;
-pub(crate) use deduplication::claims::Claim;
-pub use delay::deliver::DeliveryStep;
-pub(crate) use delivery::cancel::JobSelector;
-pub(crate) use delivery::filter::Filter;
-pub use delivery::ledger::DeliveryRef;
-pub use delivery::pop::notification::Notice;
-pub use delivery::pop::{DeliveredMessage, Pop, PopAnswer};
-pub use delivery::pull::send_back::SendBack;
-pub(crate) use delivery::pull::{Pull, PullMode, PullStatus};
-pub use delivery::reset::{Reset, ResetTo};
+pub(crate) use append::deduplication::claims::Claim;
+pub use append::delay::deliver::DeliveryStep;
+pub use append::send::{OutgoingMessage, Send, SendOutcome};
+pub use append::transactions::{EndTransaction, TransactionCheck};
 pub use inspect::counts::QueueStats;
 pub use inspect::leases::LeaseQuery;
 pub use inspect::lookup::ParkedMatch;
 pub use inspect::query::{Match, MessageSelector, Query, QueryAnswer};
+pub use ledger::DeliveryRef;
+pub(crate) use manage::cancel::JobSelector;
+pub use manage::redrive::Redrive;
+pub use manage::reset::{Reset, ResetTo};
+pub(crate) use manage::transfer::TRANSFER_HOLDER;
 pub(crate) use open::store_options;
+pub use receive::pop::notification::Notice;
+pub use receive::pop::{DeliveredMessage, Pop, PopAnswer};
+pub(crate) use receive::pull::{Pull, PullMode, PullStatus};
 pub use retention::unread::UnreadCount;
-pub use topics::send::{OutgoingMessage, Send, SendOutcome};
-pub use transactions::{EndTransaction, TransactionCheck};
-pub(crate) use transfer::TRANSFER_HOLDER;
+pub use settle::forward::Forward;
+pub use settle::send_back::SendBack;
+pub(crate) use state::filter::Filter;
 
 use crate::config::EffectiveConfig;
 use crate::error::BrokerError;
@@ -55,23 +51,23 @@ use crate::metrics::Metrics;
 use crate::rows::group::GroupInfo;
 use crate::rows::lease::CHANGE_BYTES_MAX;
 use crate::rows::topic::TopicInfo;
-use dead_letters::copies::GroupCopies;
-use dead_letters::last_attempts::LastAttempts;
-use dead_letters::marks::RedriveMarks;
-use delay::deliver::Delays;
-use delay::recall_key::RecallKey;
-use delivery::group_topic::GroupTopic;
-use delivery::holders::Holders;
-use delivery::holders::suspects::Suspects;
-use delivery::journal::Journal;
-use delivery::lease_clock::LeaseClock;
-use delivery::ledger::Ledger;
-use delivery::limits::Limits;
-use delivery::subscriptions::Subscriptions;
-use retention::floor::RetentionFloor;
-use topics::catalog::Catalog;
-use topics::queues::TopicQueues;
-use transactions::state::Transactions;
+use append::delay::deliver::Delays;
+use append::delay::recall_key::RecallKey;
+use append::transactions::state::Transactions;
+use ledger::Ledger;
+use receive::limits::Limits;
+use settle::last_attempts::LastAttempts;
+use state::catalog::Catalog;
+use state::floor::RetentionFloor;
+use state::group_copies::GroupCopies;
+use state::group_topic::GroupTopic;
+use state::holders::Holders;
+use state::journal::Journal;
+use state::lease_clock::LeaseClock;
+use state::queues::TopicQueues;
+use state::redrive_marks::RedriveMarks;
+use state::subscriptions::Subscriptions;
+use state::suspects::Suspects;
 use waybill_store::Store;
 
 /// The state of a broker, in memory and on disk.
@@ -104,7 +100,7 @@ pub struct Core {
     subscribed: Mutex<HashMap<u32, Arc<Subscriptions>>>,
     holders: Holders,
     journal: Journal,
-    notes: delivery::notes::JobNotes,
+    notes: state::notes::JobNotes,
     job_names: inspect::job_names::JobNames,
     delays: Delays,
     last_attempts: LastAttempts,
@@ -114,8 +110,8 @@ pub struct Core {
     redrive_marks: RedriveMarks,
     group_copies: GroupCopies,
     floor: RetentionFloor,
-    claims: Arc<deduplication::claims::Claims>,
-    admission: retention::admission::Admission,
+    claims: Arc<append::deduplication::claims::Claims>,
+    admission: append::admission::Admission,
     /// Open transactions and recent decisions.
     transactions: Mutex<Transactions>,
     /// Locked for the whole of a transfer, before any other lock.

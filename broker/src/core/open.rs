@@ -12,22 +12,22 @@ use waybill_ops::address::without_brackets;
 use waybill_ops::clock::Clock;
 
 use super::Core;
-use super::dead_letters::copies::GroupCopies;
-use super::dead_letters::last_attempts::LastAttempts;
-use super::dead_letters::marks::RedriveMarks;
-use super::delay::deliver::Delays;
-use super::delay::recall_key::RecallKey;
-use super::delivery::group_topic::GroupTopic;
-use super::delivery::holders::Holders;
-use super::delivery::holders::suspects::Suspects;
-use super::delivery::journal::Journal;
-use super::delivery::lease_clock::LeaseClock;
-use super::delivery::ledger::{LaneRow, Lease, Ledger, Progress};
-use super::delivery::limits::Limits;
-use super::delivery::notes::JobNotes;
+use super::append::delay::deliver::Delays;
+use super::append::delay::recall_key::RecallKey;
 use super::inspect::job_names::JobNames;
-use super::retention::floor::RetentionFloor;
-use super::topics::catalog::Catalog;
+use super::ledger::{LaneRow, Lease, Ledger, Progress};
+use super::receive::limits::Limits;
+use super::settle::last_attempts::LastAttempts;
+use super::state::catalog::Catalog;
+use super::state::floor::RetentionFloor;
+use super::state::group_copies::GroupCopies;
+use super::state::group_topic::GroupTopic;
+use super::state::holders::Holders;
+use super::state::journal::Journal;
+use super::state::lease_clock::LeaseClock;
+use super::state::notes::JobNotes;
+use super::state::redrive_marks::RedriveMarks;
+use super::state::suspects::Suspects;
 use crate::config::{BrokerConfig, EffectiveConfig, FlushDiskType};
 use crate::error::BrokerError;
 use crate::metrics::Metrics;
@@ -95,7 +95,7 @@ impl Core {
         let delays = Delays::new(config.timer_precision_ms);
         let redrive_marks =
             RedriveMarks::load(&store, &catalog.topics().iter().map(|topic| topic.id).collect())?;
-        let transactions = Mutex::new(super::transactions::restore(&config, &store)?);
+        let transactions = Mutex::new(super::append::transactions::restore(&config, &store)?);
         let has_legacy_offsets = !store.range(Keyspace::Offset, &[], &[], 1)?.is_empty();
         let core = Self {
             store_host: RwLock::new(store_host(&config, port)),

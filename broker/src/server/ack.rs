@@ -17,7 +17,7 @@ use super::pop::number;
 use super::{HandlerResult, ok, ok_json, ok_with};
 use crate::Broker;
 use crate::core::DeliveryRef;
-use crate::core::delivery::ledger::{AckOutcome, ChangeOutcome, LeaseChange};
+use crate::core::ledger::{AckOutcome, ChangeOutcome, LeaseChange};
 use crate::error::BrokerError;
 use crate::limits;
 

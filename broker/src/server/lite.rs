@@ -8,7 +8,7 @@ use waybill_protocol::remoting::{Command, JsonBody, LiteLag, LiteSubscriptions};
 
 use super::pop::number;
 use super::{HandlerResult, Peer, ok, required_field};
-use crate::core::lite::inspect::{LiteGroupView, ParentView};
+use crate::core::inspect::lite::{LiteGroupView, ParentView};
 use crate::error::BrokerError;
 use crate::{Broker, limits};
 

@@ -8,8 +8,8 @@ use waybill_protocol::remoting::{
 use super::pull::mode_of;
 use super::{HandlerResult, Peer, is_from_rocketmq, ok, ok_with, queue_number};
 use crate::Broker;
-use crate::core::delivery::pull::offsets::Committer;
-use crate::core::lite::reset::{WakePolls, split_queue_name};
+use crate::core::manage::lite_reset::{WakePolls, split_queue_name};
+use crate::core::receive::pull::offsets::Committer;
 use crate::core::{PullMode, Reset, ResetTo};
 use crate::error::BrokerError;
 

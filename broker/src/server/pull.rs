@@ -13,7 +13,7 @@ use super::conventions::shown;
 use super::{HandlerResult, Peer, bounded_body, ok, queue_number};
 use crate::Broker;
 use crate::clients::registry::is_broadcasting;
-use crate::core::delivery::pull::PullAnswer;
+use crate::core::receive::pull::PullAnswer;
 use crate::core::{Filter, Pull, PullMode, PullStatus};
 use crate::error::BrokerError;
 use crate::limits;

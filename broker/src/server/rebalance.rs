@@ -11,7 +11,7 @@ use waybill_protocol::remoting::{
 use super::{HandlerResult, bounded_body, ok, ok_json, route};
 use crate::Broker;
 use crate::clients::registry::is_broadcasting;
-use crate::core::delivery::pull::{POP, is_popping, mode_attribute};
+use crate::core::receive::pull::{POP, is_popping, mode_attribute};
 use crate::error::BrokerError;
 use crate::limits;
 

@@ -10,7 +10,7 @@ use waybill_protocol::remoting::{
 use super::conventions::{self, delayed_by, is_half};
 use super::{HandlerResult, Peer, ack::handle_ref, is_from_rocketmq, ok, send_once};
 use crate::Broker;
-use crate::core::dead_letters::origin;
+use crate::core::settle::origin;
 use crate::core::{Forward, OutgoingMessage, Send, SendBack, SendOutcome};
 use crate::error::BrokerError;
 

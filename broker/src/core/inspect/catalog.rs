@@ -11,8 +11,8 @@ use waybill_protocol::remoting::inspect::{
 use super::PAGE_MAX;
 use super::counts::queues;
 use crate::core::Core;
-use crate::core::delivery::group_topic::max_attempts;
-use crate::core::delivery::ledger::census::{RecountBudget, Tally};
+use crate::core::ledger::census::{RecountBudget, Tally};
+use crate::core::state::group_topic::max_attempts;
 use crate::error::BrokerError;
 use waybill_store::QueueKey;
 

@@ -3,11 +3,11 @@
 use waybill_protocol::remoting::TopicConfig;
 use waybill_protocol::remoting::inspect::{Change, LeasesQuery};
 
-use crate::core::delivery::group_topic::lock_all;
-use crate::core::lite::check_plain;
-use crate::core::topics::catalog::TOPICS_MAX;
-use crate::core::topics::shrink::{ReadQueues, Reader};
-use crate::core::topics::validate;
+use crate::core::manage::shrink::{ReadQueues, Reader};
+use crate::core::state::catalog::TOPICS_MAX;
+use crate::core::state::group_topic::lock_all;
+use crate::core::state::lite::check_plain;
+use crate::core::state::validate;
 use crate::core::{Core, OutgoingMessage, Send};
 use crate::error::BrokerError;
 use crate::limits;

@@ -8,8 +8,8 @@ use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::admin::{GroupCounts, TopicCounts};
 
 use crate::core::Core;
-use crate::core::delivery::group_topic::GroupTopic;
-use crate::core::delivery::ledger::Counts;
+use crate::core::ledger::Counts;
+use crate::core::state::group_topic::GroupTopic;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;

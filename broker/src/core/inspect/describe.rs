@@ -6,8 +6,8 @@ use waybill_protocol::message::{
 use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::admin::{DescribeAnswer, GroupState, MessageDescription};
 
-use crate::core::delivery::candidates::LogCandidates;
-use crate::core::delivery::filter::Filter;
+use crate::core::receive::candidates::LogCandidates;
+use crate::core::state::filter::Filter;
 use crate::core::{Core, Match, MessageSelector, ParkedMatch, Query};
 use crate::error::BrokerError;
 use crate::limits;

@@ -5,8 +5,8 @@ use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::names::{DLQ_PREFIX, dlq_topic};
 use waybill_protocol::remoting::inspect::{MessageHistory, MessageQuery, MessageRow, PastDelivery};
 
-use crate::core::delivery::journal::{EndedDelivery, Outcome};
-use crate::core::delivery::ledger::ChangedBy;
+use crate::core::ledger::ChangedBy;
+use crate::core::state::journal::{EndedDelivery, Outcome};
 use crate::core::{Core, Match, MessageSelector, Query};
 use crate::error::BrokerError;
 use crate::rows::note::JobKey;

@@ -14,9 +14,9 @@ use waybill_protocol::remoting::inspect::{LeaseCursor, LeasePage, LeaseRow, Leas
 
 use super::PAGE_MAX;
 use crate::core::Core;
-use crate::core::delivery::group_topic::GroupTopic;
-use crate::core::delivery::ledger::Lease;
-use crate::core::delivery::ledger::census::{LeaseOrder, RecountBudget, Tally};
+use crate::core::ledger::Lease;
+use crate::core::ledger::census::{LeaseOrder, RecountBudget, Tally};
+use crate::core::state::group_topic::GroupTopic;
 use crate::error::BrokerError;
 use waybill_store::QueueKey;
 

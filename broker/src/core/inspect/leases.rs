@@ -3,7 +3,7 @@
 use waybill_protocol::remoting::admin::LeaseView;
 
 use crate::core::Core;
-use crate::core::delivery::ledger::Lease;
+use crate::core::ledger::Lease;
 use crate::error::BrokerError;
 
 /// Selects leases. A field that is `None` matches everything.

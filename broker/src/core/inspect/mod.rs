@@ -1,5 +1,6 @@
 //! Read-only views for administration: counts, searches, leases and the drain report.
 
+pub(crate) mod appearance;
 mod browse;
 mod catalog;
 mod check;
@@ -11,7 +12,9 @@ mod history;
 pub(super) mod job_names;
 mod lease_page;
 pub(super) mod leases;
+pub(crate) mod lite;
 pub(super) mod lookup;
+pub(crate) mod members;
 mod oldest;
 pub(super) mod query;
 mod readers;

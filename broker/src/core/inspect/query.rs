@@ -14,7 +14,7 @@ use waybill_protocol::message::{
 
 use super::lookup::ParkedMatch;
 use crate::core::Core;
-use crate::core::transactions::GIVEN_UP_TOPIC;
+use crate::core::append::transactions::GIVEN_UP_TOPIC;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;

@@ -6,8 +6,8 @@ use waybill_protocol::remoting::admin::TopicCounts;
 use waybill_protocol::remoting::inspect::{GroupSummary, SubscriptionSummary, Summary};
 
 use super::counts::queues;
-use crate::core::delivery::group_topic::max_attempts;
-use crate::core::delivery::ledger::census::RecountBudget;
+use crate::core::ledger::census::RecountBudget;
+use crate::core::state::group_topic::max_attempts;
 use crate::core::{Core, UnreadCount};
 use crate::error::BrokerError;
 use waybill_store::{Admit, Health, QueueKey};

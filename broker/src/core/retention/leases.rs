@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use super::pins::Keep;
 use crate::core::Core;
-use crate::core::delivery::group_topic::GroupTopic;
-use crate::core::topics::catalog::reserved_hours;
-use crate::core::transactions::GIVEN_UP_TOPIC;
+use crate::core::append::transactions::GIVEN_UP_TOPIC;
+use crate::core::state::catalog::reserved_hours;
+use crate::core::state::group_topic::GroupTopic;
 use crate::error::BrokerError;
 use crate::rows::meta::Uptime;
 use crate::rows::topic::TopicInfo;

@@ -32,17 +32,17 @@
 //! - The log may always use a twentieth of the disk. If other files exceed the ratio on their own,
 //!   shrinking the log to nothing would not help.
 
-pub(super) mod admission;
-pub(super) mod floor;
 pub(super) mod forecast;
 pub(super) mod leases;
-mod pass;
+pub(crate) mod lite_expiry;
+pub(crate) mod lite_unread;
+pub(super) mod pass;
 mod pins;
-mod plan;
+pub(super) mod plan;
 mod purge;
 mod room;
 mod space;
-mod state;
+pub(super) mod state;
 pub(super) mod unread;
 pub(super) mod uptime;
 

@@ -50,7 +50,7 @@ impl Retention<'_> {
     }
 
     /// Returns the segments with times in uptime. Those with only deleted topics count as empty.
-    pub(super) async fn segments_to_judge(
+    pub(in crate::core) async fn segments_to_judge(
         &self,
         core: &Core,
         uptime: &Uptime,
@@ -85,7 +85,7 @@ impl Retention<'_> {
     }
 
     /// Returns the up-to-date uptime history.
-    pub(super) fn uptime(&self, core: &Core) -> Uptime {
+    pub(in crate::core) fn uptime(&self, core: &Core) -> Uptime {
         self.state.lock().update_uptime(core, i64::MAX).clone()
     }
 
@@ -293,7 +293,7 @@ impl Retention<'_> {
 }
 
 /// Derives the retention policy from the configuration.
-pub(super) fn policy(core: &Core) -> Policy {
+pub(in crate::core) fn policy(core: &Core) -> Policy {
     let config = core.config.load();
     Policy {
         age_ms: i64::try_from(config.file_reserved_time.saturating_mul(3_600_000))

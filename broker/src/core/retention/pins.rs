@@ -2,9 +2,9 @@
 
 use super::pass::policy;
 use crate::core::Core;
-use crate::core::delivery::group_topic::GroupTopic;
-use crate::core::delivery::ledger::Lease;
-use crate::core::topics::attributes::keeps_unfinished;
+use crate::core::ledger::Lease;
+use crate::core::state::attributes::keeps_unfinished;
+use crate::core::state::group_topic::GroupTopic;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Pins, QueueKey};
 

@@ -11,7 +11,10 @@ const AMPLE_SEGMENTS: u64 = 8;
 
 impl Core {
     /// Returns the usage that `diskMaxUsedSpaceRatio` limits, or `None` if that has no effect.
-    pub(super) fn limited_disk(&self, policy: Policy) -> Result<Option<DiskUsage>, StoreError> {
+    pub(in crate::core) fn limited_disk(
+        &self,
+        policy: Policy,
+    ) -> Result<Option<DiskUsage>, StoreError> {
         if policy.disk_max_percent >= 100 {
             return Ok(None);
         }
@@ -27,12 +30,12 @@ impl Core {
     }
 
     /// Returns true if the log is on a volume, and that is full.
-    pub(super) fn is_volume_full(&self) -> bool {
+    pub(in crate::core) fn is_volume_full(&self) -> bool {
         !self.store.has_objects() && self.store.health() == Health::DiskFull
     }
 
     /// Returns the space for truncations, unless it is ample.
-    pub(super) async fn scarce_room(&self) -> Result<Option<Room>, StoreError> {
+    pub(in crate::core) async fn scarce_room(&self) -> Result<Option<Room>, StoreError> {
         if self.store.has_objects() {
             return Ok(None);
         }

@@ -33,18 +33,18 @@ pub struct RetentionReport {
 /// State kept between retention passes.
 #[derive(Debug)]
 pub(crate) struct RetentionState {
-    pub(super) uptime: Uptime,
+    pub(in crate::core) uptime: Uptime,
     /// The lease time of the last update of `uptime`.
-    pub(super) seen_ms: i64,
-    pub(super) saved: Instant,
-    pub(super) forecast: Forecast,
+    pub(in crate::core) seen_ms: i64,
+    pub(in crate::core) saved: Instant,
+    pub(in crate::core) forecast: Forecast,
     /// The first message in the log whose topic existed at the last scan.
-    pub(super) living: LiveScan,
-    pub(super) last: RetentionReport,
+    pub(in crate::core) living: LiveScan,
+    pub(in crate::core) last: RetentionReport,
     /// Time of the last warning about lack of space.
-    pub(super) warned: Option<Instant>,
+    pub(in crate::core) warned: Option<Instant>,
     /// Bytes restated by the last truncation.
-    pub(super) restated_bytes: u64,
+    pub(in crate::core) restated_bytes: u64,
 }
 
 impl RetentionState {
@@ -75,7 +75,7 @@ impl RetentionState {
     }
 
     /// Adds the elapsed time, capped at `longest_ms`, to the uptime and returns the result.
-    pub(super) fn update_uptime(&mut self, core: &Core, longest_ms: i64) -> &Uptime {
+    pub(in crate::core) fn update_uptime(&mut self, core: &Core, longest_ms: i64) -> &Uptime {
         let now_ms = core.now();
         let passed_ms = now_ms.saturating_sub(self.seen_ms).clamp(0, longest_ms);
         self.seen_ms = now_ms;
@@ -90,7 +90,7 @@ impl RetentionState {
     }
 
     /// Saves the uptime.
-    pub(super) fn save(&self, core: &Core) {
+    pub(in crate::core) fn save(&self, core: &Core) {
         if core.store().admit(Admit::State).is_err() {
             return;
         }
@@ -108,17 +108,17 @@ const WARN_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The latest forecast of unread messages to be dropped.
 #[derive(Debug, Default)]
-pub(super) struct Forecast {
-    pub(super) checked: Option<Instant>,
+pub(in crate::core) struct Forecast {
+    pub(in crate::core) checked: Option<Instant>,
     /// The expected start of the log, and the first offsets that the queues will then have.
-    pub(super) cut: Option<(u64, Arc<HashMap<QueueKey, u64>>)>,
-    pub(super) unread: Vec<UnreadCount>,
-    pub(super) warned: BTreeMap<(String, String), Instant>,
+    pub(in crate::core) cut: Option<(u64, Arc<HashMap<QueueKey, u64>>)>,
+    pub(in crate::core) unread: Vec<UnreadCount>,
+    pub(in crate::core) warned: BTreeMap<(String, String), Instant>,
 }
 
 impl Forecast {
     /// Returns the entries that are due for a warning, and marks them as warned.
-    pub(super) fn pending_warnings(&mut self) -> Vec<UnreadCount> {
+    pub(in crate::core) fn pending_warnings(&mut self) -> Vec<UnreadCount> {
         let now = Instant::now();
         self.warned.retain(|_, warned| now.duration_since(*warned) < WARN_INTERVAL);
         let name = |unread: &UnreadCount| (unread.topic.clone(), unread.group.clone());

@@ -7,11 +7,11 @@ use waybill_protocol::names::DLQ_PREFIX;
 
 use super::pins::Keep;
 use crate::core::Core;
-use crate::core::delivery::group_topic::GroupTopic;
-use crate::core::delivery::ledger::{LITE_QUEUE, Lease};
-use crate::core::lite::is_bound;
-use crate::core::topics::attributes::keeps_unfinished;
-use crate::core::topics::catalog::reserved_hours;
+use crate::core::ledger::{LITE_QUEUE, Lease};
+use crate::core::state::attributes::keeps_unfinished;
+use crate::core::state::catalog::reserved_hours;
+use crate::core::state::group_topic::GroupTopic;
+use crate::core::state::lite::is_bound;
 use crate::error::BrokerError;
 use crate::rows::meta::Uptime;
 use crate::rows::topic::TopicInfo;

@@ -10,7 +10,7 @@ use waybill_protocol::remoting::{
 
 use super::{paging, topics};
 use crate::Broker;
-use crate::core::topics::new_group_attributes;
+use crate::core::state::create::new_group_attributes;
 use crate::error::BrokerError;
 use crate::server::{HandlerResult, bounded_body, ok, ok_json};
 

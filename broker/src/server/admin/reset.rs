@@ -8,7 +8,7 @@ use waybill_protocol::remoting::{Command, MessageQueue, ResetOffsetRequestHeader
 
 use crate::Broker;
 use crate::clients::registry::is_broadcasting;
-use crate::core::lite::reset::{WakePolls, split_queue_name};
+use crate::core::manage::lite_reset::{WakePolls, split_queue_name};
 use crate::core::{Reset, ResetTo};
 use crate::error::BrokerError;
 use crate::server::{HandlerResult, ok, queue_number, required_field};

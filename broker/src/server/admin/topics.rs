@@ -12,7 +12,7 @@ use waybill_protocol::remoting::{
 
 use super::paging;
 use crate::Broker;
-use crate::core::topics::catalog::apply_attributes;
+use crate::core::state::catalog::apply_attributes;
 use crate::error::BrokerError;
 use crate::server::{
     HandlerResult, bounded_body, is_from_rocketmq, ok, ok_json, required_field, route,

@@ -18,7 +18,8 @@ use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, JsonBody, SendMessageResponseHeader};
 
 use super::{HandlerResult, conventions, is_from_rocketmq, ok_json, send};
-use crate::core::deduplication::{self, Digest, DigestText};
+use crate::core::append::deduplication;
+use crate::core::append::deduplication::{Digest, DigestText};
 use crate::core::{Claim, Core, Send};
 use crate::error::BrokerError;
 use crate::rows::topic::TopicInfo;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use waybill_broker::core::delay::{RecallError, Timer, TimerStep};
+use waybill_broker::core::append::delay::{RecallError, Timer, TimerStep};
 use waybill_store::{ParkedMessage, QueueKey};
 
 const START_MS: u64 = 1_800_000_000_000;

@@ -1,6 +1,6 @@
 //! Message groups with equal hashes, in the rows that older versions stored.
 
-use waybill_broker::core::delivery::ledger::{Ledger, PopArgs, Source, Verdict};
+use waybill_broker::core::ledger::{Ledger, PopArgs, Source, Verdict};
 
 use super::support::{Rows, Topic, World, offsets, refs};
 

@@ -2,7 +2,7 @@
 
 use crate::ledger::support::{Topic, World, attempts, offsets, refs};
 use proptest::prelude::*;
-use waybill_broker::core::delivery::ledger::DeliveryRef;
+use waybill_broker::core::ledger::DeliveryRef;
 
 /// The outcome for the messages of one group.
 #[derive(Default)]

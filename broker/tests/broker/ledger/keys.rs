@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use proptest::prelude::*;
-use waybill_broker::core::delivery::ledger::{
+use waybill_broker::core::ledger::{
     ChangedBy, Choice, DeliveryRef, Fairness, Lane, LeaseChange, Ledger, NextOfKey, PopArgs,
     PropertyName, Source, Verdict,
 };

@@ -3,7 +3,7 @@
 use crate::ledger::oracle::Oracle;
 use crate::ledger::support::{Topic, World};
 use proptest::prelude::*;
-use waybill_broker::core::delivery::ledger::{
+use waybill_broker::core::ledger::{
     AckOutcome, ChangedBy, DeliveryRef, Lease, LeaseChange, LedgerChange, Verdict,
 };
 
@@ -273,7 +273,7 @@ impl Life {
         (args.max, args.invisible_ms, args.max_attempts) = (7, 1000, 3);
         (args.in_flight_max, args.scan_max, args.dead_letter) = (8, 9, true);
         args.attempt = 0;
-        self.world.now = waybill_broker::core::delivery::ledger::MAX_MS - 5000;
+        self.world.now = waybill_broker::core::ledger::MAX_MS - 5000;
         self.step(&Op::Release { holder: 0, with: 2, invisible: 0 });
         self.step(&Op::Release { holder: 1, with: 2, invisible: 0 });
         self.step(&Op::Release { holder: 2, with: 2, invisible: 0 });

@@ -5,7 +5,7 @@
 
 use crate::ledger::support::{Topic, lease_ref};
 use std::collections::{BTreeMap, BTreeSet};
-use waybill_broker::core::delivery::ledger::{
+use waybill_broker::core::ledger::{
     AckOutcome, ChangeOutcome, ChangedBy, DeliveryRef, LeaseChange, LeasedBatch, Ledger, MAX_MS,
     PopArgs, Verdict,
 };

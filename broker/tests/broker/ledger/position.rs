@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use waybill_broker::core::delivery::ledger::{
+use waybill_broker::core::ledger::{
     AckOutcome, CLAIM_MS, DeliveryRef, PullArgs, PullOutcome, Verdict,
 };
 

@@ -1,7 +1,7 @@
 //! Stored rows round-trip, and all other bytes are rejected.
 
 use proptest::prelude::*;
-use waybill_broker::core::delivery::ledger::{ChangedBy, Lease, MAX_COUNT, MAX_MS, Progress};
+use waybill_broker::core::ledger::{ChangedBy, Lease, MAX_COUNT, MAX_MS, Progress};
 use waybill_broker::rows::lease::{
     LEASE_VALUE_MAX, RowError, lease_key, prefix, progress_key, read_lease, read_progress,
     write_lease, write_progress,

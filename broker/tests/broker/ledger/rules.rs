@@ -1,7 +1,7 @@
 //! One test per rule of unordered consumption.
 
 use crate::ledger::support::{Topic, World, attempts, offsets, refs};
-use waybill_broker::core::delivery::ledger::{
+use waybill_broker::core::ledger::{
     AckOutcome, ChangeOutcome, ChangedBy, Counts, DeliveryRef, LeaseChange, Ledger, MAX_MS, Verdict,
 };
 

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use waybill_broker::core::delivery::ledger::{
+use waybill_broker::core::ledger::{
     ChangedBy, DeliveryRef, HolderLoad, LeaseChange, LeasedBatch, LeasedMessage, Ledger,
     LedgerChange, PopArgs, Source, Verdict,
 };
@@ -205,10 +205,7 @@ impl World {
         self.pop()
     }
 
-    pub(crate) fn ack(
-        &mut self,
-        lease: DeliveryRef,
-    ) -> waybill_broker::core::delivery::ledger::AckOutcome {
+    pub(crate) fn ack(&mut self, lease: DeliveryRef) -> waybill_broker::core::ledger::AckOutcome {
         self.with(|world, changes| world.ledger.ack(world.now, lease, changes))
     }
 
@@ -216,7 +213,7 @@ impl World {
         &mut self,
         lease: DeliveryRef,
         invisible_ms: i64,
-    ) -> waybill_broker::core::delivery::ledger::ChangeOutcome {
+    ) -> waybill_broker::core::ledger::ChangeOutcome {
         let args = LeaseChange::new(lease, invisible_ms, ChangedBy::Unknown);
         self.with(|world, changes| world.ledger.change(world.now, args, changes))
     }
@@ -225,7 +222,7 @@ impl World {
         &mut self,
         lease: DeliveryRef,
         invisible_ms: i64,
-    ) -> waybill_broker::core::delivery::ledger::ChangeOutcome {
+    ) -> waybill_broker::core::ledger::ChangeOutcome {
         let args = LeaseChange {
             count: false,
             ..LeaseChange::new(lease, invisible_ms, ChangedBy::Unknown)

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::support::{Rig, START_MS, objects};
-use waybill_broker::core::delivery::ledger::Counts;
+use waybill_broker::core::ledger::Counts;
 use waybill_broker::core::retention::{PinReason, RetentionReport};
 use waybill_broker::{BrokerConfig, Peer};
 use waybill_ops::clock::ManualClock;

@@ -1,0 +1,131 @@
+//! Lists the dead letters that await a decision, and dismisses those that need no redrive.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use tracing::info;
+use waybill_protocol::message::{StoredMessage, properties};
+use waybill_protocol::names::dlq_topic;
+use waybill_protocol::remoting::removal::{DeadLetter, DeadLetterPage};
+use waybill_store::{Admit, Batch, QueueKey};
+
+use super::redrive::Redrive;
+use crate::core::Core;
+use crate::core::settle::origin;
+use crate::error::BrokerError;
+use crate::limits;
+use crate::rows::topic::TopicInfo;
+
+/// The length to which ids, keys and causes are cut, which bounds a page.
+const TEXT_CHARS_MAX: usize = 1_024;
+/// The marks that one request skips in a queue without reading its entries.
+const SKIPPED_MAX: u64 = 65_536;
+
+impl Core {
+    /// Durably dismisses the selected dead letters, up to the limits of one request. A dry run
+    /// lists them.
+    ///
+    /// # Errors
+    /// [`BrokerError::GroupNotFound`], or the store cannot be read or written.
+    pub(crate) async fn dismiss(&self, selection: &Redrive) -> Result<DeadLetterPage, BrokerError> {
+        self.group(&selection.group)?;
+        let mut page = DeadLetterPage { now: self.date(), ..DeadLetterPage::default() };
+        let Some(dead) = self.catalog.topic(&dlq_topic(&selection.group)) else { return Ok(page) };
+        page.next = self.find_letters(selection, &dead, &mut page.letters).await?;
+        if selection.dry_run || page.letters.is_empty() {
+            return Ok(page);
+        }
+        self.store.admit(Admit::State)?;
+        let commit = {
+            let key = |queue| QueueKey { topic: dead.id, queue };
+            let mut marks = self.redrive_marks.0.lock();
+            // A redrive or a late ack may have come first.
+            page.letters.retain(|letter| !marks.has(key(letter.queue_id), letter.offset));
+            let mut by_queue: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
+            for letter in &page.letters {
+                by_queue.entry(letter.queue_id).or_default().push(letter.offset);
+            }
+            let mut batch = Batch::new();
+            for (queue, offsets) in by_queue {
+                marks.dismiss(key(queue), self.store.bounds(key(queue)).0, &offsets, &mut batch);
+            }
+            self.store.submit(batch)
+        };
+        commit.await?;
+        info!(group = selection.group, messages = page.letters.len(), "dismissed dead letters");
+        Ok(page)
+    }
+
+    /// Skips dead letters that were dealt with, so that a list soon gets past a large redrive.
+    fn skip_marked(&self, key: QueueKey, from: u64) -> u64 {
+        let (marks, end) = (self.redrive_marks.0.lock(), from.saturating_add(SKIPPED_MAX));
+        (from..end).find(|offset| !marks.has(key, *offset)).unwrap_or(end)
+    }
+
+    /// Collects the selected dead letters. Returns the position at which a limit ended the scan.
+    async fn find_letters(
+        &self,
+        selection: &Redrive,
+        dead: &TopicInfo,
+        letters: &mut Vec<DeadLetter>,
+    ) -> Result<Option<(u32, u64)>, BrokerError> {
+        let queues = dead.config.read_queue_nums.max(dead.config.write_queue_nums);
+        let (mut scanned, mut bytes) = (0, 0);
+        for queue in selection.from.0..u32::try_from(queues).unwrap_or(0) {
+            let key = QueueKey { topic: dead.id, queue };
+            let from = if queue == selection.from.0 { selection.from.1 } else { 0 };
+            let mut at = self.skip_marked(key, from.max(self.store.bounds(key).0));
+            while let entries @ [_, ..] =
+                self.store.entries(key, at, limits::REDRIVE_SCAN_MAX)?.as_slice()
+            {
+                for entry in entries {
+                    if letters.len() >= selection.max
+                        || scanned >= limits::REDRIVE_SCAN_MAX
+                        || bytes >= limits::REDRIVE_BYTES_MAX
+                    {
+                        return Ok(Some((queue, entry.offset)));
+                    }
+                    (at, scanned) = (entry.offset + 1, scanned + 1);
+                    let is_late =
+                        selection.stored_until_ms.is_some_and(|until| entry.store_time_ms > until);
+                    if is_late || self.redrive_marks.0.lock().has(key, entry.offset) {
+                        continue;
+                    }
+                    let payload = self.search_body(entry.position, &mut bytes).await?;
+                    bytes += payload.as_ref().map_or(0, Bytes::len);
+                    let letter = describe(payload, &selection.group);
+                    if selection.ids.is_empty() || selection.ids.contains(&letter.message_id) {
+                        let (offset, died_at) = (entry.offset, entry.store_time_ms);
+                        let (queue_id, position) = (queue, entry.position);
+                        letters.push(DeadLetter { queue_id, offset, position, died_at, ..letter });
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Reads a dead letter. A damaged one is described too, so that it can be dismissed.
+fn describe(payload: Option<Bytes>, group: &str) -> DeadLetter {
+    let Some(message) = payload.and_then(|mut it| StoredMessage::decode(&mut it).ok()) else {
+        return DeadLetter { cause: "the dead letter is damaged".into(), ..DeadLetter::default() };
+    };
+    let property = |name: &str| -> Option<String> {
+        Some(properties::get(&message.properties, name)?.chars().take(TEXT_CHARS_MAX).collect())
+    };
+    let deaths = property(properties::HOLDER_DEATHS)
+        .map(|deaths| format!("consumers that died with it: {deaths}"));
+    let causes: Vec<String> = property(properties::LAST_ERROR).into_iter().chain(deaths).collect();
+    // A dead letter counts its last attempt too, unless an earlier version wrote it.
+    let lacks_last = property(properties::ORIGIN_MESSAGE_ID).is_none();
+    let keys = property(properties::KEYS).unwrap_or_default();
+    DeadLetter {
+        message_id: property(properties::UNIQ_KEY).unwrap_or_default(),
+        topic: origin::of_dead_letter(&message.properties, group).unwrap_or_default(),
+        attempts: (message.reconsume_times.unsigned_abs() + u32::from(lacks_last)).max(1),
+        keys: keys.split_whitespace().map(str::to_owned).collect(),
+        cause: if causes.is_empty() { "no attempts left".into() } else { causes.join("; ") },
+        ..DeadLetter::default()
+    }
+}

@@ -1,0 +1,331 @@
+//! Redrives dead letters to their original topics.
+//!
+//! One batch appends a copy to the original queue, visible only to the group that dead-lettered it,
+//! and marks the dead letter. The copy keeps its id, keys, properties and body, and starts again at
+//! the first attempt.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tracing::info;
+use waybill_protocol::message::{StoredMessage, java_hash, properties, sys_flag};
+use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX, dlq_topic};
+use waybill_protocol::remoting::admin::{RedriveAnswer, RedrivenMessage};
+use waybill_protocol::topic::perm;
+
+use crate::core::Core;
+use crate::core::append::deduplication::copies::leave_window;
+use crate::core::append::send::{EncodedMessage, check_queue, encode};
+use crate::core::settle::origin;
+use crate::core::state::lite::heads::Quota;
+use crate::core::state::redrive_marks::MarkTable;
+use crate::error::BrokerError;
+use crate::limits;
+use crate::rows::topic::TopicInfo;
+use waybill_store::{Admit, Batch, Commit, Entry, QueueKey, StoreError};
+
+/// Selects dead letters to redrive.
+#[derive(Debug, Clone, Default)]
+pub struct Redrive {
+    /// The group that dead-lettered the messages.
+    pub group: String,
+    /// Message ids to redrive; an empty set selects all.
+    pub ids: HashSet<String>,
+    /// Queue and offset in the dead-letter topic at which to resume.
+    pub from: (u32, u64),
+    /// Latest store time, in milliseconds since 1970. Keeps messages that fail again from looping.
+    pub stored_until_ms: Option<i64>,
+    /// Maximum number of messages.
+    pub max: usize,
+    /// Report the selection without moving anything.
+    pub dry_run: bool,
+}
+
+/// A dead letter that can be redriven.
+struct RedriveCandidate {
+    letter: RedrivenMessage,
+    message: StoredMessage,
+    topic: Arc<TopicInfo>,
+}
+
+impl Core {
+    /// Durably redrives dead letters, up to the limits of one request.
+    ///
+    /// # Errors
+    /// [`BrokerError::GroupNotFound`], the disk is full, or the store cannot be read or written.
+    pub async fn redrive(&self, redrive: &Redrive) -> Result<RedriveAnswer, BrokerError> {
+        let group = self.group(&redrive.group)?;
+        let Some(dead) = self.catalog.topic(&dlq_topic(&redrive.group)) else {
+            return Ok(RedriveAnswer { now: self.date(), ..RedriveAnswer::default() });
+        };
+        if !redrive.dry_run {
+            self.store.admit(Admit::Append)?;
+        }
+        let (mut away, mut fetches) = (None, 0);
+        let (answer, sent) = loop {
+            if let Some(position) = away {
+                self.refetch_body(position, &mut fetches).await?;
+            }
+            // Keep the lock until the batch is submitted, so that two redrives cannot move the same
+            // message.
+            let mut marks = self.redrive_marks.0.lock();
+            let mut answer = RedriveAnswer { now: self.date(), ..RedriveAnswer::default() };
+            let ready = match self.dead_letters_for(redrive, &dead, &marks, &mut answer) {
+                Err(StoreError::Away(position)) => {
+                    away = Some(position);
+                    continue;
+                }
+                ready => ready?,
+            };
+            if redrive.dry_run || ready.is_empty() {
+                answer.moved = ready.into_iter().map(|ready| ready.letter).collect();
+                return Ok(answer);
+            }
+            let sent = self.submit_redrive(group.id, ready, &dead, &mut marks, &mut answer);
+            break (answer, sent);
+        };
+        let (commit, arrivals) = sent;
+        commit.await?;
+        for (topic, queue) in arrivals {
+            self.announce_lite(topic);
+            self.topic_queues(topic).arrived(queue);
+        }
+        self.metrics.redriven(&redrive.group, answer.moved.len() as u64);
+        info!(group = redrive.group, messages = answer.moved.len(), "redrove dead letters");
+        Ok(answer)
+    }
+
+    /// Collects candidates up to the request limits, and records rejected ones in `answer`.
+    fn dead_letters_for(
+        &self,
+        redrive: &Redrive,
+        dead: &TopicInfo,
+        marks: &MarkTable,
+        answer: &mut RedriveAnswer,
+    ) -> Result<Vec<RedriveCandidate>, StoreError> {
+        let (mut ready, mut bytes) = (Vec::new(), 0);
+        let most = self.payload_bytes_max().min(limits::REDRIVE_BYTES_MAX);
+        let queues = u32::try_from(dead.config.read_queue_nums.max(dead.config.write_queue_nums))
+            .unwrap_or(0);
+        for queue in redrive.from.0..queues {
+            let key = QueueKey { topic: dead.id, queue };
+            let (min, end) = self.store.bounds(key);
+            let mut at = if queue == redrive.from.0 { redrive.from.1.max(min) } else { min };
+            while at < end {
+                let entries = self.store.entries(key, at, limits::REDRIVE_SCAN_MAX)?;
+                if entries.is_empty() {
+                    break;
+                }
+                for entry in entries {
+                    let full =
+                        ready.len() >= redrive.max || answer.looked_at >= limits::REDRIVE_SCAN_MAX;
+                    if full || bytes > 0 && bytes + entry.len as usize > most {
+                        answer.next = Some((queue, entry.offset));
+                        return Ok(ready);
+                    }
+                    at = entry.offset + 1;
+                    answer.looked_at += 1;
+                    let too_young =
+                        redrive.stored_until_ms.is_some_and(|until| entry.store_time_ms > until);
+                    if too_young || marks.has(key, entry.offset) {
+                        continue;
+                    }
+                    let payload = match self.store.read(entry.position) {
+                        Err(gone @ (StoreError::NotFound(_) | StoreError::Corrupt { .. })) => {
+                            let gone = self.report_damage(gone);
+                            let letter = RedrivenMessage {
+                                queue_id: queue,
+                                offset: entry.offset,
+                                ..RedrivenMessage::default()
+                            };
+                            let letter = letter.refuse(format!("it cannot be read: {gone}"));
+                            if redrive.wants(&letter) {
+                                answer.refused.push(letter);
+                            }
+                            continue;
+                        }
+                        // The dead letters of one request need not fit into the cache together.
+                        Err(StoreError::Away(_)) if bytes > 0 => {
+                            answer.looked_at -= 1;
+                            answer.next = Some((queue, entry.offset));
+                            return Ok(ready);
+                        }
+                        payload => payload?,
+                    };
+                    bytes += payload.len();
+                    match self.check_letter(&redrive.group, queue, &entry, payload) {
+                        Ok(letter) if redrive.wants(&letter.letter) => ready.push(letter),
+                        Err(letter) if redrive.wants(&letter) => answer.refused.push(letter),
+                        _other => {}
+                    }
+                }
+            }
+        }
+        Ok(ready)
+    }
+
+    /// Checks that a dead letter can be redriven, and finds its original topic.
+    fn check_letter(
+        &self,
+        group: &str,
+        queue: u32,
+        entry: &Entry,
+        mut payload: Bytes,
+    ) -> Result<RedriveCandidate, RedrivenMessage> {
+        let mut letter = RedrivenMessage {
+            queue_id: queue,
+            offset: entry.offset,
+            died_at: entry.store_time_ms,
+            ..RedrivenMessage::default()
+        };
+        let mut message = match StoredMessage::decode(&mut payload) {
+            Ok(message) => message,
+            Err(error) => return Err(letter.refuse(format!("it is damaged: {error}"))),
+        };
+        let property = |name: &str| properties::get(&message.properties, name).map(str::to_owned);
+        letter.message_id = property(properties::UNIQ_KEY).unwrap_or_default();
+        let Some(origin) = origin::of_dead_letter(&message.properties, group) else {
+            return Err(letter.refuse("its original topic is unknown".to_owned()));
+        };
+        // The recorded queue may be that of the retry topic.
+        if property(properties::REAL_TOPIC).is_some_and(|last| last != origin) {
+            properties::remove(&mut message.properties, properties::REAL_QID);
+        }
+        letter.topic.clone_from(&origin);
+        if let Some(other) = origin.strip_prefix(DLQ_PREFIX) {
+            return Err(letter.refuse(format!(
+                "it was dead-lettered from {origin} and is still there: redrive group {other}"
+            )));
+        }
+        match self.catalog.topic(&origin) {
+            None => Err(letter.refuse(format!("there is no topic {origin} any more"))),
+            Some(topic) if topic.config.perm & perm::WRITE == 0 => {
+                Err(letter.refuse(format!("topic {origin} is not writable")))
+            }
+            Some(topic) => Ok(RedriveCandidate {
+                message: restore_message(message, group, &origin),
+                letter,
+                topic,
+            }),
+        }
+    }
+
+    /// Submits the copies and their marks. Returns the commit and the destination queues.
+    fn submit_redrive(
+        &self,
+        group: u32,
+        ready: Vec<RedriveCandidate>,
+        dead: &TopicInfo,
+        marks: &mut MarkTable,
+        answer: &mut RedriveAnswer,
+    ) -> (Commit, BTreeSet<(u32, u32)>) {
+        let now = self.date();
+        let mut by_queue: BTreeMap<(u32, u32), Vec<(RedrivenMessage, EncodedMessage)>> =
+            BTreeMap::new();
+        let mut topics: HashMap<u32, Arc<TopicInfo>> = HashMap::new();
+        for RedriveCandidate { letter, mut message, topic } in ready {
+            let queue = self.queue_for(&message, &topic);
+            message.queue_id = queue.cast_signed();
+            message.store_timestamp = now;
+            message.store_host = self.store_host();
+            match encode(&message) {
+                Ok(encoded) => {
+                    by_queue.entry((topic.id, queue)).or_default().push((letter, encoded))
+                }
+                Err(error) => answer.refused.push(letter.refuse(error.to_string())),
+            }
+            topics.insert(topic.id, topic);
+        }
+        let counters: Vec<_> = by_queue
+            .keys()
+            .map(|(topic, queue)| self.topic_queues(*topic).next_offset(*queue, &self.store))
+            .collect();
+        let mut batch = Batch::new();
+        let mut arrivals = BTreeSet::new();
+        let mut moved: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
+        // Keep all counters locked until the batch is submitted. `by_queue` is in lock order.
+        let mut guards = Vec::with_capacity(counters.len());
+        for (counter, ((topic, queue), letters)) in counters.iter().zip(by_queue) {
+            let mut next = counter.lock();
+            // The topic may have been replaced or shrunk since the check.
+            let name = topics
+                .get(&topic)
+                .map(|topic| topic.config.topic_name.as_str())
+                .unwrap_or_default();
+            let now = self.catalog.topic(name).filter(|now| now.id == topic);
+            for (letter, encoded) in letters {
+                let refusal = match &now {
+                    None => Some(format!("there is no topic {name} any more")),
+                    Some(now) => {
+                        let (at, payloads) = ((queue, *next), [&encoded.payload[..]]);
+                        let join = |()| {
+                            self.join_lite_topics(now, at, payloads, Quota::Waived, &mut batch)
+                        };
+                        check_queue(now, queue).and_then(join).err().map(|error| error.to_string())
+                    }
+                };
+                if let Some(refusal) = refusal {
+                    answer.refused.push(letter.refuse(refusal));
+                    continue;
+                }
+                batch.append(QueueKey { topic, queue }, *next, encoded.meta, &encoded.payload);
+                self.group_copies.add(QueueKey { topic, queue }, *next, group);
+                *next += 1;
+                arrivals.insert((topic, queue));
+                moved.entry(letter.queue_id).or_default().push(letter.offset);
+                answer.moved.push(letter);
+            }
+            guards.push(next);
+        }
+        for (queue, offsets) in moved {
+            let key = QueueKey { topic: dead.id, queue };
+            marks.mark(key, self.store.bounds(key).0, &offsets, &mut batch);
+        }
+        (self.store.submit(batch), arrivals)
+    }
+
+    /// Picks the original queue if it still exists, otherwise by message group or round-robin.
+    fn queue_for(&self, message: &StoredMessage, topic: &TopicInfo) -> u32 {
+        let queues = u32::try_from(topic.config.write_queue_nums).unwrap_or(0).max(1);
+        let was = properties::get(&message.properties, properties::REAL_QID)
+            .and_then(|queue| queue.parse().ok());
+        let group = properties::get(&message.properties, properties::SHARDING_KEY);
+        match (was.filter(|queue| *queue < queues), group) {
+            (Some(queue), _) => queue,
+            (None, Some(group)) => java_hash(group).cast_unsigned() % queues,
+            (None, None) => self.topic_queues(topic.id).next_round_robin(queues),
+        }
+    }
+}
+
+impl Redrive {
+    fn wants(&self, letter: &RedrivenMessage) -> bool {
+        self.ids.is_empty() || self.ids.contains(&letter.message_id)
+    }
+}
+
+/// Turns a dead letter back into the original message, restricted to `group`.
+fn restore_message(mut message: StoredMessage, group: &str, origin: &str) -> StoredMessage {
+    origin.clone_into(&mut message.topic);
+    for name in [
+        properties::REAL_TOPIC,
+        properties::DLQ_ORIGIN_TOPIC,
+        properties::DLQ_ORIGIN_MESSAGE_ID,
+        properties::HOLDER_DEATHS,
+        properties::LAST_ERROR,
+        properties::ORIGIN_MESSAGE_ID,
+        properties::MAX_RECONSUME_TIMES,
+    ] {
+        properties::remove(&mut message.properties, name);
+    }
+    // A client or an older version may have written the dead letter.
+    leave_window(&mut message.properties);
+    if !origin.starts_with(RETRY_PREFIX) {
+        properties::remove(&mut message.properties, properties::RETRY_TOPIC);
+    }
+    properties::set(&mut message.properties, properties::ORIGIN_GROUP, group);
+    message.sys_flag |= sys_flag::FOR_ONE_GROUP;
+    message.reconsume_times = 0;
+    message
+}

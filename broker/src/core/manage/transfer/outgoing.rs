@@ -1,0 +1,340 @@
+//! Finds a draining broker's messages, sends them to other brokers and ends them here.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use tokio::time::Instant;
+use tracing::{error, info};
+use waybill_net::remoting::Transport;
+use waybill_protocol::message::java_hash;
+use waybill_protocol::names::is_system_topic;
+use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::codes::{own, response};
+
+use super::{Destination, Shipment, TRANSFER_HOLDER};
+use crate::core::append::delay::deliver::readable;
+use crate::core::ledger::{DeliveryRef, LITE_QUEUE, LeaseChange, TransferArgs};
+use crate::core::receive::candidates::LogCandidates;
+use crate::core::state::filter::Filter;
+use crate::core::state::group_topic::{GroupTopic, max_attempts};
+use crate::core::state::lite::is_bound;
+use crate::core::state::record::record_changes;
+use crate::core::{Core, inspect};
+use crate::error::BrokerError;
+use crate::limits;
+use crate::rows::group::GroupInfo;
+use crate::rows::topic::TopicInfo;
+use waybill_store::{Admit, Batch, Keyspace, ParkedMessage, QueueKey, StoreError};
+
+/// Time limit for the other broker's commit.
+const SHIPMENT_TIMEOUT: Duration = Duration::from_secs(15);
+/// Duration of a transfer's leases, after which consumers get the messages again.
+const INVISIBLE_MS: i64 = 30_000;
+/// Open rows per queue up to which a transfer reads on behind blocked message groups.
+const ROWS_MAX: usize = 10_000;
+
+/// The work of one request.
+struct Transfer<'a> {
+    core: &'a Core,
+    transport: &'a dyn Transport,
+    targets: &'a [String],
+    /// The error of each target that gets no further shipment in this request.
+    failures: BTreeMap<&'a str, String>,
+    until: Instant,
+    moved: usize,
+}
+
+impl Core {
+    /// Transfers messages for about [`limits::TRANSFER_TIME`], and returns their number.
+    ///
+    /// # Errors
+    /// The broker is not draining, the store fails, or a target rejects its share. The other
+    /// targets still get theirs.
+    pub(crate) async fn transfer(
+        &self,
+        targets: &[String],
+        transport: &dyn Transport,
+    ) -> Result<usize, BrokerError> {
+        if self.may_send().is_ok() {
+            let reason = "this broker still accepts messages; list it in readOnlyBrokers first";
+            return Err(BrokerError::IllegalOperation(reason.into()));
+        }
+        let busy = |_| BrokerError::Busy("another transfer is in progress, retry".into());
+        let _alone = self.transferring.try_lock().map_err(busy)?;
+        // Leases for a target that rejects them would only keep the messages from consumers.
+        let probes = targets.iter().map(async |target| {
+            let probe = call(transport, target, Bytes::new(), limits::CLUSTER_CALL_TIMEOUT);
+            Some((target.as_str(), probe.await.err()?))
+        });
+        let failures = join_all(probes).await.into_iter().flatten().collect();
+        let until = Instant::now() + limits::TRANSFER_TIME;
+        let mut transfer = Transfer { core: self, transport, targets, failures, until, moved: 0 };
+        for topic in self.catalog.topics() {
+            transfer.move_topic(&topic).await?;
+        }
+        transfer.move_delayed().await?;
+        if transfer.moved > 0 {
+            info!(messages = transfer.moved, "transferred messages to other brokers");
+        }
+        match transfer.failures.pop_first() {
+            Some((target, reason)) => Err(BrokerError::Internal(format!("{target}: {reason}"))),
+            None => Ok(transfer.moved),
+        }
+    }
+
+    /// Acknowledges the leases of a shipment that arrived, or releases those of one that did not.
+    async fn end_transfer_leases(
+        &self,
+        group_topic: &GroupTopic,
+        leases: &[DeliveryRef],
+        has_arrived: bool,
+    ) -> Result<(), StoreError> {
+        let commit = {
+            let Some(mut ledger) = group_topic.open_ledger() else { return Ok(()) };
+            let (mut changes, mut batch, now) = (Vec::new(), Batch::new(), self.now());
+            for &lease in leases {
+                if has_arrived {
+                    ledger.ack(now, lease, &mut changes);
+                } else {
+                    ledger.change(now, LeaseChange::undelivered(lease), &mut changes);
+                }
+            }
+            record_changes(&mut batch, group_topic.group, group_topic.topic, &changes);
+            self.store.submit(batch)
+        };
+        commit.await?;
+        group_topic.waiters.wake_each_queue();
+        Ok(())
+    }
+
+    fn shipment_bytes_max(&self) -> usize {
+        // Half, because the copies grow by the name of their group.
+        (self.payload_bytes_max() / 2).min(limits::TRANSFER_BYTES_MAX)
+    }
+
+    fn shipment_messages_max(&self) -> usize {
+        limits::TRANSFER_MESSAGES_MAX.min(self.rows_at_once())
+    }
+}
+
+impl<'a> Transfer<'a> {
+    /// Returns the broker that gets this queue, unless it has failed or the time is up.
+    fn target(&self, topic: &TopicInfo, queue: u32) -> Option<&'a str> {
+        let number = java_hash(&topic.config.topic_name).cast_unsigned().wrapping_add(queue);
+        let target = self.targets.get((number as usize).checked_rem(self.targets.len())?)?;
+        let is_open = Instant::now() < self.until && !self.core.stop.is_cancelled();
+        Some(target.as_str()).filter(|target| is_open && !self.failures.contains_key(target))
+    }
+
+    /// Returns whether the target has committed the shipment.
+    async fn ship(&mut self, target: &'a str, shipment: Shipment) -> bool {
+        let result = match shipment.encode() {
+            _ if shipment.messages.is_empty() => Ok(()),
+            Some(body) => call(self.transport, target, body, SHIPMENT_TIMEOUT).await,
+            None => Err("the messages cannot be encoded".to_owned()),
+        };
+        match &result {
+            Ok(()) => self.moved += shipment.messages.len(),
+            Err(reason) => drop(self.failures.insert(target, reason.clone())),
+        }
+        result.is_ok()
+    }
+
+    async fn move_topic(&mut self, topic: &TopicInfo) -> Result<(), BrokerError> {
+        let queues = self.core.topic_queues(topic.id);
+        let is_counted = !is_system_topic(&topic.config.topic_name);
+        for queue in 0..inspect::counts::queues(topic) {
+            while is_counted
+                && queues.group_topics().is_empty()
+                && self.move_unread(topic, queue).await?
+            {}
+            for group_topic in queues.group_topics() {
+                while self.move_unfinished(topic, queue, &group_topic).await? {
+                    tokio::task::yield_now().await;
+                }
+            }
+        }
+        tokio::task::yield_now().await;
+        Ok(())
+    }
+
+    /// Moves the next messages of one group. Returns whether more may follow.
+    async fn move_unfinished(
+        &mut self,
+        topic: &TopicInfo,
+        queue: u32,
+        group_topic: &GroupTopic,
+    ) -> Result<bool, BrokerError> {
+        let (core, name) = (self.core, &group_topic.group_name);
+        let group = core.catalog.group(name).filter(|group| group.id == group_topic.group);
+        let (Some(target), Some(group)) = (self.target(topic, queue), group) else {
+            return Ok(false);
+        };
+        core.store.admit(Admit::State)?;
+        if is_bound(&group, &topic.config.topic_name) {
+            return Ok(
+                queue == LITE_QUEUE && self.move_lite(topic, &group, group_topic, target).await?
+            );
+        }
+        let (all, bytes_max) = (Filter::All, core.shipment_bytes_max());
+        let mut source = LogCandidates::of_topic(core, topic.id, name, &all, bytes_max);
+        let (leases, commit) = {
+            let Some(mut ledger) = group_topic.open_ledger() else { return Ok(false) };
+            let (mut changes, mut batch) = (Vec::new(), Batch::new());
+            let args = TransferArgs {
+                now_ms: core.now(),
+                queue,
+                holder: core.holders.number(TRANSFER_HOLDER, &mut batch),
+                invisible_ms: INVISIBLE_MS,
+                scan_max: core.shipment_messages_max(),
+                rows_max: core.in_flight_max().min(ROWS_MAX),
+                max_attempts: max_attempts(&group),
+            };
+            let leases = ledger.lease_for_transfer(args, &mut source, &mut changes);
+            record_changes(&mut batch, group.id, topic.id, &changes);
+            (leases, (!batch.is_empty()).then(|| core.store.submit(batch)))
+        };
+        let has_changed = commit.is_some();
+        if let Some(commit) = commit {
+            commit.await?;
+        }
+        if leases.is_empty() {
+            let Some(position) = source.away() else { return Ok(has_changed) };
+            core.fetch_body(position).await?;
+            return Ok(true);
+        }
+        let payloads = leases.iter().map(|lease| Some((None, source.take(queue, lease.offset)?.1)));
+        let messages = payloads.collect::<Option<_>>().ok_or_else(|| {
+            BrokerError::Internal("a message was leased for a transfer without its body".into())
+        })?;
+        let destination =
+            Destination { topic: topic.config.clone(), queue, group: Some(group.config.clone()) };
+        let has_arrived = self.ship(target, Shipment { destination, messages }).await;
+        core.end_transfer_leases(group_topic, &leases, has_arrived).await?;
+        Ok(has_arrived)
+    }
+
+    /// Like [`Self::move_unfinished`], for a lite group.
+    async fn move_lite(
+        &mut self,
+        topic: &TopicInfo,
+        group: &Arc<GroupInfo>,
+        group_topic: &GroupTopic,
+        target: &'a str,
+    ) -> Result<bool, BrokerError> {
+        let core = self.core;
+        let share =
+            core.lease_lite_share(group, topic, INVISIBLE_MS, core.shipment_bytes_max()).await?;
+        if share.leases.is_empty() {
+            return Ok(share.scans_on);
+        }
+        let group = Some(group.config.clone());
+        let destination = Destination { topic: topic.config.clone(), queue: LITE_QUEUE, group };
+        let messages = share.payloads.into_iter().map(|payload| (None, payload)).collect();
+        let has_arrived = self.ship(target, Shipment { destination, messages }).await;
+        core.end_transfer_leases(group_topic, &share.leases, has_arrived).await?;
+        Ok(has_arrived)
+    }
+
+    /// Moves the first messages of a queue that no group reads. Returns whether more may follow.
+    async fn move_unread(&mut self, topic: &TopicInfo, queue: u32) -> Result<bool, BrokerError> {
+        let (core, key) = (self.core, QueueKey { topic: topic.id, queue });
+        let Some(target) = self.target(topic, queue) else { return Ok(false) };
+        core.store.admit(Admit::State)?;
+        let (mut messages, mut bytes, mut end) = (Vec::new(), 0, None);
+        let (first, _) = core.store.bounds(key);
+        for entry in core.store.entries(key, first, limits::TRANSFER_MESSAGES_MAX)? {
+            bytes += entry.len as usize;
+            if end.is_some() && bytes > core.shipment_bytes_max() {
+                break;
+            }
+            end = Some(entry.offset + 1);
+            if !core.redrive_marks.0.lock().has(key, entry.offset) {
+                messages.extend(self.read(entry.position).await?.map(|payload| (None, payload)));
+            }
+        }
+        let Some(end) = end else { return Ok(false) };
+        let destination = Destination { topic: topic.config.clone(), queue, group: None };
+        if !self.ship(target, Shipment { destination, messages }).await {
+            return Ok(false);
+        }
+        // A group that starts later, or after the drain is cancelled, must not read them twice.
+        core.store.trim(HashMap::from([(key, end)])).await?;
+        Ok(true)
+    }
+
+    async fn move_delayed(&mut self) -> Result<(), BrokerError> {
+        let core = self.core;
+        for page in core.store.pages(Keyspace::Timer, core.shipment_messages_max()) {
+            let mut by_queue: BTreeMap<QueueKey, Vec<ParkedMessage>> = BTreeMap::new();
+            for row in readable(page?, &mut Vec::new()) {
+                by_queue.entry(row.queue).or_default().push(row);
+            }
+            for (key, rows) in by_queue {
+                let Some(topic) = core.catalog.topic_by_id(key.topic) else { continue };
+                let longest = rows.iter().map(|row| row.len as usize).max().unwrap_or(0);
+                for rows in rows.chunks((core.shipment_bytes_max() / longest.max(1)).max(1)) {
+                    self.move_parked(&topic, key.queue, rows).await?;
+                }
+            }
+            if Instant::now() >= self.until {
+                break;
+            }
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    async fn move_parked(
+        &mut self,
+        topic: &TopicInfo,
+        queue: u32,
+        rows: &[ParkedMessage],
+    ) -> Result<(), BrokerError> {
+        let core = self.core;
+        let Some(target) = self.target(topic, queue) else { return Ok(()) };
+        core.store.admit(Admit::State)?;
+        let mut payloads = HashMap::new();
+        for row in rows {
+            payloads.insert(row.position, self.read(row.position).await?);
+        }
+        // From here on, neither the timer nor a recall touches these rows.
+        let rows = core.claim_delayed(rows);
+        let message =
+            |row: &ParkedMessage| Some((Some(row.time_ms), payloads.remove(&row.position)??));
+        let messages = rows.iter().filter_map(message).collect();
+        let destination = Destination { topic: topic.config.clone(), queue, group: None };
+        let has_arrived = self.ship(target, Shipment { destination, messages }).await;
+        core.end_claim(rows, has_arrived).await
+    }
+
+    /// Returns a message, or `None` if it can never be delivered.
+    async fn read(&self, position: u64) -> Result<Option<Bytes>, StoreError> {
+        match self.core.read_body(position).await {
+            Err(StoreError::NotFound(_)) => Ok(None),
+            Err(damage @ StoreError::Corrupt { .. }) => {
+                error!(position, error = %damage, "skipping a damaged stored message");
+                Ok(None)
+            }
+            read => read.map(Some),
+        }
+    }
+}
+
+/// Sends STORE_TRANSFERRED, and returns the reason if it fails.
+async fn call(
+    transport: &dyn Transport,
+    target: &str,
+    body: Bytes,
+    timeout: Duration,
+) -> Result<(), String> {
+    let request = Command::request(own::STORE_TRANSFERRED).with_body(body);
+    match transport.call(target, request, timeout).await {
+        Ok(answer) if answer.code == response::SUCCESS => Ok(()),
+        Ok(answer) => Err(answer.remark.unwrap_or_else(|| format!("code {}", answer.code))),
+        Err(error) => Err(error.to_string()),
+    }
+}

@@ -1,0 +1,94 @@
+//! Lets the pops of a group wait for their turn, first come, first served.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use waybill_protocol::remoting::{BrokerLeases, GroupLimits, TurnEnd, TurnGrant, TurnRequest};
+
+use super::turnstile::Turnstile;
+use crate::core::Core;
+use crate::core::state::waiters::{WaitKind, Waiters};
+use crate::error::BrokerError;
+use crate::limits;
+
+/// The longest wait for a turn.
+const WAIT_MS_MAX: i64 = 30_000;
+
+#[derive(Debug)]
+pub(super) struct Turns {
+    /// Locked by the request that is first in line.
+    line: tokio::sync::Mutex<()>,
+    turnstile: Mutex<Turnstile>,
+    ended: Notify,
+}
+
+impl Turns {
+    pub(super) fn new(now_ms: i64) -> Self {
+        let turnstile = Mutex::new(Turnstile::new(now_ms));
+        Self { line: tokio::sync::Mutex::default(), turnstile, ended: Notify::new() }
+    }
+
+    pub(super) fn learn(&self, now_ms: i64, known: &[BrokerLeases]) {
+        self.turnstile.lock().learn(now_ms, known);
+    }
+}
+
+impl Core {
+    /// Waits for a turn to pop.
+    ///
+    /// # Errors
+    /// [`BrokerError::PollingTimeout`], [`BrokerError::PollingFull`], or the group is missing.
+    pub(crate) async fn take_turn(
+        &self,
+        request: &TurnRequest,
+        gone: &CancellationToken,
+    ) -> Result<TurnGrant, BrokerError> {
+        let limiter = self.limiter(self.group(&request.group)?.id);
+        let max = self.config.load().max_pop_polling_size;
+        let _waiting = Arc::new(Waiters::default())
+            .enter(WaitKind::Notification, &self.polls, max, max)
+            .map_err(BrokerError::PollingFull)?;
+        let wanted = request.messages.min(limits::POP_MAX_MESSAGES as u32);
+        let wait = millis(request.wait_ms.min(WAIT_MS_MAX));
+        let entering = async {
+            let _first = limiter.turns.line.lock().await;
+            loop {
+                let limits = GroupLimits::of(&self.group(&request.group)?.config.attributes);
+                let now = self.now();
+                let entered = limiter.turns.turnstile.lock().enter(now, wanted, &limits);
+                match entered {
+                    Ok(grant) => return Ok(grant),
+                    Err(at_ms) => {
+                        _ = timeout(millis(at_ms - now), limiter.turns.ended.notified()).await
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = gone.cancelled() => Err(BrokerError::PollingTimeout),
+            entered = entering => entered,
+            () = sleep(wait) => Err(BrokerError::PollingTimeout),
+            () = self.stop.cancelled() => Err(BrokerError::Stopping),
+        }
+    }
+
+    /// Ends a turn.
+    ///
+    /// # Errors
+    /// [`BrokerError::GroupNotFound`].
+    pub(crate) fn end_turn(&self, end: &TurnEnd) -> Result<(), BrokerError> {
+        let limiter = self.limiter(self.group(&end.group)?.id);
+        limiter.turns.turnstile.lock().leave(self.now(), end);
+        limiter.turns.ended.notify_one();
+        Ok(())
+    }
+}
+
+fn millis(ms: i64) -> Duration {
+    Duration::from_millis(ms.max(1).unsigned_abs())
+}

@@ -1,0 +1,4 @@
+//! Receiving from lite topics.
+
+pub(crate) mod choose;
+pub(crate) mod subscribe;

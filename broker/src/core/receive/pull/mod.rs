@@ -1,0 +1,275 @@
+//! Pulls: reading a queue from an offset, with long polling. The ledger has the rules.
+
+pub(crate) mod offsets;
+pub(in crate::core) mod resume;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+use waybill_protocol::names::RETRY_PREFIX;
+use waybill_protocol::remoting::SubscriptionGroupConfig;
+use waybill_protocol::topic::perm;
+
+use super::candidates::LogCandidates;
+use crate::config::BrokerConfig;
+use crate::core::ledger::{PullArgs, PullOutcome, Source, browse};
+use crate::core::state::filter::Filter;
+use crate::core::{Core, Match};
+use crate::error::BrokerError;
+use crate::limits;
+use crate::rows::clients::reset_key;
+use crate::rows::topic::TopicInfo;
+use offsets::check_read_queue;
+use waybill_store::{Admit, Keyspace};
+
+/// Interval at which a pull checks for a new topic or for the end of a lease.
+///
+/// Both waits are rare, and a signal would make every ack more expensive.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Long waits end at multiples of this time, so that idle consumers wake the broker together.
+const ALIGNMENT_MS: u64 = 250;
+/// Shorter waits are exact.
+const ALIGNED_FROM: Duration = Duration::from_secs(10);
+
+/// The request mode in which consumers that the broker assigns queues to receive under leases.
+pub(crate) const POP: &str = "POP";
+
+/// Returns the attribute of a group that stores its request mode in a topic.
+pub(crate) fn mode_attribute(topic: &str) -> String {
+    format!("request.mode.{topic}")
+}
+
+/// Returns whether the broker tells the group's consumers to pop this topic instead of pulling it.
+pub(crate) fn is_popping(
+    config: &BrokerConfig,
+    group: &SubscriptionGroupConfig,
+    topic: &str,
+) -> bool {
+    let wanted = group.attributes.get(&mode_attribute(topic));
+    wanted.unwrap_or(&config.default_message_request_mode) == POP
+        && !topic.starts_with(RETRY_PREFIX)
+}
+
+/// The relation between a pull and its group's position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PullMode {
+    /// A push consumer, which follows the position.
+    Follow,
+    /// A pull consumer, which may also seek.
+    Seek,
+    /// A broadcasting consumer, which keeps its own offsets.
+    Broadcast,
+    /// A tool, which needs no group.
+    Browse,
+}
+
+/// A request for the messages of one queue.
+#[derive(Debug)]
+pub(crate) struct Pull {
+    pub(crate) group: String,
+    pub(crate) topic: String,
+    pub(crate) queue: u32,
+    pub(crate) offset: u64,
+    pub(crate) max: usize,
+    pub(crate) bytes_max: usize,
+    pub(crate) filter: Filter,
+    pub(crate) mode: PullMode,
+    /// An offset to commit first.
+    pub(crate) commit: Option<u64>,
+    pub(crate) wait: Duration,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum PullStatus {
+    Found,
+    #[default]
+    Nothing,
+    /// Messages were passed, but none was for this consumer.
+    Skipped,
+    /// The consumer must start again at `next`.
+    Moved,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct PullAnswer {
+    pub(crate) status: PullStatus,
+    pub(crate) next: u64,
+    pub(crate) min: u64,
+    pub(crate) end: u64,
+    pub(crate) body: Bytes,
+    /// The position of the message at `next`, if the cache lacks it.
+    away: Option<u64>,
+}
+
+impl PullAnswer {
+    /// Returns the answer on which a consumer continues at `next`, in a queue with these bounds.
+    pub(crate) fn skipping_to(next: u64, (min, end): (u64, u64)) -> Self {
+        Self { status: PullStatus::Skipped, next, min, end, ..Self::default() }
+    }
+}
+
+impl Core {
+    /// Reads messages, waiting up to `pull.wait` for the first or until `gone` is cancelled.
+    ///
+    /// A topic that its first message will create looks empty.
+    pub(crate) async fn pull(
+        &self,
+        pull: &Pull,
+        gone: &CancellationToken,
+    ) -> Result<PullAnswer, BrokerError> {
+        let deadline = Instant::now() + aligned(pull.wait, self.now());
+        if pull.mode != PullMode::Browse {
+            self.group_for_pop(&pull.group).await?;
+        }
+        let (mut commit, mut fetches) = (pull.commit, 0);
+        loop {
+            let topic = self.topic_for_pull(pull)?;
+            let queues = topic.as_ref().map(|topic| self.topic_queues(topic.id));
+            // The future receives signals from its creation on, so no arrival is missed.
+            let arrival = queues.as_ref().map(|queues| queues.pull_signal(pull.queue).notified());
+            let answer = match &topic {
+                Some(topic) => self.pull_available(pull, topic, commit.take())?,
+                None if pull.offset == 0 => PullAnswer::default(),
+                None => PullAnswer { status: PullStatus::Moved, ..PullAnswer::default() },
+            };
+            if let (PullStatus::Nothing, Some(position)) = (answer.status, answer.away) {
+                self.refetch_body(position, &mut fetches).await?;
+                continue;
+            }
+            if answer.status != PullStatus::Nothing || Instant::now() >= deadline {
+                return Ok(answer);
+            }
+            let arrival = arrival.filter(|_| answer.next >= answer.end);
+            let change = async {
+                match arrival {
+                    Some(arrival) => arrival.await,
+                    None => tokio::time::sleep(RECHECK_INTERVAL).await,
+                }
+            };
+            tokio::select! {
+                biased;
+                // First, or a consumer that has left would claim the queue.
+                () = gone.cancelled() => return Ok(answer),
+                () = change => {}
+                () = sleep_until(deadline) => return Ok(answer),
+                // Clients pause after an error, but would repeat an empty pull at once.
+                () = self.stop.cancelled() => return Err(BrokerError::Stopping),
+            }
+        }
+    }
+
+    /// Checks the permissions, and returns the topic or `None` if it is yet to be created.
+    fn topic_for_pull(&self, pull: &Pull) -> Result<Option<Arc<TopicInfo>>, BrokerError> {
+        let forbidden = |what: String| Err(BrokerError::NoPermission(what));
+        if self.config.load().permission() & perm::READ == 0 {
+            return forbidden("the broker is not readable (brokerPermission)".into());
+        }
+        if pull.mode != PullMode::Browse {
+            let group = self.group(&pull.group)?;
+            if !group.config.consume_enable {
+                return forbidden(format!("group {} is disabled (consumeEnable)", pull.group));
+            }
+            crate::core::state::lite::check_plain(&group, &pull.topic)?;
+            if pull.mode == PullMode::Broadcast && !group.config.consume_broadcast_enable {
+                let group = &pull.group;
+                return forbidden(format!("group {group} needs consumeBroadcastEnable"));
+            }
+        }
+        let topic = match self.topic(&pull.topic) {
+            Err(_) if self.future_topic(&pull.topic).is_some() => return Ok(None),
+            found => found?,
+        };
+        if topic.config.perm & perm::READ == 0 {
+            return forbidden(format!("topic {} is not readable (perm)", pull.topic));
+        }
+        check_read_queue(&topic, pull.queue)?;
+        Ok(Some(topic))
+    }
+
+    fn pull_available(
+        &self,
+        pull: &Pull,
+        topic: &TopicInfo,
+        commit: Option<u64>,
+    ) -> Result<PullAnswer, BrokerError> {
+        let Pull { queue, offset, max, .. } = *pull;
+        let mut source =
+            LogCandidates::of_topic(self, topic.id, &pull.group, &pull.filter, pull.bytes_max)
+                .expecting(max);
+        let (scan_max, may_seek) = (limits::PULL_SCAN_MAX, pull.mode == PullMode::Seek);
+        let args = PullArgs { now_ms: self.now(), queue, offset, max, scan_max, may_seek };
+        let (min, end) = source.bounds(queue);
+        let outcome = if matches!(pull.mode, PullMode::Broadcast | PullMode::Browse) {
+            browse(&args, &mut source)
+        } else {
+            self.store.admit(Admit::State)?;
+            let group_topic = self.open_group_topic(&*self.group(&pull.group)?, topic)?;
+            let deleted = || BrokerError::TopicNotFound(pull.topic.clone());
+            let mut ledger = group_topic.open_ledger().ok_or_else(deleted)?;
+            let mut changes = Vec::new();
+            if let Some(commit) = commit.filter(|commit| offset.max(*commit) <= end) {
+                ledger.commit(args.now_ms, queue, commit, &mut changes);
+            }
+            let awaited = ledger.awaits_pull(queue);
+            let outcome = ledger.pull(&args, &mut source, &mut changes);
+            if awaited && !ledger.awaits_pull(queue) {
+                let key = reset_key(group_topic.group, topic.id, queue);
+                self.store.clean_up(Keyspace::Meta, [key]);
+            }
+            // The response does not confirm the commit, which the client repeats anyway.
+            self.submit_position(&group_topic, queue, &changes);
+            outcome
+        };
+        let (status, offsets, next) = match outcome {
+            PullOutcome::Moved(next) => (PullStatus::Moved, Vec::new(), next),
+            PullOutcome::Read { offsets, next } => match (offsets.is_empty(), next > offset) {
+                (false, _) => (PullStatus::Found, offsets, next),
+                (true, true) => (PullStatus::Skipped, offsets, next),
+                (true, false) => (PullStatus::Nothing, offsets, next),
+            },
+        };
+        let payloads: Vec<_> = offsets.iter().filter_map(|at| source.take(queue, *at)).collect();
+        if !payloads.is_empty() && pull.mode != PullMode::Browse {
+            self.metrics.messages_out(&pull.topic, &pull.group, &payloads);
+        }
+        let mut body = BytesMut::with_capacity(payloads.iter().map(|(_, one)| one.len()).sum());
+        for (entry, payload) in payloads {
+            Match { queue, entry, payload }.append_delivered(&mut body)?;
+        }
+        Ok(PullAnswer {
+            status,
+            next,
+            min,
+            end: end.max(next),
+            body: body.freeze(),
+            away: source.away(),
+        })
+    }
+}
+
+/// Extends a long wait that begins at `now_ms` to the next multiple of [`ALIGNMENT_MS`].
+fn aligned(wait: Duration, now_ms: i64) -> Duration {
+    if wait < ALIGNED_FROM {
+        return wait;
+    }
+    let end_ms = now_ms.unsigned_abs().saturating_add(wait.as_millis() as u64);
+    wait + Duration::from_millis((ALIGNMENT_MS - end_ms % ALIGNMENT_MS) % ALIGNMENT_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_waits_end_together_and_never_early() {
+        let (long, short) = (Duration::from_secs(15), Duration::from_secs(1));
+        for now_ms in 1_001..=1_250 {
+            assert_eq!(aligned(long, now_ms).as_millis() as i64 + now_ms, 16_250);
+            assert_eq!(aligned(short, now_ms), short);
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Hands the leases of a client that has changed sidecars to its current one, for renewal.
+
+use std::collections::HashMap;
+
+use waybill_protocol::handle::{ReceiptHandle, TopicType};
+use waybill_protocol::remoting::{AdoptableLease, ConfirmedDeliveries, GroupOverrides, Handover};
+
+use crate::clients::liveness::MovedClient;
+use crate::core::Core;
+use crate::core::ledger::{DeliveryRef, Lease};
+use crate::core::state::group_topic::GroupTopic;
+use crate::error::BrokerError;
+use crate::limits;
+use waybill_store::{Admit, QueueKey};
+
+/// Leases this close to their deadline are offered again. Sidecars vouch at least twice in that
+/// time, which makes up for a lost response and for a sidecar that died while sharing the client.
+const OFFER_AGAIN_MS: i64 = 25_000;
+
+impl Core {
+    /// Makes deliveries adoptable. Those that have ended or changed meanwhile are skipped.
+    ///
+    /// # Errors
+    /// The topic does not exist, or the store rejects writes.
+    pub(crate) async fn confirm_deliveries(
+        &self,
+        body: &ConfirmedDeliveries,
+    ) -> Result<(), BrokerError> {
+        let Some(group_topic) = self.group_topic_by_name(&body.group, &body.topic)? else {
+            return Ok(self.prove_ownership().await?);
+        };
+        self.store.admit(Admit::State)?;
+        let commit = group_topic.open_ledger().and_then(|mut ledger| {
+            let mut changes = Vec::new();
+            for &(queue, offset, pop_time_ms) in &body.deliveries {
+                ledger.confirm(DeliveryRef { queue, offset, pop_time_ms }, &mut changes);
+            }
+            self.submit_if_any(&group_topic, &changes)
+        });
+        self.wait_durable(commit, false).await
+    }
+
+    /// Lists the most urgent leases to adopt and sets each client's `has_leases`. Scans all leases.
+    pub(crate) fn leases_to_adopt(&self, clients: &mut [MovedClient]) -> Handover {
+        let mut by_holder: HashMap<u32, &mut MovedClient> = HashMap::new();
+        for client in clients {
+            let number = self.holders.numbers(std::slice::from_ref(&client.id)).into_iter().next();
+            by_holder.extend(number.map(|number| (number, client)));
+        }
+        if by_holder.is_empty() {
+            return Handover::default();
+        }
+        let group_topics: Vec<_> = self.ledgers.read().values().cloned().collect();
+        let (now, mut offers) = (self.now(), Vec::new());
+        for group_topic in &group_topics {
+            let Some(ledger) = group_topic.open_ledger() else { continue };
+            for (holder, client) in &mut by_holder {
+                client.busy_since_ms = client.busy_since_ms.max(ledger.last_completion_ms(*holder));
+            }
+            for (queue, offset, lease) in ledger.iter() {
+                if lease.is_live(now)
+                    && !lease.client_chose_duration
+                    && let Some(client) = by_holder.get_mut(&lease.holder)
+                    && lease.pop_time_ms <= client.shared_until_ms
+                {
+                    client.has_leases = true;
+                    let is_due = client.is_new || lease.deadline_ms() - now <= OFFER_AGAIN_MS;
+                    if is_due && lease.is_adoptable() {
+                        offers.push((group_topic, queue, offset, *lease));
+                    }
+                }
+            }
+        }
+        offers.sort_by_key(|(.., lease)| lease.deadline_ms());
+        offers.truncate(limits::LEASE_LIST_MAX);
+        let leases = offers.iter().filter_map(|(group_topic, queue, offset, lease)| {
+            self.adoptable(group_topic, *queue, *offset, lease)
+        });
+        let busy = by_holder.values().map(|it| (it.id.to_string(), now - it.busy_since_ms));
+        Handover { leases: leases.collect(), busy_ms: busy.collect(), ..Handover::default() }
+    }
+
+    fn adoptable(
+        &self,
+        group_topic: &GroupTopic,
+        queue: u32,
+        offset: u64,
+        lease: &Lease,
+    ) -> Option<AdoptableLease> {
+        let group = self.catalog.group(&group_topic.group_name)?;
+        // The position only serves to name the message in a log line.
+        let entries = self.store.entries(QueueKey { topic: group_topic.topic, queue }, offset, 1);
+        let handle = ReceiptHandle {
+            start_offset: offset.cast_signed(),
+            pop_time: lease.pop_time_ms,
+            invisible_time: lease.invisible_ms,
+            revive_queue_id: 0,
+            topic_type: TopicType::Normal,
+            broker_name: self.config.load().broker_name.clone(),
+            queue_id: queue.cast_signed(),
+            offset: offset.cast_signed(),
+            commit_log_offset: entries
+                .unwrap_or_default()
+                .pop()
+                .map(|it| it.position.cast_signed()),
+        };
+        let (now, overrides) = (self.now(), GroupOverrides::understood(&group.config.attributes));
+        Some(AdoptableLease {
+            client: self.holders.name(lease.holder)?.to_string(),
+            group: group_topic.group_name.clone(),
+            topic: self.catalog.topic_by_id(group_topic.topic)?.config.topic_name.clone(),
+            handle: handle.to_string(),
+            reconsume_times: lease.attempts.saturating_sub(1).cast_signed(),
+            age_ms: now - lease.pop_time_ms,
+            left_ms: lease.deadline_ms() - now,
+            work_limit_ms: overrides.renew_max_ms.unwrap_or(0),
+        })
+    }
+}

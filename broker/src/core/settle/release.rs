@@ -1,0 +1,148 @@
+//! Releases the leases of lost and silent clients.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use crate::clients::liveness::{ExpiredClients, Expiry};
+use crate::core::Core;
+use crate::core::ledger::{ChangedBy, Lease, LeaseChange};
+use crate::core::state::group_topic::GroupTopic;
+use crate::error::BrokerError;
+use waybill_store::{Admit, Commit};
+
+/// A lease that ends within this time may expire before the next check of lost clients.
+const EXPIRING_MS: i64 = 2_000;
+
+impl Core {
+    /// Returns the ids of clients that have leases, or had some at startup.
+    pub(crate) fn holders(&self) -> Vec<Arc<str>> {
+        self.holders.names()
+    }
+
+    /// Releases these clients' leases in all groups. Returns their number, and the commits.
+    ///
+    /// Silent clients keep leases whose duration they chose themselves. A lease keeps its pop time,
+    /// so a client that is still alive can acknowledge until the redelivery. Each group and topic
+    /// takes one log record, unless it has too many leases for one batch.
+    ///
+    /// `is_expired` is asked under each ledger's lock. A poll counts as a sign of life before it
+    /// takes that lock, so a client that returns meanwhile never loses a lease that it then gets.
+    /// The leases of a client that `has_left` cleanly are released without recording a death.
+    ///
+    /// # Errors
+    /// The store rejects writes. The broker then reopens it and retries.
+    pub(crate) fn release_clients(
+        &self,
+        gone: &ExpiredClients,
+        is_expired: impl Fn(&str, Expiry) -> bool,
+        has_left: impl Fn(&str) -> bool,
+    ) -> Result<(u64, Vec<Commit>), BrokerError> {
+        let lost = gone.lost.iter().map(|id| (&**id, Expiry::Lost));
+        let clients = lost.chain(gone.silent.iter().map(|id| (&**id, Expiry::Silent)));
+        let holders: HashMap<u32, (&str, Expiry)> = clients
+            .map(|(id, expiry)| (self.holders.find(Some(id)), (id, expiry)))
+            .filter(|(holder, _)| *holder != 0)
+            .collect();
+        if holders.is_empty() {
+            return Ok((0, Vec::new()));
+        }
+        let group_topics: Vec<_> = self.ledgers.read().values().cloned().collect();
+        self.store.admit(Admit::State)?;
+        let is_over = |lease: &Lease| {
+            holders.get(&lease.holder).is_some_and(|&(id, expiry)| {
+                (expiry == Expiry::Lost || !lease.client_chose_duration) && is_expired(id, expiry)
+            })
+        };
+        let left = holders.iter().filter(|(_, (id, _))| has_left(id));
+        let left: HashSet<u32> = left.map(|(holder, _)| *holder).collect();
+        let mut leased = self.count_by_holder(&group_topics, is_over);
+        leased.extend(self.suspects.last_loads.lock().iter());
+        let mut released = 0;
+        let mut commits = Vec::new();
+        for group_topic in group_topics {
+            let mut changes = Vec::new();
+            let Some(mut ledger) = group_topic.open_ledger() else { continue };
+            if !left.is_empty() {
+                let has_stopped = |lease: &Lease| left.contains(&lease.holder) && is_over(lease);
+                released +=
+                    ledger.release_of_stopped_holders(self.now(), has_stopped, &mut changes);
+            }
+            let died_with = |lease: &Lease| {
+                is_over(lease).then(|| leased.get(&lease.holder).copied().unwrap_or(1))
+            };
+            released += ledger.release_of_lost_holders(self.now(), died_with, 0, &mut changes);
+            commits.extend(self.submit_if_any(&group_topic, &changes));
+            drop(ledger);
+            if !changes.is_empty() {
+                self.suspects.add(group_topic.group);
+                group_topic.waiters.wake_each_queue();
+            }
+        }
+        Ok((released as u64, commits))
+    }
+
+    /// Records a death on the expiring leases of disconnected clients, keeping their deadlines.
+    ///
+    /// A lease shorter than `clientGoneAfter` would otherwise expire as an ordinary failure, and a
+    /// lethal message would use up the attempts of its whole batch. A client that comes back can
+    /// still acknowledge and extend.
+    pub(crate) fn record_likely_deaths(&self, cut_off: &[Arc<str>]) {
+        let holders = self.holders.numbers(cut_off);
+        let mut loads = self.suspects.last_loads.lock();
+        loads.retain(|holder, _| holders.contains(holder));
+        if holders.is_empty() || self.store.admit(Admit::State).is_err() {
+            return;
+        }
+        let is_cut_off = |lease: &Lease| holders.contains(&lease.holder);
+        let group_topics: Vec<_> = self.ledgers.read().values().cloned().collect();
+        let is_expiring = |group_topic: &&Arc<GroupTopic>| {
+            let now = self.now();
+            group_topic.open_ledger().is_some_and(|ledger| {
+                ledger.expiring(now, now + EXPIRING_MS).any(|(_, lease)| is_cut_off(lease))
+            })
+        };
+        let expiring: Vec<_> = group_topics.iter().filter(is_expiring).collect();
+        if expiring.is_empty() {
+            return;
+        }
+        for (holder, load) in self.count_by_holder(&group_topics, is_cut_off) {
+            loads.entry(holder).or_insert(load);
+        }
+        for group_topic in expiring {
+            let Some(mut ledger) = group_topic.open_ledger() else { continue };
+            let now = self.now();
+            let deaths: Vec<_> = ledger
+                .expiring(now, now + EXPIRING_MS)
+                .filter_map(|(delivery, lease)| {
+                    Some(LeaseChange {
+                        client_chose_duration: Some(lease.client_chose_duration),
+                        died_with: Some(*loads.get(&lease.holder)?),
+                        ..LeaseChange::new(delivery, lease.deadline_ms() - now, ChangedBy::Broker)
+                    })
+                })
+                .collect();
+            let mut changes = Vec::new();
+            ledger.change_many(now, &deaths, &mut changes);
+            // No need to wait: if the write fails, the leases simply expire.
+            drop(self.submit_if_any(group_topic, &changes));
+            drop(ledger);
+            self.suspects.add(group_topic.group);
+        }
+    }
+
+    /// Counts leases by holder. The fewer a client had, the more likely each is to have crashed it.
+    fn count_by_holder(
+        &self,
+        group_topics: &[Arc<GroupTopic>],
+        include: impl Fn(&Lease) -> bool,
+    ) -> HashMap<u32, u32> {
+        let mut leased = HashMap::new();
+        for group_topic in group_topics {
+            let Some(ledger) = group_topic.open_ledger() else { continue };
+            for lease in ledger.leased(self.now()).filter(|lease| include(lease)) {
+                *leased.entry(lease.holder).or_default() += 1;
+            }
+        }
+        leased
+    }
+}

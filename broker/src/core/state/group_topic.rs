@@ -1,0 +1,99 @@
+//! The state of one consumer group on one topic, which all features share.
+
+use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+
+use super::lite::group::LiteState;
+use super::subscriptions::Subscriptions;
+use super::waiters::Waiters;
+use crate::core::ledger::Ledger;
+use crate::rows::group::GroupInfo;
+
+/// A ledger, which is closed to writes once its topic or group is deleted.
+#[derive(Debug)]
+pub(in crate::core) struct LedgerSlot {
+    pub(in crate::core) ledger: Ledger,
+    pub(in crate::core) closed: bool,
+}
+
+/// One consumer group on one topic: its leases and its waiting polls.
+#[derive(Debug)]
+pub(crate) struct GroupTopic {
+    pub(in crate::core) group: u32,
+    pub(in crate::core) topic: u32,
+    pub(in crate::core) group_name: String,
+    /// The group's attempt limit.
+    pub(in crate::core) max_attempts: AtomicU32,
+    pub(in crate::core) ledger: Mutex<LedgerSlot>,
+    pub(in crate::core) waiters: Arc<Waiters>,
+    /// The earliest deadline for which a waiting poll has set a timer, in lease time.
+    pub(in crate::core) armed_ms: AtomicI64,
+    /// Locked by the one poll that sets a timer while the group is at a limit.
+    pub(in crate::core) limit_timer: tokio::sync::Mutex<()>,
+    /// Time of the last warning about the in-flight limit.
+    pub(in crate::core) limit_logged_ms: AtomicI64,
+    /// The filters that members of the group use on the topic.
+    pub(in crate::core) filters: Subscriptions,
+    /// The topic lists that members subscribe to, shared by the whole group.
+    pub(in crate::core) topics: Arc<Subscriptions>,
+    /// Present if the group reads the lite topics of the topic.
+    pub(in crate::core) lite: OnceLock<Box<Mutex<LiteState>>>,
+}
+
+impl GroupTopic {
+    pub(in crate::core) fn new(
+        group: &GroupInfo,
+        topic: u32,
+        ledger: Ledger,
+        topics: Arc<Subscriptions>,
+    ) -> Self {
+        let slot = LedgerSlot { ledger, closed: false };
+        Self {
+            group: group.id,
+            topic,
+            group_name: group.config.group_name.clone(),
+            max_attempts: AtomicU32::new(max_attempts(group)),
+            ledger: Mutex::new(slot),
+            waiters: Arc::default(),
+            armed_ms: AtomicI64::new(i64::MAX),
+            limit_timer: tokio::sync::Mutex::default(),
+            limit_logged_ms: AtomicI64::new(i64::MIN),
+            filters: Subscriptions::default(),
+            lite: OnceLock::new(),
+            topics,
+        }
+    }
+
+    /// Locks the ledger. Returns `None` if its topic or group was deleted.
+    pub(in crate::core) fn open_ledger(&self) -> Option<MappedMutexGuard<'_, Ledger>> {
+        MutexGuard::try_map(self.ledger.lock(), |slot| (!slot.closed).then_some(&mut slot.ledger))
+            .ok()
+    }
+
+    /// Updates the attempt limit from the group's settings.
+    pub(in crate::core) fn set_attempts(&self, group: &GroupInfo) {
+        self.max_attempts.store(max_attempts(group), Ordering::Relaxed);
+    }
+
+    /// Returns the members' filters if they differ.
+    pub(in crate::core) fn differing_filters(&self, now_ms: i64) -> Vec<String> {
+        self.filters.differing(now_ms)
+    }
+}
+
+/// Returns the number of attempts that a message gets in a group.
+pub(in crate::core) fn max_attempts(group: &GroupInfo) -> u32 {
+    u32::try_from(group.config.retry_max_times).unwrap_or(0).saturating_add(1)
+}
+
+/// Locks several ledgers, which must be sorted by group and topic.
+pub(in crate::core) fn lock_all(
+    group_topics: &[Arc<GroupTopic>],
+) -> Vec<MutexGuard<'_, LedgerSlot>> {
+    debug_assert!(
+        group_topics.is_sorted_by_key(|group_topic| (group_topic.group, group_topic.topic))
+    );
+    group_topics.iter().map(|group_topic| group_topic.ledger.lock()).collect()
+}

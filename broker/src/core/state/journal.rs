@@ -1,0 +1,102 @@
+//! The latest ended deliveries, in memory, for the history of a message.
+//!
+//! Acks and failures have separate rings, so that healthy traffic cannot push out a failure. There
+//! is no index: an ack pays for one entry, and the rare reader scans.
+
+use std::collections::VecDeque;
+
+use parking_lot::Mutex;
+
+use crate::core::ledger::{ChangedBy, Lease};
+use waybill_store::QueueKey;
+
+/// Entries per ring: 1.5 MiB.
+const ENTRIES_MAX: usize = 32_768;
+
+/// The cause of a delivery's end.
+#[derive(Clone, Copy)]
+pub(in crate::core) enum Outcome {
+    Acked,
+    /// The consumer dead-lettered the message.
+    Forwarded,
+    /// The consumer repeated its receive.
+    Repeated,
+    /// The deadline passed, as this party had last set it.
+    Deadline(ChangedBy),
+}
+
+#[derive(Clone, Copy)]
+pub(in crate::core) struct EndedDelivery {
+    pub(in crate::core) group: u32,
+    queue: QueueKey,
+    offset: u64,
+    pub(in crate::core) holder: u32,
+    pub(in crate::core) attempt: u32,
+    pub(in crate::core) pop_time_ms: i64,
+    pub(in crate::core) end_ms: i64,
+    pub(in crate::core) outcome: Outcome,
+}
+
+pub(in crate::core) struct Ring {
+    entries: VecDeque<EndedDelivery>,
+    /// No delivery that ended after this lease time has been forgotten.
+    pub(in crate::core) since_ms: i64,
+}
+
+impl Ring {
+    /// Records the end of a group's lease on the message at (queue, offset).
+    #[inline]
+    pub(in crate::core) fn record(
+        &mut self,
+        group: u32,
+        (queue, offset): (QueueKey, u64),
+        lease: &Lease,
+        end_ms: i64,
+        outcome: Outcome,
+    ) {
+        if self.entries.is_empty() {
+            self.entries.reserve_exact(ENTRIES_MAX);
+        } else if self.entries.len() == ENTRIES_MAX
+            && let Some(oldest) = self.entries.pop_front()
+        {
+            self.since_ms = self.since_ms.max(oldest.end_ms);
+        }
+        let Lease { holder, attempts: attempt, pop_time_ms, .. } = *lease;
+        self.entries.push_back(EndedDelivery {
+            group,
+            queue,
+            offset,
+            holder,
+            attempt,
+            pop_time_ms,
+            end_ms,
+            outcome,
+        });
+    }
+}
+
+/// Both rings. No other lock is taken under theirs.
+pub(in crate::core) struct Journal {
+    pub(in crate::core) acks: Mutex<Ring>,
+    pub(in crate::core) failures: Mutex<Ring>,
+}
+
+impl Journal {
+    pub(in crate::core) fn new(now_ms: i64) -> Self {
+        let ring = || Mutex::new(Ring { entries: VecDeque::new(), since_ms: now_ms });
+        Self { acks: ring(), failures: ring() }
+    }
+
+    /// Returns the deliveries of one message to all groups, oldest first.
+    pub(in crate::core) fn of_message(&self, queue: QueueKey, offset: u64) -> Vec<EndedDelivery> {
+        let mut found: Vec<EndedDelivery> = Vec::new();
+        for ring in [&self.failures, &self.acks] {
+            let ring = ring.lock();
+            found.extend(
+                ring.entries.iter().filter(|one| one.offset == offset && one.queue == queue),
+            );
+        }
+        found.sort_by_key(|delivery| delivery.pop_time_ms);
+        found
+    }
+}

@@ -1,0 +1,331 @@
+//! A lite group's positions and open batches, and what they mean for one name.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+use waybill_net::remoting::server::Channel;
+use waybill_protocol::lite::{LiteGroup, parent_of};
+use waybill_store::{Batch, Commit, Keyspace, QueueKey};
+
+use super::malformed;
+use super::readers::{Client, Name, Readers, Subscription};
+use crate::core::Core;
+use crate::core::ledger::{LITE_QUEUE, Ledger};
+use crate::core::state::group_topic::GroupTopic;
+use crate::error::BrokerError;
+use crate::rows::group::GroupInfo;
+use crate::rows::lite::{self as rows, Head, Position};
+
+/// Lite topics per step of a sweep.
+const SWEEP_PAGE: usize = 256;
+/// Lite topics whose unread messages are counted one by one. Each further one counts as one.
+const COUNTED_MAX: usize = 2_048;
+
+/// The means to reach a member.
+#[derive(Debug, Default)]
+pub(in crate::core) struct Contact {
+    pub(in crate::core) wakeup: Arc<Notify>,
+    /// The connection of its latest subscription request.
+    pub(in crate::core) channel: Channel,
+}
+
+/// The unfinished messages of one name.
+#[derive(Debug)]
+pub(in crate::core) struct OpenBatch {
+    pub(in crate::core) name: Name,
+    offsets: Vec<u64>,
+    /// Whether further messages are known to follow.
+    has_more: bool,
+}
+
+/// The state of a lite group. Lock it after the group's ledger.
+#[derive(Debug, Default)]
+pub(in crate::core) struct LiteState {
+    pub(in crate::core) readers: Readers,
+    pub(in crate::core) contacts: HashMap<Client, Contact>,
+    /// The batches of the names examined since the start, by each of their open offsets.
+    pub(in crate::core) open: HashMap<u64, Arc<OpenBatch>>,
+    /// Positions that the store may not show yet, each with the number of its write.
+    unwritten: HashMap<Name, (u64, Position)>,
+    writes: u64,
+    /// Deadlines before this lease time have been noticed.
+    noticed_ms: i64,
+}
+
+/// A lite topic as one group sees it.
+pub(in crate::core) struct Standing {
+    pub(in crate::core) head: Head,
+    pub(in crate::core) position: Position,
+    /// Whether the group has ever received from it or chosen a start.
+    pub(in crate::core) has_position: bool,
+}
+
+impl Standing {
+    pub(in crate::core) fn has_unread(&self) -> bool {
+        self.position.next.parent <= self.head.last
+    }
+
+    /// Returns the parent's offsets of the delivered messages that are unfinished.
+    pub(in crate::core) fn open(&self, ledger: &Ledger) -> Vec<u64> {
+        let offsets = self.position.batch.iter().map(|at| at.parent);
+        offsets.filter(|offset| ledger.get(LITE_QUEUE, *offset).is_some()).collect()
+    }
+
+    /// Returns the offset in the lite topic below which all is finished.
+    pub(in crate::core) fn finished(&self, ledger: &Ledger) -> u64 {
+        let open =
+            self.position.batch.iter().find(|at| ledger.get(LITE_QUEUE, at.parent).is_some());
+        open.unwrap_or(&self.position.next).offset
+    }
+}
+
+/// Returns whether one of these rows is live, or is about to be dead-lettered.
+pub(in crate::core) fn is_blocked(
+    ledger: &Ledger,
+    offsets: &[u64],
+    now_ms: i64,
+    max_attempts: u32,
+) -> bool {
+    let mut rows = offsets.iter().filter_map(|offset| ledger.get(LITE_QUEUE, *offset));
+    rows.any(|lease| lease.is_live(now_ms) || lease.is_exhausted(max_attempts))
+}
+
+impl LiteState {
+    /// Wakes the polls for which names were offered.
+    pub(in crate::core) fn wake(&mut self, group_topic: &GroupTopic) {
+        for client in self.readers.woken.drain(..) {
+            if let Some(contact) = self.contacts.get(&client) {
+                contact.wakeup.notify_waiters();
+            }
+        }
+        if std::mem::take(&mut self.readers.wakes_anyone) {
+            group_topic.waiters.wake_queue(LITE_QUEUE);
+        }
+    }
+
+    /// Offers the names whose batches have ended or expired. Returns the ledger's time.
+    pub(in crate::core) fn refresh(
+        &mut self,
+        ledger: &mut Ledger,
+        now_ms: i64,
+        max_attempts: u32,
+    ) -> i64 {
+        let (now, ended) = ledger.take_ended(now_ms);
+        let mut changed = ended.unwrap_or_else(|| {
+            let mut all: Vec<_> = self.open.keys().copied().collect();
+            all.sort_unstable();
+            all
+        });
+        changed.extend(ledger.expired_since(std::mem::replace(&mut self.noticed_ms, now), now));
+        for offset in changed {
+            let is_open = |offset: &u64| ledger.get(LITE_QUEUE, *offset).is_some();
+            let batch = match is_open(&offset) {
+                true => self.open.get(&offset).cloned(),
+                false => self.open.remove(&offset),
+            };
+            if let Some(batch) = batch
+                && (batch.has_more || batch.offsets.iter().any(is_open))
+                && !is_blocked(ledger, &batch.offsets, now, max_attempts)
+            {
+                self.readers.offer(&batch.name);
+            }
+        }
+        now
+    }
+
+    /// Has the name offered again when these rows end or expire.
+    pub(in crate::core) fn watch(&mut self, name: &Name, offsets: Vec<u64>, has_more: bool) {
+        let batch = Arc::new(OpenBatch { name: Name::clone(name), offsets, has_more });
+        self.open.extend(batch.offsets.iter().map(|offset| (*offset, Arc::clone(&batch))));
+    }
+
+    /// Adds a position to a batch, which must be submitted under this lock.
+    pub(in crate::core) fn put(
+        &mut self,
+        at: &GroupTopic,
+        name: &Name,
+        position: Position,
+        to: &mut Batch,
+    ) {
+        to.put(Keyspace::Lite, &rows::position_key(at.topic, at.group, name), &position.value());
+        self.writes += 1;
+        self.unwritten.insert(Name::clone(name), (self.writes, position));
+    }
+
+    /// Returns a number for [`LiteState::settle`], which stands for all positions put so far.
+    pub(in crate::core) fn writes(&self) -> u64 {
+        self.writes
+    }
+
+    /// Forgets the positions that the store has committed.
+    pub(in crate::core) fn settle(&mut self, writes: u64) {
+        self.unwritten.retain(|_, (write, _)| *write > writes);
+    }
+}
+
+impl GroupTopic {
+    /// Locks the state of a lite group.
+    pub(in crate::core) fn lite_state(&self) -> MutexGuard<'_, LiteState> {
+        self.lite.get_or_init(|| Box::new(Mutex::default())).lock()
+    }
+}
+
+impl Core {
+    /// Locks a lite group's state, and adapts it to the group's settings and to a drain.
+    pub(in crate::core) fn open_lite<'a>(
+        &self,
+        group: &GroupInfo,
+        group_topic: &'a GroupTopic,
+    ) -> MutexGuard<'a, LiteState> {
+        let is_wildcard = LiteGroup::of(&group.config.attributes).is_wildcard;
+        let mut state = group_topic.lite_state();
+        state.readers.track_all(is_wildcard || self.may_send().is_err());
+        state
+    }
+
+    /// Restores the subscriptions. Their members count as seen now.
+    pub(in crate::core) fn restore_lite(&self) -> Result<(), BrokerError> {
+        for group in self.catalog.groups() {
+            let parent = parent_of(&group.config.attributes);
+            let Some(topic) = parent.and_then(|name| self.catalog.topic(name)) else { continue };
+            let prefix = rows::prefix(rows::SUBSCRIPTION, &[topic.id, group.id]);
+            let subscriptions = self.store.scan(Keyspace::Lite, &prefix)?;
+            if subscriptions.is_empty() && self.find_group_topic(group.id, topic.id).is_none() {
+                continue;
+            }
+            let group_topic = self.open_group_topic(&group, &topic)?;
+            let readers = &mut self.open_lite(&group, &group_topic).readers;
+            for (key, value) in &subscriptions {
+                let (name, client, is_evicted) =
+                    rows::read_subscription(key, value).ok_or_else(malformed)?;
+                let known = readers.members.get_key_value(client);
+                let client = known.map_or_else(|| client.into(), |(id, _)| Client::clone(id));
+                let state = if is_evicted { Subscription::Evicted } else { Subscription::Active };
+                readers.touch(&client, self.now());
+                readers.set(&client, &name.into(), state);
+            }
+            (readers.changed, readers.woken) = (Vec::new(), Vec::new());
+        }
+        Ok(())
+    }
+
+    /// Submits the changed subscriptions, in as many batches as needed.
+    pub(in crate::core) fn submit_subscriptions(
+        &self,
+        at: &GroupTopic,
+        state: &mut LiteState,
+    ) -> Option<Commit> {
+        let submit = |part: &[(Client, Name, Subscription)]| {
+            let mut batch = Batch::new();
+            for (client, name, subscription) in part {
+                let key = rows::subscription_key(at.topic, at.group, name, client);
+                let value = rows::subscription_value(*subscription == Subscription::Evicted);
+                match subscription {
+                    Subscription::Absent => batch.delete(Keyspace::Lite, &key),
+                    _ => batch.put(Keyspace::Lite, &key, &value),
+                }
+            }
+            self.store.submit(batch)
+        };
+        let changed = std::mem::take(&mut state.readers.changed);
+        changed.chunks(self.rows_at_once()).map(submit).collect::<Vec<_>>().pop()
+    }
+
+    /// Returns a group's standing in a lite topic, or `None` if that does not exist.
+    pub(in crate::core) fn standing(
+        &self,
+        at: &GroupTopic,
+        state: &LiteState,
+        name: &str,
+    ) -> Result<Option<Standing>, BrokerError> {
+        let head = self.head(at.topic, name)?;
+        head.map(|head| self.standing_in(at, state, name, head)).transpose()
+    }
+
+    pub(in crate::core) fn standing_in(
+        &self,
+        at: &GroupTopic,
+        state: &LiteState,
+        name: &str,
+        head: Head,
+    ) -> Result<Standing, BrokerError> {
+        let stored = match state.unwritten.get(name) {
+            Some((_, position)) => Some(position.clone()),
+            None => self
+                .store
+                .get(Keyspace::Lite, &rows::position_key(at.topic, at.group, name))?
+                .map(|row| Position::read(&row).ok_or_else(malformed))
+                .transpose()?,
+        };
+        let stored = stored.filter(|position| position.first == head.first);
+        let has_position = stored.is_some();
+        let position = stored.unwrap_or_else(|| Position::at(&head, head.start()));
+        Ok(Standing { head, position, has_position })
+    }
+
+    /// Returns the number of retained messages that the group has never received.
+    pub(in crate::core) fn unread_in_lite(
+        &self,
+        topic: u32,
+        name: &str,
+        standing: &Standing,
+    ) -> u64 {
+        let Standing { head, position, .. } = standing;
+        let next = self.retained_from(topic, name, head, position.next).unwrap_or(position.next);
+        if next.parent > head.last { 0 } else { head.count.saturating_sub(next.offset).max(1) }
+    }
+
+    /// Queues the next lite topics with unfinished messages, if a sweep is due.
+    pub(in crate::core) fn sweep_lite(
+        &self,
+        at: &GroupTopic,
+        state: &mut LiteState,
+        ledger: &Ledger,
+    ) -> Result<(), BrokerError> {
+        let Some(after) = state.readers.sweep_from() else { return Ok(()) };
+        let page = self.heads_after(at.topic, after, SWEEP_PAGE)?;
+        let mut found = Vec::new();
+        for (name, head) in &page {
+            let standing = self.standing_in(at, state, name, *head)?;
+            if standing.has_unread() || !standing.open(ledger).is_empty() {
+                found.push(Name::clone(name));
+            }
+        }
+        let last = page.last().filter(|_| page.len() == SWEEP_PAGE);
+        state.readers.swept(&found, last.map(|(name, _)| &**name));
+        Ok(())
+    }
+
+    /// Returns the names that the group reads and that may have unfinished messages.
+    pub(in crate::core) fn active_names(state: &LiteState) -> HashSet<&Name> {
+        let readers = &state.readers;
+        let is_read =
+            |name: &&Name| readers.everyone.is_some() || !readers.subscribers(name).is_empty();
+        let queues = readers.members.values().map(|member| &member.ready).chain(&readers.everyone);
+        let open = state.open.values().map(|batch| &batch.name).filter(is_read);
+        queues.flat_map(|queue| queue.iter()).chain(open).collect()
+    }
+
+    /// Counts the undelivered messages of a lite group in a queue. Returns `None` for other groups.
+    ///
+    /// While a sweep may still find some, the count is at least 1.
+    pub(in crate::core) fn unread_of_lite_group(&self, group: u32, key: QueueKey) -> Option<u64> {
+        let at = self.find_group_topic(group, key.topic).filter(|at| at.lite.get().is_some())?;
+        if key.queue != LITE_QUEUE {
+            return Some(0);
+        }
+        self.announce_lite(key.topic);
+        let state = self.open_lite(&*self.catalog.group(&at.group_name)?, &at);
+        let names = Self::active_names(&state);
+        let unread = |name: &&Name| match self.standing(&at, &state, name) {
+            Ok(standing) => standing.map_or(0, |it| self.unread_in_lite(at.topic, name, &it)),
+            // An unreadable index fails the store, which is reported elsewhere.
+            Err(_) => 1,
+        };
+        let counted: u64 = names.iter().take(COUNTED_MAX).map(unread).sum();
+        let others = names.len().saturating_sub(COUNTED_MAX) as u64;
+        Some((counted + others).max(state.readers.sweep.is_some().into()))
+    }
+}

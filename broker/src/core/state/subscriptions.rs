@@ -1,0 +1,245 @@
+//! Tracks the filters and topic lists that the members of a group use.
+//!
+//! Members share messages, so one member's filter decides for all: with different filters, each
+//! misses the messages that another skips. With different topic lists, fewer members work on a
+//! topic than expected. Both cases are reported but not rejected.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
+
+use super::filter::Filter;
+
+/// Maximum number of distinct filters tracked.
+const FILTERS_MAX: usize = 8;
+/// Time for which a filter stays in use after its last poll; longer than a poll waits.
+const REMEMBERED_MS: i64 = 60_000;
+/// Clients tracked per filter. With two, the filter stays in use when one of them switches.
+const CLIENTS_MAX: usize = 2;
+/// Maximum number of members counted per group.
+const MEMBERS_MAX: usize = 1_024;
+/// Filters and client ids are truncated to this length.
+const TEXT_BYTES_MAX: usize = 512;
+
+#[derive(Debug)]
+struct FilterUsage {
+    filter: String,
+    /// The most recent clients with this filter, and their poll times.
+    clients: Vec<(String, i64)>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    seen: Vec<FilterUsage>,
+    differ: bool,
+    /// Last poll time and slots per client. Used only in the group-wide instance.
+    members: HashMap<String, (i64, Option<usize>)>,
+}
+
+impl FilterUsage {
+    fn note(&mut self, client: &str, now_ms: i64) {
+        if let Some((_, at_ms)) = self.clients.iter_mut().find(|(known, _)| known == client) {
+            *at_ms = now_ms;
+            return;
+        }
+        if self.clients.len() >= CLIENTS_MAX
+            && let Some(oldest) = (0..self.clients.len())
+                .min_by_key(|at| self.clients.get(*at).map(|(_, at_ms)| *at_ms))
+        {
+            self.clients.swap_remove(oldest);
+        }
+        self.clients.push((client.to_owned(), now_ms));
+    }
+}
+
+/// The filters on one topic, or the topic lists, that a group's members use.
+#[derive(Debug, Default)]
+pub(in crate::core) struct Subscriptions(Mutex<State>);
+
+impl Subscriptions {
+    /// Records a poll. If the filters start or stop differing, returns that state and the filters.
+    pub(in crate::core) fn record(
+        &self,
+        now_ms: i64,
+        client: &str,
+        filter: &str,
+    ) -> Option<(bool, Vec<String>)> {
+        let (client, filter) = (truncate(client), truncate(filter));
+        let mut state = self.0.lock();
+        let state = &mut *state;
+        for seen in &mut state.seen {
+            // A client that switches filters must not count twice.
+            seen.clients.retain(|(known, at_ms)| {
+                is_fresh(*at_ms, now_ms) && (known != client || seen.filter == filter)
+            });
+        }
+        state.seen.retain(|seen| !seen.clients.is_empty() || seen.filter == filter);
+        if let Some(seen) = state.seen.iter_mut().find(|seen| seen.filter == filter) {
+            seen.note(client, now_ms);
+        } else if state.seen.len() < FILTERS_MAX {
+            state.seen.push(FilterUsage {
+                filter: filter.to_owned(),
+                clients: vec![(client.to_owned(), now_ms)],
+            });
+        }
+        let differ = state.seen.len() > 1;
+        if std::mem::replace(&mut state.differ, differ) == differ {
+            return None;
+        }
+        Some((differ, state.seen.iter().map(|seen| seen.filter.clone()).collect()))
+    }
+
+    /// Records a client as a member.
+    pub(in crate::core) fn note_member(&self, now_ms: i64, client: &str, slots: Option<usize>) {
+        let client = truncate(client);
+        let members = &mut self.0.lock().members;
+        if let Some(known) = members.get_mut(client) {
+            *known = (now_ms, slots);
+            return;
+        }
+        if members.len() >= MEMBERS_MAX {
+            members.retain(|_, (at_ms, _)| is_fresh(*at_ms, now_ms));
+        }
+        if members.len() < MEMBERS_MAX {
+            members.insert(client.to_owned(), (now_ms, slots));
+        }
+    }
+
+    /// Forgets these members, until they poll again.
+    pub(in crate::core) fn forget_members(&self, clients: &[&str]) {
+        let members = &mut self.0.lock().members;
+        for client in clients {
+            members.remove(truncate(client));
+        }
+    }
+
+    /// Counts the clients that polled recently or are `alive`, and forgets the others.
+    pub(in crate::core) fn members(&self, now_ms: i64, alive: &dyn Fn(&str) -> bool) -> usize {
+        let members = &mut self.0.lock().members;
+        members.retain(|client, (at_ms, _)| is_fresh(*at_ms, now_ms) || alive(client));
+        members.len()
+    }
+
+    /// Returns the members with the times of their last polls, and their slots.
+    pub(in crate::core) fn last_polls(
+        &self,
+        now_ms: i64,
+        alive: &dyn Fn(&str) -> bool,
+    ) -> HashMap<String, (i64, Option<usize>)> {
+        self.members(now_ms, alive);
+        self.0.lock().members.clone()
+    }
+
+    /// Returns the filters in use.
+    pub(in crate::core) fn now(&self, now_ms: i64) -> Vec<String> {
+        let fresh =
+            |seen: &&FilterUsage| seen.clients.iter().any(|(_, at_ms)| is_fresh(*at_ms, now_ms));
+        self.0.lock().seen.iter().filter(fresh).map(|seen| seen.filter.clone()).collect()
+    }
+
+    /// Returns the filters in use if there are several.
+    pub(in crate::core) fn differing(&self, now_ms: i64) -> Vec<String> {
+        let now = self.now(now_ms);
+        if now.len() > 1 { now } else { Vec::new() }
+    }
+}
+
+/// Returns a filter's canonical text, with tags sorted and deduplicated.
+pub(in crate::core) fn text<'a>(filter: &Filter, expression: Option<&str>) -> Cow<'a, str> {
+    match filter {
+        Filter::All => "*".into(),
+        Filter::Tags(tags) => {
+            let mut tags: Vec<&str> = tags.iter().map(|(_, tag)| tag.as_str()).collect();
+            tags.sort_unstable();
+            tags.dedup();
+            tags.join("||").into()
+        }
+        Filter::Sql(_) => format!("SQL92: {}", expression.unwrap_or_default().trim()).into(),
+    }
+}
+
+fn is_fresh(at_ms: i64, now_ms: i64) -> bool {
+    now_ms.saturating_sub(at_ms) < REMEMBERED_MS
+}
+
+fn truncate(text: &str) -> &str {
+    let mut end = text.len().min(TEXT_BYTES_MAX);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    text.get(..end).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn differ(filters: &[&str]) -> Option<(bool, Vec<String>)> {
+        Some((filters.len() > 1, filters.iter().map(|filter| (*filter).to_owned()).collect()))
+    }
+
+    #[test]
+    fn two_members_with_different_filters_are_news_once() {
+        let group = Subscriptions::default();
+        assert_eq!(group.record(0, "a", "A"), None);
+        assert_eq!(group.record(1, "b", "A"), None);
+        assert_eq!(group.record(2, "c", "B"), differ(&["A", "B"]));
+        assert_eq!(group.record(3, "a", "A"), None);
+        assert_eq!(group.record(4, "c", "B"), None);
+        assert_eq!(group.record(59_999, "a", "A"), None);
+        assert_eq!(group.now(60_003), ["A", "B"]);
+        assert_eq!(group.now(60_004), ["A"], "c asks no more");
+        assert_eq!(group.record(60_004, "a", "A"), differ(&["A"]), "alike again");
+    }
+
+    #[test]
+    fn one_member_may_change_its_mind() {
+        let group = Subscriptions::default();
+        for (now, filter) in ["A", "B", "C"].into_iter().enumerate() {
+            assert_eq!(group.record(now as i64, "a", filter), None);
+        }
+        assert_eq!(group.now(3), ["C"]);
+    }
+
+    #[test]
+    fn members_are_recent_callers_and_later_live_clients() {
+        let group = Subscriptions::default();
+        group.note_member(0, "a", None);
+        group.note_member(0, "b", None);
+        group.note_member(50_000, "b", None);
+        let nobody: &dyn Fn(&str) -> bool = &|_| false;
+        let a: &dyn Fn(&str) -> bool = &|client| client == "a";
+        assert_eq!(group.members(59_999, nobody), 2);
+        assert_eq!(group.members(60_000, a), 2, "it works on what it got");
+        assert_eq!(group.members(60_000, nobody), 1);
+        assert_eq!(group.members(60_000, a), 1, "who was forgotten comes back by asking");
+    }
+
+    #[test]
+    fn what_is_kept_is_bounded() {
+        let group = Subscriptions::default();
+        for n in 0..100 {
+            group.record(0, &format!("client {n}"), &format!("{n}{}", "ü".repeat(10_000)));
+        }
+        for n in 0..2 * MEMBERS_MAX {
+            group.note_member(0, &format!("client {n}"), None);
+        }
+        assert_eq!(group.members(0, &|_| false), MEMBERS_MAX);
+        let kept = group.now(0);
+        assert_eq!(kept.len(), FILTERS_MAX);
+        assert!(kept.iter().all(|filter| filter.len() <= TEXT_BYTES_MAX));
+    }
+
+    #[test]
+    fn filters_that_take_the_same_are_the_same() {
+        let of = |kind: &str, expression: &str| {
+            text(&Filter::parse(Some(kind), Some(expression)).expect("parses"), Some(expression))
+                .into_owned()
+        };
+        assert_eq!(of("TAG", " B || A||B"), of("TAG", "A||B"));
+        assert_eq!(of("TAG", ""), of("SQL92", "*"));
+        assert_ne!(of("TAG", "A"), of("TAG", "B"));
+        assert_ne!(of("TAG", "a"), of("SQL92", "a = 1"));
+    }
+}

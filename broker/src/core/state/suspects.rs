@@ -1,0 +1,87 @@
+//! Isolates suspects, messages whose holder died, across all topics of a group.
+//!
+//! Each [ledger](crate::core::ledger) limits the load of a suspect's holder within its own topic. While a
+//! group has suspects, a poll also counts the client's leases on the group's other topics. Without
+//! suspects, the cost is one atomic load.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+
+use super::group_topic::GroupTopic;
+use crate::core::Core;
+use crate::core::ledger::HolderLoad;
+
+/// Groups that may have suspects.
+#[derive(Debug, Default)]
+pub(in crate::core) struct Suspects {
+    groups: Mutex<HashSet<u32>>,
+    count: AtomicUsize,
+    /// The load of each disconnected holder before the first of its leases expired.
+    pub(crate) last_loads: Mutex<HashMap<u32, u32>>,
+}
+
+impl Suspects {
+    /// Returns whether the group may have suspects.
+    pub(in crate::core) fn has(&self, group: u32) -> bool {
+        self.count.load(Ordering::Relaxed) > 0 && self.groups.lock().contains(&group)
+    }
+
+    /// Records a holder's death in the group. The caller must not hold a ledger's lock.
+    pub(in crate::core) fn add(&self, group: u32) {
+        let mut groups = self.groups.lock();
+        groups.insert(group);
+        self.count.store(groups.len(), Ordering::Relaxed);
+    }
+}
+
+impl Core {
+    /// Returns a client's load on the group's other topics.
+    pub(in crate::core) fn load_elsewhere(
+        &self,
+        group_topic: &GroupTopic,
+        client: Option<&str>,
+    ) -> HolderLoad {
+        let mut load = HolderLoad::ANY;
+        if !self.suspects.has(group_topic.group) {
+            return load;
+        }
+        let holder =
+            client.and_then(|client| self.holders.numbers(&[client.into()]).into_iter().next());
+        let mut suspects = false;
+        for other in self.group_topics_of(group_topic.group) {
+            let Some(ledger) = other.open_ledger() else { continue };
+            suspects |= ledger.has_suspects();
+            if let Some(holder) = holder
+                && other.topic != group_topic.topic
+            {
+                let there =
+                    ledger.load_of(self.now(), holder, other.max_attempts.load(Ordering::Relaxed));
+                load = load.and(there);
+            }
+        }
+        if !suspects {
+            self.forget_suspects(group_topic.group);
+        }
+        load
+    }
+
+    fn forget_suspects(&self, group: u32) {
+        let mut groups = self.suspects.groups.lock();
+        // Check again, as a holder may have died since. A concurrent `add` waits for this lock.
+        let has_suspects = |group_topic: &GroupTopic| {
+            group_topic.open_ledger().is_some_and(|ledger| ledger.has_suspects())
+        };
+        if !self.group_topics_of(group).iter().any(|group_topic| has_suspects(group_topic)) {
+            groups.remove(&group);
+            self.suspects.count.store(groups.len(), Ordering::Relaxed);
+        }
+    }
+
+    /// Wakes all polls of a group after a client's load fell, since any of them may be that
+    /// client's.
+    pub(in crate::core) fn wake_group(&self, group: u32) {
+        self.group_topics_of(group).iter().for_each(|group_topic| group_topic.waiters.wake_all());
+    }
+}
