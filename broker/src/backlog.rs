@@ -17,12 +17,12 @@ impl Broker {
         let mut is_running = false;
         loop {
             let (core, mut pause) = (self.core(), LONG_PAUSE);
-            if !core.store().is_indexed(None) {
+            if !core.state.store().is_indexed(None) {
                 if !std::mem::replace(&mut is_running, true) {
-                    let messages = core.store().unindexed_messages();
+                    let messages = core.state.store().unindexed_messages();
                     info!(messages, "indexing the ids and keys of stored messages");
                 }
-                match core.index_backlog().await {
+                match core.inspect.index_backlog().await {
                     Ok(true) => pause = STEP_PAUSE,
                     Ok(false) => {
                         is_running = false;

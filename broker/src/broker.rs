@@ -103,15 +103,15 @@ impl Broker {
         // Damage to the index may show only when its rows are read. Reopening rebuilds it.
         let can_rebuild = || store_options.objects.is_none() && store_options.index_is_damaged();
         let core = open().or_else(|error| if can_rebuild() { open() } else { Err(error) })?;
-        let liveness = watch(&config, core.now(), &core);
-        let retention = Mutex::new(RetentionState::restore(&core)?);
+        let liveness = watch(&config, core.state.now(), &core);
+        let retention = Mutex::new(RetentionState::restore(&core.retention)?);
         let clients = Mutex::new(restore_consumers(&config, &core)?);
-        let users = crate::users::load(core.store())?;
+        let users = crate::users::load(core.state.store())?;
         gate.access.update_managed(|known| known.merged(&users));
         let broker = Self {
-            overrides: Mutex::new(Overrides::load(core.store(), (*config).clone())?),
+            overrides: Mutex::new(Overrides::load(core.state.store(), (*config).clone())?),
             routes_writable: AtomicBool::new(true),
-            rates: Mutex::new(Rates::new(core.now())),
+            rates: Mutex::new(Rates::new(core.state.now())),
             tool_requests: Semaphore::new(crate::limits::TOOL_REQUESTS_MAX),
             port: AtomicU16::new(config.listen_port),
             config,
@@ -139,10 +139,10 @@ impl Broker {
     /// Flushes and unlocks the store. Later requests get SERVICE_NOT_AVAILABLE.
     pub fn close(&self) {
         self.stop.cancel();
-        self.core().stop_polls();
-        self.core().save_lease_clock(true);
+        self.core().receive.stop_polls();
+        self.core().state.save_lease_clock(true);
         self.retention().update_uptime(true);
-        match self.core().store().close() {
+        match self.core().state.store().close() {
             Ok(()) => info!("the store is closed"),
             Err(error) => {
                 warn!(%error, "cannot close the store cleanly; it will recover at the next start")
@@ -158,7 +158,7 @@ impl Broker {
         if self.is_stopping() {
             return Err("the broker is stopping".into());
         }
-        match self.core().store().health() {
+        match self.core().state.store().health() {
             // A broker with a full disk still delivers and accepts acks, so it must stay in
             // service.
             Health::Ok | Health::DiskFull => Ok(()),
@@ -201,8 +201,8 @@ impl Broker {
         }
         let core = self.core();
         // Without this write, the next start drops the same overrides again.
-        if next.keys != overrides.keys && core.store().admit(Admit::State).is_ok() {
-            drop(next.save(core.store()));
+        if next.keys != overrides.keys && core.state.store().admit(Admit::State).is_ok() {
+            drop(next.save(core.state.store()));
         }
         *overrides = next;
         Ok(self.config.needs_restart(file))
@@ -214,13 +214,13 @@ impl Broker {
         changes: serde_json::Map<String, serde_json::Value>,
     ) -> Result<(), BrokerError> {
         let core = self.core();
-        core.store().admit(Admit::State)?;
+        core.state.store().admit(Admit::State)?;
         let commit = {
             let mut overrides = self.overrides.lock();
             let next = overrides.with_changes(changes.clone())?;
             self.activate(next.effective()?);
             *overrides = next;
-            overrides.save(core.store())
+            overrides.save(core.state.store())
         };
         commit.await?;
         let changes = serde_json::Value::from(changes);
@@ -230,7 +230,7 @@ impl Broker {
 
     fn activate(&self, config: BrokerConfig) {
         self.effective_config.store(Arc::new(config));
-        self.core().set_port(self.port.load(Ordering::Relaxed));
+        self.core().state.set_port(self.port.load(Ordering::Relaxed));
     }
 
     /// Returns the broker's counters.
@@ -253,9 +253,9 @@ impl Broker {
         &self.config.broker_name
     }
 
-    /// Returns the lease time; see [`Core::now`].
+    /// Returns the lease time; see `State::now`.
     pub(crate) fn now(&self) -> i64 {
-        self.core.load().now()
+        self.core.load().state.now()
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -268,13 +268,13 @@ impl Broker {
     }
 
     pub(crate) fn retention(&self) -> Retention<'_> {
-        Retention { core: self.core(), state: &self.retention }
+        Retention { retainer: Arc::clone(&self.core().retention), state: &self.retention }
     }
 
     /// Records the port that the listener is bound to, which may have been chosen by the system.
     pub(crate) fn set_port(&self, port: u16) {
         self.port.store(port, Ordering::Relaxed);
-        self.core().set_port(port);
+        self.core().state.set_port(port);
     }
 
     pub(crate) fn clients(&self) -> MutexGuard<'_, Clients> {
@@ -283,7 +283,7 @@ impl Broker {
 
     /// Returns the address embedded in message ids.
     pub(crate) fn store_host(&self) -> SocketAddr {
-        self.core().store_host()
+        self.core().state.store_host()
     }
 
     /// Records the end of a connection. `cut` means closed or broken by the peer, not just silent.
@@ -349,7 +349,7 @@ impl Broker {
         let mut elsewhere = body.gone.clone();
         elsewhere.retain(|client| liveness.departed(now, &sidecar, client, presence));
         drop(liveness);
-        self.core().forget_members(&left);
+        self.core().receive.forget_members(&left);
         Ok(elsewhere)
     }
 
@@ -359,16 +359,16 @@ impl Broker {
         let now = self.now();
         let moved = |client: &String| liveness.lock().moved(now, &body.sidecar_id, client);
         let mut clients: Vec<_> = body.alive.iter().filter_map(moved).collect();
-        let handover = self.core().leases_to_adopt(&mut clients);
+        let handover = self.core().settle.leases_to_adopt(&mut clients);
         liveness.lock().settle(&clients);
         handover
     }
 
     /// See [`crate::Node::wait_for_reconnects`].
     pub fn wait_for_reconnects(&self, slow: &dyn Fn(&str) -> bool) {
-        let mut clients = self.core().holders();
+        let mut clients = self.core().settle.holders();
         clients.retain(|client| slow(client));
-        let until_ms = self.core().prolong_for_reconnects(&clients);
+        let until_ms = self.core().settle.prolong_for_reconnects(&clients);
         if let Some(liveness) = &self.liveness {
             clients.iter().for_each(|client| liveness.lock().wait_for(client, until_ms));
         }
@@ -394,7 +394,7 @@ impl Broker {
         let Some(liveness) = &self.liveness else { return ExpiredClients::default() };
         let mut cut_off = liveness.lock().cut_off();
         cut_off.retain(|client| !liveness.lock().has_left(client));
-        self.core().record_likely_deaths(&cut_off);
+        self.core().settle.record_likely_deaths(&cut_off);
         liveness.lock().judge(self.now())
     }
 
@@ -407,13 +407,13 @@ impl Broker {
         if gone == ExpiredClients::default() {
             return Ok(0);
         }
-        let release = self.core().release_clients(
+        let release = self.core().settle.release_clients(
             &gone,
             |id, expiry| liveness.lock().is_expired(id, expiry),
             |id| liveness.lock().has_left(id),
         );
         liveness.lock().forget(&mut gone);
-        self.core().forget_members(&gone.lost.iter().map(|id| &**id).collect::<Vec<_>>());
+        self.core().receive.forget_members(&gone.lost.iter().map(|id| &**id).collect::<Vec<_>>());
         let clients = gone.lost.len() + gone.silent.len();
         let durable = async {
             let (leases, commits) = release?;
@@ -500,7 +500,7 @@ impl Broker {
 
     /// Returns the reason why the store needs reopening. A fenced store must stay closed.
     pub(crate) fn store_failure(&self) -> Option<String> {
-        match self.core().store().health() {
+        match self.core().state.store().health() {
             Health::Failed(reason) => Some(reason),
             // Writes to unlinked files would be lost.
             Health::Ok | Health::DiskFull if !self.store_options.store_exists() => {
@@ -514,8 +514,8 @@ impl Broker {
     fn reopen(&self, reason: &str) {
         error!(reason, "the store failed, reopening it");
         let failed = self.core();
-        failed.stop_polls();
-        if let Err(error) = failed.store().close() {
+        failed.receive.stop_polls();
+        if let Err(error) = failed.state.store().close() {
             warn!(%error, "cannot close the failed store");
         }
         let port = self.port.load(Ordering::Relaxed);
@@ -556,7 +556,9 @@ fn watch(config: &BrokerConfig, now_ms: i64, core: &Core) -> Option<Mutex<Livene
     }
     let mut liveness = Liveness::new(now_ms, gone_after);
     // No sidecar vouches for a transfer, and its death would be blamed on its messages.
-    for holder in core.holders().into_iter().filter(|it| **it != *crate::core::TRANSFER_HOLDER) {
+    for holder in
+        core.settle.holders().into_iter().filter(|it| **it != *crate::core::TRANSFER_HOLDER)
+    {
         liveness.holds(now_ms, &holder);
     }
     Some(Mutex::new(liveness))

@@ -15,14 +15,14 @@ pub(crate) fn restore_consumers(
     core: &Core,
 ) -> Result<Clients, BrokerError> {
     let mut pulled = BTreeSet::new();
-    let clients = Clients::restore(core.store(), core.now(), |member| {
-        let group = core.catalog().group(&member.consumer.group_name);
+    let clients = Clients::restore(core.state.store(), core.state.now(), |member| {
+        let group = core.state.catalog().group(&member.consumer.group_name);
         let Some(group) = group.filter(|_| !is_broadcasting(&member.consumer)) else { return };
         let topics = member.consumer.subscription_data_set.iter().map(|one| &one.topic);
         let topics = topics.filter(|topic| !is_popping(config, &group.config, topic));
-        let topics = topics.filter_map(|topic| core.catalog().topic(topic));
+        let topics = topics.filter_map(|topic| core.state.catalog().topic(topic));
         pulled.extend(topics.map(|topic| (group.id, topic.id)));
     })?;
-    core.resume_pulls(&pulled, RETURN_MS)?;
+    core.receive.resume_pulls(&pulled, RETURN_MS)?;
     Ok(clients)
 }

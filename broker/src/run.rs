@@ -116,7 +116,7 @@ impl Broker {
     async fn watch_outages(&self) {
         let mut watch = OutageWatch::default();
         loop {
-            if self.core().watch_outage(&mut watch) {
+            if self.core().settle.watch_outage(&mut watch) {
                 self.offer_leases_again();
             }
             tokio::select! {
@@ -142,7 +142,7 @@ impl Broker {
     pub async fn deliver_due(&self) -> Result<usize, BrokerError> {
         let mut messages = 0;
         loop {
-            match self.core().deliver_due().await? {
+            match self.core().append.deliver_due().await? {
                 DeliveryStep::Moved(more) => messages += more,
                 DeliveryStep::Wait(_) => return Ok(messages),
             }
@@ -153,19 +153,19 @@ impl Broker {
     async fn deliver_delayed(&self) {
         while !self.is_stopping() {
             let core = self.core();
-            let wait = match core.deliver_due().await {
+            let wait = match core.append.deliver_due().await {
                 Ok(DeliveryStep::Moved(_)) => {
                     tokio::task::yield_now().await;
                     continue;
                 }
                 Ok(DeliveryStep::Wait(None)) => HOUSEKEEPING,
                 Ok(DeliveryStep::Wait(Some(at))) => {
-                    let now = u64::try_from(core.date()).unwrap_or(0);
+                    let now = u64::try_from(core.state.date()).unwrap_or(0);
                     Duration::from_millis(at.saturating_sub(now)).min(HOUSEKEEPING)
                 }
                 Err(error) => {
                     // The store logs an outage itself, and not every second.
-                    let stats = core.store().object_stats();
+                    let stats = core.state.store().object_stats();
                     let is_outage = stats.is_some_and(|stats| stats.stalled_for > HOUSEKEEPING);
                     if !self.is_stopping() && !is_outage {
                         warn!(%error, "cannot deliver delayed messages, retrying");
@@ -175,7 +175,7 @@ impl Broker {
             };
             tokio::select! {
                 () = self.stopping().cancelled() => return,
-                () = core.wait_for_earlier_due(wait) => {}
+                () = core.append.wait_for_earlier_due(wait) => {}
             }
         }
     }
@@ -184,7 +184,7 @@ impl Broker {
     async fn end_last_attempts(&self) {
         while !self.is_stopping() {
             let core = self.core();
-            let wait = match core.end_last_attempts().await {
+            let wait = match core.settle.end_last_attempts().await {
                 Ok(DeliveryStep::Moved(_)) => {
                     tokio::task::yield_now().await;
                     continue;
@@ -203,7 +203,7 @@ impl Broker {
             };
             tokio::select! {
                 () = self.stopping().cancelled() => return,
-                () = core.wait_for_earlier_last_attempt(wait) => {}
+                () = core.settle.wait_for_earlier_last_attempt(wait) => {}
             }
         }
     }
@@ -214,7 +214,7 @@ impl Broker {
     /// The store rejects writes. The call can be retried.
     pub async fn move_stranded_retries(&self) -> Result<usize, BrokerError> {
         let reader = |group: &str, topic: &str| self.clients().is_read(group, topic);
-        self.core().move_stranded_retries(reader).await
+        self.core().manage.move_stranded_retries(reader).await
     }
 
     async fn watch_retry_topics(&self) {
@@ -245,7 +245,7 @@ impl Broker {
                 () = tokio::time::sleep(HOUSEKEEPING) => {}
             }
             self.expire_clients();
-            self.core().save_lease_clock(false);
+            self.core().state.save_lease_clock(false);
             self.reopen_if_failed();
             if let Err(error) = self.release_lost_clients().await {
                 warn!(%error, "cannot release leases of lost clients, retrying");
@@ -267,7 +267,7 @@ impl Broker {
                     warn!(%error, "cannot apply the reserve.time of topics, retrying");
                 }
             }
-            if self.core().has_used_allowance() || Instant::now() >= log_at {
+            if self.core().append.has_used_allowance() || Instant::now() >= log_at {
                 let report = match self.truncate_log().await {
                     Ok(report) => Some(report),
                     Err(error) => {
@@ -278,7 +278,7 @@ impl Broker {
                     }
                 };
                 self.retention().update_forecast().await;
-                let full = self.core().store().health() == Health::DiskFull;
+                let full = self.core().state.store().health() == Health::DiskFull;
                 log_at = Instant::now() + pause(report, full);
             }
             tokio::select! {

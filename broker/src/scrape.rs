@@ -40,7 +40,7 @@ impl fmt::Debug for StoreMetrics {
 impl Collector for StoreMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
         let Some(broker) = self.0.upgrade() else { return Ok(()) };
-        let stats = broker.core().store().stats();
+        let stats = broker.core().state.store().stats();
         for (name, help, value) in [
             ("waybill_store_records", "Batches written to the log", stats.records),
             ("waybill_store_bytes", "Bytes written to the log", stats.bytes),
@@ -64,7 +64,7 @@ impl Collector for StoreMetrics {
         let help = "Duration of the last checkpoint and its compaction";
         let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         ConstGauge::new(stats.last_checkpoint.as_secs_f64()).encode(metric)?;
-        let store = broker.core().store().clone();
+        let store = broker.core().state.store().clone();
         for (name, help, value) in [
             ("waybill_store_key_index_bytes", "Size of the index by key", store.key_index_bytes()),
             (
@@ -76,7 +76,7 @@ impl Collector for StoreMetrics {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)).encode(metric)?;
         }
-        let full = i64::from(broker.core().store().health() == Health::DiskFull);
+        let full = i64::from(broker.core().state.store().health() == Health::DiskFull);
         let help = "1 while messages are refused because the disk or the bucket is full";
         let metric =
             encoder.encode_descriptor("waybill_store_disk_full", help, None, MetricType::Gauge)?;
@@ -91,7 +91,7 @@ impl Collector for StoreMetrics {
         )?;
         ConstGauge::new(watched).encode(metric)?;
         let mut halves: HashMap<u32, i64> = HashMap::new();
-        for half in broker.core().open_halves() {
+        for half in broker.core().append.open_halves() {
             *halves.entry(half.queue.topic).or_default() += 1;
         }
         let mut family = encoder.encode_descriptor(
@@ -100,7 +100,7 @@ impl Collector for StoreMetrics {
             None,
             MetricType::Gauge,
         )?;
-        for topic in broker.core().catalog().topics() {
+        for topic in broker.core().state.catalog().topics() {
             if let Some(open) = halves.get(&topic.id) {
                 let labels = ByTopic { topic: topic.config.topic_name.clone() };
                 ConstGauge::new(*open).encode(family.encode_family(&labels)?)?;
@@ -112,7 +112,7 @@ impl Collector for StoreMetrics {
             None,
             MetricType::Gauge,
         )?;
-        for (topic, consumer_group, filters) in broker.core().differing_filters() {
+        for (topic, consumer_group, filters) in broker.core().inspect.differing_filters() {
             let labels = ByTopicAndGroup { topic, consumer_group };
             ConstGauge::new(i64::try_from(filters).unwrap_or(i64::MAX))
                 .encode(family.encode_family(&labels)?)?;
@@ -123,7 +123,7 @@ impl Collector for StoreMetrics {
             None,
             MetricType::Gauge,
         )?;
-        for (consumer_group, lists) in broker.core().differing_topics() {
+        for (consumer_group, lists) in broker.core().inspect.differing_topics() {
             let labels = ByGroup { consumer_group };
             ConstGauge::new(i64::try_from(lists).unwrap_or(i64::MAX))
                 .encode(family.encode_family(&labels)?)?;
@@ -138,7 +138,7 @@ impl Collector for StoreMetrics {
 
 /// Encodes the traffic to the object store, if there is one.
 fn encode_objects(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-    let Some(stats) = broker.core().store().object_stats() else { return Ok(()) };
+    let Some(stats) = broker.core().state.store().object_stats() else { return Ok(()) };
     for (name, help, value) in [
         ("waybill_objects_puts", "Puts sent to the object store", stats.puts),
         ("waybill_objects_put_bytes", "Bytes sent to the object store", stats.put_bytes),
@@ -200,6 +200,7 @@ fn encode_objects(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Resul
 fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     let counts: Vec<(ByTopicAndGroup, Counts)> = broker
         .core()
+        .inspect
         .group_counts()
         .into_iter()
         .map(|(topic, consumer_group, counts)| (ByTopicAndGroup { topic, consumer_group }, counts))
@@ -246,7 +247,7 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
     for (labels, counts) in &counts {
         let age_ms = match counts.lag {
             0 => 0,
-            _ => broker.core().oldest_unfinished_of(&labels.consumer_group, &labels.topic),
+            _ => broker.core().inspect.oldest_unfinished_of(&labels.consumer_group, &labels.topic),
         };
         ConstGauge::new(age_ms as f64 / 1_000.0).encode(family.encode_family(labels)?)?;
     }
@@ -255,10 +256,10 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
         "Messages in the dead-letter topic that were neither redriven nor dismissed",
     );
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-    for group in broker.core().catalog().groups() {
+    for group in broker.core().state.catalog().groups() {
         let consumer_group = group.config.group_name.clone();
         let letters =
-            i64::try_from(broker.core().dead_letters(&consumer_group)).unwrap_or(i64::MAX);
+            i64::try_from(broker.core().inspect.dead_letters(&consumer_group)).unwrap_or(i64::MAX);
         ConstGauge::new(letters).encode(family.encode_family(&ByGroup { consumer_group })?)?;
     }
     Ok(())
@@ -270,11 +271,11 @@ fn encode_delays(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
     let help = "Delayed messages waiting for their due time";
     let mut family =
         encoder.encode_descriptor("rocketmq_timing_messages", help, None, MetricType::Gauge)?;
-    for (topic, count) in core.all_delayed() {
+    for (topic, count) in core.append.all_delayed() {
         let gauge = ConstGauge::new(i64::try_from(count).unwrap_or(i64::MAX));
         gauge.encode(family.encode_family(&ByTopic { topic })?)?;
     }
-    let overdue = i64::try_from(core.overdue_ms()).unwrap_or(i64::MAX);
+    let overdue = i64::try_from(core.append.overdue_ms()).unwrap_or(i64::MAX);
     let help = "Time by which the earliest parked delayed message is overdue";
     let metric = encoder.encode_descriptor(
         "waybill_timer_overdue_milliseconds",
@@ -287,10 +288,11 @@ fn encode_delays(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
 
 /// Encodes the size of the log and the pins that prevent truncation.
 fn encode_log(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-    let segments = broker.core().store().segments();
+    let segments = broker.core().state.store().segments();
     let bytes: u64 = segments.iter().map(|segment| segment.end.saturating_sub(segment.base)).sum();
     let oldest = segments.iter().find_map(|segment| segment.first_ms);
-    let age_ms = oldest.map_or(0, |oldest| broker.core().date().saturating_sub(oldest).max(0));
+    let age_ms =
+        oldest.map_or(0, |oldest| broker.core().state.date().saturating_sub(oldest).max(0));
     for (name, help, value) in [
         (
             "waybill_store_segments",

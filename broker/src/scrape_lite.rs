@@ -11,7 +11,7 @@ use crate::metrics::{ByTopic, ByTopicAndGroup};
 
 pub(crate) fn encode(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     // An unreadable index fails the store, which is reported elsewhere.
-    let parents = broker.core().lite_parents().unwrap_or_default();
+    let parents = broker.core().inspect.lite_parents().unwrap_or_default();
     let gauge = |count: u64| ConstGauge::new(i64::try_from(count).unwrap_or(i64::MAX));
     let (name, help) = ("waybill_lite_topics", "Lite topics of a parent topic");
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;

@@ -48,13 +48,14 @@ impl Broker {
     ) -> Result<(), BrokerError> {
         let mut saved_tag = self.saved_users.lock().await;
         let (core, access) = (self.core(), &self.gate.access);
-        core.store().admit(Admit::State)?;
-        let stored = load(core.store())?;
+        core.state.store().admit(Admit::State)?;
+        let stored = load(core.state.store())?;
         access.update_managed(|known| known.merged(&stored));
-        let next = change(&access.managed(), core.date())?;
+        let next = change(&access.managed(), core.state.date())?;
         // A write that fails may have reached the log all the same.
         *saved_tag = None;
-        let commits = writes(&stored, &next).into_iter().map(|batch| core.store().submit(batch));
+        let commits =
+            writes(&stored, &next).into_iter().map(|batch| core.state.store().submit(batch));
         try_join_all(commits.collect::<Vec<_>>()).await?;
         access.update_managed(|known| known.merged(&next));
         *saved_tag = Some(next.tag().to_owned());

@@ -1,33 +1,21 @@
 //! Restores the core from the store.
 
 use std::collections::{HashMap, HashSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 
-use parking_lot::{Mutex, RwLock};
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
-use waybill_ops::address::without_brackets;
 use waybill_ops::clock::Clock;
 
 use super::Core;
-use super::append::delay::deliver::Delays;
-use super::append::delay::recall_key::RecallKey;
-use super::inspect::job_names::JobNames;
+use super::append::Appender;
+use super::inspect::Inspector;
 use super::ledger::{LaneRow, Lease, Ledger, Progress};
-use super::receive::limits::Limits;
-use super::settle::last_attempts::LastAttempts;
-use super::state::catalog::Catalog;
-use super::state::floor::RetentionFloor;
-use super::state::group_copies::GroupCopies;
+use super::manage::Manager;
+use super::receive::Receiver;
+use super::retention::Retainer;
+use super::settle::Settler;
 use super::state::group_topic::GroupTopic;
-use super::state::holders::Holders;
-use super::state::journal::Journal;
-use super::state::lease_clock::LeaseClock;
-use super::state::notes::JobNotes;
-use super::state::redrive_marks::RedriveMarks;
-use super::state::suspects::Suspects;
+use super::state::{State, StoredLeases};
 use crate::config::{BrokerConfig, EffectiveConfig, FlushDiskType};
 use crate::error::BrokerError;
 use crate::metrics::Metrics;
@@ -52,15 +40,13 @@ impl Core {
     /// # Errors
     /// The store is locked, damaged or unreadable, or has rows of a newer version.
     pub fn open(
-        effective_config: EffectiveConfig,
+        config: EffectiveConfig,
         clock: Arc<dyn Clock>,
         metrics: Arc<Metrics>,
         port: u16,
         options: Options,
     ) -> Result<Self, BrokerError> {
-        let config = effective_config.load_full();
         let store = Store::open(options)?;
-        let catalog = Catalog::load(&store)?;
         let mut rows: HashMap<(u32, u32), LedgerRows> = HashMap::new();
         for (key, value) in store.scan(Keyspace::Progress, &[])? {
             let row = read_progress(&key, &value)
@@ -88,60 +74,31 @@ impl Core {
                 .map_err(|error| BrokerError::Internal(error.to_string()))?;
             rows.entry((group, topic)).or_default().lanes.push((queue, row));
         }
-        let lease_clock =
-            LeaseClock::restore(Arc::clone(&clock), &store, latest_ms(&rows), holders.is_empty())?;
-        let holders = Holders::load(&store, &holders)?;
-        let recall_key = RecallKey::load(&store)?;
-        let delays = Delays::new(config.timer_precision_ms);
-        let redrive_marks =
-            RedriveMarks::load(&store, &catalog.topics().iter().map(|topic| topic.id).collect())?;
-        let transactions = Mutex::new(super::append::transactions::restore(&config, &store)?);
-        let has_legacy_offsets = !store.range(Keyspace::Offset, &[], &[], 1)?.is_empty();
-        let core = Self {
-            store_host: RwLock::new(store_host(&config, port)),
-            config: effective_config,
-            clock,
-            journal: Journal::new(lease_clock.now()),
-            notes: JobNotes::load(&store)?,
-            job_names: JobNames::default(),
-            lease_clock,
-            metrics,
-            store,
-            catalog,
-            topics: RwLock::default(),
-            ledgers: RwLock::default(),
-            subscribed: Mutex::default(),
-            holders,
-            delays,
-            last_attempts: LastAttempts::default(),
-            suspects: Suspects::default(),
-            limits: Limits::default(),
-            recall_key,
-            redrive_marks,
-            group_copies: GroupCopies::default(),
-            floor: RetentionFloor::default(),
-            claims: Arc::default(),
-            admission: Default::default(),
-            transactions,
-            transferring: tokio::sync::Mutex::default(),
-            polls: Arc::new(AtomicUsize::new(0)),
-            has_legacy_offsets,
-            stop: CancellationToken::new(),
-        };
-        core.update_admission(None);
+        let leases = StoredLeases { holders, latest_ms: latest_ms(&rows) };
+        let state = Arc::new(State::new(config, clock, metrics, port, store, &leases)?);
+        let append = Arc::new(Appender::new(&state)?);
+        let settle = Arc::new(Settler::new(&state, &append));
+        let receive = Arc::new(Receiver::new(&state, &settle)?);
+        let inspect = Arc::new(Inspector::new(&state, &append, &receive));
+        let retention = Arc::new(Retainer::new(&state, &append, &settle));
+        let manage =
+            Arc::new(Manager::new(&state, &append, &settle, &receive, &inspect, &retention));
+        let core = Self { state, append, settle, receive, inspect, retention, manage };
+        core.retention.update_admission(None);
         core.adopt(rows);
-        core.restore_late_acks();
-        core.open_named_topics();
-        core.restore_lite()?;
-        core.prolong_restored_leases();
-        core.save_lease_clock(false);
+        core.state.restore_late_acks();
+        core.state.open_named_topics();
+        core.state.restore_lite()?;
+        core.settle.prolong_restored_leases();
+        core.state.save_lease_clock(false);
         Ok(core)
     }
 
     fn adopt(&self, rows: HashMap<(u32, u32), LedgerRows>) {
         let groups: HashMap<u32, _> =
-            self.catalog.groups().into_iter().map(|group| (group.id, group)).collect();
-        let topics: HashSet<u32> = self.catalog.topics().iter().map(|topic| topic.id).collect();
+            self.state.catalog.groups().into_iter().map(|group| (group.id, group)).collect();
+        let topics: HashSet<u32> =
+            self.state.catalog.topics().iter().map(|topic| topic.id).collect();
         let (mut ledgers, mut leases) = (0, 0);
         for ((group, topic), rows) in rows {
             let (Some(info), true) = (groups.get(&group), topics.contains(&topic)) else {
@@ -158,26 +115,24 @@ impl Core {
                     "completing an interrupted offset reset"
                 );
                 // No need to wait: every later write to this ledger follows it in the log.
-                drop(self.end_reset(group, topic, rows.void.into_iter(), &rows.being_reset));
+                drop(self.manage.end_reset(group, topic, rows.void.into_iter(), &rows.being_reset));
             }
             let mut ledger =
                 Ledger::restore(info.config.consume_message_orderly, rows.progress, rows.leases);
             let void_lanes = ledger.restore_lanes(rows.lanes);
             if ledger.has_suspects() {
-                self.suspects.add(group);
+                self.state.suspects.add(group);
             }
             let group_topic =
-                Arc::new(GroupTopic::new(info, topic, ledger, self.subscribed_by(group)));
-            drop(self.submit_if_any(&group_topic, &void_lanes));
-            self.reschedule_last_attempts(&group_topic, info);
-            self.topic_queues(topic).add_group_topic(Arc::clone(&group_topic));
-            self.ledgers.write().insert((group, topic), group_topic);
+                Arc::new(GroupTopic::new(info, topic, ledger, self.state.subscribed_by(group)));
+            drop(self.settle.submit_if_any(&group_topic, &void_lanes));
+            self.settle.reschedule_last_attempts(&group_topic, info);
+            self.state.topic_queues(topic).add_group_topic(Arc::clone(&group_topic));
+            self.state.ledgers.write().insert((group, topic), group_topic);
         }
         info!(topics = topics.len(), groups = groups.len(), ledgers, leases, "state restored");
     }
-}
 
-impl Core {
     /// Deletes rows left by a pop that raced with a deletion. This is safe as ids are never reused.
     fn sweep(&self, group: u32, topic: u32, rows: &LedgerRows) {
         let progress = rows.progress.iter().map(|(queue, _)| progress_key(group, topic, *queue));
@@ -189,18 +144,11 @@ impl Core {
         let leases: Vec<_> =
             leases.map(|(queue, offset)| lease_key(group, topic, queue, offset)).collect();
         warn!(group, topic, leases = leases.len(), "removing rows of a deleted group or topic");
-        self.store.clean_up(Keyspace::Progress, progress);
-        self.store.clean_up(Keyspace::Lease, leases);
+        self.state.store.clean_up(Keyspace::Progress, progress);
+        self.state.store.clean_up(Keyspace::Lease, leases);
         let lanes = rows.lanes.iter().map(|(queue, row)| row.key(group, topic, *queue));
-        self.store.clean_up(Keyspace::Lane, lanes);
+        self.state.store.clean_up(Keyspace::Lane, lanes);
     }
-}
-
-/// Returns the address for message ids, which have no space for a host name.
-pub(super) fn store_host(config: &BrokerConfig, bound_port: u16) -> SocketAddr {
-    let ip = without_brackets(&config.broker_host).parse();
-    let ip = ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-    SocketAddr::new(ip, config.port_to_announce(bound_port))
 }
 
 /// Returns the latest lease time in these rows.

@@ -205,7 +205,7 @@ async fn serve_volume(broker: Arc<Broker>, ports: Ports, stop: CancellationToken
     stop.cancelled().await;
     // End long polls first, so that only short requests remain to drain.
     broker.stopping().cancel();
-    broker.core().stop_polls();
+    broker.core().receive.stop_polls();
     accepting.cancel();
     if let Err(error) = serving.await {
         error!(%error, "the listener failed");

@@ -16,8 +16,8 @@ use waybill_protocol::remoting::{
 use super::pop::number;
 use super::{HandlerResult, ok, ok_json, ok_with};
 use crate::Broker;
-use crate::core::DeliveryRef;
-use crate::core::ledger::{AckOutcome, ChangeOutcome, LeaseChange};
+use crate::core::ledger::LeaseChange;
+use crate::core::{DeliveryRef, Effect};
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -27,10 +27,11 @@ const ENTRY_RESULTS: &str = "entryResults";
 pub(super) async fn ack(broker: &Broker, command: &Command) -> HandlerResult {
     let header: AckMessageRequestHeader = command.header()?;
     let handle = parse(broker, &header.extra_info, header.queue_id, header.offset)?;
-    let outcomes = broker.core().ack(&header.consumer_group, &header.topic, &[handle]).await?;
-    match outcomes.first() {
-        Some(outcome) => acked(outcome).map(|()| ok()),
-        None => Err(BrokerError::Internal("an ack without an outcome".into())),
+    let effects =
+        broker.core().settle.ack(&header.consumer_group, &header.topic, &[handle]).await?;
+    match effects.first() {
+        Some(effect) => acked(effect).map(|()| ok()),
+        None => Err(BrokerError::Internal("an ack without an effect".into())),
     }
 }
 
@@ -47,17 +48,18 @@ pub(super) async fn change(broker: &Broker, command: &Command) -> HandlerResult 
         works_on: command.ext.get(HOLDER_WORKS_ON) == Some("true"),
         has_stopped: command.ext.get(HOLDER_WORKS_ON) == Some("false"),
     };
-    let outcomes = broker.core().change(&header.consumer_group, &header.topic, &[entry]).await?;
-    match outcomes.first() {
-        Some(ChangeOutcome::Changed { pop_time_ms, invisible_ms }) => {
+    let effects =
+        broker.core().settle.change(&header.consumer_group, &header.topic, &[entry]).await?;
+    match effects.first() {
+        Some(Effect::Changed { pop_time_ms, invisible_ms }) => {
             Ok(ok_with(&ChangeInvisibleTimeResponseHeader {
                 pop_time: *pop_time_ms,
                 invisible_time: *invisible_ms,
                 revive_qid: 0,
             }))
         }
-        Some(outcome) => Err(refused(outcome)),
-        None => Err(BrokerError::Internal("a change without an outcome".into())),
+        Some(effect) => Err(refused(effect)),
+        None => Err(BrokerError::Internal("a change without an effect".into())),
     }
 }
 
@@ -68,7 +70,7 @@ pub(super) async fn batch_change(broker: &Broker, command: &Command) -> HandlerR
             "consumerGroup and topic are needed in the header".into(),
         ));
     }
-    if broker.core().catalog().group(&header.consumer_group).is_none() {
+    if broker.core().state.catalog().group(&header.consumer_group).is_none() {
         return Err(BrokerError::GroupNotFound(header.consumer_group));
     }
     let body: BatchChangeInvisibleBody = bounded(command)?;
@@ -80,14 +82,14 @@ pub(super) async fn batch_change(broker: &Broker, command: &Command) -> HandlerR
         body.entries.iter().map(|entry| change_entry(broker, &header, entry)).collect();
     let good: Vec<LeaseChange> =
         parsed.iter().filter_map(|entry| entry.as_ref().ok()).copied().collect();
-    let outcomes = broker.core().change(&header.consumer_group, &header.topic, &good).await?;
-    let mut outcomes = outcomes.into_iter();
+    let effects = broker.core().settle.change(&header.consumer_group, &header.topic, &good).await?;
+    let mut effects = effects.iter().copied();
     let entries = parsed
         .iter()
         .map(|entry| match entry {
             Err(error) => failed(error),
-            Ok(_) => match outcomes.next() {
-                Some(ChangeOutcome::Changed { pop_time_ms, invisible_ms }) => {
+            Ok(_) => match effects.next() {
+                Some(Effect::Changed { pop_time_ms, invisible_ms }) => {
                     BatchChangeInvisibleResultEntry {
                         code: response::SUCCESS,
                         pop_time: pop_time_ms,
@@ -95,7 +97,7 @@ pub(super) async fn batch_change(broker: &Broker, command: &Command) -> HandlerR
                         revive_qid: 0,
                     }
                 }
-                Some(outcome) => failed(&refused(&outcome)),
+                Some(effect) => failed(&refused(&effect)),
                 None => failed(&BrokerError::Internal(String::new())),
             },
         })
@@ -111,12 +113,13 @@ pub(super) async fn batch_ack(broker: &Broker, command: &Command) -> HandlerResu
     }
     // Each part is one log record. Running the parts concurrently lets them share a sync.
     let core = broker.core();
-    let outcomes =
-        join_all(parts.iter().map(|part| core.ack(part.group, &part.topic, &part.handles))).await;
-    for (part, outcomes) in parts.iter().zip(&outcomes) {
+    let effects =
+        join_all(parts.iter().map(|part| core.settle.ack(part.group, &part.topic, &part.handles)))
+            .await;
+    for (part, effects) in parts.iter().zip(&effects) {
         for (position, index) in part.indexes.iter().enumerate() {
-            let code = match outcomes {
-                Ok(outcomes) => match outcomes.get(position).map(acked) {
+            let code = match effects {
+                Ok(effects) => match effects.get(position).map(acked) {
                     Some(Ok(())) => response::SUCCESS,
                     Some(Err(error)) => error.code(),
                     None => response::SYSTEM_ERROR,
@@ -288,25 +291,20 @@ pub(super) fn handle_ref(
     }
 }
 
-fn acked(outcome: &AckOutcome) -> Result<(), BrokerError> {
-    match outcome {
-        AckOutcome::Acked { .. } | AckOutcome::AlreadyDone => Ok(()),
-        AckOutcome::Stale => {
-            Err(BrokerError::StaleHandle("the message has since been redelivered".into()))
-        }
-        AckOutcome::Unknown => {
-            Err(BrokerError::StaleHandle("the message was never delivered to this group".into()))
-        }
+fn acked(effect: &Effect) -> Result<(), BrokerError> {
+    match effect {
+        Effect::Ended | Effect::AlreadyDone => Ok(()),
+        _ => Err(refused(effect)),
     }
 }
 
-fn refused(outcome: &ChangeOutcome) -> BrokerError {
+fn refused(effect: &Effect) -> BrokerError {
     BrokerError::StaleHandle(
-        match outcome {
-            ChangeOutcome::Expired => "the invisible duration is over",
-            ChangeOutcome::Stale => "the message has since been redelivered",
-            ChangeOutcome::AlreadyDone => "the message is acknowledged",
-            ChangeOutcome::Unknown | ChangeOutcome::Changed { .. } => {
+        match effect {
+            Effect::Expired => "the invisible duration is over",
+            Effect::Stale => "the message has since been redelivered",
+            Effect::Ended | Effect::AlreadyDone => "the message is acknowledged",
+            Effect::Unknown | Effect::Changed { .. } => {
                 "the message was never delivered to this group"
             }
         }

@@ -33,11 +33,11 @@ pub(super) async fn heartbeat(broker: &Broker, peer: &Peer, command: &Command) -
     let core = broker.core();
     for (group, retry_topic) in groups {
         if broker.effective_config().auto_create_subscription_group {
-            core.group_for_pop(&group).await?;
+            core.state.group_for_pop(&group).await?;
         }
         // Tools find groups by their retry topics.
         if let Some(topic) = retry_topic {
-            core.create_future_topic(&topic).await?;
+            core.state.create_future_topic(&topic).await?;
         }
     }
     broker.publish_client_changes();
@@ -114,7 +114,7 @@ pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerR
 
 pub(super) async fn confirm_deliveries(broker: &Broker, command: &Command) -> HandlerResult {
     let body = ConfirmedDeliveries::from_json(bounded_body(command)?)?;
-    broker.core().confirm_deliveries(&body).await?;
+    broker.core().settle.confirm_deliveries(&body).await?;
     Ok(ok())
 }
 

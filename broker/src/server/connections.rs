@@ -26,7 +26,7 @@ fn connection(client: &Client) -> Value {
 
 /// Returns the members that receive through a sidecar, and so send no heartbeat to the broker.
 fn grpc_members(broker: &Broker, group: &str) -> BTreeSet<String> {
-    let mut ids = broker.core().popping_members(group, &|id| broker.is_watched(id));
+    let mut ids = broker.core().inspect.popping_members(group, &|id| broker.is_watched(id));
     for id in broker.clients().consumers(group) {
         ids.remove(&id);
     }
@@ -46,7 +46,7 @@ fn grpc_subscriptions(broker: &Broker, group: &str) -> Vec<SubscriptionData> {
             ..SubscriptionData::default()
         }
     };
-    broker.core().pop_filters(group).into_iter().map(subscription).collect()
+    broker.core().inspect.pop_filters(group).into_iter().map(subscription).collect()
 }
 
 /// GET_CONSUMER_RUNNING_INFO. Of a gRPC consumer, the broker knows only the subscriptions.
@@ -106,7 +106,7 @@ pub(super) fn producers(broker: &Broker, command: &Command) -> HandlerResult {
 
 /// GET_ALL_PRODUCER_INFO.
 pub(super) fn all_producers(broker: &Broker) -> HandlerResult {
-    let to_date = broker.core().date() - broker.now();
+    let to_date = broker.core().state.date() - broker.now();
     let clients = broker.clients();
     let all = clients
         .producer_groups()
@@ -143,8 +143,9 @@ pub(super) async fn consume_directly(broker: &Broker, command: &Command) -> Hand
     let missing = || BrokerError::NotFound("msgId is not the offset id of a stored message".into());
     let position =
         offset_of_msg_id(id).and_then(|at| u64::try_from(at).ok()).ok_or_else(missing)?;
-    let (topic, found) = broker.core().at_position(position).await?.ok_or_else(missing)?;
-    let message = broker.core().as_at_apache(&topic.config.topic_name, None, found.delivered()?);
+    let (topic, found) = broker.core().state.at_position(position).await?.ok_or_else(missing)?;
+    let message =
+        broker.core().inspect.as_at_apache(&topic.config.topic_name, None, found.delivered()?);
     let mut request = command.clone().with_body(message);
     request.ext.set("brokerName", broker.name());
     relay(broker, request).await

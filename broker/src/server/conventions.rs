@@ -22,10 +22,10 @@ pub(super) async fn adapt(
 ) -> Result<(), BrokerError> {
     send.messages.iter().try_for_each(|message| check_supported(&message.properties))?;
     let (core, config) = (broker.core(), broker.effective_config());
-    core.check_priority(send)?;
+    core.append.check_priority(send)?;
     // A substring search is faster than parsing.
     if send.messages.iter().any(|message| message.properties.contains(properties::LITE_TOPIC)) {
-        core.check_lite_send(send)?;
+        core.append.check_lite_send(send)?;
     }
     if config.route_uncreated_topics {
         // The client chose its queue from a route with the broker's default number of queues.
@@ -43,7 +43,7 @@ pub(super) async fn adapt(
     }
     match is_retry {
         true => route_retry(broker, send, retries).await,
-        false => core.create_system_topic(&send.topic).await,
+        false => core.state.create_system_topic(&send.topic).await,
     }
 }
 
@@ -65,7 +65,7 @@ pub(super) fn trace_settings(config: &BrokerConfig) -> [(&'static str, &str); 2]
 /// Returns encoded messages of a topic in the form that the sender of `request` expects.
 pub(super) fn shown(broker: &Broker, request: &Command, topic: &str, body: Bytes) -> Bytes {
     match is_from_rocketmq(request) {
-        true => broker.core().as_at_apache(topic, None, body),
+        true => broker.core().inspect.as_at_apache(topic, None, body),
         false => body,
     }
 }
@@ -107,16 +107,17 @@ async fn route_retry(
     retries: Option<i32>,
 ) -> Result<(), BrokerError> {
     let core = broker.core();
-    let group = send.topic.strip_prefix(RETRY_PREFIX).and_then(|name| core.catalog().group(name));
+    let group =
+        send.topic.strip_prefix(RETRY_PREFIX).and_then(|name| core.state.catalog().group(name));
     let Some(group) = group else { return Ok(()) };
     // Orderly consumers retry locally, and some do not count the last attempt.
     let uncounted = i32::from(broker.clients().locks.has_any(group.id));
     let retries = retries.filter(|max| *max >= 0).unwrap_or(group.config.retry_max_times);
     if send.reconsume_times.saturating_add(uncounted) <= retries {
-        return core.create_future_topic(&send.topic).await;
+        return core.state.create_future_topic(&send.topic).await;
     }
     let name = &group.config.group_name;
-    (send.topic, send.queue_id) = (core.create_dead_letter_topic(name).await?, 0);
+    (send.topic, send.queue_id) = (core.state.create_dead_letter_topic(name).await?, 0);
     for message in &mut send.messages {
         properties::set(&mut message.properties, properties::DELAY, "-1");
     }

@@ -9,10 +9,10 @@ use crate::Broker;
 pub(super) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
     let (core, body) = (broker.core(), bounded_body(command)?);
     match canonical(command.code) {
-        own::TAKE_TURN => {
-            Ok(ok_json(&core.take_turn(&TurnRequest::from_json(body)?, &peer.closed).await?))
-        }
-        own::END_TURN => core.end_turn(&TurnEnd::from_json(body)?).map(|()| ok()),
-        _ => Ok(ok_json(&core.load(&LoadQuery::from_json(body)?).await?)),
+        own::TAKE_TURN => Ok(ok_json(
+            &core.receive.take_turn(&TurnRequest::from_json(body)?, &peer.closed).await?,
+        )),
+        own::END_TURN => core.receive.end_turn(&TurnEnd::from_json(body)?).map(|()| ok()),
+        _ => Ok(ok_json(&core.receive.load(&LoadQuery::from_json(body)?).await?)),
     }
 }

@@ -26,8 +26,8 @@ pub(super) async fn cancel(broker: &Broker, command: &Command) -> HandlerResult 
     };
     let (group, topic) = names(command)?;
     let jobs = match canonical(command.code) {
-        own::PREVIEW_CANCEL => broker.core().preview_cancel(group, topic, selector).await?,
-        _ => broker.core().cancel(group, topic, selector).await?,
+        own::PREVIEW_CANCEL => broker.core().manage.preview_cancel(group, topic, selector).await?,
+        _ => broker.core().manage.cancel(group, topic, selector).await?,
     };
     Ok(ok().with_body(serde_json::json!({ "cancelled": jobs }).to_string()))
 }
@@ -39,7 +39,7 @@ pub(super) async fn note_error(broker: &Broker, command: &Command) -> HandlerRes
         pop_time_ms: required_number(command, "popTime")?,
     };
     let ((group, topic), error) = (names(command)?, String::from_utf8_lossy(&command.body));
-    broker.core().note_error((group, topic), delivery, &error).await?;
+    broker.core().state.note_error((group, topic), delivery, &error).await?;
     Ok(ok())
 }
 

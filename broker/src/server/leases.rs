@@ -17,22 +17,22 @@ pub(super) fn list(broker: &Broker, command: &Command) -> HandlerResult {
     // From here on, no pop of another sidecar adds a lease that the list lacks.
     let epoch = match (&query.group, &query.client, optional_number(command, SLOT_EPOCH)?) {
         (Some(group), Some(client), Some(bid)) => {
-            Some(core.limits.epochs.raise(group, client, bid))
+            Some(core.receive.limits.epochs.raise(group, client, bid))
         }
         _ => None,
     };
-    let mut leases = core.leases(&query, limits::LEASE_LIST_MAX + 1)?;
+    let mut leases = core.inspect.leases(&query, limits::LEASE_LIST_MAX + 1)?;
     if let (Some(group), Some(client), Some(slots)) =
         (&query.group, &query.client, optional_number(command, CLIENT_SLOTS)?)
     {
-        core.note_full_member(group, client, slots);
+        core.receive.note_full_member(group, client, slots);
     }
     let truncated = leases.len() > limits::LEASE_LIST_MAX;
     leases.truncate(limits::LEASE_LIST_MAX);
     let mut groups = BTreeMap::new();
     for lease in &leases {
         if !groups.contains_key(&lease.group)
-            && let Some(group) = core.catalog().group(&lease.group)
+            && let Some(group) = core.state.catalog().group(&lease.group)
         {
             let own = GroupOverrides::understood(&group.config.attributes);
             let settings = GroupLeaseSettings {

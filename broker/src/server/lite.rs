@@ -27,7 +27,7 @@ pub(super) async fn subscribe(broker: &Broker, peer: &Peer, command: &Command) -
         return Err(BrokerError::IllegalOperation("subscriptionSet is empty".into()));
     }
     for change in &changes {
-        broker.core().change_lite_subscription(change, &peer.channel).await?;
+        broker.core().receive.change_lite_subscription(change, &peer.channel).await?;
     }
     Ok(ok())
 }
@@ -45,7 +45,7 @@ pub(super) fn describe(broker: &Broker, command: &Command) -> HandlerResult {
 }
 
 pub(super) fn dispatch_again(broker: &Broker, command: &Command) -> HandlerResult {
-    broker.core().offer_lite_topics(required_field(command, "group")?)?;
+    broker.core().inspect.offer_lite_topics(required_field(command, "group")?)?;
     Ok(ok())
 }
 
@@ -54,7 +54,7 @@ fn group_names(parent: &ParentView) -> Vec<&str> {
 }
 
 fn of_broker(broker: &Broker) -> Result<Value, BrokerError> {
-    let (parents, config) = (broker.core().lite_parents()?, broker.effective_config());
+    let (parents, config) = (broker.core().inspect.lite_parents()?, broker.effective_config());
     let sum = |count: fn(&LiteGroupView) -> usize| -> usize {
         parents.iter().flat_map(|parent| &parent.groups).map(count).sum()
     };
@@ -80,8 +80,9 @@ fn of_broker(broker: &Broker) -> Result<Value, BrokerError> {
 }
 
 fn of_parent(broker: &Broker, topic: &str) -> Result<Value, BrokerError> {
-    let parent = broker.core().lite_parent(topic)?;
-    let all: u64 = broker.core().lite_parents()?.iter().map(|parent| parent.lite_topics).sum();
+    let parent = broker.core().inspect.lite_parent(topic)?;
+    let all: u64 =
+        broker.core().inspect.lite_parents()?.iter().map(|parent| parent.lite_topics).sum();
     Ok(json!({
         "topic": topic,
         "ttl": parent.expiration_minutes.unwrap_or(-1),
@@ -94,7 +95,7 @@ fn of_parent(broker: &Broker, topic: &str) -> Result<Value, BrokerError> {
 fn of_lite_topic(broker: &Broker, command: &Command) -> Result<Value, BrokerError> {
     let topic = required_field(command, "parentTopic")?;
     let name = required_field(command, "liteTopic")?;
-    let view = broker.core().lite_topic(topic, name)?;
+    let view = broker.core().inspect.lite_topic(topic, name)?;
     let subscribers = view.subscribers.iter();
     let subscribers: Vec<_> =
         subscribers.map(|(client, group)| json!({"clientId": client, "group": group})).collect();
@@ -116,7 +117,7 @@ fn of_client(broker: &Broker, command: &Command) -> Result<Value, BrokerError> {
         (required_field(command, "parentTopic")?, required_field(command, "group")?);
     let client = required_field(command, "clientId")?;
     let max = number(command.ext.get("maxCount")).unwrap_or(CLIENT_NAMES);
-    let member = broker.core().lite_member((group, topic), client, max)?;
+    let member = broker.core().inspect.lite_member((group, topic), client, max)?;
     let member = member.as_ref();
     Ok(json!({
         "parentTopic": topic,
@@ -133,7 +134,7 @@ fn of_group(broker: &Broker, command: &Command) -> Result<Value, BrokerError> {
     let (core, group) = (broker.core(), required_field(command, "group")?);
     let only = command.ext.get("liteTopic").filter(|name| !name.is_empty());
     let top = number(command.ext.get("topK")).filter(|top| *top > 0).unwrap_or(TOP_NAMES);
-    let detail = core.lite_group(group, only)?;
+    let detail = core.inspect.lite_group(group, only)?;
     let mut oldest: Vec<&LiteLag> = detail.lags.iter().filter(|lag| lag.lag_count > 0).collect();
     oldest.sort_by_key(|lag| lag.earliest_unconsumed_timestamp);
     let mut body = json!({
@@ -144,7 +145,7 @@ fn of_group(broker: &Broker, command: &Command) -> Result<Value, BrokerError> {
         "earliestUnconsumedTimestamp": oldest.first().map_or(-1, |it| it.earliest_unconsumed_timestamp),
     });
     if let Some(name) = only {
-        let view = core.lite_topic(&detail.parent_topic, name)?;
+        let view = core.inspect.lite_topic(&detail.parent_topic, name)?;
         let finished = detail.lags.first().map_or(0, |lag| lag.consumer_offset);
         body["liteTopicOffsetWrapper"] = json!({
             "brokerOffset": view.max_offset,

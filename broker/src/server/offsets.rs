@@ -30,7 +30,7 @@ fn or_empty<T: Default>(
 ) -> Result<T, BrokerError> {
     match result {
         Err(BrokerError::TopicNotFound(name))
-            if is_from_rocketmq(command) && broker.core().future_topic(&name).is_some() =>
+            if is_from_rocketmq(command) && broker.core().state.future_topic(&name).is_some() =>
         {
             Ok(T::default())
         }
@@ -46,7 +46,7 @@ pub(super) fn query(broker: &Broker, peer: &Peer, command: &Command) -> HandlerR
     let header: QueryConsumerOffsetRequestHeader = command.header()?;
     let queue = queue_number(header.queue_id)?;
     let (core, group) = (broker.core(), &header.consumer_group);
-    let stored = match core.consumer_offset(group, &header.topic, queue) {
+    let stored = match core.receive.consumer_offset(group, &header.topic, queue) {
         // The group may still be created. After an error, the client would skip the backlog.
         Err(BrokerError::GroupNotFound(_)) if is_from_rocketmq(command) => None,
         stored => or_empty(broker, command, stored)?,
@@ -59,10 +59,10 @@ pub(super) fn query(broker: &Broker, peer: &Peer, command: &Command) -> HandlerR
         && is_from_rocketmq(command)
         && !by_time
         && header.set_zero_if_not_found != Some(false)
-        && or_empty(broker, command, core.bounds(&header.topic, queue))?.0 == 0
+        && or_empty(broker, command, core.receive.bounds(&header.topic, queue))?.0 == 0
         && (broker.effective_config().new_groups_start_at_zero
-            || core.catalog().topic(&header.topic).is_none()
-            || core.is_new_queue(&header.topic, queue)?);
+            || core.state.catalog().topic(&header.topic).is_none()
+            || core.receive.is_new_queue(&header.topic, queue)?);
     match stored.or(from_zero.then_some(0)) {
         Some(offset) => Ok(ok_with(&OffsetResponseHeader { offset: offset.cast_signed() })),
         None => Err(BrokerError::NotFound(format!(
@@ -96,7 +96,8 @@ pub(super) async fn update(broker: &Broker, peer: &Peer, command: &Command) -> H
     let consumer = {
         let mut clients = broker.clients();
         let is_consumer = command.is_oneway() || clients.member(&group, peer.connection).is_some();
-        is_consumer.then(|| mode_of(clients.working_member(core.now(), &group, peer.connection)))
+        is_consumer
+            .then(|| mode_of(clients.working_member(core.state.now(), &group, peer.connection)))
     };
     let may_seek = consumer == Some(PullMode::Seek);
     let is_meant = command.language == Language::Java && !command.is_oneway();
@@ -105,7 +106,7 @@ pub(super) async fn update(broker: &Broker, peer: &Peer, command: &Command) -> H
         (true, false) => Committer::Seeker,
         (true, true) => Committer::Application,
     };
-    let committed = core.commit_position((&group, &topic, queue), offset, by);
+    let committed = core.receive.commit_position((&group, &topic, queue), offset, by);
     let position = if offset == 0 { or_empty(broker, command, committed) } else { committed }?;
     // A one-way commit blocks its connection and confirms nothing.
     if command.is_oneway() {
@@ -118,16 +119,17 @@ pub(super) async fn update(broker: &Broker, peer: &Peer, command: &Command) -> H
         )));
     }
     if (consumer.is_none() || is_meant) && position != offset && is_from_rocketmq(command) {
-        core.reset(&Reset { group, topic, queue: Some(queue), to: ResetTo::Offset(offset) })
+        core.manage
+            .reset(&Reset { group, topic, queue: Some(queue), to: ResetTo::Offset(offset) })
             .await?;
     }
-    core.store().barrier().await?;
+    core.state.store().barrier().await?;
     Ok(ok())
 }
 
 pub(super) fn bound(broker: &Broker, command: &Command, which: Bound) -> HandlerResult {
     let header: QueueRequestHeader = command.header()?;
-    let bounds = broker.core().bounds(&header.topic, queue_number(header.queue_id)?);
+    let bounds = broker.core().receive.bounds(&header.topic, queue_number(header.queue_id)?);
     let (min, max) = or_empty(broker, command, bounds)?;
     let offset = match which {
         Bound::Min => min,
@@ -142,8 +144,10 @@ pub(super) async fn search(broker: &Broker, command: &Command) -> HandlerResult 
     let queue = queue_number(header.queue_id)?;
     let core = broker.core();
     let offset = match split_queue_name(&header.topic) {
-        Some(names) if !upper => Box::pin(core.search_lite_offset(names, header.timestamp)).await,
-        _ => core.search_offset(&header.topic, queue, header.timestamp, upper),
+        Some(names) if !upper => {
+            Box::pin(core.manage.search_lite_offset(names, header.timestamp)).await
+        }
+        _ => core.receive.search_offset(&header.topic, queue, header.timestamp, upper),
     };
     let offset = or_empty(broker, command, offset)?;
     Ok(ok_with(&OffsetResponseHeader { offset: offset.cast_signed() }))
@@ -152,7 +156,8 @@ pub(super) async fn search(broker: &Broker, command: &Command) -> HandlerResult 
 /// GET_EARLIEST_MSG_STORETIME. As in Apache, an empty queue yields -1.
 pub(super) fn earliest(broker: &Broker, command: &Command) -> HandlerResult {
     let header: QueueRequestHeader = command.header()?;
-    let time = broker.core().earliest_store_time(&header.topic, queue_number(header.queue_id)?)?;
+    let time =
+        broker.core().receive.earliest_store_time(&header.topic, queue_number(header.queue_id)?)?;
     let mut answer = ok();
     answer.ext.set_number("timestamp", time.unwrap_or(-1));
     Ok(answer)

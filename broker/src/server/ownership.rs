@@ -23,7 +23,7 @@ const SHORT_PATIENCE: Duration = Duration::from_millis(500);
 pub(super) async fn prove(broker: &Broker, request: &Command, answer: &mut Command) {
     if is_final(answer)
         && !request.is_oneway()
-        && let Err(error) = broker.core().prove_ownership().await
+        && let Err(error) = broker.core().state.prove_ownership().await
     {
         *answer = BrokerError::from(error).to_response();
     }
@@ -47,18 +47,18 @@ impl Arrival {
             Proof::Exempt => return None,
             proof => proof == Proof::Lenient,
         };
-        Some(Self { moment: broker.core().store().moment(), survives_outage })
+        Some(Self { moment: broker.core().state.store().moment(), survives_outage })
     }
 
     /// Returns whether `answer` must wait for [`Arrival::prove`].
     pub(crate) fn lacks_proof(self, broker: &Broker, answer: &Command) -> bool {
-        is_final(answer) && !broker.core().store().is_proven(self.moment)
+        is_final(answer) && !broker.core().state.store().is_proven(self.moment)
     }
 
     /// Waits for the proof. If it fails, `answer` becomes an error on which the client retries.
     pub(crate) async fn prove(self, broker: &Broker, answer: &mut Command) {
         let patience = if self.survives_outage { SHORT_PATIENCE } else { PATIENCE };
-        match broker.core().store().prove(self.moment, patience).await {
+        match broker.core().state.store().prove(self.moment, patience).await {
             Ok(()) => {}
             Err(StoreError::ObjectStore(_)) if self.survives_outage => {}
             Err(error) => *answer = BrokerError::from(error).to_response().reply_to(answer),

@@ -48,11 +48,13 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         broker.client_seen(client);
     }
     let answer = match canonical(command.code) {
-        own::POP_LITE_TOPICS => Box::pin(broker.core().pop_lite(&pop, &peer.closed)).await?,
+        own::POP_LITE_TOPICS => {
+            Box::pin(broker.core().receive.pop_lite(&pop, &peer.closed)).await?
+        }
         _ if is_from_rocketmq(command) => {
             Box::pin(pop_for_rocketmq(broker, peer, &pop, header.init_mode)).await?
         }
-        _ => broker.core().pop(&pop, &peer.closed).await?,
+        _ => broker.core().receive.pop(&pop, &peer.closed).await?,
     };
     Ok(found(&answer))
 }
@@ -66,10 +68,13 @@ async fn pop_for_rocketmq(
 ) -> Result<PopAnswer, BrokerError> {
     let core = broker.core();
     if init_mode == FROM_NEWEST && !broker.effective_config().new_groups_start_at_zero {
-        core.start_at_end(&pop.group, &pop.topic).await?;
+        core.receive.start_at_end(&pop.group, &pop.topic).await?;
     }
-    let answer = core.pop(pop, &peer.closed).await?;
-    Ok(PopAnswer { body: core.as_at_apache(&pop.topic, Some(&pop.group), answer.body), ..answer })
+    let answer = core.receive.pop(pop, &peer.closed).await?;
+    Ok(PopAnswer {
+        body: core.inspect.as_at_apache(&pop.topic, Some(&pop.group), answer.body),
+        ..answer
+    })
 }
 
 pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
@@ -95,9 +100,9 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
     };
     let notice = if command.ext.get(IS_LITE_CONSUMER) == Some("true") {
         let pop = Pop { client_id: command.ext.get("clientId").map(str::to_owned), ..pop };
-        Box::pin(broker.core().notice_lite(&pop, &peer.closed)).await?
+        Box::pin(broker.core().receive.notice_lite(&pop, &peer.closed)).await?
     } else {
-        broker.core().notice(&pop, &peer.closed).await?
+        broker.core().receive.notice(&pop, &peer.closed).await?
     };
     Ok(ok_with(&NotificationResponseHeader {
         has_msg: notice == Notice::Messages,
@@ -108,7 +113,7 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
 pub(super) fn polling_info(broker: &Broker, command: &Command) -> HandlerResult {
     let header: QueueRequestHeader = command.header()?;
     let group = command.ext.get("consumerGroup").unwrap_or_default();
-    let waiting = broker.core().polling(group, &header.topic)?;
+    let waiting = broker.core().receive.polling(group, &header.topic)?;
     let mut answer = super::ok();
     answer.ext.set("pollingNum", waiting.to_string());
     Ok(answer)
@@ -116,7 +121,8 @@ pub(super) fn polling_info(broker: &Broker, command: &Command) -> HandlerResult 
 
 /// Converts a request's creation time to lease time, no later than its arrival.
 fn born(broker: &Broker, born_ms: i64) -> i64 {
-    let age_ms = if born_ms <= 0 { 0 } else { broker.core().date().saturating_sub(born_ms).max(0) };
+    let age_ms =
+        if born_ms <= 0 { 0 } else { broker.core().state.date().saturating_sub(born_ms).max(0) };
     broker.now().saturating_sub(age_ms)
 }
 

@@ -71,8 +71,10 @@ pub(super) async fn pull(broker: &Broker, peer: &Peer, command: &Command) -> Han
         .then(|| broker.clients().moves.take(peer.connection, (&pull.group, &pull.topic, queue)));
     let answer = match moved.flatten() {
         // After PULL_OFFSET_MOVED, the client would start again at the offset in its own file.
-        Some(next) => PullAnswer::skipping_to(next, broker.core().bounds(&pull.topic, queue)?),
-        None => broker.core().pull(&pull, &peer.closed).await?,
+        Some(next) => {
+            PullAnswer::skipping_to(next, broker.core().receive.bounds(&pull.topic, queue)?)
+        }
+        None => broker.core().receive.pull(&pull, &peer.closed).await?,
     };
     let (code, remark) = match answer.status {
         PullStatus::Found => (response::SUCCESS, "FOUND"),

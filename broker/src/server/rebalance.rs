@@ -23,9 +23,9 @@ impl Broker {
         let (core, mut notifications) = (self.core(), Vec::new());
         let mut clients = self.clients();
         // The store reports its own failure, and the next call tries again.
-        let _saved = clients.save(core.store());
+        let _saved = clients.save(core.state.store());
         for group in std::mem::take(&mut clients.unbalanced) {
-            let known = core.catalog().group(&group);
+            let known = core.state.catalog().group(&group);
             if known.is_some_and(|known| !known.config.notify_consumer_ids_changed_enable) {
                 continue;
             }
@@ -55,13 +55,13 @@ pub(super) async fn lock(broker: &Broker, command: &Command) -> HandlerResult {
     let (core, key) =
         (broker.core(), |queue: &MessageQueue| (group, queue.topic.clone(), queue.queue_id));
     let commit = {
-        let (now, mut clients) = (core.now(), broker.clients());
+        let (now, mut clients) = (core.state.now(), broker.clients());
         queues.retain(|queue| clients.locks.lock(now, key(queue), &client_id));
         if queues.iter().all(|queue| clients.locks.is_durable(&key(queue))) {
             return Ok(ok_json(&LockedQueues { queues }));
         }
-        clients.save(core.store())?;
-        core.store().barrier()
+        clients.save(core.state.store())?;
+        core.state.store().barrier()
     };
     commit.await?;
     let mut clients = broker.clients();
@@ -80,7 +80,7 @@ pub(super) fn unlock(broker: &Broker, command: &Command) -> HandlerResult {
         }
     }
     // A release that is not saved only makes the next owner wait after a restart.
-    let _saved = clients.save(broker.core().store());
+    let _saved = clients.save(broker.core().state.store());
     Ok(ok())
 }
 
@@ -93,7 +93,7 @@ fn parse(broker: &Broker, command: &Command) -> Result<(u32, QueueLockBody), Bro
         return Err(BrokerError::InvalidParameter(reason));
     }
     body.mq_set.retain(|queue| queue.broker_name == broker.name());
-    match broker.core().catalog().group(&body.consumer_group) {
+    match broker.core().state.catalog().group(&body.consumer_group) {
         Some(group) => Ok((group.id, body)),
         None => Err(BrokerError::GroupNotFound(body.consumer_group)),
     }
@@ -103,7 +103,7 @@ fn parse(broker: &Broker, command: &Command) -> Result<(u32, QueueLockBody), Bro
 pub(super) fn assign(broker: &Broker, command: &Command) -> HandlerResult {
     let query = AssignmentQuery::from_json(bounded_body(command)?)?;
     let queues = route::client_topic(broker, &query.topic)?.read_queue_nums;
-    let group = broker.core().catalog().group(&query.consumer_group);
+    let group = broker.core().state.catalog().group(&query.consumer_group);
     let group = group.ok_or_else(|| BrokerError::GroupNotFound(query.consumer_group.clone()))?;
     let (mode, ids): (_, Vec<i32>) = if query.message_model == "BROADCASTING" {
         (PULL, (0..queues).collect())
@@ -138,14 +138,16 @@ pub(super) async fn set_mode(broker: &Broker, command: &Command) -> HandlerResul
     }
     let core = broker.core();
     // Only existing topics, which bounds the number of attributes.
-    core.bounds(&topic, 0)?;
-    core.group_for_pop(&group).await?;
-    core.put_group(&group, |old| {
-        let mut config = old.cloned().ok_or_else(|| BrokerError::GroupNotFound(group.clone()))?;
-        config.attributes.insert(mode_attribute(&topic), mode);
-        Ok(config)
-    })
-    .await?;
+    core.receive.bounds(&topic, 0)?;
+    core.state.group_for_pop(&group).await?;
+    core.manage
+        .put_group(&group, |old| {
+            let mut config =
+                old.cloned().ok_or_else(|| BrokerError::GroupNotFound(group.clone()))?;
+            config.attributes.insert(mode_attribute(&topic), mode);
+            Ok(config)
+        })
+        .await?;
     broker.clients().unbalanced.insert(group);
     broker.publish_client_changes();
     Ok(ok())

@@ -15,6 +15,6 @@ pub(super) async fn recall(broker: &Broker, command: &Command) -> HandlerResult 
     let handle: RecallHandle = header.recall_handle.parse().map_err(|error| {
         BrokerError::IllegalOperation(format!("the recall handle is invalid: {error}"))
     })?;
-    broker.core().recall(&header.topic, &handle, &header.recall_handle).await?;
+    broker.core().append.recall(&header.topic, &handle, &header.recall_handle).await?;
     Ok(ok_with(&RecallMessageResponseHeader { msg_id: handle.message_id }))
 }

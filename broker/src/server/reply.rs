@@ -35,7 +35,7 @@ pub(super) async fn reply(broker: &Broker, peer: &Peer, command: &Command) -> Ha
         let elsewhere = merge(command.code, route::call_cluster(broker, command).await);
         return Ok(elsewhere.unwrap_or_else(|| failed("the client is not connected")));
     };
-    let now = broker.core().date();
+    let now = broker.core().state.date();
     properties::set(raw, properties::PUSH_REPLY_TIME, &now.to_string());
     for (name, value) in conventions::trace_settings(&broker.effective_config()) {
         properties::set(raw, name, value);

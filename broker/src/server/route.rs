@@ -88,7 +88,7 @@ pub(crate) fn others(config: &BrokerConfig, own_address: &str, command: &Command
 
 /// Like [`topic`], for RocketMQ's own clients and tools.
 pub(super) fn client_topic(broker: &Broker, name: &str) -> Result<TopicConfig, BrokerError> {
-    let known = broker.core().catalog().topic(name).map(|topic| topic.config.clone());
+    let known = broker.core().state.catalog().topic(name).map(|topic| topic.config.clone());
     known
         .or_else(|| routed_before_use(broker, name))
         .ok_or_else(|| BrokerError::TopicNotFound(name.to_owned()))
@@ -100,7 +100,7 @@ pub(super) fn check_routed(
     request: &Command,
     name: &str,
 ) -> Result<(), BrokerError> {
-    match is_from_rocketmq(request) && broker.core().catalog().topic(name).is_none() {
+    match is_from_rocketmq(request) && broker.core().state.catalog().topic(name).is_none() {
         true => client_topic(broker, name).map(drop),
         false => Ok(()),
     }
@@ -111,11 +111,11 @@ pub(super) fn check_routed(
 /// They test for a topic by its route, and their producers create it through [`DEFAULT_TOPIC`].
 /// Tools test for a group by the route of its retry topic.
 fn routed_before_use(broker: &Broker, name: &str) -> Option<TopicConfig> {
-    let is_missing = |group: &str| broker.core().catalog().group(group).is_none();
+    let is_missing = |group: &str| broker.core().state.catalog().group(group).is_none();
     match broker.effective_config().route_uncreated_topics {
-        true => broker.core().future_topic(name),
+        true => broker.core().state.future_topic(name),
         false if name.strip_prefix(RETRY_PREFIX).is_some_and(is_missing) => None,
-        false => broker.core().implicit_topic(name),
+        false => broker.core().state.implicit_topic(name),
     }
 }
 
@@ -124,9 +124,9 @@ fn routed_before_use(broker: &Broker, name: &str) -> Option<TopicConfig> {
 /// A lookup never creates the topic, because consumers also look up names and may misspell them.
 pub(super) fn topic(broker: &Broker, name: &str) -> Result<TopicConfig, BrokerError> {
     let core = broker.core();
-    let known = core.catalog().topic(name).map(|topic| topic.config.clone());
+    let known = core.state.catalog().topic(name).map(|topic| topic.config.clone());
     known
-        .or_else(|| core.auto_topic_config(name, 0))
+        .or_else(|| core.state.auto_topic_config(name, 0))
         .ok_or_else(|| BrokerError::TopicNotFound(name.to_owned()))
 }
 
@@ -149,7 +149,7 @@ pub(super) fn route(broker: &Broker, command: &Command) -> HandlerResult {
             let topic = find(broker, &header.topic)?;
             (topic.read_queue_nums, topic.write_queue_nums, topic.perm & config.permission())
         };
-    let known = broker.core().catalog().topic(&header.topic);
+    let known = broker.core().state.catalog().topic(&header.topic);
     let queue_data = QueueData {
         broker_name: config.broker_name.clone(),
         read_queue_nums: read,
@@ -177,8 +177,9 @@ pub(super) fn uncreated_topic(
     command: &Command,
     name: &str,
 ) -> Option<TopicConfig> {
-    routed_before_use(broker, name)
-        .filter(|_| is_from_rocketmq(command) && broker.core().catalog().topic(name).is_none())
+    routed_before_use(broker, name).filter(|_| {
+        is_from_rocketmq(command) && broker.core().state.catalog().topic(name).is_none()
+    })
 }
 
 /// WIPE_WRITE_PERM_OF_BROKER and ADD_WRITE_PERM_OF_BROKER.
@@ -194,7 +195,7 @@ pub(super) fn set_writable(broker: &Broker, command: &Command, writable: bool) -
     info!(writable, "a tool changed the write permission in this broker's routes");
     let mut answer = ok();
     let field = if writable { "addTopicCount" } else { "wipeTopicCount" };
-    answer.ext.set_number(field, broker.core().catalog().topics().len());
+    answer.ext.set_number(field, broker.core().state.catalog().topics().len());
     Ok(answer)
 }
 

@@ -78,7 +78,7 @@ pub(super) async fn send(
     if topic.starts_with('%') && command.ext.get(UNVERIFIED_ORIGIN).is_some() {
         send.messages.iter_mut().for_each(|one| origin::mark_unverified(&mut one.properties));
         // A redrive returns such a message to the retry topic, even if it goes past it now.
-        Box::pin(broker.core().create_future_topic(&topic)).await?;
+        Box::pin(broker.core().state.create_future_topic(&topic)).await?;
     }
     if is_from_rocketmq(command) {
         let retries = header.max_reconsume_times.filter(|_| command.version >= V3_4_9);
@@ -94,7 +94,7 @@ pub(super) async fn send(
     }
     let core = broker.core();
     let mut claim = None;
-    if let Some(info) = core.deduplicated_topic(&send.topic)
+    if let Some(info) = core.append.deduplicated_topic(&send.topic)
         && let Some(policy) = Deduplication::of(&info.config.attributes)
     {
         let window = (&*info, policy);
@@ -107,14 +107,14 @@ pub(super) async fn send(
         }
     }
     let sent = match half_of {
-        Some(group) => core.send_half(send, group).await,
-        None => core.send(send).await,
+        Some(group) => core.append.send_half(send, group).await,
+        None => core.append.send(send).await,
     };
     if let Some(claim) = claim {
         claim.end();
     }
     let sent = sent?;
-    let host = core.store_host();
+    let host = core.state.store_host();
     let offset_ids: Vec<String> =
         sent.positions.iter().map(|position| offset_msg_id(host, position.cast_signed())).collect();
     Ok(conventions::sent(
@@ -141,7 +141,7 @@ pub(super) fn recall_handle(
 ) -> Option<String> {
     let [position] = sent.positions.as_slice() else { return None };
     let time_ms = i64::try_from(sent.due_ms?).ok()?;
-    Some(broker.core().recall_key.text(topic, broker.name(), time_ms, id, *position))
+    Some(broker.core().append.recall_key.text(topic, broker.name(), time_ms, id, *position))
 }
 
 /// Schedules a redelivery or dead-letters the message.
@@ -164,7 +164,7 @@ pub(super) async fn send_back(broker: &Broker, command: &Command) -> HandlerResu
     // Older clients send a meaningless value.
     let retries = header.max_reconsume_times.filter(|_| command.version >= V3_4_9);
     let back = SendBack { forward, delay_level: header.delay_level, retries };
-    broker.core().send_back(&back).await?;
+    broker.core().settle.send_back(&back).await?;
     broker.metrics.sent_back(&back.forward.topic, &back.forward.group);
     Ok(ok())
 }

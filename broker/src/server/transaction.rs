@@ -50,7 +50,7 @@ pub(super) async fn end(broker: &Broker, command: &Command) -> HandlerResult {
         named.as_ref().is_none_or(|named| named == topic)
             && principal.as_ref().is_none_or(|user| user.may_send(topic, &broker.gate.access))
     };
-    broker.core().end_transaction(&end, &may_send).await?;
+    broker.core().append.end_transaction(&end, &may_send).await?;
     Ok(ok())
 }
 
@@ -102,13 +102,14 @@ impl Broker {
         let mut sent = 0;
         loop {
             let core = self.core();
-            let due = core.transactions_due(limits::CHECKS_PER_BATCH).await?;
+            let due = core.append.transactions_due(limits::CHECKS_PER_BATCH).await?;
             if due.is_empty() {
                 return Ok(sent);
             }
             let (mut checked, mut postponed) = (Vec::new(), Vec::new());
             // A transaction may have been decided in the meantime.
-            for check in due.iter().filter(|check| core.open_half(check.position).is_some()) {
+            for check in due.iter().filter(|check| core.append.open_half(check.position).is_some())
+            {
                 let list = if self.send_check(check) { &mut checked } else { &mut postponed };
                 list.push(check.position);
             }
@@ -116,7 +117,7 @@ impl Broker {
             self.metrics.checks_postponed(postponed.len() as u64);
             sent += checked.len() as u64;
             // Only checks that were sent count. A crash at this point leaves one check uncounted.
-            core.record_checks(&checked, &postponed).await?;
+            core.append.record_checks(&checked, &postponed).await?;
         }
     }
 

@@ -188,7 +188,7 @@ impl Host {
 
     pub(crate) fn ready(&self) -> Result<(), String> {
         if let Some(broker) = self.broker(&self.name) {
-            return match broker.core().store().object_outage(UNREADY_AFTER) {
+            return match broker.core().state.store().object_outage(UNREADY_AFTER) {
                 Some(reason) => Err(format!("sends cannot be confirmed: {reason}")),
                 None => broker.ready(),
             };

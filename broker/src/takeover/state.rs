@@ -38,10 +38,10 @@ impl Reason {
 }
 
 pub(super) fn stats(broker: &Broker) -> ObjectStats {
-    broker.core().store().object_stats().unwrap_or_default()
+    broker.core().state.store().object_stats().unwrap_or_default()
 }
 
 /// Returns whether the cache's disk is full. A full bucket would be just as full for a peer.
 pub(super) fn is_full(broker: &Broker) -> bool {
-    broker.core().store().health() == Health::DiskFull && !stats(broker).is_full
+    broker.core().state.store().health() == Health::DiskFull && !stats(broker).is_full
 }

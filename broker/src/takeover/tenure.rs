@@ -134,7 +134,7 @@ impl Tenure {
                 let reason = "the log is here, but a put cannot confirm that; retry";
                 HostError::Unavailable(reason.into())
             };
-            let store = broker.core().store().clone();
+            let store = broker.core().state.store().clone();
             // Only a lack of space counts: a process that has just woken up looks stalled.
             if matches!(store.admit(Admit::State), Err(StoreError::DiskFull)) {
                 return Err(unconfirmed());
@@ -306,12 +306,12 @@ impl Tenure {
         info!(log = self.name, epoch, address, reason, "hosting a log");
         let outcome = tokio::select! {
             biased;
-            () = core.store().fenced() => Err(HostError::Fenced),
+            () = core.state.store().fenced() => Err(HostError::Fenced),
             () = self.release.cancelled() => Ok(epoch),
             reason = cache_failure(&broker) => Err(HostError::Failed(reason)),
         };
         self.enter(host, Phase::Closing(Arc::clone(&broker)));
-        core.stop_polls();
+        core.receive.stop_polls();
         if outcome.is_err() {
             self.connections.lock().drain().for_each(|(_, closed)| closed.cancel());
         } else if stats(&broker).stalled_for < STALL {

@@ -120,7 +120,8 @@ async fn live(ops: Vec<Op>) {
                 for id in ready {
                     let open = model.open[&id].clone();
                     let key = &open.got.handle;
-                    let leases = rig.broker.core().leases(&Default::default(), 1_000).unwrap();
+                    let leases =
+                        rig.broker.core().inspect.leases(&Default::default(), 1_000).unwrap();
                     let is_there = leases.iter().any(|lease| {
                         lease.topic == "t"
                             && (i64::from(lease.queue_id), lease.offset as i64)

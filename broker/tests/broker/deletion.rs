@@ -108,7 +108,7 @@ async fn a_sent_message_prevents_deleting_a_topic_as_empty() {
             (response::TOPIC_NOT_EXIST, response::SUCCESS) => went += 1,
             both => panic!("round {round}: {both:?}"),
         }
-        if rig.broker.core().catalog().topic("t").is_some() {
+        if rig.broker.core().state.catalog().topic("t").is_some() {
             assert_eq!(
                 rig.call(delete.clone()).await.code,
                 own_response::TOPIC_NOT_EMPTY,
@@ -136,6 +136,7 @@ async fn a_holder_is_remembered_from_its_first_empty_poll_on() {
     let leases = rig
         .broker
         .core()
+        .inspect
         .leases(&LeaseQuery { group: Some("g".into()), ..LeaseQuery::default() }, 10)
         .unwrap();
     assert_eq!(leases.iter().map(|lease| lease.holder.as_str()).collect::<Vec<_>>(), ["client-1"]);
@@ -199,6 +200,6 @@ async fn a_waiting_request_does_not_create_its_deleted_group_again() {
         };
         let (answer, ()) = tokio::join!(rig.call(wait), delete);
         assert!(answer.body.is_empty(), "{answer:?}");
-        assert!(rig.broker.core().polling("g", "t").is_err(), "the group exists again");
+        assert!(rig.broker.core().receive.polling("g", "t").is_err(), "the group exists again");
     }
 }

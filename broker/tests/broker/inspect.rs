@@ -44,8 +44,8 @@ async fn history(rig: &Rig, id: &str) -> MessageHistory {
 
 /// Pages through the leases in every order, and compares them with a full scan.
 async fn check_pages(rig: &Rig, client: &str) {
-    let now = rig.broker.core().now();
-    let mut all = rig.broker.core().leases(&LeaseQuery::default(), usize::MAX).unwrap();
+    let now = rig.broker.core().state.now();
+    let mut all = rig.broker.core().inspect.leases(&LeaseQuery::default(), usize::MAX).unwrap();
     all.retain(|lease| client.is_empty() || lease.holder == client);
     let live = all.iter().filter(|lease| lease.deadline > now).count() as u64;
     for order in ["", "age", "attempts"] {
@@ -125,13 +125,13 @@ async fn beyond_their_bounds_counts_and_history_say_what_they_lack() {
     };
     assert_eq!(counts(1).await, (33_792, None, Some(0)));
     let handle = |offset| DeliveryRef { queue: 0, offset, pop_time_ms: START_MS + 10 };
-    rig.broker.core().ack("g", "t", &[handle(0)]).await.unwrap();
+    rig.broker.core().settle.ack("g", "t", &[handle(0)]).await.unwrap();
     assert_eq!(counts(1).await, (33_792, Some(START_MS + 10), Some(1)));
     view(&rig, &SummaryQuery {}).await;
     assert_eq!(counts(0).await, (33_791, None, None), "a sample recounts");
 
     let rest: Vec<_> = (1..33_792).map(handle).collect();
-    rig.broker.core().ack("g", "t", &rest).await.unwrap();
+    rig.broker.core().settle.ack("g", "t", &rest).await.unwrap();
     let query = MessagesQuery { topic: "t".into(), until: START_MS, ..Default::default() };
     let position = view(&rig, &query).await.messages[0].description.position;
     let history = view(&rig, &MessageQuery { topic: "t".into(), position }).await;
@@ -187,7 +187,8 @@ async fn a_redrive_is_lag_only_for_its_own_group() {
     let mut redrive = Command::request(own::REDRIVE_DEAD_LETTERS);
     redrive.ext.set("consumerGroup", "once");
     redrive.ext.set("max", "2");
-    let lag = |group| rig.broker.core().counts(Some(group), Some("t")).unwrap()[0].topics[0].lag;
+    let lag =
+        |group| rig.broker.core().inspect.counts(Some(group), Some("t")).unwrap()[0].topics[0].lag;
     for lags in [[4, 3], [5, 5]] {
         rig.ok(redrive.clone()).await;
         rig.send("t", "plain").await;

@@ -75,7 +75,7 @@ async fn an_ack_that_did_nothing_is_not_a_success() {
     ] {
         assert_ne!(rig.ack("g", "t", &wrong).await, response::SUCCESS, "{wrong}");
     }
-    rig.broker.core().store().close().unwrap();
+    rig.broker.core().state.store().close().unwrap();
     assert_eq!(
         rig.ack("g", "t", &leased.handle).await,
         response::SERVICE_NOT_AVAILABLE,
@@ -154,7 +154,7 @@ const CHECKPOINT_BYTES: u64 = 64 << 10;
 
 /// Opens another broker on a copy of the current files, as a killed process would leave them.
 async fn crash(rig: Rig) -> Rig {
-    let store = rig.broker.core().store().clone();
+    let store = rig.broker.core().state.store().clone();
     // A copy taken during a checkpoint would not be a consistent snapshot.
     let settled = async {
         while {
@@ -205,7 +205,7 @@ async fn a_waiting_poll_gets_a_released_message() {
 #[tokio::test]
 async fn a_pop_on_a_broken_store_is_answered() {
     let rig = rig_with(1).await;
-    rig.broker.core().store().close().unwrap();
+    rig.broker.core().state.store().close().unwrap();
     let answer = rig.pop_raw(rig.pop_command("g", "t", 1, 10_000)).await;
     assert_eq!(answer.code, response::SERVICE_NOT_AVAILABLE);
 }

@@ -60,9 +60,9 @@ async fn leases_of_a_lost_client_are_released_in_one_record() {
     assert_eq!(pass(&rig, 15).await, 0);
     assert_eq!(vouch(&rig, "sidecar-2", &["alive"], &[]).await.client_gone_after, 30_000);
     assert_eq!(pass(&rig, 14).await, 0, "not before the timeout");
-    let before = rig.broker.core().store().stats();
+    let before = rig.broker.core().state.store().stats();
     assert_eq!(pass(&rig, 1).await, 3);
-    let after = rig.broker.core().store().stats();
+    let after = rig.broker.core().state.store().stats();
     assert_eq!((after.records - before.records, after.syncs - before.syncs), (1, 1));
     let again = rig.pop("g", "t", 32, LEASE_MS).await;
     assert_eq!(

@@ -22,7 +22,7 @@ fn for_id(id: &str) -> Query {
 }
 
 async fn found(rig: &Rig, query: &Query) -> Vec<String> {
-    let answer = rig.broker.core().query(query).await.unwrap();
+    let answer = rig.broker.core().inspect.query(query).await.unwrap();
     let id = |payload: &[u8]| {
         let raw = waybill_protocol::message::peek_properties(payload).unwrap().to_owned();
         properties::get(&raw, properties::UNIQ_KEY).unwrap().to_owned()
@@ -70,7 +70,14 @@ async fn keys_are_split_at_spaces_and_the_newest_comes_first() {
     let between =
         Query { since_ms: START_MS + 3_000, until_ms: START_MS + 5_000, ..for_key("all") };
     assert_eq!(found(&rig, &between).await, ["m5", "m4", "m3"]);
-    assert!(rig.broker.core().query(&Query { topic: "absent".into(), ..between }).await.is_err());
+    assert!(
+        rig.broker
+            .core()
+            .inspect
+            .query(&Query { topic: "absent".into(), ..between })
+            .await
+            .is_err()
+    );
 }
 
 /// The time in an official client's id may be wrong by any amount.
@@ -86,7 +93,7 @@ async fn an_id_is_found_by_reading_one_message() {
     send(&rig, &id, "k", &[]).await;
     rig.clock.advance(3_600_000);
     send(&rig, "young", "k", &[]).await;
-    let answer = rig.broker.core().query(&for_id(&id)).await.unwrap();
+    let answer = rig.broker.core().inspect.query(&for_id(&id)).await.unwrap();
     assert_eq!((answer.matches.len(), answer.looked_at, answer.oldest_first), (1, 1, true));
     assert_eq!(found(&rig, &for_id("old7")).await, ["old7"]);
 }
@@ -96,7 +103,7 @@ async fn the_brokers_message_id_contains_the_log_position() {
     let rig = rig().await;
     let ids = [send(&rig, "a", "k", &[]).await, send(&rig, "b", "k", &[]).await];
     for (id, name) in ids.iter().zip(["a", "b"]) {
-        let answer = rig.broker.core().query(&for_id(id)).await.unwrap();
+        let answer = rig.broker.core().inspect.query(&for_id(id)).await.unwrap();
         assert_eq!((answer.matches.len(), answer.looked_at), (1, 1));
         assert_eq!(found(&rig, &for_id(&id.to_lowercase())).await, [name]);
     }
@@ -195,7 +202,7 @@ async fn a_busy_key_is_narrowed_down_by_time() {
     let at = START_MS + 3_000;
     let query = Query { since_ms: at, until_ms: at, max: 1, ..for_key("straw") };
     assert_eq!(found(&rig, &query).await, ["m3"]);
-    assert!(rig.broker.core().query(&query).await.unwrap().looked_at < 50);
+    assert!(rig.broker.core().inspect.query(&query).await.unwrap().looked_at < 50);
 }
 
 async fn describe(rig: &Rig, id: &str) -> Value {

@@ -131,7 +131,7 @@ impl Pair {
     }
 
     fn is_drained(&self) -> bool {
-        self.source.broker.core().drain_report().is_nothing()
+        self.source.broker.core().inspect.drain_report().is_nothing()
     }
 }
 
@@ -186,13 +186,17 @@ pub(crate) async fn each_group_gets_only_its_unfinished_messages() {
     pair.source.change("ahead", "t", &leased[2].handle, 0).await.unwrap();
 
     assert_eq!(pair.transfer().await, 3 + 5);
-    assert_eq!(pair.source.broker.core().drain_report().in_flight, 1, "m0 stays with its holder");
+    assert_eq!(
+        pair.source.broker.core().inspect.drain_report().in_flight,
+        1,
+        "m0 stays with its holder"
+    );
     pair.ack("ahead", &leased[0]).await;
     assert!(pair.is_drained());
     assert_eq!(pair.source.drain_ids("behind", "t").await, NONE);
 
     let target = pair.target.reopen();
-    assert_eq!(target.broker.core().consumer_offset("behind", "t", 0).unwrap(), Some(0));
+    assert_eq!(target.broker.core().receive.consumer_offset("behind", "t", 0).unwrap(), Some(0));
     assert_eq!(target.drain_in_order("ahead", "t").await, ["m2", "m3", "m4"]);
     let first = target.pop("behind", "t", 1, HOUR_MS).await.remove(0);
     assert_eq!(properties::get(&first.message.properties, properties::TAGS), Some("tag"));
@@ -245,12 +249,12 @@ async fn delayed_messages_keep_their_due_time_and_open_transactions_stay() {
     send_with(&pair.source, "half", sys_flag::TRANSACTION_PREPARED, "TRAN_MSG", "true").await;
     pair.target.clock.advance(HOUR_MS / 2);
     assert_eq!(pair.transfer().await, 1);
-    let left = pair.source.broker.core().drain_report();
+    let left = pair.source.broker.core().inspect.drain_report();
     assert_eq!((left.delayed, left.half), (0, 1));
     pair.target.group("g").await;
     for (step_ms, expected) in [(HOUR_MS / 2 - 1, &NONE[..]), (1, &["later"])] {
         pair.target.clock.advance(step_ms);
-        pair.target.broker.core().deliver_due().await.unwrap();
+        pair.target.broker.core().append.deliver_due().await.unwrap();
         assert_eq!(pair.target.drain_ids("g", "t").await, expected);
     }
 }
@@ -277,9 +281,9 @@ async fn unread_topics_and_dead_letters_move_once_and_for_all_groups() {
     assert_eq!(pair.transfer().await, 3 + 3);
 
     let source = pair.source.reopen();
-    assert!(source.broker.core().drain_report().is_nothing());
+    assert!(source.broker.core().inspect.drain_report().is_nothing());
     assert_eq!(source.drain_ids("g", "unread").await, NONE);
-    assert_eq!(pair.target.broker.core().dead_letters("g"), 2);
+    assert_eq!(pair.target.broker.core().inspect.dead_letters("g"), 2);
     pair.target.ok(redrive("9")).await;
     assert_eq!(pair.target.drain_ids("g", "t").await, ["m0", "m1", "m2"]);
     pair.target.group("new").await;
@@ -297,7 +301,7 @@ async fn a_crash_repeats_one_shipment_in_order_and_costs_no_attempt() {
     // The first restart finds the transfer's leases live, and the second expired.
     pair = pair.crash_during_a_shipment().await.crash_during_a_shipment().await;
     pair.source.clock.advance(HOUR_MS);
-    pair.source.broker.core().end_last_attempts().await.unwrap();
+    pair.source.broker.core().settle.end_last_attempts().await.unwrap();
     assert_eq!(pair.transfer().await, 300);
     assert!(pair.is_drained());
     let mut received = Vec::new();
@@ -324,7 +328,7 @@ async fn a_lost_shipment_leaves_every_kind_of_message_deliverable() {
             pair.source.group("g").await;
         }
         pair.source.clock.advance(1_000);
-        pair.source.broker.core().deliver_due().await.unwrap();
+        pair.source.broker.core().append.deliver_due().await.unwrap();
         let got = pair.source.pop("g", "t", 32, HOUR_MS).await;
         assert_eq!(
             Vec::from_iter(got.iter().map(|it| (it.id(), it.attempt()))),

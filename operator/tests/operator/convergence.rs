@@ -94,7 +94,7 @@ async fn drift_on_a_broker_is_reverted_and_reported() {
     assert_eq!(broker.topic("orders").expect("the object exists").read_queue_nums, 4);
     let drift = format!("topic orders was restored: {}: it had other settings", broker.address);
     assert!(rig.api.events().contains(&("DriftCorrected".into(), drift)), "{:?}", rig.api.events());
-    broker.broker.core().delete_topic("orders").await.expect("deleted");
+    broker.broker.core().manage.delete_topic("orders").await.expect("deleted");
     rig.topic("orders").await;
     assert_eq!(broker.topic("orders").expect("the topic is restored").read_queue_nums, 4);
     // The resource is ready before and after, so its status does not change.

@@ -39,7 +39,7 @@ async fn receive(broker: &TestBroker) {
         elsewhere: None,
         named: false,
     };
-    let _one_or_none = broker.broker.core().pop(&pop, &CancellationToken::new()).await;
+    let _one_or_none = broker.broker.core().receive.pop(&pop, &CancellationToken::new()).await;
 }
 
 fn reported(rig: &Rig) -> GroupCounts {

@@ -74,11 +74,11 @@ impl TestBroker {
     }
 
     pub(crate) fn topic(&self, name: &str) -> Option<TopicConfig> {
-        self.broker.core().catalog().topic(name).map(|topic| topic.config.clone())
+        self.broker.core().state.catalog().topic(name).map(|topic| topic.config.clone())
     }
 
     pub(crate) fn group(&self, name: &str) -> Option<SubscriptionGroupConfig> {
-        self.broker.core().catalog().group(name).map(|group| group.config.clone())
+        self.broker.core().state.catalog().group(name).map(|group| group.config.clone())
     }
 
     /// Returns the counts of create and update requests for topics and groups, including no-ops.
@@ -103,7 +103,7 @@ impl TestBroker {
                 ..old.cloned().expect("the object exists")
             })
         };
-        self.broker.core().put_topic(name, set).await.expect("set");
+        self.broker.core().manage.put_topic(name, set).await.expect("set");
     }
 
     /// Changes a topic attribute without the operator's knowledge; `None` removes it.
@@ -116,7 +116,7 @@ impl TestBroker {
             };
             Ok(config)
         };
-        self.broker.core().put_topic(name, set).await.expect("set");
+        self.broker.core().manage.put_topic(name, set).await.expect("set");
     }
 
     pub(crate) async fn send(&self, topic: &str) {

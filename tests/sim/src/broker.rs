@@ -135,7 +135,7 @@ impl BrokerNode {
         })?;
         let start = self.starts.fetch_add(1, Ordering::SeqCst) + 1;
         self.sim.log(&self.name, format_args!("STARTED {start}"));
-        self.sim.audit().broker_started(&self.name, broker.core().now());
+        self.sim.audit().broker_started(&self.name, broker.core().state.now());
         self.injector.started();
         let mut tasks = JoinSet::new();
         if self.sim.has_bug(Bug::DeadLetterWaitsForPoll) {
@@ -157,7 +157,7 @@ impl BrokerNode {
         let Some(mut running) = self.running.lock().take() else { return false };
         self.sim.log(&self.name, format_args!("KILLED"));
         running.tasks.shutdown().await;
-        self.sim.audit().broker_killed(&self.name, running.broker.core().now());
+        self.sim.audit().broker_killed(&self.name, running.broker.core().state.now());
         running.ended.cancel();
         true
     }
@@ -213,7 +213,7 @@ impl BrokerNode {
                 self.sim.audit().dead_letter(&self.name, group, &letter);
             }
         }
-        self.sim.audit().check_lease_time(&self.name, broker.core().now(), false);
+        self.sim.audit().check_lease_time(&self.name, broker.core().state.now(), false);
     }
 
     /// Runs a retention pass at once.
@@ -255,17 +255,20 @@ impl BrokerNode {
                 return Some(receiver);
             }
         };
-        let (asked, said) = self.sim.audit().asked(&self.name, broker.core().now(), &command);
+        let (asked, said) = self.sim.audit().asked(&self.name, broker.core().state.now(), &command);
         self.sim.log(&self.name, format_args!("{said}"));
         let (sender, answer) = oneshot::channel();
         let node = self.clone();
         running.tasks.spawn(async move {
-            let Some(command) =
-                node.injector.clone().handle(&broker, broker.core().now(), &peer, command).await
+            let Some(command) = node
+                .injector
+                .clone()
+                .handle(&broker, broker.core().state.now(), &peer, command)
+                .await
             else {
                 return;
             };
-            let said = node.sim.audit().answered(&asked, broker.core().now(), &command);
+            let said = node.sim.audit().answered(&asked, broker.core().state.now(), &command);
             node.sim.log(&node.name, format_args!("{said}"));
             if node.disk.has_refused()
                 && asked_outside.code == request::SEND_MESSAGE_V2
@@ -278,8 +281,11 @@ impl BrokerNode {
                     if found_no_lease(&command) {
                         node.note_hollow(&asked_outside, response::SUCCESS);
                     }
-                    let answer =
-                        handles.rewrite_response(broker.core().now(), &asked_outside, command);
+                    let answer = handles.rewrite_response(
+                        broker.core().state.now(),
+                        &asked_outside,
+                        command,
+                    );
                     if asked_outside.code == request::CHANGE_MESSAGE_INVISIBLETIME
                         && answer.code == response::SUCCESS
                     {
@@ -415,7 +421,7 @@ async fn commit(sim: Arc<Sim>, broker: Arc<Broker>, disk: Arc<SimDisk>, bell: Ar
         let _ = tokio::time::timeout(SPACE_RETRY, bell.notified()).await;
         let takes = if disk.is_slow() { SLOW_SYNC_MS } else { 0..=sim.plan.sync_ms };
         sim.sleep_within(takes).await;
-        broker.core().store().work();
+        broker.core().state.store().work();
     }
 }
 
@@ -427,7 +433,7 @@ async fn checkpoint(sim: Arc<Sim>, broker: Arc<Broker>, disk: Arc<SimDisk>) {
         if disk.is_full() {
             continue;
         }
-        if let Err(error) = broker.core().store().checkpoint() {
+        if let Err(error) = broker.core().state.store().checkpoint() {
             sim.audit().violation(format!("a checkpoint failed: {error}"));
         }
     }

@@ -12,11 +12,11 @@ pub(crate) fn stored_messages(
     from: u64,
 ) -> Vec<StoredMessage> {
     let core = broker.core();
-    let Some(topic) = core.catalog().topic(topic) else { return Vec::new() };
-    let entries = core.store().entries(QueueKey { topic: topic.id, queue }, from, 64);
+    let Some(topic) = core.state.catalog().topic(topic) else { return Vec::new() };
+    let entries = core.state.store().entries(QueueKey { topic: topic.id, queue }, from, 64);
     let messages = entries.unwrap_or_default().into_iter().map_while(|entry| {
         let message =
-            StoredMessage::decode_all(core.store().read(entry.position).ok()?).ok()?.pop()?;
+            StoredMessage::decode_all(core.state.store().read(entry.position).ok()?).ok()?.pop()?;
         Some(StoredMessage { queue_offset: entry.offset.cast_signed(), ..message })
     });
     messages.collect()

@@ -275,7 +275,7 @@ async fn another_producer_decides(rig: &BrokerRig, first: Sidecar, second: Sidec
     }
     let got = receive(&mut grpc).await;
     assert_eq!(got.iter().map(id_of).collect::<Vec<_>>(), ["yes"]);
-    assert!(rig.broker.core().open_halves().is_empty());
+    assert!(rig.broker.core().append.open_halves().is_empty());
     second.stop().await;
 }
 

@@ -10,11 +10,9 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
-use crate::core::retention::pass::policy;
-use crate::core::retention::plan::{PinReason, Policy, budget};
-use crate::core::retention::state::RetentionReport;
+use super::Appender;
+use super::request::Send;
 use crate::core::state::attributes::keeps_unfinished;
-use crate::core::{Core, Send};
 use crate::error::BrokerError;
 use crate::rows::topic::TopicInfo;
 
@@ -35,30 +33,10 @@ pub(in crate::core) struct Admission {
     refuses_delayed: AtomicBool,
 }
 
-impl Core {
-    /// Sets limit and allowance after a pass. Before the first one, there is no allowance.
-    pub(in crate::core) fn update_admission(&self, report: Option<&RetentionReport>) {
-        let (policy, segments) = (policy(self), self.store.segments());
-        let (Some(first), Some(last)) = (segments.first(), segments.last()) else { return };
-        let disk = self.limited_disk(policy).ok().flatten();
-        let log_bytes = last.end - first.base;
-        let (on_disk, _) = budget(Policy { log_bytes_max: 0, ..policy }, log_bytes, disk);
-        let pinned_by = report.and_then(|report| report.pinned_by);
-        let is_by_delays = matches!(pinned_by, Some(PinReason::Timer | PinReason::Arrival));
-        self.admission.refuses_delayed.store(is_by_delays && log_bytes > on_disk, Relaxed);
-        let (budget, _) = budget(policy, log_bytes, disk);
-        let (limit, allowance) = match report {
-            Some(report) if report.pinned > 0 => (0, 0),
-            Some(_) => (first.base.saturating_add(budget), last.end - last.base),
-            None => (first.base.saturating_add(budget), 0),
-        };
-        self.admission.allowance.store(allowance.cast_signed(), Relaxed);
-        self.admission.limit.store(limit, Relaxed);
-    }
-
+impl Appender {
     /// Refuses a send if its topic keeps unfinished messages, and the log has no more space.
     #[inline]
-    pub(in crate::core) fn check_space_for(
+    pub(super) fn check_space_for(
         &self,
         topic: &TopicInfo,
         send: &Send,
@@ -67,7 +45,7 @@ impl Core {
     }
 
     /// Refuses a delayed message if such messages fill the disk up to its limit.
-    pub(in crate::core) fn check_space_for_delay(&self) -> Result<(), BrokerError> {
+    pub(super) fn check_space_for_delay(&self) -> Result<(), BrokerError> {
         if !self.admission.refuses_delayed.load(Relaxed) {
             return Ok(());
         }
@@ -80,7 +58,7 @@ impl Core {
 
     #[inline]
     fn is_at_limit(&self) -> bool {
-        self.store.log_end() >= self.admission.limit.load(Relaxed)
+        self.state.store.log_end() >= self.admission.limit.load(Relaxed)
     }
 
     #[cold]
@@ -113,7 +91,15 @@ impl Core {
         if !self.is_at_limit() || self.admission.allowance.load(Relaxed) > 0 {
             return Vec::new();
         }
-        let keeping = self.catalog.topics().into_iter().filter(|it| keeps_unfinished(&it.config));
+        let keeping =
+            self.state.catalog.topics().into_iter().filter(|it| keeps_unfinished(&it.config));
         keeping.take(REPORTED_MAX).map(|topic| topic.config.topic_name.clone()).collect()
+    }
+
+    /// Records the space that retention has found; see the fields of [`Admission`].
+    pub(in crate::core) fn set_space(&self, limit: u64, allowance: u64, refuses_delayed: bool) {
+        self.admission.refuses_delayed.store(refuses_delayed, Relaxed);
+        self.admission.allowance.store(allowance.cast_signed(), Relaxed);
+        self.admission.limit.store(limit, Relaxed);
     }
 }

@@ -1,17 +1,11 @@
 //! Priorities: on a topic of that type, each queue is a level, and the highest is the most urgent.
 
 use waybill_protocol::message::properties;
-use waybill_protocol::topic::MessageType;
 
-use super::send::Send;
-use crate::core::Core;
+use super::Appender;
+use super::request::Send;
+use crate::core::state::queues::has_levels;
 use crate::error::BrokerError;
-use crate::rows::topic::TopicInfo;
-
-/// Returns whether the queues of a topic are levels.
-pub(in crate::core) fn has_levels(topic: &TopicInfo) -> bool {
-    MessageType::of(&topic.config.attributes) == MessageType::Priority
-}
 
 /// Returns the queue of a send to a topic with `levels`. A message without a priority has 0.
 pub(in crate::core) fn level(send: &Send, levels: u32) -> u32 {
@@ -25,7 +19,7 @@ fn text(raw: &str) -> Option<&str> {
     raw.contains(properties::PRIORITY).then(|| properties::get(raw, properties::PRIORITY))?
 }
 
-impl Core {
+impl Appender {
     /// Checks that the priority of a client's send can take effect.
     pub(crate) fn check_priority(&self, send: &Send) -> Result<(), BrokerError> {
         let mut priorities = send.messages.iter().map(|message| text(&message.properties));
@@ -40,7 +34,7 @@ impl Core {
             Some(text) if text.parse::<u32>().is_err() => {
                 format!("{} is {text:.32?}, expected a number from 0", properties::PRIORITY)
             }
-            Some(_) if self.topic(&send.topic).is_ok_and(|topic| has_levels(&topic)) => {
+            Some(_) if self.state.topic(&send.topic).is_ok_and(|topic| has_levels(&topic)) => {
                 return Ok(());
             }
             Some(_) => format!(

@@ -1,19 +1,18 @@
 //! Stores messages from producers.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 use waybill_protocol::remoting::TopicConfig;
 use waybill_protocol::topic::perm;
 
-use super::priority;
-use crate::core::Core;
+use super::lite::{Quota, only_lite, queue_for};
+use super::request::{OutgoingMessage, Send, SendOutcome};
+use super::{Appender, priority};
 use crate::core::state::filter::tag_hash;
 use crate::core::state::lite;
-use crate::core::state::lite::heads::Quota;
-use crate::core::state::queues::{TopicQueues, current_queue};
+use crate::core::state::queues::{TopicQueues, current_queue, has_levels};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
@@ -23,52 +22,6 @@ use waybill_store::{Admit, Batch, EntryMeta, Keyspace, QueueKey};
 const LOG_ENTRY_BYTES: usize = 48;
 /// Age up to which sidecars may still know a topic by the route from before its creation.
 const NEW_TOPIC_MS: i64 = 60_000;
-
-/// One message to store.
-#[derive(Debug, Clone)]
-pub struct OutgoingMessage {
-    /// The sender's flag, passed through unchanged.
-    pub flag: i32,
-    /// The body, as sent (possibly compressed).
-    pub body: Bytes,
-    /// Properties in their raw wire form.
-    pub properties: String,
-}
-
-/// Messages for one queue of one topic. They are stored together or not at all.
-#[derive(Debug, Clone)]
-pub struct Send {
-    /// The topic.
-    pub topic: String,
-    /// The queue, or a negative number for any.
-    pub queue_id: i32,
-    /// Queue count if this send creates the topic, capped by the broker's default; 0 for the
-    /// default.
-    pub default_queues: i32,
-    /// The `sysFlag` bits.
-    pub sys_flag: i32,
-    /// Creation time at the sender, in milliseconds since 1970.
-    pub born_timestamp: i64,
-    /// The sender's address.
-    pub born_host: SocketAddr,
-    /// Number of earlier delivery attempts.
-    pub reconsume_times: i32,
-    /// One or more messages.
-    pub messages: Vec<OutgoingMessage>,
-}
-
-/// The location of stored messages.
-#[derive(Debug, Clone)]
-pub struct SendOutcome {
-    /// Queue id.
-    pub queue_id: u32,
-    /// First of the messages' consecutive offsets, or the log position of a parked message.
-    pub first_offset: u64,
-    /// Due time of the first message if it is delayed, in milliseconds since 1970.
-    pub due_ms: Option<u64>,
-    /// Log position of each message.
-    pub positions: Vec<u64>,
-}
 
 /// The destination of a send.
 pub(in crate::core) struct Target {
@@ -83,7 +36,7 @@ pub(in crate::core) struct EncodedMessage {
     pub(in crate::core) payload: BytesMut,
 }
 
-impl Core {
+impl Appender {
     /// Stores messages and returns once they are committed.
     ///
     /// # Errors
@@ -93,7 +46,7 @@ impl Core {
         self.send_at(send, None)
     }
 
-    /// Like [`Core::send`]. A due time replaces the one that the properties request.
+    /// Like [`Appender::send`]. A due time replaces the one that the properties request.
     pub(in crate::core) async fn send_at(
         &self,
         mut send: Send,
@@ -107,9 +60,9 @@ impl Core {
         let Target { topic, queues, queue } = self.target(&send).await?;
         let is_parent = lite::is_parent(&topic);
         if is_parent && delays.iter().any(Option::is_some) {
-            return Err(lite::heads::only_lite(&send.topic));
+            return Err(only_lite(&send.topic));
         }
-        let store_time = self.date();
+        let store_time = self.state.date();
         let mut encoded = Vec::with_capacity(send.messages.len());
         for message in &send.messages {
             encoded.push(self.encode_message(&send, queue, message, store_time)?);
@@ -117,12 +70,12 @@ impl Core {
         let bytes: usize = encoded.iter().map(|message| message.payload.len()).sum();
         self.check_size(bytes + encoded.len().saturating_sub(1) * LOG_ENTRY_BYTES)?;
         let key = QueueKey { topic: topic.id, queue };
-        let counter = queues.next_offset(queue, &self.store);
+        let counter = queues.next_offset(queue, &self.state.store);
         let (first_offset, commit) = {
             let mut next = counter.lock();
             // The topic may have changed since the first lookup. Queues are removed only under this
             // lock.
-            let now = self.topic(&send.topic)?;
+            let now = self.state.topic(&send.topic)?;
             if now.id != topic.id {
                 return Err(BrokerError::TopicNotFound(send.topic));
             }
@@ -144,7 +97,7 @@ impl Core {
                     }
                 }
             }
-            ((*next > first).then_some(first), self.store.submit(batch))
+            ((*next > first).then_some(first), self.state.store.submit(batch))
         };
         let committed = commit.await?;
         self.note_delayed(&topic, delays.iter().copied().flatten());
@@ -154,9 +107,9 @@ impl Core {
             let _no_deletion = counter.lock();
             self.check_not_deleted(&topic, &send.topic)?;
         }
-        self.metrics.messages_in(&send.topic, encoded.len() as u64, bytes as u64);
+        self.state.metrics.messages_in(&send.topic, encoded.len() as u64, bytes as u64);
         if is_parent {
-            self.announce_lite(topic.id);
+            self.state.announce_lite(topic.id);
         }
         if first_offset.is_some() {
             queues.arrived(queue);
@@ -172,14 +125,14 @@ impl Core {
         topic: &TopicInfo,
         name: &str,
     ) -> Result<(), BrokerError> {
-        let now = self.topic(name)?;
+        let now = self.state.topic(name)?;
         if now.id == topic.id { Ok(()) } else { Err(BrokerError::TopicNotFound(name.to_owned())) }
     }
 
     /// Checks that the broker accepts messages, and that those of a send are within its limits.
     #[inline]
     pub(crate) fn check_messages(&self, send: &Send) -> Result<(), BrokerError> {
-        let body_max = self.may_send()?;
+        let body_max = self.state.may_send()?;
         if send.messages.is_empty() || send.messages.len() > limits::SEND_BATCH_MAX {
             return Err(BrokerError::Illegal(format!(
                 "{} messages in one send, expected 1 to {}",
@@ -196,8 +149,8 @@ impl Core {
     /// Validates a send and resolves its destination, which may create the topic.
     pub(in crate::core) async fn target(&self, send: &Send) -> Result<Target, BrokerError> {
         self.check_messages(send)?;
-        self.store.admit(Admit::Append)?;
-        let topic = self.topic_for_send(&send.topic, send.default_queues).await?;
+        self.state.store.admit(Admit::Append)?;
+        let topic = self.state.topic_for_send(&send.topic, send.default_queues).await?;
         if topic.config.perm & perm::WRITE == 0 {
             return Err(BrokerError::NoPermission(format!(
                 "the topic[{}] sending message is forbidden",
@@ -206,16 +159,14 @@ impl Core {
         }
         self.check_space_for(&topic, send)?;
         let write_queues = u32::try_from(topic.config.write_queue_nums).unwrap_or(0);
-        let queues = self.topic_queues(topic.id);
+        let queues = self.state.topic_queues(topic.id);
         let queue = match u32::try_from(send.queue_id) {
-            _ if write_queues > 0 && priority::has_levels(&topic) => {
-                priority::level(send, write_queues)
-            }
+            _ if write_queues > 0 && has_levels(&topic) => priority::level(send, write_queues),
             Err(_) if write_queues == 0 => {
                 let reason = format!("the topic[{}] has no write queues", send.topic);
                 return Err(BrokerError::NoPermission(reason));
             }
-            _ if lite::is_parent(&topic) => lite::heads::queue_for(send)?,
+            _ if lite::is_parent(&topic) => queue_for(send)?,
             Err(_) => queues.next_round_robin(write_queues),
             Ok(queue) if queue >= write_queues && self.had_route(send, &topic) => {
                 current_queue(&topic, queue)
@@ -229,29 +180,18 @@ impl Core {
     /// Returns whether the send's queue comes from the route that the topic had before a remoting
     /// producer created it with fewer queues.
     fn had_route(&self, send: &Send, topic: &TopicInfo) -> bool {
-        let queues = |asked| Some(self.auto_topic_config(&send.topic, asked)?.write_queue_nums);
-        self.date().saturating_sub(topic.created_ms) < NEW_TOPIC_MS
+        let queues =
+            |asked| Some(self.state.auto_topic_config(&send.topic, asked)?.write_queue_nums);
+        self.state.date().saturating_sub(topic.created_ms) < NEW_TOPIC_MS
             && send.queue_id >= topic.config.read_queue_nums
             && queues(send.default_queues) == queues(0)
             && queues(0).is_some_and(|all| send.queue_id < all)
     }
 
-    /// Checks that the broker accepts messages, and returns the maximum body size in bytes.
-    pub(in crate::core) fn may_send(&self) -> Result<usize, BrokerError> {
-        let config = self.config.load();
-        if config.permission() & perm::WRITE != 0 {
-            return Ok(config.max_message_size);
-        }
-        Err(BrokerError::NoPermission(format!(
-            "the broker[{}] sending message is forbidden",
-            config.broker_name
-        )))
-    }
-
     /// Checks that the messages fit into one batch. The store would notice only after memory
     /// changed.
     pub(in crate::core) fn check_size(&self, bytes: usize) -> Result<(), BrokerError> {
-        let most = self.payload_bytes_max();
+        let most = self.state.payload_bytes_max();
         if bytes <= most {
             return Ok(());
         }
@@ -261,7 +201,7 @@ impl Core {
         )))
     }
 
-    pub(in crate::core) fn encode_message(
+    pub(super) fn encode_message(
         &self,
         send: &Send,
         queue: u32,
@@ -279,7 +219,7 @@ impl Core {
             born_timestamp: send.born_timestamp,
             born_host: send.born_host,
             store_timestamp: store_time,
-            store_host: self.store_host(),
+            store_host: self.state.store_host(),
             reconsume_times: send.reconsume_times.max(0),
             prepared_transaction_offset: 0,
             body: message.body.clone(),

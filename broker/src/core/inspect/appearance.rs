@@ -5,19 +5,20 @@
 //! nothing, and apply to the messages of earlier versions too.
 
 use bytes::{Bytes, BytesMut};
-use waybill_protocol::message::properties::{self, get, remove, set};
+use waybill_protocol::message::properties::{get, remove, set};
 use waybill_protocol::message::{
-    StoredMessage, offset_of_msg_id, peek_properties, peek_reconsume_times, peek_sys_flag, sys_flag,
+    StoredMessage, offset_of_msg_id, peek_properties, peek_reconsume_times, peek_sys_flag,
+    properties, sys_flag,
 };
 use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX};
 
-use super::lookup::NO_OFFSET;
+use super::Inspector;
+use super::query::NO_OFFSET;
 use crate::config::BrokerConfig;
-use crate::core::Core;
 use crate::core::append::delay::{has_timer, note_timer};
 use crate::core::append::transactions::GIVEN_UP_TOPIC;
 
-impl Core {
+impl Inspector {
     /// Returns the encoded messages of `topic` in `body`, in the form that Apache delivers.
     ///
     /// `popping` is the group that has just leased them. A message stays as it is if it cannot be
@@ -26,8 +27,11 @@ impl Core {
         if body.is_empty() {
             return body;
         }
-        let has_multi_tags =
-            self.catalog.topic(topic).is_some_and(|it| it.config.topic_filter_type == "MULTI_TAG");
+        let has_multi_tags = self
+            .state
+            .catalog
+            .topic(topic)
+            .is_some_and(|it| it.config.topic_filter_type == "MULTI_TAG");
         let changes_all = has_multi_tags || topic.starts_with(DLQ_PREFIX);
         let (mut shown, mut copied, mut start) = (BytesMut::new(), 0, 0);
         while let Some(encoded) = body.get(start..).and_then(first_message) {
@@ -55,7 +59,7 @@ impl Core {
 
     fn show(&self, topic: &str, popping: Option<&str>, message: &mut StoredMessage) {
         if is_from_grpc(&message.properties) {
-            show_grpc_send(message, &self.config.load());
+            show_grpc_send(message, &self.state.config.load());
         }
         show_delay(message);
         // Apache's proxy pops, and passes these to gRPC consumers.
@@ -67,7 +71,7 @@ impl Core {
             let origin = get(&message.properties, properties::ORIGIN_MESSAGE_ID);
             let origin = origin.filter(|_| is_copy(message)).and_then(offset_of_msg_id);
             let half = origin.unwrap_or(message.physical_offset).cast_unsigned();
-            let checks = self.transactions.lock().checks_before_decision(half);
+            let checks = self.append.transactions.lock().checks_before_decision(half);
             show_transaction(message, topic, checks);
         }
         if let Some(group) = popping.filter(|_| message.reconsume_times > 0)
@@ -80,7 +84,7 @@ impl Core {
 
     /// Returns the time of the first delivery of a message that is leased again.
     fn first_pop_ms(&self, group: &str, topic: &str, message: &StoredMessage) -> Option<i64> {
-        let group_topic = self.group_topic_by_name(group, topic).ok()??;
+        let group_topic = self.state.group_topic_by_name(group, topic).ok()??;
         let (queue, offset) =
             (message.queue_id.cast_unsigned(), message.queue_offset.cast_unsigned());
         let lease = group_topic.open_ledger()?.get(queue, offset).copied()?;

@@ -6,8 +6,9 @@ use waybill_protocol::names::DLQ_PREFIX;
 use waybill_protocol::remoting::admin::DescribeAnswer;
 use waybill_protocol::remoting::inspect::{MessagePage, MessageRow, MessagesQuery};
 
-use super::PAGE_MAX;
-use crate::core::{Core, Match, MessageSelector, ParkedMatch, Query};
+use super::query::{MessageSelector, ParkedMatch, Query};
+use super::{Inspector, PAGE_MAX};
+use crate::core::state::positions::Match;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
@@ -20,12 +21,12 @@ const FEW: usize = 256;
 /// The length to which a list cuts bodies, tags and keys.
 const PREVIEW_CHARS: usize = 120;
 
-impl Core {
+impl Inspector {
     pub(crate) async fn message_page(
         &self,
         request: &MessagesQuery,
     ) -> Result<MessagePage, BrokerError> {
-        let topic = self.topic(&request.topic)?;
+        let topic = self.state.topic(&request.topic)?;
         let query = Query {
             topic: request.topic.clone(),
             wanted: match (request.id.as_str(), request.key.as_str()) {
@@ -74,7 +75,7 @@ impl Core {
         topic: &TopicInfo,
         query: &Query,
     ) -> Result<MessagePage, BrokerError> {
-        if query.wanted != MessageSelector::Any && self.store.is_indexed(Some(topic.id)) {
+        if query.wanted != MessageSelector::Any && self.state.store.is_indexed(Some(topic.id)) {
             let all = Query { since_ms: 0, until_ms: i64::MAX - 1, max: FEW, ..query.clone() };
             let mut found = self.query(&all).await?;
             if found.cut_at.is_none() && found.count() < FEW {
@@ -97,11 +98,13 @@ impl Core {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         for (due_ms, position) in rows {
             tokio::task::coop::consume_budget().await;
-            let Some(payload) = self.search_body(position, &mut bytes).await? else { continue };
+            let Some(payload) = self.state.search_body(position, &mut bytes).await? else {
+                continue;
+            };
             bytes += payload.len();
             if query
                 .wanted
-                .names(&payload, || offset_msg_id(self.store_host(), position.cast_signed()))
+                .names(&payload, || offset_msg_id(self.state.store_host(), position.cast_signed()))
             {
                 messages.extend(self.parked_row(&payload, position, Some(due_ms)).ok());
             }
@@ -124,14 +127,14 @@ impl Core {
         until_ms: i64,
         mut visit: impl FnMut(u64, u64) -> bool,
     ) -> Result<Option<i64>, BrokerError> {
-        if self.delayed(topic) == 0 || since_ms > until_ms {
+        if self.append.delayed(topic) == 0 || since_ms > until_ms {
             return Ok(None);
         }
         let (mut time, mut position) = (since_ms.max(0).cast_unsigned(), 0);
         let to = ParkedMessage::key(until_ms.max(0).cast_unsigned() + 1, 0);
         for _ in 0..TIMER_PAGES_MAX {
             let from = ParkedMessage::key(time, position);
-            let rows = self.store.range(Keyspace::Timer, &from, &to, limits::TIMER_BATCH)?;
+            let rows = self.state.store.range(Keyspace::Timer, &from, &to, limits::TIMER_BATCH)?;
             for row in rows.iter().filter_map(|(key, value)| ParkedMessage::read(key, value)) {
                 (time, position) = (row.time_ms, row.position + 1);
                 if row.queue.topic == topic.id && !visit(row.time_ms, row.position) {
@@ -156,7 +159,7 @@ impl Core {
         row.description.offset = Some(found.entry.offset);
         row.description.store_timestamp = found.entry.store_time_ms;
         let key = QueueKey { topic: topic.id, queue: found.queue };
-        let marks = self.redrive_marks.0.lock();
+        let marks = self.state.redrive_marks.0.lock();
         row.dismissed = marks.is_dismissed(key, found.entry.offset);
         row.redriven = !row.dismissed && marks.has(key, found.entry.offset);
         Ok(row)

@@ -8,38 +8,37 @@ use waybill_protocol::remoting::inspect::{
     TopicPage, TopicsQuery,
 };
 
-use super::PAGE_MAX;
-use super::counts::queues;
-use crate::core::Core;
+use super::{Inspector, PAGE_MAX};
 use crate::core::ledger::census::{RecountBudget, Tally};
 use crate::core::state::group_topic::max_attempts;
+use crate::core::state::queues::queues;
 use crate::error::BrokerError;
 use waybill_store::QueueKey;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
-impl Core {
+impl Inspector {
     pub(crate) fn topic_page(&self, query: &TopicsQuery) -> TopicPage {
-        let topics = self.catalog.topics().into_iter();
+        let topics = self.state.catalog.topics().into_iter();
         let found =
             topics.filter(|topic| matches(&topic.config.topic_name, &query.search, &query.after));
         let rows = found.take(query.max.min(PAGE_MAX)).map(|topic| {
             let bounds = (0..queues(&topic))
-                .map(|queue| self.store.bounds(QueueKey { topic: topic.id, queue }));
+                .map(|queue| self.state.store.bounds(QueueKey { topic: topic.id, queue }));
             (topic.config.clone(), bounds.map(|(min, end)| end.saturating_sub(min)).sum())
         });
         TopicPage { topics: rows.collect() }
     }
 
     pub(crate) fn group_page(&self, query: &GroupsQuery) -> GroupPage {
-        let groups = self.catalog.groups();
+        let groups = self.state.catalog.groups();
         let names = groups.iter().map(|group| &group.config.group_name);
         let found = names.filter(|name| matches(name, &query.search, &query.after));
         GroupPage { groups: found.take(query.max.min(PAGE_MAX)).cloned().collect() }
     }
 
     pub(crate) async fn topic_detail(&self, name: &str) -> Result<TopicDetail, BrokerError> {
-        let topic = self.topic(name)?;
+        let topic = self.state.topic(name)?;
         let mut days = BTreeMap::new();
         let count = |due_ms: u64, _position| {
             *days.entry((due_ms / DAY_MS).cast_signed()).or_default() += 1;
@@ -49,16 +48,20 @@ impl Core {
         Ok(TopicDetail {
             lite_topics: self.lite_parent(&topic.config.topic_name).ok().map(|it| it.lite_topics),
             config: topic.config.clone(),
-            broker_retention_hours: self.config.load().file_reserved_time,
+            broker_retention_hours: self.state.config.load().file_reserved_time,
             queues: self.topic_stats(name)?,
             groups: self
                 .groups_of(name)?
                 .iter()
                 .map(|group| group.config.group_name.clone())
                 .collect(),
-            half: self.open_halves().iter().filter(|half| half.queue.topic == topic.id).count()
-                as u64,
-            delayed: self.delayed(&topic),
+            half: self
+                .append
+                .open_halves()
+                .iter()
+                .filter(|half| half.queue.topic == topic.id)
+                .count() as u64,
+            delayed: self.append.delayed(&topic),
             delayed_by_day: days.into_iter().collect(),
         })
     }
@@ -69,12 +72,12 @@ impl Core {
         name: &str,
         alive: &dyn Fn(&str) -> bool,
     ) -> Result<GroupDetail, BrokerError> {
-        let (group, now) = (self.group(name)?, self.now());
+        let (group, now) = (self.state.group(name)?, self.state.now());
         let (max_attempts, mut budget) = (max_attempts(&group), RecountBudget::PAGE);
         let mut holders: BTreeMap<u32, Tally> = BTreeMap::new();
         let mut oldest_ms = BTreeMap::new();
-        for group_topic in self.group_topics_of(group.id) {
-            if let Some(topic) = self.catalog.topic_by_id(group_topic.topic)
+        for group_topic in self.state.group_topics_of(group.id) {
+            if let Some(topic) = self.state.catalog.topic_by_id(group_topic.topic)
                 && oldest_ms.len() < PAGE_MAX
                 && let age_ms @ 1.. = self.oldest_unfinished_ms(&group, &topic)
             {
@@ -91,7 +94,7 @@ impl Core {
         let truncated = holders.len() > PAGE_MAX;
         let mut clients = BTreeMap::new();
         for (holder, tally) in holders.into_iter().take(PAGE_MAX) {
-            let id = self.holders.name(holder).map(|id| id.to_string()).unwrap_or_default();
+            let id = self.state.holders.name(holder).map(|id| id.to_string()).unwrap_or_default();
             let client = GroupClient {
                 member: alive(&id),
                 leases: tally.live - tally.waiting,
@@ -100,7 +103,7 @@ impl Core {
             };
             clients.insert(id, client);
         }
-        let subscribed = self.subscribed.lock().get(&group.id).cloned();
+        let subscribed = self.state.subscribed.lock().get(&group.id).cloned();
         for (id, (polled, slots)) in
             subscribed.iter().flat_map(|members| members.last_polls(now, alive))
         {
@@ -109,7 +112,7 @@ impl Core {
         }
         let ordered = group.config.consume_message_orderly;
         Ok(GroupDetail {
-            bypassed: self.bypassed_settings(&group),
+            bypassed: self.receive.bypassed_settings(&group),
             config: None,
             fairness: None,
             lite: None,
@@ -128,27 +131,27 @@ impl Core {
 
     /// Counts single messages, because offsets alone would miss acks that came out of order.
     pub(crate) fn preview_reset(&self, query: &ResetQuery) -> Result<ResetPreview, BrokerError> {
-        let (group, topic) = (self.group(&query.group)?, self.topic(&query.topic)?);
+        let (group, topic) = (self.state.group(&query.group)?, self.state.topic(&query.topic)?);
         let mut offsets = Vec::new();
         for queue in 0..queues(&topic) {
             let key = QueueKey { topic: topic.id, queue };
-            let (min, end) = self.floor.bounds(key, &self.store);
+            let (min, end) = self.state.floor.bounds(key, &self.state.store);
             let target = match query.timestamp {
                 ..0 => end,
-                time => self.offset_at(key, time)?.max(min),
+                time => self.state.offset_at(key, time)?.max(min),
             };
-            let committed = self.consumer_offset(&query.group, &query.topic, queue)?;
+            let committed = self.receive.consumer_offset(&query.group, &query.topic, queue)?;
             offsets.push((committed.unwrap_or(0).max(min), target));
         }
-        let group_topic = self.find_group_topic(group.id, topic.id);
+        let group_topic = self.state.find_group_topic(group.id, topic.id);
         let ledger = group_topic.as_ref().and_then(|group_topic| group_topic.open_ledger());
-        let (mut preview, now) = (ResetPreview::default(), self.now());
+        let (mut preview, now) = (ResetPreview::default(), self.state.now());
         for (queue, &(committed, target)) in (0..).zip(&offsets) {
             let next =
                 ledger.as_ref().and_then(|ledger| ledger.next(queue)).unwrap_or(0).max(committed);
             let key = QueueKey { topic: topic.id, queue };
             let between = |from: u64, to: u64| {
-                to.saturating_sub(from + self.group_copies.foreign(key, from..to, group.id))
+                to.saturating_sub(from + self.state.group_copies.foreign(key, from..to, group.id))
             };
             preview.again += between(target, next);
             preview.skipped += between(next, target);

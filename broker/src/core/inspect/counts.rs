@@ -7,9 +7,10 @@ use serde::Serialize;
 use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::admin::{GroupCounts, TopicCounts};
 
-use crate::core::Core;
+use super::Inspector;
 use crate::core::ledger::Counts;
 use crate::core::state::group_topic::GroupTopic;
+use crate::core::state::queues::queues;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
@@ -50,7 +51,7 @@ impl QueueStats {
     }
 }
 
-impl Core {
+impl Inspector {
     /// What one group, or every group, has before it on one topic, or on every one that it reads.
     ///
     /// `members` is left at 0 for the caller, which knows the live clients.
@@ -63,12 +64,12 @@ impl Core {
         topic: Option<&str>,
     ) -> Result<Vec<GroupCounts>, BrokerError> {
         let groups = match group {
-            Some(name) => vec![self.group(name)?],
-            None => self.catalog.groups(),
+            Some(name) => vec![self.state.group(name)?],
+            None => self.state.catalog.groups(),
         };
         let topics = match topic {
-            Some(name) => vec![self.topic(name)?],
-            None => self.catalog.topics(),
+            Some(name) => vec![self.state.topic(name)?],
+            None => self.state.catalog.topics(),
         };
         let mut of_group: HashMap<u32, Vec<TopicCounts>> = HashMap::new();
         for (group, topic, counts) in self.ledgers_of(&groups, &topics) {
@@ -81,22 +82,23 @@ impl Core {
                 waiting_retry: waiting,
                 blocked,
                 limited,
-                delayed: self.delayed(&topic),
+                delayed: self.append.delayed(&topic),
                 oldest_ms: self.oldest_unfinished_ms(&group, &topic),
                 differing_filters: self
+                    .state
                     .find_group_topic(group.id, topic.id)
-                    .map(|group_topic| group_topic.differing_filters(self.now()))
+                    .map(|group_topic| group_topic.differing_filters(self.state.now()))
                     .unwrap_or_default(),
             });
         }
-        let now = self.now();
+        let now = self.state.now();
         let counts = groups.iter().map(|group| {
             let mut topics = of_group.remove(&group.id).unwrap_or_default();
             topics.sort_by(|one, other| one.topic.cmp(&other.topic));
-            let subscribed = self.subscribed.lock().get(&group.id).cloned();
+            let subscribed = self.state.subscribed.lock().get(&group.id).cloned();
             let differing_topics = subscribed.map(|lists| lists.differing(now)).unwrap_or_default();
             let (bypassed, group) =
-                (self.bypassed_settings(group), group.config.group_name.clone());
+                (self.receive.bypassed_settings(group), group.config.group_name.clone());
             GroupCounts {
                 bypassed,
                 dead_letters: self.dead_letters(&group),
@@ -111,7 +113,7 @@ impl Core {
 
     /// Returns (topic, group, counts) for every topic that each group reads.
     pub fn group_counts(&self) -> Vec<(String, String, Counts)> {
-        let (groups, topics) = (self.catalog.groups(), self.catalog.topics());
+        let (groups, topics) = (self.state.catalog.groups(), self.state.catalog.topics());
         let named = |(group, topic, counts): (Arc<GroupInfo>, Arc<TopicInfo>, Counts)| {
             (topic.config.topic_name.clone(), group.config.group_name.clone(), counts)
         };
@@ -120,11 +122,11 @@ impl Core {
 
     /// Returns the number of a group's dead letters that were neither redriven nor dismissed.
     pub fn dead_letters(&self, group: &str) -> u64 {
-        let Some(topic) = self.catalog.topic(&dlq_topic(group)) else { return 0 };
-        let marks = self.redrive_marks.0.lock();
+        let Some(topic) = self.state.catalog.topic(&dlq_topic(group)) else { return 0 };
+        let marks = self.state.redrive_marks.0.lock();
         let of_queue = |queue| {
             let key = QueueKey { topic: topic.id, queue };
-            let (min, next) = self.store.bounds(key);
+            let (min, next) = self.state.store.bounds(key);
             next.saturating_sub(min).saturating_sub(marks.count(key, min))
         };
         (0..queues(&topic)).map(of_queue).sum()
@@ -132,13 +134,15 @@ impl Core {
 
     /// Counts a queue's messages from `next` on, except cancelled ones and copies for others.
     pub(super) fn unread_in(&self, group: u32, key: QueueKey, next: u64) -> u64 {
-        if let Some(unread) = self.unread_of_lite_group(group, key) {
+        if let Some(unread) = self.state.unread_of_lite_group(group, key) {
             return unread;
         }
-        let (min, end) = self.floor.bounds(key, &self.store);
+        let (min, end) = self.state.floor.bounds(key, &self.state.store);
         let start = next.max(min);
-        let cancelled = self.notes.cancelled(group, key, start..end);
-        end.saturating_sub(start + cancelled + self.group_copies.foreign(key, start..end, group))
+        let cancelled = self.state.notes.cancelled(group, key, start..end);
+        end.saturating_sub(
+            start + cancelled + self.state.group_copies.foreign(key, start..end, group),
+        )
     }
 
     fn ledgers_of(
@@ -146,10 +150,11 @@ impl Core {
         groups: &[Arc<GroupInfo>],
         topics: &[Arc<TopicInfo>],
     ) -> Vec<(Arc<GroupInfo>, Arc<TopicInfo>, Counts)> {
-        let now = self.now();
+        let now = self.state.now();
         let groups: HashMap<u32, _> = groups.iter().map(|group| (group.id, group)).collect();
         let topics: HashMap<u32, _> = topics.iter().map(|topic| (topic.id, topic)).collect();
-        let group_topics: Vec<Arc<GroupTopic>> = self.ledgers.read().values().cloned().collect();
+        let group_topics: Vec<Arc<GroupTopic>> =
+            self.state.ledgers.read().values().cloned().collect();
         let mut all = Vec::new();
         for group_topic in group_topics {
             let (Some(topic), Some(group)) =
@@ -166,7 +171,7 @@ impl Core {
             all.push((
                 Arc::clone(group),
                 Arc::clone(topic),
-                ledger.counts(now, queues(topic), self.in_flight_max(), bounds),
+                ledger.counts(now, queues(topic), self.receive.in_flight_max(), bounds),
             ));
         }
         all
@@ -181,17 +186,19 @@ impl Core {
         group: &str,
         topic: Option<&str>,
     ) -> Result<Vec<(String, u32, QueueStats)>, BrokerError> {
-        let group = self.group(group)?;
+        let group = self.state.group(group)?;
         let topics = match topic {
-            Some(name) => vec![self.topic(name)?],
-            None => self.catalog.topics(),
+            Some(name) => vec![self.state.topic(name)?],
+            None => self.state.catalog.topics(),
         };
         let mut all = Vec::new();
         for topic in topics {
-            let Some(group_topic) = self.find_group_topic(group.id, topic.id) else { continue };
+            let Some(group_topic) = self.state.find_group_topic(group.id, topic.id) else {
+                continue;
+            };
             for queue in 0..queues(&topic) {
                 let key = QueueKey { topic: topic.id, queue };
-                let (min, next) = self.store.bounds(key);
+                let (min, next) = self.state.store.bounds(key);
                 let progress = group_topic.open_ledger().map(|ledger| {
                     (
                         ledger.committed(queue),
@@ -204,7 +211,7 @@ impl Core {
                 let consumer_offset = done.unwrap_or(min);
                 let last = match consumer_offset.checked_sub(1) {
                     Some(last) if last >= min => {
-                        self.entry(key, last)?.map(|entry| entry.store_time_ms)
+                        self.state.entry(key, last)?.map(|entry| entry.store_time_ms)
                     }
                     _nothing_done => None,
                 };
@@ -230,8 +237,8 @@ impl Core {
         queue: u32,
         offset: u64,
     ) -> Result<Option<i64>, BrokerError> {
-        let key = QueueKey { topic: self.topic(topic)?.id, queue };
-        Ok(self.entry(key, offset)?.map(|entry| entry.store_time_ms))
+        let key = QueueKey { topic: self.state.topic(topic)?.id, queue };
+        Ok(self.state.entry(key, offset)?.map(|entry| entry.store_time_ms))
     }
 
     /// Returns the groups that have ever read a topic.
@@ -239,9 +246,10 @@ impl Core {
     /// # Errors
     /// [`BrokerError::TopicNotFound`].
     pub fn groups_of(&self, topic: &str) -> Result<Vec<Arc<GroupInfo>>, BrokerError> {
-        let topic = self.topic(topic)?;
-        let reads = |group: &Arc<GroupInfo>| self.find_group_topic(group.id, topic.id).is_some();
-        Ok(self.catalog.groups().into_iter().filter(reads).collect())
+        let topic = self.state.topic(topic)?;
+        let reads =
+            |group: &Arc<GroupInfo>| self.state.find_group_topic(group.id, topic.id).is_some();
+        Ok(self.state.catalog.groups().into_iter().filter(reads).collect())
     }
 
     /// Returns (queue, first offset, end offset, last store time or 0) for each queue of a topic.
@@ -249,19 +257,14 @@ impl Core {
     /// # Errors
     /// [`BrokerError::TopicNotFound`], or the store is unreadable.
     pub fn topic_stats(&self, topic: &str) -> Result<Vec<(u32, u64, u64, i64)>, BrokerError> {
-        let topic = self.topic(topic)?;
+        let topic = self.state.topic(topic)?;
         let mut all = Vec::new();
         for queue in 0..queues(&topic) {
             let key = QueueKey { topic: topic.id, queue };
-            let (min, next) = self.store.bounds(key);
-            let last = if next > min { self.entry(key, next - 1)? } else { None };
+            let (min, next) = self.state.store.bounds(key);
+            let last = if next > min { self.state.entry(key, next - 1)? } else { None };
             all.push((queue, min, next, last.map_or(0, |entry| entry.store_time_ms)));
         }
         Ok(all)
     }
-}
-
-/// Returns the number of readable queues.
-pub(in crate::core) fn queues(topic: &TopicInfo) -> u32 {
-    u32::try_from(topic.config.read_queue_nums).unwrap_or(0)
 }

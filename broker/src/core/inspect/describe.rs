@@ -6,22 +6,24 @@ use waybill_protocol::message::{
 use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::admin::{DescribeAnswer, GroupState, MessageDescription};
 
-use crate::core::receive::candidates::LogCandidates;
+use super::Inspector;
+use super::query::{MessageSelector, ParkedMatch, Query};
+use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
-use crate::core::{Core, Match, MessageSelector, ParkedMatch, Query};
+use crate::core::state::positions::Match;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Keyspace, ParkedMessage};
 
-impl Core {
+impl Inspector {
     /// Searches a topic, also its parked messages, and describes each match.
     ///
     /// # Errors
-    /// See [`Core::query`].
+    /// See [`Inspector::query`].
     pub async fn describe(&self, query: &Query) -> Result<DescribeAnswer, BrokerError> {
         let found = self.query(query).await?;
-        let topic = self.topic(&query.topic)?;
+        let topic = self.state.topic(&query.topic)?;
         let mut answer = DescribeAnswer {
             looked_at: found.looked_at,
             oldest_first: found.oldest_first,
@@ -60,7 +62,7 @@ impl Core {
             message_id: properties::get(&message.properties, properties::UNIQ_KEY)
                 .unwrap_or_default()
                 .to_owned(),
-            offset_message_id: offset_msg_id(self.store_host(), position.cast_signed()),
+            offset_message_id: offset_msg_id(self.state.store_host(), position.cast_signed()),
             state: "Stored".to_owned(),
             due: None,
             queue_id: message.queue_id.cast_unsigned(),
@@ -92,11 +94,12 @@ impl Core {
                     answer.held_cut = true;
                     break;
                 }
-                let Some(payload) = self.search_body(row.position, &mut fetched).await? else {
+                let Some(payload) = self.state.search_body(row.position, &mut fetched).await?
+                else {
                     continue;
                 };
                 if !query.wanted.names(&payload, || {
-                    offset_msg_id(self.store_host(), row.position.cast_signed())
+                    offset_msg_id(self.state.store_host(), row.position.cast_signed())
                 }) {
                     continue;
                 }
@@ -123,7 +126,7 @@ impl Core {
         answer: &mut DescribeAnswer,
     ) -> Result<Vec<ParkedMessage>, BrokerError> {
         let (mut of_topic, mut bytes, mut rows) = (Vec::new(), 0, 0);
-        for page in self.store.pages(keyspace, limits::QUERY_PARKED_MAX) {
+        for page in self.state.store.pages(keyspace, limits::QUERY_PARKED_MAX) {
             let page = page?;
             for row in page.iter().filter_map(|(key, value)| ParkedMessage::read(key, value)) {
                 if row.queue.topic != topic {
@@ -186,7 +189,7 @@ impl Core {
         topic: u32,
         found: &Match,
     ) -> Option<GroupState> {
-        let group_topic = self.find_group_topic(group, topic)?;
+        let group_topic = self.state.find_group_topic(group, topic)?;
         let ledger = group_topic.open_ledger()?;
         let (queue, offset) = (found.queue, found.entry.offset);
         let mut state = GroupState {
@@ -199,21 +202,22 @@ impl Core {
             dead_letter_offset: None,
             error: None,
         };
-        let note = self.notes.get(group_topic.job(queue, offset)).unwrap_or_default();
+        let note = self.state.notes.get(group_topic.job(queue, offset)).unwrap_or_default();
         if note.cancelled_ms.is_some() {
             return Some(GroupState { state: "Cancelled".to_owned(), ..state });
         }
-        let mut source = LogCandidates::of_topic(self, topic, name, &Filter::All, 0);
+        let mut source = LogCandidates::of_topic(&self.state, topic, name, &Filter::All, 0);
         match ledger.get(queue, offset) {
             Some(lease) => {
                 state.attempts = lease.attempts;
                 state.error = note.error;
                 state.blocked = lease.is_deferred();
-                if lease.is_live(self.now()) {
+                if lease.is_live(self.state.now()) {
                     state.state =
                         if lease.is_released() { "WaitingRetry" } else { "Inflight" }.to_owned();
-                    state.until = Some(lease.deadline_ms() + self.date_shift());
-                    state.holder = self.holders.name(lease.holder).map(|name| name.to_string());
+                    state.until = Some(lease.deadline_ms() + self.state.date_shift());
+                    state.holder =
+                        self.state.holders.name(lease.holder).map(|name| name.to_string());
                 }
             }
             None if ledger.is_in_lane(queue, offset, &mut source) => {
@@ -235,7 +239,7 @@ impl Core {
         since_ms: i64,
     ) -> Result<Option<Match>, BrokerError> {
         let name = dlq_topic(group);
-        if self.catalog.topic(&name).is_none() {
+        if self.state.catalog.topic(&name).is_none() {
             return Ok(None);
         }
         let query = Query {

@@ -5,17 +5,17 @@ use std::collections::{HashMap, HashSet};
 use waybill_protocol::names::{dlq_topic, is_system_topic};
 use waybill_protocol::remoting::LeftBody;
 
-use super::counts::queues;
-use crate::core::Core;
+use super::Inspector;
+use crate::core::state::queues::queues;
 use crate::limits;
 use waybill_store::QueueKey;
 
-impl Core {
+impl Inspector {
     /// Counts unfinished messages and names up to [`limits::LEFT_TOPICS_MAX`] of their topics.
     pub fn drain_report(&self) -> LeftBody {
         // Read the permission first, so that the counts include every send accepted until then.
         let mut left =
-            LeftBody { permission: self.config.load().permission(), ..LeftBody::default() };
+            LeftBody { permission: self.state.config.load().permission(), ..LeftBody::default() };
         let mut topics: HashMap<String, u64> = HashMap::new();
         let mut add = |count: u64, topic: &str, of: &mut u64| {
             *of += count;
@@ -29,13 +29,14 @@ impl Core {
             add(counts.lag.saturating_sub(counts.in_flight), topic, &mut left.unread);
         }
         let dead_letters: HashMap<String, String> = self
+            .state
             .catalog
             .groups()
             .iter()
             .map(|group| (dlq_topic(&group.config.group_name), group.config.group_name.clone()))
             .collect();
         let read: HashSet<&str> = counted.iter().map(|(topic, _, _)| topic.as_str()).collect();
-        for topic in self.catalog.topics() {
+        for topic in self.state.catalog.topics() {
             let name = topic.config.topic_name.as_str();
             if is_system_topic(name) || read.contains(name) {
                 continue;
@@ -44,23 +45,24 @@ impl Core {
                 Some(group) => add(self.dead_letters(group), name, &mut left.dead_letters),
                 None => {
                     let stored = |queue| {
-                        let (min, end) = self.store.bounds(QueueKey { topic: topic.id, queue });
+                        let (min, end) =
+                            self.state.store.bounds(QueueKey { topic: topic.id, queue });
                         end.saturating_sub(min)
                     };
                     add((0..queues(&topic)).map(stored).sum(), name, &mut left.unread);
                 }
             }
         }
-        for (topic, count) in self.all_delayed() {
+        for (topic, count) in self.append.all_delayed() {
             add(count, &topic, &mut left.delayed);
         }
         let mut halves: HashMap<u32, u64> = HashMap::new();
-        for half in self.open_halves() {
+        for half in self.append.open_halves() {
             *halves.entry(half.queue.topic).or_default() += 1;
         }
         for (topic, count) in halves {
             // A half message of a deleted topic is never delivered, whatever the decision.
-            if let Some(topic) = self.catalog.topic_by_id(topic) {
+            if let Some(topic) = self.state.catalog.topic_by_id(topic) {
                 add(count, &topic.config.topic_name, &mut left.half);
             }
         }

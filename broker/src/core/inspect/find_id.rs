@@ -6,10 +6,10 @@ use std::collections::HashSet;
 
 use waybill_protocol::remoting::inspect::{IdPage, IdQuery, MessageRow};
 
+use super::Inspector;
 use super::browse::abridge;
-use super::counts::queues;
-use super::query::time_of_id;
-use crate::core::{Core, MessageSelector, Query};
+use super::query::{MessageSelector, Query, time_of_id};
+use crate::core::state::queues::queues;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
@@ -19,7 +19,7 @@ const SCAN_MAX: usize = 5_000;
 /// A message is most likely stored after the time in its id, less this.
 const LIKELY_SKEW_MS: i64 = 1_000;
 
-impl Core {
+impl Inspector {
     pub(crate) async fn find_id(&self, query: &IdQuery) -> Result<IdPage, BrokerError> {
         let mut page = IdPage::default();
         let mut topics = match self.by_message_id(&query.id).await? {
@@ -29,7 +29,7 @@ impl Core {
         topics.retain(|topic| topic.id >= query.from);
         topics.sort_by_cached_key(|topic| topic.id);
         let undecided: HashSet<_> =
-            self.open_halves().iter().map(|half| half.queue.topic).collect();
+            self.append.open_halves().iter().map(|half| half.queue.topic).collect();
         let mut cost = 0;
         for topic in topics {
             if cost >= limits::QUERY_SCAN_MAX || !page.messages.is_empty() {
@@ -40,7 +40,7 @@ impl Core {
                 Err(BrokerError::TopicNotFound(_)) => continue,
                 found => found?,
             };
-            let hides_halves = undecided.contains(&topic.id) && !self.store.is_indexed(None);
+            let hides_halves = undecided.contains(&topic.id) && !self.state.store.is_indexed(None);
             if messages.is_empty() && (is_cut || hides_halves) {
                 page.unfinished.push(topic.config.topic_name.clone());
             }
@@ -78,7 +78,7 @@ impl Core {
             *cost += found.looked_at + queues(topic) as usize;
             is_cut |= found.cut_at.is_some();
         }
-        if self.delayed(topic) == 0 || self.store.is_indexed(Some(topic.id)) {
+        if self.append.delayed(topic) == 0 || self.state.store.is_indexed(Some(topic.id)) {
             return Ok((Vec::new(), is_cut));
         }
         *cost += SCAN_MAX;

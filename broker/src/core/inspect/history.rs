@@ -5,9 +5,11 @@ use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::names::{DLQ_PREFIX, dlq_topic};
 use waybill_protocol::remoting::inspect::{MessageHistory, MessageQuery, MessageRow, PastDelivery};
 
+use super::Inspector;
+use super::query::{MessageSelector, Query};
 use crate::core::ledger::ChangedBy;
-use crate::core::state::journal::{EndedDelivery, Outcome};
-use crate::core::{Core, Match, MessageSelector, Query};
+use crate::core::state::journal::{EndCause, EndedDelivery};
+use crate::core::state::positions::Match;
 use crate::error::BrokerError;
 use crate::rows::note::JobKey;
 use crate::rows::topic::TopicInfo;
@@ -22,14 +24,14 @@ const SCAN_MAX: usize = 5_000;
 /// The search for an original starts this long before the producer's timestamp.
 const CLOCKS_APART_MS: i64 = 2_000;
 
-impl Core {
+impl Inspector {
     /// Reads the message at a position, provided that it was stored in the topic.
     pub(crate) async fn payload(
         &self,
         query: &MessageQuery,
     ) -> Result<(Bytes, StoredMessage), BrokerError> {
-        self.topic(&query.topic)?;
-        let payload = match self.probe_body(query.position).await {
+        self.state.topic(&query.topic)?;
+        let payload = match self.state.probe_body(query.position).await {
             Err(StoreError::NotFound(_) | StoreError::Corrupt { .. }) => {
                 return Err(missing(query));
             }
@@ -48,24 +50,28 @@ impl Core {
         let (position, property) =
             (query.position, |name| properties::get(&message.properties, name));
         let id = property(properties::UNIQ_KEY).unwrap_or_default();
-        let acks_since = self.journal.acks.lock().since_ms;
-        let failures_since = self.journal.failures.lock().since_ms;
+        let acks_since = self.state.journal.acks.lock().since_ms;
+        let failures_since = self.state.journal.failures.lock().since_ms;
         let mut history = MessageHistory {
-            now: self.now(),
-            date_shift: self.date_shift(),
+            now: self.state.now(),
+            date_shift: self.state.date_shift(),
             acks_since,
             failures_since,
             ..MessageHistory::default()
         };
         if let Some(due_ms) =
             property(properties::TIMER_OUT_MS).and_then(|due| due.parse::<u64>().ok())
-            && self.store.get(Keyspace::Timer, &ParkedMessage::key(due_ms, position))?.is_some()
+            && self
+                .state
+                .store
+                .get(Keyspace::Timer, &ParkedMessage::key(due_ms, position))?
+                .is_some()
         {
             history.message = self.parked_row(&payload, position, Some(due_ms))?;
             history.recall_handle = (!id.is_empty()).then(|| {
-                self.recall_key.text(
+                self.append.recall_key.text(
                     &query.topic,
-                    &self.config.load().broker_name,
+                    &self.state.config.load().broker_name,
                     due_ms.cast_signed(),
                     id,
                     position,
@@ -73,11 +79,12 @@ impl Core {
             });
             return Ok(history);
         }
-        if self.open_halves().iter().any(|half| half.position == position) {
+        if self.append.open_halves().iter().any(|half| half.position == position) {
             history.message = self.parked_row(&payload, position, None)?;
             return Ok(history);
         }
-        let (topic, found) = self.at_position(position).await?.ok_or_else(|| missing(query))?;
+        let (topic, found) =
+            self.state.at_position(position).await?.ok_or_else(|| missing(query))?;
         history.message = self.row_with_states(&topic, &found)?;
         let origin =
             property(properties::DLQ_ORIGIN_TOPIC).filter(|_| query.topic.starts_with(DLQ_PREFIX));
@@ -105,7 +112,8 @@ impl Core {
         history: &mut MessageHistory,
     ) -> Result<(), BrokerError> {
         let own = &history.message.description;
-        let Some(topic) = self.catalog.topic(name).filter(|_| !own.message_id.is_empty()) else {
+        let Some(topic) = self.state.catalog.topic(name).filter(|_| !own.message_id.is_empty())
+        else {
             return Ok(());
         };
         let query = Query {
@@ -126,7 +134,7 @@ impl Core {
     fn row_with_states(&self, topic: &TopicInfo, found: &Match) -> Result<MessageRow, BrokerError> {
         let mut row = self.queued_row(topic, found)?;
         let key = QueueKey { topic: topic.id, queue: found.queue };
-        let ended = self.journal.of_message(key, found.entry.offset);
+        let ended = self.state.journal.of_message(key, found.entry.offset);
         for group in self.groups_of(&topic.config.topic_name)? {
             let name = &group.config.group_name;
             if row.redriven_for.as_ref().is_none_or(|only| only == name) {
@@ -135,7 +143,7 @@ impl Core {
                 let own: Vec<_> = ended.iter().filter(|one| one.group == group.id).collect();
                 let latest = own.iter().skip(own.len().saturating_sub(DELIVERIES_MAX));
                 let job = JobKey { group: group.id, queue: key, offset: found.entry.offset };
-                let cancelled_ms = self.notes.get(job).and_then(|note| note.cancelled_ms);
+                let cancelled_ms = self.state.notes.get(job).and_then(|note| note.cancelled_ms);
                 row.deliveries
                     .extend(latest.map(|one| self.past_delivery(name, one, cancelled_ms)));
             }
@@ -150,16 +158,16 @@ impl Core {
         cancelled_ms: Option<i64>,
     ) -> PastDelivery {
         let outcome = match ended.outcome {
-            Outcome::Acked if cancelled_ms.is_some_and(|ms| ms <= ended.end_ms) => "cancelled",
-            Outcome::Acked => "acked",
-            Outcome::Forwarded => "forwarded",
-            Outcome::Repeated => "repeated",
-            Outcome::Deadline(ChangedBy::Renewal | ChangedBy::Extension) => "expired",
-            Outcome::Deadline(by) => by.word().unwrap_or("expired"),
+            EndCause::Acked if cancelled_ms.is_some_and(|ms| ms <= ended.end_ms) => "cancelled",
+            EndCause::Acked => "acked",
+            EndCause::Forwarded => "forwarded",
+            EndCause::Repeated => "repeated",
+            EndCause::Deadline(ChangedBy::Renewal | ChangedBy::Extension) => "expired",
+            EndCause::Deadline(by) => by.word().unwrap_or("expired"),
         };
         PastDelivery {
             group: group.to_owned(),
-            holder: self.holders.name(ended.holder).as_deref().unwrap_or_default().to_owned(),
+            holder: self.state.holders.name(ended.holder).as_deref().unwrap_or_default().to_owned(),
             attempt: ended.attempt,
             pop_time: ended.pop_time_ms,
             end_time: ended.end_ms,

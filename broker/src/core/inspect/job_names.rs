@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use waybill_protocol::message::{peek_properties, properties};
 use waybill_protocol::remoting::inspect::LeaseRow;
 
-use crate::core::Core;
+use super::Inspector;
 
 /// The payload bytes that one page reads. A repeated page goes on with the other rows.
 const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -17,7 +17,7 @@ const NAME_CHARS_MAX: usize = 128;
 #[derive(Debug, Default)]
 pub(in crate::core) struct JobNames(Mutex<HashMap<u64, [String; 2]>>);
 
-impl Core {
+impl Inspector {
     /// Fills in id and keys, except of messages that would have to be fetched first.
     pub(super) fn name_jobs(&self, rows: &mut [LeaseRow]) {
         let mut bytes = 0;
@@ -25,7 +25,8 @@ impl Core {
             let Some(position) = row.position else { continue };
             let known = self.job_names.0.lock().get(&position).cloned();
             let read = || {
-                let payload = (bytes < READ_BYTES_MAX).then(|| self.store.read(position))?.ok()?;
+                let payload =
+                    (bytes < READ_BYTES_MAX).then(|| self.state.store.read(position))?.ok()?;
                 bytes += payload.len();
                 let raw = peek_properties(&payload).ok()?;
                 let names = [properties::UNIQ_KEY, properties::KEYS].map(|name| {

@@ -3,7 +3,8 @@
 //! Counts come from each queue's census. Rows come from the deadline index that delivery needs
 //! anyway or, for other orders and for one holder, from the census's most promising blocks.
 
-use std::cmp::{self, Reverse};
+use std::cmp;
+use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,8 +13,7 @@ use waybill_protocol::group_settings::RENEW_MAX_TIME;
 use waybill_protocol::remoting::ChangedBy;
 use waybill_protocol::remoting::inspect::{LeaseCursor, LeasePage, LeaseRow, LeasesQuery};
 
-use super::PAGE_MAX;
-use crate::core::Core;
+use super::{Inspector, PAGE_MAX};
 use crate::core::ledger::Lease;
 use crate::core::ledger::census::{LeaseOrder, RecountBudget, Tally};
 use crate::core::state::group_topic::GroupTopic;
@@ -145,10 +145,10 @@ impl LeaseSearch<'_> {
     }
 }
 
-impl Core {
+impl Inspector {
     pub(crate) fn lease_page(&self, query: &LeasesQuery) -> Result<LeasePage, BrokerError> {
-        let (ledgers, now) = (self.selected_ledgers(query)?, self.now());
-        let holder = self.holders.numbers(&[query.client.as_str().into()]).into_iter().next();
+        let (ledgers, now) = (self.selected_ledgers(query)?, self.state.now());
+        let holder = self.state.holders.numbers(&[query.client.as_str().into()]).into_iter().next();
         if holder.is_none() && !query.client.is_empty() {
             return Ok(LeasePage { now, ..LeasePage::default() });
         }
@@ -191,14 +191,16 @@ impl Core {
     }
 
     fn selected_ledgers(&self, query: &LeasesQuery) -> Result<Vec<Arc<GroupTopic>>, BrokerError> {
-        let group = (!query.group.is_empty()).then(|| self.group(&query.group)).transpose()?;
-        let topic = (!query.topic.is_empty()).then(|| self.topic(&query.topic)).transpose()?;
+        let group =
+            (!query.group.is_empty()).then(|| self.state.group(&query.group)).transpose()?;
+        let topic =
+            (!query.topic.is_empty()).then(|| self.state.topic(&query.topic)).transpose()?;
         let ids = |(group, topic): &(String, String)| {
-            Some((self.catalog.group(group)?.id, self.catalog.topic(topic)?.id))
+            Some((self.state.catalog.group(group)?.id, self.state.catalog.topic(topic)?.id))
         };
         let only: Option<HashSet<_>> =
             query.only.as_ref().map(|pairs| pairs.iter().filter_map(ids).collect());
-        let ledgers = self.ledgers.read();
+        let ledgers = self.state.ledgers.read();
         let selected = ledgers.values().filter(|ledger| {
             group.as_ref().is_none_or(|group| group.id == ledger.group)
                 && topic.as_ref().is_none_or(|topic| topic.id == ledger.topic)
@@ -209,11 +211,12 @@ impl Core {
 
     /// Returns a group's latest delivery of a message, unless the message is finished.
     pub(super) fn lease_row(&self, group: u32, key: QueueKey, offset: u64) -> Option<LeaseRow> {
-        let group_topic = self.find_group_topic(group, key.topic)?;
+        let group_topic = self.state.find_group_topic(group, key.topic)?;
         let lease = *group_topic.open_ledger()?.get(key.queue, offset)?;
-        let topic = self.catalog.topic_by_id(key.topic)?;
-        let entry = self.entry(key, offset).ok().flatten().filter(|entry| entry.offset == offset);
-        let settings = self.catalog.group(&group_topic.group_name)?;
+        let topic = self.state.catalog.topic_by_id(key.topic)?;
+        let entry =
+            self.state.entry(key, offset).ok().flatten().filter(|entry| entry.offset == offset);
+        let settings = self.state.catalog.group(&group_topic.group_name)?;
         (!lease.is_deferred()).then(|| LeaseRow {
             // A sidecar goes on renewing a lease that an administrator has extended.
             renewed: lease.is_adoptable()

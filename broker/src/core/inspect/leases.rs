@@ -2,7 +2,7 @@
 
 use waybill_protocol::remoting::admin::LeaseView;
 
-use crate::core::Core;
+use super::Inspector;
 use crate::core::ledger::Lease;
 use crate::error::BrokerError;
 
@@ -34,7 +34,7 @@ impl LeaseQuery {
     }
 }
 
-impl Core {
+impl Inspector {
     /// Returns up to `max` open leases, in the order of [`LeaseQuery::after`].
     ///
     /// Scans every lease of the selected groups and topics, unless queue and offset name one.
@@ -43,16 +43,16 @@ impl Core {
     /// [`BrokerError::GroupNotFound`], [`BrokerError::TopicNotFound`].
     pub fn leases(&self, query: &LeaseQuery, max: usize) -> Result<Vec<LeaseView>, BrokerError> {
         let groups = match &query.group {
-            Some(name) => vec![self.group(name)?],
-            None => self.catalog.groups(),
+            Some(name) => vec![self.state.group(name)?],
+            None => self.state.catalog.groups(),
         };
         let topics = match &query.topic {
-            Some(name) => vec![self.topic(name)?],
-            None => self.catalog.topics(),
+            Some(name) => vec![self.state.topic(name)?],
+            None => self.state.catalog.topics(),
         };
         let holder = match &query.client {
             Some(client) => {
-                match self.holders.numbers(&[client.as_str().into()]).into_iter().next() {
+                match self.state.holders.numbers(&[client.as_str().into()]).into_iter().next() {
                     Some(number) => Some(number),
                     None => return Ok(Vec::new()),
                 }
@@ -63,7 +63,9 @@ impl Core {
         for (group, topic) in
             groups.iter().flat_map(|group| topics.iter().map(move |topic| (group, topic)))
         {
-            let Some(group_topic) = self.find_group_topic(group.id, topic.id) else { continue };
+            let Some(group_topic) = self.state.find_group_topic(group.id, topic.id) else {
+                continue;
+            };
             let Some(mut ledger) = group_topic.open_ledger() else { continue };
             let (group, topic) = (&group.config, &topic.config);
             let wanted = |(queue, offset, lease): &(u32, u64, &Lease)| {
@@ -109,6 +111,7 @@ impl Core {
             queue_id: queue,
             offset,
             holder: self
+                .state
                 .holders
                 .name(lease.holder)
                 .map(|name| name.to_string())

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use waybill_protocol::lite::{expiration_minutes, parent_of};
 use waybill_protocol::remoting::{LiteGroupDetail, LiteLag};
 
-use crate::core::Core;
+use super::Inspector;
 use crate::core::ledger::Ledger;
+use crate::core::state::State;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
-use crate::core::state::lite::group::{LiteState, Standing};
+use crate::core::state::lite::group::Standing;
+use crate::core::state::lite::group_state::LiteState;
 use crate::core::state::lite::heads::lite_queue;
 use crate::core::state::lite::{check_bound, check_parent, is_bound, is_parent};
 use crate::error::BrokerError;
@@ -54,15 +56,15 @@ pub(crate) struct LiteMemberView {
     pub(crate) names: Vec<String>,
 }
 
-impl Core {
+impl Inspector {
     /// Describes all topics that have lite topics.
     pub(crate) fn lite_parents(&self) -> Result<Vec<ParentView>, BrokerError> {
-        let parents = self.catalog.topics().into_iter().filter(|topic| is_parent(topic));
+        let parents = self.state.catalog.topics().into_iter().filter(|topic| is_parent(topic));
         parents.map(|topic| self.parent_view(&topic)).collect()
     }
 
     pub(crate) fn lite_parent(&self, topic: &str) -> Result<ParentView, BrokerError> {
-        self.parent_view(&*self.topic(topic)?)
+        self.parent_view(&*self.state.topic(topic)?)
     }
 
     fn parent_view(&self, topic: &TopicInfo) -> Result<ParentView, BrokerError> {
@@ -71,7 +73,7 @@ impl Core {
         let view = |group: &Arc<GroupInfo>| {
             let mut view =
                 LiteGroupView { group: group.config.group_name.clone(), ..Default::default() };
-            if let Some(at) = self.find_group_topic(group.id, topic.id) {
+            if let Some(at) = self.state.find_group_topic(group.id, topic.id) {
                 let state = at.lite_state();
                 view.members = state.readers.members.len();
                 view.subscriptions = state.readers.subscriptions;
@@ -80,21 +82,22 @@ impl Core {
             view
         };
         let groups =
-            self.catalog.groups().iter().filter(|it| is_bound(it, name)).map(view).collect();
-        let lite_topics = self.count_in(topic.id, &mut self.topic_queues(topic.id).lite.lock())?;
+            self.state.catalog.groups().iter().filter(|it| is_bound(it, name)).map(view).collect();
+        let lite_topics =
+            self.state.count_in(topic.id, &mut self.state.topic_queues(topic.id).lite.lock())?;
         let expiration_minutes = expiration_minutes(&topic.config.attributes);
         Ok(ParentView { topic: name.clone(), expiration_minutes, lite_topics, groups })
     }
 
     pub(crate) fn lite_topic(&self, topic: &str, name: &str) -> Result<LiteTopicView, BrokerError> {
-        let topic = self.topic(topic)?;
+        let topic = self.state.topic(topic)?;
         check_parent(&topic)?;
         let mut view = LiteTopicView::default();
-        if let Some(head) = self.head(topic.id, name)? {
-            view.min_offset = self.retained_from(topic.id, name, &head, head.start())?.offset;
+        if let Some(head) = self.state.head(topic.id, name)? {
+            view.min_offset = self.state.retained_from(topic.id, name, &head, head.start())?.offset;
             (view.max_offset, view.last_ms) = (head.count, head.last_ms);
         }
-        for at in self.topic_queues(topic.id).group_topics() {
+        for at in self.state.topic_queues(topic.id).group_topics() {
             let Some(state) = at.lite.get().map(|state| state.lock()) else { continue };
             let clients = state.readers.subscribers(name).iter();
             view.subscribers.extend(clients.map(|id| (id.to_string(), at.group_name.clone())));
@@ -109,10 +112,10 @@ impl Core {
         client: &str,
         max: usize,
     ) -> Result<Option<LiteMemberView>, BrokerError> {
-        let (group, topic) = (self.group(group)?, self.topic(topic)?);
+        let (group, topic) = (self.state.group(group)?, self.state.topic(topic)?);
         check_bound(&group, &topic)?;
-        let Some(at) = self.find_group_topic(group.id, topic.id) else { return Ok(None) };
-        let (state, to_date) = (at.lite_state(), self.date() - self.now());
+        let Some(at) = self.state.find_group_topic(group.id, topic.id) else { return Ok(None) };
+        let (state, to_date) = (at.lite_state(), self.state.date() - self.state.now());
         Ok(state.readers.members.get(client).map(|member| LiteMemberView {
             seen_ms: member.seen_ms + to_date,
             received_ms: member.received_ms.map(|ms| ms + to_date),
@@ -130,18 +133,18 @@ impl Core {
         let (group, topic) = self.lite_binding(group)?;
         let parent_topic = topic.config.topic_name.clone();
         let mut detail = LiteGroupDetail { parent_topic, ..LiteGroupDetail::default() };
-        let Some(at) = self.find_group_topic(group.id, topic.id) else { return Ok(detail) };
-        self.announce_lite(topic.id);
+        let Some(at) = self.state.find_group_topic(group.id, topic.id) else { return Ok(detail) };
+        self.state.announce_lite(topic.id);
         let Some(mut ledger) = at.open_ledger() else { return Ok(detail) };
-        let mut state = self.open_lite(&group, &at);
-        state.refresh(&mut ledger, self.now(), max_attempts(&group));
+        let mut state = self.state.open_lite(&group, &at);
+        state.refresh(&mut ledger, self.state.now(), max_attempts(&group));
         state.wake(&at);
-        let active = Self::active_names(&state);
+        let active = State::active_names(&state);
         (detail.active, detail.subscriptions) =
             (active.len() as u64, state.readers.subscriptions as u64);
         let others = active.iter().filter(|_| only.is_none()).map(|name| &***name);
         for name in only.into_iter().chain(others).take(RANKED_MAX) {
-            if let Some(standing) = self.standing(&at, &state, name)? {
+            if let Some(standing) = self.state.standing(&at, &state, name)? {
                 detail.lags.push(self.lag(&at, &state, &ledger, name, &standing)?);
             }
         }
@@ -160,14 +163,16 @@ impl Core {
     ) -> Result<LiteLag, BrokerError> {
         let (open, Standing { head, position, .. }) = (standing.open(ledger), standing);
         let oldest = match open.first() {
-            Some(offset) => self.store.entries(lite_queue(at.topic), *offset, 1)?,
+            Some(offset) => self.state.store.entries(lite_queue(at.topic), *offset, 1)?,
             None => {
-                self.lite_entries(at.topic, name, position.next.parent..head.end().parent, 1)?.0
+                self.state
+                    .lite_entries(at.topic, name, position.next.parent..head.end().parent, 1)?
+                    .0
             }
         };
         Ok(LiteLag {
             lite_topic: name.to_owned(),
-            lag_count: open.len() as u64 + self.unread_in_lite(at.topic, name, standing),
+            lag_count: open.len() as u64 + self.state.unread_in_lite(at.topic, name, standing),
             earliest_unconsumed_timestamp: oldest.first().map_or(-1, |entry| entry.store_time_ms),
             consumer_offset: standing.finished(ledger),
             subscribers: state.readers.subscribers(name).iter().map(ToString::to_string).collect(),
@@ -177,8 +182,8 @@ impl Core {
     /// Makes a lite group look at all its lite topics again.
     pub(crate) fn offer_lite_topics(&self, group: &str) -> Result<(), BrokerError> {
         let (group, topic) = self.lite_binding(group)?;
-        if let Some(at) = self.find_group_topic(group.id, topic.id) {
-            let mut state = self.open_lite(&group, &at);
+        if let Some(at) = self.state.find_group_topic(group.id, topic.id) {
+            let mut state = self.state.open_lite(&group, &at);
             state.readers.offer_all();
             state.wake(&at);
         }
@@ -186,8 +191,8 @@ impl Core {
     }
 
     fn lite_binding(&self, name: &str) -> Result<(Arc<GroupInfo>, Arc<TopicInfo>), BrokerError> {
-        let group = self.group(name)?;
-        let topic = self.topic(parent_of(&group.config.attributes).ok_or_else(|| {
+        let group = self.state.group(name)?;
+        let topic = self.state.topic(parent_of(&group.config.attributes).ok_or_else(|| {
             BrokerError::InvalidParameter(format!("group {name} reads no lite topics"))
         })?)?;
         check_parent(&topic)?;

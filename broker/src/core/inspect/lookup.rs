@@ -7,12 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use waybill_protocol::message::{StoredMessage, peek_properties};
 
-use super::query::{Match, MessageSelector, Query, QueryAnswer, time_of_id};
-use crate::core::Core;
+use super::Inspector;
+use super::query::{MessageSelector, ParkedMatch, Query, QueryAnswer, time_of_id};
+use crate::core::state::positions::Match;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
-use waybill_store::{Keyspace, Location, Lookup, ParkedMessage, StoreError};
+use waybill_store::{Keyspace, Location, Lookup, StoreError};
 
 /// Number of positions fetched from the index at a time.
 const CHUNK: usize = 256;
@@ -20,27 +21,6 @@ const CHUNK: usize = 256;
 const FEW: usize = 32;
 /// Concurrent sends enter the log at most this far out of the order of their store times.
 const DISORDER_MS: i64 = 1_000;
-/// The queue offset of a delayed message. Tools take any lower one for consumed.
-pub(in crate::core) const NO_OFFSET: u64 = i64::MAX.cast_unsigned();
-
-/// A delayed or half message that was found.
-#[derive(Debug, Clone)]
-pub struct ParkedMatch {
-    /// The due time of a delayed message, in milliseconds since 1970. A half message has none.
-    pub due_ms: Option<u64>,
-    /// Its row.
-    pub row: ParkedMessage,
-    /// The stored encoding.
-    pub payload: Bytes,
-}
-
-impl ParkedMatch {
-    /// Returns a delayed message as if it were queued. Consumers may not see a half message.
-    pub fn as_queued(&self) -> Option<Match> {
-        let (entry, payload) = (self.row.entry(NO_OFFSET, self.row.store_time_ms), &self.payload);
-        self.due_ms.map(|_| Match { queue: self.row.queue.queue, entry, payload: payload.clone() })
-    }
-}
 
 impl QueryAnswer {
     pub(super) fn add(&mut self, location: Location, payload: Bytes) {
@@ -60,7 +40,7 @@ impl QueryAnswer {
     }
 }
 
-impl Core {
+impl Inspector {
     /// Searches the index for an id or a key, reading at most `look_max` messages.
     pub(super) async fn look_up(
         &self,
@@ -78,12 +58,12 @@ impl Core {
             }
         };
         let mut positions = 0..u64::MAX;
-        let mut chunk = self.store.find(lookup, positions.clone(), CHUNK)?;
+        let mut chunk = self.state.store.find(lookup, positions.clone(), CHUNK)?;
         if let (Lookup::Key { .. }, Some(newest)) = (lookup, chunk.first())
             && chunk.len() >= FEW
         {
             positions = self.positions_during(lookup, query, *newest).await?;
-            chunk = self.store.find(lookup, positions.clone(), CHUNK)?;
+            chunk = self.state.store.find(lookup, positions.clone(), CHUNK)?;
         }
         let period = query.since_ms..=query.until_ms;
         let (mut bytes, mut is_in_order, mut reached_ms) = (0, true, query.until_ms);
@@ -98,7 +78,7 @@ impl Core {
                 }
                 positions.end = *position;
                 tokio::task::coop::consume_budget().await;
-                let Some(payload) = self.search_body(*position, &mut bytes).await? else {
+                let Some(payload) = self.state.search_body(*position, &mut bytes).await? else {
                     continue;
                 };
                 answer.looked_at += 1;
@@ -108,7 +88,7 @@ impl Core {
                 if !query.wanted.is(peek_properties(&payload).unwrap_or_default()) {
                     continue;
                 }
-                let location = self.store.locate(*position)?;
+                let location = self.state.store.locate(*position)?;
                 let Some(location) = location.filter(|it| it.queue().topic == topic.id) else {
                     continue;
                 };
@@ -129,7 +109,7 @@ impl Core {
             if chunk.len() < CHUNK || answer.count() >= query.max {
                 break;
             }
-            chunk = self.store.find(lookup, positions.clone(), CHUNK)?;
+            chunk = self.state.store.find(lookup, positions.clone(), CHUNK)?;
         }
         answer.matches.sort_by_key(|found| std::cmp::Reverse(found.entry.store_time_ms));
         if answer.oldest_first {
@@ -154,17 +134,17 @@ impl Core {
         let (lookup, selector) = (Lookup::Key { topic, key }, MessageSelector::Key(key.to_owned()));
         let (mut found, mut end, mut bytes) = (Vec::new(), u64::MAX, 0);
         for _ in 0..limits::QUERY_ENTRIES_MAX / CHUNK {
-            let chunk = self.store.find(lookup, 0..end, CHUNK)?;
+            let chunk = self.state.store.find(lookup, 0..end, CHUNK)?;
             for &position in &chunk {
                 if found.len() >= max || bytes >= limits::QUERY_BYTES_MAX {
                     return Ok((found, true));
                 }
                 end = position;
                 tokio::task::coop::consume_budget().await;
-                let mut location = self.store.locate(position);
+                let mut location = self.state.store.locate(position);
                 if let Err(StoreError::Away(_)) = location {
-                    self.search_body(position, &mut bytes).await?;
-                    location = self.store.locate(position);
+                    self.state.search_body(position, &mut bytes).await?;
+                    location = self.state.store.locate(position);
                 }
                 let location = match location {
                     Err(StoreError::Corrupt { .. }) => None,
@@ -173,7 +153,7 @@ impl Core {
                 let Some(Location::Queued(queue, entry)) = location else { continue };
                 if queue.topic == topic
                     && (found.is_empty() || is_wanted(queue.queue, entry.offset))
-                    && let Some(payload) = self.search_body(position, &mut bytes).await?
+                    && let Some(payload) = self.state.search_body(position, &mut bytes).await?
                     && selector.is(peek_properties(&payload).unwrap_or_default())
                 {
                     bytes += payload.len();
@@ -194,20 +174,21 @@ impl Core {
         query: &Query,
         newest_position: u64,
     ) -> Result<Range<u64>, BrokerError> {
-        let segments = self.store.segments();
+        let segments = self.state.store.segments();
         let is_older = |newest_ms: Option<i64>| newest_ms.is_none_or(|ms| ms < query.since_ms);
         let start = segments.iter().take_while(|it| is_older(it.newest_ms)).last();
         // A message that has moved, or has joined its queue late, is younger than its position.
-        let is_in_order = self.store.range(waybill_store::Keyspace::Moved, &[], &[], 1)?.is_empty();
+        let is_in_order =
+            self.state.store.range(waybill_store::Keyspace::Moved, &[], &[], 1)?.is_empty();
         let start = start.filter(|_| is_in_order).map_or(0, |segment| segment.end);
         // Bisects for the first message that is certainly too new.
         let too_new_ms = query.until_ms.saturating_add(DISORDER_MS);
         let (mut low, mut high) = (start, newest_position + 1);
-        while low < high && too_new_ms < self.date() {
+        while low < high && too_new_ms < self.state.date() {
             let middle = low + (high - low) / 2;
-            let probe = self.store.find(lookup, low..middle + 1, 1)?.pop();
+            let probe = self.state.store.find(lookup, low..middle + 1, 1)?.pop();
             let payload = match probe {
-                Some(position) => self.search_body(position, &mut 0).await?,
+                Some(position) => self.state.search_body(position, &mut 0).await?,
                 None => None,
             };
             match probe.zip(payload) {
@@ -218,37 +199,26 @@ impl Core {
         Ok(start..high)
     }
 
-    /// Reads the message at a position, if there is one, and finds out where it is.
-    pub(super) async fn located(
-        &self,
-        position: u64,
-    ) -> Result<Option<(Bytes, Option<Location>)>, BrokerError> {
-        let Some(payload) = self.found_body(self.probe_body(position).await)? else {
-            return Ok(None);
-        };
-        Ok(Some((payload, self.store.locate(position)?)))
-    }
-
     /// Returns the topics that may have a message with this producer-assigned id.
     pub(super) async fn topics_with_id(
         &self,
         id: &str,
     ) -> Result<Vec<Arc<TopicInfo>>, BrokerError> {
-        let positions = self.store.find(Lookup::Id(id), 0..u64::MAX, CHUNK)?;
-        if positions.len() == CHUNK || !self.store.is_indexed(None) {
-            return Ok(self.catalog.topics());
+        let positions = self.state.store.find(Lookup::Id(id), 0..u64::MAX, CHUNK)?;
+        if positions.len() == CHUNK || !self.state.store.is_indexed(None) {
+            return Ok(self.state.catalog.topics());
         }
         let mut topics = BTreeSet::new();
         for position in positions {
-            let location = self.located(position).await?.and_then(|(_, location)| location);
+            let location = self.state.located(position).await?.and_then(|(_, location)| location);
             topics.extend(location.map(|location| location.queue().topic));
         }
-        Ok(topics.into_iter().filter_map(|id| self.catalog.topic_by_id(id)).collect())
+        Ok(topics.into_iter().filter_map(|id| self.state.catalog.topic_by_id(id)).collect())
     }
 
     /// Returns whether a topic has delayed messages, which a scan of its queues does not find.
     pub(crate) fn has_delayed(&self, topic: &str) -> bool {
-        self.catalog.topic(topic).is_some_and(|topic| self.delayed(&topic) > 0)
+        self.state.catalog.topic(topic).is_some_and(|topic| self.append.delayed(&topic) > 0)
     }
 
     /// Indexes some messages that an older version stored. Returns whether more remain.
@@ -256,13 +226,13 @@ impl Core {
     /// # Errors
     /// The store cannot be read. The call can be retried.
     pub async fn index_backlog(&self) -> Result<bool, BrokerError> {
-        match self.store.index_backlog() {
-            Err(StoreError::Away(position)) => self.fetch_body(position).await?,
+        match self.state.store.index_backlog() {
+            Err(StoreError::Away(position)) => self.state.fetch_body(position).await?,
             // A checkpoint has to free memory first.
             Err(StoreError::Busy) => {}
             indexed => indexed?,
         }
-        Ok(!self.store.is_indexed(None))
+        Ok(!self.state.store.is_indexed(None))
     }
 }
 

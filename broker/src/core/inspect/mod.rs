@@ -1,9 +1,10 @@
 //! Read-only views for administration: counts, searches, leases and the drain report.
+//!
+//! It may ask `receive` and the layers below it, but not `retention`. It changes no lease.
 
 pub(crate) mod appearance;
 mod browse;
 mod catalog;
-mod check;
 pub(super) mod counts;
 pub(super) mod describe;
 pub(super) mod drain_report;
@@ -20,5 +21,31 @@ pub(super) mod query;
 mod readers;
 mod summary;
 
+use std::sync::Arc;
+
+use crate::core::append::Appender;
+use crate::core::receive::Receiver;
+use crate::core::state::State;
+use job_names::JobNames;
+
 /// Rows per page of the console's lists.
 const PAGE_MAX: usize = 2_048;
+
+/// Answers questions about messages, leases, topics and groups.
+pub struct Inspector {
+    state: Arc<State>,
+    append: Arc<Appender>,
+    receive: Arc<Receiver>,
+    job_names: JobNames,
+}
+
+impl Inspector {
+    pub(super) fn new(state: &Arc<State>, append: &Arc<Appender>, receive: &Arc<Receiver>) -> Self {
+        Self {
+            state: Arc::clone(state),
+            append: Arc::clone(append),
+            receive: Arc::clone(receive),
+            job_names: JobNames::default(),
+        }
+    }
+}

@@ -12,16 +12,14 @@ use waybill_protocol::message::{
     peek_reconsume_times, properties,
 };
 
-use super::lookup::ParkedMatch;
-use crate::core::Core;
+use super::Inspector;
 use crate::core::append::transactions::GIVEN_UP_TOPIC;
+use crate::core::state::positions::{CHUNK, Match, StoredAt};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
-use waybill_store::{Entry, Location, QueueKey, StoreError};
+use waybill_store::{Entry, ParkedMessage, QueueKey, StoreError};
 
-/// Number of queue entries fetched at a time.
-const CHUNK: u64 = 256;
 /// Number of messages examined before yielding to other tasks.
 const YIELD_EVERY: usize = 64;
 /// The epoch of official clients' ids, 2021-01-01T00:00:00 UTC, in milliseconds since 1970.
@@ -55,17 +53,6 @@ pub struct Query {
     pub max: usize,
 }
 
-/// A message that was found.
-#[derive(Debug, Clone)]
-pub struct Match {
-    /// Queue id.
-    pub queue: u32,
-    /// The message's entry in the queue.
-    pub entry: Entry,
-    /// The stored encoding.
-    pub payload: Bytes,
-}
-
 /// The result of a search.
 #[derive(Debug, Clone, Default)]
 pub struct QueryAnswer {
@@ -96,10 +83,29 @@ impl QueryAnswer {
     }
 }
 
-/// A message with its topic and its location.
-type StoredAt = (Arc<TopicInfo>, Location, Bytes);
+/// The queue offset of a delayed message. Tools take any lower one for consumed.
+pub(in crate::core) const NO_OFFSET: u64 = i64::MAX.cast_unsigned();
 
-impl Core {
+/// A delayed or half message that was found.
+#[derive(Debug, Clone)]
+pub struct ParkedMatch {
+    /// The due time of a delayed message, in milliseconds since 1970. A half message has none.
+    pub due_ms: Option<u64>,
+    /// Its row.
+    pub row: ParkedMessage,
+    /// The stored encoding.
+    pub payload: Bytes,
+}
+
+impl ParkedMatch {
+    /// Returns a delayed message as if it were queued. Consumers may not see a half message.
+    pub fn as_queued(&self) -> Option<Match> {
+        let (entry, payload) = (self.row.entry(NO_OFFSET, self.row.store_time_ms), &self.payload);
+        self.due_ms.map(|_| Match { queue: self.row.queue.queue, entry, payload: payload.clone() })
+    }
+}
+
+impl Inspector {
     /// Searches a topic: oldest first for the id of an official client, otherwise newest first.
     ///
     /// # Errors
@@ -108,13 +114,13 @@ impl Core {
         self.search(query, limits::QUERY_SCAN_MAX).await
     }
 
-    /// Runs [`Core::query`], examining at most `look_max` messages.
-    pub(in crate::core) async fn search(
+    /// Runs [`Inspector::query`], examining at most `look_max` messages.
+    pub(super) async fn search(
         &self,
         query: &Query,
         look_max: usize,
     ) -> Result<QueryAnswer, BrokerError> {
-        let topic = self.topic(&query.topic)?;
+        let topic = self.state.topic(&query.topic)?;
         if let MessageSelector::Id(id) = &query.wanted
             && let Some((_, location, payload)) =
                 self.by_message_id(id).await?.filter(|(found, ..)| found.id == topic.id)
@@ -124,7 +130,7 @@ impl Core {
             answer.add(location, payload);
             return Ok(answer);
         }
-        let is_indexed = self.store.is_indexed(Some(topic.id));
+        let is_indexed = self.state.store.is_indexed(Some(topic.id));
         let uses_index = match query.wanted {
             MessageSelector::Id(_) => true,
             // A transaction that was given up has its keys under the topic that it was sent to.
@@ -163,8 +169,8 @@ impl Core {
         {
             let key = QueueKey { topic: topic.id, queue };
             let (low, high) = (
-                self.offset_at(key, since_ms)?,
-                self.offset_at(key, query.until_ms.saturating_add(1))?,
+                self.state.offset_at(key, since_ms)?,
+                self.state.offset_at(key, query.until_ms.saturating_add(1))?,
             );
             cursors.push(Cursor {
                 key,
@@ -189,7 +195,7 @@ impl Core {
                 tokio::task::yield_now().await;
             }
             // Skip messages that are damaged, or that retention dropped after the entry was read.
-            let Some(payload) = self.search_body(entry.position, &mut bytes).await? else {
+            let Some(payload) = self.state.search_body(entry.position, &mut bytes).await? else {
                 continue;
             };
             if query.wanted.is(peek_properties(&payload).unwrap_or_default()) {
@@ -219,90 +225,25 @@ impl Core {
         // Ids of old clients have the same length, so compare the address too. It may have changed
         // since the message was stored.
         let names = |host| offset_msg_id(host, position).eq_ignore_ascii_case(id);
-        let found = self.stored_at(position.cast_unsigned()).await?;
+        let found = self.state.stored_at(position.cast_unsigned()).await?;
         Ok(found.filter(|(_, _, payload)| {
             let stored = || StoredMessage::decode(&mut payload.clone());
-            names(self.store_host()) || stored().is_ok_and(|message| names(message.store_host))
+            names(self.state.store_host())
+                || stored().is_ok_and(|message| names(message.store_host))
         }))
     }
 
-    /// Returns the message at a log position with its topic, if it is in a queue.
-    ///
-    /// # Errors
-    /// The store is unreadable.
-    pub async fn at_position(
-        &self,
-        position: u64,
-    ) -> Result<Option<(Arc<TopicInfo>, Match)>, BrokerError> {
-        Ok(match self.stored_at(position).await? {
-            Some((topic, Location::Queued(key, entry), payload)) => {
-                Some((topic, Match { queue: key.queue, entry, payload }))
-            }
-            _ => None,
-        })
-    }
-
-    /// Like [`Core::at_position`], but also returns a message that is still delayed.
+    /// Like `State::at_position`, but also returns a message that is still delayed.
     pub(crate) async fn visible_at(
         &self,
         position: u64,
     ) -> Result<Option<(Arc<TopicInfo>, Match)>, BrokerError> {
-        let Some((topic, location, payload)) = self.stored_at(position).await? else {
+        let Some((topic, location, payload)) = self.state.stored_at(position).await? else {
             return Ok(None);
         };
         let mut answer = QueryAnswer::default();
         answer.add(location, payload);
         Ok(answer.visible().pop().map(|found| (topic, found)))
-    }
-
-    /// Returns the message at a position, if it is in the topic that it names itself.
-    async fn stored_at(&self, position: u64) -> Result<Option<StoredAt>, BrokerError> {
-        // Read first, because indexing may finish during the call.
-        let is_indexed = self.store.is_indexed(None);
-        let Some((payload, location)) = self.located(position).await? else { return Ok(None) };
-        let Ok(message) = StoredMessage::decode(&mut payload.clone()) else { return Ok(None) };
-        let Some(topic) = self.catalog.topic(&message.topic) else { return Ok(None) };
-        let location = match location {
-            None if !is_indexed => self.scan_for(&topic, &message, position).await?,
-            location => location.filter(|location| location.queue().topic == topic.id),
-        };
-        Ok(location.map(|location| (topic, location, payload)))
-    }
-
-    /// Searches the queues for a message that an older version parked and then queued.
-    async fn scan_for(
-        &self,
-        topic: &TopicInfo,
-        message: &StoredMessage,
-        position: u64,
-    ) -> Result<Option<Location>, BrokerError> {
-        let queues = u32::try_from(topic.config.read_queue_nums.max(topic.config.write_queue_nums))
-            .unwrap_or(0);
-        let sent_to = message.queue_id.cast_unsigned();
-        // A delayed message enters its queue when due, possibly days after it was stored.
-        let due_ms = properties::get(&message.properties, properties::TIMER_OUT_MS)
-            .and_then(|due| due.parse().ok());
-        let due_ms = due_ms.filter(|due_ms| *due_ms <= self.date());
-        let since_ms =
-            due_ms.map_or(message.store_timestamp, |due_ms| message.store_timestamp.max(due_ms));
-        let mut budget = limits::QUERY_ENTRIES_MAX;
-        for queue in std::iter::once(sent_to).chain((0..queues).filter(|queue| *queue != sent_to)) {
-            let key = QueueKey { topic: topic.id, queue };
-            // A message that was parked has a later time in its queue, so scan forwards.
-            // Concurrent sends can be slightly out of time order, so start a little earlier.
-            let mut at = self.offset_at(key, since_ms)?.saturating_sub(CHUNK / 2);
-            while budget > 0 {
-                let entries = self.store.entries(key, at, CHUNK as usize)?;
-                let Some(last) = entries.last() else { break };
-                at = last.offset + 1;
-                budget = budget.saturating_sub(entries.len());
-                tokio::task::yield_now().await;
-                if let Some(entry) = entries.into_iter().find(|entry| entry.position == position) {
-                    return Ok(Some(Location::Queued(key, entry)));
-                }
-            }
-        }
-        Ok(None)
     }
 }
 
@@ -368,12 +309,12 @@ struct Cursor {
 }
 
 impl Cursor {
-    fn head(&mut self, core: &Core) -> Result<Option<Entry>, StoreError> {
+    fn head(&mut self, inspector: &Inspector) -> Result<Option<Entry>, StoreError> {
         while self.chunk.is_empty() && self.low < self.high {
             let size = CHUNK.min(self.high - self.low);
             let from = if self.oldest_first { self.low } else { self.high - size };
             let (low, high) = (self.low, self.high);
-            let mut entries = core.store.entries(self.key, from, size as usize)?;
+            let mut entries = inspector.state.store.entries(self.key, from, size as usize)?;
             entries.retain(|entry| (low..high).contains(&entry.offset));
             if self.oldest_first {
                 self.low = from + size;

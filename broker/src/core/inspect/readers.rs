@@ -2,18 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::core::Core;
+use super::Inspector;
 
-impl Core {
+impl Inspector {
     /// Returns the topics that each group, or only `group`, has ever read.
     pub(crate) fn topics_by_group(&self, group: Option<&str>) -> BTreeMap<String, Vec<String>> {
-        let group_topics = match group.map(|name| self.catalog.group(name)) {
-            None => self.ledgers.read().values().cloned().collect(),
-            Some(group) => group.map(|group| self.group_topics_of(group.id)).unwrap_or_default(),
+        let group_topics = match group.map(|name| self.state.catalog.group(name)) {
+            None => self.state.ledgers.read().values().cloned().collect(),
+            Some(group) => {
+                group.map(|group| self.state.group_topics_of(group.id)).unwrap_or_default()
+            }
         };
         let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for one in group_topics {
-            if let Some(topic) = self.catalog.topic_by_id(one.topic) {
+            if let Some(topic) = self.state.catalog.topic_by_id(one.topic) {
                 all.entry(one.group_name.clone())
                     .or_default()
                     .push(topic.config.topic_name.clone());
@@ -22,23 +24,26 @@ impl Core {
         all
     }
 
-    /// Returns the ids of the members that receive with pops; see [`Core::members`].
+    /// Returns the ids of the members that receive with pops; see [`Inspector::members`].
     pub(crate) fn popping_members(
         &self,
         group: &str,
         alive: &dyn Fn(&str) -> bool,
     ) -> BTreeSet<String> {
-        let group = self.catalog.group(group);
-        let members = group.and_then(|group| self.subscribed.lock().get(&group.id).cloned());
-        members.into_iter().flat_map(|all| all.last_polls(self.now(), alive).into_keys()).collect()
+        let group = self.state.catalog.group(group);
+        let members = group.and_then(|group| self.state.subscribed.lock().get(&group.id).cloned());
+        members
+            .into_iter()
+            .flat_map(|all| all.last_polls(self.state.now(), alive).into_keys())
+            .collect()
     }
 
     /// Returns (topic, filter) for each topic that the group has popped recently.
     pub(crate) fn pop_filters(&self, group: &str) -> Vec<(String, String)> {
-        let Some(group) = self.catalog.group(group) else { return Vec::new() };
-        let filters = self.group_topics_of(group.id).into_iter().filter_map(|one| {
-            let topic = self.catalog.topic_by_id(one.topic)?;
-            Some((topic.config.topic_name.clone(), one.filters.now(self.now()).pop()?))
+        let Some(group) = self.state.catalog.group(group) else { return Vec::new() };
+        let filters = self.state.group_topics_of(group.id).into_iter().filter_map(|one| {
+            let topic = self.state.catalog.topic_by_id(one.topic)?;
+            Some((topic.config.topic_name.clone(), one.filters.now(self.state.now()).pop()?))
         });
         filters.collect()
     }

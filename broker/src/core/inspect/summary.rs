@@ -5,37 +5,40 @@ use std::collections::{BTreeMap, HashMap};
 use waybill_protocol::remoting::admin::TopicCounts;
 use waybill_protocol::remoting::inspect::{GroupSummary, SubscriptionSummary, Summary};
 
-use super::counts::queues;
+use super::Inspector;
 use crate::core::ledger::census::RecountBudget;
+use crate::core::state::floor::UnreadCount;
 use crate::core::state::group_topic::max_attempts;
-use crate::core::{Core, UnreadCount};
+use crate::core::state::queues::queues;
 use crate::error::BrokerError;
 use waybill_store::{Admit, Health, QueueKey};
 
 /// Estimated bytes allowed for the topics, and again for the groups. Both fit into one frame.
 const BYTES_MAX: usize = 6 << 20;
 
-impl Core {
+impl Inspector {
     /// Counts everything but the members of groups. Scans the rows of queues that changed.
     pub(crate) fn summary(&self, expiring: &[UnreadCount]) -> Result<Summary, BrokerError> {
-        let config = self.config.load();
+        let config = self.state.config.load();
         // A cache may fill its disk without harm.
-        let disk = self.store.disk_usage().ok().filter(|_| !self.store.has_objects());
+        let disk = self.state.store.disk_usage().ok().filter(|_| !self.state.store.has_objects());
         let mut summary = Summary {
             broker_name: config.broker_name.clone(),
             disk_percent: disk
                 .and_then(|disk| disk.used.saturating_mul(100).checked_div(disk.total)),
             disk_max_percent: config.disk_max_used_space_ratio,
-            store_problem: match self.store.health() {
+            store_problem: match self.state.store.health() {
                 Health::Ok => None,
-                Health::DiskFull if self.store.object_stats().is_some_and(|it| it.is_full) => {
-                    self.store.admit(Admit::Append).err().map(|error| error.to_string())
+                Health::DiskFull
+                    if self.state.store.object_stats().is_some_and(|it| it.is_full) =>
+                {
+                    self.state.store.admit(Admit::Append).err().map(|error| error.to_string())
                 }
                 Health::DiskFull => Some("the disk is full".to_owned()),
                 Health::Failed(reason) => Some(reason),
                 Health::Fenced => Some("another broker has taken over the log".to_owned()),
             },
-            refusing_topics: self.refusing_topics(),
+            refusing_topics: self.append.refusing_topics(),
             ..Summary::default()
         };
         self.summarize_topics(&mut summary);
@@ -45,9 +48,10 @@ impl Core {
 
     fn summarize_topics(&self, summary: &mut Summary) {
         let mut bytes = 0;
-        for topic in self.catalog.topics() {
-            let end = |queue| self.store.bounds(QueueKey { topic: topic.id, queue }).1;
-            let (queued, delayed) = ((0..queues(&topic)).map(end).sum(), self.delayed(&topic));
+        for topic in self.state.catalog.topics() {
+            let end = |queue| self.state.store.bounds(QueueKey { topic: topic.id, queue }).1;
+            let (queued, delayed) =
+                ((0..queues(&topic)).map(end).sum(), self.append.delayed(&topic));
             if (queued, delayed) == (0, 0) {
                 continue;
             }
@@ -87,6 +91,7 @@ impl Core {
             let dead_letters = group.dead_letters;
             summary.groups.push(GroupSummary {
                 paused: self
+                    .state
                     .catalog
                     .group(&group.group)
                     .is_some_and(|info| !info.config.consume_enable),
@@ -105,20 +110,20 @@ impl Core {
     }
 
     fn subscription(&self, group: &str, counts: TopicCounts) -> SubscriptionSummary {
-        let delivered = self.metrics.delivered(&counts.topic, group);
+        let delivered = self.state.metrics.delivered(&counts.topic, group);
         let mut row = SubscriptionSummary { counts, delivered, ..Default::default() };
         if row.counts.lag == 0 {
             return row;
         }
         let (Some(info), Some(topic)) =
-            (self.catalog.group(group), self.catalog.topic(&row.counts.topic))
+            (self.state.catalog.group(group), self.state.catalog.topic(&row.counts.topic))
         else {
             return row;
         };
-        let now = self.now();
+        let now = self.state.now();
         let mut open = vec![0; queues(&topic) as usize];
         let mut next = BTreeMap::new();
-        if let Some(group_topic) = self.find_group_topic(info.id, topic.id)
+        if let Some(group_topic) = self.state.find_group_topic(info.id, topic.id)
             && let Some(mut ledger) = group_topic.open_ledger()
         {
             next.extend(ledger.progress().map(|(queue, progress)| (queue, progress.next)));
@@ -133,7 +138,8 @@ impl Core {
         }
         for (queue, open) in (0..).zip(open) {
             // Pull consumers commit offsets and have no progress in the ledger.
-            let committed = || self.consumer_offset(group, &row.counts.topic, queue).ok().flatten();
+            let committed =
+                || self.receive.consumer_offset(group, &row.counts.topic, queue).ok().flatten();
             let next = next.get(&queue).copied().or_else(committed).unwrap_or(0);
             let lag = self.unread_in(info.id, QueueKey { topic: topic.id, queue }, next) + open;
             if lag > 0 {

@@ -260,21 +260,19 @@ impl Ledger {
         args.iter().map(|args| self.change(now_ms, *args, changes)).collect()
     }
 
-    /// Makes the leases of dead holders expire within `invisible_ms`, and returns their number.
+    /// Returns the changes that make the leases of dead holders expire within `invisible_ms`.
     ///
     /// `died_with` returns a holder's total number of leases if it died. Messages that were already
     /// released keep their deadline. Scans every open row.
-    pub fn release_of_lost_holders(
+    pub fn releases_of_lost_holders(
         &mut self,
         now_ms: i64,
         died_with: impl Fn(&Lease) -> Option<u32>,
         invisible_ms: i64,
-        changes: &mut Vec<LedgerChange>,
-    ) -> usize {
+    ) -> Vec<LeaseChange> {
         let now = self.tick(now_ms);
         let until = now + invisible_ms.clamp(0, MAX_MS);
-        let leased: Vec<LeaseChange> = self
-            .iter()
+        self.iter()
             .filter(|(_, _, lease)| lease.deadline_ms() > until && lease.is_leased(now))
             .filter_map(|(queue, offset, lease)| {
                 let died_with = Some(died_with(lease)?);
@@ -282,9 +280,7 @@ impl Ledger {
                 let release = LeaseChange::new(delivery, invisible_ms, ChangedBy::Broker);
                 Some(LeaseChange { died_with, ..release })
             })
-            .collect();
-        self.change_many(now, &leased, changes);
-        leased.len()
+            .collect()
     }
 
     /// Moves the group to `offset`, dropping the queue's open rows and invalidating their handles.

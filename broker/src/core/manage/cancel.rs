@@ -1,22 +1,24 @@
 //! Cancels one job for one group.
 //!
-//! A note makes every later scan skip the message. A lease that it has is then acknowledged.
+//! A note makes every later scan skip the message. A lease that it has ends like an acknowledged one.
 
 use serde::Serialize;
 use waybill_protocol::message::{peek_properties, properties};
 
+use super::Manager;
 use crate::core::append::transactions::GIVEN_UP_TOPIC;
-use crate::core::ledger::{DeliveryRef, Ledger};
-use crate::core::receive::candidates::LogCandidates;
+use crate::core::inspect::query::{MessageSelector, Query};
+use crate::core::ledger::Ledger;
+use crate::core::settle::outcome::Outcome;
 use crate::core::state::attributes::keeps_unfinished;
+use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::notes::NOTES_MAX;
-use crate::core::{Core, MessageSelector, Query};
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
-use waybill_store::{Admit, Batch, QueueKey};
+use waybill_store::{Admit, QueueKey};
 
 /// The most unfinished messages with one id or key that are considered.
 const MATCHES_MAX: usize = 256;
@@ -40,7 +42,7 @@ pub(crate) struct CancelledJob {
     holder: Option<String>,
 }
 
-impl Core {
+impl Manager {
     /// Durably finishes a job for a group, whether it waits or runs. A repetition succeeds.
     ///
     /// # Errors
@@ -52,45 +54,37 @@ impl Core {
         topic: &str,
         selector: JobSelector,
     ) -> Result<Vec<CancelledJob>, BrokerError> {
-        let (group_info, topic_info) = (self.group(group)?, self.topic(topic)?);
+        let (group_info, topic_info) = (self.state.group(group)?, self.state.topic(topic)?);
         let (found, is_cut) = self.find_unfinished(&group_info, &topic_info, selector).await?;
-        self.store.admit(Admit::State)?;
-        let group_topic = self.open_group_topic(&group_info, &topic_info)?;
-        let (mut handles, mut batch) = (Vec::new(), Batch::new());
-        let (jobs, commit) = {
+        self.state.store.admit(Admit::State)?;
+        let group_topic = self.state.open_group_topic(&group_info, &topic_info)?;
+        let (jobs, mut settlement) = {
             let gone = || BrokerError::TopicNotFound(topic.to_owned());
             let ledger = group_topic.open_ledger().ok_or_else(gone)?;
             let jobs = self.choose_jobs(&group_topic, &ledger, found);
             self.check_jobs(&jobs, group, is_cut)?;
-            let now = self.now();
-            for job in &jobs {
-                let (queue, offset) = (job.queue_id, job.offset);
-                self.notes.change(group_topic.job(queue, offset), &mut batch, |note| {
-                    note.cancelled_ms.get_or_insert(now);
-                });
-                let Some(lease) = ledger.get(queue, offset) else { continue };
-                handles.push(DeliveryRef { queue, offset, pop_time_ms: lease.pop_time_ms });
-            }
-            (jobs, self.store.submit(batch))
+            let outcomes =
+                jobs.iter().map(|job| Outcome::Cancel { queue: job.queue_id, offset: job.offset });
+            let settlement = self.settle.apply(&group_topic, ledger, self.state.now(), outcomes);
+            (jobs, settlement)
         };
-        commit.await?;
-        if !handles.is_empty() {
-            self.ack(group, topic, &handles).await?;
-        }
+        self.settle.complete(&group_topic, &mut settlement).await?;
+        let rejected = settlement.effects.len() - settlement.applied;
+        self.state.metrics.acked(settlement.applied as u64, rejected as u64);
         tracing::info!(group, topic, ?jobs, "a job was cancelled");
         Ok(jobs)
     }
 
-    /// Returns what [`Core::cancel`] would return now, and changes nothing.
+    /// Returns what [`Manager::cancel`] would return now, and changes nothing.
     pub(crate) async fn preview_cancel(
         &self,
         group: &str,
         topic: &str,
         selector: JobSelector,
     ) -> Result<Vec<CancelledJob>, BrokerError> {
-        let (group_info, topic_info) = (self.group(group)?, self.topic(topic)?);
+        let (group_info, topic_info) = (self.state.group(group)?, self.state.topic(topic)?);
         let (mut jobs, is_cut) = self.find_unfinished(&group_info, &topic_info, selector).await?;
-        if let Some(group_topic) = self.find_group_topic(group_info.id, topic_info.id)
+        if let Some(group_topic) = self.state.find_group_topic(group_info.id, topic_info.id)
             && let Some(ledger) = group_topic.open_ledger()
         {
             jobs = self.choose_jobs(&group_topic, &ledger, jobs);
@@ -99,7 +93,7 @@ impl Core {
         Ok(jobs)
     }
 
-    /// Like [`Core::find_jobs`], for a group that may cancel them.
+    /// Like [`Manager::find_jobs`], for a group that may cancel them.
     async fn find_unfinished(
         &self,
         group: &GroupInfo,
@@ -108,7 +102,7 @@ impl Core {
     ) -> Result<(Vec<CancelledJob>, bool), BrokerError> {
         let name = &topic.config.topic_name;
         crate::core::state::lite::check_plain(group, name)?;
-        let known = self.find_group_topic(group.id, topic.id);
+        let known = self.state.find_group_topic(group.id, topic.id);
         let is_wanted =
             |queue, offset| known.as_ref().is_none_or(|of| !self.has_finished(of, queue, offset));
         let found = self.find_jobs(name, selector, is_wanted).await?;
@@ -123,7 +117,8 @@ impl Core {
         ledger: &Ledger,
         found: Vec<CancelledJob>,
     ) -> Vec<CancelledJob> {
-        let mut source = LogCandidates::of_topic(self, of.topic, &of.group_name, &Filter::All, 0);
+        let mut source =
+            LogCandidates::of_topic(&self.state, of.topic, &of.group_name, &Filter::All, 0);
         let (mut jobs, done): (Vec<_>, Vec<_>) = found.into_iter().partition(|job| {
             (is_unread(ledger, job, &mut source) && !self.is_cancelled(of, job))
                 || ledger.get(job.queue_id, job.offset).is_some()
@@ -131,10 +126,10 @@ impl Core {
         if jobs.is_empty() {
             return done.into_iter().filter(|job| self.is_cancelled(of, job)).collect();
         }
-        let now = self.now();
+        let now = self.state.now();
         for job in &mut jobs {
             let Some(lease) = ledger.get(job.queue_id, job.offset) else { continue };
-            let holder = self.holders.name(lease.holder).as_deref().map(str::to_owned);
+            let holder = self.state.holders.name(lease.holder).as_deref().map(str::to_owned);
             job.holder = lease.is_leased(now).then(|| holder.unwrap_or_default());
         }
         jobs
@@ -153,7 +148,7 @@ impl Core {
             )));
         }
         check_one(jobs, group)?;
-        if self.notes.len() + jobs.len() > NOTES_MAX {
+        if self.state.notes.len() + jobs.len() > NOTES_MAX {
             return Err(BrokerError::Busy(format!(
                 "{NOTES_MAX} jobs are cancelled, which is the limit; reset the group instead"
             )));
@@ -163,7 +158,9 @@ impl Core {
 
     /// Keeps a topic from retaining all its messages for a group that was named by mistake.
     fn check_reader(&self, group: &GroupInfo, topic: &TopicInfo) -> Result<(), BrokerError> {
-        if keeps_unfinished(&topic.config) && self.find_group_topic(group.id, topic.id).is_none() {
+        if keeps_unfinished(&topic.config)
+            && self.state.find_group_topic(group.id, topic.id).is_none()
+        {
             return Err(BrokerError::IllegalOperation(format!(
                 "{} has never read {}; if it will, name that with group create --topics",
                 group.config.group_name, topic.config.topic_name
@@ -172,17 +169,25 @@ impl Core {
         Ok(())
     }
 
-    fn is_cancelled(&self, of: &GroupTopic, job: &CancelledJob) -> bool {
-        self.notes.get(of.job(job.queue_id, job.offset)).is_some_and(|it| it.cancelled_ms.is_some())
+    pub(in crate::core) fn is_cancelled(&self, of: &GroupTopic, job: &CancelledJob) -> bool {
+        self.state
+            .notes
+            .get(of.job(job.queue_id, job.offset))
+            .is_some_and(|it| it.cancelled_ms.is_some())
     }
 
     /// Returns whether a group has finished a message, and not by a cancellation.
     fn has_finished(&self, of: &GroupTopic, queue: u32, offset: u64) -> bool {
         let Some(ledger) = of.open_ledger() else { return false };
-        let mut source = LogCandidates::of_topic(self, of.topic, &of.group_name, &Filter::All, 0);
+        let mut source =
+            LogCandidates::of_topic(&self.state, of.topic, &of.group_name, &Filter::All, 0);
         ledger.next(queue).is_some_and(|next| offset < next)
             && ledger.get(queue, offset).is_none()
-            && self.notes.get(of.job(queue, offset)).is_none_or(|it| it.cancelled_ms.is_none())
+            && self
+                .state
+                .notes
+                .get(of.job(queue, offset))
+                .is_none_or(|it| it.cancelled_ms.is_none())
             && !ledger.is_in_lane(queue, offset, &mut source)
     }
 
@@ -193,7 +198,7 @@ impl Core {
         selector: JobSelector,
         is_wanted: impl Fn(u32, u64) -> bool,
     ) -> Result<(Vec<CancelledJob>, bool), BrokerError> {
-        let topic_id = self.topic(topic)?.id;
+        let topic_id = self.state.topic(topic)?.id;
         let job = |queue_id, offset, payload: &[u8]| {
             let id =
                 properties::get(peek_properties(payload).unwrap_or_default(), properties::UNIQ_KEY);
@@ -204,21 +209,23 @@ impl Core {
         match selector {
             JobSelector::At(queue, offset) => {
                 let key = QueueKey { topic: topic_id, queue };
-                if let Some(entry) = self.entry(key, offset)?.filter(|it| it.offset == offset) {
-                    jobs.push(job(queue, offset, &self.read_body(entry.position).await?));
+                if let Some(entry) = self.state.entry(key, offset)?.filter(|it| it.offset == offset)
+                {
+                    jobs.push(job(queue, offset, &self.state.read_body(entry.position).await?));
                 }
             }
             JobSelector::Search(MessageSelector::Key(key))
-                if self.store.is_indexed(Some(topic_id)) && topic != GIVEN_UP_TOPIC =>
+                if self.state.store.is_indexed(Some(topic_id)) && topic != GIVEN_UP_TOPIC =>
             {
                 let found;
-                (found, is_cut) = self.pick_by_key(topic_id, &key, MATCHES_MAX, is_wanted).await?;
+                (found, is_cut) =
+                    self.inspect.pick_by_key(topic_id, &key, MATCHES_MAX, is_wanted).await?;
                 jobs.extend(found.iter().map(|it| job(it.queue, it.entry.offset, &it.payload)));
             }
             JobSelector::Search(wanted) => {
                 let (topic, until_ms) = (topic.to_owned(), i64::MAX - 1);
                 let query = Query { topic, wanted, since_ms: 0, until_ms, max: MATCHES_MAX };
-                let found = self.query(&query).await?.matches;
+                let found = self.inspect.query(&query).await?.matches;
                 is_cut = found.len() >= MATCHES_MAX;
                 jobs.extend(found.iter().map(|it| job(it.queue, it.entry.offset, &it.payload)));
             }

@@ -6,7 +6,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tracing::{info, warn};
 use waybill_protocol::remoting::GroupLimits;
 
-use crate::core::Core;
+use super::Manager;
 use crate::core::append::transactions::state::Transactions;
 use crate::core::state::group_topic::{GroupTopic, LedgerSlot, lock_all};
 use crate::error::BrokerError;
@@ -14,7 +14,7 @@ use crate::rows::lease::{lease_key, progress_key};
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Admit, Batch, Keyspace, QueueKey};
 
-impl Core {
+impl Manager {
     /// Deletes a topic, its messages and all group state on it. A missing topic is not an error.
     ///
     /// # Errors
@@ -35,16 +35,16 @@ impl Core {
     }
 
     async fn delete_topic_if(&self, name: &str, only_empty: bool) -> Result<(), BrokerError> {
-        self.store.admit(Admit::Deletion)?;
-        let Some(topic) = self.catalog.topic(name) else { return Ok(()) };
+        self.state.store.admit(Admit::Deletion)?;
+        let Some(topic) = self.state.catalog.topic(name) else { return Ok(()) };
         let commit = {
             let mut batch = Batch::new();
-            let mut group_topics = self.topic_queues(topic.id).group_topics();
+            let mut group_topics = self.state.topic_queues(topic.id).group_topics();
             group_topics.sort_by_key(|group_topic| group_topic.group);
             let mut slots = lock_all(&group_topics);
-            let mut writer = self.catalog.writer();
+            let mut writer = self.state.catalog.writer();
             // Check again under the locks: a new topic of the same name has different ledgers.
-            let topic = match self.catalog.topic(name) {
+            let topic = match self.state.catalog.topic(name) {
                 Some(now) if now.id == topic.id => now,
                 Some(_another) => {
                     return Err(BrokerError::Busy(format!(
@@ -55,8 +55,8 @@ impl Core {
             };
             // Keep all three locks until the topic has left the catalog, so that check and deletion
             // are atomic.
-            let transactions = only_empty.then(|| self.transactions.lock());
-            let mut redriven = self.redrive_marks.0.lock();
+            let transactions = only_empty.then(|| self.append.transactions.lock());
+            let mut redriven = self.state.redrive_marks.0.lock();
             let counters = if only_empty { self.counters_of(&topic) } else { Vec::new() };
             let ends: Vec<_> = counters.iter().map(|counter| counter.lock()).collect();
             if let Some(transactions) = &transactions {
@@ -74,26 +74,28 @@ impl Core {
                 self.forget(group_topic, slot, &mut batch);
             }
             redriven.forget(topic.id, &mut batch);
-            let commit = self.store.submit(batch);
+            let commit = self.state.store.submit(batch);
             self.forget_leases(&group_topics, &slots);
-            let leased: usize = slots.iter().map(|slot| slot.ledger.live(self.now()).count()).sum();
+            let leased: usize =
+                slots.iter().map(|slot| slot.ledger.live(self.state.now()).count()).sum();
             if leased > 0 {
-                self.metrics.leases_of_deleted(leased as u64);
+                self.state.metrics.leases_of_deleted(leased as u64);
                 warn!(topic = name, messages = leased, "the deleted topic had leased messages");
             }
             commit
         };
         self.forget_late(|group_topic| group_topic.topic == topic.id);
         // A pull that slept on would keep its offset, and skip messages of a new topic of this name.
-        if let Some(queues) = self.topics.write().remove(&topic.id) {
+        if let Some(queues) = self.state.topics.write().remove(&topic.id) {
             queues.wake_all_pulls();
         }
-        let groups: Vec<_> = self.catalog.groups();
-        self.metrics
+        let groups: Vec<_> = self.state.catalog.groups();
+        self.state
+            .metrics
             .topic_deleted(name, groups.iter().map(|group| group.config.group_name.as_str()));
         commit.await?;
-        self.store.drop_topic(topic.id).await?;
-        self.forget_delayed(topic.id).await?;
+        self.state.store.drop_topic(topic.id).await?;
+        self.append.forget_delayed(topic.id).await?;
         info!(topic = name, "topic deleted");
         Ok(())
     }
@@ -101,14 +103,16 @@ impl Core {
     /// Returns the counters of all queues of a topic.
     fn counters_of(&self, topic: &TopicInfo) -> Vec<Arc<Mutex<u64>>> {
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
-        self.topic_queues(topic.id).counters(u32::try_from(queues).unwrap_or(0), &self.store)
+        self.state
+            .topic_queues(topic.id)
+            .counters(u32::try_from(queues).unwrap_or(0), &self.state.store)
     }
 
     /// Returns whether a topic has messages. `ends` are the queue counters, locked by the caller.
     fn has_messages(&self, topic: &TopicInfo, ends: &[u64], transactions: &Transactions) -> bool {
-        let bounds = |queue| self.store.bounds(QueueKey { topic: topic.id, queue });
+        let bounds = |queue| self.state.store.bounds(QueueKey { topic: topic.id, queue });
         (0..).zip(ends).any(|(queue, end)| *end > bounds(queue).0)
-            || self.delayed(topic) > 0
+            || self.append.delayed(topic) > 0
             || transactions.iter().any(|half| half.queue.topic == topic.id)
     }
 
@@ -117,29 +121,30 @@ impl Core {
     /// # Errors
     /// The store rejects writes.
     pub async fn delete_group(&self, name: &str) -> Result<(), BrokerError> {
-        self.store.admit(Admit::Deletion)?;
-        let Some(group) = self.catalog.group(name) else { return Ok(()) };
+        self.state.store.admit(Admit::Deletion)?;
+        let Some(group) = self.state.catalog.group(name) else { return Ok(()) };
         let commit = {
             let mut batch = Batch::new();
-            let group_topics = self.group_topics_of(group.id);
+            let group_topics = self.state.group_topics_of(group.id);
             let mut slots = lock_all(&group_topics);
-            let mut writer = self.catalog.writer();
+            let mut writer = self.state.catalog.writer();
             if writer.delete_group(name, &mut batch).is_none() {
                 return Ok(());
             }
             for (group_topic, slot) in group_topics.iter().zip(&mut slots) {
                 self.forget(group_topic, slot, &mut batch);
-                self.topic_queues(group_topic.topic).remove_group_topic(group.id);
+                self.state.topic_queues(group_topic.topic).remove_group_topic(group.id);
             }
-            let commit = self.store.submit(batch);
+            let commit = self.state.store.submit(batch);
             self.forget_leases(&group_topics, &slots);
             commit
         };
         self.forget_late(|group_topic| group_topic.group == group.id);
-        let topics: Vec<_> = self.catalog.topics();
-        self.subscribed.lock().remove(&group.id);
-        self.limits_changed(group.id, GroupLimits::default());
-        self.metrics
+        let topics: Vec<_> = self.state.catalog.topics();
+        self.state.subscribed.lock().remove(&group.id);
+        self.receive.limits_changed(group.id, GroupLimits::default());
+        self.state
+            .metrics
             .group_deleted(name, topics.iter().map(|topic| topic.config.topic_name.as_str()));
         commit.await?;
         info!(group = name, "consumer group deleted");
@@ -153,7 +158,7 @@ impl Core {
         slot: &mut LedgerSlot,
         batch: &mut Batch,
     ) {
-        self.ledgers.write().remove(&(group_topic.group, group_topic.topic));
+        self.state.ledgers.write().remove(&(group_topic.group, group_topic.topic));
         slot.closed = true;
         for (queue, _) in slot.ledger.progress() {
             let key = progress_key(group_topic.group, group_topic.topic, queue);
@@ -168,6 +173,7 @@ impl Core {
     /// No new ledger can be opened once the catalog entry is gone.
     fn forget_late(&self, is_deleted: impl Fn(&GroupTopic) -> bool) {
         let mut late: Vec<_> = self
+            .state
             .ledgers
             .read()
             .values()
@@ -179,10 +185,10 @@ impl Core {
         let mut slots = lock_all(&late);
         for (group_topic, slot) in late.iter().zip(&mut slots) {
             self.forget(group_topic, slot, &mut batch);
-            self.topic_queues(group_topic.topic).remove_group_topic(group_topic.group);
+            self.state.topic_queues(group_topic.topic).remove_group_topic(group_topic.group);
         }
         // If this fails, the core is rebuilt, which removes leftover rows.
-        drop(self.submit_if_changed(batch));
+        drop(self.state.submit_if_changed(batch));
         self.forget_leases(&late, &slots);
     }
 
@@ -197,11 +203,11 @@ impl Core {
         for (group_topic, slot) in group_topics.iter().zip(slots) {
             let key =
                 |(queue, offset, _)| lease_key(group_topic.group, group_topic.topic, queue, offset);
-            self.store.clean_up(Keyspace::Lease, slot.ledger.iter().map(key));
+            self.state.store.clean_up(Keyspace::Lease, slot.ledger.iter().map(key));
             let lanes = slot.ledger.lane_rows();
             let lanes =
                 lanes.map(|(queue, row)| row.key(group_topic.group, group_topic.topic, queue));
-            self.store.clean_up(Keyspace::Lane, lanes);
+            self.state.store.clean_up(Keyspace::Lane, lanes);
         }
     }
 }

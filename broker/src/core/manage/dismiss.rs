@@ -7,38 +7,40 @@ use tracing::info;
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::removal::{DeadLetter, DeadLetterPage};
-use waybill_store::{Admit, Batch, QueueKey};
 
+use super::Manager;
 use super::redrive::Redrive;
-use crate::core::Core;
 use crate::core::settle::origin;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
+use waybill_store::{Admit, Batch, QueueKey};
 
 /// The length to which ids, keys and causes are cut, which bounds a page.
 const TEXT_CHARS_MAX: usize = 1_024;
 /// The marks that one request skips in a queue without reading its entries.
 const SKIPPED_MAX: u64 = 65_536;
 
-impl Core {
+impl Manager {
     /// Durably dismisses the selected dead letters, up to the limits of one request. A dry run
     /// lists them.
     ///
     /// # Errors
     /// [`BrokerError::GroupNotFound`], or the store cannot be read or written.
     pub(crate) async fn dismiss(&self, selection: &Redrive) -> Result<DeadLetterPage, BrokerError> {
-        self.group(&selection.group)?;
-        let mut page = DeadLetterPage { now: self.date(), ..DeadLetterPage::default() };
-        let Some(dead) = self.catalog.topic(&dlq_topic(&selection.group)) else { return Ok(page) };
+        self.state.group(&selection.group)?;
+        let mut page = DeadLetterPage { now: self.state.date(), ..DeadLetterPage::default() };
+        let Some(dead) = self.state.catalog.topic(&dlq_topic(&selection.group)) else {
+            return Ok(page);
+        };
         page.next = self.find_letters(selection, &dead, &mut page.letters).await?;
         if selection.dry_run || page.letters.is_empty() {
             return Ok(page);
         }
-        self.store.admit(Admit::State)?;
+        self.state.store.admit(Admit::State)?;
         let commit = {
             let key = |queue| QueueKey { topic: dead.id, queue };
-            let mut marks = self.redrive_marks.0.lock();
+            let mut marks = self.state.redrive_marks.0.lock();
             // A redrive or a late ack may have come first.
             page.letters.retain(|letter| !marks.has(key(letter.queue_id), letter.offset));
             let mut by_queue: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
@@ -47,9 +49,14 @@ impl Core {
             }
             let mut batch = Batch::new();
             for (queue, offsets) in by_queue {
-                marks.dismiss(key(queue), self.store.bounds(key(queue)).0, &offsets, &mut batch);
+                marks.dismiss(
+                    key(queue),
+                    self.state.store.bounds(key(queue)).0,
+                    &offsets,
+                    &mut batch,
+                );
             }
-            self.store.submit(batch)
+            self.state.store.submit(batch)
         };
         commit.await?;
         info!(group = selection.group, messages = page.letters.len(), "dismissed dead letters");
@@ -58,7 +65,7 @@ impl Core {
 
     /// Skips dead letters that were dealt with, so that a list soon gets past a large redrive.
     fn skip_marked(&self, key: QueueKey, from: u64) -> u64 {
-        let (marks, end) = (self.redrive_marks.0.lock(), from.saturating_add(SKIPPED_MAX));
+        let (marks, end) = (self.state.redrive_marks.0.lock(), from.saturating_add(SKIPPED_MAX));
         (from..end).find(|offset| !marks.has(key, *offset)).unwrap_or(end)
     }
 
@@ -74,9 +81,9 @@ impl Core {
         for queue in selection.from.0..u32::try_from(queues).unwrap_or(0) {
             let key = QueueKey { topic: dead.id, queue };
             let from = if queue == selection.from.0 { selection.from.1 } else { 0 };
-            let mut at = self.skip_marked(key, from.max(self.store.bounds(key).0));
+            let mut at = self.skip_marked(key, from.max(self.state.store.bounds(key).0));
             while let entries @ [_, ..] =
-                self.store.entries(key, at, limits::REDRIVE_SCAN_MAX)?.as_slice()
+                self.state.store.entries(key, at, limits::REDRIVE_SCAN_MAX)?.as_slice()
             {
                 for entry in entries {
                     if letters.len() >= selection.max
@@ -88,10 +95,10 @@ impl Core {
                     (at, scanned) = (entry.offset + 1, scanned + 1);
                     let is_late =
                         selection.stored_until_ms.is_some_and(|until| entry.store_time_ms > until);
-                    if is_late || self.redrive_marks.0.lock().has(key, entry.offset) {
+                    if is_late || self.state.redrive_marks.0.lock().has(key, entry.offset) {
                         continue;
                     }
-                    let payload = self.search_body(entry.position, &mut bytes).await?;
+                    let payload = self.state.search_body(entry.position, &mut bytes).await?;
                     bytes += payload.as_ref().map_or(0, Bytes::len);
                     let letter = describe(payload, &selection.group);
                     if selection.ids.is_empty() || selection.ids.contains(&letter.message_id) {

@@ -1,12 +1,63 @@
 //! Changes that an administrator asks for.
+//!
+//! It may use every other layer, and none uses it.
+//!
+//! - `update`, `shrink`, `delete`: topics and groups
+//! - `reset`, `lite_reset`, `cancel`: a group's position, and single jobs
+//! - `redrive`, `dismiss`, `stranded`: dead letters, and retries that nobody reads
+//! - `transfer`: the messages of a draining broker
+//! - `check`: judges a change without making it
 
 pub(crate) mod cancel;
+pub(crate) mod check;
 pub(crate) mod delete;
 pub(crate) mod dismiss;
 pub(crate) mod lite_reset;
-pub(crate) mod named;
 pub(crate) mod redrive;
 pub(crate) mod reset;
 pub(crate) mod shrink;
 pub(crate) mod stranded;
 pub(crate) mod transfer;
+pub(crate) mod update;
+
+use std::sync::Arc;
+
+use crate::core::append::Appender;
+use crate::core::inspect::Inspector;
+use crate::core::receive::Receiver;
+use crate::core::retention::Retainer;
+use crate::core::settle::Settler;
+use crate::core::state::State;
+
+/// Carries out an administrator's changes.
+pub struct Manager {
+    state: Arc<State>,
+    append: Arc<Appender>,
+    settle: Arc<Settler>,
+    receive: Arc<Receiver>,
+    inspect: Arc<Inspector>,
+    retention: Arc<Retainer>,
+    /// Locked for the whole of a transfer, before any other lock.
+    transferring: tokio::sync::Mutex<()>,
+}
+
+impl Manager {
+    pub(super) fn new(
+        state: &Arc<State>,
+        append: &Arc<Appender>,
+        settle: &Arc<Settler>,
+        receive: &Arc<Receiver>,
+        inspect: &Arc<Inspector>,
+        retention: &Arc<Retainer>,
+    ) -> Self {
+        Self {
+            state: Arc::clone(state),
+            append: Arc::clone(append),
+            settle: Arc::clone(settle),
+            receive: Arc::clone(receive),
+            inspect: Arc::clone(inspect),
+            retention: Arc::clone(retention),
+            transferring: tokio::sync::Mutex::default(),
+        }
+    }
+}

@@ -14,11 +14,11 @@ use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX, dlq_topic};
 use waybill_protocol::remoting::admin::{RedriveAnswer, RedrivenMessage};
 use waybill_protocol::topic::perm;
 
-use crate::core::Core;
+use super::Manager;
 use crate::core::append::deduplication::copies::leave_window;
+use crate::core::append::lite::Quota;
 use crate::core::append::send::{EncodedMessage, check_queue, encode};
 use crate::core::settle::origin;
-use crate::core::state::lite::heads::Quota;
 use crate::core::state::redrive_marks::MarkTable;
 use crate::error::BrokerError;
 use crate::limits;
@@ -49,28 +49,28 @@ struct RedriveCandidate {
     topic: Arc<TopicInfo>,
 }
 
-impl Core {
+impl Manager {
     /// Durably redrives dead letters, up to the limits of one request.
     ///
     /// # Errors
     /// [`BrokerError::GroupNotFound`], the disk is full, or the store cannot be read or written.
     pub async fn redrive(&self, redrive: &Redrive) -> Result<RedriveAnswer, BrokerError> {
-        let group = self.group(&redrive.group)?;
-        let Some(dead) = self.catalog.topic(&dlq_topic(&redrive.group)) else {
-            return Ok(RedriveAnswer { now: self.date(), ..RedriveAnswer::default() });
+        let group = self.state.group(&redrive.group)?;
+        let Some(dead) = self.state.catalog.topic(&dlq_topic(&redrive.group)) else {
+            return Ok(RedriveAnswer { now: self.state.date(), ..RedriveAnswer::default() });
         };
         if !redrive.dry_run {
-            self.store.admit(Admit::Append)?;
+            self.state.store.admit(Admit::Append)?;
         }
         let (mut away, mut fetches) = (None, 0);
         let (answer, sent) = loop {
             if let Some(position) = away {
-                self.refetch_body(position, &mut fetches).await?;
+                self.state.refetch_body(position, &mut fetches).await?;
             }
             // Keep the lock until the batch is submitted, so that two redrives cannot move the same
             // message.
-            let mut marks = self.redrive_marks.0.lock();
-            let mut answer = RedriveAnswer { now: self.date(), ..RedriveAnswer::default() };
+            let mut marks = self.state.redrive_marks.0.lock();
+            let mut answer = RedriveAnswer { now: self.state.date(), ..RedriveAnswer::default() };
             let ready = match self.dead_letters_for(redrive, &dead, &marks, &mut answer) {
                 Err(StoreError::Away(position)) => {
                     away = Some(position);
@@ -88,10 +88,10 @@ impl Core {
         let (commit, arrivals) = sent;
         commit.await?;
         for (topic, queue) in arrivals {
-            self.announce_lite(topic);
-            self.topic_queues(topic).arrived(queue);
+            self.state.announce_lite(topic);
+            self.state.topic_queues(topic).arrived(queue);
         }
-        self.metrics.redriven(&redrive.group, answer.moved.len() as u64);
+        self.state.metrics.redriven(&redrive.group, answer.moved.len() as u64);
         info!(group = redrive.group, messages = answer.moved.len(), "redrove dead letters");
         Ok(answer)
     }
@@ -105,15 +105,15 @@ impl Core {
         answer: &mut RedriveAnswer,
     ) -> Result<Vec<RedriveCandidate>, StoreError> {
         let (mut ready, mut bytes) = (Vec::new(), 0);
-        let most = self.payload_bytes_max().min(limits::REDRIVE_BYTES_MAX);
+        let most = self.state.payload_bytes_max().min(limits::REDRIVE_BYTES_MAX);
         let queues = u32::try_from(dead.config.read_queue_nums.max(dead.config.write_queue_nums))
             .unwrap_or(0);
         for queue in redrive.from.0..queues {
             let key = QueueKey { topic: dead.id, queue };
-            let (min, end) = self.store.bounds(key);
+            let (min, end) = self.state.store.bounds(key);
             let mut at = if queue == redrive.from.0 { redrive.from.1.max(min) } else { min };
             while at < end {
-                let entries = self.store.entries(key, at, limits::REDRIVE_SCAN_MAX)?;
+                let entries = self.state.store.entries(key, at, limits::REDRIVE_SCAN_MAX)?;
                 if entries.is_empty() {
                     break;
                 }
@@ -131,9 +131,9 @@ impl Core {
                     if too_young || marks.has(key, entry.offset) {
                         continue;
                     }
-                    let payload = match self.store.read(entry.position) {
+                    let payload = match self.state.store.read(entry.position) {
                         Err(gone @ (StoreError::NotFound(_) | StoreError::Corrupt { .. })) => {
-                            let gone = self.report_damage(gone);
+                            let gone = self.state.report_damage(gone);
                             let letter = RedrivenMessage {
                                 queue_id: queue,
                                 offset: entry.offset,
@@ -198,7 +198,7 @@ impl Core {
                 "it was dead-lettered from {origin} and is still there: redrive group {other}"
             )));
         }
-        match self.catalog.topic(&origin) {
+        match self.state.catalog.topic(&origin) {
             None => Err(letter.refuse(format!("there is no topic {origin} any more"))),
             Some(topic) if topic.config.perm & perm::WRITE == 0 => {
                 Err(letter.refuse(format!("topic {origin} is not writable")))
@@ -220,7 +220,7 @@ impl Core {
         marks: &mut MarkTable,
         answer: &mut RedriveAnswer,
     ) -> (Commit, BTreeSet<(u32, u32)>) {
-        let now = self.date();
+        let now = self.state.date();
         let mut by_queue: BTreeMap<(u32, u32), Vec<(RedrivenMessage, EncodedMessage)>> =
             BTreeMap::new();
         let mut topics: HashMap<u32, Arc<TopicInfo>> = HashMap::new();
@@ -228,7 +228,7 @@ impl Core {
             let queue = self.queue_for(&message, &topic);
             message.queue_id = queue.cast_signed();
             message.store_timestamp = now;
-            message.store_host = self.store_host();
+            message.store_host = self.state.store_host();
             match encode(&message) {
                 Ok(encoded) => {
                     by_queue.entry((topic.id, queue)).or_default().push((letter, encoded))
@@ -239,7 +239,9 @@ impl Core {
         }
         let counters: Vec<_> = by_queue
             .keys()
-            .map(|(topic, queue)| self.topic_queues(*topic).next_offset(*queue, &self.store))
+            .map(|(topic, queue)| {
+                self.state.topic_queues(*topic).next_offset(*queue, &self.state.store)
+            })
             .collect();
         let mut batch = Batch::new();
         let mut arrivals = BTreeSet::new();
@@ -253,14 +255,20 @@ impl Core {
                 .get(&topic)
                 .map(|topic| topic.config.topic_name.as_str())
                 .unwrap_or_default();
-            let now = self.catalog.topic(name).filter(|now| now.id == topic);
+            let now = self.state.catalog.topic(name).filter(|now| now.id == topic);
             for (letter, encoded) in letters {
                 let refusal = match &now {
                     None => Some(format!("there is no topic {name} any more")),
                     Some(now) => {
                         let (at, payloads) = ((queue, *next), [&encoded.payload[..]]);
                         let join = |()| {
-                            self.join_lite_topics(now, at, payloads, Quota::Waived, &mut batch)
+                            self.append.join_lite_topics(
+                                now,
+                                at,
+                                payloads,
+                                Quota::Waived,
+                                &mut batch,
+                            )
                         };
                         check_queue(now, queue).and_then(join).err().map(|error| error.to_string())
                     }
@@ -270,7 +278,7 @@ impl Core {
                     continue;
                 }
                 batch.append(QueueKey { topic, queue }, *next, encoded.meta, &encoded.payload);
-                self.group_copies.add(QueueKey { topic, queue }, *next, group);
+                self.state.group_copies.add(QueueKey { topic, queue }, *next, group);
                 *next += 1;
                 arrivals.insert((topic, queue));
                 moved.entry(letter.queue_id).or_default().push(letter.offset);
@@ -280,9 +288,9 @@ impl Core {
         }
         for (queue, offsets) in moved {
             let key = QueueKey { topic: dead.id, queue };
-            marks.mark(key, self.store.bounds(key).0, &offsets, &mut batch);
+            marks.mark(key, self.state.store.bounds(key).0, &offsets, &mut batch);
         }
-        (self.store.submit(batch), arrivals)
+        (self.state.store.submit(batch), arrivals)
     }
 
     /// Picks the original queue if it still exists, otherwise by message group or round-robin.
@@ -294,7 +302,7 @@ impl Core {
         match (was.filter(|queue| *queue < queues), group) {
             (Some(queue), _) => queue,
             (None, Some(group)) => java_hash(group).cast_unsigned() % queues,
-            (None, None) => self.topic_queues(topic.id).next_round_robin(queues),
+            (None, None) => self.state.topic_queues(topic.id).next_round_robin(queues),
         }
     }
 }

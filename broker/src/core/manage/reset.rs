@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tracing::info;
 
-use crate::core::Core;
+use super::Manager;
 use crate::core::ledger::{LedgerChange, Progress};
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::record::{record_changes, record_reset};
@@ -37,7 +37,7 @@ pub struct Reset {
     pub to: ResetTo,
 }
 
-impl Core {
+impl Manager {
     /// Resets a group's position and returns the new offset of each queue.
     ///
     /// Open leases in these queues are dropped, and acks with their handles have no effect. A
@@ -48,7 +48,7 @@ impl Core {
     /// The group, topic or queue does not exist, the offset is out of range, or the store rejects
     /// writes.
     pub async fn reset(&self, reset: &Reset) -> Result<BTreeMap<u32, u64>, BrokerError> {
-        let (group, topic) = (self.group(&reset.group)?, self.topic(&reset.topic)?);
+        let (group, topic) = (self.state.group(&reset.group)?, self.state.topic(&reset.topic)?);
         crate::core::state::lite::check_plain(&group, &reset.topic)?;
         let read_queues = u32::try_from(topic.config.read_queue_nums).unwrap_or(0);
         let queues = match reset.queue {
@@ -61,8 +61,8 @@ impl Core {
                 )));
             }
         };
-        self.store.admit(Admit::State)?;
-        let group_topic = self.open_group_topic(&group, &topic)?;
+        self.state.store.admit(Admit::State)?;
+        let group_topic = self.state.open_group_topic(&group, &topic)?;
         let (offsets, commit) = {
             let gone = || BrokerError::TopicNotFound(reset.topic.clone());
             let mut ledger = group_topic.open_ledger().ok_or_else(gone)?;
@@ -72,7 +72,7 @@ impl Core {
             };
             let offsets =
                 queues.map(offset).collect::<Result<BTreeMap<u32, u64>, BrokerError>>()?;
-            let (mut changes, now) = (Vec::new(), self.now());
+            let (mut changes, now) = (Vec::new(), self.state.now());
             let mut first = Batch::new();
             for (queue, offset) in &offsets {
                 let (key, awaited) =
@@ -89,7 +89,7 @@ impl Core {
         };
         commit.await?;
         group_topic.waiters.wake_each_queue();
-        let queues = self.topic_queues(topic.id);
+        let queues = self.state.topic_queues(topic.id);
         offsets.keys().for_each(|queue| queues.wake_pulls(*queue));
         info!(
             group = reset.group,
@@ -105,7 +105,7 @@ impl Core {
     ///
     /// The first batch then marks the reset as begun, which voids the queues' leases, and the last
     /// one completes it. The caller holds the ledger's lock throughout, so no other write comes in
-    /// between and [`Core::end_reset`] can finish the job after a crash.
+    /// between and [`Manager::end_reset`] can finish the job after a crash.
     fn submit_reset(
         &self,
         group_topic: &GroupTopic,
@@ -121,9 +121,9 @@ impl Core {
             // A pull consumer's committed offset would override the new position.
             first.delete(Keyspace::Offset, &progress_key(*group, *topic, queue));
         }
-        if changes.len() <= self.rows_max() {
+        if changes.len() <= self.state.rows_max() {
             record_changes(&mut first, *group, *topic, changes);
-            return self.store.submit(first);
+            return self.state.store.submit(first);
         }
         let moved: Vec<(u32, Progress)> = moved.collect();
         for (queue, progress) in &moved {
@@ -136,8 +136,8 @@ impl Core {
             .partition(|it| matches!(it, LedgerChange::LaneProperty(..)));
         record_changes(&mut first, *group, *topic, &properties);
         // Waiting for the last batch is enough.
-        drop(self.store.submit(first));
-        drop(self.submit_if_any(group_topic, &lanes));
+        drop(self.state.store.submit(first));
+        drop(self.settle.submit_if_any(group_topic, &lanes));
         let void = changes.iter().filter_map(|change| match change {
             LedgerChange::Delete(queue, offset) => Some((*queue, *offset)),
             _ => None,
@@ -156,8 +156,8 @@ impl Core {
         let mut batch = Batch::new();
         for (number, (queue, offset)) in (1..).zip(void) {
             batch.delete(Keyspace::Lease, &lease_key(group, topic, queue, offset));
-            if number % self.rows_at_once() == 0 {
-                drop(self.store.submit(std::mem::take(&mut batch)));
+            if number % self.state.rows_at_once() == 0 {
+                drop(self.state.store.submit(std::mem::take(&mut batch)));
             }
         }
         let done: Vec<LedgerChange> = moved
@@ -165,14 +165,14 @@ impl Core {
             .map(|(queue, progress)| LedgerChange::Progress(*queue, *progress))
             .collect();
         record_changes(&mut batch, group, topic, &done);
-        self.store.submit(batch)
+        self.state.store.submit(batch)
     }
 
     fn reset_offset(&self, key: QueueKey, to: ResetTo) -> Result<u64, BrokerError> {
-        let (min, next) = self.floor.bounds(key, &self.store);
+        let (min, next) = self.state.floor.bounds(key, &self.state.store);
         match to {
             ResetTo::Latest => Ok(next),
-            ResetTo::Time(time_ms) => Ok(self.offset_at(key, time_ms)?.max(min)),
+            ResetTo::Time(time_ms) => Ok(self.state.offset_at(key, time_ms)?.max(min)),
             ResetTo::Offset(offset) if (min..=next).contains(&offset) => Ok(offset),
             ResetTo::Offset(offset) => Err(BrokerError::InvalidParameter(format!(
                 "offset {offset} is outside the readable range of queue {}: {min} to {next}",

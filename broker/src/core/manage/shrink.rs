@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use waybill_protocol::remoting::TopicConfig;
 
-use crate::core::Core;
+use super::Manager;
 use crate::core::state::group_topic::{GroupTopic, LedgerSlot};
 use crate::error::BrokerError;
 use crate::rows::topic::TopicInfo;
@@ -39,12 +39,12 @@ pub(in crate::core) struct Reader<'a> {
     pub(in crate::core) slot: &'a LedgerSlot,
 }
 
-impl Core {
+impl Manager {
     /// Checks that the queues to be removed are no longer writable and have no unfinished messages.
     ///
     /// If no group reads the topic yet, every message counts as unfinished. `ends` are the queue
     /// counters, locked by the caller.
-    pub(in crate::core) fn check_emptied(
+    pub(super) fn check_emptied(
         &self,
         topic: &TopicInfo,
         change: ReadQueues,
@@ -63,7 +63,7 @@ impl Core {
         let readers: Vec<UnfinishedMessages<'_>> =
             readers.iter().map(UnfinishedMessages::of).collect();
         for (queue, end) in (0..).zip(ends).skip(change.wanted as usize) {
-            let (oldest, _) = self.store.bounds(QueueKey { topic: topic.id, queue });
+            let (oldest, _) = self.state.store.bounds(QueueKey { topic: topic.id, queue });
             let holds = |messages: u64, whose: &str| {
                 let ReadQueues { now, wanted, .. } = change;
                 BrokerError::InvalidParameter(format!(
@@ -80,7 +80,7 @@ impl Core {
             for reader in &readers {
                 let (open, unread) = reader.unfinished(queue, oldest, *end);
                 if open + unread > 0 {
-                    let groups = self.catalog.groups();
+                    let groups = self.state.catalog.groups();
                     let group = groups.iter().find(|group| group.id == reader.group);
                     let name = group.map_or("?", |group| group.config.group_name.as_str());
                     let whose = format!(

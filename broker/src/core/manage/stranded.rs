@@ -11,13 +11,13 @@ use tracing::warn;
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 use waybill_protocol::names::RETRY_PREFIX;
 
-use crate::core::Core;
+use super::Manager;
 use crate::core::append::deduplication::copies::leave_window;
 use crate::core::append::send::{EncodedMessage, encode};
 use crate::core::ledger::{PullArgs, PullOutcome, Source};
-use crate::core::receive::candidates::LogCandidates;
-use crate::core::settle::forward::DeadLetter;
+use crate::core::settle::dead_letters::DeadLetter;
 use crate::core::settle::origin;
+use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::record::record_changes;
@@ -28,25 +28,25 @@ use waybill_store::{Admit, Batch, QueueKey};
 /// The queue that receives the copies: the only one that no change of a topic can remove.
 const QUEUE: u32 = 0;
 
-impl Core {
+impl Manager {
     /// Moves a bounded number of retries that have no `reader(group, topic)`. Returns that number.
     pub(crate) async fn move_stranded_retries(
         &self,
         reader: impl Fn(&str, &str) -> bool,
     ) -> Result<usize, BrokerError> {
         let (mut moved, mut bytes) = (Vec::new(), 0);
-        for topic in self.catalog.topics() {
+        for topic in self.state.catalog.topics() {
             let name = &topic.config.topic_name;
             let Some(group) = name.strip_prefix(RETRY_PREFIX) else { continue };
-            let retries = self.catalog.group(group).filter(|_| !reader(group, name));
-            let retries = retries.and_then(|group| self.find_group_topic(group.id, topic.id));
+            let retries = self.state.catalog.group(group).filter(|_| !reader(group, name));
+            let retries = retries.and_then(|group| self.state.find_group_topic(group.id, topic.id));
             let Some(retries) = retries.filter(|retries| self.is_stranded(retries)) else {
                 continue;
             };
             for queue in 0..topic.config.read_queue_nums.cast_unsigned() {
                 while moved.len() < limits::REDRIVE_SCAN_MAX
                     && bytes < limits::REDRIVE_BYTES_MAX
-                    && self.store.admit(Admit::Append).is_ok()
+                    && self.state.store.admit(Admit::Append).is_ok()
                     && let Some((destination, size)) = self.fetch_and_move(&retries, queue).await
                 {
                     moved.push(destination);
@@ -55,25 +55,25 @@ impl Core {
             }
         }
         if !moved.is_empty() {
-            self.store.barrier().await?;
+            self.state.store.barrier().await?;
         }
         for topic in moved.iter().flatten() {
-            self.topic_queues(*topic).arrived(QUEUE);
+            self.state.topic_queues(*topic).arrived(QUEUE);
         }
         Ok(moved.len())
     }
 
     /// Returns whether retries remain and the group pops other topics, but not the retry topic.
     fn is_stranded(&self, retries: &Arc<GroupTopic>) -> bool {
-        let end = |queue| self.store.bounds(QueueKey { topic: retries.topic, queue }).1;
+        let end = |queue| self.state.store.bounds(QueueKey { topic: retries.topic, queue }).1;
         let remain = retries.open_ledger().is_some_and(|ledger| {
             !ledger.is_popped() && ledger.progress().any(|(queue, read)| read.next < end(queue))
         });
         let is_popped = |one: &Arc<GroupTopic>| one.open_ledger().is_some_and(|it| it.is_popped());
-        remain && self.group_topics_of(retries.group).iter().any(is_popped)
+        remain && self.state.group_topics_of(retries.group).iter().any(is_popped)
     }
 
-    /// Runs [`Core::move_retry`], a second time if the cache lacked the retry.
+    /// Runs [`Manager::move_retry`], a second time if the cache lacked the retry.
     async fn fetch_and_move(
         &self,
         retries: &GroupTopic,
@@ -83,7 +83,7 @@ impl Core {
         if let Some(moved) = self.move_retry(retries, queue, &mut away) {
             return Some(moved);
         }
-        if let Err(error) = self.fetch_body(away?).await {
+        if let Err(error) = self.state.fetch_body(away?).await {
             warn!(group = retries.group_name, %error, "cannot fetch a stranded retry, retrying");
             return None;
         }
@@ -98,10 +98,10 @@ impl Core {
         away: &mut Option<u64>,
     ) -> Option<(Option<u32>, usize)> {
         let (group, all) = (&retries.group_name, Filter::All);
-        let mut source = LogCandidates::of_topic(self, retries.topic, group, &all, 0);
+        let mut source = LogCandidates::of_topic(&self.state, retries.topic, group, &all, 0);
         let mut ledger = retries.open_ledger()?;
         let offset = ledger.committed(queue).unwrap_or(0).max(source.bounds(queue).0);
-        let (now_ms, mut changes) = (self.now(), Vec::new());
+        let (now_ms, mut changes) = (self.state.now(), Vec::new());
         let args = PullArgs { now_ms, queue, offset, max: 1, scan_max: 1, may_seek: false };
         if let PullOutcome::Read { next, .. } = ledger.pull(&args, &mut source, &mut changes) {
             ledger.commit(now_ms, queue, next, &mut changes);
@@ -113,25 +113,25 @@ impl Core {
         let mut batch = Batch::new();
         record_changes(&mut batch, retries.group, retries.topic, &changes);
         let Some((entry, payload)) = source.take(queue, offset) else {
-            drop(self.store.submit(batch));
+            drop(self.state.store.submit(batch));
             return Some((None, 0));
         };
         let size = payload.len();
         if let Some((topic, copy)) = self.copy_for_origin(group, payload.clone()) {
-            let counter = self.topic_queues(topic).next_offset(QUEUE, &self.store);
+            let counter = self.state.topic_queues(topic).next_offset(QUEUE, &self.state.store);
             let mut next = counter.lock();
             // Topics are deleted under this lock.
-            if self.catalog.topic_by_id(topic).is_some() {
+            if self.state.catalog.topic_by_id(topic).is_some() {
                 batch.append(QueueKey { topic, queue: QUEUE }, *next, copy.meta, &copy.payload);
-                self.group_copies.add(QueueKey { topic, queue: QUEUE }, *next, retries.group);
+                self.state.group_copies.add(QueueKey { topic, queue: QUEUE }, *next, retries.group);
                 *next += 1;
-                drop(self.store.submit(batch));
+                drop(self.state.store.submit(batch));
                 return Some((Some(topic), size));
             }
         }
         let letter =
             DeadLetter { payload, position: entry.position, attempts: 0, deaths: 0, job: None };
-        drop(self.submit_with_dead_letters(group, vec![letter], batch));
+        drop(self.settle.submit_with_dead_letters(group, vec![letter], batch));
         Some((None, size))
     }
 
@@ -139,8 +139,9 @@ impl Core {
     fn copy_for_origin(&self, group: &str, mut payload: Bytes) -> Option<(u32, EncodedMessage)> {
         let mut message = StoredMessage::decode(&mut payload).ok()?;
         let origin = origin::of_retry(&message.properties)?;
-        let topic = self.catalog.topic(origin).filter(|_| !origin.starts_with(RETRY_PREFIX))?;
-        let readers = self.topic_queues(topic.id).group_topics();
+        let topic =
+            self.state.catalog.topic(origin).filter(|_| !origin.starts_with(RETRY_PREFIX))?;
+        let readers = self.state.topic_queues(topic.id).group_topics();
         readers.iter().find(|reader| reader.group_name == group)?;
         leave_window(&mut message.properties);
         properties::set(&mut message.properties, properties::ORIGIN_GROUP, group);
@@ -148,7 +149,7 @@ impl Core {
             topic: topic.config.topic_name.clone(),
             queue_id: QUEUE.cast_signed(),
             sys_flag: message.sys_flag | sys_flag::FOR_ONE_GROUP,
-            store_timestamp: self.date(),
+            store_timestamp: self.state.date(),
             ..message
         };
         Some((topic.id, encode(&copy).ok()?))

@@ -7,9 +7,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::pass::{Retention, policy};
+use super::pass::Retention;
 use super::plan::{Plan, Policy, TruncationCause, plan};
-use crate::core::UnreadCount;
+use super::policy;
+use crate::core::state::floor::UnreadCount;
 use crate::error::BrokerError;
 use waybill_store::QueueKey;
 
@@ -38,18 +39,18 @@ impl Retention<'_> {
     /// # Errors
     /// The store is unreadable.
     pub(crate) async fn forecast_unread(&self) -> Result<Vec<UnreadCount>, BrokerError> {
-        let core = &*self.core;
-        let policy = policy(core);
-        let uptime = self.uptime(core);
-        let segments = self.segments_to_judge(core, &uptime).await?;
-        let disk = core.limited_disk(policy)?;
+        let retainer = &*self.retainer;
+        let policy = policy(retainer);
+        let uptime = self.uptime(retainer);
+        let segments = self.segments_to_judge(retainer, &uptime).await?;
+        let disk = retainer.limited_disk(policy)?;
         let soon_ms = policy.age_ms / AGE_MARGIN_DIVISOR;
         let soon = plan(uptime.now().saturating_add(soon_ms), sooner(policy), &segments, disk);
         let mut unread = match soon.start() {
-            Some(start) => core.unread(&*self.cut_at(start).await?).await?,
+            Some(start) => retainer.unread(&*self.cut_at(start).await?).await?,
             None => Vec::new(),
         };
-        unread.extend(core.unread_of_topics(&uptime, AGE_MARGIN_DIVISOR).await?);
+        unread.extend(retainer.unread_of_topics(&uptime, AGE_MARGIN_DIVISOR).await?);
         let pending_warnings = {
             let mut state = self.state.lock();
             state.forecast.unread.clone_from(&unread);
@@ -75,7 +76,7 @@ impl Retention<'_> {
         if let Some((_, mins)) = known.filter(|(known, _)| *known == start) {
             return Ok(mins);
         }
-        let mins = Arc::new(self.core.store().mins_from(start).await?);
+        let mins = Arc::new(self.retainer.state.store().mins_from(start).await?);
         self.state.lock().forecast.cut = Some((start, Arc::clone(&mins)));
         Ok(mins)
     }

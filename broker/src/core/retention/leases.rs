@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::pins::Keep;
-use crate::core::Core;
+use super::Retainer;
+use super::pins::PinScope;
 use crate::core::append::transactions::GIVEN_UP_TOPIC;
 use crate::core::state::catalog::reserved_hours;
 use crate::core::state::group_topic::GroupTopic;
@@ -16,14 +16,14 @@ use waybill_store::{Admit, Commit, QueueKey, StoreError};
 /// Number of queue entries read at a time.
 const ENTRIES: usize = 256;
 
-impl Core {
+impl Retainer {
     /// Marks unpinned messages below these offsets as done for all present and future groups.
     pub(super) async fn raise_floor(
         &self,
         mins: &HashMap<QueueKey, u64>,
-        keep: Keep,
+        keep: PinScope,
     ) -> Result<(), BrokerError> {
-        let unread = self.count_unread(mins, self.now(), keep).await?;
+        let unread = self.count_unread(mins, self.state.now(), keep).await?;
         self.end_messages(mins, keep).await?;
         self.report_dropped(&unread);
         Ok(())
@@ -33,17 +33,17 @@ impl Core {
     pub(super) async fn end_messages(
         &self,
         mins: &HashMap<QueueKey, u64>,
-        keep: Keep,
+        keep: PinScope,
     ) -> Result<(), BrokerError> {
         let mut of_topic: HashMap<u32, Vec<(u32, u64)>> = HashMap::new();
         for (key, min) in mins {
             of_topic.entry(key.topic).or_default().push((key.queue, *min));
         }
         // Raise the floor before visiting the ledgers, so that a new ledger starts above it.
-        self.floor.raise(mins, &self.store);
+        self.state.floor.raise(mins, &self.state.store);
         for group_topic in self.group_topics() {
             let Some(mins) = of_topic.get(&group_topic.topic) else { continue };
-            self.store.admit(Admit::Deletion)?;
+            self.state.store.admit(Admit::Deletion)?;
             if let Some(commit) = self.raise_ledger_floor(&group_topic, mins, keep) {
                 commit.await?;
             }
@@ -55,12 +55,12 @@ impl Core {
         &self,
         group_topic: &GroupTopic,
         mins: &[(u32, u64)],
-        keep: Keep,
+        keep: PinScope,
     ) -> Option<Commit> {
         let mut ledger = group_topic.open_ledger()?;
-        let (now, mut changes) = (self.now(), Vec::new());
+        let (now, mut changes) = (self.state.now(), Vec::new());
         ledger.raise_floor(now, mins, self.pinned_rows(group_topic, now, keep), &mut changes);
-        self.submit_if_any(group_topic, &changes)
+        self.settle.submit_if_any(group_topic, &changes)
     }
 
     /// Trims unleased messages older than their topic's `reserve.time` and returns their number.
@@ -68,7 +68,7 @@ impl Core {
     /// Their bytes stay in the log until the segment is dropped.
     pub(crate) async fn apply_topic_retention(&self, uptime: &Uptime) -> Result<u64, BrokerError> {
         let mut messages = 0;
-        for topic in self.catalog.topics() {
+        for topic in self.state.catalog.topics() {
             if let Some(hours) = reserved_hours(&topic.config) {
                 messages += self.drop_old_of_topic(&topic, hours, uptime).await?;
             }
@@ -84,30 +84,30 @@ impl Core {
     ) -> Result<u64, BrokerError> {
         let is_old = |stored_ms| uptime.age_ms(stored_ms) > hours.saturating_mul(3_600_000);
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
-        let (mut mins, pins) = (HashMap::new(), self.pins_of(topic, Keep::Waiting));
+        let (mut mins, pins) = (HashMap::new(), self.pins_of(topic, PinScope::Waiting));
         for queue in 0..u32::try_from(queues).unwrap_or(0) {
             let key = QueueKey { topic: topic.id, queue };
             let unread = pins.get(&key).and_then(|pins| pins.from).unwrap_or(u64::MAX);
             let young = self.first_younger(key, is_old).await?.min(unread);
-            if young > self.store.bounds(key).0 {
+            if young > self.state.store.bounds(key).0 {
                 mins.insert(key, young);
             }
         }
         if mins.is_empty() {
             return Ok(0);
         }
-        self.raise_floor(&mins, Keep::Waiting).await?;
-        for (key, pins) in self.pins_of(topic, Keep::All) {
+        self.raise_floor(&mins, PinScope::Waiting).await?;
+        for (key, pins) in self.pins_of(topic, PinScope::All) {
             // The messages below the bound have moved, and stay anyway.
-            let low = self.store.bounds(key).0;
+            let low = self.state.store.bounds(key).0;
             let first = pins.offsets.into_iter().find(|offset| *offset >= low);
             if let Some((min, first)) = mins.get_mut(&key).zip(first) {
                 *min = first.min(*min);
             }
         }
         let messages =
-            mins.iter().map(|(key, min)| min.saturating_sub(self.store.bounds(*key).0)).sum();
-        self.store.trim(mins).await?;
+            mins.iter().map(|(key, min)| min.saturating_sub(self.state.store.bounds(*key).0)).sum();
+        self.state.store.trim(mins).await?;
         Ok(messages)
     }
 
@@ -117,9 +117,9 @@ impl Core {
         key: QueueKey,
         is_old: impl Fn(i64) -> bool,
     ) -> Result<u64, StoreError> {
-        let (mut at, next) = self.store.bounds(key);
+        let (mut at, next) = self.state.store.bounds(key);
         while at < next {
-            let entries = self.store.entries(key, at, ENTRIES)?;
+            let entries = self.state.store.entries(key, at, ENTRIES)?;
             let Some(last) = entries.last() else { break };
             if let Some(young) = entries.iter().find(|entry| !is_old(entry.store_time_ms)) {
                 return Ok(young.offset);
@@ -134,13 +134,13 @@ impl Core {
     ///
     /// It can outlive its own topic, and older versions noted no arrival for it.
     pub(crate) fn lowest_given_up(&self) -> Result<Option<u64>, StoreError> {
-        let Some(topic) = self.catalog.topic(GIVEN_UP_TOPIC) else { return Ok(None) };
+        let Some(topic) = self.state.catalog.topic(GIVEN_UP_TOPIC) else { return Ok(None) };
         let key = QueueKey { topic: topic.id, queue: 0 };
-        let (mut at, next) = self.store.bounds(key);
-        let start = self.store.segments().first().map_or(0, |first| first.base);
+        let (mut at, next) = self.state.store.bounds(key);
+        let start = self.state.store.segments().first().map_or(0, |first| first.base);
         let mut lowest = None;
         while at < next {
-            let entries = self.store.entries(key, at, ENTRIES)?;
+            let entries = self.state.store.entries(key, at, ENTRIES)?;
             let Some(last) = entries.last() else { break };
             let positions = entries.iter().map(|entry| entry.position);
             lowest = positions.filter(|position| *position >= start).chain(lowest).min();
@@ -150,6 +150,6 @@ impl Core {
     }
 
     fn group_topics(&self) -> Vec<Arc<GroupTopic>> {
-        self.ledgers.read().values().cloned().collect()
+        self.state.ledgers.read().values().cloned().collect()
     }
 }

@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use tracing::info;
 use waybill_protocol::lite::{LiteGroup, expiration_minutes};
-use waybill_store::{Admit, Batch, Keyspace};
 
-use crate::core::Core;
+use super::Retainer;
 use crate::core::ledger::LITE_QUEUE;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
 use crate::core::state::lite::heads::{lite_queue, set_count};
@@ -18,27 +17,28 @@ use crate::rows::group::GroupInfo;
 use crate::rows::lite::{self as rows, Head};
 use crate::rows::meta::Uptime;
 use crate::rows::topic::TopicInfo;
+use waybill_store::{Admit, Batch, Keyspace};
 
 /// A member that has neither polled nor listed its names for this long loses them.
 const MEMBER_SILENCE_MS: i64 = 180_000;
 /// Rows per step.
 const PAGE: usize = 512;
 
-impl Core {
+impl Retainer {
     /// Removes all that has expired, and returns the number of lite topics among it.
     pub(crate) async fn expire_lite(&self, uptime: &Uptime) -> Result<u64, BrokerError> {
-        let group_topics: Vec<_> = self.ledgers.read().values().cloned().collect();
+        let group_topics: Vec<_> = self.state.ledgers.read().values().cloned().collect();
         for at in group_topics.iter().filter(|at| at.lite.get().is_some()) {
             self.tidy_group(at).await?;
         }
         let mut expired = 0;
         let mut from = Vec::new();
         // Visits the first row of each kind, topic and group.
-        while let Some((key, _)) = self.store.range(Keyspace::Lite, &from, &[], 1)?.pop() {
+        while let Some((key, _)) = self.state.store.range(Keyspace::Lite, &from, &[], 1)?.pop() {
             let Some((kind, topic, group, rest)) = rows::split(&key) else { break };
             let prefix = key.get(..key.len() - rest.len()).unwrap_or_default();
-            let has_group = |id| self.catalog.groups().iter().any(|group| group.id == id);
-            match self.catalog.topic_by_id(topic).filter(|_| group.is_none_or(has_group)) {
+            let has_group = |id| self.state.catalog.groups().iter().any(|group| group.id == id);
+            match self.state.catalog.topic_by_id(topic).filter(|_| group.is_none_or(has_group)) {
                 Some(topic) if kind == rows::HEAD => {
                     expired += self.expire_heads(&topic, uptime).await?;
                 }
@@ -52,13 +52,13 @@ impl Core {
 
     /// Forgets silent members, and catches up on what polls do in a group that has some.
     async fn tidy_group(&self, at: &GroupTopic) -> Result<(), BrokerError> {
-        let Some(group) = self.catalog.group(&at.group_name) else { return Ok(()) };
-        self.store.admit(Admit::State)?;
-        self.announce_lite(at.topic);
+        let Some(group) = self.state.catalog.group(&at.group_name) else { return Ok(()) };
+        self.state.store.admit(Admit::State)?;
+        self.state.announce_lite(at.topic);
         let writes = {
             let Some(mut ledger) = at.open_ledger() else { return Ok(()) };
-            let mut state = self.open_lite(&group, at);
-            let now = state.refresh(&mut ledger, self.now(), max_attempts(&group));
+            let mut state = self.state.open_lite(&group, at);
+            let now = state.refresh(&mut ledger, self.state.now(), max_attempts(&group));
             // A waiting poll holds the member's signal.
             let polls =
                 |id| state.contacts.get(id).is_some_and(|it| Arc::strong_count(&it.wakeup) > 1);
@@ -69,11 +69,11 @@ impl Core {
                 state.readers.forget(&client);
                 state.contacts.remove(&client);
             }
-            drop(self.submit_subscriptions(at, &mut state));
+            drop(self.state.submit_subscriptions(at, &mut state));
             state.wake(at);
             state.writes()
         };
-        self.store.barrier().await?;
+        self.state.store.barrier().await?;
         at.lite_state().settle(writes);
         while self.sweep_step(at)? {
             tokio::task::yield_now().await;
@@ -85,7 +85,7 @@ impl Core {
     fn sweep_step(&self, at: &GroupTopic) -> Result<bool, BrokerError> {
         let Some(ledger) = at.open_ledger() else { return Ok(false) };
         let mut state = at.lite_state();
-        self.sweep_lite(at, &mut state, &ledger)?;
+        self.state.sweep_lite(at, &mut state, &ledger)?;
         state.wake(at);
         Ok(state.readers.sweep_from().is_some_and(|after| !after.is_empty()))
     }
@@ -93,28 +93,28 @@ impl Core {
     async fn delete_rows(&self, prefix: &[u8]) -> Result<(), BrokerError> {
         let (mut from, to) = (prefix.to_vec(), rows::end_of(prefix));
         loop {
-            let page = self.store.range(Keyspace::Lite, &from, &to, PAGE)?;
+            let page = self.state.store.range(Keyspace::Lite, &from, &to, PAGE)?;
             let Some((last, _)) = page.last() else { return Ok(()) };
             from = [&last[..], &[0]].concat();
-            self.store.clean_up(Keyspace::Lite, page.iter().map(|(key, _)| key));
-            self.store.barrier().await?;
+            self.state.store.clean_up(Keyspace::Lite, page.iter().map(|(key, _)| key));
+            self.state.store.barrier().await?;
         }
     }
 
     async fn expire_heads(&self, topic: &TopicInfo, uptime: &Uptime) -> Result<u64, BrokerError> {
         let name = &topic.config.topic_name;
         let idle_ms = expiration_minutes(&topic.config.attributes).map(|minutes| minutes * 60_000);
-        let queues = self.topic_queues(topic.id);
-        let (min, _) = self.store.bounds(lite_queue(topic.id));
+        let queues = self.state.topic_queues(topic.id);
+        let (min, _) = self.state.store.bounds(lite_queue(topic.id));
         if idle_ms.is_none() && min <= queues.lite.lock().swept_below {
             return Ok(0);
         }
-        let mut groups = self.catalog.groups();
+        let mut groups = self.state.catalog.groups();
         groups.retain(|group| is_bound(group, name));
-        let size = (self.rows_at_once() / (groups.len() + 1)).clamp(1, PAGE);
+        let size = (self.state.rows_at_once() / (groups.len() + 1)).clamp(1, PAGE);
         let (mut after, mut expired, mut swept_below) = (Name::from(""), 0, min);
         loop {
-            let page = self.heads_after(topic.id, &after, size)?;
+            let page = self.state.heads_after(topic.id, &after, size)?;
             let Some((last, _)) = page.last() else { break };
             after = Name::clone(last);
             let mut ended = Vec::new();
@@ -135,7 +135,7 @@ impl Core {
         }
         queues.lite.lock().swept_below = swept_below;
         if expired > 0 {
-            self.metrics.lite_expired(expired);
+            self.state.metrics.lite_expired(expired);
             info!(topic = name, lite_topics = expired, "lite topics expired");
         }
         Ok(expired)
@@ -154,7 +154,7 @@ impl Core {
     ) -> Result<bool, BrokerError> {
         for group in groups {
             let is_wildcard = LiteGroup::of(&group.config.attributes).is_wildcard;
-            let at = self.find_group_topic(group.id, topic);
+            let at = self.state.find_group_topic(group.id, topic);
             let Some((at, ledger)) = at.as_deref().and_then(|at| Some((at, at.open_ledger()?)))
             else {
                 if is_wildcard && !is_dropped {
@@ -163,7 +163,7 @@ impl Core {
                 continue;
             };
             let state = at.lite_state();
-            let standing = self.standing_in(at, &state, name, head)?;
+            let standing = self.state.standing_in(at, &state, name, head)?;
             let reads =
                 is_wildcard || standing.has_position || !state.readers.subscribers(name).is_empty();
             let has_unread = standing.has_unread() && !is_dropped;
@@ -184,15 +184,15 @@ impl Core {
         if ended.is_empty() {
             return Ok(0);
         }
-        self.store.admit(Admit::State)?;
-        let queues = self.topic_queues(topic);
-        let counter = queues.next_offset(LITE_QUEUE, &self.store);
+        self.state.store.admit(Admit::State)?;
+        let queues = self.state.topic_queues(topic);
+        let counter = queues.next_offset(LITE_QUEUE, &self.state.store);
         let (deleted, commit) = {
             let _no_append = counter.lock();
             let mut heads = queues.lite.lock();
-            let (count, mut deleted) = (self.count_in(topic, &mut heads)?, HashSet::new());
+            let (count, mut deleted) = (self.state.count_in(topic, &mut heads)?, HashSet::new());
             for (name, head) in ended {
-                if self.latest_head(topic, &name, &heads)? == Some(head) {
+                if self.state.latest_head(topic, &name, &heads)? == Some(head) {
                     deleted.insert(name);
                 }
             }
@@ -205,7 +205,7 @@ impl Core {
                 heads.unwritten.insert(Name::clone(name), None);
             }
             set_count(topic, count.saturating_sub(deleted.len() as u64), &mut heads, &mut batch);
-            (deleted, self.store.submit(batch))
+            (deleted, self.state.store.submit(batch))
         };
         commit.await?;
         queues.lite.lock().unwritten.retain(|name, head| head.is_some() || !deleted.contains(name));

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use waybill_protocol::lite::LiteGroup;
 
-use crate::core::Core;
+use super::Retainer;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::lite::readers::Name;
 use crate::error::BrokerError;
@@ -14,11 +14,11 @@ use crate::rows::lite::Head;
 /// Lite topics per step.
 const PAGE: usize = 512;
 
-impl Core {
+impl Retainer {
     /// Counts the messages at these offsets of the parent that the group has yet to receive.
     ///
     /// The group's lite topics are those that it subscribes to or has read from.
-    pub(in crate::core) async fn unread_of_names(
+    pub(super) async fn unread_of_names(
         &self,
         group: &GroupInfo,
         at: &GroupTopic,
@@ -30,7 +30,7 @@ impl Core {
         let is_wildcard = LiteGroup::of(&group.config.attributes).is_wildcard;
         let (mut after, mut unread) = (Name::from(""), 0);
         loop {
-            let page = self.heads_after(at.topic, &after, PAGE)?;
+            let page = self.state.heads_after(at.topic, &after, PAGE)?;
             let Some((last, _)) = page.last() else { return Ok(unread) };
             after = Name::clone(last);
             for (name, head) in &page {
@@ -50,7 +50,7 @@ impl Core {
         offsets: &Range<u64>,
     ) -> Result<u64, BrokerError> {
         let state = at.lite_state();
-        let standing = self.standing_in(at, &state, name, head)?;
+        let standing = self.state.standing_in(at, &state, name, head)?;
         let reads =
             is_wildcard || standing.has_position || !state.readers.subscribers(name).is_empty();
         drop(state);
@@ -61,6 +61,6 @@ impl Core {
         if next.parent >= offsets.start && head.last < offsets.end {
             return Ok(head.count.saturating_sub(next.offset));
         }
-        Ok(self.count_of_name(at.topic, name, next.parent.max(offsets.start)..offsets.end)?)
+        Ok(self.state.count_of_name(at.topic, name, next.parent.max(offsets.start)..offsets.end)?)
     }
 }

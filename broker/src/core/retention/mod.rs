@@ -1,12 +1,14 @@
 //! Retention: truncates the log by age and disk usage, and moves pinned messages.
 //!
+//! It may use `receive` and the layers below it, but not `inspect`.
+//!
 //! - `plan`: chooses the segments to drop; pure
-//! - `room`: whether truncations fit on a nearly full disk; pure
+//! - `fit`: whether truncations fit on a nearly full disk; pure
 //! - `uptime`: measures message age; pure
 //! - `pass`, `state`: one pass over the log, and the state kept between passes
 //! - `pins`: the queued messages to keep
-//! - `admission`: refuses the sends that a full log could not drop
-//! - `floor`, `leases`: coordination with consumers
+//! - `lite_expiry`, `lite_unread`: idle lite topics, and the unread messages of lite groups
+//! - `leases`: coordination with consumers
 //! - `purge`: removes a topic's messages on request
 //! - `space`: the disk as retention counts it, and whether a transfer from another broker fits
 //! - `unread`, `forecast`: reports on unread messages that are dropped, or soon will be
@@ -32,22 +34,57 @@
 //! - The log may always use a twentieth of the disk. If other files exceed the ratio on their own,
 //!   shrinking the log to nothing would not help.
 
-pub(super) mod forecast;
-pub(super) mod leases;
-pub(crate) mod lite_expiry;
-pub(crate) mod lite_unread;
-pub(super) mod pass;
+mod fit;
+mod forecast;
+mod leases;
+mod lite_expiry;
+mod lite_unread;
+mod pass;
 mod pins;
-pub(super) mod plan;
+mod plan;
 mod purge;
-mod room;
 mod space;
-pub(super) mod state;
-pub(super) mod unread;
-pub(super) mod uptime;
+mod state;
+mod unread;
+mod uptime;
+
+use std::sync::Arc;
+
+use crate::core::append::Appender;
+use crate::core::settle::Settler;
+use crate::core::state::State;
 
 pub use crate::rows::meta::Uptime;
 pub(crate) use pass::Retention;
 pub use plan::{PinReason, Plan, Policy, TruncationCause, plan};
 pub use state::RetentionReport;
 pub(crate) use state::RetentionState;
+
+/// Derives the retention policy from the configuration.
+fn policy(retainer: &Retainer) -> Policy {
+    let config = retainer.state.config.load();
+    Policy {
+        age_ms: i64::try_from(config.file_reserved_time.saturating_mul(3_600_000))
+            .unwrap_or(i64::MAX),
+        // A full cache drops files, never messages.
+        disk_max_percent: if retainer.state.store.has_objects() {
+            100
+        } else {
+            config.disk_max_used_space_ratio
+        },
+        log_bytes_max: config.log_bytes_max,
+    }
+}
+
+/// Drops old messages, and keeps the pinned ones.
+pub struct Retainer {
+    state: Arc<State>,
+    append: Arc<Appender>,
+    settle: Arc<Settler>,
+}
+
+impl Retainer {
+    pub(super) fn new(state: &Arc<State>, append: &Arc<Appender>, settle: &Arc<Settler>) -> Self {
+        Self { state: Arc::clone(state), append: Arc::clone(append), settle: Arc::clone(settle) }
+    }
+}

@@ -7,10 +7,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use super::pins::{Arrivals, Keep};
+use super::pins::{Arrivals, PinScope};
 use super::plan::{Obstacles, PinReason, Plan, Policy, TruncationCause, plan, plan_around};
 use super::state::{RetentionReport, RetentionState};
-use crate::core::Core;
+use super::{Retainer, policy};
 use crate::error::BrokerError;
 use crate::rows::meta::Uptime;
 use waybill_store::{Health, Pins, SegmentInfo, Truncation};
@@ -32,45 +32,49 @@ const FULL_DISK_MOVE_DIVISOR: u64 = 4;
 
 /// Retention at work on the current core, with state that outlives that core.
 pub(crate) struct Retention<'a> {
-    pub(crate) core: Arc<Core>,
+    pub(crate) retainer: Arc<Retainer>,
     pub(crate) state: &'a Mutex<RetentionState>,
 }
 
 impl Retention<'_> {
     /// Updates the uptime and saves it periodically, or immediately if this is the `last` call.
     pub(crate) fn update_uptime(&self, last: bool) {
-        let core = &*self.core;
+        let retainer = &*self.retainer;
         let mut state = self.state.lock();
         // No periodic check precedes the last call, so a long gap does not indicate a pause.
-        state.update_uptime(core, if last { i64::MAX } else { ASLEEP_MS });
+        state.update_uptime(retainer, if last { i64::MAX } else { ASLEEP_MS });
         if last || state.saved.elapsed() >= SAVE_INTERVAL {
             state.saved = Instant::now();
-            state.save(core);
+            state.save(retainer);
         }
     }
 
     /// Returns the segments with times in uptime. Those with only deleted topics count as empty.
     pub(in crate::core) async fn segments_to_judge(
         &self,
-        core: &Core,
+        retainer: &Retainer,
         uptime: &Uptime,
     ) -> Result<Vec<SegmentInfo>, BrokerError> {
-        let living = self.first_living(core).await?;
+        let living = self.first_living(retainer).await?;
         let at = |date_ms| if date_ms == i64::MAX { date_ms } else { uptime.at(date_ms) };
         let judged = |info: SegmentInfo| SegmentInfo {
             first_ms: info.first_ms.map(at),
             newest_ms: info.newest_ms.filter(|_| info.end > living).map(at),
             ..info
         };
-        Ok(core.store().segments().into_iter().map(judged).collect())
+        Ok(retainer.state.store().segments().into_iter().map(judged).collect())
     }
 
     /// Returns the position of the first message that belongs to, or moved into, an existing topic.
-    async fn first_living(&self, core: &Core) -> Result<u64, BrokerError> {
+    async fn first_living(&self, retainer: &Retainer) -> Result<u64, BrokerError> {
         let mut living = self.state.lock().living;
-        let is_there = |topic| core.catalog().topic_by_id(topic).is_some();
+        let is_there = |topic| retainer.state.catalog().topic_by_id(topic).is_some();
         while !living.topic.is_some_and(is_there) {
-            let next = core.store().find_live_message(living.position, LIVING_BYTES, is_there)?;
+            let next = retainer.state.store().find_live_message(
+                living.position,
+                LIVING_BYTES,
+                is_there,
+            )?;
             if next == living {
                 break;
             }
@@ -78,15 +82,19 @@ impl Retention<'_> {
             self.state.lock().living = living;
             tokio::task::yield_now().await;
         }
-        let is_free =
-            core.store().segments().first().is_some_and(|first| first.end <= living.position);
-        let given_up = if is_free { core.lowest_given_up()? } else { None };
+        let is_free = retainer
+            .state
+            .store()
+            .segments()
+            .first()
+            .is_some_and(|first| first.end <= living.position);
+        let given_up = if is_free { retainer.lowest_given_up()? } else { None };
         Ok(given_up.map_or(living.position, |lowest| lowest.min(living.position)))
     }
 
     /// Returns the up-to-date uptime history.
-    pub(in crate::core) fn uptime(&self, core: &Core) -> Uptime {
-        self.state.lock().update_uptime(core, i64::MAX).clone()
+    pub(in crate::core) fn uptime(&self, retainer: &Retainer) -> Uptime {
+        self.state.lock().update_uptime(retainer, i64::MAX).clone()
     }
 
     /// Drops segments by the rules of [`crate::core::retention`].
@@ -94,23 +102,23 @@ impl Retention<'_> {
     /// # Errors
     /// The store cannot be read or written. The call can be retried.
     pub(crate) async fn truncate_log(&self) -> Result<RetentionReport, BrokerError> {
-        let core = &*self.core;
-        let store = core.store();
+        let retainer = &*self.retainer;
+        let store = retainer.state.store();
         if matches!(store.health(), Health::Failed(_)) {
             return Ok(RetentionReport::default());
         }
-        let policy = policy(core);
-        let is_full = core.is_volume_full();
+        let policy = policy(retainer);
+        let is_full = retainer.is_volume_full();
         if (is_full || policy.disk_max_percent < 100) && store.is_removing() {
             // The disk does not show yet what the last pass has freed.
             return Ok(RetentionReport { dropped: 0, moved: 0, remaining: 1, ..self.report() });
         }
         if is_full {
-            core.forget_delayed_of_deleted_topics().await?;
+            retainer.append.forget_delayed_of_deleted_topics().await?;
         }
-        let disk = core.limited_disk(policy)?;
-        let uptime = self.uptime(core);
-        let segments = self.segments_to_judge(core, &uptime).await?;
+        let disk = retainer.limited_disk(policy)?;
+        let uptime = self.uptime(retainer);
+        let segments = self.segments_to_judge(retainer, &uptime).await?;
         let wanted = plan(uptime.now(), policy, &segments, disk);
         let Some(expire) = wanted.start() else {
             if wanted.excess > 0 || wanted.filled_by_others {
@@ -124,7 +132,7 @@ impl Retention<'_> {
             Health::DiskFull if store.has_objects() => size / FULL_DISK_MOVE_DIVISOR,
             _ => size.max(store.batch_bytes_max()) * MOVE_SEGMENTS,
         };
-        let room = core.scarce_room().await?;
+        let space = retainer.scarce_space().await?;
         let newest_ms = segments.last().and_then(|active| active.newest_ms);
         let oldest_ms = uptime.now().saturating_sub(policy.age_ms);
         let arrivals = if is_full && newest_ms.is_some_and(|newest_ms| newest_ms < oldest_ms) {
@@ -135,21 +143,21 @@ impl Retention<'_> {
             Arrivals::All
         };
         let expired = wanted.end_of_expired();
-        let (mut plan, mut keep) = (wanted, Keep::Waiting);
-        let mut pins = core.pins(keep, arrivals).await;
+        let (mut plan, mut keep) = (wanted, PinScope::Waiting);
+        let mut pins = retainer.pins(keep, arrivals).await;
         let closed = segments.last().map_or(expire, |active| active.base);
         // Most passes need to know only the segments that are due. As a last resort, messages that
         // only wait for their redelivery give way, like any other unconsumed message.
-        for (until, kept) in [(expire, keep), (closed, keep), (closed, Keep::Leased)] {
+        for (until, kept) in [(expire, keep), (closed, keep), (closed, PinScope::Leased)] {
             if kept != keep {
-                let fewer = core.pins(kept, arrivals).await;
+                let fewer = retainer.pins(kept, arrivals).await;
                 if fewer == pins {
                     break;
                 }
                 (pins, keep) = (fewer, kept);
             }
             let bytes = store.pinned_bytes(until, expire, &pins).await?;
-            let obstacles = Obstacles { bytes, until, move_max, room, is_full };
+            let obstacles = Obstacles { bytes, until, move_max, space, is_full };
             plan = plan_around(uptime.now(), policy, &segments, disk, &obstacles);
             if plan.excess == 0 {
                 break;
@@ -195,30 +203,30 @@ impl Retention<'_> {
         start: u64,
         expire: u64,
         pins: &Pins,
-        keep: Keep,
+        keep: PinScope,
     ) -> Result<Truncation, BrokerError> {
-        let (core, store) = (&*self.core, self.core.store());
+        let (retainer, store) = (&*self.retainer, self.retainer.state.store());
         let cut = store.plan_truncation(start, expire, pins).await?;
         let mut mins = cut.mins().clone();
         // A message that has moved earlier may have lost its pin since.
         for queue in pins.keys() {
             mins.entry(*queue).or_insert_with(|| store.bounds(*queue).0);
         }
-        core.raise_floor(&mins, keep).await?;
-        Ok(store.truncate(cut, &core.pins(Keep::All, Arrivals::All).await).await?)
+        retainer.raise_floor(&mins, keep).await?;
+        Ok(store.truncate(cut, &retainer.pins(PinScope::All, Arrivals::All).await).await?)
     }
 
     /// Drops messages older than their topic's `reserve.time` and returns their number.
     pub(crate) async fn apply_topic_retention(&self) -> Result<u64, BrokerError> {
-        let core = &*self.core;
-        if matches!(core.store().health(), Health::Failed(_)) {
+        let retainer = &*self.retainer;
+        if matches!(retainer.state.store().health(), Health::Failed(_)) {
             return Ok(0);
         }
-        core.forget_notes().await;
-        let messages = core.apply_topic_retention(&self.uptime(core)).await?;
-        core.expire_lite(&self.uptime(core)).await?;
+        retainer.state.forget_notes().await;
+        let messages = retainer.apply_topic_retention(&self.uptime(retainer)).await?;
+        retainer.expire_lite(&self.uptime(retainer)).await?;
         if messages > 0 {
-            self.core.metrics.dropped_of_topics(messages);
+            self.retainer.state.metrics.dropped_of_topics(messages);
             info!(messages, "dropped messages older than their topic's reserve.time");
         }
         Ok(messages)
@@ -230,7 +238,7 @@ impl Retention<'_> {
     }
 
     fn remember(&self, report: RetentionReport) -> RetentionReport {
-        self.core.update_admission(Some(&report));
+        self.retainer.update_admission(Some(&report));
         self.state.lock().last = report;
         report
     }
@@ -242,11 +250,11 @@ impl Retention<'_> {
             moved -= segment.messages - dropped;
             messages += dropped;
             let bytes = segment.end.saturating_sub(segment.base);
-            self.core.metrics.dropped(cause.label(), bytes, dropped);
+            self.retainer.state.metrics.dropped(cause.label(), bytes, dropped);
         }
-        self.core.metrics.moved(done.moved_bytes);
+        self.retainer.state.metrics.moved(done.moved_bytes);
         let by_age = gone.iter().filter(|(_, cause)| *cause == TruncationCause::Age).count();
-        let stats = self.core.store().stats();
+        let stats = self.retainer.state.store().stats();
         info!(
             segments = gone.len(),
             by_age,
@@ -289,21 +297,5 @@ impl Retention<'_> {
                  lower mappedFileSizeCommitLog"
             ),
         }
-    }
-}
-
-/// Derives the retention policy from the configuration.
-pub(in crate::core) fn policy(core: &Core) -> Policy {
-    let config = core.config.load();
-    Policy {
-        age_ms: i64::try_from(config.file_reserved_time.saturating_mul(3_600_000))
-            .unwrap_or(i64::MAX),
-        // A full cache drops files, never messages.
-        disk_max_percent: if core.store.has_objects() {
-            100
-        } else {
-            config.disk_max_used_space_ratio
-        },
-        log_bytes_max: config.log_bytes_max,
     }
 }

@@ -1,7 +1,6 @@
 //! The queued messages that retention must keep: leased ones, and unfinished ones of some topics.
 
-use super::pass::policy;
-use crate::core::Core;
+use super::{Retainer, policy};
 use crate::core::ledger::Lease;
 use crate::core::state::attributes::keeps_unfinished;
 use crate::core::state::group_topic::GroupTopic;
@@ -10,7 +9,7 @@ use waybill_store::{Pins, QueueKey};
 
 /// The open rows that pin their messages. Each kind includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Keep {
+pub(super) enum PinScope {
     /// No row, for a purge.
     Nothing,
     /// Live leases, and all rows of a topic that keeps unfinished messages.
@@ -31,11 +30,11 @@ pub(super) enum Arrivals {
     Expired,
 }
 
-impl Core {
+impl Retainer {
     /// Returns the pins of all topics. Scans all leases.
-    pub(super) async fn pins(&self, keep: Keep, arrivals: Arrivals) -> Pins {
+    pub(super) async fn pins(&self, keep: PinScope, arrivals: Arrivals) -> Pins {
         let mut pins = Pins::new();
-        for topic in self.catalog.topics() {
+        for topic in self.state.catalog.topics() {
             let mut of_topic = self.pins_of(&topic, keep);
             if arrivals != Arrivals::All {
                 self.unpin_arrivals(&topic, arrivals, &mut of_topic);
@@ -52,10 +51,10 @@ impl Core {
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
         let key = |queue| QueueKey { topic: topic.id, queue };
         let bounds: Vec<_> =
-            (0..queues.cast_unsigned()).map(|queue| self.store.bounds(key(queue))).collect();
+            (0..queues.cast_unsigned()).map(|queue| self.state.store.bounds(key(queue))).collect();
         let mut ends: Vec<_> = bounds.iter().map(|(_, next)| *next).collect();
         if arrivals == Arrivals::Unfinished {
-            let group_topics = self.topic_queues(topic.id).group_topics();
+            let group_topics = self.state.topic_queues(topic.id).group_topics();
             if group_topics.is_empty() {
                 return;
             }
@@ -83,13 +82,13 @@ impl Core {
     }
 
     /// Returns the pins of a topic, with an entry for each queue that has open rows.
-    pub(super) fn pins_of(&self, topic: &TopicInfo, keep: Keep) -> Pins {
+    pub(super) fn pins_of(&self, topic: &TopicInfo, keep: PinScope) -> Pins {
         let mut pins = Pins::new();
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
         let kept = if keeps_unfinished(&topic.config) { queues.cast_unsigned() } else { 0 };
         let key = |queue| QueueKey { topic: topic.id, queue };
-        for group_topic in self.topic_queues(topic.id).group_topics() {
-            let is_pinned = self.pinned_rows(&group_topic, self.now(), keep);
+        for group_topic in self.state.topic_queues(topic.id).group_topics() {
+            let is_pinned = self.pinned_rows(&group_topic, self.state.now(), keep);
             let Some(ledger) = group_topic.open_ledger() else { continue };
             for (queue, offset, lease) in ledger.iter() {
                 let offsets = &mut pins.entry(key(queue)).or_default().offsets;
@@ -119,15 +118,17 @@ impl Core {
         &self,
         group_topic: &GroupTopic,
         at_ms: i64,
-        keep: Keep,
+        keep: PinScope,
     ) -> impl Fn(u32, u64, &Lease) -> bool {
         let topic = group_topic.topic;
-        let keeps = self.catalog.topic_by_id(topic).is_some_and(|it| keeps_unfinished(&it.config));
-        let long_ago_ms = self.now().saturating_sub(policy(self).age_ms);
+        let keeps =
+            self.state.catalog.topic_by_id(topic).is_some_and(|it| keeps_unfinished(&it.config));
+        let long_ago_ms = self.state.now().saturating_sub(policy(self).age_ms);
         move |queue, offset, lease| {
-            let has_moved = || offset < self.store.bounds(QueueKey { topic, queue }).0;
-            let waits = || keep == Keep::Waiting && lease.is_live(long_ago_ms) && has_moved();
-            keep != Keep::Nothing && (keep == Keep::All || keeps || lease.is_live(at_ms) || waits())
+            let has_moved = || offset < self.state.store.bounds(QueueKey { topic, queue }).0;
+            let waits = || keep == PinScope::Waiting && lease.is_live(long_ago_ms) && has_moved();
+            keep != PinScope::Nothing
+                && (keep == PinScope::All || keeps || lease.is_live(at_ms) || waits())
         }
     }
 }

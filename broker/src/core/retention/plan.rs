@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use waybill_store::{DiskUsage, PinnedBytes, SegmentInfo};
 
-use super::room::{Room, SegmentCost};
+use super::fit::{SegmentCost, TruncationSpace};
 
 /// The log may always use 1/`OWN_SHARE` of the disk, since freeing so little would not help.
 const OWN_SHARE: u64 = 20;
@@ -98,7 +98,7 @@ pub(in crate::core) struct Obstacles {
     /// The most bytes to move in one truncation.
     pub(in crate::core) move_max: u64,
     /// Set if the disk is so full that a truncation may not fit.
-    pub(in crate::core) room: Option<Room>,
+    pub(in crate::core) space: Option<TruncationSpace>,
     /// Whether the disk is full, so that sends are refused.
     pub(in crate::core) is_full: bool,
 }
@@ -184,7 +184,7 @@ pub fn plan(
         bytes: BTreeMap::new(),
         until: u64::MAX,
         move_max: 0,
-        room: None,
+        space: None,
         is_full: false,
     };
     plan_around(now_ms, policy, segments, disk, &none)
@@ -208,7 +208,7 @@ pub(in crate::core) fn plan_around(
     let oldest_ms = now_ms.saturating_sub(policy.age_ms);
     let freed = |segment: &SegmentInfo| size(segment).saturating_sub(obstacles.of(segment));
     let costs = obstacles.costs(known.clone());
-    let break_even = obstacles.room.map_or(Some(0), |room| room.break_even(&costs));
+    let break_even = obstacles.space.map_or(Some(0), |space| space.break_even(&costs));
     let at_least = if plan.excess > 0 { break_even.unwrap_or(0) } else { 0 };
     let mut excess = plan.excess;
     for segment in known.clone() {
@@ -237,8 +237,8 @@ pub(in crate::core) fn plan_around(
         moved += obstacles.of(segment);
         moved <= obstacles.move_max
     });
-    if let Some(room) = obstacles.room {
-        plan.drop.truncate(room.step(&costs));
+    if let Some(space) = obstacles.space {
+        plan.drop.truncate(space.step(&costs));
     }
     plan.remaining = reach - plan.drop.len();
     plan
@@ -360,7 +360,7 @@ mod tests {
     fn pinned(bytes: &[u64], move_max: u64) -> Obstacles {
         let delayed = |delayed: &u64| PinnedBytes { delayed: *delayed, ..PinnedBytes::default() };
         let bytes = (0..).step_by(100).zip(bytes.iter().map(delayed)).collect();
-        Obstacles { bytes, until: u64::MAX, move_max, room: None, is_full: false }
+        Obstacles { bytes, until: u64::MAX, move_max, space: None, is_full: false }
     }
 
     #[test]

@@ -4,14 +4,14 @@ use std::collections::{HashMap, HashSet};
 
 use tracing::info;
 use waybill_protocol::remoting::removal::Purged;
-use waybill_store::{Admit, QueueKey};
 
-use super::pins::Keep;
-use crate::core::Core;
+use super::Retainer;
+use super::pins::PinScope;
 use crate::error::BrokerError;
 use crate::rows::topic::TopicInfo;
+use waybill_store::{Admit, QueueKey};
 
-impl Core {
+impl Retainer {
     /// Durably removes a topic's queued messages, or those stored before a time, for all groups.
     ///
     /// Their leases end, and late acks have no effect. A purge that fails may have ended the
@@ -25,25 +25,25 @@ impl Core {
         before_ms: Option<i64>,
         dry_run: bool,
     ) -> Result<Purged, BrokerError> {
-        let (topic, now) = (self.topic(name)?, self.date());
+        let (topic, now) = (self.state.topic(name)?, self.state.date());
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
         let mut spans = Vec::new();
         let key = |queue| QueueKey { topic: topic.id, queue };
         for queue in 0..u32::try_from(queues).unwrap_or(0) {
-            let (low, next) = self.floor.bounds(key(queue), &self.store);
-            let end = before_ms.map_or(Ok(next), |ms| self.offset_at(key(queue), ms))?;
+            let (low, next) = self.state.floor.bounds(key(queue), &self.state.store);
+            let end = before_ms.map_or(Ok(next), |ms| self.state.offset_at(key(queue), ms))?;
             spans.push((queue, low, end));
         }
         let purged = Purged { now, ..self.count_purged(&topic, &spans).await? };
         if dry_run {
             return Ok(purged);
         }
-        self.store.admit(Admit::Deletion)?;
+        self.state.store.admit(Admit::Deletion)?;
         let mins: HashMap<_, _> = spans.iter().map(|(queue, _, end)| (key(*queue), *end)).collect();
         // The ledgers go first, so that a crash leaves no lease without its message.
-        self.end_messages(&mins, Keep::Nothing).await?;
-        self.store.trim(mins).await?;
-        for group_topic in self.topic_queues(topic.id).group_topics() {
+        self.end_messages(&mins, PinScope::Nothing).await?;
+        self.state.store.trim(mins).await?;
+        for group_topic in self.state.topic_queues(topic.id).group_topics() {
             group_topic.waiters.wake_each_queue();
         }
         info!(topic = name, messages = purged.messages, leases = purged.leased, "topic purged");
@@ -56,8 +56,8 @@ impl Core {
         topic: &TopicInfo,
         spans: &[(u32, u64, u64)],
     ) -> Result<Purged, BrokerError> {
-        let (now, mut leased, mut pinned) = (self.now(), 0, HashSet::new());
-        for group_topic in self.topic_queues(topic.id).group_topics() {
+        let (now, mut leased, mut pinned) = (self.state.now(), 0, HashSet::new());
+        for group_topic in self.state.topic_queues(topic.id).group_topics() {
             let Some(ledger) = group_topic.open_ledger() else { continue };
             for (queue, offset, lease) in ledger.iter() {
                 let span = spans.get(queue as usize).filter(|(.., end)| offset < *end);
@@ -70,15 +70,15 @@ impl Core {
             }
         }
         let queued: u64 = spans.iter().map(|(_, low, end)| end.saturating_sub(*low)).sum();
-        let has_readers = !self.topic_queues(topic.id).group_topics().is_empty();
-        let unread = self.unread_of(topic, spans, now, Keep::Nothing).await?.into_iter();
+        let has_readers = !self.state.topic_queues(topic.id).group_topics().is_empty();
+        let unread = self.unread_of(topic, spans, now, PinScope::Nothing).await?.into_iter();
         let unread = unread.filter(|unread| has_readers && unread.messages > 0);
-        let halves = self.open_halves();
+        let halves = self.append.open_halves();
         Ok(Purged {
             messages: queued + pinned.len() as u64,
             unfinished: unread.map(|unread| (unread.group, unread.messages)).collect(),
             leased,
-            delayed: self.delayed(topic),
+            delayed: self.append.delayed(topic),
             half: halves.iter().filter(|half| half.queue.topic == topic.id).count() as u64,
             now: 0,
         })

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::info;
 
+use super::Retainer;
 use super::plan::PinReason;
-use super::unread::UnreadCount;
-use crate::core::Core;
+use crate::core::state::floor::UnreadCount;
 use crate::rows::meta::{UPTIME, Uptime};
 use waybill_store::{Admit, Batch, Keyspace, LiveScan, QueueKey, StoreError};
 
@@ -49,20 +49,27 @@ pub(crate) struct RetentionState {
 
 impl RetentionState {
     /// Restores the state from the store.
-    pub(crate) fn restore(core: &Core) -> Result<Self, StoreError> {
-        let row = core.store().get(Keyspace::Meta, UPTIME)?;
+    pub(crate) fn restore(retainer: &Retainer) -> Result<Self, StoreError> {
+        let row = retainer.state.store().get(Keyspace::Meta, UPTIME)?;
         let uptime = row.and_then(|row| serde_json::from_slice(&row).ok()).unwrap_or_else(|| {
             // Older versions saved no uptime, but they were running when they stored their last
             // message.
-            let newest =
-                core.store().segments().iter().filter_map(|segment| segment.newest_ms).max();
+            let newest = retainer
+                .state
+                .store()
+                .segments()
+                .iter()
+                .filter_map(|segment| segment.newest_ms)
+                .max();
             Uptime::since(
-                newest.filter(|newest_ms| *newest_ms < i64::MAX).unwrap_or_else(|| core.date()),
+                newest
+                    .filter(|newest_ms| *newest_ms < i64::MAX)
+                    .unwrap_or_else(|| retainer.state.date()),
             )
         });
         let mut state = Self {
             uptime,
-            seen_ms: core.now(),
+            seen_ms: retainer.state.now(),
             saved: Instant::now(),
             forecast: Forecast::default(),
             living: LiveScan { position: 0, topic: None },
@@ -70,35 +77,39 @@ impl RetentionState {
             warned: None,
             restated_bytes: 0,
         };
-        state.uptime.observe(core.date(), 0);
+        state.uptime.observe(retainer.state.date(), 0);
         Ok(state)
     }
 
     /// Adds the elapsed time, capped at `longest_ms`, to the uptime and returns the result.
-    pub(in crate::core) fn update_uptime(&mut self, core: &Core, longest_ms: i64) -> &Uptime {
-        let now_ms = core.now();
+    pub(in crate::core) fn update_uptime(
+        &mut self,
+        retainer: &Retainer,
+        longest_ms: i64,
+    ) -> &Uptime {
+        let now_ms = retainer.state.now();
         let passed_ms = now_ms.saturating_sub(self.seen_ms).clamp(0, longest_ms);
         self.seen_ms = now_ms;
-        if self.uptime.observe(core.date(), passed_ms) {
+        if self.uptime.observe(retainer.state.date(), passed_ms) {
             info!(
                 "the clock jumped or the broker was paused; the gap does not count as message age"
             );
             self.saved = Instant::now();
-            self.save(core);
+            self.save(retainer);
         }
         &self.uptime
     }
 
     /// Saves the uptime.
-    pub(in crate::core) fn save(&self, core: &Core) {
-        if core.store().admit(Admit::State).is_err() {
+    pub(in crate::core) fn save(&self, retainer: &Retainer) {
+        if retainer.state.store().admit(Admit::State).is_err() {
             return;
         }
         if let Ok(row) = serde_json::to_vec(&self.uptime) {
             let mut batch = Batch::new();
             batch.put(Keyspace::Meta, UPTIME, &row);
             // No need to wait: a failed commit fails the whole store.
-            drop(core.store().submit(batch));
+            drop(retainer.state.store().submit(batch));
         }
     }
 }

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, HashMap};
 use tracing::warn;
 use waybill_protocol::names::DLQ_PREFIX;
 
-use super::pins::Keep;
-use crate::core::Core;
+use super::Retainer;
+use super::pins::PinScope;
 use crate::core::ledger::{LITE_QUEUE, Lease};
 use crate::core::state::attributes::keeps_unfinished;
 use crate::core::state::catalog::reserved_hours;
+use crate::core::state::floor::UnreadCount;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::lite::is_bound;
 use crate::error::BrokerError;
@@ -17,24 +18,13 @@ use crate::rows::meta::Uptime;
 use crate::rows::topic::TopicInfo;
 use waybill_store::QueueKey;
 
-/// The number of messages that a group has not finished on a topic.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnreadCount {
-    /// The topic.
-    pub topic: String,
-    /// The group. Without readers, this is the owner of a dead-letter topic, or else empty.
-    pub group: String,
-    /// Number of messages.
-    pub messages: u64,
-}
-
-impl Core {
+impl Retainer {
     /// Counts unfinished messages below these offsets that retention has not dropped yet.
     pub(crate) async fn unread(
         &self,
         mins: &HashMap<QueueKey, u64>,
     ) -> Result<Vec<UnreadCount>, BrokerError> {
-        self.count_unread(mins, i64::MAX, Keep::Waiting).await
+        self.count_unread(mins, i64::MAX, PinScope::Waiting).await
     }
 
     /// Like [`Self::unread`], but omits the rows that are pinned at `at_ms`.
@@ -42,17 +32,17 @@ impl Core {
         &self,
         mins: &HashMap<QueueKey, u64>,
         at_ms: i64,
-        keep: Keep,
+        keep: PinScope,
     ) -> Result<Vec<UnreadCount>, BrokerError> {
         let mut of_topic: BTreeMap<u32, Vec<(u32, u64, u64)>> = BTreeMap::new();
         for (key, min) in mins {
-            let (low, next) = self.floor.bounds(*key, &self.store);
+            let (low, next) = self.state.floor.bounds(*key, &self.state.store);
             of_topic.entry(key.topic).or_default().push((key.queue, low, (*min).min(next)));
         }
         let mut all = Vec::new();
         for (topic, mut spans) in of_topic {
             spans.sort_unstable();
-            let topic = self.catalog.topic_by_id(topic);
+            let topic = self.state.catalog.topic_by_id(topic);
             let Some(topic) = topic.filter(|topic| !keeps_unfinished(&topic.config)) else {
                 continue;
             };
@@ -68,7 +58,7 @@ impl Core {
         topic: &TopicInfo,
         spans: &[(u32, u64, u64)],
         at_ms: i64,
-        keep: Keep,
+        keep: PinScope,
     ) -> Result<Vec<UnreadCount>, BrokerError> {
         let name = &topic.config.topic_name;
         let unread = |group: &str, messages| UnreadCount {
@@ -76,10 +66,10 @@ impl Core {
             group: group.to_owned(),
             messages,
         };
-        let group_topics = self.topic_queues(topic.id).group_topics();
+        let group_topics = self.state.topic_queues(topic.id).group_topics();
         if group_topics.is_empty() {
             // Redriven and dismissed dead letters are no loss.
-            let marks = self.redrive_marks.0.lock();
+            let marks = self.state.redrive_marks.0.lock();
             let open = |&(queue, low, end): &(u32, u64, u64)| {
                 let key = QueueKey { topic: topic.id, queue };
                 let marked = marks.count(key, low).saturating_sub(marks.count(key, end));
@@ -88,7 +78,7 @@ impl Core {
             let messages = spans.iter().map(open).sum();
             return Ok(vec![unread(name.strip_prefix(DLQ_PREFIX).unwrap_or_default(), messages)]);
         }
-        let (groups, mut all) = (self.catalog.groups(), Vec::new());
+        let (groups, mut all) = (self.state.catalog.groups(), Vec::new());
         for at in &group_topics {
             let group = groups.iter().find(|group| group.id == at.group);
             let counts = unfinished(at, spans, self.pinned_rows(at, at_ms, keep));
@@ -112,14 +102,15 @@ impl Core {
         part: i64,
     ) -> Result<Vec<UnreadCount>, BrokerError> {
         let mut mins = HashMap::new();
-        for topic in self.catalog.topics() {
+        for topic in self.state.catalog.topics() {
             let Some(hours) = reserved_hours(&topic.config) else { continue };
             let old_ms = hours.saturating_mul(3_600_000 / part).saturating_mul(part - 1);
             let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
             for queue in 0..u32::try_from(queues).unwrap_or(0) {
                 let key = QueueKey { topic: topic.id, queue };
-                let young = self.first_after(key, |stored_ms| uptime.age_ms(stored_ms) > old_ms)?;
-                if young > self.store.bounds(key).0 {
+                let young =
+                    self.state.first_after(key, |stored_ms| uptime.age_ms(stored_ms) > old_ms)?;
+                if young > self.state.store.bounds(key).0 {
                     mins.insert(key, young);
                 }
             }
@@ -128,9 +119,9 @@ impl Core {
     }
 
     /// Counts and logs dropped unread messages.
-    pub(in crate::core) fn report_dropped(&self, unread: &[UnreadCount]) {
+    pub(super) fn report_dropped(&self, unread: &[UnreadCount]) {
         for UnreadCount { topic, group, messages } in unread {
-            self.metrics.unread_dropped(topic, group, *messages);
+            self.state.metrics.unread_dropped(topic, group, *messages);
             warn!(topic, group, messages, "unread messages were dropped by retention");
         }
     }

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_protocol::remoting::{AdoptableLease, ConfirmedDeliveries, GroupOverrides, Handover};
 
+use super::Settler;
 use crate::clients::liveness::MovedClient;
-use crate::core::Core;
 use crate::core::ledger::{DeliveryRef, Lease};
 use crate::core::state::group_topic::GroupTopic;
 use crate::error::BrokerError;
@@ -17,7 +17,7 @@ use waybill_store::{Admit, QueueKey};
 /// time, which makes up for a lost response and for a sidecar that died while sharing the client.
 const OFFER_AGAIN_MS: i64 = 25_000;
 
-impl Core {
+impl Settler {
     /// Makes deliveries adoptable. Those that have ended or changed meanwhile are skipped.
     ///
     /// # Errors
@@ -26,10 +26,10 @@ impl Core {
         &self,
         body: &ConfirmedDeliveries,
     ) -> Result<(), BrokerError> {
-        let Some(group_topic) = self.group_topic_by_name(&body.group, &body.topic)? else {
-            return Ok(self.prove_ownership().await?);
+        let Some(group_topic) = self.state.group_topic_by_name(&body.group, &body.topic)? else {
+            return Ok(self.state.prove_ownership().await?);
         };
-        self.store.admit(Admit::State)?;
+        self.state.store.admit(Admit::State)?;
         let commit = group_topic.open_ledger().and_then(|mut ledger| {
             let mut changes = Vec::new();
             for &(queue, offset, pop_time_ms) in &body.deliveries {
@@ -37,21 +37,27 @@ impl Core {
             }
             self.submit_if_any(&group_topic, &changes)
         });
-        self.wait_durable(commit, false).await
+        if let Some(commit) = commit {
+            commit.await?;
+        } else {
+            self.state.prove_ownership().await?;
+        }
+        Ok(())
     }
 
     /// Lists the most urgent leases to adopt and sets each client's `has_leases`. Scans all leases.
     pub(crate) fn leases_to_adopt(&self, clients: &mut [MovedClient]) -> Handover {
         let mut by_holder: HashMap<u32, &mut MovedClient> = HashMap::new();
         for client in clients {
-            let number = self.holders.numbers(std::slice::from_ref(&client.id)).into_iter().next();
+            let number =
+                self.state.holders.numbers(std::slice::from_ref(&client.id)).into_iter().next();
             by_holder.extend(number.map(|number| (number, client)));
         }
         if by_holder.is_empty() {
             return Handover::default();
         }
-        let group_topics: Vec<_> = self.ledgers.read().values().cloned().collect();
-        let (now, mut offers) = (self.now(), Vec::new());
+        let group_topics: Vec<_> = self.state.ledgers.read().values().cloned().collect();
+        let (now, mut offers) = (self.state.now(), Vec::new());
         for group_topic in &group_topics {
             let Some(ledger) = group_topic.open_ledger() else { continue };
             for (holder, client) in &mut by_holder {
@@ -87,16 +93,17 @@ impl Core {
         offset: u64,
         lease: &Lease,
     ) -> Option<AdoptableLease> {
-        let group = self.catalog.group(&group_topic.group_name)?;
+        let group = self.state.catalog.group(&group_topic.group_name)?;
         // The position only serves to name the message in a log line.
-        let entries = self.store.entries(QueueKey { topic: group_topic.topic, queue }, offset, 1);
+        let entries =
+            self.state.store.entries(QueueKey { topic: group_topic.topic, queue }, offset, 1);
         let handle = ReceiptHandle {
             start_offset: offset.cast_signed(),
             pop_time: lease.pop_time_ms,
             invisible_time: lease.invisible_ms,
             revive_queue_id: 0,
             topic_type: TopicType::Normal,
-            broker_name: self.config.load().broker_name.clone(),
+            broker_name: self.state.config.load().broker_name.clone(),
             queue_id: queue.cast_signed(),
             offset: offset.cast_signed(),
             commit_log_offset: entries
@@ -104,11 +111,12 @@ impl Core {
                 .pop()
                 .map(|it| it.position.cast_signed()),
         };
-        let (now, overrides) = (self.now(), GroupOverrides::understood(&group.config.attributes));
+        let (now, overrides) =
+            (self.state.now(), GroupOverrides::understood(&group.config.attributes));
         Some(AdoptableLease {
-            client: self.holders.name(lease.holder)?.to_string(),
+            client: self.state.holders.name(lease.holder)?.to_string(),
             group: group_topic.group_name.clone(),
-            topic: self.catalog.topic_by_id(group_topic.topic)?.config.topic_name.clone(),
+            topic: self.state.catalog.topic_by_id(group_topic.topic)?.config.topic_name.clone(),
             handle: handle.to_string(),
             reconsume_times: lease.attempts.saturating_sub(1).cast_signed(),
             age_ms: now - lease.pop_time_ms,

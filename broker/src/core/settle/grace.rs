@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::core::Core;
+use super::Settler;
 use crate::core::ledger::Lease;
 use crate::core::state::group_topic::lock_all;
 use waybill_store::Admit;
 
-/// The interval between calls of [`Core::watch_outage`].
+/// The interval between calls of [`Settler::watch_outage`].
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for a sidecar to find the broker again and renew a lease, or for the next one to adopt it.
 const MANAGED_GRACE_MS: i64 = 30_000;
@@ -33,18 +33,19 @@ const RECONNECT_PAUSE_MAX_MS: i64 = 144_000;
 /// Time for a client that has reconnected to make a call, and for its sidecar to adopt its leases.
 const RESUME_MS: i64 = 10_000;
 
-/// The state between two calls of [`Core::watch_outage`], in lease time.
+/// The state between two calls of [`Settler::watch_outage`], in lease time.
 #[derive(Debug, Default)]
 pub(crate) struct OutageWatch {
     rejected_since_ms: Option<i64>,
     outage_since_ms: Option<i64>,
 }
 
-impl Core {
+impl Settler {
     /// Gives a grace period to the leases that were live when the log was last served.
     pub(in crate::core) fn prolong_restored_leases(&self) {
-        let (served_ms, saved_ms) = (self.lease_clock.served_ms, self.lease_clock.saved_ms);
-        self.amend_leases(served_ms.min(self.now()), true, |lease| {
+        let (served_ms, saved_ms) =
+            (self.state.lease_clock.served_ms, self.state.lease_clock.saved_ms);
+        self.amend_leases(served_ms.min(self.state.now()), true, |lease| {
             // A crash may have swallowed the response. The next change counts the attempt again.
             let may_be_undelivered =
                 lease.pop_time_ms > saved_ms && is_managed(lease) && !lease.is_adoptable();
@@ -55,8 +56,8 @@ impl Core {
     /// Prolongs the restored leases of clients that must reconnect to their sidecar. Returns the
     /// time by which they have done so.
     pub(crate) fn prolong_for_reconnects(&self, clients: &[Arc<str>]) -> i64 {
-        let (now, holders) = (self.now(), self.holders.numbers(clients));
-        let served_ms = self.lease_clock.served_ms.min(now);
+        let (now, holders) = (self.state.now(), self.state.holders.numbers(clients));
+        let served_ms = self.state.lease_clock.served_ms.min(now);
         // gRPC's pauses grow by 1.6 with a jitter of a fifth, so each is below 3/4 of those before.
         let pause_ms = ((now - served_ms) / 4 * 3).min(RECONNECT_PAUSE_MAX_MS);
         let until_ms = now + pause_ms + RESUME_MS;
@@ -75,16 +76,16 @@ impl Core {
 
     /// Keeps leases alive through an outage of the running broker. Returns true at its end.
     pub(crate) fn watch_outage(&self, watch: &mut OutageWatch) -> bool {
-        let now = self.now();
-        if self.store.admit(Admit::State).is_ok() {
+        let now = self.state.now();
+        if self.state.store.admit(Admit::State).is_ok() {
             watch.rejected_since_ms = None;
         } else {
             watch.rejected_since_ms.get_or_insert(now);
         }
-        let stalled_for = self.store.object_stats().unwrap_or_default().stalled_for;
+        let stalled_for = self.state.store.object_stats().unwrap_or_default().stalled_for;
         let stalled_ms = i64::try_from(stalled_for.as_millis()).unwrap_or(i64::MAX);
         let blocked_ms = stalled_ms.max(now - watch.rejected_since_ms.unwrap_or(now));
-        if let Some(pause) = self.lease_clock.wind_unless_stopped() {
+        if let Some(pause) = self.state.lease_clock.wind_unless_stopped() {
             warn!(gap_ms = pause.end - pause.start, "the broker stood still; leases get more time");
             watch.outage_since_ms.get_or_insert(pause.start);
         }
@@ -104,12 +105,12 @@ impl Core {
     ///
     /// During an outage, rows would pile up, so only the call that ends it is `durable`.
     fn amend_leases(&self, since_ms: i64, durable: bool, amend: impl Fn(&mut Lease)) {
-        let mut group_topics: Vec<_> = self.ledgers.read().values().cloned().collect();
+        let mut group_topics: Vec<_> = self.state.ledgers.read().values().cloned().collect();
         group_topics.sort_by_key(|group_topic| (group_topic.group, group_topic.topic));
         // A clock that has stopped catches up here, so no ledger sees the time before its grace.
         let mut slots = lock_all(&group_topics);
-        self.lease_clock.catch_up();
-        let now = self.now();
+        self.state.lease_clock.catch_up();
+        let now = self.state.now();
         let from_ms = (now / STEP_MS + 1) * STEP_MS;
         // A quick restart must not hold back what is about to be redelivered.
         let added_max_ms = 2 * (now - since_ms).max(0);
@@ -124,7 +125,7 @@ impl Core {
             (lease != *before || may_be_unsaved).then_some(lease)
         };
         // A full disk keeps its last space for acks.
-        let has_space = self.store.admit(Admit::Append).is_ok();
+        let has_space = self.state.store.admit(Admit::Append).is_ok();
         for (group_topic, slot) in group_topics.iter().zip(&mut slots) {
             if slot.closed {
                 continue;

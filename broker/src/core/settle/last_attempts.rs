@@ -5,23 +5,24 @@
 //! however many there are.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
+use std::iter::once;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::forward::{PendingCommit, letters};
-use crate::core::ledger::LedgerChange;
-use crate::core::receive::candidates::{LogCandidates, ResolvedPop};
+use super::Settler;
+use super::dead_letters::{DeadLetter, letters};
+use super::outcome::Outcome;
+use crate::core::append::delay::deliver::DeliveryStep;
+use crate::core::ledger::{Ledger, LedgerChange};
+use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
-use crate::core::state::record::record_changes;
-use crate::core::{Core, DeliveryStep};
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
-use waybill_store::{Admit, Batch};
+use waybill_store::Admit;
 
 /// Deadlines within this many milliseconds share one scan.
 const COALESCE_MS: i64 = 200;
@@ -81,7 +82,7 @@ impl LastAttempts {
     }
 }
 
-impl Core {
+impl Settler {
     /// Schedules a scan for the earliest last attempt among these changes.
     pub(in crate::core) fn note_last_attempts(
         &self,
@@ -107,7 +108,7 @@ impl Core {
         group: &GroupInfo,
     ) {
         group_topic.set_attempts(group);
-        self.last_attempts.note((group_topic.group, group_topic.topic), self.now());
+        self.last_attempts.note((group_topic.group, group_topic.topic), self.state.now());
     }
 
     /// Durably dead-letters the exhausted messages of the next ledger that is due.
@@ -115,83 +116,74 @@ impl Core {
     /// # Errors
     /// The store rejects writes.
     pub async fn end_last_attempts(&self) -> Result<DeliveryStep, BrokerError> {
-        let now = self.now();
+        let now = self.state.now();
         let wait = |until: Option<i64>| {
             DeliveryStep::Wait(until.map(|until| u64::try_from(until).unwrap_or(0)))
         };
-        if self.store.admit(Admit::Append).is_err() {
+        if self.state.store.admit(Admit::Append).is_err() {
             return Ok(wait(Some(now.saturating_add(DISK_FULL_RETRY_MS))));
         }
         let (group, topic) = match self.last_attempts.take(now) {
             Ok(key) => key,
             Err(until) => return Ok(wait(until)),
         };
-        let Some(group_topic) = self.find_group_topic(group, topic) else {
+        let Some(group_topic) = self.state.find_group_topic(group, topic) else {
             return Ok(DeliveryStep::Moved(0));
         };
-        let group = self
-            .catalog
-            .group(&group_topic.group_name)
-            .filter(|group| group.id == group_topic.group);
-        let (Some(group), Some(topic)) = (group, self.catalog.topic_by_id(topic)) else {
+        let catalog = &self.state.catalog;
+        let has_group = catalog.group(&group_topic.group_name).is_some_and(|it| it.id == group);
+        if !has_group || catalog.topic_by_id(topic).is_none() {
             return Ok(DeliveryStep::Moved(0));
-        };
+        }
+        let bytes_max = self.state.payload_bytes_max();
         // These messages were already delivered, so current filters do not apply.
-        let resolved = ResolvedPop {
-            group,
+        let filter = Filter::All;
+        let mut source = LogCandidates::of_topic(
+            &self.state,
             topic,
-            queues: 0..0,
-            filter: Filter::All,
-            group_topic: Arc::clone(&group_topic),
+            &group_topic.group_name,
+            &filter,
+            bytes_max,
+        );
+        let exhausted = once(Outcome::Exhausted(&mut source));
+        let mut settlement = match group_topic.open_ledger() {
+            Some(ledger) => self.apply(&group_topic, ledger, self.state.now(), exhausted),
+            None => return Ok(DeliveryStep::Moved(0)),
         };
-        let mut source = LogCandidates::new(self, &resolved, self.payload_bytes_max());
-        let Some((moved, commit)) = self.end_exhausted(&resolved, &mut source) else {
+        if settlement.applied == 0 {
             if let Some(position) = source.away() {
                 // If this fails, the ledger's own retry is already scheduled.
-                self.fetch_body(position).await?;
-                self.last_attempts.note((group_topic.group, group_topic.topic), self.now());
+                self.state.fetch_body(position).await?;
+                self.last_attempts.note((group_topic.group, group_topic.topic), self.state.now());
             }
             return Ok(DeliveryStep::Moved(0));
-        };
-        commit.done().await?;
+        }
+        self.complete(&group_topic, &mut settlement).await?;
         // This may unblock message groups and free capacity under the in-flight limit.
         group_topic.waiters.wake_each_queue();
-        if self.suspects.has(group_topic.group) {
-            self.wake_group(group_topic.group);
-        }
-        Ok(DeliveryStep::Moved(moved))
+        Ok(DeliveryStep::Moved(settlement.effects.len()))
     }
 
-    fn end_exhausted(
+    /// Ends the rows of [`Outcome::Exhausted`], schedules the next scan and returns the letters.
+    pub(super) fn end_exhausted(
         &self,
-        resolved: &ResolvedPop,
+        group_topic: &GroupTopic,
+        ledger: &mut Ledger,
+        now: i64,
         source: &mut LogCandidates<'_>,
-    ) -> Option<(usize, PendingCommit)> {
-        let mut changes = Vec::new();
-        let mut ledger = resolved.group_topic.open_ledger()?;
-        let now = self.now();
-        let ended = ledger.end_exhausted(
-            now,
-            max_attempts(&resolved.group),
-            LETTERS_MAX,
-            source,
-            &mut changes,
-        );
+        changes: &mut Vec<LedgerChange>,
+    ) -> Vec<DeadLetter> {
+        // The catalog has a raised limit before the ledger does.
+        let Some(group) = self.state.catalog.group(&group_topic.group_name) else {
+            return Vec::new();
+        };
+        let ended = ledger.end_exhausted(now, max_attempts(&group), LETTERS_MAX, source, changes);
         if let Some(next_ms) = ended.next_ms {
             let together =
                 if next_ms > now { next_ms.saturating_add(COALESCE_MS) } else { next_ms };
-            self.last_attempts.note((resolved.group.id, resolved.topic.id), together);
+            self.last_attempts.note((group_topic.group, group_topic.topic), together);
         }
-        if changes.is_empty() {
-            return None;
-        }
-        let mut batch = Batch::new();
-        record_changes(&mut batch, resolved.group.id, resolved.topic.id, &changes);
-        let dead = letters(source, &ended.dead);
-        Some((
-            ended.dead.len(),
-            self.submit_with_dead_letters(&resolved.group.config.group_name, dead, batch),
-        ))
+        letters(source, &ended.dead)
     }
 
     /// Waits until a new last attempt ends before all others, or for at most `limit`.

@@ -1,10 +1,44 @@
-//! Every end or change of a lease.
+//! Every end or change of a lease that a consumer, an administrator or a timer asks for.
+//!
+//! It may use `append`, `state` and `ledger`, and delivers nothing.
+//!
+//! - `outcome`, `apply`: what can become of a lease, and the one function that makes it so
+//! - `ack`, `forward`, `send_back`, `release`, `last_attempts`: choose outcomes and apply them
+//! - `dead_letters`, `origin`, `late_acks`: the other rows that an outcome writes
+//! - `grace`, `adoption`: keep leases alive through an outage, or a change of sidecar
 
 pub(crate) mod ack;
 pub(crate) mod adoption;
+pub(crate) mod apply;
+pub(crate) mod dead_letters;
 pub(crate) mod forward;
 pub(crate) mod grace;
 pub(crate) mod last_attempts;
+pub(crate) mod late_acks;
 pub(crate) mod origin;
+pub(crate) mod outcome;
 pub(crate) mod release;
 pub(crate) mod send_back;
+
+use std::sync::Arc;
+
+use crate::core::append::Appender;
+use crate::core::state::State;
+use last_attempts::LastAttempts;
+
+/// Ends and changes leases.
+pub struct Settler {
+    state: Arc<State>,
+    append: Arc<Appender>,
+    last_attempts: LastAttempts,
+}
+
+impl Settler {
+    pub(super) fn new(state: &Arc<State>, append: &Arc<Appender>) -> Self {
+        Self {
+            state: Arc::clone(state),
+            append: Arc::clone(append),
+            last_attempts: LastAttempts::default(),
+        }
+    }
+}

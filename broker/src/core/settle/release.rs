@@ -1,11 +1,14 @@
-//! Releases the leases of lost and silent clients.
+//! Releases the leases of lost and silent clients, and those that no client got.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use parking_lot::MappedMutexGuard;
+
+use super::Settler;
+use super::outcome::Outcome;
 use crate::clients::liveness::{ExpiredClients, Expiry};
-use crate::core::Core;
-use crate::core::ledger::{ChangedBy, Lease, LeaseChange};
+use crate::core::ledger::{ChangedBy, DeliveryRef, Lease, LeaseChange, Ledger};
 use crate::core::state::group_topic::GroupTopic;
 use crate::error::BrokerError;
 use waybill_store::{Admit, Commit};
@@ -13,10 +16,10 @@ use waybill_store::{Admit, Commit};
 /// A lease that ends within this time may expire before the next check of lost clients.
 const EXPIRING_MS: i64 = 2_000;
 
-impl Core {
+impl Settler {
     /// Returns the ids of clients that have leases, or had some at startup.
     pub(crate) fn holders(&self) -> Vec<Arc<str>> {
-        self.holders.names()
+        self.state.holders.names()
     }
 
     /// Releases these clients' leases in all groups. Returns their number, and the commits.
@@ -40,14 +43,14 @@ impl Core {
         let lost = gone.lost.iter().map(|id| (&**id, Expiry::Lost));
         let clients = lost.chain(gone.silent.iter().map(|id| (&**id, Expiry::Silent)));
         let holders: HashMap<u32, (&str, Expiry)> = clients
-            .map(|(id, expiry)| (self.holders.find(Some(id)), (id, expiry)))
+            .map(|(id, expiry)| (self.state.holders.find(Some(id)), (id, expiry)))
             .filter(|(holder, _)| *holder != 0)
             .collect();
         if holders.is_empty() {
             return Ok((0, Vec::new()));
         }
-        let group_topics: Vec<_> = self.ledgers.read().values().cloned().collect();
-        self.store.admit(Admit::State)?;
+        let group_topics: Vec<_> = self.state.ledgers.read().values().cloned().collect();
+        self.state.store.admit(Admit::State)?;
         let is_over = |lease: &Lease| {
             holders.get(&lease.holder).is_some_and(|&(id, expiry)| {
                 (expiry == Expiry::Lost || !lease.client_chose_duration) && is_expired(id, expiry)
@@ -56,27 +59,27 @@ impl Core {
         let left = holders.iter().filter(|(_, (id, _))| has_left(id));
         let left: HashSet<u32> = left.map(|(holder, _)| *holder).collect();
         let mut leased = self.count_by_holder(&group_topics, is_over);
-        leased.extend(self.suspects.last_loads.lock().iter());
+        leased.extend(self.state.suspects.last_loads.lock().iter());
         let mut released = 0;
         let mut commits = Vec::new();
         for group_topic in group_topics {
-            let mut changes = Vec::new();
             let Some(mut ledger) = group_topic.open_ledger() else { continue };
-            if !left.is_empty() {
-                let has_stopped = |lease: &Lease| left.contains(&lease.holder) && is_over(lease);
-                released +=
-                    ledger.release_of_stopped_holders(self.now(), has_stopped, &mut changes);
-            }
+            let now = self.state.now();
             let died_with = |lease: &Lease| {
-                is_over(lease).then(|| leased.get(&lease.holder).copied().unwrap_or(1))
+                let has_died = !left.contains(&lease.holder) && is_over(lease);
+                has_died.then(|| leased.get(&lease.holder).copied().unwrap_or(1))
             };
-            released += ledger.release_of_lost_holders(self.now(), died_with, 0, &mut changes);
-            commits.extend(self.submit_if_any(&group_topic, &changes));
-            drop(ledger);
-            if !changes.is_empty() {
-                self.suspects.add(group_topic.group);
-                group_topic.waiters.wake_each_queue();
+            let mut releases = ledger.releases_of_lost_holders(now, died_with, 0);
+            if !left.is_empty() {
+                for (delivery, lease) in ledger.expiring(now, i64::MAX) {
+                    if left.contains(&lease.holder) && is_over(lease) {
+                        let release = LeaseChange::new(delivery, 0, ChangedBy::Broker);
+                        releases.push(LeaseChange { has_stopped: true, ..release });
+                    }
+                }
             }
+            released += releases.len();
+            commits.extend(self.release(&group_topic, ledger, now, &releases));
         }
         Ok((released as u64, commits))
     }
@@ -87,16 +90,16 @@ impl Core {
     /// lethal message would use up the attempts of its whole batch. A client that comes back can
     /// still acknowledge and extend.
     pub(crate) fn record_likely_deaths(&self, cut_off: &[Arc<str>]) {
-        let holders = self.holders.numbers(cut_off);
-        let mut loads = self.suspects.last_loads.lock();
+        let holders = self.state.holders.numbers(cut_off);
+        let mut loads = self.state.suspects.last_loads.lock();
         loads.retain(|holder, _| holders.contains(holder));
-        if holders.is_empty() || self.store.admit(Admit::State).is_err() {
+        if holders.is_empty() || self.state.store.admit(Admit::State).is_err() {
             return;
         }
         let is_cut_off = |lease: &Lease| holders.contains(&lease.holder);
-        let group_topics: Vec<_> = self.ledgers.read().values().cloned().collect();
+        let group_topics: Vec<_> = self.state.ledgers.read().values().cloned().collect();
         let is_expiring = |group_topic: &&Arc<GroupTopic>| {
-            let now = self.now();
+            let now = self.state.now();
             group_topic.open_ledger().is_some_and(|ledger| {
                 ledger.expiring(now, now + EXPIRING_MS).any(|(_, lease)| is_cut_off(lease))
             })
@@ -109,8 +112,8 @@ impl Core {
             loads.entry(holder).or_insert(load);
         }
         for group_topic in expiring {
-            let Some(mut ledger) = group_topic.open_ledger() else { continue };
-            let now = self.now();
+            let Some(ledger) = group_topic.open_ledger() else { continue };
+            let now = self.state.now();
             let deaths: Vec<_> = ledger
                 .expiring(now, now + EXPIRING_MS)
                 .filter_map(|(delivery, lease)| {
@@ -121,12 +124,8 @@ impl Core {
                     })
                 })
                 .collect();
-            let mut changes = Vec::new();
-            ledger.change_many(now, &deaths, &mut changes);
             // No need to wait: if the write fails, the leases simply expire.
-            drop(self.submit_if_any(group_topic, &changes));
-            drop(ledger);
-            self.suspects.add(group_topic.group);
+            drop(self.release(group_topic, ledger, now, &deaths));
         }
     }
 
@@ -139,10 +138,32 @@ impl Core {
         let mut leased = HashMap::new();
         for group_topic in group_topics {
             let Some(ledger) = group_topic.open_ledger() else { continue };
-            for lease in ledger.leased(self.now()).filter(|lease| include(lease)) {
+            for lease in ledger.leased(self.state.now()).filter(|lease| include(lease)) {
                 *leased.entry(lease.holder).or_default() += 1;
             }
         }
         leased
+    }
+
+    /// Releases messages that their client never got, without counting the attempt.
+    pub(in crate::core) fn release_undelivered(
+        &self,
+        group_topic: &GroupTopic,
+        deliveries: impl Iterator<Item = DeliveryRef>,
+    ) {
+        let releases: Vec<_> = deliveries.map(LeaseChange::undelivered).collect();
+        let Some(ledger) = group_topic.open_ledger() else { return };
+        // No need to wait: if the write fails, the store is reopened and the leases simply expire.
+        drop(self.release(group_topic, ledger, self.state.now(), &releases));
+    }
+
+    fn release(
+        &self,
+        group_topic: &GroupTopic,
+        ledger: MappedMutexGuard<'_, Ledger>,
+        now_ms: i64,
+        releases: &[LeaseChange],
+    ) -> Option<Commit> {
+        self.apply(group_topic, ledger, now_ms, releases.iter().copied().map(Outcome::Retry)).commit
     }
 }

@@ -8,11 +8,14 @@ use waybill_protocol::message::{StoredMessage, offset_msg_id, properties};
 use waybill_protocol::names::retry_topic_of_group;
 use waybill_protocol::remoting::{RetrySchedule, SubscriptionGroupConfig};
 
-use super::forward::record_origin;
+use super::Settler;
+use super::dead_letters::record_origin;
+use super::forward::Forward;
+use super::outcome::Effect;
 use crate::core::append::deduplication::copies::leave_window;
 use crate::core::append::delay::{level_ms, leveled, note_timer};
-use crate::core::ledger::{ChangeOutcome, ChangedBy, LeaseChange};
-use crate::core::{Core, Forward, OutgoingMessage, Send};
+use crate::core::append::request::{OutgoingMessage, Send};
+use crate::core::ledger::{ChangedBy, LeaseChange};
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 
@@ -27,13 +30,13 @@ pub struct SendBack {
     pub retries: Option<i32>,
 }
 
-impl Core {
+impl Settler {
     /// Durably schedules a redelivery, or dead-letters on request or after the last attempt.
     ///
     /// # Errors
-    /// The group does not exist; see also [`Core::forward_to_dead_letters`] and [`Core::send`].
+    /// The group does not exist; see also [`Settler::forward_to_dead_letters`] and `Appender::send`.
     pub async fn send_back(&self, back: &SendBack) -> Result<(), BrokerError> {
-        let group = self.group(&back.forward.group)?;
+        let group = self.state.group(&back.forward.group)?;
         let retries =
             u32::try_from(back.retries.unwrap_or(group.config.retry_max_times)).unwrap_or(0);
         let Some(level) = u32::try_from(back.delay_level).ok() else {
@@ -42,7 +45,8 @@ impl Core {
         let Some(handle) = back.forward.handle else {
             return self.retry_copy(back, &group, retries, level).await;
         };
-        let group_topic = self.group_topic_by_name(&back.forward.group, &back.forward.topic)?;
+        let group_topic =
+            self.state.group_topic_by_name(&back.forward.group, &back.forward.topic)?;
         let lease = group_topic.and_then(|group_topic| {
             group_topic.open_ledger()?.get(handle.queue, handle.offset).copied()
         });
@@ -52,12 +56,12 @@ impl Core {
         }
         let invisible_ms = match level {
             0 => RetrySchedule::of(&group.config).delay_ms(attempts),
-            level => level_ms(&self.config.load().message_delay_level, level).1,
+            level => level_ms(&self.state.config.load().message_delay_level, level).1,
         };
         let entry = LeaseChange::new(handle, invisible_ms, ChangedBy::Client);
-        let outcomes = self.change(&back.forward.group, &back.forward.topic, &[entry]).await?;
-        match outcomes.first() {
-            Some(ChangeOutcome::Changed { .. } | ChangeOutcome::AlreadyDone) => Ok(()),
+        let effects = self.change(&back.forward.group, &back.forward.topic, &[entry]).await?;
+        match effects.first() {
+            Some(Effect::Changed { .. } | Effect::AlreadyDone) => Ok(()),
             _ => Err(BrokerError::StaleHandle("the handle names no live delivery".into())),
         }
     }
@@ -82,20 +86,20 @@ impl Core {
             return Ok(());
         }
         let name = retry_topic_of_group(&group.config.group_name);
-        self.create_future_topic(&name).await?;
-        let topic = self.topic(&name)?;
+        self.state.create_future_topic(&name).await?;
+        let topic = self.state.topic(&name)?;
         let queues = topic.config.write_queue_nums.cast_unsigned();
-        let queue = self.topic_queues(topic.id).next_round_robin(queues);
+        let queue = self.state.topic_queues(topic.id).next_round_robin(queues);
         let mut raw = message.properties.clone();
         leave_window(&mut raw);
         // The retry's own delay replaces the evidence of an earlier one.
         note_timer(&mut raw, message.born_timestamp, None);
-        let id = offset_msg_id(self.store_host(), position.cast_signed());
+        let id = offset_msg_id(self.state.store_host(), position.cast_signed());
         record_origin(&mut raw, &message.topic, &id);
         properties::set(&mut raw, properties::REAL_TOPIC, &name);
         properties::set(&mut raw, properties::REAL_QID, &queue.to_string());
         let (level, delay_ms) = self.retry_delay(group, level, earlier.saturating_add(1));
-        let delay = leveled(&raw, level, self.date().saturating_add(delay_ms));
+        let delay = leveled(&raw, level, self.state.date().saturating_add(delay_ms));
         let copy = OutgoingMessage {
             flag: message.flag,
             body: message.body,
@@ -111,7 +115,7 @@ impl Core {
             reconsume_times: message.reconsume_times.saturating_add(1),
             messages: vec![copy],
         };
-        self.send_at(send, (delay_ms > 0).then_some(delay.due_ms)).await.map(drop)
+        self.append.send_at(send, (delay_ms > 0).then_some(delay.due_ms)).await.map(drop)
     }
 
     /// Returns the level that a retry copy shows after `failures` deliveries, and its delay in
@@ -119,11 +123,11 @@ impl Core {
     fn retry_delay(&self, group: &GroupInfo, asked: u32, failures: u32) -> (u32, i64) {
         // Apache's retries begin at level 3, which is also the default policy.
         let level = if asked > 0 { asked } else { failures.saturating_add(2) };
-        let (level, level_ms) = level_ms(&self.config.load().message_delay_level, level);
+        let (level, level_ms) = level_ms(&self.state.config.load().message_delay_level, level);
         let schedule = RetrySchedule::of(&group.config);
         if asked > 0 || schedule == RetrySchedule::of(&SubscriptionGroupConfig::default()) {
             return (level, level_ms);
         }
-        (level, schedule.delay_ms(failures).min(self.delay_max_ms()))
+        (level, schedule.delay_ms(failures).min(self.append.delay_max_ms()))
     }
 }

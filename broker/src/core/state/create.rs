@@ -1,18 +1,16 @@
-//! Creating and changing topics and groups, on request or on first use.
+//! Creates topics and groups on first use.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tracing::{info, warn};
-use waybill_protocol::names::{self, validate_group, validate_topic};
+use waybill_protocol::names;
+use waybill_protocol::names::{validate_group, validate_topic};
 use waybill_protocol::remoting::overrides::SLOTS;
-use waybill_protocol::remoting::{GroupLimits, Slots, SubscriptionGroupConfig, TopicConfig};
+use waybill_protocol::remoting::{Slots, SubscriptionGroupConfig, TopicConfig};
 
-use super::catalog::{MESSAGE_TYPE, reserved_hours};
-use super::group_topic::lock_all;
-use crate::core::Core;
-use crate::core::ledger::Ledger;
-use crate::core::manage::shrink::{ReadQueues, Reader};
+use super::State;
+use super::catalog::MESSAGE_TYPE;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
@@ -25,158 +23,7 @@ pub(in crate::core) const BENCHMARK_TOPIC: &str = "BenchmarkTest";
 /// From this many topics on, the log warns of every thousandth that a first send creates.
 const MANY_TOPICS: usize = 10_000;
 
-impl Core {
-    /// Creates or updates a topic. `make` derives the new settings from the old ones.
-    ///
-    /// # Errors
-    /// The name or a setting is invalid, `reserve.time` exceeds the broker's retention time, or a
-    /// queue to be removed still has unfinished messages.
-    pub async fn put_topic(
-        &self,
-        name: &str,
-        make: impl FnOnce(Option<&TopicConfig>) -> Result<TopicConfig, BrokerError>,
-    ) -> Result<Arc<TopicInfo>, BrokerError> {
-        check_topic_name(name)?;
-        self.store.admit(Admit::State)?;
-        let (info, is_new, commit) = {
-            let mut batch = Batch::new();
-            let queues = self.catalog.topic(name).map(|topic| self.topic_queues(topic.id));
-            let mut group_topics =
-                queues.as_ref().map(|queues| queues.group_topics()).unwrap_or_default();
-            group_topics.sort_by_key(|group_topic| group_topic.group);
-            let slots = lock_all(&group_topics);
-            let mut writer = self.catalog.writer();
-            let old = self.catalog.topic(name);
-            let wanted = make(old.as_ref().map(|old| &old.config))?;
-            self.check_reserved(old.as_ref().map(|old| &old.config), &wanted)?;
-            let change = old
-                .as_ref()
-                .and_then(|old| Some((old, ReadQueues::lowered(&old.config, &wanted)?)));
-            // Keep the counters locked until the new settings are visible, so that no send follows
-            // the check.
-            let counters = match (&queues, &change) {
-                (Some(queues), Some((_, change))) => queues.counters(change.now, &self.store),
-                _ => Vec::new(),
-            };
-            let ends: Vec<_> = counters.iter().map(|counter| counter.lock()).collect();
-            if let Some((old, change)) = change {
-                if queues.is_none_or(|queues| queues.id != old.id) {
-                    return Err(BrokerError::Busy(format!(
-                        "{name} was replaced by another topic just now, try again"
-                    )));
-                }
-                let readers: Vec<_> = group_topics
-                    .iter()
-                    .zip(&slots)
-                    .map(|(group_topic, slot)| Reader { group_topic, slot })
-                    .collect();
-                let ends: Vec<u64> = ends.iter().map(|end| **end).collect();
-                self.check_emptied(old, change, &ends, &readers)?;
-            }
-            let info = writer.put_topic(wanted, self.date(), &mut batch)?;
-            (info, old.is_none(), self.submit_if_changed(batch))
-        };
-        if is_new {
-            self.open_for_new_topic(&info);
-        }
-        if let Some(commit) = commit {
-            commit.await?;
-            info!(
-                topic = info.config.topic_name,
-                queues = info.config.write_queue_nums,
-                "topic created or changed"
-            );
-        }
-        Ok(info)
-    }
-
-    /// Validates a topic's name and settings without changing anything.
-    pub(crate) fn check_topic(
-        &self,
-        old: Option<&TopicConfig>,
-        wanted: &TopicConfig,
-    ) -> Result<(), BrokerError> {
-        check_topic_name(&wanted.topic_name)?;
-        super::validate::topic(wanted)?;
-        self.check_reserved(old, wanted)
-    }
-
-    /// Rejects a `reserve.time` that the log, which all topics share, cannot honour.
-    ///
-    /// An unchanged value passes, so that other settings stay editable after the broker's retention
-    /// time has been lowered.
-    fn check_reserved(
-        &self,
-        old: Option<&TopicConfig>,
-        wanted: &TopicConfig,
-    ) -> Result<(), BrokerError> {
-        let all = self.config.load().file_reserved_time;
-        match reserved_hours(wanted) {
-            Some(hours)
-                if hours.unsigned_abs() > all && old.and_then(reserved_hours) != Some(hours) =>
-            {
-                Err(BrokerError::InvalidParameter(format!(
-                    "reserve.time is {hours} hours, but this broker keeps messages of all topics \
-                     for {all} hours at most (fileReservedTime)"
-                )))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Checks a group's name and settings without changing anything.
-    pub(crate) fn check_group(
-        &self,
-        old: Option<&GroupInfo>,
-        wanted: &SubscriptionGroupConfig,
-    ) -> Result<(), BrokerError> {
-        check_group_name(&wanted.group_name)?;
-        super::validate::group(wanted)?;
-        self.check_rebinding(old, wanted)
-    }
-
-    /// Creates or updates a consumer group. `make` derives the new settings from the old ones.
-    ///
-    /// # Errors
-    /// The name or a setting is invalid.
-    pub async fn put_group(
-        &self,
-        name: &str,
-        make: impl FnOnce(
-            Option<&SubscriptionGroupConfig>,
-        ) -> Result<SubscriptionGroupConfig, BrokerError>,
-    ) -> Result<Arc<GroupInfo>, BrokerError> {
-        check_group_name(name)?;
-        self.store.admit(Admit::State)?;
-        let (old, info, commit) = {
-            let mut batch = Batch::new();
-            let mut writer = self.catalog.writer();
-            let old = self.catalog.group(name);
-            let wanted = make(old.as_ref().map(|old| &old.config))?;
-            self.check_rebinding(old.as_deref(), &wanted)?;
-            let info = writer.put_group(wanted, self.date(), &mut batch)?;
-            (old, info, self.submit_if_changed(batch))
-        };
-        let opened = self.follow_named_topics(old.as_deref(), &info);
-        let ordered = info.config.consume_message_orderly;
-        if old.as_ref().is_some_and(|old| old.config.consume_message_orderly != ordered) {
-            self.reorder(info.id, ordered);
-        }
-        if old.as_ref().is_some_and(|old| old.config.attributes != info.config.attributes) {
-            self.limits_changed(info.id, GroupLimits::of(&info.config.attributes));
-        }
-        if old.is_some_and(|old| old.config.retry_max_times != info.config.retry_max_times) {
-            self.group_topics_of(info.id)
-                .iter()
-                .for_each(|group_topic| self.reschedule_last_attempts(group_topic, &info));
-        }
-        if let Some(commit) = commit {
-            commit.await?;
-            info!(group = info.config.group_name, ordered, "consumer group created or changed");
-        }
-        opened.map(|()| info)
-    }
-
+impl State {
     /// Returns a topic, creating it on first use if that is enabled.
     ///
     /// The sender chooses the number of queues; `defaultTopicQueueNums` is both default and
@@ -208,7 +55,7 @@ impl Core {
                 "sends keep creating topics; check the producers' names, or set autoCreateTopicMax"
             );
         }
-        self.put_topic(name, |old| Ok(old.cloned().unwrap_or(fresh))).await
+        self.create_topic(fresh).await
     }
 
     /// Returns the settings with which a first send would create the topic, if it would.
@@ -242,7 +89,7 @@ impl Core {
                     ..SubscriptionGroupConfig::default()
                 };
                 // Boxed, so that waiting pops and pulls stay small.
-                Box::pin(self.put_group(name, |old| Ok(old.cloned().unwrap_or(fresh)))).await
+                Box::pin(self.create_group(fresh)).await
             }
             found => found,
         }
@@ -252,19 +99,48 @@ impl Core {
         (!batch.is_empty()).then(|| self.store.submit(batch))
     }
 
-    /// Rebuilds a group's ledgers after ordered consumption was switched on or off.
-    fn reorder(&self, group: u32, ordered: bool) {
-        for group_topic in self.group_topics_of(group) {
-            let Some(mut ledger) = group_topic.open_ledger() else { continue };
-            let progress: Vec<_> = ledger.progress().collect();
-            let leases: Vec<_> =
-                ledger.iter().map(|(queue, offset, lease)| (queue, offset, *lease)).collect();
-            let lanes: Vec<_> = ledger.lane_rows().collect();
-            *ledger = Ledger::restore(ordered, progress, leases);
-            ledger.restore_lanes(lanes);
-            drop(ledger);
-            group_topic.waiters.wake_each_queue();
-        }
+    /// Durably creates a topic, unless it exists.
+    pub(super) async fn create_topic(
+        &self,
+        fresh: TopicConfig,
+    ) -> Result<Arc<TopicInfo>, BrokerError> {
+        check_topic_name(&fresh.topic_name)?;
+        self.store.admit(Admit::State)?;
+        let (info, commit) = {
+            let mut writer = self.catalog.writer();
+            if let Some(existing) = self.catalog.topic(&fresh.topic_name) {
+                return Ok(existing);
+            }
+            let mut batch = Batch::new();
+            let info = writer.put_topic(fresh, self.date(), &mut batch)?;
+            (info, self.store.submit(batch))
+        };
+        self.open_for_new_topic(&info);
+        commit.await?;
+        let queues = info.config.write_queue_nums;
+        info!(topic = info.config.topic_name, queues, "topic created or changed");
+        Ok(info)
+    }
+
+    /// Durably creates a group that names no topics, unless it exists.
+    async fn create_group(
+        &self,
+        fresh: SubscriptionGroupConfig,
+    ) -> Result<Arc<GroupInfo>, BrokerError> {
+        self.store.admit(Admit::State)?;
+        let (info, commit) = {
+            let mut writer = self.catalog.writer();
+            if let Some(existing) = self.catalog.group(&fresh.group_name) {
+                return Ok(existing);
+            }
+            let mut batch = Batch::new();
+            let info = writer.put_group(fresh, self.date(), &mut batch)?;
+            (info, self.store.submit(batch))
+        };
+        commit.await?;
+        let ordered = info.config.consume_message_orderly;
+        info!(group = info.config.group_name, ordered, "consumer group created or changed");
+        Ok(info)
     }
 }
 
@@ -288,7 +164,7 @@ pub(in crate::core) fn topic_config(
     }
 }
 
-fn check_topic_name(name: &str) -> Result<(), BrokerError> {
+pub(in crate::core) fn check_topic_name(name: &str) -> Result<(), BrokerError> {
     // A name derived from a group may exceed the length limit for topics.
     let derived =
         name.strip_prefix(names::DLQ_PREFIX).or_else(|| name.strip_prefix(names::RETRY_PREFIX));
@@ -300,7 +176,7 @@ fn check_topic_name(name: &str) -> Result<(), BrokerError> {
     checked.map_err(|error| BrokerError::InvalidParameter(format!("topic {name:?}: {error}")))
 }
 
-fn check_group_name(name: &str) -> Result<(), BrokerError> {
+pub(in crate::core) fn check_group_name(name: &str) -> Result<(), BrokerError> {
     validate_group(name)
         .map_err(|error| BrokerError::InvalidParameter(format!("consumer group {name:?}: {error}")))
 }

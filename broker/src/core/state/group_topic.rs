@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
-use super::lite::group::LiteState;
+use super::lite::group_state::LiteState;
 use super::subscriptions::Subscriptions;
 use super::waiters::Waiters;
 use crate::core::ledger::Ledger;
@@ -96,4 +96,11 @@ pub(in crate::core) fn lock_all(
         group_topics.is_sorted_by_key(|group_topic| (group_topic.group, group_topic.topic))
     );
     group_topics.iter().map(|group_topic| group_topic.ledger.lock()).collect()
+}
+
+impl GroupTopic {
+    /// Locks the state of a lite group.
+    pub(in crate::core) fn lite_state(&self) -> MutexGuard<'_, LiteState> {
+        self.lite.get_or_init(|| Box::new(Mutex::default())).lock()
+    }
 }

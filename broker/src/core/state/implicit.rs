@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use waybill_protocol::names::{RETRY_PREFIX, dlq_topic, validate_group, validate_topic};
 use waybill_protocol::remoting::TopicConfig;
 
+use super::State;
 use super::catalog::QUEUES_MAX;
 use super::create::{BENCHMARK_TOPIC, TRACE_TOPIC, topic_config};
-use crate::core::Core;
 use crate::error::BrokerError;
 
-impl Core {
+impl State {
     /// Returns the settings with which the topic would be created on first use, if it would.
     pub(crate) fn future_topic(&self, name: &str) -> Option<TopicConfig> {
         self.implicit_topic(name).or_else(|| self.auto_topic_config(name, 0))
@@ -37,7 +37,7 @@ impl Core {
         (queues > 0).then(|| topic_config(name, queues, BTreeMap::new()))
     }
 
-    /// Creates a missing topic if it is an [`Core::implicit_topic`].
+    /// Creates a missing topic if it is an [`State::implicit_topic`].
     pub(crate) async fn create_system_topic(&self, name: &str) -> Result<(), BrokerError> {
         match self.implicit_topic(name) {
             Some(_) => Box::pin(self.create_future_topic(name)).await,
@@ -45,12 +45,12 @@ impl Core {
         }
     }
 
-    /// Creates a missing topic if it is a [`Core::future_topic`].
+    /// Creates a missing topic if it is a [`State::future_topic`].
     pub(crate) async fn create_future_topic(&self, name: &str) -> Result<(), BrokerError> {
         if self.catalog.topic(name).is_none()
             && let Some(fresh) = self.future_topic(name)
         {
-            self.put_topic(name, |old| Ok(old.cloned().unwrap_or(fresh))).await?;
+            self.create_topic(fresh).await?;
         }
         Ok(())
     }
@@ -62,7 +62,7 @@ impl Core {
     ) -> Result<String, BrokerError> {
         let name = dlq_topic(group);
         let fresh = topic_config(&name, 1, BTreeMap::new());
-        self.put_topic(&name, |old| Ok(old.cloned().unwrap_or(fresh))).await?;
+        self.create_topic(fresh).await?;
         Ok(name)
     }
 }

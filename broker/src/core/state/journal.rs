@@ -15,7 +15,7 @@ const ENTRIES_MAX: usize = 32_768;
 
 /// The cause of a delivery's end.
 #[derive(Clone, Copy)]
-pub(in crate::core) enum Outcome {
+pub(in crate::core) enum EndCause {
     Acked,
     /// The consumer dead-lettered the message.
     Forwarded,
@@ -34,7 +34,7 @@ pub(in crate::core) struct EndedDelivery {
     pub(in crate::core) attempt: u32,
     pub(in crate::core) pop_time_ms: i64,
     pub(in crate::core) end_ms: i64,
-    pub(in crate::core) outcome: Outcome,
+    pub(in crate::core) outcome: EndCause,
 }
 
 pub(in crate::core) struct Ring {
@@ -52,7 +52,7 @@ impl Ring {
         (queue, offset): (QueueKey, u64),
         lease: &Lease,
         end_ms: i64,
-        outcome: Outcome,
+        outcome: EndCause,
     ) {
         if self.entries.is_empty() {
             self.entries.reserve_exact(ENTRIES_MAX);

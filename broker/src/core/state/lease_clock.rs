@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use parking_lot::Mutex;
 use waybill_ops::clock::Clock;
 
-use crate::core::Core;
+use super::State;
 use crate::rows::meta::{LEASE_CLOCK, LeaseClockRow};
 use waybill_store::{Admit, Batch, Keyspace, Store, StoreError};
 
@@ -121,7 +121,7 @@ fn anchor(clock: &dyn Clock, row: Option<&LeaseClockRow>, latest_ms: i64, idle: 
     now.max(latest_ms).saturating_sub(steady)
 }
 
-impl Core {
+impl State {
     /// Returns the amount to add to a lease time to get a date: the sum of the clock's steps.
     pub(in crate::core) fn date_shift(&self) -> i64 {
         let shift = self.date().saturating_sub(self.lease_clock.elapsed());

@@ -1,6 +1,18 @@
-//! Shared tables, creation on first use, and reading bodies.
+//! The tables that all layers share, creation on first use, and reading the log.
+//!
+//! It may use only `ledger`. It stores no message, and starts or ends no lease.
+//!
+//! - `catalog`, `attributes`, `validate`: the settings of topics and groups
+//! - `create`, `implicit`, `named`: topics, groups and ledgers that appear on first use
+//! - `tables`, `queues`, `group_topic`, `lite`: the state of a topic, and of a group on it
+//! - `waiters`, `line`, `limit_waiters`: waiting polls, and their wake-ups
+//! - `holders`, `suspects`, `subscriptions`: the consumers
+//! - `notes`, `journal`, `redrive_marks`, `group_copies`: facts about single messages
+//! - `candidates`, `filter`, `positions`, `objects`, `floor`: reading messages
+//! - `lease_clock`, `record`: a ledger's time, and its rows
 
 pub(crate) mod attributes;
+pub(crate) mod candidates;
 pub mod catalog;
 pub(crate) mod create;
 pub(crate) mod filter;
@@ -11,14 +23,184 @@ pub(crate) mod holders;
 pub(crate) mod implicit;
 pub(crate) mod journal;
 pub(crate) mod lease_clock;
+pub(crate) mod limit_waiters;
 pub(crate) mod line;
 pub(crate) mod lite;
+pub(crate) mod named;
 pub(crate) mod notes;
 pub(crate) mod objects;
+pub(crate) mod positions;
 pub(crate) mod queues;
 pub(crate) mod record;
 pub(crate) mod redrive_marks;
 pub(crate) mod subscriptions;
 pub(crate) mod suspects;
+pub(crate) mod tables;
 pub(crate) mod validate;
 pub(crate) mod waiters;
+
+use std::collections::{HashMap, HashSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, RwLock};
+use waybill_ops::address::without_brackets;
+use waybill_ops::clock::Clock;
+use waybill_protocol::topic::perm;
+
+use crate::config::{BrokerConfig, EffectiveConfig};
+use crate::error::BrokerError;
+use crate::metrics::Metrics;
+use crate::rows::lease::CHANGE_BYTES_MAX;
+use catalog::Catalog;
+use floor::RetentionFloor;
+use group_copies::GroupCopies;
+use group_topic::GroupTopic;
+use holders::Holders;
+use journal::Journal;
+use lease_clock::LeaseClock;
+use limit_waiters::LimitWaiters;
+use notes::JobNotes;
+use queues::TopicQueues;
+use redrive_marks::RedriveMarks;
+use subscriptions::Subscriptions;
+use suspects::Suspects;
+use waybill_store::Store;
+
+/// Returns the address for message ids, which have no space for a host name.
+fn store_host(config: &BrokerConfig, bound_port: u16) -> SocketAddr {
+    let ip = without_brackets(&config.broker_host).parse();
+    let ip = ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+    SocketAddr::new(ip, config.port_to_announce(bound_port))
+}
+
+/// The store, and the tables that all layers share.
+pub struct State {
+    pub(super) config: EffectiveConfig,
+    clock: Arc<dyn Clock>,
+    pub(super) lease_clock: LeaseClock,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) store: Store,
+    pub(super) catalog: Catalog,
+    pub(super) topics: RwLock<HashMap<u32, Arc<TopicQueues>>>,
+    pub(super) ledgers: RwLock<HashMap<(u32, u32), Arc<GroupTopic>>>,
+    /// Subscribed topics by group id.
+    pub(super) subscribed: Mutex<HashMap<u32, Arc<Subscriptions>>>,
+    pub(super) holders: Holders,
+    pub(super) journal: Journal,
+    pub(super) notes: JobNotes,
+    pub(super) suspects: Suspects,
+    pub(super) redrive_marks: RedriveMarks,
+    pub(super) group_copies: GroupCopies,
+    pub(super) floor: RetentionFloor,
+    store_host: RwLock<SocketAddr>,
+    pub(super) limit_waiters: LimitWaiters,
+}
+
+/// The facts about the stored leases that the tables are loaded with.
+pub(super) struct StoredLeases {
+    pub(super) holders: HashSet<u32>,
+    /// The latest lease time in any row.
+    pub(super) latest_ms: i64,
+}
+
+impl State {
+    /// Loads the tables, without ledgers. `port` is embedded in message ids.
+    pub(super) fn new(
+        config: EffectiveConfig,
+        clock: Arc<dyn Clock>,
+        metrics: Arc<Metrics>,
+        port: u16,
+        store: Store,
+        leases: &StoredLeases,
+    ) -> Result<Self, BrokerError> {
+        let catalog = Catalog::load(&store)?;
+        let lease_clock = LeaseClock::restore(
+            Arc::clone(&clock),
+            &store,
+            leases.latest_ms,
+            leases.holders.is_empty(),
+        )?;
+        let holders = Holders::load(&store, &leases.holders)?;
+        let topic_ids = catalog.topics().iter().map(|topic| topic.id).collect();
+        let store_host = RwLock::new(store_host(&config.load(), port));
+        Ok(Self {
+            journal: Journal::new(lease_clock.now()),
+            redrive_marks: RedriveMarks::load(&store, &topic_ids)?,
+            notes: JobNotes::load(&store)?,
+            config,
+            clock,
+            lease_clock,
+            metrics,
+            store,
+            catalog,
+            holders,
+            store_host,
+            topics: RwLock::default(),
+            ledgers: RwLock::default(),
+            subscribed: Mutex::default(),
+            suspects: Suspects::default(),
+            group_copies: GroupCopies::default(),
+            floor: RetentionFloor::default(),
+            limit_waiters: LimitWaiters::default(),
+        })
+    }
+
+    /// Returns the store.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Returns the catalog of topics and groups.
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    /// Returns the address embedded in message ids.
+    pub(crate) fn store_host(&self) -> SocketAddr {
+        *self.store_host.read()
+    }
+
+    /// Derives that address anew from the configuration and the port that the broker listens on.
+    pub(crate) fn set_port(&self, port: u16) {
+        *self.store_host.write() = store_host(&self.config.load(), port);
+    }
+
+    /// Returns the lease time, which measures all durations and ignores wall-clock jumps.
+    pub fn now(&self) -> i64 {
+        self.lease_clock.now()
+    }
+
+    /// Returns the wall time in milliseconds since 1970, used for store times and due times.
+    pub(crate) fn date(&self) -> i64 {
+        self.clock.wall_ms()
+    }
+
+    /// Returns the most lease rows that one atomic batch can change.
+    pub(super) fn rows_max(&self) -> usize {
+        usize::try_from(self.store.batch_bytes_max() / 2 / CHANGE_BYTES_MAX).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the lease rows per batch for splittable changes: few enough to fit on a full disk.
+    pub(super) fn rows_at_once(&self) -> usize {
+        let fit = self.store.batch_bytes_max() / 32 / CHANGE_BYTES_MAX;
+        usize::try_from(fit).unwrap_or(usize::MAX).max(1)
+    }
+
+    /// Returns the payload bytes allowed per batch, leaving space for metadata.
+    pub(super) fn payload_bytes_max(&self) -> usize {
+        usize::try_from(self.store.batch_bytes_max() / 8 * 7).unwrap_or(usize::MAX)
+    }
+
+    /// Checks that the broker accepts messages, and returns the maximum body size in bytes.
+    pub(super) fn may_send(&self) -> Result<usize, BrokerError> {
+        let config = self.config.load();
+        if config.permission() & perm::WRITE != 0 {
+            return Ok(config.max_message_size);
+        }
+        Err(BrokerError::NoPermission(format!(
+            "the broker[{}] sending message is forbidden",
+            config.broker_name
+        )))
+    }
+}

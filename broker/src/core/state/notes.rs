@@ -8,12 +8,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
+use super::State;
 use super::group_topic::GroupTopic;
-use crate::core::Core;
 use crate::core::ledger::{DeliveryRef, Ledger};
 use crate::error::BrokerError;
 use crate::rows::note::{JobKey, JobNote, NOTES};
-use waybill_store::{Admit, Batch, Commit, Keyspace, QueueKey, Store};
+use waybill_store::{Admit, Batch, Keyspace, QueueKey, Store};
 
 /// The most notes of a broker.
 pub(in crate::core) const NOTES_MAX: usize = 100_000;
@@ -21,8 +21,6 @@ pub(in crate::core) const NOTES_MAX: usize = 100_000;
 const ERRORS_MAX: usize = 8_192;
 /// The most bytes of an error. Its end is kept.
 const ERROR_BYTES_MAX: usize = 2_560;
-/// The most late deliveries of a job.
-const LATE_POPS_MAX: usize = 32;
 
 /// All notes of a broker. No other lock is taken under this one.
 #[derive(Debug, Default)]
@@ -97,12 +95,12 @@ impl GroupTopic {
     }
 }
 
-impl Core {
+impl State {
     /// Durably stores the error of a delivery, for the console and the dead letter.
     ///
     /// # Errors
     /// [`BrokerError::StaleHandle`] unless it is the message's latest delivery,
-    /// [`BrokerError::Busy`] if too many jobs have errors, and those of [`Core::ack`].
+    /// [`BrokerError::Busy`] if too many jobs have errors, and those of `Settler::ack`.
     pub(crate) async fn note_error(
         &self,
         (group, topic): (&str, &str),
@@ -132,30 +130,6 @@ impl Core {
         Ok(())
     }
 
-    /// Lets the ack of a current delivery finish its message later, even after a restart.
-    #[cold]
-    pub(in crate::core) fn allow_late_ack(
-        &self,
-        of: &GroupTopic,
-        ledger: &mut Ledger,
-        delivery: DeliveryRef,
-    ) {
-        let DeliveryRef { queue, offset, pop_time_ms } = delivery;
-        if ledger.get(queue, offset).is_none_or(|lease| lease.pop_time_ms != pop_time_ms) {
-            return;
-        }
-        ledger.allow_late_ack(delivery);
-        let mut batch = Batch::new();
-        // With a full table, the permission lasts only until a restart.
-        self.notes.change(of.job(queue, offset), &mut batch, |note| {
-            note.late_pops.retain(|earlier| *earlier != pop_time_ms);
-            note.late_pops.insert(0, pop_time_ms);
-            note.late_pops.truncate(LATE_POPS_MAX);
-        });
-        // The change of the lease follows in the log, and is awaited.
-        drop(self.store.submit(batch));
-    }
-
     /// Returns those permissions to the ledgers, after a start.
     pub(in crate::core) fn restore_late_acks(&self) {
         let notes = self.notes.table.lock().clone();
@@ -166,30 +140,6 @@ impl Core {
                 ledger.allow_late_ack(DeliveryRef { queue: queue.queue, offset, pop_time_ms });
             }
         }
-    }
-
-    /// Withdraws the dead letters of the late acks among `handles`, as a redrive would.
-    ///
-    /// The caller has locked the ledger.
-    #[cold]
-    pub(in crate::core) fn withdraw_dead_letters(
-        &self,
-        of: &GroupTopic,
-        handles: &[DeliveryRef],
-    ) -> Option<Commit> {
-        let mut last = None;
-        for handle in handles {
-            let key = of.job(handle.queue, handle.offset);
-            let note = self.notes.get(key).filter(|it| it.late_pops.contains(&handle.pop_time_ms));
-            let Some((topic, offset)) = note.and_then(|note| note.dead_letter) else { continue };
-            let (queue, mut batch) = (QueueKey { topic, queue: 0 }, Batch::new());
-            let mut marks = self.redrive_marks.0.lock();
-            marks.mark(queue, self.store.bounds(queue).0, &[offset], &mut batch);
-            self.notes.change(key, &mut batch, |note| *note = JobNote::default());
-            last = Some(self.store.submit(batch));
-            tracing::info!(group = of.group_name, offset, "a late ack has withdrawn a dead letter");
-        }
-        last
     }
 
     /// Removes the notes that no longer matter.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tracing::error;
 
-use crate::core::Core;
+use super::State;
 use crate::limits;
 use waybill_store::{Admit, StoreError};
 
@@ -18,7 +18,7 @@ const FETCHES_MAX: usize = 8;
 /// A fetch counts as this many bytes of a search, which bounds the time that the search takes.
 const SEARCH_BYTES_PER_FETCH: usize = limits::QUERY_BYTES_MAX / 32;
 
-impl Core {
+impl State {
     /// Brings the body at `position` into the cache.
     pub(in crate::core) async fn fetch_body(&self, position: u64) -> Result<(), StoreError> {
         // Callers loop, and a fetch may end without having waited.
@@ -27,7 +27,7 @@ impl Core {
         Box::pin(async { bounded(self.store.fetch(&[position])).await }).await
     }
 
-    /// Like [`Core::fetch_body`], for a loop without another bound. `fetches` counts the calls.
+    /// Like [`State::fetch_body`], for a loop without another bound. `fetches` counts the calls.
     pub(in crate::core) async fn refetch_body(
         &self,
         position: u64,
@@ -83,7 +83,7 @@ impl Core {
     }
 
     /// Turns the result of a read into that of a search.
-    pub(in crate::core) fn found_body(
+    pub(super) fn found_body(
         &self,
         read: Result<Bytes, StoreError>,
     ) -> Result<Option<Bytes>, StoreError> {

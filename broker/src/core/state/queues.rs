@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
+use waybill_protocol::topic::MessageType;
 
 use super::group_topic::GroupTopic;
 use super::lite::heads::Heads;
@@ -127,4 +128,14 @@ impl TopicQueues {
             group_topic.waiters.wake_queue(queue);
         }
     }
+}
+
+/// Returns the number of readable queues.
+pub(in crate::core) fn queues(topic: &TopicInfo) -> u32 {
+    u32::try_from(topic.config.read_queue_nums).unwrap_or(0)
+}
+
+/// Returns whether the queues of a topic are levels.
+pub(in crate::core) fn has_levels(topic: &TopicInfo) -> bool {
+    MessageType::of(&topic.config.attributes) == MessageType::Priority
 }

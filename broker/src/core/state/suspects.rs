@@ -1,16 +1,16 @@
 //! Isolates suspects, messages whose holder died, across all topics of a group.
 //!
-//! Each [ledger](crate::core::ledger) limits the load of a suspect's holder within its own topic. While a
-//! group has suspects, a poll also counts the client's leases on the group's other topics. Without
-//! suspects, the cost is one atomic load.
+//! Each [ledger](crate::core::ledger) limits the load of a suspect's holder within its own topic.
+//! While a group has suspects, a poll also counts the client's leases on the group's other topics.
+//! Without suspects, the cost is one atomic load.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
+use super::State;
 use super::group_topic::GroupTopic;
-use crate::core::Core;
 use crate::core::ledger::HolderLoad;
 
 /// Groups that may have suspects.
@@ -36,7 +36,7 @@ impl Suspects {
     }
 }
 
-impl Core {
+impl State {
     /// Returns a client's load on the group's other topics.
     pub(in crate::core) fn load_elsewhere(
         &self,

@@ -22,7 +22,7 @@ const WAIT_MAX: Duration = Duration::from_secs(10);
 const SYNC_POLL: Duration = Duration::from_millis(20);
 
 pub(crate) async fn describe(broker: &Broker) -> HandlerResult {
-    let store = broker.core().store().clone();
+    let store = broker.core().state.store().clone();
     // A former owner lacks what its successor has confirmed.
     store.prove(store.moment(), WAIT_MAX).await?;
     let outline = store.outline()?;
@@ -60,7 +60,7 @@ async fn blocking<T: Send + 'static>(
     broker: &Broker,
     work: impl FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, BrokerError> {
-    let store = broker.core().store().clone();
+    let store = broker.core().state.store().clone();
     let busy = |_| BrokerError::Busy("other backups are reading the log, retry".into());
     let permit = timeout(WAIT_MAX, READERS.acquire()).await.map_err(busy)?;
     let done = tokio::task::spawn_blocking(move || {

@@ -31,6 +31,7 @@ struct TopicOffset {
 pub(crate) fn messages(broker: &Broker, command: &Command) -> HandlerResult {
     let mut groups = broker
         .core()
+        .inspect
         .counts(selector_field(command, "consumerGroup")?, selector_field(command, "topic")?)?;
     let (mut rows, all) = (0, groups.len());
     groups.retain(|group| {
@@ -40,7 +41,7 @@ pub(crate) fn messages(broker: &Broker, command: &Command) -> HandlerResult {
     let truncated = groups.len() < all;
     let alive = |client: &str| broker.is_watched(client);
     let groups = groups.into_iter().map(|counts| {
-        let members = broker.core().members(&counts.group, &alive)
+        let members = broker.core().inspect.members(&counts.group, &alive)
             + broker.clients().consumers(&counts.group).len();
         GroupCounts { members, ..counts }
     });
@@ -49,7 +50,7 @@ pub(crate) fn messages(broker: &Broker, command: &Command) -> HandlerResult {
 
 /// COUNT_LEFT, a Waybill request that the operator sends before it removes a broker.
 pub(crate) fn drain_report(broker: &Broker) -> Command {
-    ok_json(&broker.core().drain_report())
+    ok_json(&broker.core().inspect.drain_report())
 }
 
 /// GET_CONSUME_STATS.
@@ -58,7 +59,7 @@ pub(crate) async fn consume_stats(broker: &Broker, command: &Command) -> Handler
     let core = broker.core();
     // Tools send this to all brokers, including those without the group or the topic.
     let may_be_absent = is_from_rocketmq(command);
-    if !may_be_absent && core.catalog().group(&group).is_none() {
+    if !may_be_absent && core.state.catalog().group(&group).is_none() {
         return Err(BrokerError::GroupNotFound(group));
     }
     let named = command.ext.get("topicList").filter(|list| !list.is_empty()).or(topic.as_deref());
@@ -68,7 +69,7 @@ pub(crate) async fn consume_stats(broker: &Broker, command: &Command) -> Handler
             return Err(BrokerError::InvalidParameter(reason));
         }
         Some(names) => names.split_terminator(';').map(str::to_owned).collect(),
-        None => core.topics_by_group(Some(&group)).into_values().flatten().collect(),
+        None => core.inspect.topics_by_group(Some(&group)).into_values().flatten().collect(),
     };
     let mut progress = Progress::for_caller(command);
     for topic in &topics {
@@ -85,10 +86,12 @@ pub(crate) async fn consume_stats(broker: &Broker, command: &Command) -> Handler
 pub(crate) async fn all_consume_stats(broker: &Broker, command: &Command) -> HandlerResult {
     let (core, only_ordered) = (broker.core(), command.ext.get("isOrder") == Some("true"));
     let (mut groups, mut bytes, mut lag, mut in_flight) = (Vec::new(), 0, 0, 0);
-    for (group, topics) in core.topics_by_group(None) {
+    for (group, topics) in core.inspect.topics_by_group(None) {
         let mut tables = Vec::new();
         for topic in &topics {
-            if only_ordered && !core.catalog().topic(topic).is_some_and(|one| one.config.order) {
+            if only_ordered
+                && !core.state.catalog().topic(topic).is_some_and(|one| one.config.order)
+            {
                 continue;
             }
             let mut progress = Progress::for_caller(command);
@@ -131,7 +134,7 @@ impl Progress {
     async fn add(&mut self, broker: &Broker, group: &str, topic: &str) -> Result<(), BrokerError> {
         /// The least size of an encoded queue.
         const QUEUE_BYTES: usize = 100;
-        let queues = broker.core().consume_stats(group, Some(topic))?;
+        let queues = broker.core().inspect.consume_stats(group, Some(topic))?;
         for (_, queue, stats) in queues {
             let stats = if self.subtracts { stats.without_finished() } else { stats };
             self.queues.push((queue_of(broker, topic, queue), stats));
@@ -152,13 +155,13 @@ impl Progress {
 pub(crate) async fn topic_stats(broker: &Broker, command: &Command) -> HandlerResult {
     // Set by `waybill import`. Other callers get an answer even if the disk hangs.
     if command.ext.get("waitForWrites").is_some() {
-        let commit = broker.core().store().barrier();
+        let commit = broker.core().state.store().barrier();
         commit.await?;
     }
     let header: TopicRequestHeader = command.header()?;
     let queues = match route::uncreated_topic(broker, command, &header.topic) {
         Some(topic) => (0..topic.read_queue_nums.cast_unsigned()).map(|id| (id, 0, 0, 0)).collect(),
-        None => broker.core().topic_stats(&header.topic)?,
+        None => broker.core().inspect.topic_stats(&header.topic)?,
     };
     let rows: Vec<_> = queues
         .into_iter()
@@ -177,11 +180,11 @@ pub(crate) fn groups_of(broker: &Broker, command: &Command) -> HandlerResult {
     let header: TopicRequestHeader = command.header()?;
     let groups = match route::uncreated_topic(broker, command, &header.topic) {
         Some(_) => Vec::new(),
-        None => broker.core().groups_of(&header.topic)?,
+        None => broker.core().inspect.groups_of(&header.topic)?,
     };
     let mut names: BTreeSet<_> = groups.iter().map(|one| one.config.group_name.clone()).collect();
     for (group, topic) in broker.clients().subscribed_topics() {
-        if topic == header.topic && broker.core().catalog().group(group).is_some() {
+        if topic == header.topic && broker.core().state.catalog().group(group).is_some() {
             names.insert(group.to_owned());
         }
     }
@@ -192,19 +195,19 @@ pub(crate) fn groups_of(broker: &Broker, command: &Command) -> HandlerResult {
 pub(crate) fn time_spans(broker: &Broker, command: &Command) -> HandlerResult {
     let (topic, group) = (required_field(command, "topic")?, required_field(command, "group")?);
     let (core, mut spans) = (broker.core(), Vec::new());
-    for (queue, min, end, _) in core.topic_stats(topic)? {
-        let done = match core.consumer_offset(group, topic, queue) {
+    for (queue, min, end, _) in core.inspect.topic_stats(topic)? {
+        let done = match core.receive.consumer_offset(group, topic, queue) {
             Err(BrokerError::GroupNotFound(_)) => None,
             done => done?,
         };
         let next = done.unwrap_or(min).max(min);
-        let time = |offset: u64| core.store_time(topic, queue, offset.max(min));
+        let time = |offset: u64| core.inspect.store_time(topic, queue, offset.max(min));
         spans.push(json!({
             "messageQueue": queue_of(broker, topic, queue),
             "minTimeStamp": time(min)?.unwrap_or(-1),
             "maxTimeStamp": time(end.saturating_sub(1))?.unwrap_or(-1),
             "consumeTimeStamp": time(next.saturating_sub(1))?.unwrap_or(-1),
-            "delayTime": time(next)?.map_or(0, |stored| core.date().saturating_sub(stored)),
+            "delayTime": time(next)?.map_or(0, |stored| core.state.date().saturating_sub(stored)),
         }));
     }
     json_body(&json!({ "consumeTimeSpanSet": spans }))
@@ -212,7 +215,7 @@ pub(crate) fn time_spans(broker: &Broker, command: &Command) -> HandlerResult {
 
 /// QUERY_TOPICS_BY_CONSUMER.
 pub(crate) fn topics_of(broker: &Broker, command: &Command) -> HandlerResult {
-    let counts = broker.core().counts(Some(required_field(command, "group")?), None)?;
+    let counts = broker.core().inspect.counts(Some(required_field(command, "group")?), None)?;
     let topics = counts.iter().flat_map(|group| &group.topics);
     json_body(&json!({ "topicList": topics.map(|one| &one.topic).collect::<Vec<_>>() }))
 }

@@ -16,7 +16,7 @@ use crate::server::{HandlerResult, bounded_body, ok, ok_json};
 
 pub(crate) async fn create(broker: &Broker, command: &Command) -> HandlerResult {
     let config: SubscriptionGroupConfig = command.json()?;
-    broker.core().put_group(&config.group_name, |old| Ok(apply_entry(old, &config))).await?;
+    broker.core().manage.put_group(&config.group_name, |old| Ok(apply_entry(old, &config))).await?;
     Ok(ok())
 }
 
@@ -32,14 +32,16 @@ pub(crate) async fn create_all(broker: &Broker, command: &Command) -> HandlerRes
         if !names.insert(name) {
             return Err(reject("it is listed twice".into()));
         }
-        let old = core.catalog().group(name);
+        let old = core.state.catalog().group(name);
         let wanted = apply_entry(old.as_ref().map(|old| &old.config), entry);
-        core.check_group(old.as_deref(), &wanted).map_err(|error| reject(error.to_string()))?;
+        core.manage
+            .check_group(old.as_deref(), &wanted)
+            .map_err(|error| reject(error.to_string()))?;
     }
     for part in list.chunks(topics::CREATED_AT_ONCE) {
         let mut puts = Vec::new();
         for entry in part {
-            puts.push(core.put_group(&entry.group_name, |old| Ok(apply_entry(old, entry))));
+            puts.push(core.manage.put_group(&entry.group_name, |old| Ok(apply_entry(old, entry))));
         }
         join_all(puts).await.into_iter().try_for_each(|put| put.map(drop))?;
         tokio::task::yield_now().await;
@@ -65,26 +67,26 @@ fn apply_entry(
 
 pub(crate) async fn delete(broker: &Broker, command: &Command) -> HandlerResult {
     let header: DeleteSubscriptionGroupRequestHeader = command.header()?;
-    broker.core().delete_group(&header.group_name).await?;
+    broker.core().manage.delete_group(&header.group_name).await?;
     Ok(ok())
 }
 
 /// DELETE_SUBSCRIPTION_GROUP_LIST. A missing group counts as deleted.
 pub(crate) async fn delete_all(broker: &Broker, command: &Command) -> HandlerResult {
     for name in topics::listed_names(command, "groupNameList")? {
-        broker.core().delete_group(&name).await?;
+        broker.core().manage.delete_group(&name).await?;
     }
     Ok(ok())
 }
 
 pub(crate) async fn get(broker: &Broker, command: &Command) -> HandlerResult {
     let header: GetSubscriptionGroupConfigRequestHeader = command.header()?;
-    let group = broker.core().group_for_pop(&header.group).await?;
+    let group = broker.core().state.group_for_pop(&header.group).await?;
     Ok(ok_json(&group.config))
 }
 
 pub(crate) fn all(broker: &Broker, command: &Command) -> HandlerResult {
-    let groups = broker.core().catalog().groups();
+    let groups = broker.core().state.catalog().groups();
     let page = groups[paging::range(command, "groupSeq", "maxGroupNum", groups.len())?].iter();
     let mut answer = ok_json(&SubscriptionGroupTable {
         subscription_group_table: page

@@ -58,37 +58,38 @@ async fn view(broker: &Broker, command: &Command) -> HandlerResult {
     let core = broker.core();
     Ok(match command.ext.get(VIEW).unwrap_or_default() {
         SummaryQuery::NAME => ok_json(&summary(broker)?),
-        TopicsQuery::NAME => ok_json(&core.topic_page(&command.json()?)),
-        GroupsQuery::NAME => ok_json(&core.group_page(&command.json()?)),
+        TopicsQuery::NAME => ok_json(&core.inspect.topic_page(&command.json()?)),
+        GroupsQuery::NAME => ok_json(&core.inspect.group_page(&command.json()?)),
         TopicQuery::NAME => {
-            ok_json(&core.topic_detail(&command.json::<TopicQuery>()?.topic).await?)
+            ok_json(&core.inspect.topic_detail(&command.json::<TopicQuery>()?.topic).await?)
         }
         GroupQuery::NAME => {
             let name = command.json::<GroupQuery>()?.group;
-            let fairness = core.fairness_keys(&name).await?;
-            let config = core.catalog().group(&name).map(|group| group.config.clone());
+            let fairness = core.receive.fairness_keys(&name).await?;
+            let config = core.state.catalog().group(&name).map(|group| group.config.clone());
             ok_json(&GroupDetail { config, fairness, ..group(broker, &name)? })
         }
         LeasesQuery::NAME => {
-            let mut page = core.lease_page(&command.json()?)?;
+            let mut page = core.inspect.lease_page(&command.json()?)?;
             add_work_limits(broker, &mut page.leases);
             ok_json(&page)
         }
         CheckQuery::NAME => {
-            let checked = Box::pin(core.check_change(command.json::<CheckQuery>()?.change)).await;
+            let checked =
+                Box::pin(core.manage.check_change(command.json::<CheckQuery>()?.change)).await;
             ok_json(&CheckAnswer { refusal: checked.err().map(|error| error.to_string()) })
         }
-        ResetQuery::NAME => ok_json(&core.preview_reset(&command.json()?)?),
-        MessagesQuery::NAME => ok_json(&core.message_page(&command.json()?).await?),
+        ResetQuery::NAME => ok_json(&core.inspect.preview_reset(&command.json()?)?),
+        MessagesQuery::NAME => ok_json(&core.inspect.message_page(&command.json()?).await?),
         MessageQuery::NAME => {
-            let mut history = core.message_history(&command.json()?).await?;
+            let mut history = core.inspect.message_history(&command.json()?).await?;
             for row in history.copies.iter_mut().chain([&mut history.message]) {
                 add_work_limits(broker, &mut row.leases);
             }
             ok_json(&history)
         }
-        IdQuery::NAME => ok_json(&Box::pin(core.find_id(&command.json()?)).await?),
-        PAYLOAD_VIEW => ok().with_body(core.payload(&command.json()?).await?.0),
+        IdQuery::NAME => ok_json(&Box::pin(core.inspect.find_id(&command.json()?)).await?),
+        PAYLOAD_VIEW => ok().with_body(core.inspect.payload(&command.json()?).await?.0),
         other => return Err(BrokerError::InvalidParameter(format!("unknown view {other:?}"))),
     })
 }
@@ -103,7 +104,7 @@ fn add_work_limits(broker: &Broker, rows: &mut [LeaseRow]) {
 fn summary(broker: &Broker) -> Result<Summary, BrokerError> {
     static PROCESS: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     let core = broker.core();
-    let mut summary = core.summary(&broker.retention().expiring())?;
+    let mut summary = core.inspect.summary(&broker.retention().expiring())?;
     summary.instance = format!("{:x}", PROCESS.hash_one(&broker.config().store_path_root_dir));
     summary.wrong_key_users = waybill_ops::access::users_with_wrong_keys();
     summary.wrong_keys_at_sidecars = broker.clients().wrong_keys.recent(broker.now());
@@ -114,14 +115,16 @@ fn summary(broker: &Broker) -> Result<Summary, BrokerError> {
     for group in &mut summary.groups {
         // A remoting client may both poll and send heartbeats.
         let registered = broker.clients().consumers(&group.group).len();
-        group.members = core.members(&group.group, &|id| broker.is_watched(id)).max(registered);
+        group.members =
+            core.inspect.members(&group.group, &|id| broker.is_watched(id)).max(registered);
         if groups_left > 0
             && clients_left > 0
             && group.topics.iter().any(|row| row.counts.in_flight > 0)
-            && let Ok(mut detail) = core.group_detail(&group.group, &|id| broker.is_watched(id))
+            && let Ok(mut detail) =
+                core.inspect.group_detail(&group.group, &|id| broker.is_watched(id))
         {
             if SUMMARY_GROUPS_MAX - groups_left < SUMMARY_GROUPS_WITH_JOBS {
-                detail.jobs = core.oldest_jobs(&group.group, SUMMARY_JOBS_MAX);
+                detail.jobs = core.inspect.oldest_jobs(&group.group, SUMMARY_JOBS_MAX);
             }
             groups_left -= 1;
             clients_left = clients_left.saturating_sub(detail.clients.len());
@@ -132,10 +135,10 @@ fn summary(broker: &Broker) -> Result<Summary, BrokerError> {
 }
 
 fn group(broker: &Broker, name: &str) -> Result<GroupDetail, BrokerError> {
-    let mut detail = broker.core().group_detail(name, &|id| broker.is_watched(id))?;
-    detail.jobs = broker.core().oldest_jobs(name, GROUP_JOBS_MAX);
+    let mut detail = broker.core().inspect.group_detail(name, &|id| broker.is_watched(id))?;
+    detail.jobs = broker.core().inspect.oldest_jobs(name, GROUP_JOBS_MAX);
     add_work_limits(broker, &mut detail.jobs);
-    detail.lite = broker.core().lite_group(name, None).ok().map(|mut lite| {
+    detail.lite = broker.core().inspect.lite_group(name, None).ok().map(|mut lite| {
         lite.lags.truncate(LITE_TOPICS_MAX);
         lite
     });

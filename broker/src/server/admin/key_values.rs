@@ -28,7 +28,7 @@ fn key(command: &Command) -> Result<Vec<u8>, BrokerError> {
 /// PUT_KV_CONFIG.
 pub(crate) async fn put(broker: &Broker, command: &Command) -> HandlerResult {
     let (key, value, core) = (key(command)?, field(command, "value")?, broker.core());
-    let (store, max) = (core.store(), limits::SETTINGS_MAX);
+    let (store, max) = (core.state.store(), limits::SETTINGS_MAX);
     store.admit(Admit::State)?;
     if store.get(Keyspace::Meta, &key)?.is_none()
         && store.scan(Keyspace::Meta, SETTINGS)?.len() >= max
@@ -46,14 +46,14 @@ pub(crate) async fn put(broker: &Broker, command: &Command) -> HandlerResult {
 pub(crate) async fn delete(broker: &Broker, command: &Command) -> HandlerResult {
     let (core, mut batch) = (broker.core(), Batch::new());
     batch.delete(Keyspace::Meta, &key(command)?);
-    core.store().admit(Admit::State)?;
-    core.store().submit(batch).await?;
+    core.state.store().admit(Admit::State)?;
+    core.state.store().submit(batch).await?;
     Ok(ok())
 }
 
 /// GET_KV_CONFIG.
 pub(crate) fn get(broker: &Broker, command: &Command) -> HandlerResult {
-    let value = broker.core().store().get(Keyspace::Meta, &key(command)?)?;
+    let value = broker.core().state.store().get(Keyspace::Meta, &key(command)?)?;
     let value = value.ok_or_else(|| BrokerError::NotFound("the key has no value".into()))?;
     let mut answer = ok();
     answer.ext.set("value", String::from_utf8_lossy(&value));
@@ -63,7 +63,7 @@ pub(crate) fn get(broker: &Broker, command: &Command) -> HandlerResult {
 /// GET_KVLIST_BY_NAMESPACE.
 pub(crate) fn list(broker: &Broker, command: &Command) -> HandlerResult {
     let prefix = setting_key(field(command, "namespace")?, "");
-    let rows = broker.core().store().scan(Keyspace::Meta, &prefix)?;
+    let rows = broker.core().state.store().scan(Keyspace::Meta, &prefix)?;
     if rows.is_empty() {
         return Err(BrokerError::NotFound("the namespace has no keys".into()));
     }

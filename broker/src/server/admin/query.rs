@@ -32,7 +32,7 @@ pub(crate) async fn by_key(broker: &Broker, command: &Command) -> HandlerResult 
         until_ms: header.end_timestamp.min(i64::MAX - 1),
         max,
     };
-    let found = broker.core().query(&query).await?;
+    let found = broker.core().inspect.query(&query).await?;
     let (mut body, mut cut_at) = (BytesMut::new(), found.cut_at);
     for one in found.visible().iter().take(max) {
         let message = one.delivered()?;
@@ -44,10 +44,10 @@ pub(crate) async fn by_key(broker: &Broker, command: &Command) -> HandlerResult 
     }
     let last = found.matches.iter().map(|found| found.entry.position).max().unwrap_or(0);
     let seen = QueryMessageResponseHeader {
-        index_last_update_timestamp: broker.core().date(),
+        index_last_update_timestamp: broker.core().state.date(),
         index_last_update_phyoffset: last.cast_signed(),
     };
-    let lacks_delayed = found.is_scan && broker.core().has_delayed(&query.topic);
+    let lacks_delayed = found.is_scan && broker.core().inspect.has_delayed(&query.topic);
     let is_partial = cut_at.is_some() || lacks_delayed;
     let mut answer = match body.is_empty() {
         true if is_partial => {
@@ -80,7 +80,7 @@ pub(crate) async fn by_position(broker: &Broker, command: &Command) -> HandlerRe
     let none =
         || BrokerError::Internal(format!("can not find message by the offset, {}", header.offset));
     let position = u64::try_from(header.offset).map_err(|_| none())?;
-    let (topic, found) = broker.core().visible_at(position).await?.ok_or_else(none)?;
+    let (topic, found) = broker.core().inspect.visible_at(position).await?.ok_or_else(none)?;
     if header
         .topic
         .as_deref()
@@ -109,5 +109,5 @@ pub(crate) async fn describe(broker: &Broker, command: &Command) -> HandlerResul
         until_ms: optional_number(command, "endTimestamp")?.unwrap_or(i64::MAX).min(i64::MAX - 1),
         max: max.clamp(1, limits::QUERY_MESSAGES_MAX),
     };
-    json_body(&broker.core().describe(&query).await?)
+    json_body(&broker.core().inspect.describe(&query).await?)
 }

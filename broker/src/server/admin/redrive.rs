@@ -12,21 +12,21 @@ use crate::limits;
 use crate::server::{HandlerResult, optional_number};
 
 pub(crate) async fn redrive(broker: &Broker, command: &Command) -> HandlerResult {
-    json_body(&broker.core().redrive(&selection(command)?).await?)
+    json_body(&broker.core().manage.redrive(&selection(command)?).await?)
 }
 
 /// LIST_DEAD_LETTERS and DISMISS_DEAD_LETTERS.
 pub(crate) async fn dismiss(broker: &Broker, command: &Command) -> HandlerResult {
     let mut selection = selection(command)?;
     selection.dry_run |= canonical(command.code) == own::LIST_DEAD_LETTERS;
-    json_body(&broker.core().dismiss(&selection).await?)
+    json_body(&broker.core().manage.dismiss(&selection).await?)
 }
 
 pub(crate) async fn purge(broker: &Broker, command: &Command) -> HandlerResult {
     let topic = command.ext.get("topic").filter(|topic| !topic.is_empty());
     let topic = topic.ok_or_else(|| BrokerError::InvalidParameter("topic is missing".into()))?;
     let before_ms = optional_number(command, "storedBefore")?;
-    json_body(&broker.core().purge(topic, before_ms, is_dry_run(command)?).await?)
+    json_body(&broker.core().retention.purge(topic, before_ms, is_dry_run(command)?).await?)
 }
 
 /// A misspelled value must not destroy anything.

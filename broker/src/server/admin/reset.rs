@@ -27,7 +27,7 @@ pub(crate) async fn reset(broker: &Broker, command: &Command) -> HandlerResult {
         Some(names) => BTreeMap::from_iter(
             reset_lite(broker, &reset, names, WakePolls::Now).await?.map(|at| (0, at)),
         ),
-        None => broker.core().reset(&reset).await?,
+        None => broker.core().manage.reset(&reset).await?,
     };
     let mut clients = broker.clients();
     let broadcasting = clients.members(&reset.group).filter(|(_, member)| is_broadcasting(member));
@@ -58,7 +58,7 @@ pub(in crate::server) async fn reset_lite(
     (parent, name): (&str, &str),
     wake: WakePolls,
 ) -> Result<Option<u64>, BrokerError> {
-    let offset = broker.core().reset_lite(reset, (parent, name), wake).await?;
+    let offset = broker.core().manage.reset_lite(reset, (parent, name), wake).await?;
     // Without a queue, tools ask every broker.
     let is_meant = reset.queue.is_some() || broker.effective_config().cluster_brokers.is_empty();
     if offset.is_none() && is_meant {
@@ -74,7 +74,8 @@ pub(crate) async fn clone_offsets(broker: &Broker, command: &Command) -> Handler
     let (from, to) = (required_field(command, "srcGroup")?, required_field(command, "destGroup")?);
     let wanted = command.ext.get("topic").filter(|name| !name.trim().is_empty());
     let core = broker.core();
-    let mut topics = core.topics_by_group(Some(from)).into_values().next().unwrap_or_default();
+    let mut topics =
+        core.inspect.topics_by_group(Some(from)).into_values().next().unwrap_or_default();
     topics.retain(|name| wanted.map_or(!name.starts_with(RETRY_PREFIX), |wanted| wanted == name));
     // Tools ask every broker, and another one may have the offsets.
     if topics.is_empty() && broker.effective_config().cluster_brokers.is_empty() {
@@ -83,13 +84,13 @@ pub(crate) async fn clone_offsets(broker: &Broker, command: &Command) -> Handler
         return Err(BrokerError::NotFound(reason));
     }
     for topic in topics {
-        core.group_for_pop(to).await?;
-        let queues = core.catalog().topic(&topic).map_or(0, |it| it.config.read_queue_nums);
+        core.state.group_for_pop(to).await?;
+        let queues = core.state.catalog().topic(&topic).map_or(0, |it| it.config.read_queue_nums);
         for queue in 0..queues.cast_unsigned() {
-            let Some(offset) = core.consumer_offset(from, &topic, queue)? else { continue };
-            let offset = ResetTo::Offset(offset.max(core.bounds(&topic, queue)?.0));
+            let Some(offset) = core.receive.consumer_offset(from, &topic, queue)? else { continue };
+            let offset = ResetTo::Offset(offset.max(core.receive.bounds(&topic, queue)?.0));
             let (group, topic) = (to.to_owned(), topic.clone());
-            core.reset(&Reset { group, topic, queue: Some(queue), to: offset }).await?;
+            core.manage.reset(&Reset { group, topic, queue: Some(queue), to: offset }).await?;
         }
     }
     Ok(ok())

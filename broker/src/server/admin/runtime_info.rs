@@ -47,9 +47,9 @@ pub(crate) fn get(broker: &Broker) -> HandlerResult {
     let (minutes, seconds) = (uptime_ms / MINUTE_MS % 60, uptime_ms / 1_000 % 60);
     let uptime = format!("[ {days} days, {hours} hours, {minutes} minutes, {seconds} seconds ]");
     table.set("runtime", uptime);
-    table.set("bootTimestamp", core.date() - uptime_ms);
+    table.set("bootTimestamp", core.state.date() - uptime_ms);
     table.add_traffic(&broker.rates.lock());
-    table.add_store(core.store(), core.date())?;
+    table.add_store(core.state.store(), core.state.date())?;
     table.add_unmeasured();
     json_body(&json!({ "table": table.0 }))
 }

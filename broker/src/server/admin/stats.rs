@@ -20,12 +20,12 @@ impl Broker {
         };
         record(Subject::Hits);
         record(Subject::Misses);
-        let topics = self.core().catalog().topics();
+        let topics = self.core().state.catalog().topics();
         for topic in topics {
             record(Subject::Sent(topic.config.topic_name.clone()));
             consume_budget().await;
         }
-        let mut readers = self.core().topics_by_group(None);
+        let mut readers = self.core().inspect.topics_by_group(None);
         // Broadcasting groups have no ledger.
         for (group, topic) in self.clients().subscribed_topics() {
             readers.entry(group.to_owned()).or_default().push(topic.to_owned());

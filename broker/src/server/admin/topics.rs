@@ -38,7 +38,7 @@ pub(crate) async fn create(broker: &Broker, command: &Command) -> HandlerResult 
             attributes,
         })
     };
-    broker.core().put_topic(&name, make).await?;
+    broker.core().manage.put_topic(&name, make).await?;
     Ok(ok())
 }
 
@@ -54,15 +54,16 @@ pub(crate) async fn create_all(broker: &Broker, command: &Command) -> HandlerRes
         if !names.insert(name) {
             return Err(reject("it is listed twice".into()));
         }
-        let old = core.catalog().topic(name);
+        let old = core.state.catalog().topic(name);
         let old = old.as_ref().map(|old| &old.config);
-        let checked = apply_entry(old, entry).and_then(|wanted| core.check_topic(old, &wanted));
+        let checked =
+            apply_entry(old, entry).and_then(|wanted| core.manage.check_topic(old, &wanted));
         checked.map_err(|error| reject(error.to_string()))?;
     }
     for part in list.chunks(CREATED_AT_ONCE) {
         let mut puts = Vec::new();
         for entry in part {
-            puts.push(core.put_topic(&entry.topic_name, |old| apply_entry(old, entry)));
+            puts.push(core.manage.put_topic(&entry.topic_name, |old| apply_entry(old, entry)));
         }
         join_all(puts).await.into_iter().try_for_each(|put| put.map(drop))?;
         tokio::task::yield_now().await;
@@ -84,8 +85,8 @@ fn apply_entry(old: Option<&TopicConfig>, entry: &TopicConfig) -> Result<TopicCo
 pub(crate) async fn delete(broker: &Broker, command: &Command) -> HandlerResult {
     let header: DeleteTopicRequestHeader = command.header()?;
     match header.only_if_empty {
-        Some(true) => broker.core().delete_empty_topic(&header.topic).await?,
-        _whatever_it_has => broker.core().delete_topic(&header.topic).await?,
+        Some(true) => broker.core().manage.delete_empty_topic(&header.topic).await?,
+        _whatever_it_has => broker.core().manage.delete_topic(&header.topic).await?,
     }
     Ok(ok())
 }
@@ -93,7 +94,7 @@ pub(crate) async fn delete(broker: &Broker, command: &Command) -> HandlerResult 
 /// DELETE_TOPIC_IN_BROKER_LIST. A missing topic counts as deleted, so the request can be repeated.
 pub(crate) async fn delete_all(broker: &Broker, command: &Command) -> HandlerResult {
     for name in listed_names(command, "topicList")? {
-        broker.core().delete_topic(&name).await?;
+        broker.core().manage.delete_topic(&name).await?;
     }
     Ok(ok())
 }
@@ -114,7 +115,7 @@ pub(super) fn listed_names(command: &Command, field: &str) -> Result<Vec<String>
 pub(crate) fn get(broker: &Broker, command: &Command) -> HandlerResult {
     let header: GetTopicConfigRequestHeader = command.header()?;
     let core = broker.core();
-    let Some(topic) = core.catalog().topic(&header.topic) else {
+    let Some(topic) = core.state.catalog().topic(&header.topic) else {
         let future = match is_from_rocketmq(command) {
             true => route::client_topic(broker, &header.topic),
             // Sidecars set `lo`, and need the message type before the first send.
@@ -125,13 +126,13 @@ pub(crate) fn get(broker: &Broker, command: &Command) -> HandlerResult {
     };
     let mut answer = ok_json(&topic.config);
     // Waybill fields for `waybill topic describe`.
-    answer.ext.set_number(DELAYED_MESSAGES, core.delayed(&topic));
+    answer.ext.set_number(DELAYED_MESSAGES, core.append.delayed(&topic));
     answer.ext.set_number("fileReservedTime", broker.effective_config().file_reserved_time);
     Ok(answer)
 }
 
 pub(crate) fn all(broker: &Broker, command: &Command) -> HandlerResult {
-    let topics = broker.core().catalog().topics();
+    let topics = broker.core().state.catalog().topics();
     let page = topics[paging::range(command, "topicSeq", "maxTopicNum", topics.len())?].iter();
     let mut answer = ok_json(&TopicConfigTable {
         topic_config_table: page
@@ -146,10 +147,11 @@ pub(crate) fn all(broker: &Broker, command: &Command) -> HandlerResult {
 pub(crate) fn names(broker: &Broker, command: &Command) -> Command {
     let core = broker.core();
     let mut topic_list: Vec<_> =
-        core.catalog().topics().iter().map(|topic| topic.config.topic_name.clone()).collect();
+        core.state.catalog().topics().iter().map(|topic| topic.config.topic_name.clone()).collect();
     if is_from_rocketmq(command) {
         // Tools find groups by their retry topics, which gRPC consumers never create.
-        let retries = core.topics_by_group(None).into_keys().map(|one| retry_topic_of_group(&one));
+        let retries =
+            core.inspect.topics_by_group(None).into_keys().map(|one| retry_topic_of_group(&one));
         topic_list
             .extend(retries.filter(|one| route::uncreated_topic(broker, command, one).is_some()));
     }
@@ -164,7 +166,7 @@ pub(crate) fn of_cluster(broker: &Broker, command: &Command) -> HandlerResult {
 
 /// Lists the topics that tools hide from users.
 pub(crate) fn system(broker: &Broker) -> Command {
-    let (config, topics) = (broker.config(), broker.core().catalog().topics());
+    let (config, topics) = (broker.config(), broker.core().state.catalog().topics());
     let stored = topics.iter().map(|topic| &topic.config.topic_name);
     let names = stored.filter(|name| is_system_topic(name));
     let topic_list =

@@ -16,14 +16,14 @@ pub(crate) async fn transfer(broker: &Broker, command: &Command) -> HandlerResul
         let reason = "targets must list one or more of this broker's clusterBrokers";
         return Err(BrokerError::InvalidParameter(reason.into()));
     }
-    let moved = broker.core().transfer(&targets, &*broker.cluster).await?;
+    let moved = broker.core().manage.transfer(&targets, &*broker.cluster).await?;
     let mut answer = ok();
     answer.ext.set_number("moved", moved);
     Ok(answer)
 }
 
 pub(crate) async fn store(broker: &Broker, command: &Command) -> HandlerResult {
-    broker.core().store_transferred(command.body.clone()).await?;
+    broker.core().manage.store_transferred(command.body.clone()).await?;
     Ok(ok())
 }
 
@@ -31,6 +31,6 @@ pub(crate) async fn share_readers(broker: &Broker, command: &Command) -> Handler
     let others = serde_json::from_slice(&command.body).map_err(|error| {
         BrokerError::InvalidParameter(format!("the body must list groups by topic: {error}"))
     })?;
-    let all = broker.core().share_readers(&others).await?;
+    let all = broker.core().manage.share_readers(&others).await?;
     Ok(ok().with_body(serde_json::json!(all).to_string()))
 }

@@ -94,7 +94,7 @@ pub(crate) async fn managed(broker: &Broker, peer: &Peer, command: &Command) -> 
         tokio::select! {
             _changed = tokio::time::timeout(limits::USERS_WAIT_MAX, changed) => {}
             () = peer.closed.cancelled() => {}
-            () = core.polls_stopped() => return Err(BrokerError::Stopping),
+            () = core.receive.polls_stopped() => return Err(BrokerError::Stopping),
         }
     }
     // The caller may have lost its rights meanwhile, so the keys take another request.

@@ -78,7 +78,7 @@ pub(super) fn claim_new(
     if keys.len() > limits::SEND_BATCH_MAX || peers::has_any(broker) {
         return Err(keys);
     }
-    core.claim_new(topic, policy.window_ms, &keys).ok_or(keys)
+    core.append.claim_new(topic, policy.window_ms, &keys).ok_or(keys)
 }
 
 /// Stores the messages that are no repeats. Each repeat gets the answer of the first send.
@@ -90,7 +90,7 @@ pub(super) async fn send(
     half_of: Option<&str>,
 ) -> HandlerResult {
     let core = broker.core();
-    core.check_messages(&send)?;
+    core.append.check_messages(&send)?;
     let sender = command.ext.get(SENDER);
     let (claim, mut receipts) = find_firsts(broker, &core, (topic, policy), &keys, sender).await?;
 
@@ -115,9 +115,10 @@ pub(super) async fn send(
     let name = &topic.config.topic_name;
     if ids.is_empty() {
         drop(claim);
-        core.prove_ownership().await?;
+        core.state.prove_ownership().await?;
     } else {
-        let (sent, host) = (core.send_claimed(claim, send, half_of).await?, core.store_host());
+        let (sent, host) =
+            (core.append.send_claimed(claim, send, half_of).await?, core.state.store_host());
         for (((at, id), position), number) in ids.into_iter().zip(&sent.positions).zip(0..) {
             let receipt = Receipt {
                 broker_name: broker.name().to_owned(),
@@ -180,11 +181,11 @@ async fn find_firsts(
 ) -> Result<(Claim, Vec<Option<Receipt>>), BrokerError> {
     let name = &topic.config.topic_name;
     for round in 0..ROUNDS {
-        let claim = core.claim(topic, keys).await;
+        let claim = core.append.claim(topic, keys).await;
         let (mut receipts, mut unknown) = (Vec::with_capacity(keys.len()), Vec::new());
         for (at, key) in keys.iter().enumerate() {
             let first = match key {
-                Some(key) => core.first_send(topic, policy.window_ms, *key, sender).await?,
+                Some(key) => core.append.first_send(topic, policy.window_ms, *key, sender).await?,
                 None => None,
             };
             unknown.extend(key.filter(|_| first.is_none()).map(|key| (at, key)));
@@ -234,14 +235,15 @@ pub(super) async fn first_sends(broker: &Broker, command: &Command) -> HandlerRe
         return Err(BrokerError::InvalidParameter(reason));
     }
     let mut answer = FirstSends::default();
-    let topic = core.deduplicated_topic(&query.topic).filter(|_| query.from != broker.name());
+    let topic =
+        core.append.deduplicated_topic(&query.topic).filter(|_| query.from != broker.name());
     let Some(topic) = topic else { return Ok(ok_json(&answer)) };
     let window_ms = Deduplication::of(&topic.config.attributes).map_or(0, |it| it.window_ms);
     for (index, key) in query.keys.iter().enumerate() {
         let key = Digest::from_str_radix(key, 16)
             .map_err(|_| BrokerError::InvalidParameter("a key is no digest".into()))?;
-        let is_claimed = core.is_claimed(&topic, key);
-        match core.first_send(&topic, window_ms, key, query.sender.as_deref()).await? {
+        let is_claimed = core.append.is_claimed(&topic, key);
+        match core.append.first_send(&topic, window_ms, key, query.sender.as_deref()).await? {
             Some(receipt) => answer.found.push((index, receipt)),
             None => answer.pending |= is_claimed,
         }

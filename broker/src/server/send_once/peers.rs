@@ -87,7 +87,7 @@ async fn look_up(broker: &Broker, sources: BTreeSet<String>) -> PeerList {
     for (source, result) in sources.iter().zip(results) {
         let Some(info) = result.ok().and_then(|it| it.json::<ClusterInfo>().ok()) else { continue };
         // A broker on a volume is where it responded, whatever address it gives to clients.
-        let is_here = !broker.core().store().has_objects();
+        let is_here = !broker.core().state.store().has_objects();
         for (name, data) in info.broker_addr_table {
             let announced = data.broker_addrs.into_values().next();
             brokers.extend(

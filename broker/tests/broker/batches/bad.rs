@@ -24,7 +24,7 @@ async fn bad_bodies_get_a_clear_code_and_the_connection_continues() {
         async move { broker.serve(listener, stop).await }
     });
     let client = Client::connect(address).await;
-    let records = rig.broker.core().store().stats().records;
+    let records = rig.broker.core().state.store().stats().records;
     let mut tried = 0;
     for (kind, good) in
         [(Kind::Change, change_body(&got[0], 0, 1)), (Kind::Ack, ack_body(&got[0], 1))]
@@ -53,7 +53,7 @@ async fn bad_bodies_get_a_clear_code_and_the_connection_continues() {
         }
     }
     assert!(tried >= 38, "{tried} bodies");
-    assert_eq!(rig.broker.core().store().stats().records, records, "nothing was written");
+    assert_eq!(rig.broker.core().state.store().stats().records, records, "nothing was written");
     assert!(rig.pop("g", "t", 1, 1_000).await.is_empty(), "the lease is unchanged");
 
     // The valid originals still work on the same connection.

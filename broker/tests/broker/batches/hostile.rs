@@ -10,7 +10,7 @@ use waybill_protocol::remoting::{
 #[tokio::test]
 async fn a_batch_over_a_limit_changes_nothing() {
     let (rig, got) = Rig::with_messages(1).await;
-    let before = rig.broker.core().store().stats().records;
+    let before = rig.broker.core().state.store().stats().records;
     let many = vec![entry(&got[0].handle, 1_000); 1025];
     assert_eq!(rig.call(batch_change(many)).await.code, response::MESSAGE_ILLEGAL);
     let long = batch_change(Vec::new()).with_body(vec![b' '; (4 << 20) + 1]);
@@ -24,7 +24,7 @@ async fn a_batch_over_a_limit_changes_nothing() {
     }
     let empty: BatchChangeInvisibleResult = rig.ok(batch_change(Vec::new())).await.json().unwrap();
     assert!(empty.entries.is_empty());
-    assert_eq!(rig.broker.core().store().stats().records, before);
+    assert_eq!(rig.broker.core().state.store().stats().records, before);
 }
 
 #[tokio::test]
@@ -32,7 +32,7 @@ async fn a_broken_body_changes_nothing_and_reports_it() {
     let (rig, got) = Rig::with_messages(1).await;
     let good = batch_change(vec![entry(&got[0].handle, 0)]).body;
     let good = std::str::from_utf8(&good).unwrap();
-    let before = rig.broker.core().store().stats().records;
+    let before = rig.broker.core().state.store().stats().records;
     let mut bodies: Vec<Vec<u8>> =
         (0..good.len()).map(|end| good.as_bytes()[..end].to_vec()).collect();
     bodies.push(format!("{good}]").into_bytes());
@@ -59,7 +59,7 @@ async fn a_broken_body_changes_nothing_and_reports_it() {
         let answer = rig.call(upstream_batch_ack(Vec::new()).with_body(body)).await;
         assert!(matches!(answer.code, response::MESSAGE_ILLEGAL | response::NO_MESSAGE), "{shown}");
     }
-    assert_eq!(rig.broker.core().store().stats().records, before);
+    assert_eq!(rig.broker.core().state.store().stats().records, before);
     assert!(rig.drain_ids("g", "t").await.is_empty(), "the lease is unchanged");
 }
 

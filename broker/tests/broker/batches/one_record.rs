@@ -52,9 +52,9 @@ async fn a_batch_change_is_one_record_and_bad_entries_fail_alone() {
     entries[5].invisible_time = -1;
     entries[6].extra_info = ReceiptHandle { pop_time: 1, ..got[6].handle.clone() }.to_string();
     entries.push(entry(&got[0].handle, 90_000));
-    let before = rig.broker.core().store().stats();
+    let before = rig.broker.core().state.store().stats();
     let answer: BatchChangeInvisibleResult = rig.ok(batch_change(entries)).await.json().unwrap();
-    let after = rig.broker.core().store().stats();
+    let after = rig.broker.core().state.store().stats();
     assert_eq!((after.records - before.records, after.syncs - before.syncs), (1, 1));
     let codes: Vec<i32> = answer.entries.iter().map(|entry| entry.code).collect();
     assert_eq!(codes.len(), 101, "one answer for each entry");
@@ -112,9 +112,9 @@ async fn a_batch_ack_over_topics_answers_in_the_order_of_the_request() {
         ack_entry("nobody", "c", &got[2][0].handle, &[1]),
         ack_entry("g", "c", &got[2][0].handle, &[0]),
     ];
-    let before = rig.broker.core().store().stats();
+    let before = rig.broker.core().state.store().stats();
     let answer: EntryCodes = rig.ok(batch_ack(acks)).await.json().unwrap();
-    let after = rig.broker.core().store().stats();
+    let after = rig.broker.core().state.store().stats();
     let codes: Vec<i32> = answer.entries.iter().map(|entry| entry.code).collect();
     let (ok, no, missing) = (response::SUCCESS, response::NO_MESSAGE, response::TOPIC_NOT_EXIST);
     assert_eq!(codes, [ok, ok, missing, ok, ok, no, no, ok]);
@@ -142,9 +142,9 @@ async fn acks_of_several_topics_share_a_sync() {
             let handle = &got[0].handle;
             acks.push(ack_entry("g", topic, handle, &[handle.offset]));
         }
-        let before = rig.broker.core().store().stats();
+        let before = rig.broker.core().state.store().stats();
         rig.ok(batch_ack(acks)).await;
-        let after = rig.broker.core().store().stats();
+        let after = rig.broker.core().state.store().stats();
         assert_eq!(after.records - before.records, 3, "one for each topic");
         if after.syncs - before.syncs < 3 {
             return;

@@ -67,7 +67,7 @@ async fn recall(rig: &Rig, handle: &str) -> i32 {
 
 fn delayed(rig: &Rig) -> u64 {
     let core = rig.broker.core();
-    core.catalog().topic("t").map_or(0, |topic| core.delayed(&topic))
+    core.state.catalog().topic("t").map_or(0, |topic| core.append.delayed(&topic))
 }
 
 #[tokio::test]
@@ -178,10 +178,11 @@ async fn deleting_a_topic_deletes_its_delayed_messages() {
     rig.ok(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&delete)).await;
     rig.topic("t", 1).await;
     let rig = rig.reopen();
-    let rows = rig.broker.core().store().scan(Keyspace::Timer, &[]).unwrap();
+    let rows = rig.broker.core().state.store().scan(Keyspace::Timer, &[]).unwrap();
     assert_eq!(rows.len(), 1, "the other topic's message remains");
-    let counted =
-        |topic: &str| rig.broker.core().delayed(&rig.broker.core().catalog().topic(topic).unwrap());
+    let counted = |topic: &str| {
+        rig.broker.core().append.delayed(&rig.broker.core().state.catalog().topic(topic).unwrap())
+    };
     assert_eq!((counted("t"), counted("kept")), (0, 1));
 }
 
@@ -266,7 +267,7 @@ async fn messages_due_during_downtime_arrive_in_order() {
     // The broker stops after one batch.
     rig.clock.set(START_MS + DAY);
     assert_eq!(
-        rig.broker.core().deliver_due().await.unwrap(),
+        rig.broker.core().append.deliver_due().await.unwrap(),
         waybill_broker::core::DeliveryStep::Moved(1_024)
     );
     rig = rig.reopen();
@@ -303,7 +304,7 @@ async fn messages_due_during_downtime_do_not_block_new_traffic() {
         rig.ok(Rig::send_command("new", &format!("now-{steps}"), None, "now")).await;
         rig.ok(send_new.clone()).await;
         rig.clock.advance(10);
-        let step = rig.broker.core().deliver_due().await.unwrap();
+        let step = rig.broker.core().append.deliver_due().await.unwrap();
         assert!(
             matches!(step, waybill_broker::core::DeliveryStep::Moved(_)),
             "after {} nothing more is due",

@@ -179,7 +179,7 @@ async fn old_unsigned_handles_stay_valid() {
     let old = [unsigned(&rig, "old").await, unsigned(&rig, "older").await];
     let mut batch = Batch::new();
     batch.delete(Keyspace::Meta, b"recall-key");
-    rig.broker.core().store().submit(batch).await.unwrap();
+    rig.broker.core().state.store().submit(batch).await.unwrap();
     let rig = rig.reopen();
     let new = unsigned(&rig, "new").await;
     let rig = rig.reopen();

@@ -42,5 +42,5 @@ async fn shares_and_backlogs_survive_a_restart() {
 
     let rig = rig.reopen();
     assert_eq!(next(&rig, 4).await, ["quiet1", "quiet2", "noisy3", "noisy4"]);
-    assert_eq!(rig.broker.core().counts(Some("g"), None).unwrap()[0].topics[0].lag, 5_004);
+    assert_eq!(rig.broker.core().inspect.counts(Some("g"), None).unwrap()[0].topics[0].lag, 5_004);
 }

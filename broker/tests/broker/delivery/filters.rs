@@ -154,9 +154,9 @@ async fn members_with_different_topics_are_reported() {
     );
     ask("two", "t", Some("t")).await;
     assert!(metrics(&rig).contains(line), "{}", metrics(&rig));
-    let counts = rig.broker.core().counts(Some("g"), None).unwrap();
+    let counts = rig.broker.core().inspect.counts(Some("g"), None).unwrap();
     assert_eq!(counts[0].differing_topics, ["t,u", "t"], "as `waybill group describe` shows it");
-    let others = rig.broker.core().counts(Some("other"), None).unwrap();
+    let others = rig.broker.core().inspect.counts(Some("other"), None).unwrap();
     assert_eq!(others[0].differing_topics, [""; 0]);
     rig.clock.advance(30_000);
     ask("one", "u", Some("t,u")).await;
@@ -178,7 +178,7 @@ async fn members_with_different_filters_are_reported() {
     assert!(!metrics(&rig).contains("waybill_consumer_differing_filters{"), "they take the same");
     found(&rig, asked(&rig, "g", "two", "TAG", "A")).await;
     assert!(metrics(&rig).contains(line), "{}", metrics(&rig));
-    let counts = rig.broker.core().counts(Some("g"), None).unwrap();
+    let counts = rig.broker.core().inspect.counts(Some("g"), None).unwrap();
     assert_eq!(
         counts[0].topics[0].differing_filters,
         ["A||B", "A"],

@@ -39,7 +39,7 @@ fn about(code: i32, got: &Got) -> Command {
 }
 
 fn lag(rig: &Rig) -> u64 {
-    rig.broker.core().counts(Some("g"), None).unwrap()[0].topics[0].lag
+    rig.broker.core().inspect.counts(Some("g"), None).unwrap()[0].topics[0].lag
 }
 
 async fn state(rig: &Rig, id: &str) -> Value {
@@ -80,7 +80,7 @@ async fn a_running_or_waiting_job_is_cancelled_for_one_group() {
         assert_eq!((lag(&rig), &state(&rig, "waiting").await["state"]), (2, &json!("Cancelled")));
         rig.clock.advance(2 * MINUTE);
         assert_eq!(rig.drain_in_order("g", "t").await, ["next", "last"]);
-        assert_eq!((lag(&rig), rig.broker.core().dead_letters("g")), (0, 0));
+        assert_eq!((lag(&rig), rig.broker.core().inspect.dead_letters("g")), (0, 0));
         assert_eq!(rig.call(cancel("last")).await.code, response::ILLEGAL_OPERATION);
         assert_eq!(rig.call(cancel("absent")).await.code, response::QUERY_NOT_FOUND);
         rig.group("other").await;
@@ -126,7 +126,7 @@ async fn the_last_error_reaches_the_dead_letter_and_not_the_redriven_copy() {
     assert!(error.ends_with("é no\nluck ") && error.len() <= 2_560, "{error}");
     let described = state(&rig, "job").await;
     assert_eq!((&described["state"], &described["error"]), (&json!("DLQ"), &json!(error)));
-    assert_eq!(rig.broker.core().store().scan(Keyspace::Meta, b"note/").unwrap(), []);
+    assert_eq!(rig.broker.core().state.store().scan(Keyspace::Meta, b"note/").unwrap(), []);
     rig.ok(command(own::REDRIVE_DEAD_LETTERS, &[])).await;
     let copy = rig.pop("g", "t", 1, MINUTE).await.remove(0);
     assert_eq!(properties::get(&copy.message.properties, properties::LAST_ERROR), None);
@@ -151,7 +151,7 @@ async fn a_late_ack_counts_after_a_restart() {
     let rig = rig.reopen();
     assert_eq!((rig.ack("g", "t", &first.handle).await, lag(&rig)), (response::SUCCESS, 0));
     rig.broker.apply_topic_retention().await.unwrap();
-    let store = rig.broker.core().store().clone();
+    let store = rig.broker.core().state.store().clone();
     store.barrier().await.unwrap();
     assert_eq!(store.scan(Keyspace::Meta, b"note/").unwrap(), []);
 }
@@ -166,12 +166,12 @@ async fn a_late_ack_withdraws_its_dead_letter() {
     assert!(rig.pop("g", "t", 3, MINUTE).await.is_empty());
     rig.broker.apply_topic_retention().await.unwrap();
     let rig = rig.reopen();
-    assert_eq!(rig.broker.core().dead_letters("g"), 3);
+    assert_eq!(rig.broker.core().inspect.dead_letters("g"), 3);
     for got in [&got[0], &got[2]] {
         assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS);
     }
     let rig = rig.reopen();
-    assert_eq!(rig.broker.core().dead_letters("g"), 2);
+    assert_eq!(rig.broker.core().inspect.dead_letters("g"), 2);
     rig.ok(command(own::REDRIVE_DEAD_LETTERS, &[])).await;
     let mut redriven = rig.drain_ids("g", "t").await;
     redriven.sort();

@@ -144,7 +144,7 @@ async fn a_frozen_broker_lets_no_lease_expire_before_it_has_noticed() {
     // This request overtakes the housekeeping, and would dead-letter an expired job.
     assert!(rig.pop("g", "t", 1, MINUTE).await.is_empty());
     let caught_up = async {
-        while rig.broker.core().now() < woke_ms {
+        while rig.broker.core().state.now() < woke_ms {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

@@ -177,7 +177,8 @@ async fn attempts_are_counted_the_same_however_they_fail() {
 
 /// Runs the dead-lettering that a running broker does in the background.
 async fn end_last_attempts(rig: &Rig) {
-    while let DeliveryStep::Moved(_) = rig.broker.core().end_last_attempts().await.unwrap() {}
+    while let DeliveryStep::Moved(_) = rig.broker.core().settle.end_last_attempts().await.unwrap() {
+    }
 }
 
 /// Dead-lettering needs no poll and survives a restart. A ten-minute retry delay on the last
@@ -194,7 +195,11 @@ async fn dead_lettering_is_prompt_and_needs_no_poll() {
         fail(&rig, &one(&rig).await.expect("a message"), TimeOut).await;
         let got = one(&rig).await.expect("its last attempt");
         end_last_attempts(&rig).await;
-        assert_eq!(rig.broker.core().dead_letters("g"), 0, "{how:?}: the message is leased");
+        assert_eq!(
+            rig.broker.core().inspect.dead_letters("g"),
+            0,
+            "{how:?}: the message is leased"
+        );
         match how {
             Answer => {
                 let mut command = Command::request(request::CHANGE_MESSAGE_INVISIBLETIME);
@@ -215,8 +220,11 @@ async fn dead_lettering_is_prompt_and_needs_no_poll() {
             rig = rig.reopen();
         }
         end_last_attempts(&rig).await;
-        assert_eq!(rig.broker.core().dead_letters("g"), 1, "{how:?}, restart: {restart}");
-        assert_eq!(rig.broker.core().counts(Some("g"), Some("t")).unwrap()[0].topics[0].lag, 0);
+        assert_eq!(rig.broker.core().inspect.dead_letters("g"), 1, "{how:?}, restart: {restart}");
+        assert_eq!(
+            rig.broker.core().inspect.counts(Some("g"), Some("t")).unwrap()[0].topics[0].lag,
+            0
+        );
     }
 }
 
@@ -334,7 +342,11 @@ async fn a_send_back_without_a_handle_goes_to_the_retry_topic() {
     rig.ok(send_back(&got, 0, false)).await;
     assert_eq!(the_only_dead_letter(&rig).await.id(), "m");
     assert!(
-        rig.broker.core().delayed(&rig.broker.core().catalog().topic("%RETRY%g").unwrap()) == 0
+        rig.broker
+            .core()
+            .append
+            .delayed(&rig.broker.core().state.catalog().topic("%RETRY%g").unwrap())
+            == 0
     );
 }
 

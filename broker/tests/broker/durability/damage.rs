@@ -29,7 +29,7 @@ async fn a_message_that_has_lost_its_start_is_reported_and_not_taken_for_expired
     let rig = Rig::new();
     rig.topic("t", 1).await;
     rig.group("g").await;
-    let position = rig.broker.core().store().stats().log_end;
+    let position = rig.broker.core().state.store().stats().log_end;
     for id in ["a", "b"] {
         rig.ok(Rig::send_command("t", id, None, "body")).await;
     }

@@ -119,7 +119,10 @@ async fn delivered(rig: &Rig) -> u64 {
                 rig.ack("g", "t", &got.handle).await;
             }
         }
-        if rig.broker.core().counts(Some("g"), None).unwrap()[0].topics.iter().all(|it| it.lag == 0)
+        if rig.broker.core().inspect.counts(Some("g"), None).unwrap()[0]
+            .topics
+            .iter()
+            .all(|it| it.lag == 0)
         {
             break;
         }

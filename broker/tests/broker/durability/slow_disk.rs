@@ -86,7 +86,7 @@ async fn a_lease_renewed_in_time_is_not_redelivered_however_slow_the_sync() {
     assert_eq!(blocked.len(), 20);
     disk.hold(true);
     rig.clock.advance(LEASE_MS - 1_000);
-    let before = rig.broker.core().store().stats();
+    let before = rig.broker.core().state.store().stats();
     let renewals: Vec<_> = blocked
         .iter()
         .cloned()
@@ -109,7 +109,7 @@ async fn a_lease_renewed_in_time_is_not_redelivered_however_slow_the_sync() {
     let renewed: Vec<_> =
         in_time(join_all(renewals)).await.into_iter().map(Result::unwrap).collect();
     assert!(in_time(other).await.unwrap().is_empty(), "delivered to another consumer");
-    let after = rig.broker.core().store().stats();
+    let after = rig.broker.core().state.store().stats();
     assert_eq!(after.records - before.records, 20);
     assert!(
         after.syncs - before.syncs <= 3,

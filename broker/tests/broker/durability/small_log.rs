@@ -131,13 +131,19 @@ fn reset(timestamp: &str) -> Command {
 }
 
 fn leases(rig: &Rig) -> usize {
-    rig.broker.core().store().scan(Keyspace::Lease, &[]).unwrap().len()
+    rig.broker.core().state.store().scan(Keyspace::Lease, &[]).unwrap().len()
 }
 
 /// Returns the group's numbers of unfinished and of leased messages.
 fn lag_and_leased(rig: &Rig) -> (u64, u64) {
-    let (_, _, counts) =
-        rig.broker.core().group_counts().into_iter().find(|(topic, ..)| topic == "t").unwrap();
+    let (_, _, counts) = rig
+        .broker
+        .core()
+        .inspect
+        .group_counts()
+        .into_iter()
+        .find(|(topic, ..)| topic == "t")
+        .unwrap();
     (counts.lag, counts.in_flight)
 }
 
@@ -165,9 +171,9 @@ async fn many_leases_are_forgotten_in_more_than_one_step() {
 async fn a_reset_in_steps_is_atomic_across_a_crash() {
     let rig = with_many_leases().await;
     let core = rig.broker.core();
-    let before = core.store().stats().log_end;
+    let before = core.state.store().stats().log_end;
     rig.ok(reset("-1")).await;
-    let after = core.store().stats().log_end;
+    let after = core.state.store().stats().log_end;
     assert!(after - before > 6_000 * 20, "{before} {after}: the leases are removed one by one");
     let mut seen = [0, 0];
     for step in 0..=12 {

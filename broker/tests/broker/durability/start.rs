@@ -41,7 +41,7 @@ async fn a_start_with_a_full_tail_and_a_hundred_thousand_leases_is_quick() {
         leased += got;
     }
     let tail = || {
-        let stats = rig.broker.core().store().stats();
+        let stats = rig.broker.core().state.store().stats();
         stats.log_end - stats.log_indexed
     };
     // Memory use or the 30 s interval may trigger a checkpoint, which restarts the tail.
@@ -53,7 +53,7 @@ async fn a_start_with_a_full_tail_and_a_hundred_thousand_leases_is_quick() {
     }
     let tail = tail();
     assert!(tail >= TAIL_BYTES, "{tail} bytes are not in the index");
-    let sent = rig.broker.core().bounds("t", 0).unwrap();
+    let sent = rig.broker.core().receive.bounds("t", 0).unwrap();
 
     let copy = tempfile::tempdir().unwrap();
     crate::support::files::copy(rig.dir.path(), copy.path());
@@ -70,10 +70,10 @@ async fn a_start_with_a_full_tail_and_a_hundred_thousand_leases_is_quick() {
     assert!(took < START_MAX, "{took:?}");
     rig.broker.close();
     let rig = Rig { broker, dir: Arc::new(copy), ..rig };
-    let counts = rig.broker.core().group_counts();
+    let counts = rig.broker.core().inspect.group_counts();
     assert_eq!(counts.len(), 1);
     assert_eq!(counts[0].2.in_flight, LEASES as u64, "all leases survived");
-    assert_eq!(rig.broker.core().bounds("t", 0).unwrap(), sent);
+    assert_eq!(rig.broker.core().receive.bounds("t", 0).unwrap(), sent);
     let next = rig.pop("g", "t", 1, 10_000).await;
     assert_eq!(next[0].message.body.len(), 32 << 10, "the first message without a lease");
 }

@@ -270,6 +270,7 @@ async fn row(code: i32) -> bool {
             assert_eq!(
                 rig.broker
                     .core()
+                    .state
                     .store()
                     .scan(waybill_store::Keyspace::Meta, b"note/")
                     .unwrap()
@@ -282,7 +283,7 @@ async fn row(code: i32) -> bool {
             let page = body(&rig.ok(with(ask, &[("consumerGroup", "g")])).await);
             assert_eq!(page["letters"][0]["messageId"], got[0].id());
             let left = u64::from(code == own::LIST_DEAD_LETTERS);
-            assert_eq!(rig.broker.core().dead_letters("g"), left);
+            assert_eq!(rig.broker.core().inspect.dead_letters("g"), left);
         }
         own::PURGE_TOPIC => {
             let ask = with(ask, &[("topic", "t")]);

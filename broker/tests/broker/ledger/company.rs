@@ -45,12 +45,7 @@ fn live(w: &mut World, cache: usize, threads: usize, killers: &[(u32, u64)]) -> 
         outcome.killed += 1;
         let all = leased.len() as u32;
         w.with(|w, changes| {
-            w.ledger.release_of_lost_holders(
-                w.now,
-                |lease| (lease.holder == client).then_some(all),
-                0,
-                changes,
-            )
+            w.release_of_lost_holders(|lease| (lease.holder == client).then_some(all), 0, changes)
         });
         w.now += 1;
         if client % 3 == 0 {
@@ -105,9 +100,7 @@ fn a_dead_letter_reports_that_its_holders_died() {
         for attempt in 1..=3 {
             assert_eq!(attempts(&w.pop()), [(0, attempt)]);
             if died {
-                w.with(|w, changes| {
-                    w.ledger.release_of_lost_holders(w.now, |_| Some(1), 0, changes)
-                });
+                w.with(|w, changes| w.release_of_lost_holders(|_| Some(1), 0, changes));
             } else {
                 w.now += 100;
             }
@@ -138,12 +131,7 @@ fn a_suspect_does_not_wait_forever_for_an_idle_client() {
         }
         if w.now == start {
             w.with(|w, changes| {
-                w.ledger.release_of_lost_holders(
-                    w.now,
-                    |lease| (lease.holder == 3).then_some(2),
-                    0,
-                    changes,
-                )
+                w.release_of_lost_holders(|lease| (lease.holder == 3).then_some(2), 0, changes)
             });
         }
         w.now += 1_000;
@@ -158,7 +146,7 @@ fn one_death_does_not_throttle_the_survivors() {
     let mut w = World::new(Topic::with(&[32]), false);
     (w.args.max_attempts, w.args.holder) = (17, 1);
     let first = attempts(&w.pop_max(32));
-    w.with(|w, changes| w.ledger.release_of_lost_holders(w.now, |_| Some(32), 0, changes));
+    w.with(|w, changes| w.release_of_lost_holders(|_| Some(32), 0, changes));
     w.args.holder = 2;
     assert_eq!(attempts(&w.pop_max(32)), first);
 }

@@ -186,7 +186,7 @@ impl Life {
             Op::Release { holder, with, invisible } => {
                 let changed = self.world.with(|w, changes| {
                     let died_with = |lease: &Lease| (lease.holder == *holder).then_some(*with);
-                    w.ledger.release_of_lost_holders(w.now, died_with, *invisible, changes)
+                    w.release_of_lost_holders(died_with, *invisible, changes)
                 });
                 assert_eq!(
                     changed,

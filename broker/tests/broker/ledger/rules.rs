@@ -458,8 +458,7 @@ fn all_leases_of_a_lost_client_are_released_together() {
     w.args.holder = 5;
     w.pop_max(2);
     assert_eq!(
-        w.with(|w, changes| w.ledger.release_of_lost_holders(
-            w.now,
+        w.with(|w, changes| w.release_of_lost_holders(
             |lease| (lease.holder == 4).then_some(2),
             10,
             changes
@@ -475,8 +474,7 @@ fn all_leases_of_a_lost_client_are_released_together() {
         "the lost client's messages come first, with no attempt counted"
     );
     assert_eq!(
-        w.with(|w, changes| w.ledger.release_of_lost_holders(
-            w.now,
+        w.with(|w, changes| w.release_of_lost_holders(
             |lease| (lease.holder == 4).then_some(2),
             0,
             changes
@@ -491,10 +489,7 @@ fn a_nacked_message_keeps_its_delay_when_the_client_is_lost() {
     let mine = refs(&w.pop());
     let args = LeaseChange::new(mine[0], 500, ChangedBy::Client);
     w.with(|w, changes| w.ledger.change(w.now, args, changes));
-    assert_eq!(
-        w.with(|w, changes| w.ledger.release_of_lost_holders(w.now, |_| Some(1), 0, changes)),
-        1
-    );
+    assert_eq!(w.with(|w, changes| w.release_of_lost_holders(|_| Some(1), 0, changes)), 1);
     let released = w.pop();
     assert_eq!(offsets(&released), [1]);
     w.ack(refs(&released)[0]);

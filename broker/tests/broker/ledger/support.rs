@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use waybill_broker::core::ledger::{
-    ChangedBy, DeliveryRef, HolderLoad, LeaseChange, LeasedBatch, LeasedMessage, Ledger,
+    ChangedBy, DeliveryRef, HolderLoad, Lease, LeaseChange, LeasedBatch, LeasedMessage, Ledger,
     LedgerChange, PopArgs, Source, Verdict,
 };
 use waybill_broker::rows::lane::{lane_key, read_lane, write_lane, write_property};
@@ -233,6 +233,17 @@ impl World {
     /// Rebuilds the ledger from the rows.
     pub(crate) fn restart(&mut self, ordered: bool) {
         self.ledger = self.rows.restore(ordered);
+    }
+
+    /// Releases the leases of dead holders, and returns their number.
+    pub(crate) fn release_of_lost_holders(
+        &mut self,
+        died_with: impl Fn(&Lease) -> Option<u32>,
+        invisible_ms: i64,
+        changes: &mut Vec<LedgerChange>,
+    ) -> usize {
+        let releases = self.ledger.releases_of_lost_holders(self.now, died_with, invisible_ms);
+        self.ledger.change_many(self.now, &releases, changes).len()
     }
 }
 

@@ -95,10 +95,10 @@ async fn a_dead_letter_unblocks_its_lite_topic_and_a_redrive_appends_it_for_its_
     assert_eq!(ids(&pop(&rig, "c", 1).await), "a0");
     rig.clock.advance(LEASE_MS + 1_000);
     assert_eq!(ids(&pop(&rig, "c", 1).await), "");
-    rig.broker.core().end_last_attempts().await.unwrap();
+    rig.broker.core().settle.end_last_attempts().await.unwrap();
     assert_eq!(drain(&rig, "c").await, "a1");
     let redrive = Redrive { group: "g".into(), max: 10, ..Redrive::default() };
-    assert_eq!(rig.broker.core().redrive(&redrive).await.unwrap().moved.len(), 1);
+    assert_eq!(rig.broker.core().manage.redrive(&redrive).await.unwrap().moved.len(), 1);
     assert_eq!(drain(&rig, "c").await, "a0");
     rig.group_with(lite_group("other", &[("lite.sub.wildcard", "*")])).await;
     let other = pop_with(&rig, rig.pop_command("other", "p", 32, LEASE_MS)).await;

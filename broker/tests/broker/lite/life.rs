@@ -35,7 +35,11 @@ async fn an_idle_lite_topic_expires_unless_a_reader_has_not_finished_it() {
     ack(&rig, &got).await;
     pass(&rig, 11, &[]).await;
     assert_eq!(count(&rig).await, 0);
-    assert_eq!(rig.broker.core().store().scan(Keyspace::Lite, &[]).unwrap().len(), 1, "the count");
+    assert_eq!(
+        rig.broker.core().state.store().scan(Keyspace::Lite, &[]).unwrap().len(),
+        1,
+        "the count"
+    );
 }
 
 #[tokio::test]
@@ -66,16 +70,16 @@ async fn retention_warns_of_unread_names_behind_one_that_was_read() {
 #[tokio::test]
 async fn silent_members_and_deleted_groups_and_topics_leave_no_rows() {
     let rig = rig(&[]).await;
-    let rows = || rig.broker.core().store().scan(Keyspace::Lite, &[]).unwrap().len();
+    let rows = || rig.broker.core().state.store().scan(Keyspace::Lite, &[]).unwrap().len();
     send(&rig, "a0").await;
     subscribe(&rig, "silent", &["a"]).await;
     assert_eq!((drain(&rig, "silent").await.as_str(), rows()), ("a0", 4));
     pass(&rig, 4, &[]).await;
     assert_eq!(rows(), 3);
-    rig.broker.core().delete_group("g").await.unwrap();
+    rig.broker.core().manage.delete_group("g").await.unwrap();
     rig.broker.apply_topic_retention().await.unwrap();
     assert_eq!(rows(), 2);
-    rig.broker.core().delete_topic("p").await.unwrap();
+    rig.broker.core().manage.delete_topic("p").await.unwrap();
     rig.broker.apply_topic_retention().await.unwrap();
     assert_eq!(rows(), 0);
 }

@@ -121,7 +121,7 @@ fn lite_offset(got: &Got) -> &str {
 }
 
 fn lag(rig: &Rig) -> u64 {
-    rig.broker.core().counts(Some("g"), Some("p")).unwrap()[0].topics[0].lag
+    rig.broker.core().inspect.counts(Some("g"), Some("p")).unwrap()[0].topics[0].lag
 }
 
 /// Sends a request of mqadmin about group "g" and parent "p".

@@ -103,7 +103,7 @@ async fn readers() -> (Arc<Bucket>, Vec<(Command, &'static str)>) {
         (view(&MessageQuery { topic: "t".into(), position }), "first"),
     ];
     let rig = cool(rig).await;
-    assert!(matches!(rig.broker.core().store().read(position), Err(StoreError::Away(_))));
+    assert!(matches!(rig.broker.core().state.store().read(position), Err(StoreError::Away(_))));
     rig.broker.close();
     (bucket, requests)
 }
@@ -158,10 +158,14 @@ async fn a_missing_object_is_named_and_nothing_is_skipped() {
         assert!(parts.iter().any(|part| remark.contains(part)), "{remark}");
     }
     rig.clock.advance(600_000);
-    assert!(rig.broker.core().transactions_due(9).await.unwrap().is_empty());
+    assert!(rig.broker.core().append.transactions_due(9).await.unwrap().is_empty());
     parts.iter().for_each(|part| bucket.memory.set(part, intact.memory.get(part)));
     let rig = rig.reopen();
-    assert_eq!(rig.broker.core().transactions_due(9).await.unwrap().len(), 1, "it is still open");
+    assert_eq!(
+        rig.broker.core().append.transactions_due(9).await.unwrap().len(),
+        1,
+        "it is still open"
+    );
     assert_eq!(rig.drain_ids("new", "t").await, ["decided", "first"]);
 }
 
@@ -173,8 +177,9 @@ async fn a_last_attempt_ends_without_a_poll() {
     rig.pop("g", "t", 1, 1_000).await;
     let rig = cool(rig).await;
     rig.clock.advance(600_000);
-    while let DeliveryStep::Moved(_) = rig.broker.core().end_last_attempts().await.unwrap() {}
-    assert_eq!(rig.broker.core().dead_letters("g"), 1);
+    while let DeliveryStep::Moved(_) = rig.broker.core().settle.end_last_attempts().await.unwrap() {
+    }
+    assert_eq!(rig.broker.core().inspect.dead_letters("g"), 1);
 }
 
 #[tokio::test]

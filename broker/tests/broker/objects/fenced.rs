@@ -73,7 +73,7 @@ async fn the_old_owner_asks_for_a_retry_and_the_new_one_succeeds() {
     for number in 0.. {
         let (old, new, requests) = two_owners().await;
         let Some(request) = requests.get(number) else { break };
-        assert_eq!(old.broker.core().store().health(), Health::Ok, "it does not know yet");
+        assert_eq!(old.broker.core().state.store().health(), Health::Ok, "it does not know yet");
         let answer = old.call(request.clone()).await;
         assert_eq!(answer.code, response::SERVICE_NOT_AVAILABLE, "{request:?}: {answer:?}");
         let answer = new.call(request.clone()).await;

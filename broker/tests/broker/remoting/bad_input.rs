@@ -77,5 +77,5 @@ async fn a_heartbeat_of_thousands_of_groups_creates_none() {
     let groups: Vec<_> = (0..3_000).map(|n| json!({"groupName": format!("g{n}")})).collect();
     let beat = with_json(request::HEART_BEAT, &json!({"clientID": "c", "consumerDataSet": groups}));
     assert_eq!(rig.call(beat).await.code, response::INVALID_PARAMETER);
-    assert!(rig.broker.core().catalog().groups().is_empty());
+    assert!(rig.broker.core().state.catalog().groups().is_empty());
 }

@@ -131,7 +131,7 @@ async fn an_old_client_can_send_back_a_transactional_message() {
     for earlier in ["1", "3"] {
         client.ok(send("%RETRY%g", &pairs, &[("f", "4"), ("j", earlier), ("l", "2")])).await;
     }
-    assert!(rig.broker.core().open_halves().is_empty());
+    assert!(rig.broker.core().append.open_halves().is_empty());
     let dead = stored(&client, "%DLQ%g").await.remove(0);
     assert_eq!((dead.reconsume_times, dead.sys_flag & sys_flag::TRANSACTION), (3, 0));
     assert_eq!(pass(&rig, 10).await, 1);

@@ -64,10 +64,14 @@ async fn a_reset_reaches_a_waiting_pull_and_outlasts_stale_commits() {
 async fn an_offset_of_the_first_release_counts_until_the_next_commit() {
     let rig = rig_with(3).await;
     let core = rig.broker.core();
-    let ids = [core.catalog().group("g").unwrap().id, core.catalog().topic("t").unwrap().id, 0];
+    let ids = [
+        core.state.catalog().group("g").unwrap().id,
+        core.state.catalog().topic("t").unwrap().id,
+        0,
+    ];
     let mut batch = Batch::new();
     batch.put(Keyspace::Offset, ids.map(u32::to_be_bytes).as_flattened(), &1u64.to_be_bytes());
-    core.store().submit(batch).await.unwrap();
+    core.state.store().submit(batch).await.unwrap();
     let rig = rig.reopen();
     let client = Client::join(&rig, 1).await;
     assert_eq!(client.position().await, 1);

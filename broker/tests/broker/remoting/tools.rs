@@ -83,7 +83,7 @@ pub(super) async fn case(rig: &Rig, code: i32) -> bool {
                 let second = json!({"topicName": "b", "attributes": {"+message.type": kind}});
                 let list = json!({"topicConfigList": [{"topicName": "a"}, second]});
                 assert_eq!(rig.call(with_json(code, &list)).await.code, expected);
-                let found = ["a", "b"].map(|name| rig.broker.core().catalog().topic(name));
+                let found = ["a", "b"].map(|name| rig.broker.core().state.catalog().topic(name));
                 assert_eq!(found.iter().flatten().count(), topics);
             }
         }

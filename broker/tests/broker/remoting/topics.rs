@@ -33,14 +33,14 @@ pub(super) async fn case(rig: &Rig, code: i32) -> bool {
         request::DELETE_TOPIC_IN_BROKER_LIST => {
             let blank = rig.call(with_json(code, &json!({"topicList": ["t", " "]}))).await;
             assert_eq!(blank.code, response::INVALID_PARAMETER);
-            assert!(core.catalog().topic("t").is_some());
+            assert!(core.state.catalog().topic("t").is_some());
             rig.ok(with_json(code, &json!({"topicList": ["absent", "t"]}))).await;
-            assert!(core.catalog().topic("t").is_none());
+            assert!(core.state.catalog().topic("t").is_none());
         }
         request::DELETE_SUBSCRIPTION_GROUP_LIST => {
             let body = json!({"groupNameList": ["absent", "g"], "cleanOffset": true});
             rig.ok(with_json(code, &body)).await;
-            assert!(core.catalog().group("g").is_none());
+            assert!(core.state.catalog().group("g").is_none());
         }
         request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST => create_groups(rig).await,
         own::REPORT_WRONG_KEYS => super::traps::report_wrong_keys(rig).await,
@@ -68,7 +68,8 @@ async fn create_groups(rig: &Rig) {
         let code = request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP_LIST;
         with_json(code, &json!({ "groupConfigList": groups }))
     };
-    let retries = |name| Some(rig.broker.core().catalog().group(name)?.config.retry_max_times);
+    let retries =
+        |name| Some(rig.broker.core().state.catalog().group(name)?.config.retry_max_times);
     for wrong in [
         json!({"groupName": "new"}),
         json!({"groupName": "a b"}),
@@ -147,7 +148,7 @@ async fn only_bytes_limit_a_batch() {
     // The payloads alone would fit into this broker's small segments, but not with their entries.
     assert_eq!(client.call(batch(140_000)).await.code, response::MESSAGE_ILLEGAL);
     drop(client);
-    assert_eq!(rig.reopen().broker.core().bounds("t", 0).unwrap(), (0, 14_000));
+    assert_eq!(rig.reopen().broker.core().receive.bounds("t", 0).unwrap(), (0, 14_000));
 }
 
 #[tokio::test]

@@ -69,7 +69,14 @@ async fn dropped(rig: &Rig) -> usize {
 }
 
 fn counts(rig: &Rig, group: &str) -> Counts {
-    rig.broker.core().group_counts().into_iter().find(|(_, name, _)| name == group).unwrap().2
+    rig.broker
+        .core()
+        .inspect
+        .group_counts()
+        .into_iter()
+        .find(|(_, name, _)| name == group)
+        .unwrap()
+        .2
 }
 
 fn metric(rig: &Rig, name: &str) -> i64 {
@@ -210,7 +217,7 @@ async fn a_filling_disk_drops_the_oldest_unpinned_messages() {
     disk.others.store(30 * SEGMENT, Ordering::SeqCst);
     assert_eq!(rig.ack("g", "t", &with_lease.handle).await, response::SUCCESS);
     assert!(dropped(&rig).await >= 2);
-    assert_eq!(rig.broker.core().store().segments().len(), 2);
+    assert_eq!(rig.broker.core().state.store().segments().len(), 2);
     until_removed(&rig).await;
     assert_eq!(dropped(&rig).await, 0);
 }
@@ -219,7 +226,7 @@ async fn a_filling_disk_drops_the_oldest_unpinned_messages() {
 async fn until_removed(rig: &Rig) {
     let core = rig.broker.core();
     let removed = async {
-        while core.store().is_removing() {
+        while core.state.store().is_removing() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -323,7 +330,7 @@ async fn a_topic_cannot_keep_its_messages_longer_than_the_broker() {
             && why.contains("72 hours at most (fileReservedTime)"),
         "{why}"
     );
-    assert!(rig.broker.core().catalog().topic("t").is_none());
+    assert!(rig.broker.core().state.catalog().topic("t").is_none());
     assert_eq!(put(1, "+reserve.time=72").await.code, response::SUCCESS);
     let mut shorter = rig.broker.effective_config().as_ref().clone();
     shorter.file_reserved_time = 24;
@@ -338,7 +345,7 @@ async fn a_topic_cannot_keep_its_messages_longer_than_the_broker() {
 }
 
 fn dead_letters(rig: &Rig) -> u64 {
-    rig.broker.core().dead_letters("g")
+    rig.broker.core().inspect.dead_letters("g")
 }
 
 /// Neither downtime nor a clock set forward gives consumers time to read.

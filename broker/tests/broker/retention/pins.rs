@@ -18,7 +18,10 @@ async fn next_round(rig: &Rig) -> RetentionReport {
     fill(rig, "busy", 0, 45).await;
     rig.clock.advance(73 * HOUR);
     let report = rig.broker.truncate_log().await.unwrap();
-    assert!(report.dropped >= 4 && rig.broker.core().store().segments().len() <= 2, "{report:?}");
+    assert!(
+        report.dropped >= 4 && rig.broker.core().state.store().segments().len() <= 2,
+        "{report:?}"
+    );
     report
 }
 
@@ -70,7 +73,7 @@ async fn a_leased_message_moves_and_its_handle_stays_valid() {
     rig.clock.advance(HOUR);
     assert_eq!(next_round(&rig).await.moved, 0);
     assert_eq!(counts(&rig, "g"), Counts::default());
-    assert_eq!(rig.broker.core().store().scan(Keyspace::Moved, b"").unwrap(), []);
+    assert_eq!(rig.broker.core().state.store().scan(Keyspace::Moved, b"").unwrap(), []);
 }
 
 #[tokio::test]
@@ -83,7 +86,7 @@ async fn moved_messages_whose_leases_expired_give_way_to_the_space_limit() {
         for _ in 0..4 {
             dropped(&rig).await;
         }
-        let segments = rig.broker.core().store().segments();
+        let segments = rig.broker.core().state.store().segments();
         segments.iter().map(|segment| segment.end - segment.base).sum::<u64>()
     };
     rig.topic("t", 1).await;
@@ -184,18 +187,19 @@ async fn a_due_message_without_its_payload_is_dropped_and_stops_nothing() {
     rig.topic("t", 1).await;
     rig.group("g").await;
     let recall_handle = send_delayed(&rig, "lost", HOUR).await.recall_handle.unwrap();
-    let (key, value) = rig.broker.core().store().scan(Keyspace::Timer, b"").unwrap().remove(0);
+    let (key, value) =
+        rig.broker.core().state.store().scan(Keyspace::Timer, b"").unwrap().remove(0);
     rig.ok(crate::delay::recall_command("t", &recall_handle)).await;
     send_delayed(&rig, "kept", HOUR).await;
     next_round(&rig).await;
     // The repair of an older release keeps the row, and removes the copy.
     let mut batch = waybill_store::Batch::new();
     batch.put(Keyspace::Timer, &key, &value);
-    rig.broker.core().store().submit(batch).await.unwrap();
+    rig.broker.core().state.store().submit(batch).await.unwrap();
     let rig = rebuilt(rig).await;
     assert_eq!(rig.broker.deliver_due().await.unwrap(), 1);
     assert_eq!(metric(&rig, "waybill_broker_damaged_messages_total"), 1);
-    assert_eq!(rig.broker.core().store().scan(Keyspace::Timer, b"").unwrap(), []);
+    assert_eq!(rig.broker.core().state.store().scan(Keyspace::Timer, b"").unwrap(), []);
     assert_eq!(rig.drain_ids("g", "t").await, ["kept"]);
 }
 
@@ -275,7 +279,7 @@ async fn at_the_limit_such_a_topic_refuses_sends_and_drops_nothing() {
     assert_eq!(refusing_topics(&rig).await, serde_json::json!([]));
     // No pass runs during the burst, or after the restart.
     let sent = burst(&rig).await;
-    let log_bytes = rig.broker.core().store().log_end();
+    let log_bytes = rig.broker.core().state.store().log_end();
     assert!((4 * SEGMENT..6 * SEGMENT).contains(&log_bytes), "{log_bytes}");
     let rig = rig.reopen();
     assert_eq!(burst(&rig).await, 0);

@@ -116,7 +116,7 @@ impl Site {
     }
 
     pub(super) fn store(&self) -> Store {
-        self.rig.broker.core().store().clone()
+        self.rig.broker.core().state.store().clone()
     }
 
     /// Lets another program take all free space but `left`.
@@ -198,7 +198,7 @@ impl Site {
 
     /// Runs retention until it rests, and checks that it has dropped nothing in vain.
     pub(super) async fn settle(&self) {
-        let (store, topic) = (self.store(), self.rig.broker.core().catalog().topic("plain"));
+        let (store, topic) = (self.store(), self.rig.broker.core().state.catalog().topic("plain"));
         let queue = QueueKey { topic: topic.unwrap().id, queue: 0 };
         let entries = store.entries(queue, store.bounds(queue).0, usize::MAX).unwrap();
         let used = || store.stats().log_end - store.stats().log_start;

@@ -242,7 +242,7 @@ impl Rig {
     /// Waits until `count` requests are waiting.
     pub async fn until_waiting(&self, group: &str, topic: &str, count: usize) {
         let waiting = async {
-            while self.broker.core().polling(group, topic).unwrap() != count {
+            while self.broker.core().receive.polling(group, topic).unwrap() != count {
                 tokio::task::yield_now().await;
             }
         };

@@ -182,13 +182,13 @@ async fn checks_wait_for_a_producer_and_go_to_the_next_that_connects() {
 
     let lonely = send(&rig, half_with("lonely", "PGROUP", "nobody")).await;
     for _ in 0..20 {
-        assert_eq!(rig.broker.core().open_halves().len(), 1);
+        assert_eq!(rig.broker.core().append.open_halves().len(), 1);
         rig.clock.advance(30_000);
         assert_eq!(check(&rig).await, 0);
     }
     rig.clock.advance(30_000);
     assert_eq!(check(&rig).await, 0);
-    assert!(rig.broker.core().open_halves().is_empty(), "too old");
+    assert!(rig.broker.core().append.open_halves().is_empty(), "too old");
     let mut late: EndTransactionRequestHeader = end(&lonely, COMMIT).header().unwrap();
     late.producer_group = "nobody".into();
     let late = rig.call(Command::request(request::END_TRANSACTION).with_header(&late)).await;

@@ -237,7 +237,7 @@ async fn an_invalid_half_message_is_rejected_and_not_stored() {
     let body = waybill_protocol::message::encode_batch(&items).unwrap();
     let batch = Command::request(request::SEND_BATCH_MESSAGE).with_header(&header).with_body(body);
     assert_eq!(rig.call(batch).await.code, response::MESSAGE_ILLEGAL);
-    assert!(rig.broker.core().open_halves().is_empty());
+    assert!(rig.broker.core().append.open_halves().is_empty());
 }
 
 /// A recreated topic never shows messages that were sent to the old one.
@@ -260,7 +260,7 @@ async fn a_transaction_ends_with_its_topic() {
     );
     rig.clock.advance(10_000);
     assert_eq!(rig.broker.check_transactions().await.unwrap(), 0);
-    assert!(rig.broker.core().open_halves().is_empty());
+    assert!(rig.broker.core().append.open_halves().is_empty());
     assert_eq!(decide(&rig, &open, COMMIT).await, response::ILLEGAL_OPERATION);
     assert_eq!(delivered(&rig).await, [""; 0]);
     assert_eq!(metric(&rig, "waybill_broker_transactions_given_up_total").as_deref(), Some("2"));

@@ -27,7 +27,7 @@ impl DrainRig {
         for broker in [&remaining, &draining] {
             topic(broker, "t").await;
             let group = SubscriptionGroupConfig { group_name: "g".into(), ..Default::default() };
-            broker.broker.core().put_group("g", |_| Ok(group)).await.expect("a group");
+            broker.broker.core().manage.put_group("g", |_| Ok(group)).await.expect("a group");
         }
         let rig = Rig::new([remaining.address.as_str(), &draining.address]);
         let two = Self { rig, remaining, draining };
@@ -100,6 +100,7 @@ impl DrainRig {
             .draining
             .broker
             .core()
+            .receive
             .pop(&pop, &CancellationToken::new())
             .await
             .expect("messages");
@@ -108,7 +109,7 @@ impl DrainRig {
     }
 
     pub(crate) async fn ack(&self, handles: &[DeliveryRef]) {
-        self.draining.broker.core().ack("g", "t", handles).await.expect("acknowledged");
+        self.draining.broker.core().settle.ack("g", "t", handles).await.expect("acknowledged");
     }
 }
 
@@ -119,7 +120,7 @@ async fn topic(broker: &TestBroker, name: &str) {
         write_queue_nums: 1,
         ..Default::default()
     };
-    broker.broker.core().put_topic(name, |_| Ok(topic)).await.expect("a topic");
+    broker.broker.core().manage.put_topic(name, |_| Ok(topic)).await.expect("a topic");
 }
 
 #[tokio::test]
@@ -161,7 +162,7 @@ async fn the_last_broker_is_removed_once_it_is_drained() {
         "main-broker-1 is draining and still has 1 delayed, 1 in open transactions (in t)"
     );
     // The topic is deleted with its remaining messages.
-    two.draining.broker.core().delete_topic("t").await.expect("deleted");
+    two.draining.broker.core().manage.delete_topic("t").await.expect("deleted");
     assert_eq!(two.step().await, 1);
     let drained =
         ("BrokerDrained".to_owned(), "main-broker-1 has drained and is being removed".to_owned());
@@ -189,10 +190,10 @@ async fn a_group_that_has_read_only_elsewhere_gets_its_messages() {
     let two = DrainRig::start().await;
     for broker in [&two.remaining, &two.draining] {
         let far = SubscriptionGroupConfig { group_name: "far".into(), ..Default::default() };
-        broker.broker.core().put_group("far", |_| Ok(far)).await.expect("a group");
+        broker.broker.core().manage.put_group("far", |_| Ok(far)).await.expect("a group");
     }
     let remaining = two.remaining.broker.core();
-    remaining.commit_offset("far", "t", 0, 0).expect("a position");
+    remaining.receive.commit_offset("far", "t", 0, 0).expect("a position");
     two.draining.send("t").await;
     two.ack(&two.receive().await).await;
     two.rig.scale(1);
@@ -205,7 +206,7 @@ async fn a_group_that_has_read_only_elsewhere_gets_its_messages() {
     assert!(two.reported().1.contains("waits for main-broker-0 to tell"), "{:?}", two.reported());
     two.rig.addresses.lock()[0] = address;
     assert_eq!(two.step().await, 1);
-    assert_eq!(remaining.drain_report().unread, 1);
+    assert_eq!(remaining.inspect.drain_report().unread, 1);
 }
 
 #[tokio::test]
@@ -321,7 +322,7 @@ async fn a_draining_broker_transfers_all_but_leased_messages() {
     two.read_file();
     assert_eq!(two.step().await, 2);
     assert_eq!(two.reported().1, "main-broker-1 is draining and still has 1 in flight (in t)");
-    let arrived = two.remaining.broker.core().drain_report();
+    let arrived = two.remaining.broker.core().inspect.drain_report();
     assert_eq!((arrived.unread, arrived.delayed), (1, 1));
     two.ack(&leased).await;
     assert_eq!(two.step().await, 1);

@@ -288,7 +288,7 @@ async fn a_hosted_log_drains_before_it_leaves_and_stays_read_only() {
     assert!(reported(&rig).1.contains("still has 1 unread"), "{:?}", reported(&rig));
     assert_eq!(status(&rig)["replicas"], 2, "topics and groups still reach the log");
     assert_eq!(file(&rig, "objects.yaml").peers().len(), 2);
-    hosted.broker.core().delete_topic("orders").await.expect("deleted");
+    hosted.broker.core().manage.delete_topic("orders").await.expect("deleted");
     rig.settle().await;
     let config = file(&rig, "objects.yaml");
     assert_eq!(config.peers().len(), 1);

@@ -78,7 +78,11 @@ async fn an_annotation_from_before_the_scale_down_abandons_nothing() {
         assert_eq!(two.step().await, 2);
         two.read_file();
         assert_eq!(two.step().await, 1);
-        assert_eq!(two.remaining.broker.core().drain_report().unread, 1, "it was transferred");
+        assert_eq!(
+            two.remaining.broker.core().inspect.drain_report().unread,
+            1,
+            "it was transferred"
+        );
     }
 }
 
@@ -147,7 +151,7 @@ async fn a_stopped_broker_keeps_its_backlog_and_drains_it_when_it_starts_smaller
     assert_eq!(two.step().await, 2);
     two.read_file();
     assert_eq!(two.step().await, 1);
-    assert_eq!(two.remaining.broker.core().drain_report().unread, 1);
+    assert_eq!(two.remaining.broker.core().inspect.drain_report().unread, 1);
     two.rig.settle().await;
     assert_eq!(two.reported().0, Reason::PodsReady, "the second volume has drained");
 }

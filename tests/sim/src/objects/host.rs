@@ -279,7 +279,7 @@ impl Host {
             Err(error) => return self.fail(&format!("does not start: {error}")),
         };
         pullers::forget(&self.sim, &broker).await;
-        let store = broker.core().store().clone();
+        let store = broker.core().state.store().clone();
         let epoch = store.object_stats().unwrap_or_default().epoch;
         self.sim.log(self.name, format_args!("SERVES epoch {epoch}"));
         self.newest_epoch.fetch_max(epoch, SeqCst);
@@ -349,7 +349,7 @@ impl Host {
         // consumers check their own responses.
         let is_audited = connection == 0
             && !command.ext.get("topic").is_some_and(|topic| topic.starts_with('%'));
-        let asked = is_audited.then(|| sim.audit().asked(LOG, broker.core().now(), &command));
+        let asked = is_audited.then(|| sim.audit().asked(LOG, broker.core().state.now(), &command));
         let peer = Peer { connection, ..Peer::local() };
         let Some(mut answer) = broker.handle_boxed(&peer, command).await else { return };
         if connection != 0 {
@@ -362,7 +362,7 @@ impl Host {
             answer.code = response::NO_MESSAGE;
         }
         if let Some((asked, line)) = asked {
-            let result = sim.audit().answered(&asked, broker.core().now(), &answer);
+            let result = sim.audit().answered(&asked, broker.core().state.now(), &answer);
             sim.log(self.name, format_args!("{line} {result}"));
             if is_deposed {
                 sim.audit().note("requests_to_old_owners");

@@ -291,7 +291,8 @@ async fn the_next_slot_goes_to_the_tenant_that_has_least_on_all_brokers() {
         ack(&mut client, &noisy[0]).await;
         assert_eq!(tags(&served(waiting).await), ["noisy"]);
 
-        let keys = cluster.0[0].broker.core().fairness_keys("g").await.unwrap().unwrap().keys;
+        let keys =
+            cluster.0[0].broker.core().receive.fairness_keys("g").await.unwrap().unwrap().keys;
         assert_eq!((keys[0].key.as_str(), keys[0].waiting > 890), ("noisy", true));
     }
 }
@@ -300,7 +301,7 @@ async fn the_next_slot_goes_to_the_tenant_that_has_least_on_all_brokers() {
 async fn invalid_settings_are_refused_by_name_and_change_nothing() {
     let cluster = Cluster::start(1, "NORMAL", &[(MAX_LEASES.key, "3")]).await;
     let stored =
-        || cluster.0[0].broker.core().catalog().group("g").expect("a group").config.clone();
+        || cluster.0[0].broker.core().state.catalog().group("g").expect("a group").config.clone();
     let before = stored();
     for (key, value, ordered) in [
         (MAX_LEASES.key, "0", false),

@@ -91,7 +91,7 @@ async fn set(rig: &BrokerRig, key: &str, value: &str) {
 async fn broker(name: &str) -> BrokerRig {
     let rig = BrokerRig::named(name).await;
     set(&rig, "waybill.topics", "t").await;
-    rig.broker.core().topic_for_send("t", 1).await.expect("a topic");
+    rig.broker.core().state.topic_for_send("t", 1).await.expect("a topic");
     rig
 }
 
@@ -225,7 +225,7 @@ async fn a_wrong_trigger_is_refused_by_name_and_creates_no_group() {
     keda.assert_refuses("group=g topic=other", Code::FailedPrecondition, "other").await;
     keda.assert_refuses("group=typo", Code::NotFound, "typo").await;
     assert_eq!(keda.target("group=typo").await.unwrap_err().code(), Code::NotFound);
-    assert!(rig.broker.core().catalog().group("typo").is_none());
+    assert!(rig.broker.core().state.catalog().group("typo").is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -109,7 +109,7 @@ async fn a_terminating_worker_gets_no_new_message_and_keeps_its_lease() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_waiting_pop_of_a_terminating_remoting_consumer_leaves_its_message_to_others() {
     let rig = BrokerRig::named("a").await;
-    rig.broker.core().topic_for_send("t", 1).await.expect("a topic");
+    rig.broker.core().state.topic_for_send("t", 1).await.expect("a topic");
     let remoting = "grpcServerHost: 127.0.0.1\nremotingListenPort: 0\n";
     let (own, shared) = tokio::join!(rig.sidecar("own", remoting), rig.sidecar("shared", ""));
     let mut pop = Command::request(request::POP_MESSAGE).with_header(&PopMessageRequestHeader {
@@ -125,7 +125,7 @@ async fn the_waiting_pop_of_a_terminating_remoting_consumer_leaves_its_message_t
     let address = own.remoting.expect("a remoting port").to_string();
     let transport = RemoteTransport::new(remote_options(&Config::default()));
     let waiting = tokio::spawn(async move { transport.call(&address, pop, PATIENCE).await });
-    until("the pop waits", async || !rig.broker.core().group_counts().is_empty()).await;
+    until("the pop waits", async || !rig.broker.core().inspect.group_counts().is_empty()).await;
     own.deliveries.cancel();
     let mut other = Client::new(&shared.endpoint, "other", "g").await;
     other.send(1).await;

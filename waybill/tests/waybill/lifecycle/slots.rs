@@ -67,8 +67,10 @@ impl BrokerRig {
     }
 
     async fn until_polls(&self, count: usize) {
-        until("the polls wait", async || self.broker.core().polling("g", "t").unwrap() == count)
-            .await;
+        until("the polls wait", async || {
+            self.broker.core().receive.polling("g", "t").unwrap() == count
+        })
+        .await;
     }
 }
 
@@ -237,13 +239,13 @@ async fn a_new_group_has_auto_and_one_from_before_slots_stays_unlimited() {
     let rig = BrokerRig::start().await;
     let core = rig.broker.core();
     let old = SubscriptionGroupConfig { group_name: "old".into(), ..Default::default() };
-    core.put_group("old", |_| Ok(old)).await.expect("a group without attributes");
-    core.group_for_pop("on-first-use").await.expect("a group");
+    core.manage.put_group("old", |_| Ok(old)).await.expect("a group without attributes");
+    core.state.group_for_pop("on-first-use").await.expect("a group");
     for (name, slots) in
         [("old", Slots::Unlimited), ("new", Slots::Auto), ("on-first-use", Slots::Auto)]
     {
         rig.group(name, |group| group.retry_max_times = 3).await;
-        assert_eq!(Slots::of(&core.catalog().group(name).unwrap().config.attributes), slots);
+        assert_eq!(Slots::of(&core.state.catalog().group(name).unwrap().config.attributes), slots);
     }
 }
 

@@ -13,7 +13,8 @@ use siphasher::sip128::{Hasher128, SipHasher13};
 use waybill_protocol::deduplication::{DedupBy, Deduplication, Receipt};
 use waybill_protocol::message::{StoredMessage, offset_msg_id, properties};
 
-use crate::core::{Core, OutgoingMessage, Send, SendOutcome};
+use super::Appender;
+use super::request::{OutgoingMessage, Send, SendOutcome};
 use crate::error::BrokerError;
 use crate::rows::topic::TopicInfo;
 use claims::Claim;
@@ -84,10 +85,10 @@ pub(crate) fn stamp(by: DedupBy<'_>, message: &mut OutgoingMessage) -> Option<Di
     Some(digest)
 }
 
-impl Core {
+impl Appender {
     /// Returns a topic if it has a window of deduplication.
     pub(crate) fn deduplicated_topic(&self, name: &str) -> Option<Arc<TopicInfo>> {
-        let topic = self.catalog.topic(name)?;
+        let topic = self.state.catalog.topic(name)?;
         Deduplication::of(&topic.config.attributes).is_some().then_some(topic)
     }
 
@@ -107,16 +108,17 @@ impl Core {
     ) -> Option<Claim> {
         let claimed = keys.iter().map(|key| Some((topic.id, (*key)?))).collect::<Option<_>>()?;
         let mut claim = self.claims.try_claim(claimed).ok()?;
-        let since_ms = self.date().saturating_sub(window_ms);
-        let is_new = |key| self.store.is_new_key(topic.id, DigestText::of(key).as_str(), since_ms);
+        let since_ms = self.state.date().saturating_sub(window_ms);
+        let is_new =
+            |key| self.state.store.is_new_key(topic.id, DigestText::of(key).as_str(), since_ms);
         if !keys.iter().flatten().copied().all(is_new) {
             return None;
         }
-        claim.pending_in = Some(self.store.clone());
+        claim.pending_in = Some(self.state.store.clone());
         Some(claim)
     }
 
-    /// Returns whether a send with this key is in progress. Ask before [`Core::first_send`].
+    /// Returns whether a send with this key is in progress. Ask before [`Appender::first_send`].
     pub(crate) fn is_claimed(&self, topic: &TopicInfo, key: Digest) -> bool {
         self.claims.has(topic.id, key)
     }
@@ -128,7 +130,7 @@ impl Core {
         send: Send,
         half_of: Option<&str>,
     ) -> Result<SendOutcome, BrokerError> {
-        claim.pending_in = Some(self.store.clone());
+        claim.pending_in = Some(self.state.store.clone());
         let sent = match half_of {
             Some(group) => Box::pin(self.send_half(send, group)).await,
             None => self.send(send).await,
@@ -150,13 +152,13 @@ impl Core {
         sender: Option<&str>,
     ) -> Result<Option<Receipt>, BrokerError> {
         let text = DigestText::of(digest);
-        let (key, since_ms) = (text.as_str(), self.date().saturating_sub(window_ms));
-        if self.store.is_new_key(topic.id, key, since_ms) {
+        let (key, since_ms) = (text.as_str(), self.state.date().saturating_sub(window_ms));
+        if self.state.store.is_new_key(topic.id, key, since_ms) {
             return Ok(None);
         }
         let lookup = Lookup::Deduplicated { topic: topic.id, key, since_ms };
-        for position in self.store.find(lookup, 0..u64::MAX, CANDIDATES_MAX)? {
-            let Some(payload) = self.search_body(position, &mut 0).await? else { continue };
+        for position in self.state.store.find(lookup, 0..u64::MAX, CANDIDATES_MAX)? {
+            let Some(payload) = self.state.search_body(position, &mut 0).await? else { continue };
             let Ok(message) = StoredMessage::decode(&mut payload.clone()) else { continue };
             if properties::get(&message.properties, properties::DEDUP_KEY) != Some(key) {
                 continue;
@@ -167,7 +169,7 @@ impl Core {
             if copies::window_start_ms(&message).is_none_or(|start_ms| start_ms <= since_ms) {
                 continue;
             }
-            let location = self.store.locate(position)?;
+            let location = self.state.store.locate(position)?;
             let Some(location) = location.filter(|it| it.queue().topic == topic.id) else {
                 continue;
             };
@@ -190,9 +192,9 @@ impl Core {
         position: u64,
         location: Location,
     ) -> Result<Receipt, BrokerError> {
-        let broker_name = self.config.load().broker_name.clone();
+        let broker_name = self.state.config.load().broker_name.clone();
         let id = properties::get(&message.properties, properties::UNIQ_KEY).unwrap_or_default();
-        let parked = self.store.parked_as(position)?;
+        let parked = self.state.store.parked_as(position)?;
         let offset = match (parked, location) {
             (None, Location::Queued(_, entry)) => entry.offset,
             _ => position,

@@ -15,8 +15,9 @@ use tracing::{error, warn};
 
 use super::{Timer, TimerStep, parse_delay};
 use crate::config::BrokerConfig;
+use crate::core::append::Appender;
+use crate::core::append::request::OutgoingMessage;
 use crate::core::state::queues::{TopicQueues, current_queue, link};
-use crate::core::{Core, OutgoingMessage};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
@@ -81,7 +82,7 @@ fn delay_max_ms(config: &BrokerConfig) -> i64 {
     i64::try_from(config.timer_max_delay_sec.saturating_mul(1_000)).unwrap_or(i64::MAX)
 }
 
-impl Core {
+impl Appender {
     /// Returns each message's due time, or `None` for immediate delivery.
     ///
     /// Also rewrites the delay properties to the form in which they are delivered.
@@ -89,9 +90,9 @@ impl Core {
         &self,
         messages: &mut [OutgoingMessage],
     ) -> Result<Vec<Option<u64>>, BrokerError> {
-        let config = self.config.load();
+        let config = self.state.config.load();
         let max_ms = delay_max_ms(&config);
-        let now = self.date();
+        let now = self.state.date();
         let mut delays = Vec::with_capacity(messages.len());
         for message in messages {
             let request =
@@ -110,7 +111,7 @@ impl Core {
 
     /// Returns the longest allowed delay in milliseconds.
     pub(in crate::core) fn delay_max_ms(&self) -> i64 {
-        delay_max_ms(&self.config.load())
+        delay_max_ms(&self.state.config.load())
     }
 
     /// Informs the timer of new delayed messages. Must be called after every commit that parks
@@ -123,7 +124,7 @@ impl Core {
         let count = due_ms.clone().count() as u64;
         if count > 0 {
             self.delays.schedule(due_ms);
-            self.metrics.timer_parked(&topic.config.topic_name, count);
+            self.state.metrics.timer_parked(&topic.config.topic_name, count);
         }
     }
 
@@ -132,7 +133,7 @@ impl Core {
     /// # Errors
     /// The store cannot be read or written. The next call retries the same messages.
     pub async fn deliver_due(&self) -> Result<DeliveryStep, BrokerError> {
-        self.store.admit(Admit::State)?;
+        self.state.store.admit(Admit::State)?;
         let mut due = match self.take_due()? {
             Ok(due) => due,
             Err(wait) => return Ok(wait),
@@ -140,7 +141,7 @@ impl Core {
         if due.rows.is_empty() && due.damaged.is_empty() {
             return Ok(DeliveryStep::Moved(0));
         }
-        due.lost = due.rows.extract_if(.., |row| self.store.has_lost(row.position)).collect();
+        due.lost = due.rows.extract_if(.., |row| self.state.store.has_lost(row.position)).collect();
         let PendingDelivery { commit, queues, moved } = self.link(&due);
         if let Err(error) = commit.await {
             self.delays.timer.lock().failed();
@@ -152,15 +153,15 @@ impl Core {
         }
         for (topic, (info, count)) in moved {
             match info {
-                Some(info) => self.metrics.timer_moved(&info.config.topic_name, count),
+                Some(info) => self.state.metrics.timer_moved(&info.config.topic_name, count),
                 None => {
-                    self.metrics.timer_dropped(count);
+                    self.state.metrics.timer_dropped(count);
                     warn!(topic, messages = count, "dropped delayed messages of a deleted topic");
                 }
             }
         }
         for _ in &due.damaged {
-            self.metrics.damaged_message();
+            self.state.metrics.damaged_message();
         }
         self.report_lost(&due.lost);
         Ok(DeliveryStep::Moved(due.rows.len()))
@@ -168,8 +169,8 @@ impl Core {
 
     fn report_lost(&self, lost: &[ParkedMessage]) {
         for row in lost {
-            self.metrics.damaged_message();
-            let topic = self.catalog.topic_by_id(row.queue.topic);
+            self.state.metrics.damaged_message();
+            let topic = self.state.catalog.topic_by_id(row.queue.topic);
             error!(
                 topic = topic.as_ref().map(|topic| topic.config.topic_name.as_str()),
                 position = row.position,
@@ -195,7 +196,7 @@ impl Core {
         };
         let until = ParkedMessage::key(until_ms, 0);
         let mut damaged = Vec::new();
-        let found = self.store.range(Keyspace::Timer, &from, &until, limits::TIMER_BATCH)?;
+        let found = self.state.store.range(Keyspace::Timer, &from, &until, limits::TIMER_BATCH)?;
         let is_full = found.len() == limits::TIMER_BATCH;
         let rows = readable(found, &mut damaged);
         let fresh = fresh.filter(|fresh| {
@@ -203,13 +204,13 @@ impl Core {
         });
         let fresh = match fresh.map(|fresh| ParkedMessage::key(fresh.0, fresh.1)) {
             Some(from) => {
-                Some(self.store.range(Keyspace::Timer, &from, &until, limits::TIMER_FRESH)?)
+                Some(self.state.store.range(Keyspace::Timer, &from, &until, limits::TIMER_FRESH)?)
             }
             None => None,
         };
         let next = match is_full {
             true => None,
-            false => Some(self.store.range(Keyspace::Timer, &until, &[], 1)?),
+            false => Some(self.state.store.range(Keyspace::Timer, &until, &[], 1)?),
         };
         let mut rows = timer.found(&rows, next.as_ref().map(|_| until_ms));
         if let Some(found) = fresh {
@@ -231,8 +232,8 @@ impl Core {
                 BTreeMap::new();
             for queue in plan.iter().flatten() {
                 queues.entry(*queue).or_insert_with(|| {
-                    let topic = self.topic_queues(queue.topic);
-                    let counter = topic.next_offset(queue.queue, &self.store);
+                    let topic = self.state.topic_queues(queue.topic);
+                    let counter = topic.next_offset(queue.queue, &self.state.store);
                     (topic, counter)
                 });
             }
@@ -245,7 +246,7 @@ impl Core {
                 plan = again;
                 continue;
             }
-            let now = self.date();
+            let now = self.state.date();
             let mut batch = Batch::new();
             let mut moved = HashMap::new();
             for (row, queue) in due.rows.iter().zip(&plan) {
@@ -260,7 +261,10 @@ impl Core {
                     None => batch.unpark(Keyspace::Timer, row),
                 }
                 let topic = row.queue.topic;
-                moved.entry(topic).or_insert_with(|| (self.catalog.topic_by_id(topic), 0)).1 += 1;
+                moved
+                    .entry(topic)
+                    .or_insert_with(|| (self.state.catalog.topic_by_id(topic), 0))
+                    .1 += 1;
             }
             for key in &due.damaged {
                 batch.delete(Keyspace::Timer, key);
@@ -268,7 +272,7 @@ impl Core {
             for row in &due.lost {
                 batch.unpark(Keyspace::Timer, row);
             }
-            let commit = self.store.submit(batch);
+            let commit = self.state.store.submit(batch);
             drop(next);
             return PendingDelivery {
                 commit,
@@ -286,7 +290,7 @@ impl Core {
                 let topic = row.queue.topic;
                 let info = topics
                     .entry(topic)
-                    .or_insert_with(|| self.catalog.topic_by_id(topic))
+                    .or_insert_with(|| self.state.catalog.topic_by_id(topic))
                     .as_ref()?;
                 Some(QueueKey { topic, queue: current_queue(info, row.queue.queue) })
             })
@@ -295,13 +299,13 @@ impl Core {
 
     /// Returns the number of parked delayed messages of a topic.
     pub fn delayed(&self, topic: &TopicInfo) -> u64 {
-        self.store.delayed_count(topic.id)
+        self.state.store.delayed_count(topic.id)
     }
 
     /// Returns the number of delayed messages per topic, omitting internal topics that have none.
     pub(crate) fn all_delayed(&self) -> Vec<(String, u64)> {
-        let waiting: HashMap<u32, u64> = self.store.delayed_counts().into_iter().collect();
-        let topics = self.catalog.topics().into_iter();
+        let waiting: HashMap<u32, u64> = self.state.store.delayed_counts().into_iter().collect();
+        let topics = self.state.catalog.topics().into_iter();
         let counted = topics.map(|topic| {
             (topic.config.topic_name.clone(), waiting.get(&topic.id).copied().unwrap_or(0))
         });
@@ -313,8 +317,8 @@ impl Core {
         self.delays.timer.lock().overdue_ms(self.now_unsigned())
     }
 
-    pub(in crate::core) fn now_unsigned(&self) -> u64 {
-        u64::try_from(self.date()).unwrap_or(0)
+    pub(super) fn now_unsigned(&self) -> u64 {
+        u64::try_from(self.state.date()).unwrap_or(0)
     }
 }
 

@@ -7,7 +7,7 @@ use waybill_protocol::recall::RecallHandle;
 
 use super::RecallError;
 use super::deliver::readable;
-use crate::core::Core;
+use crate::core::append::Appender;
 use crate::error::BrokerError;
 use crate::limits;
 use waybill_store::{Admit, Batch, Commit, Keyspace, ParkedMessage, StoreError};
@@ -18,7 +18,7 @@ struct PendingRecall {
     commit: Commit,
 }
 
-impl Core {
+impl Appender {
     /// Durably recalls a delayed message, with any duplicates left by retried sends.
     ///
     /// `text` is the signed form of `handle`; a forged handle recalls nothing.
@@ -32,20 +32,20 @@ impl Core {
         handle: &RecallHandle,
         text: &str,
     ) -> Result<(), BrokerError> {
-        let info = self.topic(topic)?;
+        let info = self.state.topic(topic)?;
         let illegal =
             |why: String| BrokerError::IllegalOperation(format!("the recall handle {why}"));
         if handle.topic != topic {
             return Err(illegal(format!("is for topic {}, not for {topic}", handle.topic)));
         }
-        let broker_name = self.config.load().broker_name.clone();
+        let broker_name = self.state.config.load().broker_name.clone();
         if handle.broker_name != broker_name {
             return Err(illegal(format!(
                 "is for broker {}, this is {broker_name}",
                 handle.broker_name
             )));
         }
-        let now = self.date();
+        let now = self.state.date();
         let due_ms = u64::try_from(handle.time_ms).unwrap_or(0);
         if handle.time_ms <= now {
             return Err(illegal(format!(
@@ -53,7 +53,7 @@ impl Core {
                 handle.time_ms
             )));
         }
-        self.store.admit(Admit::State)?;
+        self.state.store.admit(Admit::State)?;
         let copies = self.recall_key.allowed(text, self.copies(info.id, due_ms, handle).await?);
         let pending = match self.begin_recall(&copies)? {
             Ok(pending) => pending,
@@ -69,7 +69,7 @@ impl Core {
             }
         };
         let count = self.finish_recall(pending).await?;
-        self.metrics.timer_recalled(count);
+        self.state.metrics.timer_recalled(count);
         Ok(())
     }
 
@@ -82,6 +82,7 @@ impl Core {
         let mut parked = Vec::with_capacity(rows.len());
         for row in rows {
             if self
+                .state
                 .store
                 .get(Keyspace::Timer, &ParkedMessage::key(row.time_ms, row.position))?
                 .is_some()
@@ -99,12 +100,12 @@ impl Core {
 
     /// Keeps the timer and recalls from those rows that are still parked, and returns them.
     ///
-    /// [`Core::end_claim`] must follow.
+    /// [`Appender::end_claim`] must follow.
     pub(in crate::core) fn claim_delayed(&self, rows: &[ParkedMessage]) -> Vec<ParkedMessage> {
         let mut timer = self.delays.timer.lock();
         let claim = |row: &ParkedMessage| {
             let key = ParkedMessage::key(row.time_ms, row.position);
-            matches!(self.store.get(Keyspace::Timer, &key), Ok(Some(_)))
+            matches!(self.state.store.get(Keyspace::Timer, &key), Ok(Some(_)))
                 && timer.recall(row.position).is_ok()
         };
         rows.iter().copied().filter(claim).collect()
@@ -131,7 +132,7 @@ impl Core {
     fn remove(&self, rows: Vec<ParkedMessage>) -> PendingRecall {
         let mut batch = Batch::new();
         rows.iter().for_each(|row| batch.unpark(Keyspace::Timer, row));
-        PendingRecall { rows, commit: self.store.submit(batch) }
+        PendingRecall { rows, commit: self.state.store.submit(batch) }
     }
 
     /// Waits until the removal is durable and returns the number of messages removed.
@@ -158,6 +159,7 @@ impl Core {
     ) -> Result<Vec<ParkedMessage>, BrokerError> {
         let named = match handle.position.map(|position| ParkedMessage::key(due_ms, position)) {
             Some(key) => self
+                .state
                 .store
                 .get(Keyspace::Timer, &key)?
                 .and_then(|value| ParkedMessage::read(&key, &value)),
@@ -165,7 +167,7 @@ impl Core {
         };
         let (from, to) =
             (ParkedMessage::key(due_ms, 0), ParkedMessage::key(due_ms.saturating_add(1), 0));
-        let near = self.store.range(Keyspace::Timer, &from, &to, limits::RECALL_SCAN_MAX)?;
+        let near = self.state.store.range(Keyspace::Timer, &from, &to, limits::RECALL_SCAN_MAX)?;
         // A duplicate has the same length and tag.
         let like = |row: &ParkedMessage| {
             named.is_none_or(|named| {
@@ -193,7 +195,7 @@ impl Core {
     }
 
     async fn has_id(&self, row: &ParkedMessage, id: &str) -> Result<bool, BrokerError> {
-        let payload = match self.read_body(row.position).await {
+        let payload = match self.state.read_body(row.position).await {
             // The message was unparked in the meantime and its segment dropped.
             Err(StoreError::NotFound(_)) => return Ok(false),
             payload => payload?,
@@ -207,8 +209,8 @@ impl Core {
     pub(in crate::core) async fn forget_delayed_of_deleted_topics(
         &self,
     ) -> Result<(), BrokerError> {
-        for (topic, _) in self.store.delayed_counts() {
-            if self.catalog.topic_by_id(topic).is_none() {
+        for (topic, _) in self.state.store.delayed_counts() {
+            if self.state.catalog.topic_by_id(topic).is_none() {
                 self.forget_delayed(topic).await?;
             }
         }
@@ -222,12 +224,12 @@ impl Core {
     /// # Errors
     /// The store is unreadable.
     pub(in crate::core) async fn forget_delayed(&self, topic: u32) -> Result<(), BrokerError> {
-        if self.store.delayed_count(topic) == 0 {
+        if self.state.store.delayed_count(topic) == 0 {
             return Ok(());
         }
         let mut dropped = 0;
-        let mut pages = self.store.pages(Keyspace::Timer, limits::TIMER_BATCH);
-        while self.store.admit(Admit::Deletion).is_ok() {
+        let mut pages = self.state.store.pages(Keyspace::Timer, limits::TIMER_BATCH);
+        while self.state.store.admit(Admit::Deletion).is_ok() {
             let pending = {
                 // Read under the lock, so that each row either still exists or is claimed in the
                 // timer.
@@ -242,7 +244,7 @@ impl Core {
             dropped += self.finish_recall(pending).await?;
             tokio::task::yield_now().await;
         }
-        self.metrics.timer_dropped(dropped);
+        self.state.metrics.timer_dropped(dropped);
         Ok(())
     }
 }

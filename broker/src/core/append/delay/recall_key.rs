@@ -8,7 +8,8 @@ use siphasher::sip::SipHasher24;
 use waybill_protocol::recall::RecallHandle;
 
 use crate::error::BrokerError;
-use crate::rows::meta::{self, RECALL_KEY, SECRET_BYTES};
+use crate::rows::meta;
+use crate::rows::meta::{RECALL_KEY, SECRET_BYTES};
 use waybill_store::{Admit, Batch, Keyspace, ParkedMessage, Store};
 
 /// The signing key of one store.

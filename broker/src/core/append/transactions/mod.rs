@@ -12,15 +12,17 @@ use bytes::Bytes;
 use tracing::{info, warn};
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 
+use super::Appender;
+use super::request::{Send, SendOutcome};
 use super::send::{EncodedMessage, Target, forget_delivery};
 use crate::config::BrokerConfig;
 use crate::core::state::catalog::Writer;
 use crate::core::state::create::topic_config;
 use crate::core::state::queues::{current_queue, link};
-use crate::core::{Core, Send, SendOutcome};
 use crate::error::BrokerError;
 use crate::limits;
-use crate::rows::decision::{self, Decision, DecisionRow};
+use crate::rows::decision;
+use crate::rows::decision::{Decision, DecisionRow};
 use state::{CheckPolicy, DueAction, EndOutcome, TransactionChange, Transactions};
 use waybill_store::{Admit, Batch, Committed, Keyspace, ParkedMessage, QueueKey, StoreError};
 
@@ -50,11 +52,11 @@ pub struct TransactionCheck {
     pub message: StoredMessage,
 }
 
-impl Core {
+impl Appender {
     /// Durably parks a half message until its decision. The returned offset is its log position.
     ///
     /// # Errors
-    /// The send has several messages, or too many transactions are open; see also [`Core::send`].
+    /// The send has several messages, or too many transactions are open; see also [`Appender::send`].
     pub async fn send_half(
         &self,
         mut send: Send,
@@ -71,7 +73,7 @@ impl Core {
             properties::set(&mut message.properties, properties::PGROUP, producer_group);
         }
         let Target { topic, queue, .. } = self.target(&send).await?;
-        let now = self.date();
+        let now = self.state.date();
         let first_check_ms = {
             let transactions = self.transactions.lock();
             if !transactions.has_capacity() {
@@ -96,7 +98,7 @@ impl Core {
         let queue = QueueKey { topic: topic.id, queue };
         let mut batch = Batch::new();
         batch.park(Keyspace::Half, time_ms, queue, meta, &payload);
-        let Committed { positions } = self.store.submit(batch).await?;
+        let Committed { positions } = self.state.store.submit(batch).await?;
         let [position] = positions[..] else {
             return Err(BrokerError::Internal(
                 "the store returned no half message position".into(),
@@ -130,11 +132,11 @@ impl Core {
         end: &EndTransaction,
         may_send: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<(), BrokerError> {
-        self.store.admit(Admit::State)?;
+        self.state.store.admit(Admit::State)?;
         let Some(row) = self.open_half(end.position) else {
             return self.repeat_decision(end).await;
         };
-        let message = decode(self.read_body(row.position).await?)?;
+        let message = decode(self.state.read_body(row.position).await?)?;
         check_owner(&message, end)?;
         if !may_send(&message.topic) {
             return Err(BrokerError::NoPermission(format!(
@@ -150,35 +152,44 @@ impl Core {
         }
         let gone = || BrokerError::TopicNotFound(message.topic.clone());
         let topic = self
+            .state
             .catalog
             .topic(&message.topic)
             .filter(|topic| topic.id == row.queue.topic)
             .ok_or_else(gone)?;
-        let queues = self.topic_queues(topic.id);
+        let queues = self.state.topic_queues(topic.id);
         // The queue may differ from the stored one; delivery patches in the actual queue.
         let queue = current_queue(&topic, row.queue.queue);
-        let counter = queues.next_offset(queue, &self.store);
+        let counter = queues.next_offset(queue, &self.state.store);
         let commit = {
             let mut transactions = self.transactions.lock();
             let mut next = counter.lock();
             let now = self
+                .state
                 .catalog
                 .topic(&message.topic)
                 .filter(|now| now.id == topic.id)
                 .ok_or_else(gone)?;
             super::send::check_queue(&now, queue)?;
             let (mut changes, mut batch) = (Vec::new(), Batch::new());
-            let ended = transactions.end(self.date(), row.position, Decision::Commit, &mut changes);
+            let ended =
+                transactions.end(self.state.date(), row.position, Decision::Commit, &mut changes);
             matches!(ended, EndOutcome::Now(_)).then(|| {
                 record(&mut batch, &changes);
-                link(&mut batch, &row, QueueKey { topic: topic.id, queue }, &mut next, self.date());
-                self.store.submit(batch)
+                link(
+                    &mut batch,
+                    &row,
+                    QueueKey { topic: topic.id, queue },
+                    &mut next,
+                    self.state.date(),
+                );
+                self.state.store.submit(batch)
             })
         };
         let Some(commit) = commit else { return self.repeat_decision(end).await };
         commit.await?;
-        self.metrics.messages_in(&message.topic, 1, u64::from(row.len));
-        self.metrics.transaction_ended(Decision::Commit);
+        self.state.metrics.messages_in(&message.topic, 1, u64::from(row.len));
+        self.state.metrics.transaction_ended(Decision::Commit);
         queues.arrived(queue);
         Ok(())
     }
@@ -196,29 +207,29 @@ impl Core {
     /// Processes up to `max` due transactions: gives up expired ones and returns checks for the
     /// rest.
     ///
-    /// The caller must report the checks to [`Core::record_checks`].
+    /// The caller must report the checks to [`Appender::record_checks`].
     ///
     /// # Errors
     /// The store rejects writes.
     pub async fn transactions_due(&self, max: usize) -> Result<Vec<TransactionCheck>, BrokerError> {
-        let due = self.transactions.lock().due(self.date(), max);
+        let due = self.transactions.lock().due(self.state.date(), max);
         if !due.is_empty() {
-            self.store.admit(Admit::State)?;
+            self.state.store.admit(Admit::State)?;
         }
         let mut due_checks = Vec::new();
         for due in due {
             let (DueAction::Check(row, checks) | DueAction::GiveUp(row, checks)) = due;
-            let read = self.probe_body(row.position).await;
+            let read = self.state.probe_body(row.position).await;
             if let Err(error @ StoreError::BadObject { .. }) = &read {
                 // The object may be restored, and must not block the other checks until then.
                 warn!(position = row.position, %error, "cannot fetch a half message, retrying");
-                self.transactions.lock().postpone(self.date(), row.position);
+                self.transactions.lock().postpone(self.state.date(), row.position);
                 continue;
             }
             let message = match read.map_err(BrokerError::from).and_then(decode) {
                 Ok(message) => message,
                 Err(error @ (BrokerError::NotFound(_) | BrokerError::Internal(_))) => {
-                    self.metrics.damaged_message();
+                    self.state.metrics.damaged_message();
                     warn!(
                         position = row.position,
                         %error,
@@ -229,7 +240,12 @@ impl Core {
                 }
                 Err(error) => return Err(error),
             };
-            if self.catalog.topic(&message.topic).is_none_or(|topic| topic.id != row.queue.topic) {
+            if self
+                .state
+                .catalog
+                .topic(&message.topic)
+                .is_none_or(|topic| topic.id != row.queue.topic)
+            {
                 info!(topic = message.topic, "giving up a transaction: its topic was deleted");
                 self.discard_half(row, Decision::GivenUp).await?;
             } else if matches!(due, DueAction::GiveUp(..)) {
@@ -261,7 +277,7 @@ impl Core {
         let commit = {
             let (mut transactions, mut changes, mut batch) =
                 (self.transactions.lock(), Vec::new(), Batch::new());
-            let now = self.date();
+            let now = self.state.date();
             for position in postponed {
                 transactions.postpone(now, *position);
             }
@@ -269,7 +285,7 @@ impl Core {
                 transactions.record_check(now, *position, &mut changes);
             }
             record(&mut batch, &changes);
-            self.store.submit(batch)
+            self.state.store.submit(batch)
         };
         commit.await?;
         Ok(())
@@ -284,20 +300,20 @@ impl Core {
         let (ended, commit) = {
             let (mut transactions, mut changes, mut batch) =
                 (self.transactions.lock(), Vec::new(), Batch::new());
-            let ended = transactions.end(self.date(), row.position, decision, &mut changes);
+            let ended = transactions.end(self.state.date(), row.position, decision, &mut changes);
             record(&mut batch, &changes);
-            (ended, self.store.submit(batch))
+            (ended, self.state.store.submit(batch))
         };
         commit.await?;
         if let EndOutcome::Now(_) = ended {
-            self.metrics.transaction_ended(decision);
+            self.state.metrics.transaction_ended(decision);
         }
         Ok(ended)
     }
 
     /// Gives up an undecided transaction and keeps its message in [`GIVEN_UP_TOPIC`] for
     /// inspection.
-    async fn give_up(
+    pub(in crate::core) async fn give_up(
         &self,
         row: ParkedMessage,
         checks: u32,
@@ -305,23 +321,23 @@ impl Core {
     ) -> Result<(), BrokerError> {
         let (ended, commit, queues) = {
             let mut batch = Batch::new();
-            let mut writer = self.catalog.writer();
+            let mut writer = self.state.catalog.writer();
             let topic = self.given_up_topic(&mut writer, &mut batch)?;
-            let queues = self.topic_queues(topic);
-            let counter = queues.next_offset(0, &self.store);
+            let queues = self.state.topic_queues(topic);
+            let counter = queues.next_offset(0, &self.state.store);
             let (mut transactions, mut changes) = (self.transactions.lock(), Vec::new());
             let mut next = counter.lock();
             let ended =
-                transactions.end(self.date(), row.position, Decision::GivenUp, &mut changes);
+                transactions.end(self.state.date(), row.position, Decision::GivenUp, &mut changes);
             if let EndOutcome::Now(_) = ended {
                 record(&mut batch, &changes);
-                link(&mut batch, &row, QueueKey { topic, queue: 0 }, &mut next, self.date());
+                link(&mut batch, &row, QueueKey { topic, queue: 0 }, &mut next, self.state.date());
             }
-            (ended, self.store.submit(batch), queues)
+            (ended, self.state.store.submit(batch), queues)
         };
         commit.await?;
         let EndOutcome::Now(_) = ended else { return Ok(()) };
-        self.metrics.transaction_ended(Decision::GivenUp);
+        self.state.metrics.transaction_ended(Decision::GivenUp);
         queues.arrived(0);
         let id = properties::get(&message.properties, properties::UNIQ_KEY).unwrap_or_default();
         warn!(
@@ -339,7 +355,7 @@ impl Core {
         let decided = self.transactions.lock().decided(end.position).is_some();
         if decided {
             // The message stays in the log after any decision, until retention drops it.
-            check_owner(&decode(self.read_body(end.position).await?)?, end)?;
+            check_owner(&decode(self.state.read_body(end.position).await?)?, end)?;
         }
         let (first, commit) = {
             let (transactions, mut batch) = (self.transactions.lock(), Batch::new());
@@ -354,7 +370,7 @@ impl Core {
                     )],
                 );
             }
-            (first, self.store.submit(batch))
+            (first, self.state.store.submit(batch))
         };
         commit.await?;
         let outcome = match first {
@@ -381,10 +397,11 @@ impl Core {
         batch: &mut Batch,
     ) -> Result<u32, BrokerError> {
         let name = GIVEN_UP_TOPIC;
-        if let Some(topic) = self.catalog.topic(name) {
+        if let Some(topic) = self.state.catalog.topic(name) {
             return Ok(topic.id);
         }
-        let topic = writer.put_topic(topic_config(name, 1, BTreeMap::new()), self.date(), batch)?;
+        let topic =
+            writer.put_topic(topic_config(name, 1, BTreeMap::new()), self.state.date(), batch)?;
         info!(topic = name, "topic of given-up transactions created");
         Ok(topic.id)
     }

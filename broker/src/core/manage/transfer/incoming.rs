@@ -4,10 +4,10 @@ use bytes::Bytes;
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 
 use super::{Destination, Shipment};
-use crate::core::Core;
 use crate::core::append::deduplication::copies::keep_window;
+use crate::core::append::lite::Quota;
 use crate::core::append::send::{EncodedMessage, check_queue, encode};
-use crate::core::state::lite::heads::Quota;
+use crate::core::manage::Manager;
 use crate::core::state::queues::current_queue;
 use crate::core::state::record::record_changes;
 use crate::error::BrokerError;
@@ -15,12 +15,12 @@ use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Admit, Batch, Keyspace, QueueKey};
 
-impl Core {
+impl Manager {
     /// Durably stores a shipment. An empty body only checks that this broker would accept one.
     pub(crate) async fn store_transferred(&self, body: Bytes) -> Result<(), BrokerError> {
-        self.may_send()?;
-        self.store.admit(Admit::Append)?;
-        if self.is_near_retention_limit()? {
+        self.state.may_send()?;
+        self.state.store.admit(Admit::Append)?;
+        if self.retention.is_near_retention_limit()? {
             let reason = "its log is within a tenth of diskMaxUsedSpaceRatio or logBytesMax, where \
                           retention drops unread messages; give it more space";
             return Err(BrokerError::NoPermission(reason.into()));
@@ -32,13 +32,13 @@ impl Core {
             Shipment::decode(body)
                 .ok_or_else(|| BrokerError::InvalidParameter("the body is malformed".into()))?;
         let name = topic.topic_name.clone();
-        let topic = match self.catalog.topic(&name) {
+        let topic = match self.state.catalog.topic(&name) {
             Some(topic) => topic,
             None => self.put_topic(&name, |old| Ok(old.cloned().unwrap_or(topic))).await?,
         };
         let group = match group {
             None => None,
-            Some(group) => Some(match self.catalog.group(&group.group_name) {
+            Some(group) => Some(match self.state.catalog.group(&group.group_name) {
                 Some(group) => group,
                 None => {
                     let name = group.group_name.clone();
@@ -52,21 +52,27 @@ impl Core {
         for (due_ms, payload) in messages {
             copies.push((due_ms, self.local_copy(payload, &name, key.queue, group.as_deref())?));
         }
-        self.check_size(copies.iter().map(|(_, copy)| copy.payload.len()).sum())?;
+        self.append.check_size(copies.iter().map(|(_, copy)| copy.payload.len()).sum())?;
         if let Some(group) = &group {
             self.start_reading(group, &topic, key)?;
         }
-        let queues = self.topic_queues(topic.id);
-        let counter = queues.next_offset(key.queue, &self.store);
+        let queues = self.state.topic_queues(topic.id);
+        let counter = queues.next_offset(key.queue, &self.state.store);
         let commit = {
             let mut next = counter.lock();
             // Topics and queues are removed only under this lock.
-            self.check_not_deleted(&topic, &name)?;
-            check_queue(&*self.topic(&name)?, key.queue)?;
+            self.append.check_not_deleted(&topic, &name)?;
+            check_queue(&*self.state.topic(&name)?, key.queue)?;
             let mut batch = Batch::new();
             let queued = copies.iter().filter(|(due_ms, _)| due_ms.is_none());
             let payloads = queued.map(|(_, copy)| &copy.payload[..]);
-            self.join_lite_topics(&topic, (key.queue, *next), payloads, Quota::Waived, &mut batch)?;
+            self.append.join_lite_topics(
+                &topic,
+                (key.queue, *next),
+                payloads,
+                Quota::Waived,
+                &mut batch,
+            )?;
             for (due_ms, copy) in &copies {
                 if let Some(due_ms) = due_ms {
                     batch.park(Keyspace::Timer, *due_ms, key, copy.meta, &copy.payload);
@@ -74,19 +80,19 @@ impl Core {
                 }
                 batch.append(key, *next, copy.meta, &copy.payload);
                 if let Some(group) = &group {
-                    self.group_copies.add(key, *next, group.id);
+                    self.state.group_copies.add(key, *next, group.id);
                 }
                 *next += 1;
             }
-            self.store.submit(batch)
+            self.state.store.submit(batch)
         };
         commit.await?;
-        self.note_delayed(&topic, copies.iter().filter_map(|(due_ms, _)| *due_ms));
-        self.announce_lite(topic.id);
+        self.append.note_delayed(&topic, copies.iter().filter_map(|(due_ms, _)| *due_ms));
+        self.state.announce_lite(topic.id);
         queues.arrived(key.queue);
         // `delete_empty_topic` sees a delayed message only once it is committed.
         let _no_deletion = counter.lock();
-        self.check_not_deleted(&topic, &name)
+        self.append.check_not_deleted(&topic, &name)
     }
 
     fn local_copy(
@@ -105,8 +111,8 @@ impl Core {
         }
         // This reads the original's time and flags.
         keep_window(&mut message);
-        message.store_timestamp = self.date();
-        message.store_host = self.store_host();
+        message.store_timestamp = self.state.date();
+        message.store_host = self.state.store_host();
         if group.is_some() {
             message.sys_flag |= sys_flag::FOR_ONE_GROUP;
         }
@@ -122,16 +128,16 @@ impl Core {
         topic: &TopicInfo,
         key: QueueKey,
     ) -> Result<(), BrokerError> {
-        let group_topic = self.open_group_topic(group, topic)?;
+        let group_topic = self.state.open_group_topic(group, topic)?;
         let deleted = || BrokerError::TopicNotFound(topic.config.topic_name.clone());
         let mut ledger = group_topic.open_ledger().ok_or_else(deleted)?;
         if ledger.next(key.queue).is_none() {
             let (mut changes, mut batch) = (Vec::new(), Batch::new());
-            let (min, _) = self.floor.bounds(key, &self.store);
-            ledger.commit(self.now(), key.queue, min, &mut changes);
+            let (min, _) = self.state.floor.bounds(key, &self.state.store);
+            ledger.commit(self.state.now(), key.queue, min, &mut changes);
             record_changes(&mut batch, group.id, topic.id, &changes);
             // The copies follow it in the log.
-            drop(self.store.submit(batch));
+            drop(self.state.store.submit(batch));
         }
         Ok(())
     }

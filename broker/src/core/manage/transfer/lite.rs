@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::TRANSFER_HOLDER;
-use crate::core::Core;
 use crate::core::ledger::{DeliveryRef, LITE_QUEUE, LeaseTerms};
-use crate::core::receive::candidates::ResolvedPop;
+use crate::core::manage::Manager;
 use crate::core::receive::lite::choose::LiteDemand;
+use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::filter::Filter;
 use crate::error::BrokerError;
 use crate::limits;
@@ -24,7 +24,7 @@ pub(super) struct LiteShare {
     pub(super) scans_on: bool,
 }
 
-impl Core {
+impl Manager {
     /// Durably leases the next batches of lite topics that no consumer is working on.
     pub(super) async fn lease_lite_share(
         &self,
@@ -35,10 +35,10 @@ impl Core {
     ) -> Result<LiteShare, BrokerError> {
         let resolved = ResolvedPop {
             group: Arc::clone(group),
-            topic: self.topic(&topic.config.topic_name)?,
+            topic: self.state.topic(&topic.config.topic_name)?,
             queues: 0..0,
             filter: Filter::All,
-            group_topic: self.open_group_topic(group, topic)?,
+            group_topic: self.state.open_group_topic(group, topic)?,
         };
         let terms =
             LeaseTerms { invisible_ms, holder: 0, attempt: 0, named: false, uncounted: true };
@@ -52,13 +52,13 @@ impl Core {
             slot_epoch: None,
             terms,
         };
-        let choice = self.choose_lite(&resolved, demand)?;
+        let choice = self.receive.choose_lite(&resolved, demand)?;
         if let Some((commit, writes)) = choice.commit {
             commit.await?;
             resolved.group_topic.lite_state().settle(writes);
         }
         if let Some(position) = choice.away.filter(|_| choice.messages.is_empty()) {
-            self.fetch_body(position).await?;
+            self.state.fetch_body(position).await?;
         }
         let pop_time_ms = choice.leased.pop_time_ms;
         let (leases, payloads) = (choice.messages.into_iter())

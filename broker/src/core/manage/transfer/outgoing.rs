@@ -17,12 +17,14 @@ use waybill_protocol::remoting::codes::{own, response};
 use super::{Destination, Shipment, TRANSFER_HOLDER};
 use crate::core::append::delay::deliver::readable;
 use crate::core::ledger::{DeliveryRef, LITE_QUEUE, LeaseChange, TransferArgs};
-use crate::core::receive::candidates::LogCandidates;
+use crate::core::manage::Manager;
+use crate::core::settle::outcome::Outcome;
+use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
 use crate::core::state::lite::is_bound;
+use crate::core::state::queues;
 use crate::core::state::record::record_changes;
-use crate::core::{Core, inspect};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::group::GroupInfo;
@@ -38,7 +40,7 @@ const ROWS_MAX: usize = 10_000;
 
 /// The work of one request.
 struct Transfer<'a> {
-    core: &'a Core,
+    manager: &'a Manager,
     transport: &'a dyn Transport,
     targets: &'a [String],
     /// The error of each target that gets no further shipment in this request.
@@ -47,7 +49,7 @@ struct Transfer<'a> {
     moved: usize,
 }
 
-impl Core {
+impl Manager {
     /// Transfers messages for about [`limits::TRANSFER_TIME`], and returns their number.
     ///
     /// # Errors
@@ -58,7 +60,7 @@ impl Core {
         targets: &[String],
         transport: &dyn Transport,
     ) -> Result<usize, BrokerError> {
-        if self.may_send().is_ok() {
+        if self.state.may_send().is_ok() {
             let reason = "this broker still accepts messages; list it in readOnlyBrokers first";
             return Err(BrokerError::IllegalOperation(reason.into()));
         }
@@ -71,8 +73,9 @@ impl Core {
         });
         let failures = join_all(probes).await.into_iter().flatten().collect();
         let until = Instant::now() + limits::TRANSFER_TIME;
-        let mut transfer = Transfer { core: self, transport, targets, failures, until, moved: 0 };
-        for topic in self.catalog.topics() {
+        let mut transfer =
+            Transfer { manager: self, transport, targets, failures, until, moved: 0 };
+        for topic in self.state.catalog.topics() {
             transfer.move_topic(&topic).await?;
         }
         transfer.move_delayed().await?;
@@ -92,31 +95,29 @@ impl Core {
         leases: &[DeliveryRef],
         has_arrived: bool,
     ) -> Result<(), StoreError> {
-        let commit = {
-            let Some(mut ledger) = group_topic.open_ledger() else { return Ok(()) };
-            let (mut changes, mut batch, now) = (Vec::new(), Batch::new(), self.now());
-            for &lease in leases {
+        let mut settlement = {
+            let Some(ledger) = group_topic.open_ledger() else { return Ok(()) };
+            let outcomes = leases.iter().map(|&lease| {
                 if has_arrived {
-                    ledger.ack(now, lease, &mut changes);
+                    Outcome::Transferred(lease)
                 } else {
-                    ledger.change(now, LeaseChange::undelivered(lease), &mut changes);
+                    Outcome::Retry(LeaseChange::undelivered(lease))
                 }
-            }
-            record_changes(&mut batch, group_topic.group, group_topic.topic, &changes);
-            self.store.submit(batch)
+            });
+            self.settle.apply(group_topic, ledger, self.state.now(), outcomes)
         };
-        commit.await?;
+        self.settle.complete(group_topic, &mut settlement).await?;
         group_topic.waiters.wake_each_queue();
         Ok(())
     }
 
     fn shipment_bytes_max(&self) -> usize {
         // Half, because the copies grow by the name of their group.
-        (self.payload_bytes_max() / 2).min(limits::TRANSFER_BYTES_MAX)
+        (self.state.payload_bytes_max() / 2).min(limits::TRANSFER_BYTES_MAX)
     }
 
     fn shipment_messages_max(&self) -> usize {
-        limits::TRANSFER_MESSAGES_MAX.min(self.rows_at_once())
+        limits::TRANSFER_MESSAGES_MAX.min(self.state.rows_at_once())
     }
 }
 
@@ -125,7 +126,7 @@ impl<'a> Transfer<'a> {
     fn target(&self, topic: &TopicInfo, queue: u32) -> Option<&'a str> {
         let number = java_hash(&topic.config.topic_name).cast_unsigned().wrapping_add(queue);
         let target = self.targets.get((number as usize).checked_rem(self.targets.len())?)?;
-        let is_open = Instant::now() < self.until && !self.core.stop.is_cancelled();
+        let is_open = Instant::now() < self.until && !self.manager.receive.stop.is_cancelled();
         Some(target.as_str()).filter(|target| is_open && !self.failures.contains_key(target))
     }
 
@@ -144,9 +145,9 @@ impl<'a> Transfer<'a> {
     }
 
     async fn move_topic(&mut self, topic: &TopicInfo) -> Result<(), BrokerError> {
-        let queues = self.core.topic_queues(topic.id);
+        let queues = self.manager.state.topic_queues(topic.id);
         let is_counted = !is_system_topic(&topic.config.topic_name);
-        for queue in 0..inspect::counts::queues(topic) {
+        for queue in 0..queues::queues(topic) {
             while is_counted
                 && queues.group_topics().is_empty()
                 && self.move_unread(topic, queue).await?
@@ -168,34 +169,34 @@ impl<'a> Transfer<'a> {
         queue: u32,
         group_topic: &GroupTopic,
     ) -> Result<bool, BrokerError> {
-        let (core, name) = (self.core, &group_topic.group_name);
-        let group = core.catalog.group(name).filter(|group| group.id == group_topic.group);
+        let (manager, name) = (self.manager, &group_topic.group_name);
+        let group = manager.state.catalog.group(name).filter(|group| group.id == group_topic.group);
         let (Some(target), Some(group)) = (self.target(topic, queue), group) else {
             return Ok(false);
         };
-        core.store.admit(Admit::State)?;
+        manager.state.store.admit(Admit::State)?;
         if is_bound(&group, &topic.config.topic_name) {
             return Ok(
                 queue == LITE_QUEUE && self.move_lite(topic, &group, group_topic, target).await?
             );
         }
-        let (all, bytes_max) = (Filter::All, core.shipment_bytes_max());
-        let mut source = LogCandidates::of_topic(core, topic.id, name, &all, bytes_max);
+        let (all, bytes_max) = (Filter::All, manager.shipment_bytes_max());
+        let mut source = LogCandidates::of_topic(&manager.state, topic.id, name, &all, bytes_max);
         let (leases, commit) = {
             let Some(mut ledger) = group_topic.open_ledger() else { return Ok(false) };
             let (mut changes, mut batch) = (Vec::new(), Batch::new());
             let args = TransferArgs {
-                now_ms: core.now(),
+                now_ms: manager.state.now(),
                 queue,
-                holder: core.holders.number(TRANSFER_HOLDER, &mut batch),
+                holder: manager.state.holders.number(TRANSFER_HOLDER, &mut batch),
                 invisible_ms: INVISIBLE_MS,
-                scan_max: core.shipment_messages_max(),
-                rows_max: core.in_flight_max().min(ROWS_MAX),
+                scan_max: manager.shipment_messages_max(),
+                rows_max: manager.receive.in_flight_max().min(ROWS_MAX),
                 max_attempts: max_attempts(&group),
             };
             let leases = ledger.lease_for_transfer(args, &mut source, &mut changes);
             record_changes(&mut batch, group.id, topic.id, &changes);
-            (leases, (!batch.is_empty()).then(|| core.store.submit(batch)))
+            (leases, (!batch.is_empty()).then(|| manager.state.store.submit(batch)))
         };
         let has_changed = commit.is_some();
         if let Some(commit) = commit {
@@ -203,7 +204,7 @@ impl<'a> Transfer<'a> {
         }
         if leases.is_empty() {
             let Some(position) = source.away() else { return Ok(has_changed) };
-            core.fetch_body(position).await?;
+            manager.state.fetch_body(position).await?;
             return Ok(true);
         }
         let payloads = leases.iter().map(|lease| Some((None, source.take(queue, lease.offset)?.1)));
@@ -213,7 +214,7 @@ impl<'a> Transfer<'a> {
         let destination =
             Destination { topic: topic.config.clone(), queue, group: Some(group.config.clone()) };
         let has_arrived = self.ship(target, Shipment { destination, messages }).await;
-        core.end_transfer_leases(group_topic, &leases, has_arrived).await?;
+        manager.end_transfer_leases(group_topic, &leases, has_arrived).await?;
         Ok(has_arrived)
     }
 
@@ -225,9 +226,10 @@ impl<'a> Transfer<'a> {
         group_topic: &GroupTopic,
         target: &'a str,
     ) -> Result<bool, BrokerError> {
-        let core = self.core;
-        let share =
-            core.lease_lite_share(group, topic, INVISIBLE_MS, core.shipment_bytes_max()).await?;
+        let manager = self.manager;
+        let share = manager
+            .lease_lite_share(group, topic, INVISIBLE_MS, manager.shipment_bytes_max())
+            .await?;
         if share.leases.is_empty() {
             return Ok(share.scans_on);
         }
@@ -235,24 +237,24 @@ impl<'a> Transfer<'a> {
         let destination = Destination { topic: topic.config.clone(), queue: LITE_QUEUE, group };
         let messages = share.payloads.into_iter().map(|payload| (None, payload)).collect();
         let has_arrived = self.ship(target, Shipment { destination, messages }).await;
-        core.end_transfer_leases(group_topic, &share.leases, has_arrived).await?;
+        manager.end_transfer_leases(group_topic, &share.leases, has_arrived).await?;
         Ok(has_arrived)
     }
 
     /// Moves the first messages of a queue that no group reads. Returns whether more may follow.
     async fn move_unread(&mut self, topic: &TopicInfo, queue: u32) -> Result<bool, BrokerError> {
-        let (core, key) = (self.core, QueueKey { topic: topic.id, queue });
+        let (manager, key) = (self.manager, QueueKey { topic: topic.id, queue });
         let Some(target) = self.target(topic, queue) else { return Ok(false) };
-        core.store.admit(Admit::State)?;
+        manager.state.store.admit(Admit::State)?;
         let (mut messages, mut bytes, mut end) = (Vec::new(), 0, None);
-        let (first, _) = core.store.bounds(key);
-        for entry in core.store.entries(key, first, limits::TRANSFER_MESSAGES_MAX)? {
+        let (first, _) = manager.state.store.bounds(key);
+        for entry in manager.state.store.entries(key, first, limits::TRANSFER_MESSAGES_MAX)? {
             bytes += entry.len as usize;
-            if end.is_some() && bytes > core.shipment_bytes_max() {
+            if end.is_some() && bytes > manager.shipment_bytes_max() {
                 break;
             }
             end = Some(entry.offset + 1);
-            if !core.redrive_marks.0.lock().has(key, entry.offset) {
+            if !manager.state.redrive_marks.0.lock().has(key, entry.offset) {
                 messages.extend(self.read(entry.position).await?.map(|payload| (None, payload)));
             }
         }
@@ -262,21 +264,21 @@ impl<'a> Transfer<'a> {
             return Ok(false);
         }
         // A group that starts later, or after the drain is cancelled, must not read them twice.
-        core.store.trim(HashMap::from([(key, end)])).await?;
+        manager.state.store.trim(HashMap::from([(key, end)])).await?;
         Ok(true)
     }
 
     async fn move_delayed(&mut self) -> Result<(), BrokerError> {
-        let core = self.core;
-        for page in core.store.pages(Keyspace::Timer, core.shipment_messages_max()) {
+        let manager = self.manager;
+        for page in manager.state.store.pages(Keyspace::Timer, manager.shipment_messages_max()) {
             let mut by_queue: BTreeMap<QueueKey, Vec<ParkedMessage>> = BTreeMap::new();
             for row in readable(page?, &mut Vec::new()) {
                 by_queue.entry(row.queue).or_default().push(row);
             }
             for (key, rows) in by_queue {
-                let Some(topic) = core.catalog.topic_by_id(key.topic) else { continue };
+                let Some(topic) = manager.state.catalog.topic_by_id(key.topic) else { continue };
                 let longest = rows.iter().map(|row| row.len as usize).max().unwrap_or(0);
-                for rows in rows.chunks((core.shipment_bytes_max() / longest.max(1)).max(1)) {
+                for rows in rows.chunks((manager.shipment_bytes_max() / longest.max(1)).max(1)) {
                     self.move_parked(&topic, key.queue, rows).await?;
                 }
             }
@@ -294,26 +296,26 @@ impl<'a> Transfer<'a> {
         queue: u32,
         rows: &[ParkedMessage],
     ) -> Result<(), BrokerError> {
-        let core = self.core;
+        let manager = self.manager;
         let Some(target) = self.target(topic, queue) else { return Ok(()) };
-        core.store.admit(Admit::State)?;
+        manager.state.store.admit(Admit::State)?;
         let mut payloads = HashMap::new();
         for row in rows {
             payloads.insert(row.position, self.read(row.position).await?);
         }
         // From here on, neither the timer nor a recall touches these rows.
-        let rows = core.claim_delayed(rows);
+        let rows = manager.append.claim_delayed(rows);
         let message =
             |row: &ParkedMessage| Some((Some(row.time_ms), payloads.remove(&row.position)??));
         let messages = rows.iter().filter_map(message).collect();
         let destination = Destination { topic: topic.config.clone(), queue, group: None };
         let has_arrived = self.ship(target, Shipment { destination, messages }).await;
-        core.end_claim(rows, has_arrived).await
+        manager.append.end_claim(rows, has_arrived).await
     }
 
     /// Returns a message, or `None` if it can never be delivered.
     async fn read(&self, position: u64) -> Result<Option<Bytes>, StoreError> {
-        match self.core.read_body(position).await {
+        match self.manager.state.read_body(position).await {
             Err(StoreError::NotFound(_)) => Ok(None),
             Err(damage @ StoreError::Corrupt { .. }) => {
                 error!(position, error = %damage, "skipping a damaged stored message");

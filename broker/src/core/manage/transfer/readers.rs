@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use waybill_protocol::remoting::Readers;
 
-use crate::core::Core;
-use crate::core::inspect::counts::queues;
+use crate::core::manage::Manager;
+use crate::core::state::queues::queues;
 use crate::error::BrokerError;
 use waybill_store::{Admit, QueueKey};
 
-impl Core {
+impl Manager {
     /// Durably gives `others` a position at the oldest message. Returns all readers.
     ///
     /// A topic without a reader here stays as it is, because it is transferred for all groups.
@@ -21,9 +21,9 @@ impl Core {
     /// The store rejects writes.
     pub(crate) async fn share_readers(&self, others: &Readers) -> Result<Readers, BrokerError> {
         let mut all = Readers::new();
-        for topic in self.catalog.topics() {
+        for topic in self.state.catalog.topics() {
             let name = &topic.config.topic_name;
-            let known = self.topic_queues(topic.id).group_topics();
+            let known = self.state.topic_queues(topic.id).group_topics();
             let mut groups: BTreeSet<_> = known.iter().map(|it| it.group_name.clone()).collect();
             if groups.is_empty() {
                 continue;
@@ -32,8 +32,8 @@ impl Core {
                 if groups.contains(name) {
                     continue;
                 }
-                self.store.admit(Admit::State)?;
-                let group = match self.group_for_pop(name).await {
+                self.state.store.admit(Admit::State)?;
+                let group = match self.state.group_for_pop(name).await {
                     Err(BrokerError::GroupNotFound(_)) => continue,
                     group => group?,
                 };
@@ -44,7 +44,7 @@ impl Core {
             }
             all.insert(name.clone(), groups);
         }
-        self.store.barrier().await?;
+        self.state.store.barrier().await?;
         Ok(all)
     }
 }

@@ -7,21 +7,20 @@ use waybill_protocol::group_settings as settings;
 use waybill_protocol::remoting::{
     FairnessKeys, GroupLimits, GroupLoad, LoadQuery, Slots, parse_weight,
 };
-use waybill_store::{Admit, Batch, KeyHash};
 
-use crate::core::Core;
-use crate::core::append::priority::has_levels;
-use crate::core::inspect::counts::queues;
 use crate::core::ledger::{Choice, Fairness, HolderLoad, PopArgs, PropertyName};
-use crate::core::receive::candidates::{LogCandidates, ResolvedPop};
+use crate::core::receive::Receiver;
 use crate::core::receive::pop::{SCAN_MAX, attempt_hash};
+use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::lite::is_bound;
+use crate::core::state::queues::{has_levels, queues};
 use crate::core::state::record::record_changes;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
+use waybill_store::{Admit, Batch, KeyHash};
 
 /// The time that a request may spend assigning a backlog to its keys.
 const SORT_MS: i64 = 300;
@@ -45,18 +44,18 @@ pub(in crate::core) fn fairness(group: &GroupInfo, topic: &TopicInfo) -> Option<
     })
 }
 
-impl Core {
+impl Receiver {
     /// Returns a group's leases, and what it could get from a topic. What is missing has none.
     ///
     /// # Errors
     /// The store rejects writes.
     pub(crate) async fn load(&self, query: &LoadQuery) -> Result<GroupLoad, BrokerError> {
-        let Ok(group) = self.group_for_pop(&query.group).await else {
+        let Ok(group) = self.state.group_for_pop(&query.group).await else {
             return Ok(GroupLoad::default());
         };
         let (mut load, mut own) = (GroupLoad::default(), None);
-        if let Ok(topic) = self.topic(&query.topic) {
-            let group_topic = self.open_group_topic(&group, &topic)?;
+        if let Ok(topic) = self.state.topic(&query.topic) {
+            let group_topic = self.state.open_group_topic(&group, &topic)?;
             let is_lite = is_bound(&group, &query.topic);
             if is_lite {
                 let (group, topic) = (Arc::clone(&group), Arc::clone(&topic));
@@ -67,11 +66,12 @@ impl Core {
             } else {
                 self.sort_backlog(&group, &topic, &group_topic).await?;
             }
-            let holder = self.holders.find(query.client_id.as_deref());
+            let holder = self.state.holders.find(query.client_id.as_deref());
             let attempt = query.attempt_id.as_deref().filter(|id| !id.is_empty() && holder != 0);
             if let Some(ledger) = group_topic.open_ledger() {
-                load.is_repeated = attempt
-                    .is_some_and(|id| ledger.has_attempt(self.now(), holder, attempt_hash(id)));
+                load.is_repeated = attempt.is_some_and(|id| {
+                    ledger.has_attempt(self.state.now(), holder, attempt_hash(id))
+                });
                 if !is_lite
                     && let Some((level, waiting)) =
                         ledger.offer(0..queues(&topic), self.in_flight_max())
@@ -83,7 +83,7 @@ impl Core {
             own = Some(group_topic);
         }
         let limiter = self.limiter(group.id);
-        limiter.turns.learn(self.now(), &query.known);
+        limiter.turns.learn(self.state.now(), &query.known);
         let topics = self.topics_of(&limiter, group.id, own.as_ref());
         let mut key_leases = BTreeMap::new();
         self.add_key_leases(topics.iter(), &mut key_leases);
@@ -99,7 +99,7 @@ impl Core {
     /// # Errors
     /// [`BrokerError::GroupNotFound`].
     pub async fn fairness_keys(&self, group: &str) -> Result<Option<FairnessKeys>, BrokerError> {
-        let group = self.group(group)?;
+        let group = self.state.group(group)?;
         let attributes = &group.config.attributes;
         let Some(property) = settings::FAIRNESS_KEY.text(attributes) else { return Ok(None) };
         let GroupLimits { max_key_leases, max_leases, max_rate, .. } = GroupLimits::of(attributes);
@@ -110,8 +110,8 @@ impl Core {
             max_rate,
             ..FairnessKeys::default()
         };
-        for group_topic in self.group_topics_of(group.id) {
-            let Some(topic) = self.catalog.topic_by_id(group_topic.topic) else { continue };
+        for group_topic in self.state.group_topics_of(group.id) {
+            let Some(topic) = self.state.catalog.topic_by_id(group_topic.topic) else { continue };
             // Sorting would start a group that only pulls. A store that rejects it can be read.
             if group_topic.open_ledger().is_some_and(|ledger| ledger.is_popped()) {
                 let _unsorted = self.sort_backlog(&group, &topic, &group_topic).await;
@@ -120,7 +120,7 @@ impl Core {
             let (total, keys) = ledger.busiest_keys(LISTED_KEYS_MAX);
             drop(ledger);
             list.total += total as u64;
-            let mut source = LogCandidates::of_topic(self, topic.id, "", &Filter::All, 0);
+            let mut source = LogCandidates::of_topic(&self.state, topic.id, "", &Filter::All, 0);
             for (mut load, (queue, offset)) in keys {
                 // The value is in no table, so that a key costs the same whatever its length.
                 let Some(key) = source.property(queue, offset, property) else { continue };
@@ -143,9 +143,10 @@ impl Core {
         let others = [MAX_LEASES.key, MAX_RATE.key, PRIORITY_FACTOR.key, FAIRNESS_KEY.key];
         let set = slots.into_iter().chain(others).filter(|key| attributes.contains_key(*key));
         let set: Vec<_> = set.map(str::to_owned).collect();
-        let is_pulled =
-            |it: &Arc<GroupTopic>| it.open_ledger().is_some_and(|it| it.is_pulled(self.now()));
-        match !set.is_empty() && self.group_topics_of(group.id).iter().any(is_pulled) {
+        let is_pulled = |it: &Arc<GroupTopic>| {
+            it.open_ledger().is_some_and(|it| it.is_pulled(self.state.now()))
+        };
+        match !set.is_empty() && self.state.group_topics_of(group.id).iter().any(is_pulled) {
             true => set,
             false => Vec::new(),
         }
@@ -158,8 +159,8 @@ impl Core {
         topic: &TopicInfo,
         group_topic: &Arc<GroupTopic>,
     ) -> Result<(), BrokerError> {
-        let (settings, end_ms) = (fairness(group, topic), self.now() + SORT_MS);
-        while self.sort_some(group_topic, topic, settings.as_ref())? && self.now() < end_ms {
+        let (settings, end_ms) = (fairness(group, topic), self.state.now() + SORT_MS);
+        while self.sort_some(group_topic, topic, settings.as_ref())? && self.state.now() < end_ms {
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -172,11 +173,11 @@ impl Core {
         topic: &TopicInfo,
         settings: Option<&Fairness>,
     ) -> Result<bool, BrokerError> {
-        self.store.admit(Admit::State)?;
-        let mut source = LogCandidates::of_topic(self, topic.id, "", &Filter::All, 0);
+        self.state.store.admit(Admit::State)?;
+        let mut source = LogCandidates::of_topic(&self.state, topic.id, "", &Filter::All, 0);
         let Some(mut ledger) = group_topic.open_ledger() else { return Ok(false) };
         let args = PopArgs {
-            now_ms: self.now(),
+            now_ms: self.state.now(),
             queues: 0..queues(topic),
             max: 0,
             invisible_ms: 1,
@@ -184,7 +185,7 @@ impl Core {
             attempt: 0,
             max_attempts: 1,
             in_flight_max: self.in_flight_max(),
-            scan_max: SCAN_MAX.min(self.rows_max()),
+            scan_max: SCAN_MAX.min(self.state.rows_max()),
             dead_letter: false,
             named: false,
             elsewhere: HolderLoad::ANY,
@@ -195,7 +196,7 @@ impl Core {
         let sorted = ledger.pop_with(&args, &choice, &mut source, &mut changes);
         record_changes(&mut batch, group_topic.group, topic.id, &changes);
         // No need to wait: without this batch, the messages are merely unread again.
-        drop(self.store.submit(batch));
+        drop(self.state.store.submit(batch));
         Ok(sorted.more && source.away().is_none())
     }
 }

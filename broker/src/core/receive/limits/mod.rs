@@ -1,6 +1,6 @@
 //! The limits of a consumer group: leases at once, and deliveries per second.
 //!
-//! Every pop passes [`Core::within_limits`], which sees this broker and what the pop's sidecar
+//! Every pop passes [`Receiver::within_limits`], which sees this broker and what the pop's sidecar
 //! says about the others.
 //!
 //! - `bucket`: the rate (pure)
@@ -16,27 +16,28 @@ mod turnstile;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use waybill_protocol::remoting::{Elsewhere, GroupLimits};
 
-use crate::core::Core;
+use super::Receiver;
 use crate::core::state::group_topic::GroupTopic;
+use crate::core::state::limit_waiters::LimitedGroup;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use bucket::Bucket;
 use epochs::SlotEpochs;
-pub(in crate::core) use load::fairness;
 use turns::Turns;
+
+pub(in crate::core) use load::fairness;
 
 /// The interval at which one poll at a limit looks for leases that ended without a request.
 const RECHECK_MS: i64 = 250;
 
-/// The groups that have limits or fair shares. Without any, an ack pays one atomic load.
+/// The groups that have limits or fair shares.
 #[derive(Debug, Default)]
 pub(crate) struct Limits {
-    count: AtomicUsize,
     groups: Mutex<HashMap<u32, Arc<Limiter>>>,
     pub(crate) epochs: SlotEpochs,
 }
@@ -45,10 +46,7 @@ pub(crate) struct Limits {
 struct Limiter {
     /// Locked from the count of the leases until the new ones exist.
     bucket: Mutex<Bucket>,
-    /// The group's topics, as of the latest pop on a new one.
-    topics: Mutex<Arc<[Arc<GroupTopic>]>>,
-    /// Whether the end of a lease could let a poll go on.
-    has_waiters: AtomicBool,
+    waiters: Arc<LimitedGroup>,
     turns: Turns,
 }
 
@@ -81,7 +79,7 @@ pub(in crate::core) struct Usage {
     pub(in crate::core) is_key_limited: bool,
 }
 
-impl Core {
+impl Receiver {
     /// Lets `lease` deliver as much as the group's limits allow. No ledger may be locked.
     ///
     /// If a limit keeps messages back, this also returns the time at which to try again.
@@ -96,7 +94,7 @@ impl Core {
         let mut gate = limiter.as_ref().map(|limiter| {
             let bucket = limiter.bucket.lock();
             // Set before the count, so that a lease that ends right after it wakes the poll.
-            (limiter, bucket, limiter.has_waiters.swap(true, Ordering::SeqCst))
+            (limiter, bucket, limiter.waiters.has_waiters.swap(true, Ordering::SeqCst))
         });
         let allowance = match &mut gate {
             Some((limiter, bucket, _)) => self.allowance(demand, limiter, bucket),
@@ -104,7 +102,7 @@ impl Core {
         };
         let (result, usage) = lease(&allowance)?;
         let Some((limiter, mut bucket, had_waiters)) = gate else { return Ok((result, None)) };
-        let now = self.now();
+        let now = self.state.now();
         if max_rate.is_some() {
             bucket.take(u32::try_from(usage.delivered).unwrap_or(u32::MAX));
         }
@@ -112,7 +110,7 @@ impl Core {
         let next_ms = max_rate.map(|rate| bucket.next_ms(rate)).filter(|at| is_spent && *at > now);
         let waits_for_leases = next_ms.is_none() && (is_spent || usage.is_key_limited);
         if !waits_for_leases && !had_waiters {
-            limiter.has_waiters.store(false, Ordering::SeqCst);
+            limiter.waiters.has_waiters.store(false, Ordering::SeqCst);
         }
         Ok((result, next_ms.or(waits_for_leases.then_some(now + RECHECK_MS))))
     }
@@ -126,7 +124,7 @@ impl Core {
             messages = max.saturating_sub(others).saturating_sub(self.leases_of(&topics));
         }
         if let Some(rate) = limits.max_rate {
-            messages = messages.min(bucket.available(self.now(), rate));
+            messages = messages.min(bucket.available(self.state.now(), rate));
         }
         let mut key_leases = BTreeMap::new();
         if limits.is_fair {
@@ -140,7 +138,8 @@ impl Core {
 
     /// Counts the messages that a group's consumers are working on.
     fn leases_of(&self, topics: &[Arc<GroupTopic>]) -> u32 {
-        let counts = topics.iter().filter_map(|it| Some(it.open_ledger()?.leases(self.now())));
+        let counts =
+            topics.iter().filter_map(|it| Some(it.open_ledger()?.leases(self.state.now())));
         u32::try_from(counts.sum::<usize>()).unwrap_or(u32::MAX)
     }
 
@@ -150,7 +149,7 @@ impl Core {
         sums: &mut BTreeMap<u64, u32>,
     ) {
         for mut ledger in topics.filter_map(|group_topic| group_topic.open_ledger()) {
-            ledger.add_key_leases(self.now(), sums);
+            ledger.add_key_leases(self.state.now(), sums);
         }
     }
 
@@ -161,41 +160,22 @@ impl Core {
         group: u32,
         own: Option<&Arc<GroupTopic>>,
     ) -> Arc<[Arc<GroupTopic>]> {
-        let mut topics = limiter.topics.lock();
+        let mut topics = limiter.waiters.topics.lock();
         if own.is_none_or(|own| !topics.iter().any(|known| Arc::ptr_eq(known, own))) {
-            *topics = self.group_topics_of(group).into();
+            *topics = self.state.group_topics_of(group).into();
         }
         Arc::clone(&topics)
     }
 
     fn limiter(&self, group: u32) -> Arc<Limiter> {
         let mut groups = self.limits.groups.lock();
-        let limiter = Arc::clone(groups.entry(group).or_insert_with(|| {
+        Arc::clone(groups.entry(group).or_insert_with(|| {
             Arc::new(Limiter {
-                bucket: Mutex::new(Bucket::new(self.now())),
-                topics: Mutex::new(Arc::new([])),
-                has_waiters: AtomicBool::new(false),
-                turns: Turns::new(self.now()),
+                bucket: Mutex::new(Bucket::new(self.state.now())),
+                waiters: self.state.limit_waiters.add(group),
+                turns: Turns::new(self.state.now()),
             })
-        }));
-        self.limits.count.store(groups.len(), Ordering::SeqCst);
-        limiter
-    }
-
-    /// Wakes the polls that a limit on leases keeps waiting. No ledger may be locked.
-    #[inline]
-    pub(in crate::core) fn lease_ended(&self, group: u32) {
-        if self.limits.count.load(Ordering::Relaxed) > 0 {
-            self.wake_limited(group);
-        }
-    }
-
-    fn wake_limited(&self, group: u32) {
-        let Some(limiter) = self.limits.groups.lock().get(&group).cloned() else { return };
-        if limiter.has_waiters.swap(false, Ordering::SeqCst) {
-            let topics = Arc::clone(&limiter.topics.lock());
-            topics.iter().for_each(|group_topic| group_topic.waiters.wake_each_queue());
-        }
+        }))
     }
 
     /// Lets waiting polls see a group's new settings. A deleted group has the default ones.
@@ -203,9 +183,9 @@ impl Core {
         if !limits.has_limit() && !limits.is_fair {
             let mut groups = self.limits.groups.lock();
             groups.remove(&group);
-            self.limits.count.store(groups.len(), Ordering::SeqCst);
+            self.state.limit_waiters.remove(group);
         }
-        for group_topic in self.group_topics_of(group) {
+        for group_topic in self.state.group_topics_of(group) {
             group_topic.waiters.wake_each_queue();
         }
     }

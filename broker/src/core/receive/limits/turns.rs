@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use waybill_protocol::remoting::{BrokerLeases, GroupLimits, TurnEnd, TurnGrant, TurnRequest};
 
 use super::turnstile::Turnstile;
-use crate::core::Core;
+use crate::core::receive::Receiver;
 use crate::core::state::waiters::{WaitKind, Waiters};
 use crate::error::BrokerError;
 use crate::limits;
@@ -37,7 +37,7 @@ impl Turns {
     }
 }
 
-impl Core {
+impl Receiver {
     /// Waits for a turn to pop.
     ///
     /// # Errors
@@ -47,8 +47,8 @@ impl Core {
         request: &TurnRequest,
         gone: &CancellationToken,
     ) -> Result<TurnGrant, BrokerError> {
-        let limiter = self.limiter(self.group(&request.group)?.id);
-        let max = self.config.load().max_pop_polling_size;
+        let limiter = self.limiter(self.state.group(&request.group)?.id);
+        let max = self.state.config.load().max_pop_polling_size;
         let _waiting = Arc::new(Waiters::default())
             .enter(WaitKind::Notification, &self.polls, max, max)
             .map_err(BrokerError::PollingFull)?;
@@ -57,8 +57,8 @@ impl Core {
         let entering = async {
             let _first = limiter.turns.line.lock().await;
             loop {
-                let limits = GroupLimits::of(&self.group(&request.group)?.config.attributes);
-                let now = self.now();
+                let limits = GroupLimits::of(&self.state.group(&request.group)?.config.attributes);
+                let now = self.state.now();
                 let entered = limiter.turns.turnstile.lock().enter(now, wanted, &limits);
                 match entered {
                     Ok(grant) => return Ok(grant),
@@ -82,8 +82,8 @@ impl Core {
     /// # Errors
     /// [`BrokerError::GroupNotFound`].
     pub(crate) fn end_turn(&self, end: &TurnEnd) -> Result<(), BrokerError> {
-        let limiter = self.limiter(self.group(&end.group)?.id);
-        limiter.turns.turnstile.lock().leave(self.now(), end);
+        let limiter = self.limiter(self.state.group(&end.group)?.id);
+        limiter.turns.turnstile.lock().leave(self.state.now(), end);
         limiter.turns.ended.notify_one();
         Ok(())
     }

@@ -5,21 +5,22 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::Notify;
 use waybill_protocol::lite::LiteGroup;
-use waybill_store::{Admit, Batch, Commit, Entry, StoreError};
 
-use crate::core::Core;
-use crate::core::inspect::counts::queues;
 use crate::core::ledger::{
     HolderLoad, LITE_QUEUE, LeaseTerms, LeasedBatch, Ledger, Source, Verdict,
 };
-use crate::core::receive::candidates::{LogCandidates, ResolvedPop};
+use crate::core::receive::Receiver;
+use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::group_topic::max_attempts;
-use crate::core::state::lite::group::{LiteState, Standing, is_blocked};
+use crate::core::state::lite::group::Standing;
+use crate::core::state::lite::group_state::{LiteState, is_blocked};
 use crate::core::state::lite::heads::name_of;
 use crate::core::state::lite::readers::{Client, Name};
+use crate::core::state::queues::queues;
 use crate::core::state::record::record_changes;
 use crate::error::BrokerError;
 use crate::rows::lite::{Cursor, Position};
+use waybill_store::{Admit, Batch, Commit, Entry, StoreError};
 
 /// Lite topics examined before a pop yields its locks.
 const NAMES_MAX: usize = 64;
@@ -35,7 +36,7 @@ pub(in crate::core) struct LiteDemand<'a> {
     /// The most new leases that the group's limits allow.
     pub(in crate::core) allowance: usize,
     pub(in crate::core) bytes_max: usize,
-    /// See [`crate::core::Pop::slot_epoch`].
+    /// See [`crate::core::receive::pop::Pop::slot_epoch`].
     pub(in crate::core) slot_epoch: Option<u64>,
     /// The holder is filled in here.
     pub(in crate::core) terms: LeaseTerms,
@@ -61,7 +62,7 @@ pub(in crate::core) struct Choice {
 
 /// The state of an attempt in progress. It changes the ledger only at the end.
 struct Scan<'a> {
-    core: &'a Core,
+    receiver: &'a Receiver,
     resolved: &'a ResolvedPop,
     ledger: &'a Ledger,
     state: &'a mut LiteState,
@@ -89,7 +90,7 @@ enum Visit {
     Later,
 }
 
-impl Core {
+impl Receiver {
     /// Records a member's request, and returns the signal of its new work.
     pub(in crate::core) fn join_lite_group(
         &self,
@@ -97,7 +98,7 @@ impl Core {
         client: &str,
     ) -> Result<Arc<Notify>, BrokerError> {
         crate::core::state::lite::check_bound(&resolved.group, &resolved.topic)?;
-        let mut state = self.open_lite(&resolved.group, &resolved.group_topic);
+        let mut state = self.state.open_lite(&resolved.group, &resolved.group_topic);
         let client = self.admit_member(&mut state, client)?;
         Ok(Arc::clone(&state.contacts.entry(client).or_default().wakeup))
     }
@@ -109,7 +110,7 @@ impl Core {
         client: &str,
     ) -> Result<Client, BrokerError> {
         let (members, max) =
-            (&state.readers.members, self.config.load().max_lite_subscription_count);
+            (&state.readers.members, self.state.config.load().max_lite_subscription_count);
         let client = match members.get_key_value(client) {
             Some((known, _)) => Client::clone(known),
             None if !(1..=255).contains(&client.len()) => {
@@ -122,7 +123,7 @@ impl Core {
             }
             None => client.into(),
         };
-        state.readers.touch(&client, self.now());
+        state.readers.touch(&client, self.state.now());
         Ok(client)
     }
 
@@ -159,26 +160,26 @@ impl Core {
         demand: LiteDemand<'_>,
     ) -> Result<Choice, BrokerError> {
         let ResolvedPop { group, topic, group_topic, .. } = resolved;
-        self.store.admit(Admit::State)?;
-        self.announce_lite(topic.id);
-        let elsewhere = self.load_elsewhere(group_topic, Some(demand.client));
+        self.state.store.admit(Admit::State)?;
+        self.state.announce_lite(topic.id);
+        let elsewhere = self.state.load_elsewhere(group_topic, Some(demand.client));
         let deleted = || BrokerError::TopicNotFound(topic.config.topic_name.clone());
         let mut ledger = group_topic.open_ledger().ok_or_else(deleted)?;
         // Checked under the ledger's lock, so that a count of leases sees this pop or stops it.
         if let Some(epoch) = demand.slot_epoch {
             self.limits.epochs.check(&group.config.group_name, demand.client, epoch)?;
         }
-        let mut state = self.open_lite(group, group_topic);
+        let mut state = self.state.open_lite(group, group_topic);
         let max_attempts = max_attempts(group);
-        let now = state.refresh(&mut ledger, self.now(), max_attempts);
+        let now = state.refresh(&mut ledger, self.state.now(), max_attempts);
         let reads_all = demand.reads_all || LiteGroup::of(&group.config.attributes).is_wildcard;
         let reader = (!reads_all).then_some(demand.client);
-        if reads_all && let Err(error) = self.sweep_lite(group_topic, &mut state, &ledger) {
+        if reads_all && let Err(error) = self.state.sweep_lite(group_topic, &mut state, &ledger) {
             state.wake(group_topic);
             return Err(error);
         }
         let mut batch = Batch::new();
-        let holder = self.holders.number(demand.client, &mut batch);
+        let holder = self.state.holders.number(demand.client, &mut batch);
         let terms = LeaseTerms { holder, ..demand.terms };
         let repeated = ledger.lost_in_transit(now, &terms);
         let capacity = self.in_flight_max().saturating_mul(queues(topic) as usize);
@@ -188,11 +189,11 @@ impl Core {
             _ => HolderLoad::ANY,
         };
         let mut scan = Scan {
-            core: self,
+            receiver: self,
             resolved,
             ledger: &ledger,
             state: &mut state,
-            source: LogCandidates::new(self, resolved, demand.bytes_max),
+            source: LogCandidates::new(&self.state, resolved, demand.bytes_max),
             now,
             max_attempts,
             allowed: capacity.max(repeated.len()).min(demand.max.max(1)),
@@ -218,8 +219,9 @@ impl Core {
             member.received_ms = member.received_ms.max((!offsets.is_empty()).then_some(now));
         }
         record_changes(&mut batch, group.id, topic.id, &changes);
-        self.note_last_attempts(group_topic, &changes);
-        choice.commit = (!batch.is_empty()).then(|| (self.store.submit(batch), state.writes()));
+        self.settle.note_last_attempts(group_topic, &changes);
+        choice.commit =
+            (!batch.is_empty()).then(|| (self.state.store.submit(batch), state.writes()));
         state.wake(group_topic);
         match scanned {
             Err(error) if offsets.is_empty() => Err(error),
@@ -269,7 +271,7 @@ impl Scan<'_> {
 
     fn visit(&mut self, name: &Name, only_looks: bool) -> Result<Visit, BrokerError> {
         let at = &*self.resolved.group_topic;
-        let Some(standing) = self.core.standing(at, self.state, name)? else {
+        let Some(standing) = self.receiver.state.standing(at, self.state, name)? else {
             return Ok(Visit::Done);
         };
         let open = standing.open(self.ledger);
@@ -339,9 +341,10 @@ impl Scan<'_> {
     /// Takes a new batch, and moves the position behind it.
     fn take_unread(&mut self, name: &Name, standing: Standing) -> Result<Visit, StoreError> {
         let (Standing { head, position, .. }, topic) = (standing, self.resolved.topic.id);
-        let mut next = self.core.retained_from(topic, name, &head, position.next)?;
+        let mut next = self.receiver.state.retained_from(topic, name, &head, position.next)?;
         let range = next.parent..head.end().parent;
-        let (entries, mut resume) = self.core.lite_entries(topic, name, range, self.free(None))?;
+        let (entries, mut resume) =
+            self.receiver.state.lite_entries(topic, name, range, self.free(None))?;
         let (mut batch, mut is_stopped) = (Vec::new(), false);
         for entry in entries {
             if self.source.examine(LITE_QUEUE, entry.offset) == Verdict::Stop {

@@ -6,17 +6,17 @@ use waybill_net::remoting::server::Channel;
 use waybill_protocol::lite::{LiteGroup, validate_name};
 use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::{Command, LiteAction, LiteStart, LiteSubscription};
-use waybill_store::{Admit, Batch, Entry, StoreError};
 
-use crate::core::Core;
 use crate::core::ledger::Ledger;
+use crate::core::receive::Receiver;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::lite::check_bound;
-use crate::core::state::lite::group::LiteState;
+use crate::core::state::lite::group_state::LiteState;
 use crate::core::state::lite::readers::{Client, Name, Subscription};
 use crate::core::state::record::record_changes;
 use crate::error::BrokerError;
 use crate::rows::lite::{Cursor, Head, Position};
+use waybill_store::{Admit, Batch, Entry, StoreError};
 
 /// Messages passed per step of the search for a start.
 const SEARCH_PAGE: usize = 4_096;
@@ -30,7 +30,7 @@ struct Effects {
     rewound: Vec<Name>,
 }
 
-impl Core {
+impl Receiver {
     /// Durably changes a client's lite topics. Notices of later evictions go to `channel`.
     ///
     /// # Errors
@@ -41,12 +41,12 @@ impl Core {
         change: &LiteSubscription,
         channel: &Channel,
     ) -> Result<(), BrokerError> {
-        let (group, topic) = (self.group(&change.group)?, self.topic(&change.topic)?);
+        let (group, topic) = (self.state.group(&change.group)?, self.state.topic(&change.topic)?);
         check_bound(&group, &topic)?;
         let settings = LiteGroup::of(&group.config.attributes);
         let names = names_of(change, &settings, group.config.consume_enable)?;
-        self.store.admit(Admit::State)?;
-        let at = self.open_group_topic(&group, &topic)?;
+        self.state.store.admit(Admit::State)?;
+        let at = self.state.open_group_topic(&group, &topic)?;
         let mut starts = Vec::new();
         if let (LiteAction::PartialAdd, Some(start)) = (change.action, change.offset_option) {
             for name in &names {
@@ -57,16 +57,16 @@ impl Core {
         let (notices, writes) = {
             let deleted = || BrokerError::TopicNotFound(change.topic.clone());
             let mut ledger = at.open_ledger().ok_or_else(deleted)?;
-            let mut state = self.open_lite(&group, &at);
+            let mut state = self.state.open_lite(&group, &at);
             let client = self.admit_member(&mut state, &change.client_id)?;
             state.contacts.entry(Client::clone(&client)).or_default().channel = channel.clone();
             self.check_quotas(&state, &client, change.action, &names, &settings)?;
             let effects = apply(&mut state, &client, change.action, &names, &settings);
             // The barrier below waits for all of these batches.
-            drop(self.submit_subscriptions(&at, &mut state));
+            drop(self.state.submit_subscriptions(&at, &mut state));
             state.wake(&at);
             for name in effects.rewound {
-                let head = self.head(topic.id, &name)?;
+                let head = self.state.head(topic.id, &name)?;
                 let start = head.map(|head| Position::at(&head, head.start()));
                 start.map_or(Ok(()), |to| self.move_to(&at, &mut ledger, &mut state, &name, to))?;
             }
@@ -79,7 +79,7 @@ impl Core {
             };
             (effects.evicted.into_iter().filter_map(notice).collect::<Vec<_>>(), state.writes())
         };
-        self.store.barrier().await?;
+        self.state.store.barrier().await?;
         at.lite_state().settle(writes);
         for (channel, client, name) in notices {
             let mut notice = Command::request(request::NOTIFY_UNSUBSCRIBE_LITE);
@@ -88,7 +88,7 @@ impl Core {
             notice.ext.set("clientId", &*client);
             // A client that misses it lists the name again, and gets another.
             let _lost = channel.send(notice);
-            self.metrics.lite_evicted();
+            self.state.metrics.lite_evicted();
         }
         Ok(())
     }
@@ -112,7 +112,8 @@ impl Core {
             LiteAction::CompleteAdd => (count(Subscription::Absent), names.len()),
             LiteAction::PartialRemove | LiteAction::CompleteRemove => return Ok(()),
         };
-        let (quota, max) = (settings.client_quota, self.config.load().max_lite_subscription_count);
+        let (quota, max) =
+            (settings.client_quota, self.state.config.load().max_lite_subscription_count);
         // What a client has stays valid after a quota was lowered.
         let reason = if added == 0 {
             return Ok(());
@@ -123,7 +124,7 @@ impl Core {
         } else {
             return Ok(());
         };
-        self.metrics.lite_refused();
+        self.state.metrics.lite_refused();
         Err(BrokerError::LiteSubscriptionQuota(format!("{reason}; unsubscribe or raise the limit")))
     }
 
@@ -136,7 +137,7 @@ impl Core {
         name: &Name,
         position: Position,
     ) -> Result<(), BrokerError> {
-        let standing = self.standing(at, state, name)?;
+        let standing = self.state.standing(at, state, name)?;
         let Some(standing) = standing.filter(|now| now.head.first == position.first) else {
             return Ok(());
         };
@@ -144,7 +145,7 @@ impl Core {
         ledger.discard(standing.open(ledger), &mut changes);
         record_changes(&mut batch, at.group, at.topic, &changes);
         state.put(at, name, position, &mut batch);
-        drop(self.store.submit(batch));
+        drop(self.state.store.submit(batch));
         state.readers.offer(name);
         Ok(())
     }
@@ -158,7 +159,7 @@ impl Core {
     ) -> Result<Option<Position>, BrokerError> {
         let (head, finished) = {
             let Some(ledger) = at.open_ledger() else { return Ok(None) };
-            let Some(standing) = self.standing(at, &at.lite_state(), name)? else {
+            let Some(standing) = self.state.standing(at, &at.lite_state(), name)? else {
                 return Ok(None);
             };
             (standing.head, standing.has_position.then(|| standing.finished(&ledger)))
@@ -194,7 +195,7 @@ impl Core {
             match self.search_page(topic, name, head, &mut cursor, is_start) {
                 Ok(true) => return Ok(cursor),
                 Ok(false) => tokio::task::yield_now().await,
-                Err(StoreError::Away(position)) => self.fetch_body(position).await?,
+                Err(StoreError::Away(position)) => self.state.fetch_body(position).await?,
                 Err(error) => return Err(error.into()),
             }
         }
@@ -209,9 +210,9 @@ impl Core {
         cursor: &mut Cursor,
         is_start: impl Fn(u64, &Entry) -> bool,
     ) -> Result<bool, StoreError> {
-        *cursor = self.retained_from(topic, name, head, *cursor)?;
+        *cursor = self.state.retained_from(topic, name, head, *cursor)?;
         let range = cursor.parent..head.end().parent;
-        let (entries, resume) = self.lite_entries(topic, name, range, SEARCH_PAGE)?;
+        let (entries, resume) = self.state.lite_entries(topic, name, range, SEARCH_PAGE)?;
         for entry in entries {
             if is_start(cursor.offset, &entry) {
                 cursor.parent = entry.offset;

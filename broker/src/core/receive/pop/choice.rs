@@ -3,10 +3,10 @@
 use waybill_protocol::remoting::GroupLimits;
 
 use super::Pop;
-use crate::core::append::priority::has_levels;
 use crate::core::ledger::Choice;
-use crate::core::receive::candidates::ResolvedPop;
 use crate::core::receive::limits::{Allowance, Demand};
+use crate::core::state::candidates::ResolvedPop;
+use crate::core::state::queues::has_levels;
 
 impl ResolvedPop {
     pub(super) fn demand<'a>(&'a self, pop: &'a Pop) -> Demand<'a> {

@@ -12,18 +12,18 @@ use waybill_protocol::message::{StoredMessage, properties};
 
 use super::notification::Notice;
 use super::{Pop, PopAnswer, answer, attempt_hash};
-use crate::core::Core;
 use crate::core::ledger::LeaseTerms;
-use crate::core::receive::candidates::ResolvedPop;
+use crate::core::receive::Receiver;
 use crate::core::receive::limits::Usage;
 use crate::core::receive::lite::choose::{Choice, LiteDemand};
+use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::lite;
 use crate::core::state::waiters::WaitKind;
 use crate::error::BrokerError;
 use crate::limits;
 
-impl Core {
-    /// Like [`Core::pop`], for the lite topics that the client reads.
+impl Receiver {
+    /// Like [`Receiver::pop`], for the lite topics that the client reads.
     pub(crate) async fn pop_lite(
         &self,
         pop: &Pop,
@@ -39,12 +39,12 @@ impl Core {
         let payloads: Vec<_> = messages.into_iter().map(numbered).collect();
         // Deletion closes the ledger before it removes metrics, so this cannot recreate a series.
         if let Ok(_open) = resolved.open_ledger() {
-            self.metrics.messages_out(&pop.topic, &pop.group, &payloads);
+            self.state.metrics.messages_out(&pop.topic, &pop.group, &payloads);
         }
         answer(&pop.topic, leased, payloads)
     }
 
-    /// Like [`Core::notice`], for the lite topics that the client reads.
+    /// Like [`Receiver::notice`], for the lite topics that the client reads.
     pub(crate) async fn notice_lite(
         &self,
         pop: &Pop,
@@ -60,7 +60,7 @@ impl Core {
 
     async fn resolve_lite(&self, pop: &Pop) -> Result<ResolvedPop, BrokerError> {
         // Checked first, or a mistaken client would create the group or make it a reader.
-        lite::check_bound(&*self.group(&pop.group)?, &*self.topic(&pop.topic)?)?;
+        lite::check_bound(&*self.state.group(&pop.group)?, &*self.state.topic(&pop.topic)?)?;
         self.resolve_for(pop, true).await
     }
 
@@ -72,10 +72,10 @@ impl Core {
         gone: &CancellationToken,
     ) -> Result<(ResolvedPop, Choice), BrokerError> {
         let poll_end = pop.born_ms.saturating_add(pop.poll_ms.max(0));
-        if self.now() > poll_end.saturating_add(limits::POP_LATE_MS) {
+        if self.state.now() > poll_end.saturating_add(limits::POP_LATE_MS) {
             return Err(BrokerError::PollingTimeout);
         }
-        let scan_end = poll_end.max(self.now().saturating_add(limits::SCAN_MS_MAX));
+        let scan_end = poll_end.max(self.state.now().saturating_add(limits::SCAN_MS_MAX));
         let (demand, mut waiting) = (self.lite_demand(pop, max), None);
         loop {
             let resolved = self.resolve_lite(pop).await?;
@@ -105,9 +105,9 @@ impl Core {
                 return Ok((resolved, choice));
             }
             if let Some(position) = choice.away {
-                self.fetch_body(position).await?;
+                self.state.fetch_body(position).await?;
             }
-            let (now, goes_on) = (self.now(), choice.scans_on || choice.away.is_some());
+            let (now, goes_on) = (self.state.now(), choice.scans_on || choice.away.is_some());
             let is_over = if goes_on { now > scan_end } else { now >= poll_end };
             if is_over || gone.is_cancelled() || self.stop.is_cancelled() {
                 return Err(BrokerError::PollingTimeout);

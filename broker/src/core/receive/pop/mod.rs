@@ -16,11 +16,11 @@ use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::Elsewhere;
 use waybill_protocol::topic::perm;
 
-use super::candidates::{LogCandidates, ResolvedPop};
+use super::Receiver;
 use super::limits::{Usage, fairness};
-use crate::core::Core;
-use crate::core::ledger::{Choice, DeliveryRef, LeaseChange, LeasedBatch, PopArgs};
-use crate::core::settle::forward::{PendingCommit, letters};
+use crate::core::ledger::{Choice, DeliveryRef, LeasedBatch, PopArgs};
+use crate::core::settle::dead_letters::{PendingCommit, letters};
+use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::max_attempts;
 use crate::core::state::lite::check_plain;
@@ -131,7 +131,7 @@ struct Timers {
     limit_ms: Option<i64>,
 }
 
-impl Core {
+impl Receiver {
     /// Delivers messages, waiting up to `poll_ms` for the first or until `gone` is cancelled.
     ///
     /// # Errors
@@ -139,7 +139,7 @@ impl Core {
     /// many polls are waiting, or the request is invalid.
     pub async fn pop(&self, pop: &Pop, gone: &CancellationToken) -> Result<PopAnswer, BrokerError> {
         let poll_end = pop.born_ms.saturating_add(pop.poll_ms.max(0));
-        if self.now() > poll_end.saturating_add(limits::POP_LATE_MS) {
+        if self.state.now() > poll_end.saturating_add(limits::POP_LATE_MS) {
             return Err(BrokerError::PollingTimeout);
         }
         let mut resolved = match self.resolve(pop).await {
@@ -150,7 +150,7 @@ impl Core {
         if let Some(answer) = self.pop_available(pop, &resolved, gone).await?.0 {
             return Ok(answer);
         }
-        if pop.poll_ms <= 0 || self.now() >= poll_end {
+        if pop.poll_ms <= 0 || self.state.now() >= poll_end {
             return Err(BrokerError::PollingTimeout);
         }
         let _waiting = self.enter(&resolved, WaitKind::Pop)?;
@@ -158,13 +158,12 @@ impl Core {
             (resolved.queues.len() == 1 && pop.queue_id >= 0).then_some(resolved.queues.start),
         );
         let waiters = Arc::clone(&resolved.group_topic.waiters);
-        let mut ranked = pop
-            .client_leases
-            .filter(|_| pop.queue_id < 0)
-            .map(|leases| waiters.line.join(self.holders.find(pop.client_id.as_deref()), leases));
+        let mut ranked = pop.client_leases.filter(|_| pop.queue_id < 0).map(|leases| {
+            waiters.line.join(self.state.holders.find(pop.client_id.as_deref()), leases)
+        });
         loop {
             // A poll that suspects keep from new messages would stay first in line.
-            ranked.take_if(|_| self.suspects.has(resolved.group.id));
+            ranked.take_if(|_| self.state.suspects.has(resolved.group.id));
             let signalled = signal.notified();
             tokio::pin!(signalled);
             match &mut ranked {
@@ -175,7 +174,7 @@ impl Core {
             if let Some(answer) = answer {
                 return Ok(answer);
             }
-            let now = self.now();
+            let now = self.state.now();
             if now >= poll_end || self.stop.is_cancelled() {
                 return Err(BrokerError::PollingTimeout);
             }
@@ -200,7 +199,7 @@ impl Core {
             }
             drop(timer);
             // A poll that was waiting in a deleted group must not auto-create that group again.
-            if self.catalog.group(&pop.group).is_none() {
+            if self.state.catalog.group(&pop.group).is_none() {
                 return Err(BrokerError::PollingTimeout);
             }
             // The wake-up may come from a queue that was added in the meantime.
@@ -219,15 +218,17 @@ impl Core {
         gone: &CancellationToken,
     ) -> Result<ResolvedPop, BrokerError> {
         let poll_end = pop.born_ms.saturating_add(pop.poll_ms.max(0));
-        let max = self.config.load().max_pop_polling_size;
+        let max = self.state.config.load().max_pop_polling_size;
         let _waiting = Arc::new(Waiters::default())
             .enter(WaitKind::Notification, &self.polls, max, max)
             .map_err(BrokerError::PollingFull)?;
-        while self.topic(&pop.topic).is_err() && self.auto_topic_config(&pop.topic, 0).is_some() {
-            if !self.config.load().auto_create_subscription_group {
-                self.group(&pop.group)?;
+        while self.state.topic(&pop.topic).is_err()
+            && self.state.auto_topic_config(&pop.topic, 0).is_some()
+        {
+            if !self.state.config.load().auto_create_subscription_group {
+                self.state.group(&pop.group)?;
             }
-            let left = u64::try_from(poll_end - self.now()).unwrap_or(0);
+            let left = u64::try_from(poll_end - self.state.now()).unwrap_or(0);
             if left == 0 || gone.is_cancelled() || self.stop.is_cancelled() {
                 return Err(BrokerError::PollingTimeout);
             }
@@ -238,8 +239,9 @@ impl Core {
 
     /// Returns the number of waiting pops and notifications of a group on a topic.
     pub fn polling(&self, group: &str, topic: &str) -> Result<usize, BrokerError> {
-        let (group, topic) = (self.group(group)?, self.topic(topic)?);
+        let (group, topic) = (self.state.group(group)?, self.state.topic(topic)?);
         Ok(self
+            .state
             .find_group_topic(group.id, topic.id)
             .map_or(0, |group_topic| group_topic.waiters.waiting()))
     }
@@ -250,7 +252,7 @@ impl Core {
         resolved: &ResolvedPop,
         kind: WaitKind,
     ) -> Result<WaitGuard, BrokerError> {
-        let config = self.config.load();
+        let config = self.state.config.load();
         let (here, everywhere) = (config.pop_polling_size, config.max_pop_polling_size);
         resolved
             .group_topic
@@ -260,7 +262,7 @@ impl Core {
     }
 
     fn may_read(&self) -> Result<(), BrokerError> {
-        let config = self.config.load();
+        let config = self.state.config.load();
         if config.permission() & perm::READ != 0 {
             return Ok(());
         }
@@ -293,7 +295,7 @@ impl Core {
                 limits::INVISIBLE_MS_MAX
             )));
         }
-        let topic = self.topic(&pop.topic)?;
+        let topic = self.state.topic(&pop.topic)?;
         if topic.config.perm & perm::READ == 0 {
             return Err(BrokerError::NoPermission(format!(
                 "the topic[{}] peeking message is forbidden",
@@ -312,7 +314,7 @@ impl Core {
                 )));
             }
         };
-        let group = self.group_for_pop(&pop.group).await?;
+        let group = self.state.group_for_pop(&pop.group).await?;
         if !group.config.consume_enable {
             return Err(BrokerError::NoPermission(format!(
                 "subscription group no permission, {}",
@@ -323,7 +325,7 @@ impl Core {
             check_plain(&group, &pop.topic)?;
         }
         let filter = Filter::parse(pop.expression_type.as_deref(), pop.expression.as_deref())?;
-        let group_topic = self.open_group_topic(&group, &topic)?;
+        let group_topic = self.state.open_group_topic(&group, &topic)?;
         Ok(ResolvedPop { group, topic, queues, filter, group_topic })
     }
 
@@ -337,14 +339,15 @@ impl Core {
         // Skipped messages are done for the group, so the next request resumes where this one
         // stops.
         let poll_end = pop.born_ms.saturating_add(pop.poll_ms.max(0));
-        let (began_ms, (least_ms, most_ms)) = (self.now(), PATIENCE_MS);
+        let (began_ms, (least_ms, most_ms)) = (self.state.now(), PATIENCE_MS);
         let scan_end = poll_end.max(began_ms.saturating_add(limits::SCAN_MS_MAX));
         let patience_ms = (poll_end.saturating_sub(began_ms) / 2).clamp(least_ms, most_ms);
         let mut slices = 0_usize;
-        let is_over = || gone.is_cancelled() || self.stop.is_cancelled() || self.now() > scan_end;
+        let is_over =
+            || gone.is_cancelled() || self.stop.is_cancelled() || self.state.now() > scan_end;
         loop {
             slices += 1;
-            let is_patient = slices == 1 || self.now() < began_ms + patience_ms;
+            let is_patient = slices == 1 || self.state.now() < began_ms + patience_ms;
             let demand = resolved.demand(pop);
             let (attempt, limit_ms) = self.within_limits(demand, |allowance| {
                 self.attempt(
@@ -358,7 +361,7 @@ impl Core {
                     return Ok((None, Timers { next_deadline_ms, limit_ms }));
                 }
                 PopAttempt::Away(position) => {
-                    self.fetch_body(position).await?;
+                    self.state.fetch_body(position).await?;
                     // A lease for a client that has stopped waiting would cost an attempt.
                     if is_over() {
                         return Err(BrokerError::PollingTimeout);
@@ -366,7 +369,7 @@ impl Core {
                 }
                 PopAttempt::ScanOn if is_over() => return Err(BrokerError::PollingTimeout),
                 PopAttempt::ScanOn if slices.is_multiple_of(SLICES_UNCONFIRMED_MAX) => {
-                    self.store.barrier().await?;
+                    self.state.store.barrier().await?;
                 }
                 PopAttempt::ScanOn => tokio::task::yield_now().await,
                 PopAttempt::OnlyDead(pending) => pending.done().await?,
@@ -384,7 +387,7 @@ impl Core {
                     if let Ok(_open) = resolved.open_ledger() {
                         let (topic, group) =
                             (&resolved.topic.config.topic_name, &resolved.group.config.group_name);
-                        self.metrics.messages_out(topic, group, &payloads);
+                        self.state.metrics.messages_out(topic, group, &payloads);
                     }
                     return Ok((Some(answer(&pop.topic, popped, payloads)?), Timers::default()));
                 }
@@ -398,15 +401,16 @@ impl Core {
         resolved: &ResolvedPop,
         choice: &Choice<'_>,
     ) -> Result<(PopAttempt, Usage), BrokerError> {
-        self.store.admit(Admit::State)?;
-        let bytes_max = self.payload_bytes_max().min(limits::POP_MAX_BYTES);
-        let mut source =
-            LogCandidates::new(self, resolved, bytes_max).expecting(pop.max).by_key(choice.is_fair);
+        self.state.store.admit(Admit::State)?;
+        let bytes_max = self.state.payload_bytes_max().min(limits::POP_MAX_BYTES);
+        let mut source = LogCandidates::new(&self.state, resolved, bytes_max)
+            .expecting(pop.max)
+            .by_key(choice.is_fair);
         let mut changes = Vec::new();
         let mut batch = Batch::new();
-        let elsewhere = self.load_elsewhere(&resolved.group_topic, pop.client_id.as_deref());
+        let elsewhere = self.state.load_elsewhere(&resolved.group_topic, pop.client_id.as_deref());
         let mut ledger = resolved.open_ledger()?;
-        let (now, waiters) = (self.now(), &resolved.group_topic.waiters);
+        let (now, waiters) = (self.state.now(), &resolved.group_topic.waiters);
         let args = PopArgs {
             now_ms: now,
             queues: resolved.queues.clone(),
@@ -415,12 +419,12 @@ impl Core {
             holder: pop
                 .client_id
                 .as_deref()
-                .map_or(0, |client| self.holders.number(client, &mut batch)),
+                .map_or(0, |client| self.state.holders.number(client, &mut batch)),
             attempt: pop.attempt_id.as_deref().filter(|id| !id.is_empty()).map_or(0, attempt_hash),
             max_attempts: max_attempts(&resolved.group),
             in_flight_max: self.in_flight_max(),
-            scan_max: if choice.is_fair { SCAN_MAX.min(self.rows_max()) } else { SCAN_MAX },
-            dead_letter: self.store.admit(Admit::Append).is_ok(),
+            scan_max: if choice.is_fair { SCAN_MAX.min(self.state.rows_max()) } else { SCAN_MAX },
+            dead_letter: self.state.store.admit(Admit::Append).is_ok(),
             named: pop.named,
             elsewhere,
         };
@@ -428,7 +432,7 @@ impl Core {
         if let (Some(epoch), Some(client)) = (pop.slot_epoch, &pop.client_id)
             && let Err(outdated) = self.limits.epochs.check(&pop.group, client, epoch)
         {
-            drop(self.store.submit(batch));
+            drop(self.state.store.submit(batch));
             return Err(outdated);
         }
         match choice.is_fair {
@@ -443,7 +447,7 @@ impl Core {
         };
         waiters.line.add_leases(args.holder, popped.messages.len().cast_signed());
         if usage.is_key_limited || (usage.has_more && usage.delivered >= choice.max) {
-            self.metrics.group_limit_reached(&pop.topic, &pop.group);
+            self.state.metrics.group_limit_reached(&pop.topic, &pop.group);
         }
         if popped.limited {
             self.report_in_flight_limit(resolved, args.in_flight_max);
@@ -468,14 +472,15 @@ impl Core {
         if changes.is_empty() {
             if !batch.is_empty() {
                 // The number of a new holder must be stored even if nothing was delivered.
-                drop(self.store.submit(batch));
+                drop(self.state.store.submit(batch));
             }
             return Ok((empty(source.away()), usage));
         }
         record_changes(&mut batch, resolved.group.id, resolved.topic.id, &changes);
-        self.note_last_attempts(&resolved.group_topic, &changes);
+        self.settle.note_last_attempts(&resolved.group_topic, &changes);
         let dead = letters(&mut source, &popped.dead);
-        let commit = self.submit_with_dead_letters(&resolved.group.config.group_name, dead, batch);
+        let commit =
+            self.settle.submit_with_dead_letters(&resolved.group.config.group_name, dead, batch);
         drop(ledger);
         if !popped.messages.is_empty() {
             return Ok((PopAttempt::Found { popped, commit, payloads }, usage));
@@ -491,8 +496,8 @@ impl Core {
     /// Counts and logs that the in-flight limit kept messages from a client.
     fn report_in_flight_limit(&self, resolved: &ResolvedPop, limit: usize) {
         let (group, topic) = (&resolved.group.config.group_name, &resolved.topic.config.topic_name);
-        self.metrics.in_flight_full(topic, group);
-        let now = self.now();
+        self.state.metrics.in_flight_full(topic, group);
+        let now = self.state.now();
         let logged_ms = resolved.group_topic.limit_logged_ms.load(Ordering::Relaxed);
         if now.saturating_sub(logged_ms) >= LIMIT_LOGGED_EVERY_MS {
             resolved.group_topic.limit_logged_ms.store(now, Ordering::Relaxed);
@@ -507,7 +512,7 @@ impl Core {
     }
 
     pub(in crate::core) fn in_flight_max(&self) -> usize {
-        match self.config.load().pop_inflight_message_threshold {
+        match self.state.config.load().pop_inflight_message_threshold {
             0 => usize::MAX,
             limit => limit,
         }
@@ -515,18 +520,12 @@ impl Core {
 
     /// Releases messages whose client disconnected during the pop, without counting the attempt.
     fn release_undelivered(&self, resolved: &ResolvedPop, popped: &LeasedBatch) {
-        let entries: Vec<_> = popped
-            .messages
-            .iter()
-            .map(|taken| DeliveryRef {
-                queue: taken.queue,
-                offset: taken.offset,
-                pop_time_ms: popped.pop_time_ms,
-            })
-            .map(LeaseChange::undelivered)
-            .collect();
-        // No need to wait: if the write fails, the store is reopened and the leases simply expire.
-        drop(self.submit_changes(&resolved.group_topic, &entries));
+        let deliveries = popped.messages.iter().map(|taken| DeliveryRef {
+            queue: taken.queue,
+            offset: taken.offset,
+            pop_time_ms: popped.pop_time_ms,
+        });
+        self.settle.release_undelivered(&resolved.group_topic, deliveries);
     }
 }
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use super::Pop;
-use crate::core::Core;
-use crate::core::receive::candidates::{LogCandidates, ResolvedPop};
+use crate::core::receive::Receiver;
 use crate::core::receive::limits::{Usage, fairness};
+use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::waiters::WaitKind;
 use crate::error::BrokerError;
 use crate::limits;
@@ -23,7 +23,7 @@ pub enum Notice {
     Full,
 }
 
-impl Core {
+impl Receiver {
     /// Waits up to `poll_ms` for a message to become available, ignoring filters.
     ///
     /// # Errors
@@ -42,7 +42,7 @@ impl Core {
             return Ok(Notice::Messages);
         }
         let end = pop.born_ms.saturating_add(pop.poll_ms.max(0));
-        if self.now() >= end {
+        if self.state.now() >= end {
             return Ok(Notice::Nothing);
         }
         let group_topic = resolved.group_topic.clone();
@@ -60,7 +60,7 @@ impl Core {
             if found {
                 return Ok(Notice::Messages);
             }
-            let now = self.now();
+            let now = self.state.now();
             if now >= end || self.stop.is_cancelled() {
                 return Ok(Notice::Nothing);
             }
@@ -74,7 +74,7 @@ impl Core {
                 () = self.stop.cancelled() => return Ok(Notice::Nothing),
             }
             // Resolving would auto-create a group that was deleted meanwhile.
-            if self.catalog.group(&pop.group).is_none() {
+            if self.state.catalog.group(&pop.group).is_none() {
                 return Ok(Notice::Nothing);
             }
             // The topic may have gained queues, or been replaced by one of the same name.
@@ -89,10 +89,10 @@ impl Core {
     fn peek(&self, pop: &Pop, resolved: &ResolvedPop) -> Result<(bool, Option<i64>), BrokerError> {
         let demand = resolved.demand(pop);
         let ((found, deadline_ms), limit_ms) = self.within_limits(demand, |allowance| {
-            let mut source = LogCandidates::new(self, resolved, limits::POP_MAX_BYTES);
+            let mut source = LogCandidates::new(&self.state, resolved, limits::POP_MAX_BYTES);
             let limit = self.in_flight_max();
             let mut ledger = resolved.open_ledger()?;
-            let now = self.now();
+            let now = self.state.now();
             let settings =
                 demand.limits.is_fair.then(|| fairness(&resolved.group, &resolved.topic));
             ledger.set_fairness(settings.flatten().as_ref());

@@ -13,11 +13,12 @@ use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::topic::perm;
 
-use super::candidates::LogCandidates;
+use super::Receiver;
 use crate::config::BrokerConfig;
 use crate::core::ledger::{PullArgs, PullOutcome, Source, browse};
+use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
-use crate::core::{Core, Match};
+use crate::core::state::positions::Match;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::clients::reset_key;
@@ -112,7 +113,7 @@ impl PullAnswer {
     }
 }
 
-impl Core {
+impl Receiver {
     /// Reads messages, waiting up to `pull.wait` for the first or until `gone` is cancelled.
     ///
     /// A topic that its first message will create looks empty.
@@ -121,14 +122,14 @@ impl Core {
         pull: &Pull,
         gone: &CancellationToken,
     ) -> Result<PullAnswer, BrokerError> {
-        let deadline = Instant::now() + aligned(pull.wait, self.now());
+        let deadline = Instant::now() + aligned(pull.wait, self.state.now());
         if pull.mode != PullMode::Browse {
-            self.group_for_pop(&pull.group).await?;
+            self.state.group_for_pop(&pull.group).await?;
         }
         let (mut commit, mut fetches) = (pull.commit, 0);
         loop {
             let topic = self.topic_for_pull(pull)?;
-            let queues = topic.as_ref().map(|topic| self.topic_queues(topic.id));
+            let queues = topic.as_ref().map(|topic| self.state.topic_queues(topic.id));
             // The future receives signals from its creation on, so no arrival is missed.
             let arrival = queues.as_ref().map(|queues| queues.pull_signal(pull.queue).notified());
             let answer = match &topic {
@@ -137,7 +138,7 @@ impl Core {
                 None => PullAnswer { status: PullStatus::Moved, ..PullAnswer::default() },
             };
             if let (PullStatus::Nothing, Some(position)) = (answer.status, answer.away) {
-                self.refetch_body(position, &mut fetches).await?;
+                self.state.refetch_body(position, &mut fetches).await?;
                 continue;
             }
             if answer.status != PullStatus::Nothing || Instant::now() >= deadline {
@@ -165,11 +166,11 @@ impl Core {
     /// Checks the permissions, and returns the topic or `None` if it is yet to be created.
     fn topic_for_pull(&self, pull: &Pull) -> Result<Option<Arc<TopicInfo>>, BrokerError> {
         let forbidden = |what: String| Err(BrokerError::NoPermission(what));
-        if self.config.load().permission() & perm::READ == 0 {
+        if self.state.config.load().permission() & perm::READ == 0 {
             return forbidden("the broker is not readable (brokerPermission)".into());
         }
         if pull.mode != PullMode::Browse {
-            let group = self.group(&pull.group)?;
+            let group = self.state.group(&pull.group)?;
             if !group.config.consume_enable {
                 return forbidden(format!("group {} is disabled (consumeEnable)", pull.group));
             }
@@ -179,8 +180,8 @@ impl Core {
                 return forbidden(format!("group {group} needs consumeBroadcastEnable"));
             }
         }
-        let topic = match self.topic(&pull.topic) {
-            Err(_) if self.future_topic(&pull.topic).is_some() => return Ok(None),
+        let topic = match self.state.topic(&pull.topic) {
+            Err(_) if self.state.future_topic(&pull.topic).is_some() => return Ok(None),
             found => found?,
         };
         if topic.config.perm & perm::READ == 0 {
@@ -197,17 +198,23 @@ impl Core {
         commit: Option<u64>,
     ) -> Result<PullAnswer, BrokerError> {
         let Pull { queue, offset, max, .. } = *pull;
-        let mut source =
-            LogCandidates::of_topic(self, topic.id, &pull.group, &pull.filter, pull.bytes_max)
-                .expecting(max);
+        let mut source = LogCandidates::of_topic(
+            &self.state,
+            topic.id,
+            &pull.group,
+            &pull.filter,
+            pull.bytes_max,
+        )
+        .expecting(max);
         let (scan_max, may_seek) = (limits::PULL_SCAN_MAX, pull.mode == PullMode::Seek);
-        let args = PullArgs { now_ms: self.now(), queue, offset, max, scan_max, may_seek };
+        let args = PullArgs { now_ms: self.state.now(), queue, offset, max, scan_max, may_seek };
         let (min, end) = source.bounds(queue);
         let outcome = if matches!(pull.mode, PullMode::Broadcast | PullMode::Browse) {
             browse(&args, &mut source)
         } else {
-            self.store.admit(Admit::State)?;
-            let group_topic = self.open_group_topic(&*self.group(&pull.group)?, topic)?;
+            self.state.store.admit(Admit::State)?;
+            let group_topic =
+                self.state.open_group_topic(&*self.state.group(&pull.group)?, topic)?;
             let deleted = || BrokerError::TopicNotFound(pull.topic.clone());
             let mut ledger = group_topic.open_ledger().ok_or_else(deleted)?;
             let mut changes = Vec::new();
@@ -218,7 +225,7 @@ impl Core {
             let outcome = ledger.pull(&args, &mut source, &mut changes);
             if awaited && !ledger.awaits_pull(queue) {
                 let key = reset_key(group_topic.group, topic.id, queue);
-                self.store.clean_up(Keyspace::Meta, [key]);
+                self.state.store.clean_up(Keyspace::Meta, [key]);
             }
             // The response does not confirm the commit, which the client repeats anyway.
             self.submit_position(&group_topic, queue, &changes);
@@ -234,7 +241,7 @@ impl Core {
         };
         let payloads: Vec<_> = offsets.iter().filter_map(|at| source.take(queue, *at)).collect();
         if !payloads.is_empty() && pull.mode != PullMode::Browse {
-            self.metrics.messages_out(&pull.topic, &pull.group, &payloads);
+            self.state.metrics.messages_out(&pull.topic, &pull.group, &payloads);
         }
         let mut body = BytesMut::with_capacity(payloads.iter().map(|(_, one)| one.len()).sum());
         for (entry, payload) in payloads {

@@ -2,14 +2,14 @@
 
 use waybill_protocol::names::RETRY_PREFIX;
 
-use crate::core::Core;
 use crate::core::ledger::LedgerChange;
+use crate::core::receive::Receiver;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::record::record_changes;
 use crate::error::BrokerError;
 use crate::rows::offset;
 use crate::rows::topic::TopicInfo;
-use waybill_store::{Admit, Batch, Entry, Keyspace, QueueKey, StoreError};
+use waybill_store::{Admit, Batch, Keyspace, QueueKey};
 
 /// Time in which a running consumer finds a new queue: a route refresh and a rebalance.
 const NEW_QUEUE_MS: i64 = 60_000;
@@ -25,47 +25,7 @@ pub(crate) enum Committer {
     Application,
 }
 
-impl Core {
-    /// Returns the first offset stored at or after `time_ms`, or the end of the queue.
-    ///
-    /// Concurrent sends can be out of time order by the duration of a write, in which case the
-    /// result may be a neighbouring offset.
-    pub(in crate::core) fn offset_at(
-        &self,
-        key: QueueKey,
-        time_ms: i64,
-    ) -> Result<u64, StoreError> {
-        self.first_after(key, |stored_ms| stored_ms < time_ms)
-    }
-
-    /// Returns the first offset whose store time fails `is_early`, or the end of the queue.
-    pub(in crate::core) fn first_after(
-        &self,
-        key: QueueKey,
-        is_early: impl Fn(i64) -> bool,
-    ) -> Result<u64, StoreError> {
-        let (mut low, mut high) = self.store.bounds(key);
-        while low < high {
-            let middle = low + (high - low) / 2;
-            match self.entry(key, middle)? {
-                Some(entry) if entry.offset < high && is_early(entry.store_time_ms) => {
-                    low = entry.offset + 1
-                }
-                _later => high = middle,
-            }
-        }
-        Ok(low)
-    }
-
-    /// Returns the first entry at or after `offset`.
-    pub(in crate::core) fn entry(
-        &self,
-        key: QueueKey,
-        offset: u64,
-    ) -> Result<Option<Entry>, StoreError> {
-        Ok(self.store.entries(key, offset, 1)?.into_iter().next())
-    }
-
+impl Receiver {
     /// Finds an offset by store time, within the bounds of the queue.
     ///
     /// Returns the first message stored at or after `time_ms` or, with `upper`, the last one stored
@@ -80,38 +40,38 @@ impl Core {
         time_ms: i64,
         upper: bool,
     ) -> Result<u64, BrokerError> {
-        let key = QueueKey { topic: self.topic(topic)?.id, queue };
+        let key = QueueKey { topic: self.state.topic(topic)?.id, queue };
         if !upper {
-            return Ok(self.offset_at(key, time_ms)?);
+            return Ok(self.state.offset_at(key, time_ms)?);
         }
-        let behind = self.offset_at(key, time_ms.saturating_add(1))?;
-        Ok(behind.saturating_sub(1).max(self.store.bounds(key).0))
+        let behind = self.state.offset_at(key, time_ms.saturating_add(1))?;
+        Ok(behind.saturating_sub(1).max(self.state.store.bounds(key).0))
     }
 
     /// Returns the store time of a queue's oldest message, or `None` for an empty queue.
     ///
     /// # Errors
-    /// See [`Core::search_offset`].
+    /// See [`Receiver::search_offset`].
     pub fn earliest_store_time(&self, topic: &str, queue: u32) -> Result<Option<i64>, BrokerError> {
-        let key = QueueKey { topic: self.topic(topic)?.id, queue };
-        Ok(self.entry(key, self.store.bounds(key).0)?.map(|entry| entry.store_time_ms))
+        let key = QueueKey { topic: self.state.topic(topic)?.id, queue };
+        Ok(self.state.entry(key, self.state.store.bounds(key).0)?.map(|entry| entry.store_time_ms))
     }
 
     /// Returns whether a queue has all its messages, and may be new to a running consumer.
     pub(crate) fn is_new_queue(&self, topic: &str, queue: u32) -> Result<bool, BrokerError> {
-        let is_recent = |stored_ms: i64| self.date().saturating_sub(stored_ms) < NEW_QUEUE_MS;
+        let is_recent = |stored_ms: i64| self.state.date().saturating_sub(stored_ms) < NEW_QUEUE_MS;
         Ok(self.bounds(topic, queue)?.0 == 0
             && self.earliest_store_time(topic, queue)?.is_none_or(is_recent))
     }
 
     /// Starts a group at the end of each queue that it has never read, except in new queues.
     pub(crate) async fn start_at_end(&self, group: &str, name: &str) -> Result<(), BrokerError> {
-        let topic = self.catalog.topic(name).filter(|_| !name.starts_with(RETRY_PREFIX));
+        let topic = self.state.catalog.topic(name).filter(|_| !name.starts_with(RETRY_PREFIX));
         let Some(topic) = topic else { return Ok(()) };
-        let group = self.group_for_pop(group).await?;
+        let group = self.state.group_for_pop(group).await?;
         crate::core::state::lite::check_plain(&group, name)?;
-        self.store.admit(Admit::State)?;
-        let group_topic = self.open_group_topic(&group, &topic)?;
+        self.state.store.admit(Admit::State)?;
+        let group_topic = self.state.open_group_topic(&group, &topic)?;
         let Some(mut ledger) = group_topic.open_ledger() else { return Ok(()) };
         for queue in 0..u32::try_from(topic.config.read_queue_nums).unwrap_or(0) {
             if ledger.committed(queue).is_none() {
@@ -119,7 +79,7 @@ impl Core {
                 let is_new = self.is_new_queue(name, queue)?;
                 let start = if is_new { 0 } else { self.bounds(name, queue)?.1 };
                 let mut changes = Vec::new();
-                ledger.commit(self.now(), queue, start, &mut changes);
+                ledger.commit(self.state.now(), queue, start, &mut changes);
                 self.submit_position(&group_topic, queue, &changes);
             }
         }
@@ -131,8 +91,8 @@ impl Core {
     /// # Errors
     /// [`BrokerError::TopicNotFound`].
     pub fn bounds(&self, topic: &str, queue: u32) -> Result<(u64, u64), BrokerError> {
-        let topic = self.topic(topic)?;
-        Ok(self.store.bounds(QueueKey { topic: topic.id, queue }))
+        let topic = self.state.topic(topic)?;
+        Ok(self.state.store.bounds(QueueKey { topic: topic.id, queue }))
     }
 
     /// Returns the offset below which a group is done, or `None` if it never read the queue.
@@ -145,12 +105,14 @@ impl Core {
         topic: &str,
         queue: u32,
     ) -> Result<Option<u64>, BrokerError> {
-        let (group, topic) = (self.group(group)?, self.topic(topic)?);
-        let legacy = self.store.get(Keyspace::Offset, &offset::key(group.id, topic.id, queue))?;
+        let (group, topic) = (self.state.group(group)?, self.state.topic(topic)?);
+        let legacy =
+            self.state.store.get(Keyspace::Offset, &offset::key(group.id, topic.id, queue))?;
         if let Some(offset) = legacy.and_then(|value| offset::read(&value)) {
             return Ok(Some(offset));
         }
         Ok(self
+            .state
             .find_group_topic(group.id, topic.id)
             .and_then(|group_topic| group_topic.open_ledger()?.start_offset(queue)))
     }
@@ -170,26 +132,26 @@ impl Core {
         self.commit_position((group, topic, queue), offset, Committer::Follower).map(drop)
     }
 
-    /// Like [`Core::commit_offset`], and returns the group's position afterwards.
+    /// Like [`Receiver::commit_offset`], and returns the group's position afterwards.
     pub(crate) fn commit_position(
         &self,
         (group, topic, queue): (&str, &str, u32),
         offset: u64,
         by: Committer,
     ) -> Result<u64, BrokerError> {
-        let (group, topic) = (self.group(group)?, self.topic(topic)?);
+        let (group, topic) = (self.state.group(group)?, self.state.topic(topic)?);
         check_read_queue(&topic, queue)?;
-        let (_, end) = self.store.bounds(QueueKey { topic: topic.id, queue });
+        let (_, end) = self.state.store.bounds(QueueKey { topic: topic.id, queue });
         if offset > end {
             return Err(BrokerError::InvalidParameter(format!(
                 "commitOffset is {offset}, but queue {queue} ends at {end}"
             )));
         }
-        self.store.admit(Admit::State)?;
+        self.state.store.admit(Admit::State)?;
         let legacy_key = offset::key(group.id, topic.id, queue);
-        let has_legacy =
-            self.has_legacy_offsets && self.store.get(Keyspace::Offset, &legacy_key)?.is_some();
-        let group_topic = self.open_group_topic(&group, &topic)?;
+        let has_legacy = self.has_legacy_offsets
+            && self.state.store.get(Keyspace::Offset, &legacy_key)?.is_some();
+        let group_topic = self.state.open_group_topic(&group, &topic)?;
         let deleted = || BrokerError::TopicNotFound(topic.config.topic_name.clone());
         let mut ledger = group_topic.open_ledger().ok_or_else(deleted)?;
         let mut changes = Vec::new();
@@ -197,13 +159,13 @@ impl Core {
             ledger.expect_choice(queue);
         }
         if by != Committer::Follower {
-            ledger.commit_chosen(self.now(), queue, offset, &mut changes);
+            ledger.commit_chosen(self.state.now(), queue, offset, &mut changes);
         } else {
-            ledger.commit(self.now(), queue, offset, &mut changes);
+            ledger.commit(self.state.now(), queue, offset, &mut changes);
         }
         self.submit_position(&group_topic, queue, &changes);
         if has_legacy {
-            self.store.clean_up(Keyspace::Offset, [legacy_key]);
+            self.state.store.clean_up(Keyspace::Offset, [legacy_key]);
         }
         Ok(ledger.committed(queue).unwrap_or(offset))
     }
@@ -215,10 +177,10 @@ impl Core {
         queue: u32,
         changes: &[LedgerChange],
     ) {
-        for part in changes.chunks(self.rows_at_once()) {
+        for part in changes.chunks(self.state.rows_at_once()) {
             let mut batch = Batch::new();
             record_changes(&mut batch, group_topic.group, group_topic.topic, part);
-            self.store.submit_lazily(batch);
+            self.state.store.submit_lazily(batch);
             // The commit may have ended a claim.
             group_topic.waiters.wake_queue(queue);
         }

@@ -3,33 +3,38 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+
+use crate::core::receive::Receiver;
+use crate::rows::clients::{RESETS, reset_key};
 use waybill_store::{Keyspace, QueueKey, StoreError};
 
-use crate::core::Core;
-use crate::rows::clients::{RESETS, reset_key};
-
-impl Core {
+impl Receiver {
     /// Expects pull consumers in these (group, topic) pairs, and claims their queues for a while.
     pub(crate) fn resume_pulls(
         &self,
         pulled: &BTreeSet<(u32, u32)>,
         claim_ms: i64,
     ) -> Result<(), StoreError> {
-        let mut resets: BTreeSet<Bytes> =
-            self.store.scan(Keyspace::Meta, RESETS)?.into_iter().map(|(key, _)| key).collect();
-        let now = self.now();
+        let mut resets: BTreeSet<Bytes> = self
+            .state
+            .store
+            .scan(Keyspace::Meta, RESETS)?
+            .into_iter()
+            .map(|(key, _)| key)
+            .collect();
+        let now = self.state.now();
         for &(group, topic) in pulled {
-            let Some(group_topic) = self.find_group_topic(group, topic) else { continue };
+            let Some(group_topic) = self.state.find_group_topic(group, topic) else { continue };
             let Some(mut ledger) = group_topic.open_ledger() else { continue };
             let queues: Vec<u32> = ledger.progress().map(|(queue, _)| queue).collect();
             for queue in queues {
-                let (_, end) = self.store.bounds(QueueKey { topic, queue });
+                let (_, end) = self.state.store.bounds(QueueKey { topic, queue });
                 let is_reset = resets.remove(&reset_key(group, topic, queue)[..]);
                 ledger.resume(now, queue, (!is_reset).then_some(end), claim_ms);
             }
         }
         // No consumer is left that could have missed these.
-        self.store.clean_up(Keyspace::Meta, resets);
+        self.state.store.clean_up(Keyspace::Meta, resets);
         Ok(())
     }
 }

@@ -1,58 +1,25 @@
 //! A lite group's positions and open batches, and what they mean for one name.
 
-use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::collections::HashSet;
 
-use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
-use waybill_net::remoting::server::Channel;
+use parking_lot::MutexGuard;
 use waybill_protocol::lite::{LiteGroup, parent_of};
-use waybill_store::{Batch, Commit, Keyspace, QueueKey};
 
+use super::group_state::LiteState;
 use super::malformed;
-use super::readers::{Client, Name, Readers, Subscription};
-use crate::core::Core;
+use super::readers::{Client, Name, Subscription};
 use crate::core::ledger::{LITE_QUEUE, Ledger};
+use crate::core::state::State;
 use crate::core::state::group_topic::GroupTopic;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::lite::{self as rows, Head, Position};
+use waybill_store::{Batch, Commit, Keyspace, QueueKey};
 
 /// Lite topics per step of a sweep.
 const SWEEP_PAGE: usize = 256;
 /// Lite topics whose unread messages are counted one by one. Each further one counts as one.
 const COUNTED_MAX: usize = 2_048;
-
-/// The means to reach a member.
-#[derive(Debug, Default)]
-pub(in crate::core) struct Contact {
-    pub(in crate::core) wakeup: Arc<Notify>,
-    /// The connection of its latest subscription request.
-    pub(in crate::core) channel: Channel,
-}
-
-/// The unfinished messages of one name.
-#[derive(Debug)]
-pub(in crate::core) struct OpenBatch {
-    pub(in crate::core) name: Name,
-    offsets: Vec<u64>,
-    /// Whether further messages are known to follow.
-    has_more: bool,
-}
-
-/// The state of a lite group. Lock it after the group's ledger.
-#[derive(Debug, Default)]
-pub(in crate::core) struct LiteState {
-    pub(in crate::core) readers: Readers,
-    pub(in crate::core) contacts: HashMap<Client, Contact>,
-    /// The batches of the names examined since the start, by each of their open offsets.
-    pub(in crate::core) open: HashMap<u64, Arc<OpenBatch>>,
-    /// Positions that the store may not show yet, each with the number of its write.
-    unwritten: HashMap<Name, (u64, Position)>,
-    writes: u64,
-    /// Deadlines before this lease time have been noticed.
-    noticed_ms: i64,
-}
 
 /// A lite topic as one group sees it.
 pub(in crate::core) struct Standing {
@@ -81,17 +48,6 @@ impl Standing {
     }
 }
 
-/// Returns whether one of these rows is live, or is about to be dead-lettered.
-pub(in crate::core) fn is_blocked(
-    ledger: &Ledger,
-    offsets: &[u64],
-    now_ms: i64,
-    max_attempts: u32,
-) -> bool {
-    let mut rows = offsets.iter().filter_map(|offset| ledger.get(LITE_QUEUE, *offset));
-    rows.any(|lease| lease.is_live(now_ms) || lease.is_exhausted(max_attempts))
-}
-
 impl LiteState {
     /// Wakes the polls for which names were offered.
     pub(in crate::core) fn wake(&mut self, group_topic: &GroupTopic) {
@@ -103,42 +59,6 @@ impl LiteState {
         if std::mem::take(&mut self.readers.wakes_anyone) {
             group_topic.waiters.wake_queue(LITE_QUEUE);
         }
-    }
-
-    /// Offers the names whose batches have ended or expired. Returns the ledger's time.
-    pub(in crate::core) fn refresh(
-        &mut self,
-        ledger: &mut Ledger,
-        now_ms: i64,
-        max_attempts: u32,
-    ) -> i64 {
-        let (now, ended) = ledger.take_ended(now_ms);
-        let mut changed = ended.unwrap_or_else(|| {
-            let mut all: Vec<_> = self.open.keys().copied().collect();
-            all.sort_unstable();
-            all
-        });
-        changed.extend(ledger.expired_since(std::mem::replace(&mut self.noticed_ms, now), now));
-        for offset in changed {
-            let is_open = |offset: &u64| ledger.get(LITE_QUEUE, *offset).is_some();
-            let batch = match is_open(&offset) {
-                true => self.open.get(&offset).cloned(),
-                false => self.open.remove(&offset),
-            };
-            if let Some(batch) = batch
-                && (batch.has_more || batch.offsets.iter().any(is_open))
-                && !is_blocked(ledger, &batch.offsets, now, max_attempts)
-            {
-                self.readers.offer(&batch.name);
-            }
-        }
-        now
-    }
-
-    /// Has the name offered again when these rows end or expire.
-    pub(in crate::core) fn watch(&mut self, name: &Name, offsets: Vec<u64>, has_more: bool) {
-        let batch = Arc::new(OpenBatch { name: Name::clone(name), offsets, has_more });
-        self.open.extend(batch.offsets.iter().map(|offset| (*offset, Arc::clone(&batch))));
     }
 
     /// Adds a position to a batch, which must be submitted under this lock.
@@ -153,26 +73,9 @@ impl LiteState {
         self.writes += 1;
         self.unwritten.insert(Name::clone(name), (self.writes, position));
     }
-
-    /// Returns a number for [`LiteState::settle`], which stands for all positions put so far.
-    pub(in crate::core) fn writes(&self) -> u64 {
-        self.writes
-    }
-
-    /// Forgets the positions that the store has committed.
-    pub(in crate::core) fn settle(&mut self, writes: u64) {
-        self.unwritten.retain(|_, (write, _)| *write > writes);
-    }
 }
 
-impl GroupTopic {
-    /// Locks the state of a lite group.
-    pub(in crate::core) fn lite_state(&self) -> MutexGuard<'_, LiteState> {
-        self.lite.get_or_init(|| Box::new(Mutex::default())).lock()
-    }
-}
-
-impl Core {
+impl State {
     /// Locks a lite group's state, and adapts it to the group's settings and to a drain.
     pub(in crate::core) fn open_lite<'a>(
         &self,

@@ -1,13 +1,9 @@
 //! Lite topics: named, ordered streams within a parent topic.
 //!
-//! - `heads`: appends to lite topics, and finds their messages
+//! - `heads`: the ends of lite topics, and their messages
 //! - `readers`: a group's subscriptions, and the names that may have work for each member (pure)
 //! - `group`: a group's positions, and the state of one name
-//! - `subscribe`: changes of subscriptions and start positions
-//! - `reset`: moves a group in one lite topic, for tools
-//! - `choose`: the messages of one pop; `delivery/pop/lite.rs` waits for them
-//! - `expiry`: removes idle lite topics, silent members and the rows of deleted ones
-//! - `inspect`: views for tools, metrics and the console
+//! - `group_state`: its members and open batches, in memory
 //!
 //! # Rules
 //! - All lite topics of a parent share its queue 0, where the store indexes them by name. An idle
@@ -17,14 +13,13 @@
 //! - A name in a ready queue is only a hint. The rows decide whether it has work.
 
 pub(in crate::core) mod group;
+pub(crate) mod group_state;
 pub(in crate::core) mod heads;
 pub(in crate::core) mod readers;
 
 use waybill_protocol::lite::parent_of;
-use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::topic::MessageType;
 
-use crate::core::Core;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
@@ -79,28 +74,4 @@ pub(in crate::core) fn check_parent(topic: &TopicInfo) -> Result<(), BrokerError
 
 fn malformed() -> BrokerError {
     BrokerError::Internal("a row of a lite topic is malformed or of a newer version".into())
-}
-
-impl Core {
-    /// Rejects a new parent for a group that has read it or the old one. Positions do not convert.
-    pub(in crate::core) fn check_rebinding(
-        &self,
-        old: Option<&GroupInfo>,
-        wanted: &SubscriptionGroupConfig,
-    ) -> Result<(), BrokerError> {
-        let Some(old) = old else { return Ok(()) };
-        let parents = [parent_of(&old.config.attributes), parent_of(&wanted.attributes)];
-        let has_read = |name: &&str| {
-            let topic = self.catalog.topic(name);
-            topic.is_some_and(|topic| self.find_group_topic(old.id, topic.id).is_some())
-        };
-        match parents.into_iter().flatten().find(has_read) {
-            Some(topic) if parents[0] != parents[1] => Err(BrokerError::InvalidParameter(format!(
-                "lite.bind.topic of group {} cannot change, because the group has read {topic}; \
-                 delete the group first, or use another",
-                wanted.group_name
-            ))),
-            _ => Ok(()),
-        }
-    }
 }

@@ -9,12 +9,12 @@ use parking_lot::MappedMutexGuard;
 use tracing::error;
 use waybill_protocol::message::{java_hash, peek_properties, peek_sys_flag, properties, sys_flag};
 
-use crate::core::Core;
+use super::State;
+use super::filter::Filter;
+use super::floor::RetentionFloor;
+use super::group_topic::GroupTopic;
+use super::journal::EndCause;
 use crate::core::ledger::{Lane, Lease, Ledger, NextOfKey, Source, Verdict};
-use crate::core::state::filter::Filter;
-use crate::core::state::floor::RetentionFloor;
-use crate::core::state::group_topic::GroupTopic;
-use crate::core::state::journal::Outcome;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::metrics::Metrics;
@@ -46,7 +46,7 @@ impl ResolvedPop {
 
 /// Messages of one topic as one pop sees them.
 pub(in crate::core) struct LogCandidates<'a> {
-    core: &'a Core,
+    state: &'a State,
     store: &'a Store,
     floor: &'a RetentionFloor,
     metrics: &'a Metrics,
@@ -74,24 +74,24 @@ pub(in crate::core) struct LogCandidates<'a> {
 
 impl<'a> LogCandidates<'a> {
     pub(in crate::core) fn new(
-        core: &'a Core,
+        state: &'a State,
         resolved: &'a ResolvedPop,
         bytes_max: usize,
     ) -> Self {
         let ResolvedPop { group, topic, filter, .. } = resolved;
-        Self::of_topic(core, topic.id, &group.config.group_name, filter, bytes_max)
+        Self::of_topic(state, topic.id, &group.config.group_name, filter, bytes_max)
     }
 
     pub(in crate::core) fn of_topic(
-        core: &'a Core,
+        state: &'a State,
         topic: u32,
         group: &'a str,
         filter: &'a Filter,
         bytes_max: usize,
     ) -> Self {
-        let Core { store, floor, metrics, .. } = core;
+        let State { store, floor, metrics, .. } = state;
         Self {
-            core,
+            state,
             store,
             floor,
             metrics,
@@ -148,14 +148,14 @@ impl<'a> LogCandidates<'a> {
 
     /// Names a message of this topic in this group, if the group exists.
     pub(in crate::core) fn job(&self, queue: u32, offset: u64) -> Option<JobKey> {
-        let group = *self.group_id.get_or_init(|| Some(self.core.catalog.group(self.group)?.id));
+        let group = *self.group_id.get_or_init(|| Some(self.state.catalog.group(self.group)?.id));
         Some(JobKey { group: group?, queue: QueueKey { topic: self.topic, queue }, offset })
     }
 
     #[cold]
     fn is_cancelled(&self, queue: u32, offset: u64) -> bool {
         let count =
-            |job: JobKey| self.core.notes.cancelled(job.group, job.queue, offset..offset + 1);
+            |job: JobKey| self.state.notes.cancelled(job.group, job.queue, offset..offset + 1);
         self.job(queue, offset).map_or(0, count) > 0
     }
 
@@ -236,7 +236,7 @@ impl<'a> LogCandidates<'a> {
         if by_hash == Some(false) {
             return Ok(Verdict::Filtered);
         }
-        if self.core.notes.len() > 0 && self.is_cancelled(queue, offset) {
+        if self.state.notes.len() > 0 && self.is_cancelled(queue, offset) {
             return Ok(Verdict::Filtered);
         }
         let len = entry.len as usize;
@@ -316,13 +316,13 @@ impl Source for LogCandidates<'_> {
     }
 
     fn failed(&mut self, now_ms: i64, queue: u32, offset: u64, lease: &Lease) {
-        let Some(group) = self.core.catalog.group(self.group) else { return };
+        let Some(group) = self.state.catalog.group(self.group) else { return };
         let (end_ms, outcome) = match lease.is_live(now_ms) {
-            true => (now_ms, Outcome::Repeated),
-            false => (lease.deadline_ms(), Outcome::Deadline(lease.changed_by)),
+            true => (now_ms, EndCause::Repeated),
+            false => (lease.deadline_ms(), EndCause::Deadline(lease.changed_by)),
         };
         let at = (QueueKey { topic: self.topic, queue }, offset);
-        self.core.journal.failures.lock().record(group.id, at, lease, end_ms, outcome);
+        self.state.journal.failures.lock().record(group.id, at, lease, end_ms, outcome);
     }
 
     fn message_group(&mut self, queue: u32, offset: u64) -> Option<u32> {

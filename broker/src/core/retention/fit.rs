@@ -14,7 +14,7 @@ const GAIN_DIVISOR: u64 = 4;
 
 /// The space for truncations, in bytes.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Room {
+pub(super) struct TruncationSpace {
     /// What can be written before anything is freed.
     pub(super) writable: u64,
     /// What each truncation writes besides its copies.
@@ -29,7 +29,7 @@ pub(super) struct SegmentCost {
     pub(super) pinned: u64,
 }
 
-impl Room {
+impl TruncationSpace {
     /// Returns the number of leading segments that one truncation can drop.
     pub(super) fn step(self, segments: &[SegmentCost]) -> usize {
         let (mut moved, mut count) = (0, 0);
@@ -49,18 +49,18 @@ impl Room {
 
     /// Returns the fewest leading segments whose removal gains space, or `None` if none does.
     pub(super) fn break_even(self, segments: &[SegmentCost]) -> Option<usize> {
-        let (mut room, mut count, mut moved) = (self, 0, 0);
+        let (mut space, mut count, mut moved) = (self, 0, 0);
         loop {
             let rest = segments.get(count..)?;
-            let step = room.step(rest);
+            let step = space.step(rest);
             if step == 0 {
                 return None;
             }
-            room.writable -= self.restated;
+            space.writable -= self.restated;
             for segment in rest.iter().take(step) {
-                room.writable = (room.writable + segment.size).saturating_sub(segment.pinned);
+                space.writable = (space.writable + segment.size).saturating_sub(segment.pinned);
                 (count, moved) = (count + 1, moved + segment.pinned);
-                if room.writable > self.writable + (moved / GAIN_DIVISOR).min(self.segment / 2) {
+                if space.writable > self.writable + (moved / GAIN_DIVISOR).min(self.segment / 2) {
                     return Some(count);
                 }
             }
@@ -84,10 +84,14 @@ mod tests {
             // The second truncation would not fit.
             (120, 5, &[100, 100, 0, 0], (1, None)),
         ] {
-            let room = Room { writable, restated, segment: 100 };
+            let space = TruncationSpace { writable, restated, segment: 100 };
             let segments: Vec<_> =
                 pinned.iter().map(|pinned| SegmentCost { size: 100, pinned: *pinned }).collect();
-            assert_eq!((room.step(&segments), room.break_even(&segments)), expected, "{pinned:?}");
+            assert_eq!(
+                (space.step(&segments), space.break_even(&segments)),
+                expected,
+                "{pinned:?}"
+            );
         }
     }
 }

@@ -1,0 +1,65 @@
+//! Records a group's members and their subscriptions.
+
+use tracing::{info, warn};
+
+use super::Receiver;
+use super::pop::Pop;
+use crate::core::state::candidates::ResolvedPop;
+use crate::core::state::subscriptions::text;
+
+impl Receiver {
+    /// Records a client's subscription, and logs when members start or stop differing.
+    pub(in crate::core) fn note_subscription(&self, pop: &Pop, resolved: &ResolvedPop) {
+        let Some(client) = pop.client_id.as_deref().filter(|client| !client.is_empty()) else {
+            return;
+        };
+        let group = &resolved.group.config.group_name;
+        resolved.group_topic.topics.note_member(self.state.now(), client, pop.client_slots);
+        if let Some(topics) = &pop.subscribed_topics
+            && let Some((differ, topics)) =
+                resolved.group_topic.topics.record(self.state.now(), client, topics)
+        {
+            if differ {
+                warn!(
+                    group,
+                    ?topics,
+                    "members of a group subscribe to different topics: not all of them work on each"
+                );
+            } else {
+                info!(group, "all members of the group subscribe to the same topics again");
+            }
+        }
+        let text = text(&resolved.filter, pop.expression.as_deref());
+        let Some((differ, filters)) =
+            resolved.group_topic.filters.record(self.state.now(), client, &text)
+        else {
+            return;
+        };
+        let topic = &resolved.topic.config.topic_name;
+        if differ {
+            warn!(
+                group,
+                topic,
+                ?filters,
+                "members of a group use different filters: each misses messages that another skips"
+            );
+        } else {
+            info!(group, topic, "all members of the group use the same filter again");
+        }
+    }
+
+    /// Records a member that does not poll because all its slots are occupied.
+    pub(crate) fn note_full_member(&self, group: &str, client: &str, slots: usize) {
+        if let Some(group) = self.state.catalog.group(group) {
+            self.state.subscribed_by(group.id).note_member(self.state.now(), client, Some(slots));
+        }
+    }
+
+    /// Removes clients that have left or are lost from the members of all groups.
+    pub(crate) fn forget_members(&self, clients: &[&str]) {
+        if !clients.is_empty() {
+            let groups: Vec<_> = self.state.subscribed.lock().values().cloned().collect();
+            groups.iter().for_each(|group| group.forget_members(clients));
+        }
+    }
+}

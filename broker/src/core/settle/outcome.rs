@@ -1,0 +1,88 @@
+//! What can become of a lease, and the result of asking for it.
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use crate::core::ledger::{AckOutcome, ChangeOutcome, ChangedBy, DeliveryRef, LeaseChange};
+use crate::core::state::candidates::LogCandidates;
+
+/// The end or change of a lease.
+pub(in crate::core) enum Outcome<'a, 'log> {
+    /// The consumer has finished the job.
+    Done(DeliveryRef),
+    /// The holder works on until a new deadline.
+    Extend(LeaseChange),
+    /// The message is redelivered at a new deadline, if it has attempts left.
+    Retry(LeaseChange),
+    /// The message becomes a dead letter at once. `position` is that of `payload` in the log.
+    Fail { delivery: DeliveryRef, position: u64, payload: &'a Bytes },
+    /// The job is finished for the group, whether it waits or runs.
+    Cancel { queue: u32, offset: u64 },
+    /// Another broker has stored the message.
+    Transferred(DeliveryRef),
+    /// Messages whose last attempt has expired become dead letters. The ledger finds them.
+    Exhausted(&'a mut LogCandidates<'log>),
+}
+
+impl From<LeaseChange> for Outcome<'_, '_> {
+    #[inline]
+    fn from(change: LeaseChange) -> Self {
+        if matches!(change.by, ChangedBy::Renewal | ChangedBy::Extension) {
+            Self::Extend(change)
+        } else {
+            Self::Retry(change)
+        }
+    }
+}
+
+/// The effect of a request on one lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// The lease has ended, and the group is done with the message.
+    Ended,
+    /// The lease has a new deadline: pop time + invisible duration.
+    Changed {
+        /// Unchanged pop time of the delivery.
+        pop_time_ms: i64,
+        /// New invisible duration, counted from the pop time.
+        invisible_ms: i64,
+    },
+    /// The lease has expired, so its deadline cannot move.
+    Expired,
+    /// The handle does not match the message's current delivery.
+    Stale,
+    /// The message was already done.
+    AlreadyDone,
+    /// The message was never delivered.
+    Unknown,
+}
+
+/// One effect per lease, in the order of the request. A single one needs no allocation.
+pub type Effects = SmallVec<[Effect; 1]>;
+
+impl From<AckOutcome> for Effect {
+    #[inline]
+    fn from(outcome: AckOutcome) -> Self {
+        match outcome {
+            AckOutcome::Acked { .. } => Self::Ended,
+            AckOutcome::AlreadyDone => Self::AlreadyDone,
+            AckOutcome::Stale => Self::Stale,
+            AckOutcome::Unknown => Self::Unknown,
+        }
+    }
+}
+
+impl From<ChangeOutcome> for Effect {
+    #[inline]
+    fn from(outcome: ChangeOutcome) -> Self {
+        match outcome {
+            ChangeOutcome::Changed { pop_time_ms, invisible_ms } => {
+                Self::Changed { pop_time_ms, invisible_ms }
+            }
+            ChangeOutcome::Expired => Self::Expired,
+            ChangeOutcome::Stale => Self::Stale,
+            ChangeOutcome::AlreadyDone => Self::AlreadyDone,
+            ChangeOutcome::Unknown => Self::Unknown,
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Lets the end of a lease wake the polls that a group's limits keep waiting.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+
+use super::group_topic::GroupTopic;
+
+/// The polls of one group with limits or fair shares.
+#[derive(Debug, Default)]
+pub(in crate::core) struct LimitedGroup {
+    /// The group's topics, as of the latest pop on a new one.
+    pub(in crate::core) topics: Mutex<Arc<[Arc<GroupTopic>]>>,
+    /// Whether the end of a lease could let a poll go on.
+    pub(in crate::core) has_waiters: AtomicBool,
+}
+
+/// All such groups. Without any, an ack pays one atomic load.
+#[derive(Debug, Default)]
+pub(in crate::core) struct LimitWaiters {
+    count: AtomicUsize,
+    groups: Mutex<HashMap<u32, Arc<LimitedGroup>>>,
+}
+
+impl LimitWaiters {
+    pub(in crate::core) fn add(&self, group: u32) -> Arc<LimitedGroup> {
+        let mut groups = self.groups.lock();
+        let limited = Arc::clone(groups.entry(group).or_default());
+        self.count.store(groups.len(), Ordering::SeqCst);
+        limited
+    }
+
+    pub(in crate::core) fn remove(&self, group: u32) {
+        let mut groups = self.groups.lock();
+        groups.remove(&group);
+        self.count.store(groups.len(), Ordering::SeqCst);
+    }
+
+    /// Wakes the polls that a limit on leases keeps waiting. No ledger may be locked.
+    #[inline]
+    pub(in crate::core) fn lease_ended(&self, group: u32) {
+        if self.count.load(Ordering::Relaxed) > 0 {
+            self.wake(group);
+        }
+    }
+
+    fn wake(&self, group: u32) {
+        let Some(limited) = self.groups.lock().get(&group).cloned() else { return };
+        if limited.has_waiters.swap(false, Ordering::SeqCst) {
+            let topics = Arc::clone(&limited.topics.lock());
+            for group_topic in topics.iter() {
+                group_topic.waiters.wake_each_queue();
+            }
+        }
+    }
+}
