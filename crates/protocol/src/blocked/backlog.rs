@@ -226,7 +226,8 @@ impl Backlog {
         }
     }
 
-    fn apply_members(&mut self) {
+    /// Gives a reason to the deliverable jobs for which no member has a free slot.
+    pub fn apply_members(&mut self) {
         if !self.has_members() {
             self.block_beyond(0, &Blocked::NoConsumer);
         } else if let Some(free) = self.free_slots() {

@@ -19,7 +19,7 @@ pub const BLOCKED: &str = "blocked";
 #[serde(default)]
 #[non_exhaustive]
 pub struct Explanation {
-    /// The counted groups. Those without lag and members, or beyond a size limit, are absent.
+    /// The counted groups. Those without lag and members, or beyond a size limit, may be absent.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub groups: BTreeMap<String, Backlog>,
     /// The described messages that wait, once for each group.
