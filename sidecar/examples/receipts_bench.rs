@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_sidecar::receipts::{
-    AckOutcome, ChannelKind, Holder, Mode, Policy, ReceivedLease,
+    AckOutcome, Holder, Mode, Policy, ReceivedLease, RenewalRule,
     core::{Intent, Lookup, ReceiptTable},
 };
 
@@ -85,8 +85,12 @@ impl Bench {
                 let tick = first_tick + 1 + location as i64 * ticks / count as i64;
                 received(n, tick * tick_ms + AHEAD_MS)
             });
-            let registered =
-                bench.core.register(0, holder, ChannelKind::Grpc, &received.collect::<Vec<_>>());
+            let registered = bench.core.register(
+                0,
+                holder,
+                RenewalRule::Configured,
+                &received.collect::<Vec<_>>(),
+            );
             assert!(registered.refused.is_empty());
         }
         for _ in 0..first_tick + ticks {
@@ -187,7 +191,7 @@ fn shedding() {
             let _held = bench.core.register(
                 bench.now,
                 holder,
-                ChannelKind::Grpc,
+                RenewalRule::Configured,
                 std::slice::from_ref(&item),
             );
             took.push(began.elapsed());
@@ -216,8 +220,12 @@ fn acks() {
     let items: Vec<ReceivedLease> = (MANY..MANY + ROUNDS).map(|n| received(n, 60_000)).collect();
     let began = Instant::now();
     for item in &items {
-        let _held =
-            bench.core.register(bench.now, holder, ChannelKind::Grpc, std::slice::from_ref(item));
+        let _held = bench.core.register(
+            bench.now,
+            holder,
+            RenewalRule::Configured,
+            std::slice::from_ref(item),
+        );
         if let Some(begun) = bench.core.begin(holder, Lookup::Handle(&item.handle), Intent::Finish)
         {
             bench.core.end_ack(bench.now, begun.id, AckOutcome::Done);

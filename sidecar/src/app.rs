@@ -83,6 +83,7 @@ pub struct App {
     grpc_address: SocketAddr,
     admin_address: Option<SocketAddr>,
     registry: Arc<Mutex<Registry>>,
+    messaging: Arc<Messaging>,
     messages: MessageService,
     receipts: Receipts,
     sessions: Sessions,
@@ -141,7 +142,7 @@ impl App {
         });
         let transaction_checks =
             TransactionChecks::new(messages.clone(), sessions.clone(), call_metrics.clone());
-        let served = grpc::router(messaging, &started_with).await?;
+        let served = grpc::router(Arc::clone(&messaging), &started_with).await?;
         let serve_metrics = ServeMetrics::default();
         let mut registry = Registry::default();
         backend_metrics.register(&mut registry);
@@ -151,20 +152,7 @@ impl App {
         serve_metrics.register(&mut registry);
         config.register(&mut registry);
         let remoting = match remoting::bind(&started_with)? {
-            Some(listener) => {
-                let (config, stop) = (Arc::clone(&config), calls_stop.clone());
-                Some((
-                    listener,
-                    RemotingPort::new(
-                        config,
-                        access.clone(),
-                        messages.clone(),
-                        receipts.clone(),
-                        draining.clone(),
-                        stop,
-                    )?,
-                ))
-            }
+            Some(listener) => Some((listener, RemotingPort::new(Arc::clone(&messaging))?)),
             None => None,
         };
         let grpc_address = listeners.grpc.local_addr()?;
@@ -177,6 +165,7 @@ impl App {
             grpc_address,
             admin_address,
             registry: Arc::new(Mutex::new(registry)),
+            messaging,
             messages,
             receipts,
             sessions,
@@ -215,6 +204,12 @@ impl App {
     #[must_use]
     pub fn deliveries(&self) -> CancellationToken {
         self.draining.clone()
+    }
+
+    /// Returns the core, for a further adapter in the same process.
+    #[must_use]
+    pub fn messaging(&self) -> Arc<Messaging> {
+        Arc::clone(&self.messaging)
     }
 
     /// Returns the admin endpoints, for a process that shares one admin port among its parts.

@@ -9,7 +9,7 @@ use waybill_protocol::remoting::{GroupOverrides, SubscriptionGroupConfig, overri
 use crate::backend::MessageService;
 use crate::config::Config;
 use crate::limits;
-use crate::receipts::{ChannelKind, LeaseSettings, Mode, group_lease_ms, initial_lease};
+use crate::receipts::{LeaseSettings, Mode, RenewalRule, group_lease_ms, initial_lease};
 
 /// The effective settings of one group.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -31,7 +31,8 @@ impl EffectiveGroupConfig {
     fn new(config: &Config, group: &SubscriptionGroupConfig) -> Self {
         let own = GroupOverrides::understood(&group.attributes);
         let settings = LeaseSettings::of(config, &own, group.consume_timeout_minute.into());
-        let (renew, invisible_time_millis) = match initial_lease(ChannelKind::Grpc, &settings) {
+        let (renew, invisible_time_millis) = match initial_lease(RenewalRule::Configured, &settings)
+        {
             (mode, ms) if config.enable_proxy_auto_renew => (mode == Mode::Renew, ms),
             _ => (false, group_lease_ms(config, settings.consume_timeout_minutes)),
         };

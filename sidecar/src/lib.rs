@@ -12,7 +12,6 @@ pub mod grpc;
 pub mod limits;
 pub mod link;
 pub mod messaging;
-mod namespace;
 mod readiness;
 pub mod receipts;
 mod remoting;

@@ -7,7 +7,7 @@ use super::types::LeaseRef;
 
 /// A failed broker request.
 ///
-/// The `grpc` module maps these to its own codes, so higher layers never see a remoting code.
+/// Each adapter maps these to its own codes, so higher layers never see a remoting code.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BackendError {
     /// No name server and no broker knows the topic.

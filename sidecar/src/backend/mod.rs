@@ -1,6 +1,6 @@
 //! The sidecar's client for brokers.
 //!
-//! [`MessageService`] is the only part that the `grpc` module uses. It speaks the remoting protocol
+//! [`MessageService`] is the only part that higher layers use. It speaks the remoting protocol
 //! over a [`Transport`]: TCP ([`RemoteTransport`]) or direct calls to a broker in the same process
 //! ([`LocalTransport`]).
 //!
@@ -40,6 +40,8 @@ pub use self::remote::{remote_options, tls_provider};
 pub(crate) use self::send::consistent_hash::bucket_of;
 pub use self::send::transactions::{Announcer, EndTransaction};
 pub use self::service::MessageService;
+pub(crate) use self::state::arrivals::Receiver;
+pub(crate) use self::state::pending_lease::{LeaseRequest, LeaseResult};
 pub use self::types::*;
 pub(crate) use self::users::UserFollower;
 pub use self::vouch::Voucher;

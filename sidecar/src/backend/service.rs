@@ -13,7 +13,7 @@ use super::state::arrivals::AllArrivals;
 use super::state::open_sends::OpenSends;
 use super::state::pending_lease::PendingLease;
 use super::state::replaced_handles::ReplacedHandles;
-use super::state::turns::TurnState;
+use super::state::turns::PopPermitState;
 use crate::{
     backend::routes::{Cache, Routes, TopicRoute},
     batching::{Batcher, core::Limits},
@@ -41,7 +41,7 @@ pub(super) struct Inner {
     /// Receives that wait for messages on any of several brokers.
     pub(super) arrivals: AllArrivals,
     pub(super) slots: SlotTable,
-    pub(super) turns: TurnState,
+    pub(super) turns: PopPermitState,
     pub(super) open_sends: OpenSends,
     /// Queued acks and lease changes.
     pub(super) batcher: Batcher<PendingLease>,
@@ -79,7 +79,7 @@ impl MessageService {
             replaced_handles: ReplacedHandles::default(),
             arrivals: AllArrivals::default(),
             slots: SlotTable::new(metrics.waiting_for_slots()),
-            turns: TurnState::default(),
+            turns: PopPermitState::default(),
             open_sends: OpenSends::default(),
             batcher: Batcher::new(Limits {
                 per_broker: limits::LEASES_WAITING_PER_BROKER,
@@ -112,7 +112,7 @@ impl MessageService {
     ///
     /// # Errors
     /// `TopicNotFound` if the topic was deleted.
-    pub(super) async fn newer_route(
+    pub(crate) async fn newer_route(
         &self,
         topic: &str,
         used: &TopicRoute,

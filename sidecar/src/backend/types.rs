@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use waybill_protocol::{deduplication::Receipt, handle::ReceiptHandle, message::StoredMessage};
 
+use crate::receipts::Holder;
 use crate::slots::Grant;
 
 /// One message to be stored.
@@ -111,7 +112,7 @@ impl FilterKind {
 /// A request to lease messages, making them invisible to the rest of the group.
 #[derive(Clone, Debug)]
 pub struct PopRequest {
-    /// The gRPC client id: the holder of the leases.
+    /// The client id: the holder of the leases.
     pub client_id: String,
     /// The consumer group.
     pub group: String,
@@ -119,9 +120,6 @@ pub struct PopRequest {
     pub topic: String,
     /// The broker to pop from. If absent or unknown, readable brokers are used round-robin.
     pub broker_name: Option<String>,
-    /// Allows other brokers too. Otherwise the pop waits on one broker even if others have
-    /// messages.
-    pub anywhere: bool,
     /// At most this many messages, 1 to 32.
     pub max_messages: i32,
     /// The invisible duration.
@@ -142,6 +140,13 @@ pub struct PopRequest {
     pub subscribed_topics: Option<Arc<str>>,
     /// The client's load, if its group has slots.
     pub grant: Option<Grant>,
+}
+
+impl PopRequest {
+    /// Returns the holder of the leases.
+    pub(crate) fn holder(&self) -> Holder<'_> {
+        Holder { client: &self.client_id, group: &self.group, topic: &self.topic }
+    }
 }
 
 /// The outcome of a pop.

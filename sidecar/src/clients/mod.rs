@@ -1,11 +1,11 @@
-//! Tracks this sidecar's clients: their settings, telemetry streams and liveness.
+//! Tracks this sidecar's clients: their profiles and liveness.
+//!
+//! A client may keep a stream open, such as gRPC's telemetry. Its end is a sign of departure.
 
-mod client_metrics;
 mod ignored;
 mod profile;
 mod report;
 mod reporter;
-mod settings;
 mod table;
 
 use std::collections::BTreeSet;
@@ -15,27 +15,20 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use waybill_ops::{clock::Clock, config::Live};
-use waybill_protocol::grpc::v2::{Resource, Settings, TelemetryCommand};
 
 use self::ignored::IgnoredDeliveries;
 pub use self::ignored::WrittenMessage;
-pub use self::profile::Profile;
+pub use self::profile::{AdapterState, GroupRules, Profile};
 pub use self::report::{LivenessAnswer, LivenessReport, Vouch};
-pub(crate) use self::settings::{
-    carry_over, command as settings_command, is_fifo, max_attempts, merge, misreads_delays,
-};
 pub use self::table::RegistryFull;
-use self::table::{Call, ClientTable, DepartedClient};
+use self::table::{ClientTable, DepartedClient, UnconfiguredCall};
 use crate::config::Config;
 use crate::limits;
 use crate::link::Link;
 use crate::receipts::Receipts;
-
-/// Sends commands to a client's telemetry stream. Boxed, as even an empty channel has 32 slots.
-pub type CommandSender = mpsc::Sender<Result<Box<TelemetryCommand>, tonic::Status>>;
 
 /// The registered clients. Cheap to clone.
 #[derive(Clone)]
@@ -45,7 +38,7 @@ pub struct Sessions {
 
 struct Inner {
     /// Locked before `receipts`, which therefore agrees with it on who is lost.
-    table: Mutex<ClientTable<CommandSender>>,
+    table: Mutex<ClientTable<AdapterState>>,
     /// Locked after `table`.
     ignored: Mutex<IgnoredDeliveries>,
     vouch: Arc<dyn Vouch>,
@@ -103,7 +96,7 @@ impl Sessions {
         client_id: &str,
         profile: Profile,
         stream: u64,
-        sender: CommandSender,
+        sender: AdapterState,
     ) -> Result<(), RegistryFull> {
         let consumes = profile.group.is_some();
         let (now_ms, mut table) = (self.inner.clock.steady_ms(), self.inner.table.lock());
@@ -168,14 +161,14 @@ impl Sessions {
     ) -> bool {
         let (now_ms, mut table) = (self.inner.clock.steady_ms(), self.inner.table.lock());
         match table.record_unconfigured(now_ms, client_id, group, link) {
-            Call::Since(first_ms) => {
+            UnconfiguredCall::Since(first_ms) => {
                 now_ms.saturating_sub(first_ms) >= limits::IMPLICIT_SETTINGS_AFTER_MS
             }
-            Call::First => {
+            UnconfiguredCall::First => {
                 self.arrived(client_id);
                 false
             }
-            Call::Late => false,
+            UnconfiguredCall::Late => false,
         }
     }
 
@@ -233,23 +226,18 @@ impl Sessions {
         self.inner.table.lock().profile(client_id)
     }
 
-    /// Stores new effective settings and pushes them without blocking.
-    ///
-    /// A client that misses the push gets them when it next sends its own settings.
-    pub fn settings_changed(&self, client_id: &str, merged: Arc<Settings>) {
-        let mut table = self.inner.table.lock();
-        if let Some(sender) = table.update_settings(client_id, merged.clone())
-            && sender.try_send(Ok(settings_command(&merged).into())).is_err()
-        {
-            tracing::debug!(client_id, "the client does not read its telemetry stream");
-        }
+    /// Changes a registered client's profile. `change` also gets its stream, and must not block.
+    pub(crate) fn update_profile(
+        &self,
+        client_id: &str,
+        change: impl FnOnce(&mut Profile, Option<&AdapterState>),
+    ) {
+        self.inner.table.lock().update_profile(client_id, change);
     }
 
-    /// Sends a command without blocking. It is lost if the client has no stream, or a full one.
-    pub(crate) fn tell(&self, client_id: &str, command: TelemetryCommand) {
-        if let Some(sender) = self.inner.table.lock().sender(client_id) {
-            let _full = sender.try_send(Ok(command.into()));
-        }
+    /// Returns the sender of a client's open stream.
+    pub(crate) fn sender(&self, client_id: &str) -> Option<AdapterState> {
+        self.inner.table.lock().sender(client_id).cloned()
     }
 
     /// Removes a terminating client and releases its leases. Returns false if it was unknown.
@@ -270,9 +258,9 @@ impl Sessions {
         self.inner.table.lock().published()
     }
 
-    /// Returns some reachable producers of a topic, each with its own name for the topic.
+    /// Returns some reachable producers of a topic, each with the sender of its stream.
     #[must_use]
-    pub fn producers_of(&self, topic: &str) -> Vec<(Resource, CommandSender)> {
+    pub fn producers_of(&self, topic: &str) -> Vec<(Profile, AdapterState)> {
         self.inner.table.lock().producers_of(topic)
     }
 

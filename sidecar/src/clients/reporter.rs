@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 use waybill_protocol::remoting::AdoptableLease;
 
 use super::report::{LivenessAnswer, LivenessReport};
-use super::table::Fate;
+use super::table::DepartureOutcome;
 use super::{Sessions, WrittenMessage};
 use crate::limits;
-use crate::receipts::{ChannelKind, Holder};
+use crate::receipts::{Holder, RenewalRule};
 
 impl Sessions {
     /// Runs a reporter for each broker until it is dropped. [`Sessions::run`] includes this.
@@ -100,7 +100,10 @@ impl Sessions {
         }
         for client_id in departed.extract_if(.., |it| answer.elsewhere.contains(it)) {
             // The client may still ack, so renewal continues until a broker rejects it.
-            if table.conclude(&client_id, Fate::Moved).is_some_and(|(_, is_news)| is_news) {
+            if table
+                .conclude(&client_id, DepartureOutcome::Moved)
+                .is_some_and(|(_, is_news)| is_news)
+            {
                 tracing::info!(client_id, "the client is at another sidecar now");
             }
         }
@@ -131,7 +134,11 @@ impl Sessions {
             }
             for WrittenMessage { group, topic, handle } in messages {
                 let holder = Holder { client, group: &group, topic: &topic };
-                self.inner.receipts.release_undelivered(holder, ChannelKind::Grpc, vec![handle]);
+                self.inner.receipts.release_undelivered(
+                    holder,
+                    RenewalRule::Configured,
+                    vec![handle],
+                );
             }
         }
     }
@@ -141,7 +148,11 @@ impl Sessions {
     /// With a `broker`, the leases on other brokers that get reports wait for their own answers.
     pub(super) fn release(&self, client_id: &str, broker: Option<&Arc<str>>) {
         let mut table = self.inner.table.lock();
-        let Some((Fate::Dead, is_news)) = table.conclude(client_id, Fate::Dead) else { return };
+        let Some((DepartureOutcome::Dead, is_news)) =
+            table.conclude(client_id, DepartureOutcome::Dead)
+        else {
+            return;
+        };
         let mut others = table.brokers();
         others.retain(|other| broker.is_some_and(|broker| broker != other));
         self.inner.receipts.client_lost_except(client_id, &others);

@@ -10,8 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use waybill_protocol::grpc::v2::{Resource, Settings};
-
 use super::profile::Profile;
 use super::report::{LivenessReport, Presence};
 use crate::limits;
@@ -35,7 +33,7 @@ pub(super) struct DepartedClient {
 
 /// The meaning of a call without settings.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Call {
+pub(super) enum UnconfiguredCall {
     /// The client is new.
     First,
     /// The client has been calling since this time.
@@ -46,7 +44,7 @@ pub(super) enum Call {
 
 /// The conclusion from the brokers' answers to a departure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum DepartureOutcome {
     /// Another sidecar vouches for the client.
     Moved,
     /// The client's leases are being released.
@@ -62,7 +60,7 @@ struct Client<S> {
     presence: Presence,
     /// The time at which `presence` last changed.
     changed_ms: i64,
-    fate: Option<Fate>,
+    fate: Option<DepartureOutcome>,
     active_ms: i64,
     /// The number and sender of the open telemetry stream.
     stream: Option<(u64, S)>,
@@ -126,13 +124,13 @@ impl<S> Client<S> {
 
 /// The latest state of the clients that changed since a broker's last report.
 #[derive(Debug, Default)]
-struct Unreported {
+struct PendingReports {
     by_broker: BTreeMap<Arc<str>, BTreeMap<String, Presence>>,
     /// The changes while no broker is known, for the first ones.
     early: BTreeMap<String, Presence>,
 }
 
-impl Unreported {
+impl PendingReports {
     /// A change that does not fit is made up for by the next full report or by `clientGoneAfter`.
     fn add(&mut self, client_id: &str, presence: Presence) {
         let early = self.by_broker.is_empty().then_some(&mut self.early);
@@ -150,12 +148,12 @@ pub(super) struct ClientTable<S> {
     clients: HashMap<String, Client<S>>,
     /// The number of clients that have a profile.
     registered: usize,
-    unreported: Unreported,
+    unreported: PendingReports,
 }
 
 impl<S> Default for ClientTable<S> {
     fn default() -> Self {
-        Self { clients: HashMap::new(), registered: 0, unreported: Unreported::default() }
+        Self { clients: HashMap::new(), registered: 0, unreported: PendingReports::default() }
     }
 }
 
@@ -197,19 +195,19 @@ impl<S> ClientTable<S> {
         client_id: &str,
         group: &str,
         link: Option<&Arc<Link>>,
-    ) -> Call {
+    ) -> UnconfiguredCall {
         match self.clients.get_mut(client_id) {
             // Its settings have just overtaken the call.
-            Some(client) if client.profile.is_some() => return Call::Since(now_ms),
+            Some(client) if client.profile.is_some() => return UnconfiguredCall::Since(now_ms),
             Some(client) if client.is_present() => {
                 (client.active_ms, client.link) = (now_ms, link.cloned());
-                return Call::Since(client.changed_ms);
+                return UnconfiguredCall::Since(client.changed_ms);
             }
             Some(client)
                 if client.presence == Presence::Left
                     && now_ms.saturating_sub(client.changed_ms) < limits::TERMINATION_GRACE_MS =>
             {
-                return Call::Late;
+                return UnconfiguredCall::Late;
             }
             _ => {}
         }
@@ -219,7 +217,7 @@ impl<S> ClientTable<S> {
             Client { group, link, ..Client::new(now_ms, Presence::Alive) },
         );
         self.vouch_again(client_id);
-        Call::First
+        UnconfiguredCall::First
     }
 
     /// Replaces a client's entry with one that has no profile, or removes it if there is no space.
@@ -291,11 +289,16 @@ impl<S> ClientTable<S> {
         self.clients.get(client_id)?.stream.as_ref().map(|(_, sender)| sender)
     }
 
-    /// Stores new effective settings and returns the stream's sender if it is open.
-    pub(super) fn update_settings(&mut self, client_id: &str, merged: Arc<Settings>) -> Option<&S> {
-        let client = self.clients.get_mut(client_id)?;
-        client.profile.as_mut()?.merged = merged;
-        client.stream.as_ref().map(|(_, sender)| sender)
+    /// Passes a registered client's profile to `change`, with the sender of its open stream.
+    pub(super) fn update_profile(
+        &mut self,
+        client_id: &str,
+        change: impl FnOnce(&mut Profile, Option<&S>),
+    ) {
+        if let Some(Client { profile: Some(profile), stream, .. }) = self.clients.get_mut(client_id)
+        {
+            change(profile, stream.as_ref().map(|(_, sender)| sender));
+        }
     }
 
     /// Records a client's termination. Returns false if it was unknown.
@@ -356,19 +359,20 @@ impl<S> ClientTable<S> {
     /// Returns the topics of all present producers.
     pub(super) fn published(&self) -> BTreeSet<String> {
         let present = self.clients.values().filter(|client| client.is_present());
-        let topics = present.filter_map(|it| it.profile.as_ref()).flat_map(Profile::publishes);
-        topics.map(|topic| topic.name.clone()).collect()
+        let profiles = present.filter_map(|it| it.profile.as_ref());
+        profiles.flat_map(|profile| profile.published.iter().cloned()).collect()
     }
 
-    /// Returns a bounded number of a topic's producers with open streams, each with its name for
-    /// the topic.
-    pub(super) fn producers_of(&self, topic: &str) -> Vec<(Resource, S)>
+    /// Returns a bounded number of a topic's producers with open streams.
+    pub(super) fn producers_of(&self, topic: &str) -> Vec<(Profile, S)>
     where
         S: Clone,
     {
         let producers = self.clients.values().filter_map(|client| {
-            let name = client.profile.as_ref()?.publishes().iter().find(|it| it.name == topic)?;
-            Some((name.clone(), client.stream.as_ref()?.1.clone()))
+            let profile = client.profile.as_ref()?;
+            let (_, sender) = client.stream.as_ref()?;
+            let publishes = profile.published.iter().any(|name| name == topic);
+            publishes.then(|| (profile.clone(), sender.clone()))
         });
         producers.take(limits::PRODUCERS_TRIED).collect()
     }
@@ -411,7 +415,7 @@ impl<S> ClientTable<S> {
 
     /// Replaces the list of brokers that get reports.
     pub(super) fn set_brokers(&mut self, brokers: &[Arc<str>]) {
-        let Unreported { by_broker, early } = &mut self.unreported;
+        let PendingReports { by_broker, early } = &mut self.unreported;
         by_broker.retain(|known, _| brokers.contains(known));
         for broker in brokers {
             by_broker.entry(Arc::clone(broker)).or_insert_with(|| early.clone());
@@ -453,12 +457,16 @@ impl<S> ClientTable<S> {
 
     /// Records an answer about a departed client. Returns its fate and whether that is news, or
     /// `None` if it has returned or terminated. A move outweighs the brokers that know of none.
-    pub(super) fn conclude(&mut self, client_id: &str, fate: Fate) -> Option<(Fate, bool)> {
+    pub(super) fn conclude(
+        &mut self,
+        client_id: &str,
+        fate: DepartureOutcome,
+    ) -> Option<(DepartureOutcome, bool)> {
         let Some(client) = self.clients.get_mut(client_id) else { return Some((fate, true)) };
         if matches!(client.presence, Presence::Alive | Presence::Left) {
             return None;
         }
-        let fate = client.fate.filter(|known| *known == Fate::Moved).unwrap_or(fate);
+        let fate = client.fate.filter(|known| *known == DepartureOutcome::Moved).unwrap_or(fate);
         Some((fate, client.fate.replace(fate) != Some(fate)))
     }
 

@@ -1,6 +1,7 @@
 //! Tests that sessions and the receipt manager agree on which clients are present.
 
 use async_trait::async_trait;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use waybill_ops::clock::ManualClock;
 use waybill_protocol::handle::ReceiptHandle;
@@ -8,7 +9,7 @@ use waybill_protocol::remoting::AdoptableLease;
 
 use super::*;
 use crate::receipts::{
-    ChangeError, Changer, ChannelKind, Holder, LeaseChange, Mode, Policy, ReceivedLease,
+    ChangeError, Changer, Holder, LeaseChange, Mode, Policy, ReceivedLease, RenewalRule,
 };
 
 struct IdleBackend;
@@ -46,7 +47,7 @@ impl Changer for IdleBackend {
 }
 
 fn profile() -> Profile {
-    Profile::new(Some("g".into()), Arc::default(), Arc::default())
+    Profile::consumer("g")
 }
 
 /// Records liveness reports.
@@ -88,13 +89,13 @@ fn is_served(receipts: &Receipts, offset: i64) -> bool {
     let message =
         ReceivedLease { handle, message_id: String::new(), reconsume_times: 0, mode: Mode::Renew };
     let holder = Holder { client: "c", group: "g", topic: "t" };
-    !receipts.register(holder, ChannelKind::Grpc, vec![message]).client_gone
+    !receipts.register(holder, RenewalRule::Configured, vec![message]).client_gone
 }
 
 #[tokio::test]
 async fn a_returning_client_is_served_again() {
     let (sessions, receipts) = sessions();
-    let (sender, _commands) = mpsc::channel(1);
+    let sender = Arc::new(());
     sessions.register("c", profile(), 1, sender.clone()).expect("room");
     assert!(is_served(&receipts, 1));
     assert!(sessions.terminate("c"));
@@ -110,7 +111,7 @@ async fn a_returning_client_is_served_again() {
 #[tokio::test]
 async fn a_present_client_is_never_treated_as_lost() {
     let (sessions, receipts) = sessions();
-    let (sender, _commands) = mpsc::channel(1);
+    let sender = Arc::new(());
     sessions.register("c", profile(), 1, sender).expect("room");
     // The client has returned before the answer to its departure.
     sessions.release("c", None);
@@ -121,7 +122,7 @@ async fn a_present_client_is_never_treated_as_lost() {
 async fn a_call_in_flight_at_termination_does_not_revive_the_client() {
     let (report, mut told) = mpsc::unbounded_channel();
     let (sessions, _receipts) = sessions_with(Arc::new(RecordingVoucher(report)));
-    let (sender, _commands) = mpsc::channel(1);
+    let sender = Arc::new(());
     let run = sessions.clone();
     tokio::spawn(async move { run.run(CancellationToken::new()).await });
     sessions.register("c", profile(), 1, sender).expect("room");
@@ -146,7 +147,7 @@ async fn a_forward_clock_step_expires_no_client() {
     let clock = Arc::new(ManualClock::default());
     let config = Arc::new(Live::fixed(Config::default()));
     let sessions = Sessions::new(receipts.clone(), Arc::new(IdleBackend), config, clock.clone());
-    let (sender, _commands) = mpsc::channel(1);
+    let sender = Arc::new(());
     sessions.register("c", profile(), 1, sender).expect("room");
     let stop = CancellationToken::new();
     let running = tokio::spawn(sessions.clone().run(stop.clone()));
@@ -276,7 +277,7 @@ async fn the_broker_learns_the_truth_when_one_report_overtakes_another() {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
             };
-            sessions.register("c", profile(), 1, mpsc::channel(1).0).expect("room");
+            sessions.register("c", profile(), 1, Arc::new(())).expect("room");
             tokio::time::sleep(Duration::from_millis(500)).await;
             pass(closes_after_s).await;
             sessions.stream_closed("c", 1);

@@ -6,8 +6,8 @@ use futures::FutureExt;
 use waybill_protocol::grpc::v2::{ClientType, Settings};
 use waybill_protocol::lite::parent_of;
 
-use super::{lite::is_lite, metadata::GrpcCaller};
-use crate::clients::Profile;
+use super::session::ClientSettings;
+use super::{metadata::GrpcCaller, settings::is_lite};
 use crate::messaging::{Messaging, Problem};
 
 /// Checks the `client_type` of a request. An unknown value belongs to a newer protocol.
@@ -46,7 +46,7 @@ pub(super) fn check_unconfigured(
     };
     let Err(problem) = check(kind).and_then(fits_group) else { return Ok(()) };
     let own = Arc::new(Settings { client_type: Some(kind), ..Settings::default() });
-    let profile = Profile::new(None, Arc::clone(&own), own);
+    let profile = ClientSettings { merged: (*own).clone(), own }.into_profile(None);
     context
         .sessions
         .register_inferred(&caller.client_id, profile)

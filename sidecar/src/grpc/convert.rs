@@ -3,99 +3,53 @@
 mod delivered;
 mod fields;
 
-use std::net::IpAddr;
-
 use prost_types::Timestamp;
-use waybill_protocol::topic::MessageType as TopicType;
-use waybill_protocol::{
-    grpc::v2::{Encoding, Message, MessageType, SystemProperties},
-    message::{properties, properties::PropertyError, sys_flag},
-};
+use waybill_protocol::grpc::v2::{Encoding, Message, MessageType};
 
 pub(super) use self::delivered::{BodyDigest, MessageWriter};
-use super::validate;
-use crate::backend::OutgoingMessage;
-use crate::messaging::Problem;
+use super::validate::duration_ms;
+use crate::messaging::{NewMessage, Problem};
 
-/// Converts a message to its stored form. `peer` is the default born host.
-pub(super) fn outgoing(message: Message, peer: Option<IpAddr>) -> Result<OutgoingMessage, Problem> {
-    let mut system = message.system_properties.unwrap_or_default();
-    if let Some(peer) = peer.filter(|_| system.born_host.is_empty()) {
-        system.born_host = peer.to_string();
-    }
-    let keys = system
-        .keys
-        .iter()
-        .filter(|key| !key.is_empty())
-        .map(String::as_str)
-        .collect::<Vec<_>>()
-        .join(" ");
-    let delivery_ms = validate::delivery_ms(&system).map(|ms| ms.to_string()).unwrap_or_default();
-    let attempt = system
-        .delivery_attempt
-        .filter(|attempt| *attempt > 0)
-        .map(|n| n.to_string())
-        .unwrap_or_default();
-
-    // Beside another type, a priority has no effect, as in Apache.
-    let priority =
-        system.priority.filter(|_| validate::actual_type(&system) == TopicType::Priority);
-    let priority = priority.map(|level| level.to_string()).unwrap_or_default();
-
-    let transaction = system.message_type() == MessageType::Transaction;
-    // gRPC producers have no group, so the topic stands in for it, as in Apache's proxy.
-    let group = message.topic.as_ref().filter(|_| transaction).map_or("", |topic| &topic.name);
-    let recovery = system.orphaned_transaction_recovery_duration.as_ref().filter(|_| transaction);
-    let recovery = recovery
-        .map(|d| d.seconds.saturating_add(i64::from(d.nanos > 0)).to_string())
-        .unwrap_or_default();
-
-    let own = [
-        (properties::TRAN_MSG, if transaction { "true" } else { "" }),
-        (properties::PGROUP, group),
-        (properties::CHECK_IMMUNITY_TIME_IN_SECONDS, &recovery),
-        (properties::TAGS, system.tag()),
-        (properties::KEYS, &keys),
-        (properties::UNIQ_KEY, &system.message_id),
-        (properties::TIMER_DELIVER_MS, &delivery_ms),
-        (properties::RECONSUME_TIME, &attempt),
-        (properties::SHARDING_KEY, system.message_group()),
-        (properties::PRIORITY, &priority),
-        (properties::LITE_TOPIC, system.lite_topic()),
-        (properties::TRACE_CONTEXT, system.trace_context()),
-        (properties::BORN_HOST, &system.born_host),
-    ];
-    let user = message.user_properties.iter().map(|(key, value)| (key.as_str(), value.as_str()));
-    // An empty system property means "not set".
-    let all = user.chain(own.into_iter().filter(|(_, value)| !value.is_empty()));
-    let properties = properties::encode(all).map_err(|error| match error {
-        PropertyError::TooLong(_) => Problem::PropertiesTooLarge,
-        PropertyError::EmptyName | PropertyError::Separator(_) => {
-            Problem::TextControl("a property")
+/// The digest is ignored, as in Apache's proxy: consumers get one computed from the stored body.
+/// The declared type matters only for transactions.
+impl From<Message> for NewMessage {
+    fn from(message: Message) -> Self {
+        let topic = message.topic.map(|topic| topic.name).unwrap_or_default();
+        let Some(system) = message.system_properties else {
+            let malformed = Some(Box::new(Problem::NoSystemProperties));
+            return Self { topic, body: message.body, malformed, ..Self::default() };
+        };
+        let encoding = Encoding::try_from(system.body_encoding);
+        Self {
+            topic,
+            body: message.body,
+            user_properties: message.user_properties,
+            is_compressed: encoding == Ok(Encoding::Gzip),
+            is_half: system.message_type() == MessageType::Transaction,
+            message_id: system.message_id,
+            tag: system.tag.unwrap_or_default(),
+            keys: system.keys,
+            message_group: system.message_group.unwrap_or_default(),
+            lite_topic: system.lite_topic.unwrap_or_default(),
+            priority: system.priority,
+            due_ms: system.delivery_timestamp.map(epoch_ms),
+            recovery_ms: system.orphaned_transaction_recovery_duration.map(recovery_ms),
+            delivery_attempt: system.delivery_attempt.unwrap_or_default(),
+            born_ms: system.born_timestamp.map_or(0, epoch_ms),
+            born_host: system.born_host,
+            trace_context: system.trace_context.unwrap_or_default(),
+            malformed: encoding.err().map(|_| Problem::BodyEncoding(system.body_encoding).into()),
         }
-    })?;
-    Ok(OutgoingMessage { body: message.body, properties })
+    }
 }
 
-/// Returns the system flags to store with a message.
-#[must_use]
-pub(super) fn sys_flag_of(system: &SystemProperties) -> i32 {
-    let compressed =
-        if system.body_encoding() == Encoding::Gzip { sys_flag::COMPRESSED } else { 0 };
-    let half = if system.message_type() == MessageType::Transaction {
-        sys_flag::TRANSACTION_PREPARED
-    } else {
-        0
-    };
-    compressed | half
+/// Keeps even the smallest fraction of a second, because the stored form rounds up.
+fn recovery_ms(duration: prost_types::Duration) -> i64 {
+    duration_ms(&duration).saturating_add((1..1_000_000).contains(&duration.nanos).into())
 }
 
-/// Returns the creation time in milliseconds since the epoch, defaulting to `now_ms`.
-#[must_use]
-pub(super) fn born_ms(system: &SystemProperties, now_ms: i64) -> i64 {
-    let Some(born) = &system.born_timestamp else { return now_ms };
-    let ms = born.seconds.saturating_mul(1_000).saturating_add(i64::from(born.nanos / 1_000_000));
-    if ms > 0 { ms } else { now_ms }
+fn epoch_ms(at: Timestamp) -> i64 {
+    at.seconds.saturating_mul(1_000).saturating_add(i64::from(at.nanos / 1_000_000))
 }
 
 /// Converts milliseconds since the epoch to a timestamp.
@@ -110,13 +64,28 @@ mod tests {
     use md5::{Digest as _, Md5};
     use prost::Message as _;
     use waybill_protocol::grpc::v2::{
-        DeadLetterQueue, DigestType, ReceiveMessageResponse, Resource,
+        DeadLetterQueue, DigestType, ReceiveMessageResponse, Resource, SystemProperties,
         receive_message_response::Content,
     };
-    use waybill_protocol::message::StoredMessage;
+    use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 
     use super::*;
-    use crate::backend::PoppedMessage;
+    use crate::backend::{OutgoingMessage, PoppedMessage};
+
+    fn outgoing(
+        message: Message,
+        peer: Option<std::net::IpAddr>,
+    ) -> Result<OutgoingMessage, Problem> {
+        NewMessage::from(message).take_outgoing(peer)
+    }
+
+    fn new_message(system: &SystemProperties) -> NewMessage {
+        Message { system_properties: Some(system.clone()), ..Message::default() }.into()
+    }
+
+    fn born_ms(system: &SystemProperties, now_ms: i64) -> i64 {
+        new_message(system).born_ms_or(now_ms)
+    }
 
     fn incoming(popped: PoppedMessage, body_max: usize) -> Message {
         let (topic, mut out) = (Resource { name: "t".into(), ..Resource::default() }, Vec::new());
@@ -260,7 +229,7 @@ mod tests {
     #[test]
     fn gzip_is_labelled_and_left_alone_and_what_clients_cannot_read_is_decompressed() {
         let gzip = SystemProperties { body_encoding: Encoding::Gzip.into(), ..Default::default() };
-        assert_eq!(sys_flag_of(&gzip), sys_flag::COMPRESSED);
+        assert_eq!(new_message(&gzip).sys_flag(), sys_flag::COMPRESSED);
         let gzip = "1f8b0800000000000003cb48cdc9c9070086a6103605000000";
         let zlib = "785ecb48cdc9c90700062c0215";
         let got = |flag: i32, digits: &str, body_max: usize| {

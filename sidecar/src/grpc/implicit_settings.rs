@@ -14,7 +14,8 @@ use waybill_protocol::grpc::v2::{
 use waybill_protocol::lite::parent_of;
 
 use super::metadata::GrpcCaller;
-use crate::clients::{Profile, merge};
+use super::{session::ClientSettings, settings::merge};
+use crate::clients::Profile;
 use crate::limits;
 use crate::messaging::{Messaging, Problem};
 
@@ -39,17 +40,11 @@ pub(super) async fn profile(
     }
     let known = context.messages.group_config(group, Some(topic)).await?;
     let own = settings_of((group, topic), request, parent_of(&known.attributes).is_some());
-    let merged = Arc::new(merge(&own, &known, &context.config.get()));
+    let merged = merge(&own, &known, &context.config.get());
+    let settings = ClientSettings { own: Arc::new(own), merged };
     // A receive reveals only one of the subscribed topics.
-    let profile = Profile {
-        subscribed: "".into(),
-        ..Profile::new(Some(group.into()), Arc::new(own), merged)
-    };
-    context
-        .sessions
-        .register_inferred(&caller.client_id, profile.clone())
-        .map_err(|_full| Problem::TooManyClients)?;
-    context.record_activity(caller)?;
+    let profile = Profile { subscribed: "".into(), ..settings.into_profile(Some(group.into())) };
+    context.join(caller, profile.clone())?;
     tracing::info!(
         client_id = caller.client_id,
         group,

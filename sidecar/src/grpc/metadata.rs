@@ -7,10 +7,9 @@ use std::time::Duration;
 use hyper::HeaderMap;
 
 use super::convert::BodyDigest;
-use crate::access::{Access, CallerIdentity};
-use crate::limits;
+use crate::access::CallerIdentity;
 use crate::link::Link;
-use crate::messaging::{Caller, Problem};
+use crate::messaging::{Caller, Messaging, Problem};
 
 /// Clients before this version do not know ILLEGAL_POLLING_TIME.
 const POLLING_TIME_SINCE: &str = "5.0.3";
@@ -19,7 +18,7 @@ const POLLING_TIME_SINCE: &str = "5.0.3";
 #[derive(Debug)]
 pub(super) struct GrpcCaller {
     /// The part that every protocol has. Its client id is `x-mq-client-id`.
-    caller: Caller,
+    pub(super) caller: Caller,
     /// Whether `x-mq-client-version` predates ILLEGAL_POLLING_TIME.
     is_old: bool,
     /// Whether `x-mq-language` names the C++ client.
@@ -81,11 +80,11 @@ impl GrpcCaller {
     pub(super) fn admit(
         metadata: &HeaderMap,
         link: Arc<Link>,
-        access: &Access,
+        context: &Messaging,
     ) -> Result<Self, Problem> {
         let headers = Headers::of(metadata);
         let identity =
-            access.authenticate(headers.authorization.as_deref(), headers.date_time.as_deref())?;
+            context.authenticate(headers.authorization.as_deref(), headers.date_time.as_deref())?;
         Self::read(&headers, identity, link)
     }
 
@@ -96,15 +95,9 @@ impl GrpcCaller {
         link: Arc<Link>,
     ) -> Result<Self, Problem> {
         let client_id = headers.client_id.as_deref().unwrap_or_default().trim();
-        if client_id.is_empty() {
-            return Err(Problem::ClientIdRequired);
-        }
-        if client_id.len() > limits::CLIENT_ID_BYTES {
-            return Err(Problem::ClientIdTooLong);
-        }
         let language = headers.language.as_deref().unwrap_or_default();
         Ok(Self {
-            caller: Caller { client_id: client_id.to_owned(), identity, link },
+            caller: Caller::new(client_id, identity, link)?,
             is_old: headers.version.as_deref().is_none_or(|version| version < POLLING_TIME_SINCE),
             cpp: language.eq_ignore_ascii_case("cpp"),
             python: language.eq_ignore_ascii_case("python"),
@@ -142,6 +135,7 @@ fn parse_timeout(text: &str) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits;
 
     fn caller(pairs: &[(&'static str, &str)]) -> Result<GrpcCaller, Problem> {
         let mut map = HeaderMap::new();

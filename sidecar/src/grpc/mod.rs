@@ -6,20 +6,23 @@
 
 pub mod call;
 mod client_kinds;
+mod client_metrics;
 mod convert;
 pub mod decompress;
-pub mod direct;
 mod errors;
 pub mod framing;
 mod implicit_settings;
 mod lite;
 mod metadata;
+mod namespace;
 mod permissions;
 mod resource_names;
 mod rpc;
 mod scaler;
 mod server;
 mod service;
+mod session;
+mod settings;
 mod transaction_checks;
 mod validate;
 

@@ -1,4 +1,4 @@
-//! The permissions that each request requires. Names include their namespace.
+//! The permissions for requests that the core does not admit. Names include their namespace.
 
 use waybill_protocol::grpc::v2::{self, Resource, settings::PubSub};
 
@@ -40,35 +40,12 @@ macro_rules! needs {
 needs! {
     QueryRouteRequest: topic(topic, EITHER);
     QueryAssignmentRequest: topic(topic, SUB), group(group);
-    AckMessageRequest: topic(topic, SUB), group(group);
-    ForwardMessageToDeadLetterQueueRequest: topic(topic, SUB), group(group);
     ChangeInvisibleDurationRequest: topic(topic, SUB), group(group);
     SyncLiteSubscriptionRequest: topic(topic, SUB), group(group);
     EndTransactionRequest: topic(topic, PUB);
     RecallMessageRequest: topic(topic, PUB);
     HeartbeatRequest: group(group);
     NotifyClientTerminationRequest: group(group);
-}
-
-impl RequiredPermissions for v2::SendMessageRequest {
-    fn required_permissions(&self) -> Vec<Need<'_>> {
-        let mut needs: Vec<Need<'_>> = Vec::new();
-        // Valid calls have a single topic, so skipping consecutive duplicates is enough.
-        for need in self.messages.iter().filter_map(|message| topic(message.topic.as_ref(), PUB)) {
-            if needs.last() != Some(&need) {
-                needs.push(need);
-            }
-        }
-        needs
-    }
-}
-
-impl RequiredPermissions for v2::ReceiveMessageRequest {
-    fn required_permissions(&self) -> Vec<Need<'_>> {
-        let queue = self.message_queue.as_ref();
-        let topic = topic(queue.and_then(|queue| queue.topic.as_ref()), SUB);
-        [topic, group(self.group.as_ref())].into_iter().flatten().collect()
-    }
 }
 
 impl RequiredPermissions for v2::Settings {

@@ -5,8 +5,8 @@ use waybill_protocol::{
     names::validate_namespace,
 };
 
+use crate::grpc::namespace;
 use crate::messaging::{Problem, ResourceKind};
-use crate::namespace;
 
 /// A request that names topics or groups.
 pub(super) trait ResourceNames {

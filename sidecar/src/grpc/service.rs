@@ -67,14 +67,26 @@ impl MessagingService {
                     self.finish($method, began, result)
                 })
             };
+            // The core admits these calls itself.
+            ($method:literal, $answer:path) => {
+                call::respond(async move {
+                    let (caller, mut request) = self.read(call).await?;
+                    let began = Instant::now();
+                    let result = match resolve(caller, &mut request) {
+                        Ok(caller) => $answer(&self.context, &caller, request).await,
+                        Err(problem) => Err(problem),
+                    };
+                    self.finish($method, began, result)
+                })
+            };
         }
         match method(&head.uri) {
-            "SendMessage" => unary!("SendMessage", Producer, send_message::answer),
-            "AckMessage" => unary!("AckMessage", Consumer, ack_message::answer),
+            "SendMessage" => unary!("SendMessage", send_message::answer),
+            "AckMessage" => unary!("AckMessage", ack_message::answer),
             "ReceiveMessage" => call::respond(self.receive(call)),
             "ChangeInvisibleDuration" => call::respond(self.change(call)),
             "Telemetry" => call::respond(async move {
-                let caller = GrpcCaller::admit(&call.headers, call.link, &self.context.access)
+                let caller = GrpcCaller::admit(&call.headers, call.link, &self.context)
                     .map_err(|problem| problem.stream_error())?;
                 Ok(call::streaming(telemetry::answer(&self.context, caller, call.requests)))
             }),
@@ -84,7 +96,7 @@ impl MessagingService {
             "EndTransaction" => unary!("EndTransaction", Producer, end_transaction::answer),
             "RecallMessage" => unary!("RecallMessage", Producer, recall_message::answer),
             "ForwardMessageToDeadLetterQueue" => {
-                unary!("ForwardMessageToDeadLetterQueue", Producer, forward_to_dlq::answer)
+                unary!("ForwardMessageToDeadLetterQueue", forward_to_dlq::answer)
             }
             "NotifyClientTermination" => {
                 unary!("NotifyClientTermination", Client, notify_client_termination::answer)
@@ -110,7 +122,7 @@ impl MessagingService {
         call: Call,
     ) -> Result<(Authenticated, Q), tonic::Status> {
         let request = call.requests.single().await?;
-        Ok((GrpcCaller::admit(&call.headers, call.link, &self.context.access), request))
+        Ok((GrpcCaller::admit(&call.headers, call.link, &self.context), request))
     }
 
     /// Admits a call and checks its request.
@@ -122,41 +134,31 @@ impl MessagingService {
     ) -> Result<(GrpcCaller, Permit), Problem> {
         let caller = caller?;
         let permit = self.context.call_limits.call(family)?;
-        self.check(&caller, request)?;
+        self.context.record_activity(&caller)?;
+        request.resolve(&caller.namespace)?;
+        self.context.access.authorize(&caller.identity, request.required_permissions())?;
         Ok((caller, permit))
     }
 
-    /// Records the caller's activity, resolves the namespaces in a request and authorizes it.
-    fn check<Q: ResourceNames + RequiredPermissions>(
-        &self,
-        caller: &GrpcCaller,
-        request: &mut Q,
-    ) -> Result<(), Problem> {
-        self.context.record_activity(caller)?;
-        request.resolve(&caller.namespace)?;
-        Ok(self.context.access.authorize(&caller.identity, request.required_permissions())?)
-    }
-
     async fn receive(self, call: Call) -> Reply {
-        let (caller, request) = self.read(call).await?;
+        let (caller, mut request) = self.read(call).await?;
+        let caller = resolve(caller, &mut request);
         Ok(call::framed(receive_message::answer(&self.context, caller, request).await))
     }
 
-    /// Dispatches ChangeInvisibleDuration, whose handler deals with the call limit itself.
+    /// Dispatches ChangeInvisibleDuration, whose response always has a handle.
     async fn change(self, call: Call) -> Reply {
         let (caller, mut request) = self.read::<v2::ChangeInvisibleDurationRequest>(call).await?;
-        let (began, handle) = (Instant::now(), request.receipt_handle.clone());
+        let began = Instant::now();
         let change = async {
-            let caller = caller?;
-            let permit = self.context.call_limits.call(Family::Consumer);
-            self.check(&caller, &mut request)?;
-            change_invisible_duration::answer(&self.context, &caller, request, permit).await
+            let caller = resolve(caller, &mut request)?;
+            change_invisible_duration::answer(&self.context, &caller, &request).await
         };
         let result = AssertUnwindSafe(change).catch_unwind().await.unwrap_or(Err(Problem::Defect));
         let answer = result.unwrap_or_else(|problem| v2::ChangeInvisibleDurationResponse {
             status: Some(problem.status()),
             // Clients adopt the handle from any response, even an error, so echo theirs.
-            receipt_handle: handle,
+            receipt_handle: request.receipt_handle,
         });
         self.finish("ChangeInvisibleDuration", began, Ok(answer))
     }
@@ -183,6 +185,13 @@ impl MessagingService {
         );
         Err(tonic::Status::unimplemented(format!("Method {SERVICE}/{method} is unimplemented")))
     }
+}
+
+/// Resolves the namespaces in the request of an authenticated caller.
+fn resolve(caller: Authenticated, request: &mut impl ResourceNames) -> Authenticated {
+    let caller = caller?;
+    request.resolve(&caller.namespace)?;
+    Ok(caller)
 }
 
 /// Returns the method that a call names, or "" if it is not a call to this service.

@@ -24,9 +24,9 @@ use super::convert::{BodyDigest, MessageWriter};
 use super::errors;
 use crate::backend::{Announcer, MessageService};
 use crate::clients::Sessions;
+use crate::grpc::namespace;
 use crate::limits;
 use crate::messaging::Metrics;
-use crate::namespace;
 
 /// Announces producers to brokers and forwards transaction checks to them.
 pub struct TransactionChecks {
@@ -142,7 +142,7 @@ impl TransactionChecks {
     /// Sends a check to the topic's next available producer in round-robin order.
     fn dispatch(&self, check: &TransactionCheck) -> DispatchOutcome {
         let topic = &check.id.topic;
-        let producers = self.sessions.producers_of(topic);
+        let producers = super::session::producers_of(&self.sessions, topic);
         let first = check.rotation % producers.len().max(1);
         let mut outcome = DispatchOutcome::Never;
         for (called, sender) in producers.iter().cycle().skip(first).take(producers.len()) {

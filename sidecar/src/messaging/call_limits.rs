@@ -12,11 +12,11 @@ use super::problem::Problem;
 use crate::limits;
 
 /// Admits one call until dropped.
-pub type Permit = OwnedSemaphorePermit;
+pub(crate) type Permit = OwnedSemaphorePermit;
 
 /// Groups of calls with separate limits, so that one cannot starve another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Family {
+pub(crate) enum Family {
     /// QueryRoute, QueryAssignment.
     Route,
     /// SendMessage, ForwardMessageToDeadLetterQueue, RecallMessage, EndTransaction.

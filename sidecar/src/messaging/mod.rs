@@ -2,12 +2,23 @@
 //!
 //! An adapter parses a request, authenticates its [`Caller`], calls [`Messaging`] and encodes the
 //! result or the [`Problem`]. It has no loop, lease table or limit of its own.
+//!
+//! [`Messaging::send`], [`Messaging::admit_receive`] and [`Messaging::settle`] apply the call
+//! limits, permissions and rules for names themselves. Names include their namespace.
 
 mod call_limits;
+mod caller;
+pub mod direct;
+pub(crate) mod lite;
 mod metrics;
+pub(crate) mod new_message;
 pub mod permissions;
 mod problem;
+mod receive;
 mod resets;
+pub mod rules;
+mod send;
+mod settle;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +28,24 @@ use waybill_ops::{clock::Clock, config::Live};
 use waybill_protocol::remoting::RetrySchedule;
 
 use self::call_limits::CallLimits;
-pub use self::call_limits::{Family, Permit};
+pub(crate) use self::call_limits::{Family, Permit};
+pub use self::caller::{Caller, Subscription};
 pub use self::metrics::Metrics;
+pub use self::new_message::NewMessage;
 pub use self::problem::{Problem, ResourceKind};
+pub use self::receive::{Delivery, LeaseSource, Receive, ReceivePermit};
+pub(crate) use self::receive::{PopRelay, RelayTerms, RelayedReceive, max_attempts};
 use self::resets::StreamResets;
-use crate::access::{Access, CallerIdentity};
+pub use self::send::SentMessage;
+pub(crate) use self::settle::LeaseUpdate;
+pub use self::settle::{AttemptCount, Outcome, RetryDelay};
+use crate::access::Access;
 use crate::backend::MessageService;
+pub use crate::backend::{Filter, FilterKind, PoppedMessage};
+pub use crate::clients::Profile;
 use crate::clients::Sessions;
 use crate::config::Config;
 use crate::limits;
-use crate::link::Link;
 use crate::receipts::{Holder, Receipts};
 
 /// The dependencies of [`Messaging`].
@@ -67,17 +86,6 @@ pub struct Messaging {
     pub(crate) resets: StreamResets,
 }
 
-/// The authenticated origin of a call.
-#[derive(Clone, Debug, Default)]
-pub struct Caller {
-    /// The identity of the client everywhere, and the holder of its leases.
-    pub client_id: String,
-    /// The identity used for access control.
-    pub identity: CallerIdentity,
-    /// The connection that the call came over.
-    pub link: Arc<Link>,
-}
-
 impl Messaging {
     /// Creates the core that all adapters of a sidecar share.
     #[must_use]
@@ -95,25 +103,6 @@ impl Messaging {
             call_limits: CallLimits::default(),
             resets: StreamResets::default(),
         })
-    }
-
-    /// Checks that the user may use this client id, which requires access to that client's group.
-    pub(crate) fn authorize_client_id(&self, caller: &Caller) -> Result<(), Problem> {
-        if !self.access.is_enabled() {
-            return Ok(());
-        }
-        let group = self.sessions.profile(&caller.client_id).and_then(|profile| profile.group);
-        Ok(self.access.authorize(&caller.identity, group.as_deref().map(permissions::in_group))?)
-    }
-
-    /// Records the call as a sign of life of its client.
-    ///
-    /// This needs authorization: a user who could keep another's dead client alive would block its
-    /// messages.
-    pub(crate) fn record_activity(&self, caller: &Caller) -> Result<(), Problem> {
-        self.authorize_client_id(caller)?;
-        self.sessions.record_activity_on(&caller.client_id, Some(&caller.link));
-        Ok(())
     }
 
     /// Returns the group's retry delay for a message with this many earlier deliveries.

@@ -19,7 +19,7 @@ use super::{
     shared::Shared,
     ticket::{AckTicket, ChangeTicket, Ticket},
     types::{
-        ChannelKind, DrainPolicy, DrainReport, Holder, Offer, ReceivedLease, Registration, Stats,
+        DrainPolicy, DrainReport, Holder, Offer, ReceivedLease, Registration, RenewalRule, Stats,
     },
 };
 use crate::batching::Cause;
@@ -63,10 +63,10 @@ impl Receipts {
     pub fn register(
         &self,
         holder: Holder<'_>,
-        kind: ChannelKind,
+        rule: RenewalRule,
         received: Vec<ReceivedLease>,
     ) -> Registration {
-        self.registering(holder, |core, now| core.register(now, holder, kind, &received))
+        self.registering(holder, |core, now| core.register(now, holder, rule, &received))
     }
 
     /// Like [`Self::register`], but registers nothing unless [`Self::admits`] allows it.
@@ -74,7 +74,7 @@ impl Receipts {
     pub fn register_offer(
         &self,
         holder: Holder<'_>,
-        kind: ChannelKind,
+        rule: RenewalRule,
         received: &[ReceivedLease],
         offer: Offer<'_>,
     ) -> Option<Registration> {
@@ -82,7 +82,7 @@ impl Receipts {
             if !core.admits(now, holder.client, offer) {
                 return None;
             }
-            let registered = core.register(now, holder, kind, received);
+            let registered = core.register(now, holder, rule, received);
             if let Some(max) = offer.leases_max {
                 core.limit_load(holder, received, max);
             }
@@ -216,22 +216,22 @@ impl Receipts {
     pub fn release_undelivered(
         &self,
         holder: Holder<'_>,
-        kind: ChannelKind,
+        rule: RenewalRule,
         handles: Vec<ReceiptHandle>,
     ) {
-        self.shared.with(|core, now| core.release_undelivered(now, holder, kind, handles));
+        self.shared.with(|core, now| core.release_undelivered(now, holder, rule, handles));
     }
 
     /// Releases messages that a client cannot read, as if it had nacked them for `delay_ms`.
     pub fn release_with_backoff(
         &self,
         holder: Holder<'_>,
-        kind: ChannelKind,
+        rule: RenewalRule,
         handles: Vec<ReceiptHandle>,
         delay_ms: i64,
     ) {
         self.shared.with(|core, now| {
-            core.release_with_backoff(now, holder, kind, handles, now.saturating_add(delay_ms));
+            core.release_with_backoff(now, holder, rule, handles, now.saturating_add(delay_ms));
         });
     }
 
@@ -333,21 +333,22 @@ impl Receipts {
         intent: Intent,
         nack: Option<i64>,
     ) -> Ticket {
-        let Some((mut begun, mut wait)) = self.shared.begin(holder, &client_handle, intent) else {
+        let Some((mut operation, mut wait)) = self.shared.begin(holder, &client_handle, intent)
+        else {
             return Ticket::of_unknown(client_handle);
         };
-        let id = begun.id;
+        let id = operation.id;
         // Create the ticket before waiting, so that cancelling the call unblocks the handle.
-        let mut ticket = Ticket::waiting(self.shared.clone(), begun.clone(), nack);
+        let mut ticket = Ticket::waiting(self.shared.clone(), operation.clone(), nack);
         while let Some(wakeup) = wait {
-            ticket.handle = wakeup.await.unwrap_or(begun.handle);
+            ticket.handle = wakeup.await.unwrap_or(operation.handle);
             let Some(again) = self.shared.resume(id, intent) else {
                 ticket.release();
                 return ticket;
             };
-            (begun, wait) = again;
+            (operation, wait) = again;
         }
-        ticket.enter(intent, begun.handle);
+        ticket.enter(intent, operation.handle);
         ticket
     }
 }

@@ -6,7 +6,7 @@ pub use waybill_ops::config::sidecar::{
 
 use waybill_protocol::remoting::GroupOverrides;
 
-use super::types::{ChannelKind, Mode};
+use super::types::{Mode, RenewalRule};
 use crate::config::Config;
 
 /// Settings; all may change at run time. Durations in milliseconds.
@@ -106,9 +106,8 @@ pub fn group_lease_ms(config: &Config, consume_timeout_minutes: i64) -> i64 {
 ///
 /// Remoting clients are always renewed. Otherwise the group's setting overrides the sidecar's.
 #[must_use]
-pub fn initial_lease(kind: ChannelKind, settings: &LeaseSettings) -> (Mode, i64) {
-    let renew =
-        kind == ChannelKind::Remoting || settings.group_renew.unwrap_or(settings.grpc_renew);
+pub fn initial_lease(rule: RenewalRule, settings: &LeaseSettings) -> (Mode, i64) {
+    let renew = rule == RenewalRule::Always || settings.group_renew.unwrap_or(settings.grpc_renew);
     let longest = settings.max_invisible_ms.max(1);
     if renew {
         (Mode::Renew, settings.default_invisible_ms.clamp(1, longest))

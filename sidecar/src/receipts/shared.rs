@@ -29,16 +29,16 @@ struct State {
 }
 
 /// Yields the newest handle when an operation may retry; `None` if it need not wait.
-pub(super) type Wait = Option<oneshot::Receiver<ReceiptHandle>>;
+pub(super) type HandleWakeup = Option<oneshot::Receiver<ReceiptHandle>>;
 
 impl State {
-    fn add_waiter(&mut self, begun: PendingOperation) -> (PendingOperation, Wait) {
-        let wait = begun.wait.then(|| {
+    fn add_waiter(&mut self, operation: PendingOperation) -> (PendingOperation, HandleWakeup) {
+        let wait = operation.wait.then(|| {
             let (sender, receiver) = oneshot::channel();
-            self.waiters.entry(begun.id).or_default().push(sender);
+            self.waiters.entry(operation.id).or_default().push(sender);
             receiver
         });
-        (begun, wait)
+        (operation, wait)
     }
 
     /// Wakes a lease's waiters, which use `newest` if the lease is no longer tracked.
@@ -133,23 +133,27 @@ impl Shared {
         self.progress.notify_waiters();
     }
 
-    /// Begins an ack or change, with a [`Wait`] if it cannot proceed yet.
+    /// Begins an ack or change, with a [`HandleWakeup`] if it cannot proceed yet.
     pub(super) fn begin(
         &self,
         holder: Holder<'_>,
         handle: &ReceiptHandle,
         intent: Intent,
-    ) -> Option<(PendingOperation, Wait)> {
+    ) -> Option<(PendingOperation, HandleWakeup)> {
         let mut state = self.state.lock();
-        let begun = state.core.begin(holder, Lookup::Handle(handle), intent)?;
-        Some(state.add_waiter(begun))
+        let operation = state.core.begin(holder, Lookup::Handle(handle), intent)?;
+        Some(state.add_waiter(operation))
     }
 
     /// Retries a waiting operation. Returns `None` if the lease is no longer tracked.
-    pub(super) fn resume(&self, id: Id, intent: Intent) -> Option<(PendingOperation, Wait)> {
+    pub(super) fn resume(
+        &self,
+        id: Id,
+        intent: Intent,
+    ) -> Option<(PendingOperation, HandleWakeup)> {
         let mut state = self.state.lock();
-        let begun = state.core.resume(id, intent)?;
-        Some(state.add_waiter(begun))
+        let operation = state.core.resume(id, intent)?;
+        Some(state.add_waiter(operation))
     }
 
     /// Applies the end of an ack or change and wakes its waiters.

@@ -30,11 +30,15 @@ pub(super) struct Ticket {
 }
 
 impl Ticket {
-    pub(super) fn waiting(shared: Arc<Shared>, begun: PendingOperation, nack: Option<i64>) -> Self {
+    pub(super) fn waiting(
+        shared: Arc<Shared>,
+        operation: PendingOperation,
+        nack: Option<i64>,
+    ) -> Self {
         Self {
-            tracked: Some((shared, begun.id)),
+            tracked: Some((shared, operation.id)),
             stage: Stage::Waiting,
-            handle: begun.handle,
+            handle: operation.handle,
             nack,
         }
     }

@@ -2,13 +2,13 @@
 
 use waybill_protocol::handle::ReceiptHandle;
 
-/// A client's protocol, which decides whether `enableGrpcChannelReceiptHandleRenew` applies.
+/// Whether `enableGrpcChannelReceiptHandleRenew` applies to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum ChannelKind {
-    /// A gRPC client.
-    Grpc,
-    /// A remoting client, whose leases are always renewed.
-    Remoting,
+pub enum RenewalRule {
+    /// It does, unless the group overrides it.
+    Configured,
+    /// The leases are always renewed, as those of remoting clients are.
+    Always,
 }
 
 /// A lease's renewal mode. It is fixed at the pop, even if the settings change later.

@@ -3,10 +3,9 @@
 //! The sidecar tracks only the leases of these clients. Each client connection gets its own
 //! connections to the brokers, so brokers see every member of a group, whichever sidecar it uses.
 
+mod consumers;
 mod query;
 mod relay;
-mod renewal;
-mod slots;
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,7 +14,6 @@ use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use waybill_net::accept::{NewConnection, Overflow, accept_loop};
 use waybill_net::listen::{canonical, listen};
@@ -23,18 +21,15 @@ use waybill_net::remoting::client::TlsProvider;
 use waybill_net::remoting::route_memory::RouteMemory;
 use waybill_net::remoting::server;
 use waybill_net::tls::{TlsDetector, first_byte};
-use waybill_ops::config::{ConfigError, Live};
+use waybill_ops::config::ConfigError;
 use waybill_protocol::remoting::DEFAULT_MAX_FRAME;
 
 use self::relay::Relay;
-use crate::access::Access;
 use crate::backend::routes::Routes;
-use crate::backend::{
-    MessageService, RemoteTransport, SigningTransport, Transport, remote_options, tls_provider,
-};
+use crate::backend::{RemoteTransport, SigningTransport, Transport, remote_options, tls_provider};
 use crate::config::Config;
 use crate::limits;
-use crate::receipts::Receipts;
+use crate::messaging::Messaging;
 use crate::serve::{Limits, Tls};
 
 const CONNECTION_LIMITS: server::Limits = server::Limits {
@@ -57,47 +52,29 @@ pub(crate) fn bind(config: &Config) -> io::Result<Option<TcpListener>> {
 
 /// The state that all remoting connections share.
 pub(crate) struct RemotingPort {
-    config: Arc<Live<Config>>,
-    access: Access,
+    core: Arc<Messaging>,
     routes: Routes,
     route_memory: RouteMemory,
-    messages: MessageService,
-    receipts: Receipts,
-    /// Stops new pops.
-    draining: CancellationToken,
     broker_tls: TlsProvider,
     signing: Option<SigningTransport>,
-    stop: CancellationToken,
 }
 
 impl RemotingPort {
-    /// Creates a port that serves until `stop`.
+    /// Creates a port that serves until the core stops.
     ///
     /// # Errors
     /// The file at `brokerCredentialsPath` cannot be used.
-    pub(crate) fn new(
-        config: Arc<Live<Config>>,
-        access: Access,
-        messages: MessageService,
-        receipts: Receipts,
-        draining: CancellationToken,
-        stop: CancellationToken,
-    ) -> Result<Self, ConfigError> {
-        let (now, broker_tls) = (config.get(), tls_provider(Arc::clone(&config)));
+    pub(crate) fn new(core: Arc<Messaging>) -> Result<Self, ConfigError> {
+        let now = core.config.get();
         let mut port = Self {
-            config,
-            access,
-            routes: messages.routes(),
+            routes: core.messages.routes(),
             route_memory: RouteMemory::default(),
-            messages,
-            receipts,
-            draining,
-            broker_tls,
+            broker_tls: tls_provider(Arc::clone(&core.config)),
             signing: None,
-            stop,
+            core,
         };
         if !now.broker_credentials_path.is_empty() {
-            let (file, stop) = (&now.broker_credentials_path, port.stop.clone());
+            let (file, stop) = (&now.broker_credentials_path, port.core.stop.clone());
             port.signing = Some(SigningTransport::new(port.new_transport(), file, stop)?);
         }
         Ok(port)
@@ -123,7 +100,7 @@ impl RemotingPort {
         };
         let accepting =
             accept_loop(&listener, limits.connections, Overflow::Reject(&reject), spawn);
-        port.stop.run_until_cancelled(accepting).await;
+        port.core.stop.run_until_cancelled(accepting).await;
         drop(listener);
         tasks.close();
         // Clients repeat unanswered requests through another sidecar.
@@ -141,14 +118,14 @@ impl RemotingPort {
         // Java clients connect to a name server long before their first request.
         let first = timeout(CONNECTION_LIMITS.idle, first_byte(&socket)).await??;
         let stream = timeout(handshake_timeout, detector.accept(socket, first)).await??;
-        let stop = self.stop.clone();
+        let stop = self.core.stop.clone();
         server::serve(stream, peer, Relay::new(self, local, peer), CONNECTION_LIMITS, stop).await;
         Ok(())
     }
 
     /// Returns a transport with connections of its own, which close when it is dropped.
     fn new_transport(&self) -> Arc<dyn Transport> {
-        let remote = RemoteTransport::new(remote_options(&self.config.get()));
+        let remote = RemoteTransport::new(remote_options(&self.core.config.get()));
         let remote =
             Arc::new(remote.with_tls(Arc::clone(&self.broker_tls)).with_responding_listener());
         match &self.signing {

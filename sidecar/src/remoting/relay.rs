@@ -17,15 +17,13 @@ use waybill_protocol::remoting::codes::{canonical, request, response};
 use waybill_protocol::remoting::{Command, MAX_EXT_FIELDS, TopicRouteData, Treatment};
 
 use super::RemotingPort;
-use super::renewal::Renewal;
+use super::consumers::{Consumers, RELAY_TIMEOUT};
 use crate::access::remoting::{Destination, Port, RequestError};
 use crate::access::{Action, CallerIdentity, Need, Resource};
 use crate::backend::{BackendError, Transport};
 use crate::config::addresses;
 use crate::limits;
 
-/// Time limit of a request to one broker or client. It exceeds the clients' own, which decide.
-const RELAY_TIMEOUT: Duration = Duration::from_secs(35);
 /// Fields that the sidecar may add: its credentials, and [`THIS_BROKER_ONLY`] or a pop's load.
 const ADDED_FIELDS: usize = 4;
 /// The largest body of a heartbeat that is kept for repeating.
@@ -46,7 +44,7 @@ pub(super) struct Relay {
     heartbeat: Mutex<Option<Command>>,
     /// Recent transaction checks with their broker's address. Go's decisions name no broker.
     checks: Mutex<VecDeque<(String, String)>>,
-    renewal: Renewal,
+    consumers: Consumers,
 }
 
 /// Identifies the half message in a transaction check and in the decision that follows it.
@@ -66,8 +64,8 @@ impl Handler for Relay {
 
     fn on_close(&self, _peer: &Peer, _by_peer: bool) {
         // When the sidecar stops, `shutdownPolicy` decides.
-        if !self.port.stop.is_cancelled() {
-            self.renewal.release_all(&self.port.receipts);
+        if !self.port.core.stop.is_cancelled() {
+            self.consumers.release_all(&self.port.core.receipts);
         }
     }
 
@@ -92,7 +90,7 @@ impl Relay {
             client: Mutex::default(),
             heartbeat: Mutex::default(),
             checks: Mutex::default(),
-            renewal: Renewal::default(),
+            consumers: Consumers::default(),
         });
         let weak: Weak<Self> = Arc::downgrade(&relay);
         relay.brokers.on_request(Arc::new(move |broker, request| {
@@ -132,7 +130,7 @@ impl Relay {
     }
 
     async fn respond(&self, peer: &Peer, mut request: Command) -> Result<Command, BackendError> {
-        let access = &self.port.access;
+        let access = &self.port.core.access;
         let (caller, plan) = match access.admit(Port::Sidecar, &mut request) {
             Ok(admitted) => admitted,
             Err(error) => return Ok(error.to_response()),
@@ -158,7 +156,7 @@ impl Relay {
             // Brokers outside `namesrvAddr` could not be found by name afterwards.
             relayed.ext.set(THIS_BROKER_ONLY, "true");
         }
-        let forwarding = self.renewal.relay(&self.port, relayed, |mut relayed| {
+        let forwarding = self.consumers.relay(&self.port.core, relayed, |mut relayed| {
             if self.port.signing.is_none() {
                 access.sign_as(&caller, &mut relayed);
             }
@@ -174,7 +172,7 @@ impl Relay {
                 Ok(RequestError::Denied(error).to_response())
             }
             () = peer.closed.cancelled() => ended(),
-            () = self.port.stop.cancelled() => ended(),
+            () = self.port.core.stop.cancelled() => ended(),
         }
     }
 
@@ -182,7 +180,7 @@ impl Relay {
         let routes = &self.port.routes;
         let name = match to {
             Destination::NameServers => {
-                let sources = addresses(&self.port.config.get().namesrv_addr);
+                let sources = addresses(&self.port.core.config.get().namesrv_addr);
                 return self.call_all(sources, request).await.map(|route| self.redirect(route));
             }
             Destination::AllBrokers => {
@@ -220,7 +218,7 @@ impl Relay {
             }
             route => route?,
         };
-        let limit = self.port.config.get().backend_request_timeout_ms.unsigned_abs();
+        let limit = self.port.core.config.get().backend_request_timeout_ms.unsigned_abs();
         let (limit, request) = (Duration::from_millis(limit), &Command { flag: 0, ..request });
         let silent = |who: &str| {
             let remark = format!("{who} does not respond, so the message may exist");
@@ -263,7 +261,7 @@ impl Relay {
 
     /// Returns the merged responses of the servers that respond in time.
     async fn call_all(&self, all: Vec<String>, request: Command) -> Result<Command, BackendError> {
-        let limit = self.port.config.get().backend_request_timeout_ms.unsigned_abs();
+        let limit = self.port.core.config.get().backend_request_timeout_ms.unsigned_abs();
         let (limit, request) = (Duration::from_millis(limit), Command { flag: 0, ..request });
         let up = all.iter().filter(|address| !self.port.routes.is_down(address));
         let calls = up.map(|address| self.brokers.call(address, request.clone(), limit));
@@ -277,7 +275,7 @@ impl Relay {
     /// Replaces the addresses in a route with the sidecar's own.
     fn redirect(&self, answer: Command) -> Command {
         let Ok(mut route) = answer.json::<TopicRouteData>() else { return answer };
-        let own = match self.port.config.get().remoting_access_addr.as_str() {
+        let own = match self.port.core.config.get().remoting_access_addr.as_str() {
             "" => self.local.to_string(),
             given if address::check(given).is_ok() => given.to_owned(),
             host => address::with_port(host, self.local.port()),
@@ -325,6 +323,6 @@ impl Relay {
             half.map(|half| half.topic).unwrap_or_default()
         });
         let need = |topic| Need { resource: Resource::Topic(topic), any_of: &[Action::Pub] };
-        self.port.access.revoked(user, topic.as_deref().map(need)).now_or_never().is_none()
+        self.port.core.access.revoked(user, topic.as_deref().map(need)).now_or_never().is_none()
     }
 }

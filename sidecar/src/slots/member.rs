@@ -170,10 +170,20 @@ impl Member {
         self.jobs.len()
     }
 
+    /// Returns the unexpired leases that nobody renews, each with its remaining time.
+    pub(super) fn unrenewed_leases(&self, now: i64) -> Vec<(LeaseKey, i64)> {
+        let unexpired = |job: &Job| {
+            // A recount gives a renewed lease an endless deadline.
+            let deadline_ms = job.deadline_ms.filter(|at| now < *at && *at < i64::MAX)?;
+            Some((job.key, deadline_ms - now))
+        };
+        self.jobs.values().filter_map(unexpired).collect()
+    }
+
     /// Returns the threads that the consumer has proved to have, if that is news.
     #[must_use]
-    pub fn learnt_threads(&self) -> Option<usize> {
-        self.window.learnt()
+    pub fn proven_threads(&self) -> Option<usize> {
+        self.window.proven_threads()
     }
 
     /// Returns whether the consumer has polled more than one topic or broker.

@@ -14,5 +14,5 @@ mod table;
 mod window;
 
 pub use self::member::{Demand, Grant, LeaseKey, Member, Recount};
-pub(crate) use self::table::{PendingRecount, SlotPoll, SlotTable, hash};
+pub(crate) use self::table::{FinishGuard, PendingRecount, SlotPoll, SlotTable, hash};
 pub use self::window::DEFAULT_THREADS;

@@ -3,8 +3,6 @@
 //! The API has no field for it, so `waybill work` names it as its platform. Other servers ignore
 //! that.
 
-use waybill_protocol::grpc::v2::Settings;
-
 const PREFIX: &str = "waybill-work/";
 
 /// The delay in the uncounted release of a job that such a worker has interrupted. Only a
@@ -17,8 +15,8 @@ pub fn platform(concurrency: u16) -> String {
     format!("{PREFIX}{concurrency}")
 }
 
-/// Returns the number that a client's settings state; at least 1.
-pub(crate) fn concurrency(settings: &Settings) -> Option<u16> {
-    let number = settings.user_agent.as_ref()?.platform.strip_prefix(PREFIX)?;
+/// Returns the number that a client's platform states; at least 1.
+pub(crate) fn concurrency(platform: &str) -> Option<u16> {
+    let number = platform.strip_prefix(PREFIX)?;
     number.parse().ok().filter(|number| *number > 0)
 }

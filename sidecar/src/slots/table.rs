@@ -104,7 +104,7 @@ impl SlotTable {
             let (member, wakeups) = &mut *member.state.lock();
             let id = member.open(elapsed_ms(self.started), demand);
             wakeups.insert(id, Arc::clone(&wakeup));
-            (id, member.learnt_threads())
+            (id, member.proven_threads())
         };
         if threads.is_some()
             && let Some(group) = self.groups.lock().by_name.get_mut(holder.group)
@@ -230,9 +230,12 @@ impl Drop for WaitGuard<'_> {
 
 impl SlotPoll {
     /// Waits until `end` for slots and reserves them. `recount` must start a task that ends soon.
+    ///
+    /// The count of a consumer that has just arrived may take until `count_end`.
     pub(crate) async fn wait(
         &self,
         end: Instant,
+        count_end: Instant,
         recount: impl Fn(PendingRecount),
     ) -> Option<Grant> {
         loop {
@@ -255,7 +258,10 @@ impl SlotPoll {
             }
             // Even a poll that must not wait for messages needs the count.
             if least_bid.is_some() {
-                self.wakeup.notified().await;
+                if Instant::now() >= count_end {
+                    return None;
+                }
+                timeout_at(count_end, self.wakeup.notified()).await.ok()?;
                 continue;
             }
             if Instant::now() >= end {
@@ -324,6 +330,11 @@ pub(crate) struct PendingRecount {
 }
 
 impl PendingRecount {
+    /// Returns the unexpired leases that nobody renews, each with its remaining time.
+    pub(crate) fn unrenewed_leases(&self) -> Vec<(LeaseKey, i64)> {
+        self.member.with(|member, now| member.unrenewed_leases(now))
+    }
+
     /// Applies the live leases, each with its remaining time, of the brokers that have answered.
     ///
     /// `epochs` has the bid, if there was one, and the highest epoch that the brokers knew.

@@ -111,7 +111,7 @@ impl Window {
     }
 
     /// Returns the threads that the group's next member should be assumed to have, if known.
-    pub(super) fn learnt(&self) -> Option<usize> {
+    pub(super) fn proven_threads(&self) -> Option<usize> {
         (self.assumed == 0 || self.parallel > self.assumed).then_some(self.parallel)
     }
 

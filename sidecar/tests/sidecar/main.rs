@@ -11,5 +11,6 @@ mod backend;
 mod batching;
 mod compatibility;
 mod grpc;
+mod messaging;
 mod receipts;
 mod slots;

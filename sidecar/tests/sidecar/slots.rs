@@ -209,7 +209,7 @@ fn one_thread_stays_busy_and_ends_up_with_few_jobs() {
         // Jobs of very different lengths can look like several threads.
         let most = if job_ms.1 > 2 * job_ms.0 || job_ms.1 < 1_000 { 12 } else { 3 };
         assert!(pool.buffer.len() <= most, "seed {seed}, {job_ms:?}: {}", pool.buffer.len());
-        assert!(pool.member.learnt_threads().is_some(), "seed {seed}, {job_ms:?}");
+        assert!(pool.member.proven_threads().is_some(), "seed {seed}, {job_ms:?}");
     }
 }
 

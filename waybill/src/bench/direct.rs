@@ -199,7 +199,6 @@ impl DirectClient {
             group: self.group.clone(),
             topic: self.topic.clone(),
             broker_name: None,
-            anywhere: false,
             max_messages: BATCH_SIZE as i32,
             invisible_ms,
             poll_ms,

@@ -101,6 +101,16 @@ impl MessageService {
         results.unwrap_or_default().into_iter().map(answered).collect()
     }
 
+    /// Makes the same request for each lease, and returns their newest handles in order.
+    pub(crate) async fn update_leases(
+        &self,
+        leases: Vec<LeaseRef>,
+        request: LeaseRequest,
+    ) -> Vec<LeaseResult> {
+        let results = self.enqueue(leases.into_iter().map(|lease| (lease, request))).await;
+        results.unwrap_or_default().into_iter().map(answered).collect()
+    }
+
     /// Acks messages that do not match their subscription.
     pub(crate) async fn ack_filtered(&self, leases: Vec<LeaseRef>) {
         let request = |lease| (lease, LeaseRequest::Ack { filtered: true });

@@ -1,9 +1,8 @@
-//! Receives messages from brokers.
+//! The requests that a receive makes to brokers. `messaging` decides when to make them.
 
-mod plan;
-pub(crate) mod pop;
-pub(crate) mod pop_anywhere;
-mod pop_in_turns;
+pub(crate) mod loads;
+mod pop;
 pub(crate) mod pop_response;
+mod recount;
 pub(crate) mod turns;
-mod within_slots;
+pub(crate) mod watch;

@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 use waybill_protocol::remoting::{
     CLIENT_LEASES, CLIENT_SLOTS, Command, Elsewhere, NAMED_BY_CLIENT, PopMessageRequestHeader,
     SLOT_EPOCH, SUBSCRIBED_TOPICS,
@@ -38,7 +41,7 @@ struct PopGuard {
 }
 
 impl MessageService {
-    /// Pops messages, waiting up to the request's `poll_ms`.
+    /// Pops messages from one broker, waiting up to the request's `poll_ms`.
     ///
     /// Cancellation safe: messages that arrive after a drop or timeout are released at once and do
     /// not count as an attempt.
@@ -47,24 +50,33 @@ impl MessageService {
     /// `TopicNotFound`, `GroupNotFound`, `NoPermission` (no readable queue, or the group may not
     /// consume), `IllegalFilter` or a retryable error.
     pub async fn pop(&self, request: PopRequest) -> Result<PopResult, BackendError> {
-        let request = Arc::new(request);
         let time_limit = self.poll_timeout(request.poll_ms);
-        let popping = async {
-            if request.anywhere {
-                let route = self.route(&request.topic).await?;
-                let brokers = route.readable_brokers().len();
-                if brokers > 1 || (brokers == 1 && route.is_partial) {
-                    return Box::pin(self.pop_anywhere(route, request, None)).await;
-                }
-            }
-            let (service, asked) = (self.clone(), Arc::clone(&request));
-            self.detached(&request, async move { service.pop_from_some_broker(&asked).await }).await
-        };
-        tokio::time::timeout(time_limit, popping).await.unwrap_or(Err(BackendError::Timeout))
+        let popping = self.pop_waiting(Arc::new(request));
+        timeout(time_limit, popping).await.unwrap_or(Err(BackendError::Timeout))
+    }
+
+    /// Like [`Self::pop`], for a caller that has a deadline of its own.
+    pub(crate) async fn pop_waiting(&self, request: Arc<PopRequest>) -> PopAnswer {
+        let (service, asked) = (self.clone(), Arc::clone(&request));
+        self.detached(&request, async move { service.pop_from_some_broker(&asked).await }).await
+    }
+
+    /// Pops from one broker with a request that does not wait. Cancellation safe.
+    pub(crate) async fn pop_at_once(
+        &self,
+        broker: &str,
+        request: &Arc<PopRequest>,
+        elsewhere: Option<Elsewhere>,
+    ) -> PopAnswer {
+        let (service, broker, asked) = (self.clone(), broker.to_owned(), Arc::clone(request));
+        let popping = self.detached(request, async move {
+            service.pop_from(&broker, &asked, elsewhere.as_ref()).await?
+        });
+        timeout(self.request_timeout(), popping).await.unwrap_or(Err(BackendError::Timeout))
     }
 
     /// Runs a pop in its own task, which releases the messages if the caller stops waiting.
-    pub(crate) fn detached(
+    fn detached(
         &self,
         request: &Arc<PopRequest>,
         popping: impl Future<Output = PopAnswer> + Send + 'static,
@@ -124,7 +136,7 @@ impl MessageService {
         Err(failure)
     }
 
-    pub(crate) async fn pop_from(
+    async fn pop_from(
         &self,
         broker: &str,
         request: &PopRequest,
@@ -183,7 +195,7 @@ impl MessageService {
     }
 
     /// Returns the timeout that catches a broker that fails to end the poll itself.
-    pub(crate) fn poll_timeout(&self, poll_ms: i64) -> Duration {
+    fn poll_timeout(&self, poll_ms: i64) -> Duration {
         millis(poll_ms).saturating_add(self.request_timeout())
     }
 

@@ -13,7 +13,7 @@ use waybill_protocol::remoting::{
 };
 use waybill_protocol::topic::MessageType;
 
-use super::plan::Loads;
+use super::loads::Loads;
 use crate::backend::error::BackendError;
 use crate::backend::service::MessageService;
 use crate::limits::VOUCH_LOOKUP;
@@ -28,7 +28,7 @@ const SKIP: (Duration, Duration) = (Duration::from_millis(500), Duration::from_s
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The permission for one pop. Dropping it ends the turn.
-pub(crate) struct Turn {
+pub(crate) struct PopPermit {
     service: MessageService,
     group: String,
     /// The broker that has given the turn, and its number. A group without limits needs none.
@@ -41,7 +41,7 @@ pub(crate) struct Turn {
     delivered: (String, u32),
 }
 
-impl Turn {
+impl PopPermit {
     /// Records the messages that a broker has leased. Call it before a pop too, with the most.
     pub(crate) fn record(&mut self, broker: &str, messages: u32) {
         self.delivered = (broker.to_owned(), messages);
@@ -53,7 +53,7 @@ impl Turn {
     }
 
     /// Ends a turn that the group's limit has left nothing, before the next try.
-    pub(crate) async fn give_way(self, end: Instant) {
+    pub(crate) async fn end_at_limit(self, end: Instant) {
         let has_ticket = self.ticket.is_some();
         drop(self);
         if !has_ticket {
@@ -62,7 +62,7 @@ impl Turn {
     }
 }
 
-impl Drop for Turn {
+impl Drop for PopPermit {
     fn drop(&mut self) {
         let Some((giver, turn)) = self.ticket.take() else { return };
         let (broker, delivered) = std::mem::take(&mut self.delivered);
@@ -104,6 +104,11 @@ impl MessageService {
         self.own_brokers().len() > 1
     }
 
+    /// Numbers the pops that take turns, for rotation.
+    pub(crate) fn next_turn_number(&self) -> usize {
+        self.inner.turns.next_pop()
+    }
+
     /// Returns the brokers that are not known to be Apache's, by name.
     fn own_brokers(&self) -> Vec<String> {
         let mut brokers = self.inner.routes.known_brokers();
@@ -118,9 +123,10 @@ impl MessageService {
         &self,
         mut query: LoadQuery,
         limits: &GroupLimits,
-        (wanted, end): (u32, Instant),
-    ) -> Option<Turn> {
-        let mut turn = Turn {
+        wanted: u32,
+        end: Instant,
+    ) -> Option<PopPermit> {
+        let mut turn = PopPermit {
             service: self.clone(),
             group: query.group.clone(),
             ticket: None,
@@ -183,7 +189,7 @@ impl MessageService {
 }
 
 /// Returns the turn with a ticket, without one if no broker gives turns, or `None` after waiting.
-async fn wait_for_ticket(mut turn: Turn, end: Instant) -> Option<Turn> {
+async fn wait_for_ticket(mut turn: PopPermit, end: Instant) -> Option<PopPermit> {
     let wait = end.saturating_duration_since(Instant::now()).clamp(TURN_WAIT.0, TURN_WAIT.1);
     let request = Command::request(own::TAKE_TURN).with_json(&TurnRequest {
         group: turn.group.clone(),

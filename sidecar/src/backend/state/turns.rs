@@ -8,13 +8,13 @@ use tokio::time::Instant;
 
 /// The state that all turns of a sidecar share.
 #[derive(Default)]
-pub(crate) struct TurnState {
+pub(crate) struct PopPermitState {
     /// The brokers that have failed, and the time until which they are not asked.
     pub(crate) skipped: Mutex<HashMap<String, Instant>>,
     pops: AtomicUsize,
 }
 
-impl TurnState {
+impl PopPermitState {
     /// Numbers the pops, for rotation.
     pub(crate) fn next_pop(&self) -> usize {
         self.pops.fetch_add(1, Ordering::Relaxed)

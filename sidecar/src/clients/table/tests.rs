@@ -1,11 +1,9 @@
-use waybill_protocol::grpc::v2::settings::PubSub;
-
 use super::*;
 
 const EXPIRED_MS: i64 = 120_000;
 
 fn profile() -> Profile {
-    Profile::new(Some("g".into()), Arc::default(), Arc::default())
+    Profile::consumer("g")
 }
 
 fn with_client() -> ClientTable<()> {
@@ -156,13 +154,8 @@ fn termination_applies_to_known_clients_only() {
 }
 
 fn producer(topics: &[&str]) -> Profile {
-    let topics = topics
-        .iter()
-        .map(|name| Resource { name: (*name).into(), ..Resource::default() })
-        .collect();
-    let publishing = waybill_protocol::grpc::v2::Publishing { topics, ..Default::default() };
-    let own = Settings { pub_sub: Some(PubSub::Publishing(publishing)), ..Settings::default() };
-    Profile::new(None, Arc::new(own), Arc::default())
+    let published = topics.iter().map(|name| (*name).to_owned()).collect();
+    Profile { published, ..Profile::default() }
 }
 
 #[test]
@@ -218,12 +211,19 @@ fn capacity_is_never_exceeded() {
 #[test]
 fn an_unconfigured_client_is_remembered_while_it_calls() {
     let (mut table, link) = (ClientTable::<()>::default(), Arc::default());
-    assert_eq!(table.record_unconfigured(1_000, "c", "g", Some(&link)), Call::First);
-    assert_eq!(table.record_unconfigured(11_000, "c", "g", Some(&link)), Call::Since(1_000));
+    assert_eq!(table.record_unconfigured(1_000, "c", "g", Some(&link)), UnconfiguredCall::First);
+    assert_eq!(
+        table.record_unconfigured(11_000, "c", "g", Some(&link)),
+        UnconfiguredCall::Since(1_000)
+    );
     table.sweep(11_000 + limits::STREAMLESS_GRACE_MS - 1, EXPIRED_MS);
     assert_eq!(table.take_report("", true).alive, ["c"]);
     assert_eq!(table.sweep(11_000 + limits::STREAMLESS_GRACE_MS, EXPIRED_MS), []);
-    assert_eq!(table.record_unconfigured(90_000, "c", "g", None), Call::First, "it came anew");
+    assert_eq!(
+        table.record_unconfigured(90_000, "c", "g", None),
+        UnconfiguredCall::First,
+        "it came anew"
+    );
     table.register(90_000, "c", profile(), None).expect("room");
     assert_eq!((table.len(), table.clients.len()), (1, 1));
 }
@@ -233,10 +233,14 @@ fn a_call_in_flight_at_termination_is_not_a_sign_of_life() {
     const OVER_MS: i64 = 1_000 + limits::TERMINATION_GRACE_MS;
     let mut table = with_client();
     assert!(table.terminate(1_000, "c"));
-    assert_eq!(table.record_unconfigured(1_001, "c", "g", None), Call::Late);
+    assert_eq!(table.record_unconfigured(1_001, "c", "g", None), UnconfiguredCall::Late);
     table.sweep(OVER_MS - 1, EXPIRED_MS);
-    assert_eq!(table.record_unconfigured(OVER_MS - 1, "c", "g", None), Call::Late);
-    assert_eq!(table.record_unconfigured(OVER_MS, "c", "g", None), Call::First, "it is back");
+    assert_eq!(table.record_unconfigured(OVER_MS - 1, "c", "g", None), UnconfiguredCall::Late);
+    assert_eq!(
+        table.record_unconfigured(OVER_MS, "c", "g", None),
+        UnconfiguredCall::First,
+        "it is back"
+    );
     assert!(table.terminate(8_000, "c"));
     table.register(8_001, "c", profile(), Some((2, ()))).expect("room");
     assert!(table.is_present("c"), "the client has sent settings since");
@@ -249,12 +253,15 @@ fn a_call_in_flight_at_termination_is_not_a_sign_of_life() {
 fn clients_without_settings_are_bounded_and_crowd_out_no_other() {
     let mut table = ClientTable::default();
     for n in 0..limits::CLIENTS + 10 {
-        assert_eq!(table.record_unconfigured(0, &n.to_string(), "g", None), Call::First);
+        assert_eq!(
+            table.record_unconfigured(0, &n.to_string(), "g", None),
+            UnconfiguredCall::First
+        );
         assert!(!table.terminate(0, &format!("left {n}")));
     }
     assert_eq!(table.clients.len(), limits::UNREGISTERED_CLIENTS);
     assert_eq!(table.unreported.early.len(), limits::CLIENTS);
-    assert_eq!(table.record_unconfigured(1, "7", "g", None), Call::Since(0));
+    assert_eq!(table.record_unconfigured(1, "7", "g", None), UnconfiguredCall::Since(0));
     assert_eq!(table.register(1, "c", profile(), Some((1, ()))), Ok(()));
 }
 

@@ -16,7 +16,8 @@ use waybill_protocol::names::without_namespace;
 use super::fields::{nested, nested_before, number, pair, sized, text, time};
 use super::timestamp;
 use crate::backend::PoppedMessage;
-use crate::grpc::{decompress, validate};
+use crate::grpc::decompress;
+use crate::messaging::new_message::is_reserved;
 
 /// The field of a `ReceiveMessageResponse` that has a message.
 const RESPONSE_MESSAGE: u8 = 2;
@@ -74,7 +75,7 @@ pub(in crate::grpc) struct MessageWriter {
 }
 
 /// A message with the body that is transmitted.
-struct Parts<'a> {
+struct WireMessage<'a> {
     stored: &'a StoredMessage,
     message_id: &'a str,
     handle: Option<&'a ReceiptHandle>,
@@ -107,15 +108,15 @@ impl MessageWriter {
         stored: &'a StoredMessage,
         message_id: &'a str,
         handle: Option<&'a ReceiptHandle>,
-    ) -> Parts<'a> {
+    ) -> WireMessage<'a> {
         let (body, encoding) = readable(stored, message_id, self.body_max);
-        Parts { stored, message_id, handle, body, encoding }
+        WireMessage { stored, message_id, handle, body, encoding }
     }
 
     /// Appends a `Message` up to the first byte of its body.
-    fn head(&mut self, out: &mut Vec<u8>, parts: &Parts<'_>) {
+    fn head(&mut self, out: &mut Vec<u8>, parts: &WireMessage<'_>) {
         pair(out, 1, (&self.topic.resource_namespace, &self.topic.name));
-        let known = Known::read(parts.stored, |property| pair(out, 2, property));
+        let known = SystemFields::read(parts.stored, |property| pair(out, 2, property));
         nested(out, 3, |out| {
             self.assigned(out, parts);
             known.write(out, parts.stored, &self.topic.resource_namespace);
@@ -124,7 +125,7 @@ impl MessageWriter {
     }
 
     /// Appends the `SystemProperties` that do not depend on stored properties.
-    fn assigned(&mut self, out: &mut Vec<u8>, parts: &Parts<'_>) {
+    fn assigned(&mut self, out: &mut Vec<u8>, parts: &WireMessage<'_>) {
         let stored = parts.stored;
         text(out, 3, parts.message_id);
         nested(out, 4, |out| self.digest.write(out, &parts.body));
@@ -144,7 +145,7 @@ impl MessageWriter {
 
 /// The stored properties that become `SystemProperties`.
 #[derive(Default)]
-struct Known<'a> {
+struct SystemFields<'a> {
     tag: Option<&'a str>,
     keys: &'a str,
     born_host: &'a str,
@@ -160,7 +161,7 @@ struct Known<'a> {
     origin: (&'a str, &'a str),
 }
 
-impl<'a> Known<'a> {
+impl<'a> SystemFields<'a> {
     /// Reads the properties, and passes on those of the user.
     fn read(stored: &'a StoredMessage, mut of_user: impl FnMut((&str, &str))) -> Self {
         let mut known = Self::default();
@@ -192,7 +193,7 @@ impl<'a> Known<'a> {
                 }
                 properties::DLQ_ORIGIN_TOPIC => known.origin.0 = value,
                 properties::DLQ_ORIGIN_MESSAGE_ID => known.origin.1 = value,
-                _ if validate::is_reserved(name) => {}
+                _ if is_reserved(name) => {}
                 _ => of_user((name, value)),
             }
         }

@@ -9,7 +9,7 @@ use waybill_protocol::grpc::v2::{ChangeInvisibleDurationRequest, ChangeInvisible
 
 use crate::backend::LeaseRef;
 use crate::grpc::{errors, metadata::GrpcCaller, validate};
-use crate::messaging::{Messaging, Problem};
+use crate::messaging::{Messaging, Problem, rules};
 
 pub(in crate::grpc) async fn answer(
     context: &Messaging,
@@ -19,7 +19,7 @@ pub(in crate::grpc) async fn answer(
     let lease = LeaseRef {
         topic: validate::topic(request.topic.as_ref())?.into(),
         group: validate::group(request.group.as_ref())?.into(),
-        handle: validate::handle(&request.receipt_handle)?,
+        handle: rules::handle(&request.receipt_handle)?,
     };
     context.messages.check_lease(&lease).await?;
     Ok(ChangeInvisibleDurationResponse {

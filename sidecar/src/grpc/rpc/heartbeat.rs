@@ -1,14 +1,14 @@
 //! Heartbeat: the client reports that it is alive.
 
-use std::sync::Arc;
-
 use futures::FutureExt;
 use waybill_protocol::grpc::v2::{
     ClientType, HeartbeatRequest, HeartbeatResponse, settings::PubSub,
 };
 
-use crate::clients::{Profile, merge};
-use crate::grpc::{client_kinds, errors, lite, metadata::GrpcCaller, validate};
+use crate::clients::Profile;
+use crate::grpc::session::{ClientSettings, push_settings};
+use crate::grpc::settings::{behaviour, merge};
+use crate::grpc::{client_kinds, errors, metadata::GrpcCaller, validate};
 use crate::messaging::{Messaging, Problem};
 
 pub(in crate::grpc) async fn answer(
@@ -28,7 +28,7 @@ pub(in crate::grpc) async fn answer(
         }
         return Err(Problem::NoSettings);
     };
-    client_kinds::check(profile.own.client_type.unwrap_or_default())?;
+    client_kinds::check(ClientSettings::of(&profile).own.client_type.unwrap_or_default())?;
     match client_type(&profile) {
         ClientType::Producer => {}
         ClientType::PushConsumer | ClientType::SimpleConsumer => {
@@ -45,7 +45,8 @@ pub(in crate::grpc) async fn answer(
 
 /// Returns the declared client type, or infers it from the settings.
 fn client_type(profile: &Profile) -> ClientType {
-    match (lite::behaviour(&profile.own), &profile.own.pub_sub) {
+    let settings = ClientSettings::of(profile);
+    match (behaviour(&settings.own), &settings.own.pub_sub) {
         (ClientType::Unspecified, Some(PubSub::Publishing(_))) => ClientType::Producer,
         (ClientType::Unspecified, Some(PubSub::Subscription(_))) => ClientType::SimpleConsumer,
         (declared, _) => declared,
@@ -59,14 +60,15 @@ fn client_type(profile: &Profile) -> ClientType {
 /// started here is ready by the next heartbeat.
 fn refresh(context: &Messaging, caller: &GrpcCaller, profile: &Profile) {
     let Some(group) = &profile.group else { return };
+    let settings = ClientSettings::of(profile);
     let known = context
         .messages
-        .group_config(group, super::telemetry::first_topic(&profile.own))
+        .group_config(group, super::telemetry::first_topic(&settings.own))
         .now_or_never();
     // Treat the group as unchanged while its settings are unavailable.
     let Some(Ok(group)) = known else { return };
-    let merged = merge(&profile.own, &group, &context.config.get());
-    if merged != *profile.merged {
-        context.sessions.settings_changed(&caller.client_id, Arc::new(merged));
+    let merged = merge(&settings.own, &group, &context.config.get());
+    if merged != settings.merged {
+        push_settings(&context.sessions, &caller.client_id, merged);
     }
 }

@@ -11,7 +11,7 @@ use crate::backend::LeaseRef;
 use crate::grpc::permissions::RequiredPermissions;
 use crate::grpc::resource_names::ResourceNames;
 use crate::grpc::{errors, metadata::GrpcCaller, validate};
-use crate::messaging::{Messaging, Problem, permissions::consuming};
+use crate::messaging::{Messaging, Problem, permissions::consuming, rules};
 
 pub(in crate::grpc) async fn answer(
     context: &Messaging,
@@ -21,7 +21,7 @@ pub(in crate::grpc) async fn answer(
     let lease = LeaseRef {
         topic: validate::topic(request.topic.as_ref())?.into(),
         group: validate::group(request.group.as_ref())?.into(),
-        handle: validate::handle(&request.receipt_handle)?,
+        handle: rules::handle(&request.receipt_handle)?,
     };
     context.messages.note_error(&lease, request.error).await?;
     Ok(ChangeInvisibleDurationResponse {

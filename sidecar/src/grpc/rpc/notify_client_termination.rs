@@ -16,8 +16,6 @@ pub(in crate::grpc) async fn answer(
     if let Some(profile) = context.sessions.profile(&caller.client_id) {
         lite::leave(context, &caller.client_id, &profile);
     }
-    if !context.sessions.terminate(&caller.client_id) {
-        return Err(Problem::NoSettings);
-    }
+    context.leave(caller)?;
     Ok(NotifyClientTerminationResponse { status: Some(errors::ok()) })
 }

@@ -11,10 +11,10 @@ use waybill_protocol::lite::parent_of;
 use super::query_route::{permission, reachable};
 use crate::backend::BackendError;
 use crate::backend::routes::{MASTER, TopicRoute};
+use crate::grpc::namespace;
 use crate::grpc::{errors, metadata::GrpcCaller, validate};
 use crate::limits;
 use crate::messaging::{Messaging, Problem};
-use crate::namespace;
 
 /// Stands for all queues of a broker.
 const ANY_QUEUE: i32 = -1;

@@ -17,10 +17,10 @@ use waybill_protocol::{
 
 use crate::backend::routes::TopicRoute;
 use crate::config::Config;
+use crate::grpc::namespace;
 use crate::grpc::{errors, metadata::GrpcCaller, validate};
 use crate::limits;
 use crate::messaging::{Messaging, Problem};
-use crate::namespace;
 
 pub(in crate::grpc) async fn answer(
     context: &Messaging,

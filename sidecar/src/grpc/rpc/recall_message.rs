@@ -6,7 +6,6 @@ use waybill_protocol::{
     topic::MessageType,
 };
 
-use super::send_message;
 use crate::backend::BackendError;
 use crate::grpc::{errors, metadata::GrpcCaller, validate};
 use crate::messaging::{Messaging, Problem};
@@ -17,7 +16,7 @@ pub(in crate::grpc) async fn answer(
     request: RecallMessageRequest,
 ) -> Result<RecallMessageResponse, Problem> {
     let topic = validate::topic(request.topic.as_ref())?;
-    send_message::check_types(context, topic, [MessageType::Delay]).await?;
+    context.check_types(topic, [MessageType::Delay]).await?;
     let text = request.recall_handle.as_str();
     let handle: RecallHandle =
         text.parse().map_err(|error| Problem::RecallHandle(format!("{error}")))?;

@@ -7,8 +7,8 @@ use waybill_protocol::grpc::v2::{
 use waybill_protocol::lite::parent_of;
 use waybill_protocol::remoting::{LiteAction, LiteStart, LiteSubscription};
 
-use crate::grpc::{errors, lite, metadata::GrpcCaller, validate};
-use crate::messaging::{Messaging, Problem};
+use crate::grpc::{errors, metadata::GrpcCaller, validate};
+use crate::messaging::{Messaging, Problem, lite};
 
 pub(in crate::grpc) async fn answer(
     context: &Messaging,

@@ -16,8 +16,9 @@ use waybill_protocol::{
 };
 
 use crate::backend::BackendError;
-use crate::clients::{CommandSender, Profile, carry_over, merge, settings_command};
 use crate::grpc::call::Requests;
+use crate::grpc::session::{ClientSettings, CommandSender};
+use crate::grpc::settings::{self, carry_over, merge};
 use crate::grpc::{PROTOCOL, errors};
 use crate::grpc::{
     client_kinds, metadata::GrpcCaller, permissions::RequiredPermissions as _,
@@ -100,8 +101,9 @@ impl TelemetrySession {
     /// Resends the current settings to keep the stream from idling.
     fn send_keepalive(&self) {
         if let Some(profile) = self.context.sessions.profile(&self.caller.client_id) {
+            let command = settings::command(&ClientSettings::of(&profile).merged);
             // A stream with a full queue needs no keepalive.
-            let _full = self.sender.try_send(Ok(settings_command(&profile.merged).into()));
+            let _full = self.sender.try_send(Ok(command.into()));
         }
     }
 
@@ -113,18 +115,18 @@ impl TelemetrySession {
         own.resolve(&self.caller.namespace)?;
         let group = check(&own)?;
         self.context.access.authorize(&self.caller.identity, own.required_permissions())?;
-        let merged = Arc::new(self.merged(&own, group.as_deref()).await?);
-        let command = settings_command(&merged);
+        let merged = self.merged(&own, group.as_deref()).await?;
+        let command = settings::command(&merged);
         let own = Arc::new(own);
         if let Some(group) = &group {
             self.context.messages.slots().arrive(&self.caller.client_id, group);
         }
-        let profile = Profile::new(group, Arc::clone(&own), merged);
+        let profile = ClientSettings { own: Arc::clone(&own), merged }.into_profile(group);
         let registered = self.context.sessions.register(
             &self.caller.client_id,
             profile,
             self.stream,
-            self.sender.clone(),
+            Arc::new(self.sender.clone()),
         );
         registered.map_err(|_full| Problem::TooManyClients)?;
         // Only a registered client has its connection recorded, which tells silence from death.
@@ -152,7 +154,7 @@ impl TelemetrySession {
             }
             Err(error) => match self.context.sessions.profile(&self.caller.client_id) {
                 Some(before) if error.is_retryable() && before.group.as_deref() == group => {
-                    Ok(carry_over(own, &before.merged, &config))
+                    Ok(carry_over(own, &ClientSettings::of(&before).merged, &config))
                 }
                 _ => Err(error.into()),
             },

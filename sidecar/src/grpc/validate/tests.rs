@@ -1,4 +1,11 @@
+//! The rules for requests, from their protobuf form.
+
+use waybill_protocol::grpc::v2::{Message, MessageType, SystemProperties};
+use waybill_protocol::topic::MessageType as TopicType;
+
 use super::*;
+use crate::messaging::rules::{change_invisible_ms, handle, receive_invisible_ms, wants_tag};
+use crate::messaging::{NewMessage, new_message};
 
 fn seconds(seconds: i64) -> prost_types::Duration {
     prost_types::Duration { seconds, nanos: 0 }
@@ -28,8 +35,9 @@ fn with(change: impl FnOnce(&mut SystemProperties)) -> Message {
     message
 }
 
-fn check(messages: &[Message]) -> Result<&str, Problem> {
-    super::messages(messages, &Config::default(), 1_000_000)
+fn check(messages: &[Message]) -> Result<String, Problem> {
+    let messages: Vec<_> = messages.iter().cloned().map(NewMessage::from).collect();
+    new_message::validate(&messages, &Config::default(), 1_000_000).map(str::to_owned)
 }
 
 fn problem(message: Message) -> Option<Problem> {
@@ -80,10 +88,12 @@ fn the_wait_of_a_receive_respects_limits_and_deadline() {
 #[test]
 fn leases_have_bounds() {
     let config = Config::default();
-    let receive =
-        |duration: Option<prost_types::Duration>| receive_invisible_ms(duration.as_ref(), &config);
-    let change =
-        |duration: Option<prost_types::Duration>| change_invisible_ms(duration.as_ref(), &config);
+    let receive = |duration: Option<prost_types::Duration>| {
+        receive_invisible_ms(duration.as_ref().map_or(0, duration_ms), &config)
+    };
+    let change = |duration: Option<prost_types::Duration>| {
+        change_invisible_ms(duration.as_ref().map_or(0, duration_ms), &config)
+    };
     let too_long = Problem::InvisibleTooLong(43_200_000);
     for (ms, wanted) in [
         (5_000, Err(Problem::InvisibleTooShort(10_000))),
@@ -151,13 +161,13 @@ fn tags_are_compared_letter_by_letter() {
 #[test]
 fn batches_are_validated() {
     assert_eq!(check(&[]), Err(Problem::NoMessage));
-    assert_eq!(check(&[message(), message()]), Ok("t"));
+    assert_eq!(check(&[message(), message()]), Ok("t".into()));
     let other = Message { topic: Some(resource("u")), ..message() };
     assert_eq!(check(&[message(), other]), Err(Problem::TopicsDiffer));
-    assert_eq!(check(&vec![message(); limits::SEND_MESSAGES]), Ok("t"));
+    assert_eq!(check(&vec![message(); limits::SEND_MESSAGES]), Ok("t".into()));
     assert_eq!(check(&vec![message(); limits::SEND_MESSAGES + 1]), Err(Problem::TooManyMessages));
     let half = Message { body: vec![0; 2 * 1024 * 1024 + 1].into(), ..message() };
-    assert_eq!(check(std::slice::from_ref(&half)), Ok("t"));
+    assert_eq!(check(std::slice::from_ref(&half)), Ok("t".into()));
     assert_eq!(check(&[half.clone(), half]), Err(Problem::MessagesTooLarge(4_194_304)));
     let bad_second = Message { body: Default::default(), ..message() };
     assert_eq!(check(&[message(), bad_second]), Err(Problem::BodyEmpty));
@@ -255,7 +265,7 @@ fn a_limit_of_zero_means_unlimited() {
     large.body = vec![0; 5 * 1024 * 1024].into();
     let empty = Message { body: Default::default(), ..message() };
     for message in [large, empty] {
-        assert_eq!(super::messages(&[message], &free, 0), Ok("t"));
+        assert_eq!(new_message::validate(&[message.into()], &free, 0), Ok("t"));
     }
 }
 
@@ -280,11 +290,7 @@ fn delivery_times() {
 
 #[test]
 fn the_type_follows_from_the_properties() {
-    let of = |change: fn(&mut SystemProperties)| {
-        let mut system = SystemProperties::default();
-        change(&mut system);
-        actual_type(&system)
-    };
+    let of = |change: fn(&mut SystemProperties)| NewMessage::from(with(change)).actual_type();
     assert_eq!(of(|_| ()), TopicType::Normal);
     assert_eq!(of(|s| s.set_message_type(MessageType::Fifo)), TopicType::Normal);
     assert_eq!(of(|s| s.message_group = Some("g".into())), TopicType::Fifo);

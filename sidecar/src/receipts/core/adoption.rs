@@ -11,7 +11,7 @@ use waybill_protocol::{
 };
 
 use super::{ReceiptTable, entry::DueAction};
-use crate::receipts::types::{ChannelKind, Holder, Mode, ReceivedLease};
+use crate::receipts::types::{Holder, Mode, ReceivedLease, RenewalRule};
 
 /// By this age a delivery has been written to its client, and quick work has been acknowledged.
 const CONFIRM_AFTER_MS: i64 = 100;
@@ -74,7 +74,7 @@ impl ReceiptTable {
         self.set_work_limit(holder.group, lease.work_limit_ms);
         let (message_id, reconsume_times) = (String::new(), lease.reconsume_times);
         let item = ReceivedLease { handle, message_id, reconsume_times, mode: Mode::Renew };
-        let slot = self.track(now, holder, ChannelKind::Grpc, &item, false);
+        let slot = self.track(now, holder, RenewalRule::Configured, &item, false);
         self.adopted.insert(slot, now.saturating_sub(lease.age_ms.max(0)));
         self.set_deadline(now, slot, deadline);
         true

@@ -6,7 +6,7 @@ use super::{
     DropReason, ReceiptTable,
     entry::{DueAction, NONE, Target, TrackedLease},
 };
-use crate::receipts::types::{ChannelKind, DrainPolicy, Holder, Mode, ReceivedLease, Registration};
+use crate::receipts::types::{DrainPolicy, Holder, Mode, ReceivedLease, Registration, RenewalRule};
 
 impl ReceiptTable {
     /// Registers the leases popped for a client, in order.
@@ -18,7 +18,7 @@ impl ReceiptTable {
         &mut self,
         now: i64,
         holder: Holder<'_>,
-        kind: ChannelKind,
+        rule: RenewalRule,
         received: &[ReceivedLease],
     ) -> Registration {
         self.forget_gone_clients(now);
@@ -27,7 +27,7 @@ impl ReceiptTable {
         for (position, item) in received.iter().enumerate() {
             if let Err(existing) = self.supersede(holder, &item.handle) {
                 if !returned {
-                    self.receive_again(now, existing, &item.handle, mode_of(kind, item));
+                    self.receive_again(now, existing, &item.handle, mode_of(rule, item));
                 }
                 outcome.tracked += 1;
                 continue;
@@ -42,7 +42,7 @@ impl ReceiptTable {
                 outcome.refused.push(position);
                 continue;
             }
-            let slot = self.track(now, holder, kind, item, returned);
+            let slot = self.track(now, holder, rule, item, returned);
             self.schedule(now, slot);
             outcome.tracked += 1;
         }
@@ -62,7 +62,7 @@ impl ReceiptTable {
         &mut self,
         now: i64,
         holder: Holder<'_>,
-        kind: ChannelKind,
+        rule: RenewalRule,
         item: &ReceivedLease,
         returned: bool,
     ) -> u32 {
@@ -71,7 +71,7 @@ impl ReceiptTable {
         let target = self.target(holder, &item.handle);
         self.order = self.order.next(now);
         let mut entry =
-            TrackedLease::new(self.order, owner, target, &item.handle, mode_of(kind, item));
+            TrackedLease::new(self.order, owner, target, &item.handle, mode_of(rule, item));
         entry.message = self.message_hash(&item.message_id);
         entry.reconsume_times = i16::try_from(item.reconsume_times).unwrap_or(i16::MAX);
         if returned {
@@ -229,9 +229,9 @@ impl ReceiptTable {
 }
 
 /// Applies the renewal setting to gRPC clients only. Other clients are always renewed.
-fn mode_of(kind: ChannelKind, item: &ReceivedLease) -> Mode {
-    match kind {
-        ChannelKind::Grpc => item.mode,
-        ChannelKind::Remoting => Mode::Renew,
+fn mode_of(rule: RenewalRule, item: &ReceivedLease) -> Mode {
+    match rule {
+        RenewalRule::Configured => item.mode,
+        RenewalRule::Always => Mode::Renew,
     }
 }

@@ -8,7 +8,7 @@ use super::{
     Id, Lookup, ReceiptTable,
     entry::{DueAction, NONE},
 };
-use crate::receipts::types::{ChannelKind, DrainPolicy, Holder, Mode, ReceivedLease};
+use crate::receipts::types::{DrainPolicy, Holder, Mode, ReceivedLease, RenewalRule};
 
 impl ReceiptTable {
     /// Releases a lost client's leases in one group or all groups. Nacks keep their backoff.
@@ -85,7 +85,7 @@ impl ReceiptTable {
         &mut self,
         now: i64,
         holder: Holder<'_>,
-        kind: ChannelKind,
+        rule: RenewalRule,
         handles: Vec<ReceiptHandle>,
     ) {
         for handle in handles {
@@ -103,7 +103,7 @@ impl ReceiptTable {
                     reconsume_times: 0,
                     mode: Mode::Keep,
                 };
-                let slot = self.track(now, holder, kind, &item, true);
+                let slot = self.track(now, holder, rule, &item, true);
                 self.schedule(now, slot);
             }
         }
@@ -114,12 +114,12 @@ impl ReceiptTable {
         &mut self,
         now: i64,
         holder: Holder<'_>,
-        kind: ChannelKind,
+        rule: RenewalRule,
         handles: Vec<ReceiptHandle>,
         visible_at: i64,
     ) {
         for handle in handles {
-            self.track_for_nack(now, holder, kind, &handle);
+            self.track_for_nack(now, holder, rule, &handle);
             let slot = self.find_delivery(holder, &handle);
             if let Some(entry) = slot.and_then(|slot| self.entries.get_mut(slot)) {
                 entry.undelivered = true;
@@ -136,7 +136,7 @@ impl ReceiptTable {
         handle: &ReceiptHandle,
         visible_at: i64,
     ) {
-        let slot = self.track_for_nack(now, holder, ChannelKind::Grpc, handle);
+        let slot = self.track_for_nack(now, holder, RenewalRule::Configured, handle);
         if let Some(entry) = slot.and_then(|slot| self.entries.get_mut(slot)) {
             // The handle does not show renewals, so retry for as long as they can last.
             entry.deadline = entry.deadline.max(now.saturating_add(self.policy.renew_max_time_ms));
@@ -150,7 +150,7 @@ impl ReceiptTable {
         &mut self,
         now: i64,
         holder: Holder<'_>,
-        kind: ChannelKind,
+        rule: RenewalRule,
         handle: &ReceiptHandle,
     ) -> Option<u32> {
         if self.find_delivery(holder, handle).is_some() || self.supersede(holder, handle).is_err() {
@@ -166,7 +166,7 @@ impl ReceiptTable {
             reconsume_times: 0,
             mode: Mode::Keep,
         };
-        Some(self.track(now, holder, kind, &item, false))
+        Some(self.track(now, holder, rule, &item, false))
     }
 
     /// Begins a drain. With [`DrainPolicy::Release`], call [`Self::release`] until it returns

@@ -143,7 +143,6 @@ pub(crate) fn pop_from(broker: &str) -> PopRequest {
         group: "G".into(),
         topic: "T".into(),
         broker_name: Some(broker.into()),
-        anywhere: false,
         max_messages: 32,
         invisible_ms: 60_000,
         poll_ms: 0,

@@ -1,6 +1,5 @@
 //! Tests of broker connections, routes, the message service and the client port.
 
-mod anywhere;
 mod app;
 mod batches;
 mod changes;
@@ -12,7 +11,7 @@ mod program;
 mod recall;
 mod remote;
 mod routes;
-mod scripted;
+pub(crate) mod scripted;
 mod send_batches;
 mod serve;
 mod service;

@@ -23,7 +23,6 @@ pub(crate) fn pop_request() -> PopRequest {
         group: "G".into(),
         topic: "T".into(),
         broker_name: Some("a".into()),
-        anywhere: false,
         max_messages: 32,
         invisible_ms: 60_000,
         poll_ms: 5_000,

@@ -17,8 +17,8 @@ use tokio::time::{Instant, advance, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_sidecar::receipts::{
-    AckOutcome, ChangeError, ChangeOutcome, Changer, ChannelKind, DrainPolicy, Holder, LeaseChange,
-    Mode, Policy, Receipts,
+    AckOutcome, ChangeError, ChangeOutcome, Changer, DrainPolicy, Holder, LeaseChange, Mode,
+    Policy, Receipts, RenewalRule,
 };
 
 /// The behaviour of the fake brokers.
@@ -169,8 +169,11 @@ impl World {
     }
 
     fn hold(&self, handle: &ReceiptHandle, mode: Mode) {
-        let registered =
-            self.receipts.register(HOLDER, ChannelKind::Grpc, vec![received(handle.clone(), mode)]);
+        let registered = self.receipts.register(
+            HOLDER,
+            RenewalRule::Configured,
+            vec![received(handle.clone(), mode)],
+        );
         assert_eq!((registered.tracked, registered.client_gone), (1, false));
     }
 }
@@ -493,7 +496,7 @@ async fn thousands_of_clients_dropped_at_once() {
         let received =
             (0..5).map(|k| received(handle(n as i64 * 5 + k, 77), Mode::Renew)).collect();
         let _held =
-            world.receipts.register(Holder { client, ..HOLDER }, ChannelKind::Grpc, received);
+            world.receipts.register(Holder { client, ..HOLDER }, RenewalRule::Configured, received);
     }
     for client in &clients {
         world.receipts.client_lost(client, None);

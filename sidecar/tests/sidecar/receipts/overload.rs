@@ -9,8 +9,8 @@ use prometheus_client::registry::Registry;
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_sidecar::receipts::{
-    AckOutcome, Cause, ChangeError, ChangeOutcome, Changer, ChannelKind, Holder, LeaseChange,
-    MAX_HANDLES, Mode, Policy, Receipts,
+    AckOutcome, Cause, ChangeError, ChangeOutcome, Changer, Holder, LeaseChange, MAX_HANDLES, Mode,
+    Policy, Receipts, RenewalRule,
     core::{DropReason, Intent, Limit, ReceiptTable},
 };
 
@@ -442,7 +442,11 @@ fn receipts(policy: Policy) -> Receipts {
 
 fn hold(receipts: &Receipts, offset: i64) -> usize {
     receipts
-        .register(HOLDER, ChannelKind::Grpc, vec![received(lease(offset, 60_000), Mode::Renew)])
+        .register(
+            HOLDER,
+            RenewalRule::Configured,
+            vec![received(lease(offset, 60_000), Mode::Renew)],
+        )
         .tracked
 }
 

@@ -3,7 +3,7 @@
 use crate::receipts::common::*;
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_sidecar::receipts::{
-    AckOutcome, Cause, ChangeError, ChangeOutcome, ChannelKind, Mode, Policy,
+    AckOutcome, Cause, ChangeError, ChangeOutcome, Mode, Policy, RenewalRule,
     core::{DropReason, Intent, Invisibility},
 };
 
@@ -316,7 +316,12 @@ fn an_undelivered_message_is_released_once_and_not_renewed() {
         let first = handle(1, 77);
         world.hold(&first, Mode::Renew);
         let newest = world.renew(shape);
-        world.core.release_undelivered(world.now, HOLDER, ChannelKind::Grpc, vec![first.clone()]);
+        world.core.release_undelivered(
+            world.now,
+            HOLDER,
+            RenewalRule::Configured,
+            vec![first.clone()],
+        );
         let (batch, item) = world.only_item();
         assert_eq!(
             (item.cause, item.cause.suspends(), &item.handle),

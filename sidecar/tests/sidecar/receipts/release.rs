@@ -2,7 +2,7 @@
 
 use crate::receipts::common::*;
 use waybill_sidecar::receipts::{
-    AckOutcome, Cause, ChangeError, ChannelKind, DrainPolicy, Holder, Mode, Policy,
+    AckOutcome, Cause, ChangeError, DrainPolicy, Holder, Mode, Policy, RenewalRule,
     core::{DropReason, Intent, Invisibility, Lookup},
 };
 
@@ -166,7 +166,7 @@ fn unwritten_messages_are_released_whether_tracked_or_not() {
     world.core.release_undelivered(
         world.now,
         HOLDER,
-        ChannelKind::Grpc,
+        RenewalRule::Configured,
         vec![tracked.clone(), unknown.clone(), older],
     );
     let batch = world.batches().remove(0);
@@ -253,14 +253,14 @@ fn names_and_queues_are_forgotten_with_their_last_handle() {
 fn an_unwritten_message_that_is_received_again_is_kept() {
     let mut world = World::new();
     let first = handle(1, 77);
-    world.core.release_undelivered(world.now, HOLDER, ChannelKind::Grpc, vec![first.clone()]);
+    world.core.release_undelivered(world.now, HOLDER, RenewalRule::Configured, vec![first.clone()]);
     // The client repeats its receive; the broker answers with the same delivery.
     assert!(!world.hold(&first, Mode::Renew).client_gone);
     world.nothing_sent();
     world.renew(extended);
     // An older delivery of the message changes nothing, and neither does one for a client that is
     // gone.
-    world.core.release_undelivered(world.now, HOLDER, ChannelKind::Grpc, vec![first.clone()]);
+    world.core.release_undelivered(world.now, HOLDER, RenewalRule::Configured, vec![first.clone()]);
     world.hold(&handle(1, 60), Mode::Renew);
     world.core.client_lost(world.now, HOLDER.client, None);
     assert!(world.hold(&first, Mode::Renew).client_gone);

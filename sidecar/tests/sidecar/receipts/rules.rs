@@ -2,8 +2,8 @@
 
 use crate::receipts::common::*;
 use waybill_sidecar::receipts::{
-    AckOutcome, Cause, ChangeError, ChangeOutcome, ChannelKind, Holder, LeaseSettings, Mode,
-    Policy,
+    AckOutcome, Cause, ChangeError, ChangeOutcome, Holder, LeaseSettings, Mode, Policy,
+    RenewalRule,
     core::{DropReason, Intent, Invisibility, Lookup},
     initial_lease,
 };
@@ -46,7 +46,7 @@ fn releases_with_the_groups_backoff_at_the_time_limit() {
     let mut item = received(first.clone(), Mode::Renew);
     item.reconsume_times = 4;
     let held_since = world.now;
-    world.core.register(world.now, HOLDER, ChannelKind::Grpc, &[item]);
+    world.core.register(world.now, HOLDER, RenewalRule::Configured, &[item]);
     for _ in 0..3 {
         world.renew(extended);
     }
@@ -80,7 +80,7 @@ fn time_in_the_clients_buffer_is_not_processing_time() {
     let handles: Vec<_> = (0..5).map(|offset| handle(offset, 77)).collect();
     let received: Vec<_> =
         handles.iter().map(|handle| received(handle.clone(), Mode::Renew)).collect();
-    world.core.register(world.now, HOLDER, ChannelKind::Grpc, &received);
+    world.core.register(world.now, HOLDER, RenewalRule::Configured, &received);
     let begun = world.now;
     for (nth, handle) in (1..).zip(&handles) {
         while world.now < begun + nth * 2 * MINUTE {
@@ -517,7 +517,7 @@ fn flipping_the_switch_keeps_the_terms_of_earlier_pops() {
     };
     let mut world = World::new();
     for (offset, renew) in [(1, true), (2, false), (3, true)] {
-        let (mode, invisible_ms) = initial_lease(ChannelKind::Grpc, &settings(renew));
+        let (mode, invisible_ms) = initial_lease(RenewalRule::Configured, &settings(renew));
         let mut handle = handle(offset, 77);
         handle.invisible_time = invisible_ms;
         world.hold(&handle, mode);
@@ -542,22 +542,23 @@ fn the_initial_lease_follows_the_settings() {
         max_invisible_ms: 720 * MINUTE,
     };
     let off = LeaseSettings { grpc_renew: false, ..base };
-    assert_eq!(initial_lease(ChannelKind::Grpc, &base), (Mode::Renew, MINUTE));
-    assert_eq!(initial_lease(ChannelKind::Grpc, &off), (Mode::Keep, 15 * MINUTE));
-    assert_eq!(initial_lease(ChannelKind::Remoting, &off), (Mode::Renew, MINUTE));
+    assert_eq!(initial_lease(RenewalRule::Configured, &base), (Mode::Renew, MINUTE));
+    assert_eq!(initial_lease(RenewalRule::Configured, &off), (Mode::Keep, 15 * MINUTE));
+    assert_eq!(initial_lease(RenewalRule::Always, &off), (Mode::Renew, MINUTE));
     // The group's setting overrides the sidecar's.
     assert_eq!(
-        initial_lease(ChannelKind::Grpc, &LeaseSettings { group_renew: Some(false), ..base }).0,
+        initial_lease(RenewalRule::Configured, &LeaseSettings { group_renew: Some(false), ..base })
+            .0,
         Mode::Keep
     );
     assert_eq!(
-        initial_lease(ChannelKind::Grpc, &LeaseSettings { group_renew: Some(true), ..off }).0,
+        initial_lease(RenewalRule::Configured, &LeaseSettings { group_renew: Some(true), ..off }).0,
         Mode::Renew
     );
     // The duration is always positive and within the maximum.
     let odd = |minutes| LeaseSettings { consume_timeout_minutes: minutes, ..off };
-    assert_eq!(initial_lease(ChannelKind::Grpc, &odd(i64::MAX)).1, 720 * MINUTE);
-    assert_eq!(initial_lease(ChannelKind::Grpc, &odd(-1)).1, 1);
+    assert_eq!(initial_lease(RenewalRule::Configured, &odd(i64::MAX)).1, 720 * MINUTE);
+    assert_eq!(initial_lease(RenewalRule::Configured, &odd(-1)).1, 1);
 }
 
 #[test]
@@ -566,7 +567,7 @@ fn remoting_clients_are_always_renewed() {
     world.core.register(
         world.now,
         HOLDER,
-        ChannelKind::Remoting,
+        RenewalRule::Always,
         &[received(handle(1, 77), Mode::Keep)],
     );
     world.renew(extended);

@@ -11,7 +11,7 @@ use waybill_protocol::deduplication::Deduplication;
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::inspect::{Change, TopicDetail};
 use waybill_protocol::topic::{MessageType, perm};
-use waybill_sidecar::grpc::direct;
+use waybill_sidecar::messaging::direct;
 
 use super::Plan;
 use super::step::{CommandLine, Operation};
@@ -42,7 +42,7 @@ pub(super) async fn plan(visit: &Visit) -> Result<Plan, Problem> {
         return Err(Problem::invalid("There is no such action."));
     };
     let kind = MessageType::of(&detail.config.attributes);
-    let message = direct::outgoing(args.single(), Some(kind)).map_err(Problem::invalid)?;
+    let message = direct::outgoing(args.single().into(), Some(kind)).map_err(Problem::invalid)?;
     let when = match visit.get("delay") {
         "" => "at once".to_owned(),
         delay => format!("after {delay}"),
@@ -111,7 +111,7 @@ fn choose_queue<'a>(
 pub(super) async fn run(args: &SendArgs, broker: &Broker, queue: i32) -> Result<String, Failure> {
     let message = args.single();
     let topic = message.topic.clone().unwrap_or_default().name;
-    let message = direct::outgoing(message, None).map_err(Failure::failed)?;
+    let message = direct::outgoing(message.into(), None).map_err(Failure::failed)?;
     let id = properties::get(&message.properties, properties::UNIQ_KEY).unwrap_or_default();
     let report = format!("sent {id} to {topic}");
     let body = message.body.to_vec();

@@ -9,7 +9,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::request;
 use waybill_sidecar::backend::{MessageService, PoppedMessage, Transport, TransportError};
-use waybill_sidecar::receipts::{ChannelKind, Holder, Mode, Policy, Receipts, ReceivedLease};
+use waybill_sidecar::receipts::{Holder, Mode, Policy, Receipts, ReceivedLease, RenewalRule};
 
 use super::rig::{
     BrokerRig, introduce, pop_of, pop_request, send, send_to, take, take_of, until, waiting,
@@ -58,7 +58,8 @@ impl World {
             reconsume_times: message.message.reconsume_times,
             mode: Mode::Renew,
         });
-        let registered = world.receipts.register(HOLDER, ChannelKind::Grpc, received.collect());
+        let registered =
+            world.receipts.register(HOLDER, RenewalRule::Configured, received.collect());
         assert_eq!(registered.tracked, COUNT);
         assert_eq!(world.rig.changes(), (0, 0));
         world
@@ -96,7 +97,7 @@ async fn undelivered_messages_are_released_in_batches() {
     let taken = take(&world.service, "c", COUNT, 600_000).await;
     // The client does not ask for renewal, so the sidecar tracks no receipts.
     let handles = taken.into_iter().map(|message| message.handle).collect();
-    world.receipts.release_undelivered(HOLDER, ChannelKind::Grpc, handles);
+    world.receipts.release_undelivered(HOLDER, RenewalRule::Configured, handles);
     until("all is returned", || world.receipts.stats().tracked == 0).await;
     assert_eq!(world.rig.changes(), (0, REQUESTS));
     let again = take(&world.service, "d", COUNT, 600_000).await;
@@ -144,7 +145,8 @@ async fn releases_are_batched_by_topic_and_group() {
                 mode: Mode::Renew,
             });
             let holder = Holder { client: "c", group, topic };
-            let registered = world.receipts.register(holder, ChannelKind::Grpc, received.collect());
+            let registered =
+                world.receipts.register(holder, RenewalRule::Configured, received.collect());
             assert!(registered.refused.is_empty());
         }
     }

@@ -114,7 +114,6 @@ pub(crate) fn pop_of(client: &str, (group, topic): (&str, &str), invisible_ms: i
         group: group.into(),
         topic: topic.into(),
         broker_name: None,
-        anywhere: false,
         max_messages: 32,
         invisible_ms,
         poll_ms: 3_000,

@@ -19,7 +19,7 @@ use waybill_sidecar::backend::{RemoteTransport, Transport, remote_options};
 use waybill_sidecar::config::Config;
 
 use super::client::Client;
-use super::rig::{BrokerRig, Sidecar, until};
+use super::rig::{BrokerRig, Sidecar, remoting_config, until};
 use crate::support::PATIENCE;
 use crate::support::client::{received, resource, seconds, signed};
 
@@ -200,8 +200,17 @@ async fn the_rate_holds_over_brokers_and_is_reached_by_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_remoting_consumer_that_pops_shares_the_limit() {
+    remoting_consumer_shares_the_limit(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_remoting_consumer_shares_the_limit_without_renewal() {
+    remoting_consumer_shares_the_limit(false).await;
+}
+
+async fn remoting_consumer_shares_the_limit(renews: bool) {
     let cluster = Cluster::start(2, "NORMAL", &[(MAX_LEASES.key, "2")]).await;
-    let sidecar = cluster.sidecar("s").await;
+    let sidecar = cluster.0[0].sidecar("s", &remoting_config(renews)).await;
     let address = sidecar.remoting.expect("a remoting port").to_string();
     let transport = RemoteTransport::new(remote_options(&Config::default()));
     cluster.fill(0, 1, ("job", "a")).await;

@@ -1,6 +1,7 @@
 //! The life of leases and delayed messages, with a real configuration file and a broker over TCP:
 //! the renewal switch, group overrides, shutdown, delays in real time, and IPv6.
 
+mod adapter;
 mod addresses;
 mod client;
 mod delays;

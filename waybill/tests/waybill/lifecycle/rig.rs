@@ -23,6 +23,7 @@ use waybill_protocol::remoting::{
 use waybill_sidecar::backend::{
     OnRequest, RemoteTransport, Transport, TransportError, remote_options,
 };
+use waybill_sidecar::messaging::Messaging;
 use waybill_sidecar::{App, Listeners, ShutdownOutcome, config::Config};
 
 use crate::support::PATIENCE;
@@ -79,14 +80,27 @@ impl BrokerRig {
         let admin = app.admin_address().expect("an admin port").to_string();
         let remoting = app.remoting_address();
         let (stop, deliveries) = (CancellationToken::new(), app.deliveries());
+        let messaging = app.messaging();
         let running = tokio::spawn(app.run(stop.clone()));
-        Sidecar { endpoint, remoting, admin, stop, deliveries, running, said, file, header }
+        Sidecar {
+            endpoint,
+            remoting,
+            messaging,
+            admin,
+            stop,
+            deliveries,
+            running,
+            said,
+            file,
+            header,
+        }
     }
 }
 
 pub(crate) struct Sidecar {
     pub(crate) endpoint: String,
     pub(crate) remoting: Option<SocketAddr>,
+    pub(crate) messaging: Arc<Messaging>,
     admin: String,
     pub(crate) stop: CancellationToken,
     pub(crate) deliveries: CancellationToken,
@@ -205,6 +219,11 @@ impl Transport for RecordingTransport {
     fn on_request(&self, listener: OnRequest) {
         self.inner.on_request(listener);
     }
+}
+
+/// Returns the configuration of a sidecar that has a remoting port.
+pub(crate) fn remoting_config(renews: bool) -> String {
+    format!("grpcServerHost: 127.0.0.1\nremotingListenPort: 0\nenableProxyAutoRenew: {renews}\n")
 }
 
 /// Waits until the condition is true.

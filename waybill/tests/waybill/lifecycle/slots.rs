@@ -18,7 +18,7 @@ use waybill_sidecar::backend::{RemoteTransport, Transport, remote_options};
 use waybill_sidecar::config::Config;
 
 use super::client::{Client, receive};
-use super::rig::{BrokerRig, until};
+use super::rig::{BrokerRig, remoting_config, until};
 use crate::support::PATIENCE;
 use crate::support::client::{Grpc, announce, resource, seconds, signed};
 
@@ -251,8 +251,43 @@ async fn a_new_group_has_auto_and_one_from_before_slots_stays_unlimited() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_remoting_consumer_that_pops_has_slots_too() {
+    remoting_consumer_has_slots(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_remoting_consumer_has_slots_without_renewal() {
+    remoting_consumer_has_slots(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unrenewed_lease_of_a_remoting_consumer_keeps_its_slot_until_it_expires() {
     let rig = BrokerRig::with_slots("a", "1").await;
-    let sidecar = rig.sidecar("s", "grpcServerHost: 127.0.0.1\nremotingListenPort: 0\n").await;
+    let sidecar = rig.sidecar("s", &remoting_config(false)).await;
+    let address = sidecar.remoting.expect("a remoting port").to_string();
+    let transport = RemoteTransport::new(remote_options(&Config::default()));
+    let mut pop = Command::request(request::POP_MESSAGE).with_header(&PopMessageRequestHeader {
+        consumer_group: "g".into(),
+        topic: "t".into(),
+        queue_id: -1,
+        max_msg_nums: 1,
+        invisible_time: 2_000,
+        poll_time: 25_000,
+        ..Default::default()
+    });
+    pop.ext.set("bname", "a");
+    let pop = async || -> PopMessageResponseHeader {
+        let answer = transport.call(&address, pop.clone(), PATIENCE).await.expect("an answer");
+        answer.header().expect("a message")
+    };
+    rig.fill("t", 2).await;
+    let first = pop().await;
+    assert_eq!(first.invisible_time, 2_000, "the client learns the real duration");
+    assert!(pop().await.pop_time - first.pop_time >= 1_990);
+}
+
+async fn remoting_consumer_has_slots(renews: bool) {
+    let rig = BrokerRig::with_slots("a", "1").await;
+    let sidecar = rig.sidecar("s", &remoting_config(renews)).await;
     let address = sidecar.remoting.expect("a remoting port").to_string();
     let transport = RemoteTransport::new(remote_options(&Config::default()));
     let call = async |mut command: Command| {

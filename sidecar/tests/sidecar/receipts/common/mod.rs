@@ -3,8 +3,8 @@
 
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_sidecar::receipts::{
-    AckOutcome, Cause, ChangeError, ChangeOutcome, ChannelKind, Holder, Mode, Policy,
-    ReceivedLease, Registration,
+    AckOutcome, Cause, ChangeError, ChangeOutcome, Holder, Mode, Policy, ReceivedLease,
+    Registration, RenewalRule,
     core::{
         Batch, BatchItem, DropReason, Intent, Invisibility, Lookup, PendingOperation, ReceiptTable,
     },
@@ -79,7 +79,12 @@ impl World {
         handle: &ReceiptHandle,
         mode: Mode,
     ) -> Registration {
-        self.core.register(self.now, holder, ChannelKind::Grpc, &[received(handle.clone(), mode)])
+        self.core.register(
+            self.now,
+            holder,
+            RenewalRule::Configured,
+            &[received(handle.clone(), mode)],
+        )
     }
 
     /// Advances the clock by `ms` without processing due entries.

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_sidecar::receipts::{
-    Cause, ChangeError, ChannelKind, DrainPolicy, Holder, LeaseSettings, Mode, Policy,
-    ReceivedLease,
+    Cause, ChangeError, DrainPolicy, Holder, LeaseSettings, Mode, Policy, ReceivedLease,
+    RenewalRule,
     core::{Batch, DropReason, Intent, Lookup, PendingOperation, ReceiptTable, RequestId},
     initial_lease,
 };
@@ -259,9 +259,9 @@ impl World {
 
     fn receive(&mut self) {
         let (client, location) = (self.rng.below(CLIENTS.len()), self.rng.below(LOCATIONS.len()));
-        let kind = if self.rng.percent(25) { ChannelKind::Remoting } else { ChannelKind::Grpc };
+        let kind = if self.rng.percent(25) { RenewalRule::Always } else { RenewalRule::Configured };
         let (mode, lease) = initial_lease(kind, &self.promises());
-        let renewed = kind == ChannelKind::Remoting || self.renew;
+        let renewed = kind == RenewalRule::Always || self.renew;
         assert_eq!(
             mode,
             if renewed { Mode::Renew } else { Mode::Keep },
@@ -458,7 +458,7 @@ impl World {
         self.core.release_undelivered(
             self.now,
             holder(delivery.client, delivery.location),
-            ChannelKind::Grpc,
+            RenewalRule::Configured,
             vec![handle],
         );
     }

@@ -1,14 +1,12 @@
 //! A sidecar's rules for a message, for programs that send it straight to a broker.
 
-use waybill_protocol::grpc::v2::Message;
 use waybill_protocol::message::java_hash;
 use waybill_protocol::topic::MessageType;
 
-use super::rpc::send_message::check_types_against;
-use super::{convert, validate};
+use super::new_message::{NewMessage, check_types_against, validate};
+use super::problem::Problem;
 use crate::backend::{OutgoingMessage, bucket_of};
 use crate::config::Config;
-use crate::messaging::Problem;
 
 /// Validates a message as a sidecar with the default configuration does, and converts it.
 ///
@@ -17,16 +15,16 @@ use crate::messaging::Problem;
 /// # Errors
 /// The reason that a sidecar would give for rejecting the message.
 pub fn outgoing(
-    message: Message,
+    mut message: NewMessage,
     topic_type: Option<MessageType>,
 ) -> Result<OutgoingMessage, String> {
     let text = |problem: Problem| problem.to_string();
     let config = Config { max_delay_time_ms: 0, ..Config::default() };
-    validate::messages(std::slice::from_ref(&message), &config, 0).map_err(text)?;
-    if let Some((expected, system)) = topic_type.zip(message.system_properties.as_ref()) {
-        check_types_against(expected, [validate::actual_type(system)]).map_err(text)?;
+    validate(std::slice::from_ref(&message), &config, 0).map_err(text)?;
+    if let Some(expected) = topic_type {
+        check_types_against(expected, [message.actual_type()]).map_err(text)?;
     }
-    convert::outgoing(message, None).map_err(text)
+    message.take_outgoing(None).map_err(text)
 }
 
 /// Returns the index of a message group's queue among a topic's write queues, which are sorted by

@@ -17,10 +17,11 @@ use waybill_protocol::remoting::{
     Command,
     codes::{request, response},
 };
-use waybill_sidecar::backend::{MessageService, PopRequest, PopStatus, TransportError};
+use waybill_sidecar::backend::TransportError;
+use waybill_sidecar::messaging::{Messaging, Problem};
 
-use crate::backend::pop::pop_request;
-use crate::backend::scripted::{Answer, Scripted, ok, popped, refuse, route, service, stored};
+use super::{lookup, messaging};
+use crate::backend::scripted::{Answer, Scripted, ok, popped, refuse, stored};
 
 const BROKERS: [&str; 3] = ["a", "b", "c"];
 /// The time within which a waiting receive must get a message.
@@ -66,8 +67,8 @@ impl Messages {
     }
 
     async fn answer(&self, address: String, command: Command) -> Answer {
-        if command.code == request::GET_ROUTEINFO_BY_TOPIC {
-            return route(&BROKERS, 1);
+        if let Some(answer) = lookup(&command, &BROKERS, "unlimited") {
+            return answer;
         }
         // The network round trip.
         sleep(Duration::from_millis(1)).await;
@@ -122,23 +123,19 @@ fn told(has_messages: bool) -> Command {
 }
 
 /// Returns the messages of one receive and the time they arrived.
-async fn receive(service: &MessageService, max_messages: i32) -> (Vec<i64>, Instant) {
-    let request = PopRequest {
-        broker_name: None,
-        anywhere: true,
-        max_messages,
-        poll_ms: 20_000,
-        ..pop_request()
-    };
-    let popped = service.pop(request).await.expect("no error");
-    assert_eq!(popped.messages.is_empty(), popped.status != PopStatus::Found);
-    (popped.messages.iter().map(|popped| popped.handle.offset).collect(), Instant::now())
+async fn receive(core: &Arc<Messaging>, max_messages: i32) -> (Vec<i64>, Instant) {
+    let received = super::receive(core, max_messages, 20_000).await;
+    match &received {
+        Ok(offsets) => assert!(!offsets.is_empty()),
+        Err(problem) => assert_eq!(*problem, Problem::NoNewMessage),
+    }
+    (received.unwrap_or_default(), Instant::now())
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_message_comes_at_once_from_whichever_broker_has_it() {
     let (messages, transport) = Messages::new();
-    let setup = service(transport, |_| {});
+    let core = messaging(transport);
     for (n, broker) in BROKERS.iter().cycle().take(9).enumerate() {
         let offset = n as i64;
         let sent = async {
@@ -146,7 +143,7 @@ async fn a_message_comes_at_once_from_whichever_broker_has_it() {
             messages.put(broker, offset);
             Instant::now()
         };
-        let ((got, at), sent) = tokio::join!(receive(&setup.service, 32), sent);
+        let ((got, at), sent) = tokio::join!(receive(&core, 32), sent);
         assert_eq!(got, [offset]);
         assert!(at - sent < SOON, "{:?}", at - sent);
     }
@@ -155,9 +152,9 @@ async fn a_message_comes_at_once_from_whichever_broker_has_it() {
 #[tokio::test(start_paused = true)]
 async fn many_waiting_receives_cost_the_brokers_as_much_as_one() {
     let (_messages, transport) = Messages::new();
-    let setup = service(transport.clone(), |_| {});
+    let core = messaging(transport.clone());
     for _ in 0..3 {
-        let all = join_all((0..500).map(|_| receive(&setup.service, 32))).await;
+        let all = join_all((0..500).map(|_| receive(&core, 32))).await;
         assert!(all.iter().all(|(got, _)| got.is_empty()));
     }
     // Counted over a minute. Simultaneous receives each make their own first pop.
@@ -166,10 +163,10 @@ async fn many_waiting_receives_cost_the_brokers_as_much_as_one() {
     assert!(pops <= 3 * 500 + 9, "{pops}");
     assert!(listened <= 12, "{listened}");
     let before = transport.count(request::POP_MESSAGE);
-    let first = receive(&setup.service, 32);
+    let first = receive(&core, 32);
     let later = async {
         sleep(Duration::from_secs(1)).await;
-        join_all((0..500).map(|_| receive(&setup.service, 32))).await
+        join_all((0..500).map(|_| receive(&core, 32))).await
     };
     tokio::join!(first, later);
     let pops = transport.count(request::POP_MESSAGE) - before;
@@ -181,7 +178,7 @@ async fn many_waiting_receives_cost_the_brokers_as_much_as_one() {
 #[tokio::test(start_paused = true)]
 async fn no_message_stays_undelivered_while_a_consumer_waits() {
     let (messages, transport) = Messages::new();
-    let setup = service(transport.clone(), |_| {});
+    let core = messaging(transport.clone());
     let came: Mutex<BTreeMap<i64, Instant>> = Mutex::default();
     let mut state = 0x2545_f491_4f6c_dd1d_u64;
     let mut dice = move |sides: u64| {
@@ -193,7 +190,7 @@ async fn no_message_stays_undelivered_while_a_consumer_waits() {
     const COUNT: i64 = 3_000;
     let receiving = join_all((0..7).map(|_| async {
         while came.lock().len() < COUNT as usize {
-            let (got, at) = receive(&setup.service, 8).await;
+            let (got, at) = receive(&core, 8).await;
             for offset in got {
                 assert!(came.lock().insert(offset, at).is_none(), "{offset} came twice");
             }
@@ -220,12 +217,12 @@ async fn no_message_stays_undelivered_while_a_consumer_waits() {
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_receive_does_not_displace_another() {
     let (messages, transport) = Messages::new();
-    let setup = service(transport, |_| {});
-    let waits = receive(&setup.service, 32);
+    let core = messaging(transport);
+    let waits = receive(&core, 32);
     let others = async {
         for n in 0..50 {
             // Some receives are cancelled while waiting, others just as a message arrives.
-            let given_up = timeout(Duration::from_millis(100 + n % 3), receive(&setup.service, 32));
+            let given_up = timeout(Duration::from_millis(100 + n % 3), receive(&core, 32));
             assert!(given_up.await.is_err());
         }
         messages.put("b", 1);
@@ -239,16 +236,16 @@ async fn a_cancelled_receive_does_not_displace_another() {
 #[tokio::test(start_paused = true)]
 async fn an_unresponsive_broker_hides_no_message_of_the_others() {
     let (messages, transport) = Messages::new();
-    let setup = service(transport, |_| {});
+    let core = messaging(transport);
     messages.breaks("a", Broken::Silent);
-    let (_got, _at) = receive(&setup.service, 32).await;
+    let (_got, _at) = receive(&core, 32).await;
     for n in 0..6 {
         let sent = async {
             sleep(Duration::from_millis(300)).await;
             messages.put(["b", "c"][n % 2], n as i64);
             Instant::now()
         };
-        let ((got, at), sent) = tokio::join!(receive(&setup.service, 32), sent);
+        let ((got, at), sent) = tokio::join!(receive(&core, 32), sent);
         assert_eq!(got, [n as i64]);
         // The first receive after an idle period must rediscover the brokers' state.
         assert!(at - sent < if n == 0 { 3 * SOON } else { SOON }, "{n}: {:?}", at - sent);
@@ -259,9 +256,9 @@ async fn an_unresponsive_broker_hides_no_message_of_the_others() {
 async fn false_notifications_cause_little_load_and_delay() {
     for how in [Broken::Boasts, Broken::Old] {
         let (messages, transport) = Messages::new();
-        let setup = service(transport.clone(), |_| {});
+        let core = messaging(transport.clone());
         messages.breaks("a", how);
-        let (got, _at) = receive(&setup.service, 32).await;
+        let (got, _at) = receive(&core, 32).await;
         assert!(got.is_empty());
         let asked = transport.count(request::POP_MESSAGE) + transport.count(request::NOTIFICATION);
         assert!(asked < 120, "{asked} in 20 s");
@@ -270,7 +267,7 @@ async fn false_notifications_cause_little_load_and_delay() {
             messages.put("a", 1);
             Instant::now()
         };
-        let ((got, at), sent) = tokio::join!(receive(&setup.service, 32), sent);
+        let ((got, at), sent) = tokio::join!(receive(&core, 32), sent);
         assert_eq!(got, [1]);
         assert!(at - sent < SOON + Duration::from_millis(50), "{:?}", at - sent);
     }

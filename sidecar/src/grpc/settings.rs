@@ -3,8 +3,9 @@
 use prost_types::Duration;
 use waybill_protocol::{
     grpc::v2::{
-        Code, CustomizedBackoff, ExponentialBackoff, Language, RetryPolicy, Settings, Status,
-        TelemetryCommand, Ua, retry_policy::Strategy, settings::PubSub, telemetry_command::Command,
+        ClientType, Code, CustomizedBackoff, ExponentialBackoff, Language, RetryPolicy, Settings,
+        Status, TelemetryCommand, Ua, retry_policy::Strategy, settings::PubSub,
+        telemetry_command::Command,
     },
     lite::{LiteGroup, NAME_BYTES_MAX},
     remoting::{RetrySchedule, SubscriptionGroupConfig},
@@ -12,14 +13,15 @@ use waybill_protocol::{
 
 use super::client_metrics;
 use crate::config::Config;
-use crate::namespace;
+use crate::grpc::namespace;
+use crate::messaging::max_attempts;
 
 /// The newest version of the Node client that is known to take seconds for milliseconds.
 const NODE_LAST_MISREADING: [u32; 3] = [1, 0, 8];
 
 /// Returns the effective settings. `group` matters only for consumers.
 #[must_use]
-pub(crate) fn merge(own: &Settings, group: &SubscriptionGroupConfig, config: &Config) -> Settings {
+pub(super) fn merge(own: &Settings, group: &SubscriptionGroupConfig, config: &Config) -> Settings {
     let mut merged = own.clone();
     merged.metric = Some(client_metrics::settings(own, config));
     match &mut merged.pub_sub {
@@ -46,7 +48,7 @@ pub(crate) fn merge(own: &Settings, group: &SubscriptionGroupConfig, config: &Co
 
 /// Builds the command that sends a client its settings.
 #[must_use]
-pub(crate) fn command(merged: &Settings) -> TelemetryCommand {
+pub(super) fn command(merged: &Settings) -> TelemetryCommand {
     let status = Status { code: Code::Ok.into(), message: "OK".to_owned() };
     let mut told = merged.clone();
     namespace::show_settings(&mut told);
@@ -142,7 +144,7 @@ fn formula(initial_ms: i64, max_ms: i64, multiplier: f32) -> Strategy {
 ///
 /// Applications cannot choose it with these clients, except by suspending an ordered lite topic.
 #[must_use]
-pub(crate) fn misreads_delays(merged: &Settings, suspend: bool) -> bool {
+pub(super) fn misreads_delays(merged: &Settings, suspend: bool) -> bool {
     match merged.user_agent.as_ref().map(Ua::language) {
         // It reads only the first settings that it gets.
         Some(Language::Python) => !suspend,
@@ -161,21 +163,10 @@ fn list_of(schedule: &RetrySchedule) -> Vec<i64> {
     delays
 }
 
-/// Returns the number of attempts before dead-lettering: the first plus the group's retries.
-///
-/// Apache's broker allows -1, meaning unlimited, for ordered groups. Waybill's rejects it.
-#[must_use]
-pub(crate) fn max_attempts(group: &SubscriptionGroupConfig) -> i32 {
-    if group.consume_message_orderly && group.retry_max_times < 0 {
-        return i32::MAX;
-    }
-    group.retry_max_times.saturating_add(1).max(1)
-}
-
 /// Returns effective settings that reuse the previous group values, for when brokers are
 /// unavailable.
 #[must_use]
-pub(crate) fn carry_over(own: &Settings, before: &Settings, config: &Config) -> Settings {
+pub(super) fn carry_over(own: &Settings, before: &Settings, config: &Config) -> Settings {
     let mut merged = merge(own, &SubscriptionGroupConfig::default(), config);
     merged.backoff_policy.clone_from(&before.backoff_policy);
     if let Some(PubSub::Subscription(subscription)) = &mut merged.pub_sub {
@@ -187,9 +178,23 @@ pub(crate) fn carry_over(own: &Settings, before: &Settings, config: &Config) -> 
     merged
 }
 
+/// Returns whether a client reads lite topics.
+pub(super) fn is_lite(kind: ClientType) -> bool {
+    matches!(kind, ClientType::LitePushConsumer | ClientType::LiteSimpleConsumer)
+}
+
+/// Returns the ordinary type of client that receives and acknowledges like this one.
+pub(super) fn behaviour(own: &Settings) -> ClientType {
+    match own.client_type() {
+        ClientType::LitePushConsumer => ClientType::PushConsumer,
+        ClientType::LiteSimpleConsumer => ClientType::SimpleConsumer,
+        kind => kind,
+    }
+}
+
 /// Returns whether the settings describe an ordered group.
 #[must_use]
-pub(crate) fn is_fifo(settings: &Settings) -> bool {
+pub(super) fn is_fifo(settings: &Settings) -> bool {
     matches!(&settings.pub_sub, Some(PubSub::Subscription(subscription)) if subscription.fifo())
 }
 

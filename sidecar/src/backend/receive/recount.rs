@@ -1,0 +1,71 @@
+//! Compares a consumer's occupied slots with the leases that brokers list for it.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::time::timeout;
+use waybill_protocol::remoting::admin::{LeaseList, LeaseView};
+use waybill_protocol::remoting::codes::{own, response};
+use waybill_protocol::remoting::{CLIENT_SLOTS, ChangedBy, Command, SLOT_EPOCH};
+
+use crate::backend::service::MessageService;
+use crate::backend::types::PopRequest;
+use crate::slots::{LeaseKey, PendingRecount, SlotTable, hash};
+
+/// The time that a broker has to list a consumer's leases. Clients allow 3 s beyond a poll.
+const RECOUNT_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl MessageService {
+    /// Returns the slots of this sidecar's consumers.
+    pub(crate) fn slots(&self) -> &SlotTable {
+        &self.inner.slots
+    }
+
+    /// Asks all brokers for the leases of the consumer that makes `request`.
+    pub(crate) fn spawn_recount(&self, request: &PopRequest, due: PendingRecount) {
+        let mut command = Command::request(own::LIST_LEASES);
+        command.ext.set("consumerGroup", request.group.as_str());
+        command.ext.set("clientId", request.client_id.as_str());
+        command.ext.set_number(CLIENT_SLOTS, due.slots);
+        // By the clock, a consumer's next sidecar outbids its last one at the first try.
+        let bid = due.least_bid.map(|least| least.max(self.inner.clock.now_ms().unsigned_abs()));
+        bid.inspect(|bid| command.ext.set_number(SLOT_EPOCH, *bid));
+        let service = self.clone();
+        tokio::spawn(async move {
+            let brokers = service.watching_brokers().await;
+            let lists = brokers.iter().map(|broker| service.list_leases(broker, command.clone()));
+            let (mut live, mut answered) = (Vec::new(), Vec::new());
+            let mut highest = 0;
+            for (broker, list) in brokers.iter().zip(join_all(lists).await) {
+                let Some((list, epoch)) = list else { continue };
+                highest = highest.max(epoch);
+                answered.extend((!list.truncated).then(|| hash(broker)));
+                for lease in list.leases.iter().filter(|lease| is_leased(lease, list.now)) {
+                    let delivery =
+                        (lease.queue_id.cast_signed(), lease.offset.cast_signed(), lease.pop_time);
+                    let left_ms = lease.deadline.saturating_sub(list.now);
+                    live.push((LeaseKey::new(broker, &lease.topic, delivery), left_ms));
+                }
+            }
+            due.end(&live, |broker| answered.contains(&broker), bid.map(|bid| (bid, highest)));
+        });
+    }
+
+    /// Returns the leases, and the highest epoch that the broker knew.
+    async fn list_leases(&self, broker: &str, command: Command) -> Option<(LeaseList, u64)> {
+        let calling = self.call(broker, "", command, RECOUNT_TIMEOUT);
+        let answer = timeout(RECOUNT_TIMEOUT, calling).await.ok()?.ok()?;
+        let epoch = answer.ext.get(SLOT_EPOCH).and_then(|epoch| epoch.parse().ok()).unwrap_or(0);
+        match answer.code {
+            response::SUCCESS => Some((answer.json().ok()?, epoch)),
+            response::SUBSCRIPTION_GROUP_NOT_EXIST => Some((LeaseList::default(), epoch)),
+            _ => None,
+        }
+    }
+}
+
+/// Returns whether a lease has neither expired nor been released.
+fn is_leased(lease: &LeaseView, now: i64) -> bool {
+    let releases = [ChangedBy::Client, ChangedBy::Return, ChangedBy::Broker].map(ChangedBy::word);
+    lease.deadline > now && !releases.contains(&lease.changed_by.as_deref())
+}

@@ -1,0 +1,123 @@
+//! Who makes a call, and whether they may.
+
+use std::sync::Arc;
+
+use super::{Messaging, Problem, permissions, rules};
+use crate::access::{CallerIdentity, Need};
+use crate::clients::Profile;
+use crate::limits;
+use crate::link::Link;
+
+/// The authenticated origin of a call.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    /// The identity of the client everywhere, and the holder of its leases.
+    pub(crate) client_id: String,
+    /// The identity used for access control.
+    pub(crate) identity: CallerIdentity,
+    /// The connection that the call came over.
+    pub(crate) link: Arc<Link>,
+}
+
+impl Caller {
+    /// Creates a caller with the `identity` from [`Messaging::authenticate`].
+    ///
+    /// # Errors
+    /// The client id is empty or too long.
+    pub fn new(
+        client_id: &str,
+        identity: CallerIdentity,
+        link: Arc<Link>,
+    ) -> Result<Self, Problem> {
+        if client_id.is_empty() {
+            return Err(Problem::ClientIdRequired);
+        }
+        if client_id.len() > limits::CLIENT_ID_BYTES {
+            return Err(Problem::ClientIdTooLong);
+        }
+        Ok(Self { client_id: client_id.to_owned(), identity, link })
+    }
+}
+
+/// A topic as one consumer group reads it.
+#[derive(Clone, Copy, Debug)]
+pub struct Subscription<'a> {
+    /// The consumer group.
+    pub group: &'a str,
+    /// The topic; never a retry topic.
+    pub topic: &'a str,
+}
+
+impl<'a> Subscription<'a> {
+    /// Returns the permissions to consume. Blank names need none, as validation rejects them.
+    pub(super) fn needs(self) -> impl Iterator<Item = Need<'a>> {
+        let needs = permissions::consuming(self.topic, self.group);
+        let named = needs.into_iter().zip([self.topic, self.group]);
+        named.filter(|(_, name)| !name.trim().is_empty()).map(|(need, _)| need)
+    }
+
+    pub(super) fn validate(self) -> Result<(), Problem> {
+        rules::topic(self.topic)?;
+        rules::group(self.group)?;
+        Ok(())
+    }
+}
+
+impl Messaging {
+    /// Checks the signature in `authorization`, which covers `date_time`.
+    ///
+    /// # Errors
+    /// Authentication is on, and the signature is missing or wrong.
+    pub fn authenticate(
+        &self,
+        authorization: Option<&str>,
+        date_time: Option<&str>,
+    ) -> Result<CallerIdentity, Problem> {
+        Ok(self.access.authenticate(authorization, date_time)?)
+    }
+
+    /// Registers a client that keeps no stream open. It counts as alive while it keeps calling.
+    ///
+    /// A client that is already registered keeps its profile.
+    ///
+    /// # Errors
+    /// The group is invalid or not permitted, or there are too many clients.
+    pub fn join(&self, caller: &Caller, profile: Profile) -> Result<(), Problem> {
+        self.authorize_client_id(caller)?;
+        if let Some(group) = &profile.group {
+            self.access
+                .authorize(&caller.identity, [permissions::in_group(rules::group(group)?)])?;
+        }
+        let registered = self.sessions.register_inferred(&caller.client_id, profile);
+        registered.map_err(|_full| Problem::TooManyClients)?;
+        self.record_activity(caller)
+    }
+
+    /// Removes a client that stops, and releases its leases without counting an attempt.
+    ///
+    /// # Errors
+    /// The client is unknown, or its group is not permitted.
+    pub fn leave(&self, caller: &Caller) -> Result<(), Problem> {
+        self.authorize_client_id(caller)?;
+        if self.sessions.terminate(&caller.client_id) { Ok(()) } else { Err(Problem::NoSettings) }
+    }
+
+    /// Checks that the user may use this client id, which requires access to that client's group.
+    fn authorize_client_id(&self, caller: &Caller) -> Result<(), Problem> {
+        if !self.access.is_enabled() {
+            return Ok(());
+        }
+        let group = self.sessions.profile(&caller.client_id).and_then(|profile| profile.group);
+        Ok(self.access.authorize(&caller.identity, group.as_deref().map(permissions::in_group))?)
+    }
+
+    /// Records the call as a sign of life of its client.
+    ///
+    /// This needs authorization: a user who could keep another's dead client alive would block its
+    /// messages.
+    pub(crate) fn record_activity(&self, caller: &Caller) -> Result<(), Problem> {
+        self.authorize_client_id(caller)?;
+        self.sessions.record_activity_on(&caller.client_id, Some(&caller.link));
+        Ok(())
+    }
+}

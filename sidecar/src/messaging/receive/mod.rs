@@ -1,0 +1,303 @@
+//! Leases messages for a consumer.
+//!
+//! - `terms`: lease, slots and limits of one receive (pure)
+//! - `poll`: the one loop that waits, under one deadline
+//! - `routed`, `relayed`: the brokers in that loop, chosen by the sidecar or named by the client
+//! - `plan`: the order of brokers for a group that takes turns (pure)
+//! - `sorter`, `delivery`: from the broker's answer to the client
+
+mod delivery;
+mod plan;
+mod poll;
+mod relayed;
+mod routed;
+mod sorter;
+mod terms;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout_at};
+use waybill_protocol::lite::parent_of;
+use waybill_protocol::remoting::{Slots, SubscriptionGroupConfig};
+
+pub use self::delivery::Delivery;
+use self::poll::{Deadline, LongPoll};
+pub(crate) use self::relayed::{PopRelay, RelayTerms, RelayedReceive};
+use self::routed::RoutedSource;
+use self::sorter::MessageSorter;
+pub use self::terms::LeaseSource;
+use self::terms::ReceiveTerms;
+pub(crate) use self::terms::max_attempts;
+use super::{Caller, Messaging, Permit, Problem, Subscription, lite, permissions, rules};
+use crate::backend::{BackendError, Filter, PopRequest, PopResult, PopStatus};
+use crate::clients::{GroupRules, Profile};
+use crate::slots::{Demand, hash};
+
+/// The interval at which a waiting receive checks for changed terms.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Admits one receive of one subscription.
+#[derive(Debug)]
+pub struct ReceivePermit {
+    group: String,
+    topic: String,
+    call: Permit,
+}
+
+/// A consumer's request for messages.
+#[derive(Clone, Debug)]
+pub struct Receive {
+    /// The consumer.
+    pub profile: Profile,
+    /// The most messages; clamped to `grpcClientConsumerLongPollingBatchSize`.
+    pub max_messages: i32,
+    /// The longest wait; cut to the longest poll that the configuration allows.
+    pub wait_ms: i64,
+    /// The party that chooses the invisible duration.
+    pub lease: LeaseSource,
+    /// The leases last to their deadline even if the consumer falls silent.
+    pub outlasts_silence: bool,
+    /// The result of [`rules::filter`].
+    pub filter: Filter,
+    /// The broker to ask first.
+    pub broker: Option<String>,
+    /// Allows other brokers too. A consumer that polls all brokers at once needs none.
+    pub anywhere: bool,
+    /// A repeated id means that the consumer has missed the response to that receive.
+    pub attempt_id: Option<String>,
+    /// The consumer processes the messages it has read even if the response breaks off.
+    pub keeps_written: bool,
+    /// The consumer discards the messages that arrive while it stops.
+    pub discards_while_stopping: bool,
+}
+
+impl Receive {
+    /// Asks for one message from any broker, without a filter or a wait.
+    #[must_use]
+    pub fn new(profile: Profile, lease: LeaseSource) -> Self {
+        Self {
+            profile,
+            max_messages: 1,
+            wait_ms: 0,
+            lease,
+            outlasts_silence: matches!(lease, LeaseSource::Client(_)),
+            filter: rules::take_all(),
+            broker: None,
+            anywhere: true,
+            attempt_id: None,
+            keeps_written: false,
+            discards_while_stopping: false,
+        }
+    }
+}
+
+impl Messaging {
+    /// Checks the permissions, the call limit and the names of a receive.
+    ///
+    /// # Errors
+    /// One of them fails. Clients retry within milliseconds, so overload is reported after a delay.
+    pub async fn admit_receive(
+        &self,
+        caller: &Caller,
+        subscription: Subscription<'_>,
+    ) -> Result<ReceivePermit, Problem> {
+        self.access.authorize(&caller.identity, subscription.needs())?;
+        let Ok(call) = self.call_limits.receive() else {
+            self.call_limits.delay_rejection(&self.stop).await;
+            return Err(Problem::FlowLimit);
+        };
+        self.record_activity(caller)?;
+        subscription.validate()?;
+        Ok(ReceivePermit {
+            group: subscription.group.into(),
+            topic: subscription.topic.into(),
+            call,
+        })
+    }
+
+    /// Waits for messages, within the consumer's slots and its group's limits.
+    ///
+    /// Ends within `wait_ms` and one request timeout. Cancellation safe: messages that do not reach
+    /// the caller are released at once, and no attempt counts.
+    ///
+    /// # Errors
+    /// [`Problem::NoNewMessage`] or [`Problem::NoMatchingMessage`] if there is nothing to deliver.
+    /// Otherwise the request is invalid, access was revoked, or a broker has failed.
+    pub async fn receive(
+        self: &Arc<Self>,
+        caller: &Caller,
+        permit: ReceivePermit,
+        receive: Receive,
+    ) -> Result<Delivery, Problem> {
+        let ReceivePermit { group, topic, call } = permit;
+        let config = self.config.get();
+        receive.lease.validate(&config)?;
+        let attempt_id = rules::attempt_id(receive.attempt_id)?;
+        let longest_ms = config
+            .grpc_client_consumer_max_long_polling_timeout_ms
+            .max(config.grpc_client_consumer_min_long_polling_timeout_ms);
+        let poll_ms = receive.wait_ms.min(longest_ms).max(0);
+        let deadline =
+            Deadline::new(Duration::from_millis(poll_ms.unsigned_abs()), self.broker_timeout());
+        let alive = self.sessions.waiting_call(&caller.client_id);
+
+        let profile = &receive.profile;
+        let subscription = Subscription { group: &group, topic: &topic };
+        let (terms, group_rules) =
+            self.read_group(caller, subscription, profile, receive.lease, deadline).await?;
+        let batch_max =
+            i32::try_from(config.grpc_client_consumer_long_polling_batch_size).unwrap_or(1).max(1);
+        let singly =
+            self.resets.is_limited_to_one(self.clock.steady_ms(), &caller.client_id, &group);
+        let pop = Arc::new(PopRequest {
+            client_id: caller.client_id.clone(),
+            subscribed_topics: profile.subscribed_with(&topic),
+            group,
+            topic,
+            broker_name: receive.broker,
+            max_messages: if singly { 1 } else { receive.max_messages.clamp(1, batch_max) },
+            invisible_ms: terms.lease.invisible_ms,
+            named: receive.outlasts_silence,
+            poll_ms,
+            filter: receive.filter,
+            fifo: group_rules.fifo,
+            is_lite: profile.is_lite,
+            // Repeating the attempt id would return the whole batch again.
+            attempt_id: attempt_id.filter(|_| !singly),
+            grant: None,
+        });
+
+        let _waiting = self.metrics.track_receive();
+        let demand = demand(&pop, terms.slots, receive.anywhere);
+        let mut poll = LongPoll::open(&self.messages, pop.holder(), demand, terms.limits, deadline);
+        let mut source = RoutedSource::new(&self.messages, &pop, receive.anywhere);
+        let needs = permissions::consuming(&pop.topic, &pop.group);
+        // A cancelled pop releases any messages it gets.
+        let answer = tokio::select! {
+            biased;
+            () = self.draining.cancelled() => {
+                // Wait out the poll, or the client would retry in a tight loop.
+                let _stopped = timeout_at(deadline.end, self.stop.cancelled()).await;
+                return Err(Problem::NoNewMessage);
+            }
+            refusal = self.access.revoked(&caller.identity, needs) => return Err(refusal.into()),
+            // The client polls again and gets leases with the new terms.
+            () = self.terms_changed(&pop, profile, receive.lease, terms) => Ok(None),
+            answer = poll.run(&mut source) => answer,
+        };
+        drop(source);
+        drop(call);
+        let popped = self.check_answer(caller, answer, deadline).await?;
+        let is_watched = receive.discards_while_stopping && !singly && terms.lease.mode.is_some();
+        let sorter = MessageSorter {
+            context: self,
+            pop: &pop,
+            lease: terms.lease,
+            max_attempts: group_rules.max_attempts,
+            keeps_written: receive.keeps_written,
+            watched_batch: if is_watched {
+                receive.max_messages.try_into().unwrap_or(0)
+            } else {
+                0
+            },
+            end: deadline.end,
+        };
+        sorter.sort(popped, poll.slots, alive).await
+    }
+
+    /// Fetches the group's settings. On a temporary failure, uses those that the consumer had last.
+    async fn read_group(
+        &self,
+        caller: &Caller,
+        subscription: Subscription<'_>,
+        profile: &Profile,
+        lease: LeaseSource,
+        deadline: Deadline,
+    ) -> Result<(ReceiveTerms, GroupRules), Problem> {
+        let Subscription { group, topic } = subscription;
+        let lookup = timeout_at(deadline.limit, self.messages.group_config(group, Some(topic)));
+        let found = lookup.await.map_err(|_elapsed| BackendError::Timeout)?;
+        let config = self.config.get();
+        match (found, profile.group_rules) {
+            (Ok(known), _) => {
+                lite::check_member(profile.is_lite, (group, topic), parent_of(&known.attributes))?;
+                let slots = Slots::of(&known.attributes);
+                let rules = GroupRules {
+                    fifo: known.consume_message_orderly,
+                    max_attempts: max_attempts(&known),
+                };
+                Ok((ReceiveTerms::new(lease, profile, &known, slots, &config), rules))
+            }
+            (Err(error), Some(rules))
+                if error.is_retryable() && profile.group.as_deref() == Some(group) =>
+            {
+                let slots = self.messages.slots().setting(&caller.client_id, group);
+                let unknown = SubscriptionGroupConfig::default();
+                Ok((ReceiveTerms::new(lease, profile, &unknown, slots, &config), rules))
+            }
+            (Err(error), _) => Err(error.into()),
+        }
+    }
+
+    /// Completes when a setting of the sidecar or the group changes the terms of a receive.
+    async fn terms_changed(
+        &self,
+        pop: &PopRequest,
+        profile: &Profile,
+        lease: LeaseSource,
+        terms: ReceiveTerms,
+    ) {
+        if let (LeaseSource::Client(_), Slots::Unlimited) = (lease, terms.slots) {
+            return std::future::pending().await;
+        }
+        loop {
+            sleep(RECHECK_INTERVAL).await;
+            let Ok(group) = self.messages.group_config(&pop.group, Some(&pop.topic)).await else {
+                continue;
+            };
+            let slots = Slots::of(&group.attributes);
+            if ReceiveTerms::new(lease, profile, &group, slots, &self.config.get()) != terms {
+                return;
+            }
+        }
+    }
+
+    /// Returns a broker's answer if it has messages.
+    async fn check_answer(
+        &self,
+        caller: &Caller,
+        answer: Result<Option<PopResult>, BackendError>,
+        deadline: Deadline,
+    ) -> Result<PopResult, Problem> {
+        let problem = match answer {
+            Ok(Some(popped)) if popped.status == PopStatus::Found => return Ok(popped),
+            Ok(Some(popped)) if popped.status == PopStatus::PollingFull => Problem::PollingFull,
+            Ok(_) => Problem::NoNewMessage,
+            Err(error) => error.into(),
+        };
+        match problem {
+            // The poll may live on at the broker and swallow a message. A report over a new
+            // connection makes the broker close the old one.
+            Problem::Backend(BackendError::Unavailable(_)) => {
+                self.sessions.vouch_now(&caller.client_id)
+            }
+            Problem::PollingFull | Problem::Backend(BackendError::Busy(_)) => {
+                let delay = self.call_limits.delay_rejection(&self.stop);
+                let _cut_short = timeout_at(deadline.limit, delay).await;
+            }
+            _ => {}
+        }
+        Err(problem)
+    }
+}
+
+fn demand(pop: &PopRequest, slots: Slots, anywhere: bool) -> Demand {
+    let messages = usize::try_from(pop.max_messages).unwrap_or(1);
+    if slots == Slots::Unlimited {
+        // Only the slot table reads the hashes.
+        return Demand { slots, messages, source: 0, attempt: None };
+    }
+    let source = hash((&pop.topic, pop.broker_name.as_ref().filter(|_| !anywhere)));
+    Demand { slots, messages, source, attempt: pop.attempt_id.as_ref().map(hash) }
+}

@@ -1,0 +1,224 @@
+//! The one loop in which a receive waits: for a slot, for its group's turn, and for messages.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+use waybill_protocol::remoting::{GroupLimits, LoadQuery, Slots};
+
+use crate::backend::receive::turns::PopPermit;
+use crate::backend::{BackendError, MessageService};
+use crate::receipts::Holder;
+use crate::slots::{Demand, Grant, PendingRecount, SlotPoll};
+
+/// The times that bound one receive. All follow from its start.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Deadline {
+    /// The end of the wait for slots, turns and messages.
+    pub(super) end: Instant,
+    /// The end of the bidding for a consumer's slots, which even a receive without a wait needs.
+    count_end: Instant,
+    /// One request timeout after `end`. The receive then ends, whatever is in progress.
+    pub(super) limit: Instant,
+}
+
+impl Deadline {
+    pub(super) fn new(wait: Duration, request_timeout: Duration) -> Self {
+        let now = Instant::now();
+        Self {
+            end: now + wait,
+            count_end: now + wait.max(request_timeout),
+            limit: now + wait + request_timeout,
+        }
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        Instant::now() >= self.end
+    }
+
+    pub(super) fn left_ms(&self) -> i64 {
+        i64::try_from(self.end.saturating_duration_since(Instant::now()).as_millis()).unwrap_or(0)
+    }
+}
+
+/// The next step of a receive that has a slot.
+pub(super) enum PollStep {
+    /// Make one pop that waits at its broker.
+    PopWaiting,
+    /// Pop without waiting, because a broker may have messages.
+    PopAtOnce,
+    /// Wait until a broker announces messages.
+    Watch,
+    /// End without messages.
+    End,
+}
+
+/// The brokers of one receive, and the means to pop from them.
+pub(super) trait PopSource {
+    /// A broker's answer to a pop.
+    type Answer;
+
+    /// Returns whether an answer only says that there was no message.
+    fn is_empty(answer: &Self::Answer) -> bool;
+
+    /// Returns whether the group's state on other brokers matters for a pop.
+    async fn needs_turns(&self, poll: &LongPoll<'_>) -> bool;
+
+    /// Names the pop to the brokers that report their load.
+    fn load_query(&self) -> LoadQuery;
+
+    /// Starts to compare the consumer's slots with its leases.
+    fn recount(&self, due: PendingRecount);
+
+    /// Leaves announced messages to other receives, because this one has no slot.
+    fn stop_watching(&mut self);
+
+    async fn next_step(&mut self, poll: &LongPoll<'_>) -> Result<PollStep, BackendError>;
+
+    async fn pop_waiting(
+        &self,
+        poll: &LongPoll<'_>,
+        grant: Option<Grant>,
+    ) -> Result<Self::Answer, BackendError>;
+
+    /// Returns the answer that ends the receive, if there is one.
+    async fn pop_at_once(
+        &mut self,
+        poll: &LongPoll<'_>,
+        grant: Option<Grant>,
+        permit: Option<PopPermit>,
+    ) -> Result<Option<Self::Answer>, BackendError>;
+
+    /// Waits for an announcement. Returns false if the receive should end instead.
+    async fn watch(&mut self, poll: &LongPoll<'_>) -> Result<bool, BackendError>;
+}
+
+/// One receive in progress. Dropping it frees the slots that it has reserved.
+pub(super) struct LongPoll<'a> {
+    service: &'a MessageService,
+    pub(super) deadline: Deadline,
+    pub(super) limits: GroupLimits,
+    pub(super) demand: Demand,
+    /// Its place in the line for the consumer's slots, unless they are unlimited.
+    pub(super) slots: Option<SlotPoll>,
+    /// Each pop follows a look at all brokers.
+    pub(super) takes_turns: bool,
+}
+
+impl<'a> LongPoll<'a> {
+    pub(super) fn open(
+        service: &'a MessageService,
+        holder: Holder<'_>,
+        demand: Demand,
+        limits: GroupLimits,
+        deadline: Deadline,
+    ) -> Self {
+        let slots = match demand.slots {
+            Slots::Unlimited => None,
+            Slots::Auto | Slots::Exact(_) => Some(service.slots().open(holder, demand)),
+        };
+        Self { service, deadline, limits, demand, slots, takes_turns: false }
+    }
+
+    /// Returns whether a pop that waited at one broker could keep a turn, or slots, from the
+    /// messages of others. Under `auto`, the sources divide the slots instead.
+    pub(super) fn is_contended(&self) -> bool {
+        self.takes_turns || matches!(self.demand.slots, Slots::Exact(_))
+    }
+
+    /// Returns the last answer of a broker, or `None` if the wait has ended without one. Its
+    /// messages keep the reservation in `slots`.
+    pub(super) async fn run<S: PopSource>(
+        &mut self,
+        source: &mut S,
+    ) -> Result<Option<S::Answer>, BackendError> {
+        match timeout_at(self.deadline.limit, self.wait_and_pop(source)).await {
+            Ok(result) => result,
+            // A turn has several requests, so no single broker is at fault.
+            Err(_elapsed) if self.takes_turns => Ok(None),
+            Err(_elapsed) => Err(BackendError::Timeout),
+        }
+    }
+
+    /// The steps that a plain receive does not take are boxed, so that it stays small as it waits.
+    async fn wait_and_pop<S: PopSource>(
+        &mut self,
+        source: &mut S,
+    ) -> Result<Option<S::Answer>, BackendError> {
+        self.takes_turns = source.needs_turns(self).await;
+        loop {
+            let mut grant = None;
+            if let Some(slots) = &self.slots {
+                grant = slots.reserve();
+                if grant.is_none() {
+                    source.stop_watching();
+                    let Deadline { end, count_end, .. } = self.deadline;
+                    grant = slots.wait(end, count_end, |due| source.recount(due)).await;
+                }
+                if grant.is_none() {
+                    return Ok(None);
+                }
+            }
+            match source.next_step(self).await? {
+                PollStep::PopWaiting => {
+                    let answer = source.pop_waiting(self, grant).await?;
+                    if !(S::is_empty(&answer) && self.is_outbid()) {
+                        return Ok(Some(answer));
+                    }
+                    self.free_reservation();
+                }
+                PollStep::PopAtOnce => {
+                    if let Some(answer) = Box::pin(self.pop_at_once(source, grant)).await? {
+                        return Ok(Some(answer));
+                    }
+                    // The next grant reflects what has happened to the slots during the turn.
+                    if self.takes_turns {
+                        self.free_reservation();
+                    }
+                }
+                PollStep::Watch => {
+                    if self.is_contended() {
+                        self.free_reservation();
+                    }
+                    if !Box::pin(source.watch(self)).await? {
+                        return Ok(None);
+                    }
+                }
+                PollStep::End => return Ok(None),
+            }
+        }
+    }
+
+    /// Takes a turn if the group needs one, and pops.
+    async fn pop_at_once<S: PopSource>(
+        &self,
+        source: &mut S,
+        grant: Option<Grant>,
+    ) -> Result<Option<S::Answer>, BackendError> {
+        let mut permit = None;
+        if self.takes_turns {
+            let query = source.load_query();
+            let wanted = self.max_messages(grant);
+            permit = self.service.take_turn(query, &self.limits, wanted, self.deadline.end).await;
+            if permit.is_none() {
+                return Ok(None);
+            }
+        }
+        source.pop_at_once(self, grant, permit).await
+    }
+
+    /// Returns the most messages that the consumer wants and has slots for.
+    pub(super) fn max_messages(&self, grant: Option<Grant>) -> u32 {
+        u32::try_from(grant.map_or(self.demand.messages, |grant| grant.messages)).unwrap_or(1)
+    }
+
+    /// Returns whether a later count of the consumer's leases has replaced that of the reservation.
+    fn is_outbid(&self) -> bool {
+        self.slots.as_ref().is_some_and(SlotPoll::is_outdated)
+    }
+
+    fn free_reservation(&self) {
+        if let Some(slots) = &self.slots {
+            slots.watch();
+        }
+    }
+}

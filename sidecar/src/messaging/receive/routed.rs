@@ -1,0 +1,347 @@
+//! The brokers of a receive for which the sidecar chooses among them.
+//!
+//! Brokers that may have messages are asked in order, without waiting, and the others are watched.
+//! A single broker is the case in which the pop itself may wait.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, sleep_until};
+use waybill_protocol::remoting::LoadQuery;
+
+use super::plan::plan;
+use super::poll::{LongPoll, PollStep, PopSource};
+use crate::backend::receive::{turns::PopPermit, watch::RETRY};
+use crate::backend::routes::TopicRoute;
+use crate::backend::{BackendError, MessageService, PopRequest, PopResult, PopStatus, Receiver};
+use crate::slots::{Grant, PendingRecount, SlotPoll};
+
+/// Coprime to 100, so that the pops that leave the order of levels are spread evenly.
+const SPREAD: usize = 61;
+/// The pause after a failed pop. The next turn may choose the same broker, which fails at once.
+const FAILURE_PAUSE: Duration = Duration::from_millis(20);
+/// The head start, for each lease and for ten at most, that a consumer leaves to those with fewer.
+const HEAD_START: Duration = Duration::from_millis(3);
+/// If the lookups before a pop took less, its request is not copied for a shorter wait.
+const LOOKUP_SLACK_MS: i64 = 500;
+
+pub(super) struct RoutedSource<'a> {
+    service: &'a MessageService,
+    request: &'a Arc<PopRequest>,
+    /// The receive allows other brokers than the one that it names.
+    anywhere: bool,
+    search: Option<Box<BrokerSearch>>,
+}
+
+impl<'a> RoutedSource<'a> {
+    pub(super) fn new(
+        service: &'a MessageService,
+        request: &'a Arc<PopRequest>,
+        anywhere: bool,
+    ) -> Self {
+        Self { service, request, anywhere, search: None }
+    }
+
+    fn may_wait_at_broker(&self, poll: &LongPoll<'_>, route: &TopicRoute) -> bool {
+        match route.readable_brokers() {
+            // The pop reports that.
+            [] => true,
+            [_] if !poll.takes_turns && !route.is_partial => {
+                !poll.is_contended() || !self.has_several_sources(poll)
+            }
+            _ => false,
+        }
+    }
+
+    fn has_several_sources(&self, poll: &LongPoll<'_>) -> bool {
+        poll.slots.as_ref().is_some_and(SlotPoll::has_several_sources)
+            || self.request.subscribed_topics.as_ref().is_some_and(|topics| topics.contains(','))
+    }
+
+    /// Returns the request, cut down to a number of messages and a wait.
+    fn reduced(&self, messages: u32, poll_ms: i64, grant: Option<Grant>) -> Arc<PopRequest> {
+        let max_messages = i32::try_from(messages).unwrap_or(1);
+        Arc::new(PopRequest { max_messages, poll_ms, grant, ..PopRequest::clone(self.request) })
+    }
+}
+
+impl PopSource for RoutedSource<'_> {
+    type Answer = PopResult;
+
+    fn is_empty(answer: &PopResult) -> bool {
+        answer.status == PopStatus::NoNewMessage
+    }
+
+    async fn needs_turns(&self, poll: &LongPoll<'_>) -> bool {
+        self.service.needs_turns(&poll.limits, &self.request.topic).await
+    }
+
+    fn load_query(&self) -> LoadQuery {
+        LoadQuery {
+            group: self.request.group.clone(),
+            topic: self.request.topic.clone(),
+            client_id: Some(self.request.client_id.clone()),
+            attempt_id: self.request.attempt_id.clone(),
+            ..LoadQuery::default()
+        }
+    }
+
+    fn recount(&self, due: PendingRecount) {
+        self.service.spawn_recount(self.request, due);
+    }
+
+    fn stop_watching(&mut self) {
+        self.search = None;
+    }
+
+    async fn next_step(&mut self, poll: &LongPoll<'_>) -> Result<PollStep, BackendError> {
+        if !self.anywhere && !poll.is_contended() {
+            return Ok(PollStep::PopWaiting);
+        }
+        if let Some(search) = &mut self.search
+            && !poll.takes_turns
+        {
+            return search.next_step(poll, self.request);
+        }
+        let route = self.service.route(&self.request.topic).await?;
+        if self.may_wait_at_broker(poll, &route) {
+            return Ok(PollStep::PopWaiting);
+        }
+        let begin = || Box::new(BrokerSearch::new(self.service, self.request, Arc::clone(&route)));
+        let search = self.search.get_or_insert_with(begin);
+        search.route = route;
+        search.next_step(poll, self.request)
+    }
+
+    async fn pop_waiting(
+        &self,
+        poll: &LongPoll<'_>,
+        grant: Option<Grant>,
+    ) -> Result<PopResult, BackendError> {
+        let left_ms = poll.deadline.left_ms();
+        let request = if grant.is_none() && self.request.poll_ms - left_ms < LOOKUP_SLACK_MS {
+            Arc::clone(self.request)
+        } else {
+            self.reduced(poll.max_messages(grant), left_ms, grant)
+        };
+        self.service.pop_waiting(request).await
+    }
+
+    async fn pop_at_once(
+        &mut self,
+        poll: &LongPoll<'_>,
+        grant: Option<Grant>,
+        permit: Option<PopPermit>,
+    ) -> Result<Option<PopResult>, BackendError> {
+        let permitted = permit.as_ref().map_or(u32::MAX, |permit| permit.messages);
+        let request = self.reduced(poll.max_messages(grant).min(permitted), 0, grant);
+        let Some(search) = &mut self.search else { return Ok(None) };
+        match permit {
+            Some(permit) => search.pop_by_plan(poll, &request, permit).await,
+            None => search.pop_chosen(&request).await,
+        }
+    }
+
+    async fn watch(&mut self, poll: &LongPoll<'_>) -> Result<bool, BackendError> {
+        match &mut self.search {
+            Some(search) => search.watch(poll, &self.request.topic).await,
+            None => Ok(true),
+        }
+    }
+}
+
+/// The progress of a receive through the brokers of its topic.
+struct BrokerSearch {
+    service: MessageService,
+    route: Arc<TopicRoute>,
+    receiver: Receiver,
+    /// The index of the broker to ask first.
+    first: usize,
+    /// The number of pops, or of turns, so far.
+    attempts: usize,
+    /// The broker of the next pop, unless a plan decides.
+    chosen: String,
+    /// A rejection has already been answered with a newer route.
+    is_rerouted: bool,
+}
+
+impl BrokerSearch {
+    fn new(service: &MessageService, request: &PopRequest, route: Arc<TopicRoute>) -> Self {
+        let is_named = |name: &String| request.broker_name.as_ref() == Some(name);
+        let named = route.readable_brokers().iter().position(is_named);
+        Self {
+            service: service.clone(),
+            receiver: service.join_watch(request),
+            first: named.unwrap_or_else(|| route.next_pop()),
+            route,
+            attempts: 0,
+            chosen: String::new(),
+            is_rerouted: false,
+        }
+    }
+
+    fn next_step(
+        &mut self,
+        poll: &LongPoll<'_>,
+        request: &PopRequest,
+    ) -> Result<PollStep, BackendError> {
+        let brokers = self.route.readable_brokers();
+        // One turn looks at all brokers.
+        let is_first_round = self.attempts < if poll.takes_turns { 1 } else { brokers.len() };
+        if !is_first_round && poll.deadline.is_over() {
+            return self.receiver.failure(brokers).map_or(Ok(PollStep::End), Err);
+        }
+        // No broker announces the messages that it has leased to an earlier attempt of this
+        // receive, so even a watched one is asked. But one that hangs must not keep the slots.
+        let must_ask = |broker: &&String| {
+            let may_hang = || poll.is_contended() && self.receiver.has_failed(broker);
+            is_first_round && (poll.takes_turns || (request.attempt_id.is_some() && !may_hang()))
+        };
+        let in_order = brokers.get(self.first.wrapping_add(self.attempts) % brokers.len().max(1));
+        let next = in_order.filter(must_ask).or_else(|| self.receiver.next(brokers, self.first));
+        let Some(broker) = next else { return Ok(PollStep::Watch) };
+        self.chosen.clone_from(broker);
+        self.attempts += 1;
+        Ok(PollStep::PopAtOnce)
+    }
+
+    async fn pop_chosen(
+        &mut self,
+        request: &Arc<PopRequest>,
+    ) -> Result<Option<PopResult>, BackendError> {
+        let broker = &self.chosen;
+        let answer = self.service.pop_at_once(broker, request, None).await;
+        self.record_answer(broker, request, &answer);
+        match answer {
+            Ok(popped) if popped.status == PopStatus::Found => return Ok(Some(popped)),
+            Ok(_) => self.service.listen(self.receiver.nothing(broker), request.fifo),
+            Err(failure) if failure.is_retryable() => {}
+            Err(refusal) if self.is_rerouted => return Err(refusal),
+            Err(refusal) => self.reroute(&request.topic, refusal).await?,
+        }
+        Ok(None)
+    }
+
+    /// Tries the brokers, the most deserving first, and watches those that have nothing.
+    async fn pop_by_plan(
+        &mut self,
+        poll: &LongPoll<'_>,
+        request: &Arc<PopRequest>,
+        mut permit: PopPermit,
+    ) -> Result<Option<PopResult>, BackendError> {
+        let route = Arc::clone(&self.route);
+        let brokers = route.readable_brokers();
+        let number = self.service.next_turn_number();
+        let factor = poll.limits.priority_factor.unwrap_or(100) as usize;
+        let by_priority = number.wrapping_mul(SPREAD) % 100 < factor;
+        let rotated = brokers.iter().cycle().skip(number % brokers.len().max(1));
+        let pops = plan(&permit.loads, rotated.take(brokers.len()), &poll.limits, by_priority);
+        let has_offers = !pops.is_empty();
+        let mut refusal = None;
+        for (broker, elsewhere) in pops {
+            permit.record(broker, permit.messages);
+            let answer = self.service.pop_at_once(broker, request, Some(elsewhere)).await;
+            self.record_answer(broker, request, &answer);
+            match answer {
+                Ok(popped) if popped.status == PopStatus::Found => {
+                    permit.record(broker, u32::try_from(popped.messages.len()).unwrap_or(u32::MAX));
+                    return Ok(Some(popped));
+                }
+                Ok(_) => {}
+                // The pop may have leased messages, and so has used the turn.
+                Err(failure) if failure.is_retryable() => {
+                    drop(permit);
+                    sleep_until(poll.deadline.end.min(Instant::now() + FAILURE_PAUSE)).await;
+                    return Ok(None);
+                }
+                Err(error) => refusal = Some(error),
+            }
+            permit.record(broker, 0);
+        }
+        if let Some(refusal) = refusal {
+            self.reroute(&request.topic, refusal).await?;
+        }
+        permit.is_limited |= has_offers;
+        let is_full = permit.is_full(&poll.limits);
+        for broker in brokers {
+            let silent = || BackendError::Unavailable(format!("broker {broker} does not respond"));
+            let listener = match permit.loads.answers.get(broker) {
+                // It stays unwatched: only the next turn shows whether a lease has ended.
+                Some(load) if is_full && load.level.is_some() => None,
+                Some(_) => self.receiver.nothing(broker),
+                None => self.receiver.failed(broker, silent(), RETRY),
+            };
+            self.service.listen(listener, request.fifo);
+        }
+        if is_full {
+            permit.end_at_limit(poll.deadline.end).await;
+        }
+        Ok(None)
+    }
+
+    /// Lets the group's other receives know that a broker has delivered or has failed.
+    fn record_answer(
+        &self,
+        broker: &str,
+        request: &PopRequest,
+        answer: &Result<PopResult, BackendError>,
+    ) {
+        let listener = match answer {
+            Ok(popped) if popped.status == PopStatus::Found => {
+                self.receiver.found(broker, popped.rest, request.max_messages.unsigned_abs().into())
+            }
+            Err(error) if error.is_retryable() => {
+                self.receiver.failed(broker, error.clone(), RETRY)
+            }
+            _ => None,
+        };
+        self.service.listen(listener, request.fifo);
+    }
+
+    /// Goes on with a newer route, or returns `refusal` if there is none.
+    async fn reroute(&mut self, topic: &str, refusal: BackendError) -> Result<(), BackendError> {
+        self.route =
+            self.service.newer_route(topic, &self.route, &refusal).await?.ok_or(refusal)?;
+        self.is_rerouted = true;
+        Ok(())
+    }
+
+    async fn watch(&mut self, poll: &LongPoll<'_>, topic: &str) -> Result<bool, BackendError> {
+        // Register first, so that a wakeup between the check and the wait is not lost.
+        let mut woken = pin!(self.receiver.wakeup().notified());
+        woken.as_mut().enable();
+        let route = Arc::clone(&self.route);
+        let brokers = route.readable_brokers();
+        if self.receiver.next(brokers, self.first).is_some() {
+            return Ok(true);
+        }
+        // If all brokers have failed, the client soon hears of it. In a turn, a slow answer already
+        // counts as a failure, so that receive waits to its end.
+        let failure = self.receiver.failure(brokers).filter(|_| !poll.takes_turns);
+        let end = poll.deadline.end;
+        let until = if failure.is_some() { end.min(Instant::now() + RETRY) } else { end };
+        tokio::select! {
+            biased;
+            () = woken => yield_to_idler(&self.receiver, poll).await,
+            wider = self.service.wider_route(topic, &route), if route.is_partial => {
+                self.route = wider;
+            }
+            () = sleep_until(until) => {
+                let last = if poll.takes_turns { self.receiver.failure(brokers) } else { failure };
+                return last.map_or(Ok(false), Err);
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Lets consumers with fewer leases fetch announced messages first, here and at other sidecars.
+async fn yield_to_idler(receiver: &Receiver, poll: &LongPoll<'_>) {
+    let leases = poll.slots.as_ref().map_or(0, SlotPoll::leases).min(10);
+    if leases > 0 && poll.is_contended() {
+        receiver.pass_wakeup();
+        let head_start = HEAD_START * u32::try_from(leases).unwrap_or(1);
+        sleep(head_start).await;
+    }
+}

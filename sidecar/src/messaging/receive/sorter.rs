@@ -1,0 +1,158 @@
+//! Turns a broker's answer into a delivery.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use waybill_protocol::message::properties;
+
+use super::delivery::{Delivery, LeaseTerms};
+use crate::backend::{ForwardRequest, LeaseRef, PopRequest, PopResult, PoppedMessage};
+use crate::clients::{WaitingCall, WrittenMessage};
+use crate::messaging::{Messaging, Problem, rules};
+use crate::receipts::Offer;
+use crate::slots::SlotPoll;
+
+/// The interval at which a receive checks whether its client can take suspects.
+const ISOLATION_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Sorts popped messages into those to deliver, discard and dead-letter.
+pub(super) struct MessageSorter<'a> {
+    pub(super) context: &'a Arc<Messaging>,
+    pub(super) pop: &'a Arc<PopRequest>,
+    pub(super) lease: LeaseTerms,
+    pub(super) max_attempts: i32,
+    pub(super) keeps_written: bool,
+    /// The batch size of a client that discards messages while it stops; otherwise 0.
+    pub(super) watched_batch: usize,
+    /// The end of the poll.
+    pub(super) end: tokio::time::Instant,
+}
+
+impl MessageSorter<'_> {
+    pub(super) async fn sort(
+        &self,
+        result: PopResult,
+        slots: Option<SlotPoll>,
+        alive: WaitingCall,
+    ) -> Result<Delivery, Problem> {
+        let (messages, rejected) = self.split(result.messages);
+        if !rejected.is_empty() {
+            let (context, pop) = (self.context.clone(), self.pop.clone());
+            tokio::spawn(async move { rejected.finish(&context, &pop).await });
+        }
+        let Some(first) = messages.first() else {
+            return Err(Problem::NoMatchingMessage);
+        };
+        let offer = Offer {
+            broker: &first.handle.broker_name,
+            messages: messages.len(),
+            leases_max: result.leases_max,
+        };
+        let holder = self.pop.holder();
+        match self.context.register(holder, &messages, offer, self.lease, slots) {
+            // The receipt manager is already releasing the messages.
+            Some(registered) if registered.client_gone => {}
+            Some(_) => {
+                // A full batch may fill the client's buffer, and then no receive follows either.
+                if messages.len() < self.watched_batch {
+                    self.watch(&messages);
+                }
+                return Ok(Delivery::new(
+                    self.context,
+                    self.pop,
+                    messages,
+                    self.keeps_written,
+                    alive,
+                ));
+            }
+            None => {
+                // Other clients get the messages, and no attempt counts.
+                let handles = messages.iter().map(|message| message.handle.clone()).collect();
+                self.context.metrics.undelivered(messages.len());
+                self.context.receipts.release_undelivered(holder, self.lease.rule, handles);
+                self.wait_for_admission(offer).await;
+            }
+        }
+        Err(Problem::NoNewMessage)
+    }
+
+    /// Has the messages released if it turns out that the client has discarded them.
+    fn watch(&self, messages: &[PoppedMessage]) {
+        let written = messages.iter().map(|message| WrittenMessage {
+            group: self.pop.group.clone(),
+            topic: self.pop.topic.clone(),
+            handle: message.handle.clone(),
+        });
+        self.context.sessions.watch_delivery(&self.pop.client_id, written.collect());
+    }
+
+    /// Separates the deliverable messages. Some brokers compare only tag hashes, or leave
+    /// dead-lettering to the sidecar.
+    fn split(&self, messages: Vec<PoppedMessage>) -> (Vec<PoppedMessage>, RejectedMessages) {
+        let mut rejected = RejectedMessages::default();
+        let mut wanted = Vec::with_capacity(messages.len());
+        for message in messages {
+            let tag = properties::get(&message.message.properties, properties::TAGS);
+            if !rules::wants_tag(&self.pop.filter, tag) {
+                rejected.unwanted.push(message);
+            } else if message.message.reconsume_times >= self.max_attempts {
+                rejected.dead.push(message);
+            } else {
+                wanted.push(message);
+            }
+        }
+        (wanted, rejected)
+    }
+
+    /// Waits until the client could take such messages, or it would pop them again at once.
+    async fn wait_for_admission(&self, offer: Offer<'_>) {
+        while tokio::time::Instant::now() + ISOLATION_INTERVAL < self.end
+            && !self.context.stop.is_cancelled()
+            && !self.context.receipts.admits(&self.pop.client_id, offer)
+        {
+            tokio::time::sleep(ISOLATION_INTERVAL).await;
+        }
+    }
+}
+
+/// Popped messages that must not be delivered.
+#[derive(Default)]
+struct RejectedMessages {
+    unwanted: Vec<PoppedMessage>,
+    dead: Vec<PoppedMessage>,
+}
+
+impl RejectedMessages {
+    fn is_empty(&self) -> bool {
+        self.unwanted.is_empty() && self.dead.is_empty()
+    }
+
+    /// Acks filtered messages and dead-letters exhausted ones. Failures are redelivered on expiry.
+    async fn finish(self, context: &Messaging, pop: &PopRequest) {
+        let (group, topic): (Arc<str>, Arc<str>) =
+            (pop.group.as_str().into(), pop.topic.as_str().into());
+        let lease = |message: PoppedMessage| LeaseRef {
+            group: group.clone(),
+            topic: topic.clone(),
+            handle: message.handle,
+        };
+        if !self.unwanted.is_empty() {
+            context.messages.ack_filtered(self.unwanted.into_iter().map(lease).collect()).await;
+        }
+        for message in self.dead {
+            let message_id = message.message_id.clone();
+            let forward = ForwardRequest {
+                lease: lease(message),
+                message_id,
+                timeout: context.broker_timeout(),
+            };
+            if let Err(error) = context.messages.forward_to_dlq(forward).await {
+                tracing::warn!(
+                    %error,
+                    group = pop.group,
+                    "cannot dead-letter a message, retrying after its lease expires"
+                );
+            }
+        }
+    }
+}
