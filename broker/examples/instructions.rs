@@ -15,7 +15,8 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use waybill_broker::core::ledger::{
-    ChangedBy, DeliveryRef, HolderLoad, LeaseChange, Ledger, LedgerChange, PopArgs, Source, Verdict,
+    ChangedBy, DeliveryRef, Facts, HolderLoad, LeaseChange, LeaseTerms, Ledger, LedgerChange,
+    MessageReader, Mode, PickRequest, Precedence, Verdict,
 };
 use waybill_broker::{Broker, BrokerConfig, FlushDiskType, Peer};
 use waybill_ops::clock::ManualClock;
@@ -193,7 +194,7 @@ fn handle_parse() {
 /// Endless queues of messages that all match the filter.
 struct Endless;
 
-impl Source for Endless {
+impl MessageReader for Endless {
     fn bounds(&self, _queue: u32) -> (u64, u64) {
         (0, u64::MAX)
     }
@@ -214,23 +215,20 @@ impl Source for Endless {
 /// Pops all messages, 32 at a time. Returns the deliveries.
 fn pops(ledger: &mut Ledger) -> Vec<DeliveryRef> {
     let (mut taken, mut changes) = (Vec::with_capacity(CALLS), Vec::<LedgerChange>::new());
-    let args = PopArgs {
+    let request = PickRequest {
         now_ms: NOW_MS,
+        mode: Mode::Lease,
         queues: 0..QUEUES.cast_unsigned(),
         max: POP,
-        invisible_ms: INVISIBLE_MS,
-        holder: 1,
-        attempt: 0,
-        max_attempts: u32::MAX,
-        in_flight_max: usize::MAX,
         scan_max: 800,
-        dead_letter: true,
-        named: false,
-        elsewhere: HolderLoad::ANY,
+        terms: LeaseTerms { invisible_ms: INVISIBLE_MS, holder: 1, ..LeaseTerms::default() },
+        holder_elsewhere: HolderLoad::ANY,
+        precedence: Precedence::default(),
     };
+    let allowance = Facts::default().into();
     for _ in 0..CALLS / POP {
         changes.clear();
-        let popped = ledger.pop(&args, &mut Endless, &mut changes);
+        let popped = ledger.pick(&request, &allowance, &mut Endless, &mut changes);
         let pop_time_ms = popped.pop_time_ms;
         taken.extend(popped.messages.iter().map(|m| DeliveryRef {
             queue: m.queue,

@@ -10,7 +10,8 @@
 use std::hint::black_box;
 
 use waybill_broker::core::ledger::{
-    ChangedBy, DeliveryRef, HolderLoad, LeaseChange, Ledger, LedgerChange, PopArgs, Source, Verdict,
+    ChangedBy, DeliveryRef, Facts, HolderLoad, LeaseChange, LeaseTerms, Ledger, LedgerChange,
+    MessageReader, Mode, PickRequest, Precedence, Verdict,
 };
 use waybill_broker::rows::lease::{LEASE_VALUE_MAX, write_lease};
 
@@ -22,7 +23,7 @@ struct Endless {
     groups: u32,
 }
 
-impl Source for Endless {
+impl MessageReader for Endless {
     fn bounds(&self, _queue: u32) -> (u64, u64) {
         (0, u64::MAX)
     }
@@ -71,21 +72,18 @@ impl Bench {
 
     fn pop(&mut self) -> Vec<DeliveryRef> {
         self.changes.clear();
-        let args = PopArgs {
+        let request = PickRequest {
             now_ms: self.now,
+            mode: Mode::Lease,
             queues: 0..QUEUES,
             max: 32,
-            invisible_ms: MINUTE,
-            holder: 1,
-            attempt: 0,
-            max_attempts: u32::MAX,
-            in_flight_max: usize::MAX,
             scan_max: 800,
-            dead_letter: true,
-            named: false,
-            elsewhere: HolderLoad::ANY,
+            terms: LeaseTerms { invisible_ms: MINUTE, holder: 1, ..LeaseTerms::default() },
+            holder_elsewhere: HolderLoad::ANY,
+            precedence: Precedence::default(),
         };
-        let popped = self.ledger.pop(&args, &mut self.source, &mut self.changes);
+        let allowance = Facts::default().into();
+        let popped = self.ledger.pick(&request, &allowance, &mut self.source, &mut self.changes);
         let pop_time_ms = popped.pop_time_ms;
         popped
             .messages

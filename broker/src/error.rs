@@ -1,6 +1,7 @@
 //! Request errors and their remoting response codes.
 
 use waybill_ops::config::Invalid;
+use waybill_protocol::blocked::Blocked;
 use waybill_protocol::remoting::codes::{own_response, response};
 use waybill_protocol::remoting::{Command, SLOT_EPOCH};
 
@@ -54,6 +55,9 @@ pub enum BrokerError {
     /// No message arrived before the poll ended.
     #[error("no new message")]
     PollingTimeout,
+    /// The same, although a message is due.
+    #[error("no new message")]
+    Blocked(Blocked),
     /// Another sidecar has counted the client's leases since this pop's did, in this epoch.
     #[error("the client also receives through another sidecar; count its leases again")]
     SlotsOutdated(u64),
@@ -107,7 +111,9 @@ impl BrokerError {
             Self::IllegalFilter(_) => response::SUBSCRIPTION_PARSE_FAILED,
             Self::LiteTopicQuota(_) => response::LMQ_QUOTA_EXCEEDED,
             Self::LiteSubscriptionQuota(_) => response::LITE_SUBSCRIPTION_QUOTA_EXCEEDED,
-            Self::PollingTimeout | Self::SlotsOutdated(_) => response::POLLING_TIMEOUT,
+            Self::PollingTimeout | Self::Blocked(_) | Self::SlotsOutdated(_) => {
+                response::POLLING_TIMEOUT
+            }
             Self::PollingFull(_) => response::POLLING_FULL,
             Self::DiskFull(_) | Self::SendsSuspended(_) | Self::Unavailable(_) | Self::Stopping => {
                 response::SERVICE_NOT_AVAILABLE

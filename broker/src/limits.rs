@@ -128,4 +128,4 @@ pub const USERS_WAIT_MAX: Duration = Duration::from_secs(20);
 pub const LEDGERS_MAX: usize = 100_000;
 
 /// Interval at which a receive checks whether a first send has created its topic.
-pub(crate) const NEW_TOPIC_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const NEW_TOPIC_INTERVAL_MS: i64 = 100;

@@ -13,6 +13,6 @@ pub(super) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
             &core.receive.take_turn(&TurnRequest::from_json(body)?, &peer.closed).await?,
         )),
         own::END_TURN => core.receive.end_turn(&TurnEnd::from_json(body)?).map(|()| ok()),
-        _ => Ok(ok_json(&core.receive.load(&LoadQuery::from_json(body)?).await?)),
+        _ => Ok(ok_json(&core.receive.group_load(&LoadQuery::from_json(body)?).await?)),
     }
 }

@@ -29,6 +29,7 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         group: header.consumer_group,
         topic: header.topic,
         queue_id: header.queue_id,
+        is_lite: canonical(command.code) == own::POP_LITE_TOPICS,
         max: usize::try_from(header.max_msg_nums).unwrap_or(0),
         invisible_ms: header.invisible_time,
         poll_ms: header.poll_time.min(limits::POLL_MS_MAX),
@@ -47,14 +48,10 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
     if let Some(client) = &pop.client_id {
         broker.client_seen(client);
     }
-    let answer = match canonical(command.code) {
-        own::POP_LITE_TOPICS => {
-            Box::pin(broker.core().receive.pop_lite(&pop, &peer.closed)).await?
-        }
-        _ if is_from_rocketmq(command) => {
-            Box::pin(pop_for_rocketmq(broker, peer, &pop, header.init_mode)).await?
-        }
-        _ => broker.core().receive.pop(&pop, &peer.closed).await?,
+    let answer = if is_from_rocketmq(command) && !pop.is_lite {
+        Box::pin(pop_for_rocketmq(broker, peer, &pop, header.init_mode)).await?
+    } else {
+        broker.core().receive.pop(&pop, &peer.closed).await?
     };
     Ok(found(&answer))
 }
@@ -79,17 +76,19 @@ async fn pop_for_rocketmq(
 
 pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
     let header: NotificationRequestHeader = command.header()?;
+    let is_lite = command.ext.get(IS_LITE_CONSUMER) == Some("true");
     let pop = Pop {
         group: header.consumer_group,
         topic: header.topic,
         queue_id: header.queue_id,
+        is_lite,
         max: 1,
         invisible_ms: 1,
         poll_ms: header.poll_time.min(limits::POLL_MS_MAX),
         born_ms: born(broker, header.born_time),
         expression_type: None,
         expression: None,
-        client_id: None,
+        client_id: command.ext.get("clientId").filter(|_| is_lite).map(str::to_owned),
         attempt_id: None,
         subscribed_topics: None,
         named: false,
@@ -98,12 +97,7 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
         slot_epoch: None,
         elsewhere: None,
     };
-    let notice = if command.ext.get(IS_LITE_CONSUMER) == Some("true") {
-        let pop = Pop { client_id: command.ext.get("clientId").map(str::to_owned), ..pop };
-        Box::pin(broker.core().receive.notice_lite(&pop, &peer.closed)).await?
-    } else {
-        broker.core().receive.notice(&pop, &peer.closed).await?
-    };
+    let notice = broker.core().receive.notice(&pop, &peer.closed).await?;
     Ok(ok_with(&NotificationResponseHeader {
         has_msg: notice == Notice::Messages,
         polling_full: Some(notice == Notice::Full),

@@ -1,6 +1,6 @@
 //! Message counts by state, group and topic.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -132,25 +132,11 @@ impl Inspector {
         (0..queues(&topic)).map(of_queue).sum()
     }
 
-    /// Counts a queue's messages from `next` on, except cancelled ones and copies for others.
-    pub(super) fn unread_in(&self, group: u32, key: QueueKey, next: u64) -> u64 {
-        if let Some(unread) = self.state.unread_of_lite_group(group, key) {
-            return unread;
-        }
-        let (min, end) = self.state.floor.bounds(key, &self.state.store);
-        let start = next.max(min);
-        let cancelled = self.state.notes.cancelled(group, key, start..end);
-        end.saturating_sub(
-            start + cancelled + self.state.group_copies.foreign(key, start..end, group),
-        )
-    }
-
     fn ledgers_of(
         &self,
         groups: &[Arc<GroupInfo>],
         topics: &[Arc<TopicInfo>],
     ) -> Vec<(Arc<GroupInfo>, Arc<TopicInfo>, Counts)> {
-        let now = self.state.now();
         let groups: HashMap<u32, _> = groups.iter().map(|group| (group.id, group)).collect();
         let topics: HashMap<u32, _> = topics.iter().map(|topic| (topic.id, topic)).collect();
         let group_topics: Vec<Arc<GroupTopic>> =
@@ -163,16 +149,8 @@ impl Inspector {
                 continue;
             };
             let Some(mut ledger) = group_topic.open_ledger() else { continue };
-            let progress: BTreeMap<_, _> = ledger.progress().collect();
-            let bounds = |queue| {
-                let next = progress.get(&queue).map_or(0, |progress| progress.next);
-                (next, next + self.unread_in(group.id, QueueKey { topic: topic.id, queue }, next))
-            };
-            all.push((
-                Arc::clone(group),
-                Arc::clone(topic),
-                ledger.counts(now, queues(topic), self.receive.in_flight_max(), bounds),
-            ));
+            let counts = self.receive.count_states(&mut ledger, group, topic);
+            all.push((Arc::clone(group), Arc::clone(topic), counts));
         }
         all
     }
@@ -222,7 +200,7 @@ impl Inspector {
                     pull_offset: delivered.unwrap_or(consumer_offset),
                     open,
                     pulled,
-                    unread: self.unread_in(group.id, key, delivered.unwrap_or(min)),
+                    unread: self.state.unread_in(group.id, key, delivered.unwrap_or(min)),
                 };
                 all.push((topic.config.topic_name.clone(), queue, stats));
             }

@@ -29,7 +29,7 @@ impl Inspector {
             };
             let offset = match has_open {
                 true => position,
-                false if self.unread_in(group.id, key, position) == 0 => return None,
+                false if self.state.unread_in(group.id, key, position) == 0 => return None,
                 false => position.max(self.state.floor.bounds(key, &self.state.store).0),
             };
             // An unreadable index fails the store, which is reported elsewhere.

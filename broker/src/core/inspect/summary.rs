@@ -141,7 +141,8 @@ impl Inspector {
             let committed =
                 || self.receive.consumer_offset(group, &row.counts.topic, queue).ok().flatten();
             let next = next.get(&queue).copied().or_else(committed).unwrap_or(0);
-            let lag = self.unread_in(info.id, QueueKey { topic: topic.id, queue }, next) + open;
+            let lag =
+                self.state.unread_in(info.id, QueueKey { topic: topic.id, queue }, next) + open;
             if lag > 0 {
                 row.queue_lags.push((queue, lag));
             }

@@ -1,7 +1,8 @@
 //! Ends messages that have no attempts left, independently of polls.
 
 use super::Ledger;
-use super::types::{ExhaustedBatch, Lease, LeasedMessage, LedgerChange, Source, Verdict};
+use super::reader::{MessageReader, Verdict};
+use super::types::{ExhaustedBatch, Lease, LeasedMessage, LedgerChange};
 
 /// Retry delay when the store cannot be read.
 const RETRY_MS: i64 = 1_000;
@@ -23,11 +24,11 @@ impl Ledger {
         now_ms: i64,
         max_attempts: u32,
         max: usize,
-        source: &mut dyn Source,
+        reader: &mut dyn MessageReader,
         changes: &mut Vec<LedgerChange>,
     ) -> ExhaustedBatch {
         let now = self.tick(now_ms);
-        self.find_groups(source);
+        self.find_groups(reader);
         let mut ended = ExhaustedBatch::default();
         for (id, queue) in &mut self.queues {
             queue.advance(now);
@@ -45,7 +46,7 @@ impl Ledger {
             // Keep the order in which the messages were sent.
             due.sort_unstable_by_key(|taken| taken.offset);
             for taken in due {
-                match source.examine(*id, taken.offset) {
+                match reader.examine(*id, taken.offset) {
                     Verdict::Stop => {
                         // The batch is full, or nothing can be read now.
                         let next = if ended.dead.is_empty() { now + RETRY_MS } else { now };
@@ -57,7 +58,7 @@ impl Ledger {
                     Verdict::Filtered | Verdict::Gone => {}
                 }
                 if let Some((lease, _)) = queue.remove(taken.offset) {
-                    source.failed(now, *id, taken.offset, &lease);
+                    reader.failed(now, *id, taken.offset, &lease);
                 }
                 changes.push(LedgerChange::Delete(*id, taken.offset));
             }

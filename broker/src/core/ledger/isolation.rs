@@ -5,11 +5,11 @@
 //! culprit soon ends up alone while the others complete. A message whose holder died with no other
 //! lease is *lethal*, and all its deaths count as attempts.
 
+use std::collections::BTreeMap;
+
 use super::Ledger;
 use super::queue::Queue;
-use super::types::{
-    ChangedBy, DeliveryRef, HolderLoad, Lease, LeaseChange, LedgerChange, MAX_COUNT, PopArgs,
-};
+use super::types::{DeliveryRef, HolderLoad, Lease, MAX_COUNT};
 
 /// Time that a suspect waits for a lightly loaded holder before one is reserved for it.
 const WAIT_MS: i64 = 60_000;
@@ -48,8 +48,21 @@ impl Lease {
         self.is_live(now_ms) && !self.is_released() && !self.is_deferred()
     }
 
+    /// Returns the most leases that the next holder of this message may have.
+    pub(super) fn next_load_limit(&self, max_attempts: u32) -> usize {
+        self.load_limit(self.counted(), max_attempts)
+    }
+
+    /// Returns the load that this delivery puts on its holder.
+    fn load(&self, max_attempts: u32) -> HolderLoad {
+        HolderLoad {
+            leased: 1,
+            max: self.load_limit(self.attempts.saturating_sub(1), max_attempts),
+        }
+    }
+
     /// Returns the most leases, including this one, that a holder may have after `failed` attempts.
-    pub(super) fn load_limit(&self, failed: u32, max_attempts: u32) -> usize {
+    fn load_limit(&self, failed: u32, max_attempts: u32) -> usize {
         if !self.is_suspect() {
             return usize::MAX;
         }
@@ -108,24 +121,6 @@ impl Ledger {
         self.queues.values().any(Queue::has_suspects)
     }
 
-    /// Releases the leases whose holder `has_stopped` cleanly, and returns their number.
-    pub fn release_of_stopped_holders(
-        &mut self,
-        now_ms: i64,
-        has_stopped: impl Fn(&Lease) -> bool,
-        changes: &mut Vec<LedgerChange>,
-    ) -> usize {
-        let stopped = self.expiring(now_ms, i64::MAX).filter(|(_, lease)| has_stopped(lease));
-        let releases: Vec<_> = stopped
-            .map(|(delivery, _)| LeaseChange {
-                has_stopped: true,
-                ..LeaseChange::new(delivery, 0, ChangedBy::Broker)
-            })
-            .collect();
-        self.change_many(now_ms, &releases, changes);
-        releases.len()
-    }
-
     /// Returns the leases that clients are working on.
     pub fn leased(&self, now_ms: i64) -> impl Iterator<Item = &Lease> {
         self.iter().filter(move |(_, _, lease)| lease.is_leased(now_ms)).map(|(_, _, lease)| lease)
@@ -149,40 +144,37 @@ impl Ledger {
     #[must_use]
     pub fn load_of(&self, now_ms: i64, holder: u32, max_attempts: u32) -> HolderLoad {
         // Holder 0 stands for all unknown clients, so its leases do not add up.
-        let leased = self.iter().filter(|(_, _, lease)| {
-            holder != 0 && lease.holder == holder && lease.is_leased(now_ms)
-        });
-        leased.fold(HolderLoad::ANY, |load, (_, _, lease)| {
-            load.and(HolderLoad {
-                leased: 1,
-                max: lease.load_limit(lease.attempts.saturating_sub(1), max_attempts),
-            })
-        })
+        let leased = self.leased(now_ms).filter(|lease| holder != 0 && lease.holder == holder);
+        leased.fold(HolderLoad::ANY, |load, lease| load.and(lease.load(max_attempts)))
     }
 
-    /// Returns whether this holder, as the least loaded, is reserved for an overdue suspect.
-    pub(super) fn is_reserved(&mut self, now: i64, args: &PopArgs, load: HolderLoad) -> bool {
-        let queues = args.queues.clone().filter_map(|id| self.queues.get(&id));
-        let oldest = queues
-            .filter_map(|queue| Some((queue.next_suspect(None)?, queue)))
-            .min_by_key(|(row, _)| *row);
-        let Some(((deadline, offset), queue)) = oldest else { return false };
-        let fits = queue.get(offset).is_none_or(|lease| {
-            load.leased < load.max.min(lease.load_limit(lease.counted(), args.max_attempts))
-        });
-        if fits || args.holder == 0 || deadline > now - WAIT_MS {
-            return false;
+    /// Adds the load of each known holder to `loads`. Scans every open row.
+    pub fn add_loads(&self, now_ms: i64, max_attempts: u32, loads: &mut BTreeMap<u32, HolderLoad>) {
+        for lease in self.leased(now_ms).filter(|lease| lease.holder != 0) {
+            let load = loads.entry(lease.holder).or_insert(HolderLoad::ANY);
+            *load = load.and(lease.load(max_attempts));
         }
-        let better = |other: &ReservedHolder| {
-            other.holder != args.holder
-                && other.leased <= load.leased
-                && other.seen_ms > now - WAIT_MS
+    }
+
+    /// Returns a reservation if the suspect is overdue, and this holder is the least loaded.
+    pub(super) fn reservation(
+        &self,
+        suspect: &Lease,
+        holder: u32,
+        load: HolderLoad,
+        max_attempts: u32,
+    ) -> Option<ReservedHolder> {
+        let overdue_ms = self.clock_ms - WAIT_MS;
+        let fits = load.leased < load.max.min(suspect.next_load_limit(max_attempts));
+        if fits || holder == 0 || suspect.deadline_ms() > overdue_ms {
+            return None;
+        }
+        let is_better = |other: &ReservedHolder| {
+            other.holder != holder && other.leased <= load.leased && other.seen_ms > overdue_ms
         };
-        if self.reserved_holder.as_ref().is_some_and(better) {
-            return false;
+        if self.reserved_holder.as_ref().is_some_and(is_better) {
+            return None;
         }
-        self.reserved_holder =
-            Some(ReservedHolder { holder: args.holder, leased: load.leased, seen_ms: now });
-        true
+        Some(ReservedHolder { holder, leased: load.leased, seen_ms: self.clock_ms })
     }
 }

@@ -4,19 +4,18 @@
 //! [`LedgerChange`]s to write in one batch. [`crate::rows::lease`] has the format on disk.
 //!
 //! - this file: acknowledge, extend, reset, count
-//! - `pop`: deliver
-//! - `choice`, `shares`: the order of messages under priorities and fair shares
-//! - `lanes`: unread messages that were passed over, by key
+//! - `sources` → `admission` → `pick`, `picker` → `lease`: from a waiting message to its delivery
+//! - `explain`, `survey`: the reasons for which messages wait, from the same admission
+//! - `shares`, `fairness`: the ranking of fairness keys
 //! - `pull`: pulls and committed offsets
 //! - `isolation`: messages whose holder died
 //! - `adoption`: leases that another sidecar may renew
 //! - `exhausted`: messages with no attempts left
 //! - `transfer`: messages that move to another broker
 //! - `lite`: leases whose messages the positions of a lite group choose
-//! - `queue`, `by_holder`: the open rows of one queue, by offset, deadline and holder
-//! - `order`: message groups for ordered consumption
+//! - `queue`: the open rows, lanes and message groups of one queue
 //! - `census`, `views`: cached counts and partial reads for the console
-//! - `types`: arguments and outcomes
+//! - `types`, `reader`: arguments and outcomes
 //!
 //! # Rules
 //! - A queue's `next` is its first unread offset. A message below it that is neither in an open row
@@ -29,20 +28,23 @@
 //!   scans rotate their first queue. This keeps new messages, redeliveries and busy queues from
 //!   starving one another. Within a queue, the oldest deadline comes first.
 
+mod admission;
 mod adoption;
-mod by_holder;
 pub(in crate::core) mod census;
-mod choice;
 mod exhausted;
+mod explain;
+mod fairness;
 mod isolation;
-mod lanes;
+mod lease;
 mod lite;
-mod order;
-mod pop;
+mod pick;
+mod picker;
 mod pull;
-mod pull_state;
 mod queue;
+mod reader;
 mod shares;
+mod sources;
+mod survey;
 mod transfer;
 mod types;
 mod views;
@@ -50,14 +52,23 @@ mod views;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-pub(in crate::core) use lite::{LITE_QUEUE, LeaseTerms};
+pub(in crate::core) use admission::Candidate;
+pub use admission::{Allowance, Facts, GroupUsage, admit};
+pub(in crate::core) use explain::WorkView;
+pub use lease::LeaseTerms;
+pub(in crate::core) use lite::LITE_QUEUE;
+pub(in crate::core) use pick::WorkSource;
+pub use picker::{Mode, PickRequest, Precedence};
+pub(in crate::core) use picker::{Picker, Refusal};
 pub use pull::{CLAIM_MS, PullArgs, PullOutcome, browse};
+pub use reader::{MessageReader, NextOfKey, Verdict};
+pub(in crate::core) use survey::{Projection, Survey};
 pub(in crate::core) use transfer::TransferArgs;
 pub use types::*;
 
 use adoption::Completions;
-use choice::LevelRotation;
 use isolation::ReservedHolder;
+use pick::LevelRotation;
 use queue::Queue;
 use shares::Shares;
 
@@ -67,6 +78,7 @@ pub struct Ledger {
     ordered: bool,
     queues: BTreeMap<u32, Queue>,
     pops: u64,
+    is_popped: bool,
     /// The first queue of the next pass, by scan kind and by index of the pass within a pop.
     cursors: [[u32; 3]; 2],
     /// Rows leased while consumption was unordered. The next pop looks up their message groups.
@@ -87,6 +99,7 @@ impl Ledger {
             ordered,
             queues,
             pops: 0,
+            is_popped: false,
             cursors: [[0; 3]; 2],
             groupless,
             reserved_holder: None,
@@ -339,33 +352,6 @@ impl Ledger {
         self.range(queues).filter_map(|(_, queue)| queue.next_deadline(now_ms)).min()
     }
 
-    /// Returns an upper bound on the available messages: unblocked expired leases and unread
-    /// offsets.
-    pub fn rest(
-        &mut self,
-        now_ms: i64,
-        queues: Range<u32>,
-        in_flight_max: usize,
-        source: &mut dyn Source,
-    ) -> u64 {
-        let now = self.tick(now_ms);
-        self.find_groups(source);
-        let (mut rest, mut is_known) = (0_u64, true);
-        for id in queues {
-            is_known &= self.queues.contains_key(&id);
-            let (min, end) = source.bounds(id);
-            rest = rest.saturating_add(match self.queues.get_mut(&id) {
-                Some(queue) => {
-                    queue.advance(now);
-                    queue.end = end;
-                    takeable(queue, end.saturating_sub(queue.progress.next.max(min)), in_flight_max)
-                }
-                None => end.saturating_sub(source.start(id).max(min)).min(in_flight_max as u64),
-            });
-        }
-        if is_known && self.is_at_key_limits(source) { 0 } else { rest }
-    }
-
     /// Returns the first unread offset, or `None` if the queue was never read.
     #[must_use]
     pub fn next(&self, queue: u32) -> Option<u64> {
@@ -405,7 +391,7 @@ impl Ledger {
 
     /// Counts messages by state, in every queue ever read and in the first `queues`.
     ///
-    /// A queue that was never read counts from its start. `bounds` is as in [`Source::bounds`].
+    /// A queue that was never read counts from its start. `bounds` is as in [`MessageReader::bounds`].
     /// Scans every open row.
     pub fn counts(
         &mut self,
@@ -459,18 +445,6 @@ impl Ledger {
         let queues = if queues.start <= queues.end { queues } else { 0..0 };
         self.queues.range(queues)
     }
-}
-
-/// Returns an upper bound on the messages that a pop could lease from the queue now.
-fn takeable(queue: &Queue, unread: u64, in_flight_max: usize) -> u64 {
-    if queue.is_claimed() {
-        return 0;
-    }
-    let unread = unread.saturating_add(queue.unordered_lane_messages());
-    let fresh = unread.min(queue.unread_allowed(in_flight_max) as u64);
-    fresh
-        .saturating_add(queue.available_rows() as u64)
-        .min(in_flight_max.saturating_sub(queue.in_flight()) as u64)
 }
 
 enum Lookup {

@@ -10,9 +10,10 @@
 //!   consumer's previous one moves the position back.
 
 use super::Ledger;
-use super::pull_state::STALE_MS;
 use super::queue::Queue;
-use super::types::{LedgerChange, Progress, Source, Verdict};
+use super::queue::pull_state::STALE_MS;
+use super::reader::{MessageReader, Verdict};
+use super::types::{LedgerChange, Progress};
 
 /// Time for which a pull or commit keeps its claim. Clients commit every five seconds.
 pub const CLAIM_MS: i64 = 30_000;
@@ -53,11 +54,11 @@ impl Ledger {
     pub fn pull(
         &mut self,
         args: &PullArgs,
-        source: &mut dyn Source,
+        reader: &mut dyn MessageReader,
         changes: &mut Vec<LedgerChange>,
     ) -> PullOutcome {
         let now = self.tick(args.now_ms);
-        let (min, end) = source.bounds(args.queue);
+        let (min, end) = reader.bounds(args.queue);
         if !(min..=end).contains(&args.offset) {
             // A push consumer commits the offset that it is sent to, so the end would skip
             // messages.
@@ -91,11 +92,11 @@ impl Ledger {
         let (offsets, next) = scan(args, from, end, |offset| match queue.get(offset) {
             Some(lease) if lease.is_leased(now) => Verdict::Stop,
             None if (replay_end..unread).contains(&offset)
-                && !queue.lanes.contains(args.queue, offset, source) =>
+                && !queue.lanes.contains(args.queue, offset, reader) =>
             {
                 Verdict::Gone
             }
-            _ => source.examine(args.queue, offset),
+            _ => reader.examine(args.queue, offset),
         });
         let state = &mut queue.pull;
         state.cursor = Some(next);
@@ -218,10 +219,10 @@ impl Ledger {
         self.queues.get(&queue).and_then(ahead).unwrap_or(0)
     }
 
-    /// Returns whether the ledger has served a pop since it was restored.
+    /// Returns whether the ledger has served or prepared a pop since it was restored.
     #[must_use]
     pub fn is_popped(&self) -> bool {
-        self.pops > 0
+        self.is_popped
     }
 
     /// Returns whether a pull consumer has been active lately.
@@ -253,12 +254,12 @@ impl Queue {
 }
 
 /// Selects messages without regard to any group's position, for broadcasting and for tools.
-pub fn browse(args: &PullArgs, source: &mut dyn Source) -> PullOutcome {
-    let (min, end) = source.bounds(args.queue);
+pub fn browse(args: &PullArgs, reader: &mut dyn MessageReader) -> PullOutcome {
+    let (min, end) = reader.bounds(args.queue);
     if !(min..=end).contains(&args.offset) {
         return PullOutcome::Moved(args.offset.min(end).max(min));
     }
-    let (offsets, next) = scan(args, args.offset, end, |offset| source.examine(args.queue, offset));
+    let (offsets, next) = scan(args, args.offset, end, |offset| reader.examine(args.queue, offset));
     PullOutcome::Read { offsets, next }
 }
 

@@ -12,25 +12,12 @@ use std::ops::Bound;
 use smallvec::SmallVec;
 use waybill_protocol::remoting::share_of;
 
-use super::queue::Queue;
-use super::types::{Choice, Fairness, LaneId, NO_GROUP, Source};
+use super::queue::{Changed, Queue};
+use super::reader::MessageReader;
+use super::types::{Fairness, LaneId, NO_GROUP};
 
 /// The virtual time that a delivery costs a key of weight 1.
 const STEP: u64 = 1 << 24;
-
-/// The rows and lanes of a queue that have changed since the shares last looked.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Changed {
-    rows: BTreeSet<u64>,
-    pub(super) lanes: BTreeSet<u64>,
-}
-
-impl Changed {
-    #[inline(never)]
-    pub(super) fn note_row(&mut self, offset: u64) {
-        self.rows.insert(offset);
-    }
-}
 
 /// Something that a key could deliver. Redeliveries come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -131,13 +118,29 @@ impl Shares {
         self.keys.get(&key)
     }
 
-    pub(super) fn has_work(&self) -> bool {
-        self.lanes > 0 || !self.due.is_empty()
+    /// Returns a key's leases in this ledger.
+    pub(super) fn leases(&self, key: u64) -> u32 {
+        self.keys.get(&key).map_or(0, |share| share.leases)
     }
 
-    /// Returns the highest level at which a key may lease.
-    pub(super) fn top_level(&self) -> Option<u32> {
-        self.ready.last_key_value().map(|((level, _), _)| *level)
+    /// Returns the key of an open row.
+    pub(super) fn key_of(&self, queue: u32, offset: u64) -> Option<u64> {
+        self.rows.get(&(queue, offset)).map(|(key, _)| *key)
+    }
+
+    /// Returns the leases of any key that has work, but is not ranked because of its limit.
+    pub(super) fn leases_of_a_full_key(&self) -> Option<u32> {
+        let max = self.settings.max_leases.filter(|_| self.lanes > 0 || !self.due.is_empty())?;
+        let has_work = |key: u64| {
+            self.keys.get(&key).is_some_and(|share| !share.levels(key, &self.due, false).is_empty())
+        };
+        let full = self.leasing.iter().find(|(key, leases)| **leases >= max && has_work(**key));
+        full.map(|(_, leases)| *leases)
+    }
+
+    /// Returns whether a key has work and is below its limit.
+    pub(super) fn has_ready_key(&self) -> bool {
+        !self.ready.is_empty()
     }
 
     /// Returns share and key of those that may lease at a level, the next one first.
@@ -169,43 +172,8 @@ impl Shares {
         (!has_levels || id == level).then_some(Work::Lane(id))
     }
 
-    /// Returns the share and the key that is next at a level, counting its leases elsewhere.
-    pub(super) fn pick(
-        &self,
-        level: u32,
-        choice: &Choice<'_>,
-        passed: &BTreeSet<u64>,
-    ) -> Option<(u64, u64)> {
-        let mut best: Option<(u64, u64)> = None;
-        for (here, key) in self.ready(level).filter(|(_, key)| !passed.contains(key)) {
-            // Leases elsewhere only add to a share.
-            if best.is_some_and(|(share, _)| share <= here) {
-                break;
-            }
-            let share = self.share_if_allowed(key, choice);
-            if let Some(share) = share.filter(|share| best.is_none_or(|best| *share < best.0)) {
-                best = Some((share, key));
-            }
-        }
-        best
-    }
-
-    /// Returns whether the key of an open row is below its limit.
-    pub(super) fn allows(&self, queue: u32, offset: u64, choice: &Choice<'_>) -> bool {
-        let row = self.rows.get(&(queue, offset));
-        row.is_some_and(|(key, _)| self.share_if_allowed(*key, choice).is_some())
-    }
-
-    fn share_if_allowed(&self, key: u64, choice: &Choice<'_>) -> Option<u64> {
-        let share = self.keys.get(&key)?;
-        let elsewhere = choice.key_leases.get(&key).copied().unwrap_or(0);
-        let leases = share.leases.saturating_add(elsewhere);
-        let limit = self.settings.max_leases.unwrap_or(u32::MAX);
-        (leases.saturating_add(choice.claimed) < limit).then(|| share_of(leases, share.weight))
-    }
-
     /// Records that a key has had its turn, with a message of `queue`.
-    pub(super) fn record_turn(&mut self, key: u64, queue: u32) {
+    pub(super) fn record_delivery(&mut self, key: u64, queue: u32) {
         let Some(&Share { turn, weight, .. }) = self.keys.get(&key) else { return };
         let (start, cost) = (turn.max(self.virtual_time), STEP / u64::from(weight.max(1)));
         // Without this creep, a stream of new keys would keep all others waiting.
@@ -217,12 +185,12 @@ impl Shares {
         });
     }
 
-    /// Applies a queue's changes. Without a source, rows of an unknown key wait for the next call.
+    /// Applies a queue's changes. Without a reader, rows of an unknown key wait for the next call.
     pub(super) fn follow(
         &mut self,
         id: u32,
         queue: &mut Queue,
-        mut source: Option<&mut (dyn Source + '_)>,
+        mut reader: Option<&mut (dyn MessageReader + '_)>,
     ) {
         let mut changed = queue.changed.take().unwrap_or_else(|| {
             let rows = queue.iter().map(|(offset, _)| offset).collect();
@@ -239,11 +207,11 @@ impl Shares {
                 true if lease.is_released() => RowState::Resting,
                 true => RowState::Leased,
             });
-            let (key, old) = match (self.rows.get(&(id, offset)), new, &mut source) {
+            let (key, old) = match (self.rows.get(&(id, offset)), new, &mut reader) {
                 (Some((key, old)), ..) => (*key, Some(*old)),
                 (None, None, _) => return false,
                 (None, Some(_), None) => return true,
-                (None, Some(_), Some(source)) => match source.key(id, offset, property.as_str()) {
+                (None, Some(_), Some(reader)) => match reader.key(id, offset, property.as_str()) {
                     Some(key) => (key, None),
                     None => return true,
                 },

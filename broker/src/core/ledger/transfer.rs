@@ -9,8 +9,10 @@
 use std::collections::HashMap;
 
 use super::Ledger;
+use super::lease::LeaseTerms;
 use super::queue::Queue;
-use super::types::{ChangedBy, DeliveryRef, Lease, LedgerChange, MAX_COUNT, Source, Verdict};
+use super::reader::{MessageReader, Verdict};
+use super::types::{DeliveryRef, Lease, LedgerChange};
 
 /// A request for the next messages of one queue to transfer.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +33,7 @@ pub(in crate::core) struct TransferArgs {
 /// The state of a scan in progress.
 struct TransferScan<'a> {
     args: TransferArgs,
-    source: &'a mut dyn Source,
+    reader: &'a mut dyn MessageReader,
     changes: &'a mut Vec<LedgerChange>,
     /// The message groups that stay, and whether their first waiting message is leased.
     blocked: HashMap<u32, bool>,
@@ -44,19 +46,19 @@ impl Ledger {
     pub(in crate::core) fn lease_for_transfer(
         &mut self,
         args: TransferArgs,
-        source: &mut dyn Source,
+        reader: &mut dyn MessageReader,
         changes: &mut Vec<LedgerChange>,
     ) -> Vec<DeliveryRef> {
         let (id, now_ms) = (args.queue, self.tick(args.now_ms));
         let args = TransferArgs { now_ms, ..args };
-        self.find_groups(source);
-        self.refresh_queues(now_ms, id..id.saturating_add(1), source);
+        self.find_groups(reader);
+        self.refresh_queues(now_ms, id..id.saturating_add(1), reader);
         let Some(queue) = self.queues.get_mut(&id).filter(|queue| !queue.is_claimed()) else {
             return Vec::new();
         };
         for _ in 0..args.scan_max {
             if queue.open_len() >= args.rows_max
-                || queue.defer_from_lanes(id, source, changes).is_none()
+                || queue.defer_from_lanes(id, reader, changes).is_none()
             {
                 break;
             }
@@ -71,7 +73,7 @@ impl Ledger {
         let blocked = staying.iter().filter(|_| self.ordered);
         let blocked = blocked.filter_map(|(_, lease)| Some((lease.order_group?, false))).collect();
         let mut scan =
-            TransferScan { args, source, changes, blocked, examined: 0, leased: Vec::new() };
+            TransferScan { args, reader, changes, blocked, examined: 0, leased: Vec::new() };
         if free.into_iter().all(|(offset, lease)| scan.visit_row(queue, offset, lease))
             && queue.lanes.messages == 0
         {
@@ -110,7 +112,7 @@ impl TransferScan<'_> {
                 Verdict::Deliver => {
                     let is_ordered = queue.order().is_some();
                     let order_group = is_ordered
-                        .then(|| queue.order_group_of(self.args.queue, offset, self.source));
+                        .then(|| queue.order_group_of(self.args.queue, offset, self.reader));
                     let lease = Lease { order_group, ..Lease::DEFERRED };
                     if !self.block(queue, offset, lease) {
                         self.lease(queue, offset, lease);
@@ -142,7 +144,7 @@ impl TransferScan<'_> {
         if self.examined > self.args.scan_max {
             return Verdict::Stop;
         }
-        self.source.examine(self.args.queue, offset)
+        self.reader.examine(self.args.queue, offset)
     }
 
     fn lease(&mut self, queue: &mut Queue, offset: u64, before: Lease) {
@@ -154,20 +156,8 @@ impl TransferScan<'_> {
 
     fn next_lease(&self, queue: &Queue, before: Lease) -> Lease {
         let TransferArgs { now_ms, holder, invisible_ms, .. } = self.args;
-        Lease {
-            pop_time_ms: now_ms.max(before.pop_time_ms.max(queue.progress.pop_floor_ms) + 1),
-            invisible_ms,
-            first_pop_ms: if before.is_deferred() { now_ms } else { before.first_pop_ms },
-            attempts: (before.counted() + 1).min(MAX_COUNT),
-            uncounted: true,
-            holder,
-            changes: 0,
-            renewals: 0,
-            changed_by: ChangedBy::Unknown,
-            attempt_id_hash: 0,
-            client_chose_duration: false,
-            ..before
-        }
+        let terms = LeaseTerms { invisible_ms, holder, uncounted: true, ..LeaseTerms::default() };
+        Lease::next(&before, &terms, now_ms, queue.progress.pop_floor_ms)
     }
 
     fn put(&mut self, queue: &mut Queue, offset: u64, lease: Lease) {

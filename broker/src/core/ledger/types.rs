@@ -1,80 +1,15 @@
 //! Arguments and outcomes of the ledger. Times and durations are in milliseconds of lease time.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+
+use waybill_protocol::blocked::Blocked;
 
 pub use crate::rows::lane::{Lane, LaneId, LaneRow, PropertyName};
 pub use crate::rows::lease::{Lease, MAX_COUNT, MAX_MS, Progress};
 pub use waybill_protocol::remoting::ChangedBy;
 
-/// A message that is never leased alone is exhausted after twice its attempts plus this many
-/// deaths.
-const SHARED_DEATHS: u32 = 16;
 /// The order group of messages that have no message group.
 pub const NO_GROUP: u32 = 0;
-
-impl Lease {
-    /// The row of a message that was never delivered.
-    pub(super) const DEFERRED: Self = Self {
-        pop_time_ms: 0,
-        invisible_ms: 0,
-        first_pop_ms: 0,
-        attempts: 0,
-        changes: 0,
-        renewals: 0,
-        changed_by: ChangedBy::Unknown,
-        holder: 0,
-        order_group: None,
-        uncounted: false,
-        attempt_id_hash: 0,
-        deaths: 0,
-        lethal: false,
-        client_chose_duration: false,
-    };
-
-    /// Returns the time from which the message can be redelivered.
-    #[must_use]
-    pub fn deadline_ms(&self) -> i64 {
-        self.pop_time_ms.saturating_add(self.invisible_ms)
-    }
-
-    /// Returns whether the lease has not yet expired at `now_ms`.
-    #[must_use]
-    pub fn is_live(&self, now_ms: i64) -> bool {
-        self.deadline_ms() > now_ms
-    }
-
-    /// Returns whether the message was released, so that its deadline is only a retry delay.
-    #[must_use]
-    pub fn is_released(&self) -> bool {
-        matches!(self.changed_by, ChangedBy::Client | ChangedBy::Return | ChangedBy::Broker)
-    }
-
-    /// Returns whether the message still waits for its predecessors and was never delivered.
-    #[must_use]
-    pub fn is_deferred(&self) -> bool {
-        self.attempts == 0
-    }
-
-    /// Returns the number of deliveries that count against the attempt limit.
-    #[must_use]
-    pub fn counted(&self) -> u32 {
-        self.attempts.saturating_sub(u32::from(self.uncounted))
-    }
-
-    /// Returns whether this is the last delivery, because of too many attempts or holder deaths.
-    #[must_use]
-    pub fn is_exhausted(&self, max_attempts: u32) -> bool {
-        let max_attempts = max_attempts.max(1);
-        self.counted() >= max_attempts
-            || self.deaths >= max_attempts.saturating_mul(2).saturating_add(SHARED_DEATHS)
-    }
-
-    /// Returns whether an earlier delivery failed.
-    pub(super) fn has_failed(&self) -> bool {
-        self.counted() > 0 || self.deaths > 0
-    }
-}
 
 /// One row to write. The changes of one call go into one batch, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,6 +24,15 @@ pub enum LedgerChange {
     Lane(u32, LaneId, Option<Lane>),
     /// Write or delete the property of the queue's lanes.
     LaneProperty(u32, Option<PropertyName>),
+}
+
+/// Names one message of the topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MessageRef {
+    /// Queue id.
+    pub queue: u32,
+    /// Offset in the queue.
+    pub offset: u64,
 }
 
 /// Names one delivery of one message.
@@ -182,82 +126,6 @@ impl LeaseChange {
     }
 }
 
-/// The action to take on a candidate message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// Deliver the message.
-    Deliver,
-    /// The filter rejects the message, which is done without a delivery.
-    Filtered,
-    /// Retention has dropped the message, which is therefore done.
-    Gone,
-    /// End the pop before this message: the response is full, or the store is unreadable.
-    Stop,
-}
-
-/// The ledger's view of the stored messages.
-pub trait Source {
-    /// Returns the queue's first readable offset and one past its last.
-    fn bounds(&self, queue: u32) -> (u64, u64);
-    /// Returns the starting offset for a group that has never read this queue.
-    fn start(&mut self, queue: u32) -> u64;
-    /// Examines a candidate. A pop may call this twice for a message that it defers at first.
-    fn examine(&mut self, queue: u32, offset: u64) -> Verdict;
-    /// Observes an unacknowledged delivery as its message is redelivered or dead-lettered.
-    fn failed(&mut self, _now_ms: i64, _queue: u32, _offset: u64, _lease: &Lease) {}
-    /// Returns the hash of the message group, if any. Called only for ordered consumption.
-    fn message_group(&mut self, _queue: u32, _offset: u64) -> Option<u32> {
-        None
-    }
-    /// Forgets a message that was examined but will not be delivered.
-    fn discard(&mut self, _queue: u32, _offset: u64) {}
-    /// Returns the hash of a property's value, or `None` if the message cannot be read now.
-    ///
-    /// A message that lacks the property, or is gone, has the hash of the empty value.
-    fn key(&mut self, _queue: u32, _offset: u64, _property: &str) -> Option<u64> {
-        None
-    }
-    /// Has the queue's new messages indexed by a property as they arrive.
-    fn index(&mut self, _queue: u32, _property: &str) {}
-    /// Searches the first `max` messages among `offsets` whose property has this hash.
-    fn next_of_key(
-        &mut self,
-        _queue: u32,
-        _property: &str,
-        _key: u64,
-        offsets: Range<u64>,
-        _max: usize,
-    ) -> NextOfKey {
-        NextOfKey::NotBefore(offsets.start)
-    }
-    /// Divides a prefix of `offsets` by key without reading messages, and returns its end too.
-    ///
-    /// Returns `None` if there are more than `max` keys, or the index cannot tell.
-    fn count_keys(
-        &mut self,
-        _queue: u32,
-        _property: &str,
-        _offsets: Range<u64>,
-        _max: usize,
-    ) -> Option<(Vec<(u64, Lane)>, u64)> {
-        None
-    }
-    /// Returns whether a message must be fetched first. From then on, `message_group` is
-    /// meaningless and `examine` returns [`Verdict::Stop`].
-    fn is_waiting(&self) -> bool {
-        false
-    }
-}
-
-/// The result of a search by key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NextOfKey {
-    /// The offsets of the first message and of some that follow it, with none left out.
-    At(u64, Vec<u64>),
-    /// The search has come this far without a match, and may go on from there.
-    NotBefore(u64),
-}
-
 /// A group's fair shares on one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fairness {
@@ -271,43 +139,6 @@ pub struct Fairness {
     pub has_levels: bool,
 }
 
-/// Narrows and orders the messages of a pop.
-#[derive(Clone, Copy, Debug)]
-pub struct Choice<'a> {
-    /// The most new leases. A repeated receive gets its earlier messages regardless.
-    pub max: usize,
-    /// If queues are levels, the percentage of pops that begin with the highest.
-    pub priority_factor: Option<u32>,
-    /// The lowest level for such a pop; another broker has messages of that level.
-    pub level_min: u32,
-    /// Whether the ledger's fair shares apply.
-    pub is_fair: bool,
-    /// Whether to deliver nothing while messages have yet to be assigned to their keys.
-    pub is_patient: bool,
-    /// The leases of each key outside this ledger.
-    pub key_leases: &'a BTreeMap<u64, u32>,
-    /// The leases that pops in progress elsewhere may add to any key.
-    pub claimed: u32,
-    /// Level and share of another broker's next key. A worse message can only be the first.
-    pub rival: Option<(u32, u64)>,
-}
-
-impl Choice<'static> {
-    /// No limit, no levels and no shares.
-    pub const PLAIN: Self = Self {
-        max: usize::MAX,
-        priority_factor: None,
-        level_min: 0,
-        is_fair: false,
-        is_patient: true,
-        key_leases: &NO_LEASES,
-        claimed: 0,
-        rival: None,
-    };
-}
-
-static NO_LEASES: BTreeMap<u64, u32> = BTreeMap::new();
-
 /// A client's number of leases, and the limit that suspects among them impose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HolderLoad {
@@ -315,36 +146,6 @@ pub struct HolderLoad {
     pub leased: usize,
     /// Limit on the client's total leases while it has these messages.
     pub max: usize,
-}
-
-/// A request for messages.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PopArgs {
-    /// The current time.
-    pub now_ms: i64,
-    /// The queues to scan.
-    pub queues: Range<u32>,
-    /// Maximum number of deliveries and dead letters combined.
-    pub max: usize,
-    /// Lease duration from now, clamped to 1..=[`MAX_MS`].
-    pub invisible_ms: i64,
-    /// The receiving client's number; 0 if unknown.
-    pub holder: u32,
-    /// Hash of the attempt id, or 0. A holder that repeats it gets the same messages, uncounted.
-    pub attempt: u32,
-    /// Attempts before a message is dead-lettered; at least 1.
-    pub max_attempts: u32,
-    /// Limit on live leases per queue. New offsets are read only below this many delivered
-    /// open rows, and below a multiple of it in deferred ones.
-    pub in_flight_max: usize,
-    /// Maximum number of messages to examine.
-    pub scan_max: usize,
-    /// If `false`, exhausted messages stay, because the store cannot accept dead letters now.
-    pub dead_letter: bool,
-    /// Whether the client chose `invisible_ms` itself.
-    pub named: bool,
-    /// The holder's load outside this ledger.
-    pub elsewhere: HolderLoad,
 }
 
 /// A message of a [`LeasedBatch`].
@@ -386,11 +187,33 @@ pub struct LeasedBatch {
     /// Whether `scan_max` stopped the scan. If so, pop again even if nothing was found.
     pub more: bool,
     /// Whether the in-flight limit kept messages from being delivered.
-    pub limited: bool,
-    /// Whether messages wait because their keys are at their limit.
-    pub key_limited: bool,
+    pub is_in_flight_limited: bool,
+    /// Whether a limit of the group or of a key did, which any of the group's topics may lift.
+    pub is_group_limited: bool,
+    /// The first of the reasons for which candidates were refused.
+    pub blocked: Option<Blocked>,
+    /// For a question, the level at which a pop would find a message.
+    pub available_level: Option<u32>,
     /// Limit on the holder's total leases while it has these messages.
     pub leases_max: Option<usize>,
+}
+
+impl LeasedBatch {
+    /// Records the refusal of a candidate.
+    pub(super) fn note(&mut self, reason: Blocked) {
+        match reason {
+            Blocked::InFlight { .. } => self.is_in_flight_limited = true,
+            // An ack or a deadline on this topic ends these waits.
+            Blocked::MessageGroup
+            | Blocked::StoreUnavailable
+            | Blocked::Pulled
+            | Blocked::Suspect => {}
+            _ => self.is_group_limited = true,
+        }
+        if self.blocked.as_ref().is_none_or(|earlier| reason < *earlier) {
+            self.blocked = Some(reason);
+        }
+    }
 }
 
 /// Messages whose last attempt has expired.

@@ -5,9 +5,37 @@ use std::sync::Arc;
 
 use super::Ledger;
 use super::census::{CachedCensus, Census, EXPIRED_RANK, RecountBudget};
+use super::queue::Queue;
 use super::types::Lease;
 
 impl Ledger {
+    /// Returns the number of messages that consumers are working on.
+    pub fn leases(&mut self, now_ms: i64) -> usize {
+        let now = self.tick(now_ms);
+        let leases = self.queues.values_mut().map(|queue| {
+            queue.advance(now);
+            queue.leased()
+        });
+        leases.sum()
+    }
+
+    /// Returns whether a holder has live leases from the receive with this attempt id.
+    #[must_use]
+    pub fn has_attempt(&self, now_ms: i64, holder: u32, attempt: u32) -> bool {
+        let mut leases = self.queues.values().flat_map(|queue| queue.of_attempt(attempt));
+        leases.any(|(_, lease)| lease.holder == holder && lease.is_leased(now_ms))
+    }
+
+    /// Returns the time of the latest event.
+    pub(in crate::core) fn now_ms(&self) -> i64 {
+        self.clock_ms
+    }
+
+    /// Returns a queue, unless the group has never read it.
+    pub(in crate::core) fn queue(&self, id: u32) -> Option<&Queue> {
+        self.queues.get(&id)
+    }
+
     /// Returns the census of each queue that has open rows.
     pub(in crate::core) fn censuses(
         &mut self,

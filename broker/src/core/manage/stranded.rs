@@ -14,7 +14,7 @@ use waybill_protocol::names::RETRY_PREFIX;
 use super::Manager;
 use crate::core::append::deduplication::copies::leave_window;
 use crate::core::append::send::{EncodedMessage, encode};
-use crate::core::ledger::{PullArgs, PullOutcome, Source};
+use crate::core::ledger::{MessageReader, PullArgs, PullOutcome};
 use crate::core::settle::dead_letters::DeadLetter;
 use crate::core::settle::origin;
 use crate::core::state::candidates::LogCandidates;

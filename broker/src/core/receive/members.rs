@@ -3,7 +3,7 @@
 use tracing::{info, warn};
 
 use super::Receiver;
-use super::pop::Pop;
+use super::pop::request::Pop;
 use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::subscriptions::text;
 

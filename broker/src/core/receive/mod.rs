@@ -1,12 +1,25 @@
 //! Pops, notifications and pulls, within the limits of their group.
 //!
 //! It may use `settle`, `append`, `state` and `ledger`.
+//!
+//! - `poll`, `waiter`: the loop in which a receive waits, and its signals
+//! - `pop`, `pull`: the attempts of that loop
+//! - `admission`, `limits`: the facts for the ledger's admission
+//! - `pick`, `lite`: one run of the ledger's picker, and its work source for lite topics
+//! - `load`, `explain`: the questions of sidecars and of views
+//! - `members`: the clients that poll
 
+mod admission;
+pub(crate) mod explain;
 pub(crate) mod limits;
 pub(crate) mod lite;
+mod load;
 pub(crate) mod members;
+pub(crate) mod pick;
+mod poll;
 pub(crate) mod pop;
 pub(crate) mod pull;
+mod waiter;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;

@@ -14,7 +14,8 @@ use super::filter::Filter;
 use super::floor::RetentionFloor;
 use super::group_topic::GroupTopic;
 use super::journal::EndCause;
-use crate::core::ledger::{Lane, Lease, Ledger, NextOfKey, Source, Verdict};
+use super::queues::queues;
+use crate::core::ledger::{Lane, Lease, Ledger, MessageReader, NextOfKey, Verdict};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::metrics::Metrics;
@@ -38,6 +39,21 @@ pub(in crate::core) struct ResolvedPop {
 }
 
 impl ResolvedPop {
+    /// Reads every message of all readable queues.
+    pub(in crate::core) fn unfiltered(
+        group: &Arc<GroupInfo>,
+        topic: &Arc<TopicInfo>,
+        group_topic: &Arc<GroupTopic>,
+    ) -> Self {
+        Self {
+            group: Arc::clone(group),
+            topic: Arc::clone(topic),
+            queues: 0..queues(topic),
+            filter: Filter::All,
+            group_topic: Arc::clone(group_topic),
+        }
+    }
+
     pub(in crate::core) fn open_ledger(&self) -> Result<MappedMutexGuard<'_, Ledger>, BrokerError> {
         let gone = || BrokerError::TopicNotFound(self.topic.config.topic_name.clone());
         self.group_topic.open_ledger().ok_or_else(gone)
@@ -183,18 +199,7 @@ impl<'a> LogCandidates<'a> {
         Ok(offset..self.store.entries(queue, offset, 1)?.first().map_or(end, |next| next.offset))
     }
 
-    /// Returns the value of a message's property, or `None` if the message cannot be read now.
-    ///
-    /// The value is empty if the message lacks the property, is gone or is damaged.
-    pub(in crate::core) fn property(
-        &mut self,
-        queue: u32,
-        offset: u64,
-        name: &str,
-    ) -> Option<String> {
-        self.with_property(queue, offset, name, str::to_owned)
-    }
-
+    /// Converts a property's value, which is empty if the message lacks it, is gone or is damaged.
     fn with_property<T>(
         &mut self,
         queue: u32,
@@ -275,7 +280,7 @@ fn find(chunk: &[Entry], offset: u64) -> Option<(Entry, usize)> {
     Some((*chunk.get(index)?, index + 1))
 }
 
-impl Source for LogCandidates<'_> {
+impl MessageReader for LogCandidates<'_> {
     fn bounds(&self, queue: u32) -> (u64, u64) {
         self.floor.bounds(QueueKey { topic: self.topic, queue }, self.store)
     }
@@ -351,6 +356,14 @@ impl Source for LogCandidates<'_> {
 
     fn key(&mut self, queue: u32, offset: u64, property: &str) -> Option<u64> {
         self.with_property(queue, offset, property, |value| KeyHash::of(value).0)
+    }
+
+    fn property(&mut self, queue: u32, offset: u64, name: &str) -> Option<String> {
+        self.with_property(queue, offset, name, str::to_owned)
+    }
+
+    fn size(&mut self, queue: u32, offset: u64) -> usize {
+        self.entry(queue, offset).ok().flatten().map_or(0, |(entry, _)| entry.len as usize)
     }
 
     fn index(&mut self, queue: u32, property: &str) {

@@ -30,13 +30,13 @@ pub(crate) struct Line {
 
 impl Line {
     /// Adds a poll whose holder has `leases`. It must check the ledger before it sleeps.
-    pub(crate) fn join(&self, holder: u32, leases: usize) -> RankedPoll<'_> {
+    pub(crate) fn join(self: &Arc<Self>, holder: u32, leases: usize) -> RankedPoll {
         let (wakeup, mut state) = (Arc::new(Notify::new()), self.state.lock());
         state.next_id += 1;
         let key = (holder, state.next_id);
         state.polls.insert(key, (leases, Arc::clone(&wakeup)));
         self.len.store(state.polls.len(), Ordering::SeqCst);
-        RankedPoll { line: self, key, wakeup, seen_wakes: state.wakes }
+        RankedPoll { line: Arc::clone(self), key, wakeup, seen_wakes: state.wakes }
     }
 
     /// Wakes up to `count` polls.
@@ -70,14 +70,14 @@ impl Line {
 
 /// A poll's membership of a [`Line`].
 #[derive(Debug)]
-pub(crate) struct RankedPoll<'a> {
-    line: &'a Line,
+pub(crate) struct RankedPoll {
+    line: Arc<Line>,
     key: (u32, u64),
     wakeup: Arc<Notify>,
     seen_wakes: u64,
 }
 
-impl RankedPoll<'_> {
+impl RankedPoll {
     /// Leaves the sleepers. Call it before each check of the ledger.
     pub(crate) fn rise(&mut self) {
         let (state, (holder, id)) = (&mut *self.line.state.lock(), self.key);
@@ -102,7 +102,7 @@ impl RankedPoll<'_> {
     }
 }
 
-impl Drop for RankedPoll<'_> {
+impl Drop for RankedPoll {
     fn drop(&mut self) {
         self.rise();
         let mut state = self.line.state.lock();

@@ -10,8 +10,20 @@ use crate::core::ledger::Ledger;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
+use waybill_store::QueueKey;
 
 impl State {
+    /// Counts a queue's messages from `next` on, except cancelled ones and copies for others.
+    pub(in crate::core) fn unread_in(&self, group: u32, key: QueueKey, next: u64) -> u64 {
+        if let Some(unread) = self.unread_of_lite_group(group, key) {
+            return unread;
+        }
+        let (min, end) = self.floor.bounds(key, &self.store);
+        let start = next.max(min);
+        let cancelled = self.notes.cancelled(group, key, start..end);
+        end.saturating_sub(start + cancelled + self.group_copies.foreign(key, start..end, group))
+    }
+
     pub(in crate::core) fn topic(&self, name: &str) -> Result<Arc<TopicInfo>, BrokerError> {
         self.catalog.topic(name).ok_or_else(|| BrokerError::TopicNotFound(name.to_owned()))
     }

@@ -19,7 +19,7 @@ use super::line::Line;
 pub(crate) struct Waiters {
     any: Arc<Notify>,
     /// Polls on all queues that wait here instead of on `any`.
-    pub(crate) line: Line,
+    pub(crate) line: Arc<Line>,
     by_queue: Mutex<HashMap<u32, Arc<Notify>>>,
     /// Wakes all observers at once.
     observers: Notify,

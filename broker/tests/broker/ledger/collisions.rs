@@ -1,8 +1,8 @@
 //! Message groups with equal hashes, in the rows that older versions stored.
 
-use waybill_broker::core::ledger::{Ledger, PopArgs, Source, Verdict};
+use waybill_broker::core::ledger::{Ledger, MessageReader, Verdict};
 
-use super::support::{Rows, Topic, World, offsets, refs};
+use super::support::{PopArgs, Rows, Topic, World, offsets, refs};
 
 /// One queue, whose messages are the names of their groups. All names have the same short hash.
 struct Colliding {
@@ -11,7 +11,7 @@ struct Colliding {
     has_wide_hashes: bool,
 }
 
-impl Source for Colliding {
+impl MessageReader for Colliding {
     fn bounds(&self, _queue: u32) -> (u64, u64) {
         (0, self.names.len() as u64)
     }
@@ -38,17 +38,27 @@ fn names_that_shared_their_rows_keep_their_order_and_block_no_third() {
     let args = PopArgs { max: 1, ..World::new(Topic::with(&[0]), true).args };
     let mut topic = Colliding { names: vec![1, 2], has_wide_hashes: false };
     let (mut old, mut changes, mut rows) = (Ledger::new(true), Vec::new(), Rows::default());
-    let mut leased = old.pop(&args, &mut topic, &mut changes);
-    assert!(old.pop(&args, &mut topic, &mut changes).messages.is_empty());
+    let mut leased = old.pick(&args.request(), &args.allowance(), &mut topic, &mut changes);
+    assert!(
+        old.pick(&args.request(), &args.allowance(), &mut topic, &mut changes).messages.is_empty()
+    );
     rows.apply(&changes);
 
     let mut ledger = rows.restore(true);
     let mut topic = Colliding { names: vec![1, 2, 2, 1, 3], has_wide_hashes: true };
-    assert_eq!(offsets(&ledger.pop(&args, &mut topic, &mut changes)), [4]);
+    assert_eq!(
+        offsets(&ledger.pick(&args.request(), &args.allowance(), &mut topic, &mut changes)),
+        [4]
+    );
     for next in 1..=3 {
-        assert!(ledger.pop(&args, &mut topic, &mut changes).messages.is_empty());
+        assert!(
+            ledger
+                .pick(&args.request(), &args.allowance(), &mut topic, &mut changes)
+                .messages
+                .is_empty()
+        );
         ledger.ack(args.now_ms, refs(&leased)[0], &mut changes);
-        leased = ledger.pop(&args, &mut topic, &mut changes);
+        leased = ledger.pick(&args.request(), &args.allowance(), &mut topic, &mut changes);
         assert_eq!(offsets(&leased), [next]);
     }
 }

@@ -5,11 +5,11 @@ use std::ops::Range;
 
 use proptest::prelude::*;
 use waybill_broker::core::ledger::{
-    ChangedBy, Choice, DeliveryRef, Fairness, Lane, LeaseChange, Ledger, NextOfKey, PopArgs,
-    PropertyName, Source, Verdict,
+    ChangedBy, DeliveryRef, Fairness, GroupUsage, Lane, LeaseChange, Ledger, MessageReader,
+    NextOfKey, PropertyName, Verdict, admit,
 };
 
-use super::support::{Rows, Topic, World, refs};
+use super::support::{PopArgs, Rows, Topic, World, refs};
 
 /// The queues of a topic. A message is its key, which is also its message group.
 #[derive(Default)]
@@ -26,7 +26,7 @@ impl Keyed {
     }
 }
 
-impl Source for Keyed {
+impl MessageReader for Keyed {
     fn bounds(&self, queue: u32) -> (u64, u64) {
         (0, self.queues[queue as usize].len() as u64)
     }
@@ -98,6 +98,21 @@ fn fairness(weights: &[(u64, u32)], max_leases: Option<u32>) -> Option<Fairness>
     Some(Fairness { property, weights, max_leases, has_levels: false })
 }
 
+/// Leases count only against their keys, so that the group's limit sets the size of a pop.
+impl GroupUsage for Rig {
+    fn leases(&mut self) -> u32 {
+        0
+    }
+
+    fn rate_credit(&mut self, per_s: u32) -> u32 {
+        per_s
+    }
+
+    fn key_leases(&mut self) -> BTreeMap<u64, u32> {
+        self.elsewhere.clone()
+    }
+}
+
 impl Rig {
     fn new(queues: Vec<Vec<u32>>, ordered: bool) -> Self {
         let args = World::new(Topic::with(&vec![0; queues.len()]), ordered).args;
@@ -113,17 +128,17 @@ impl Rig {
     }
 
     fn pop(&mut self, max: usize) -> Vec<DeliveryRef> {
-        let choice = Choice {
-            max,
-            priority_factor: self.priority_factor,
-            is_fair: self.fairness.is_some(),
-            key_leases: &self.elsewhere,
-            ..Choice::PLAIN
-        };
+        let mut request = self.args.request();
+        request.precedence.priority_factor = self.priority_factor;
+        let mut facts = self.args.facts();
+        facts.limits.max_leases = Some(max as u32);
+        facts.limits.is_fair = self.fairness.is_some();
+        facts.limits.max_key_leases = self.fairness.as_ref().and_then(|it| it.max_leases);
+        let allowance = admit(facts, self);
         loop {
             let mut changes = Vec::new();
             self.ledger.set_fairness(self.fairness.as_ref());
-            let popped = self.ledger.pop_with(&self.args, &choice, &mut self.topic, &mut changes);
+            let popped = self.ledger.pick(&request, &allowance, &mut self.topic, &mut changes);
             self.rows.apply(&changes);
             if !popped.messages.is_empty() || !popped.more {
                 return refs(&popped);

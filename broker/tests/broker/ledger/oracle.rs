@@ -3,11 +3,11 @@
 //! The oracle does not predict a pop's messages, since several results are valid. It checks that
 //! each result is allowed and complete.
 
-use crate::ledger::support::{Topic, lease_ref};
+use crate::ledger::support::{PopArgs, Topic, lease_ref};
 use std::collections::{BTreeMap, BTreeSet};
 use waybill_broker::core::ledger::{
     AckOutcome, ChangeOutcome, ChangedBy, DeliveryRef, LeaseChange, LeasedBatch, Ledger, MAX_MS,
-    PopArgs, Verdict,
+    Verdict,
 };
 
 #[derive(Clone, Copy, Debug)]

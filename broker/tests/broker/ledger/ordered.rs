@@ -203,7 +203,8 @@ fn a_group_that_becomes_ordered_keeps_order_among_open_messages() {
     w.pop_max(3);
     w.restart(true);
     w.ledger.ack(w.now, DeliveryRef { queue: 0, offset: 9, pop_time_ms: 9 }, &mut Vec::new());
-    let popped = w.ledger.pop(&w.args, &mut w.topic, &mut Vec::new());
+    let popped =
+        w.ledger.pick(&w.args.request(), &w.args.allowance(), &mut w.topic, &mut Vec::new());
     assert!(popped.messages.is_empty(), "3 waits for 0 and 1");
 }
 

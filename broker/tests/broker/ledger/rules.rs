@@ -314,7 +314,7 @@ fn stop_ends_the_pop_before_the_message() {
 fn a_group_starts_at_the_sources_offset_and_remembers_it() {
     let mut w = world(5);
     w.topic.start = 3;
-    assert_eq!(w.ledger.rest(w.now, 0..1, 10, &mut w.topic), 2);
+    assert_eq!(w.ask(10).rest, 2);
     assert_eq!(w.ledger.next(0), None, "inspection does not start the group");
     w.topic.queues[0].all.truncate(3);
     assert!(w.pop().messages.is_empty());
@@ -532,8 +532,8 @@ fn counts_distinguish_the_states() {
         w.ledger.counts(w.now, 0, usize::MAX, |_| (8, 10)),
         Counts { ready: 1, in_flight: 3, lag: 6, ..Counts::default() }
     );
-    assert_eq!(w.ledger.rest(w.now, 0..1, 1000, &mut w.topic), 6);
-    assert_eq!(w.ledger.rest(w.now, 0..1, 5, &mut w.topic), 2);
+    assert_eq!(w.ask(1000).rest, 6);
+    assert_eq!(w.ask(5).rest, 2);
 }
 
 #[test]

@@ -2,9 +2,11 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use waybill_broker::core::ledger::{
-    ChangedBy, DeliveryRef, HolderLoad, Lease, LeaseChange, LeasedBatch, LeasedMessage, Ledger,
-    LedgerChange, PopArgs, Source, Verdict,
+    Allowance, ChangedBy, DeliveryRef, Facts, HolderLoad, Lease, LeaseChange, LeaseTerms,
+    LeasedBatch, LeasedMessage, Ledger, LedgerChange, MessageReader, Mode, PickRequest, Precedence,
+    Verdict,
 };
 use waybill_broker::rows::lane::{lane_key, read_lane, write_lane, write_property};
 use waybill_broker::rows::lease::{
@@ -61,7 +63,7 @@ impl Topic {
     }
 }
 
-impl Source for Topic {
+impl MessageReader for Topic {
     fn bounds(&self, queue: u32) -> (u64, u64) {
         let queue = &self.queues[queue as usize];
         (queue.min, queue.all.len() as u64)
@@ -142,6 +144,54 @@ impl Rows {
     }
 }
 
+/// The request and the facts of a pop, side by side.
+#[derive(Clone, Debug)]
+pub(crate) struct PopArgs {
+    pub(crate) now_ms: i64,
+    pub(crate) queues: Range<u32>,
+    pub(crate) max: usize,
+    pub(crate) invisible_ms: i64,
+    pub(crate) holder: u32,
+    pub(crate) attempt: u32,
+    pub(crate) max_attempts: u32,
+    pub(crate) in_flight_max: usize,
+    pub(crate) scan_max: usize,
+    pub(crate) dead_letter: bool,
+    pub(crate) named: bool,
+    pub(crate) elsewhere: HolderLoad,
+}
+
+impl PopArgs {
+    pub(crate) fn request(&self) -> PickRequest {
+        let Self { now_ms, max, scan_max, invisible_ms, holder, attempt, .. } = *self;
+        PickRequest {
+            now_ms,
+            mode: Mode::Lease,
+            queues: self.queues.clone(),
+            max,
+            scan_max,
+            terms: LeaseTerms {
+                invisible_ms,
+                holder,
+                attempt,
+                client_chose_duration: self.named,
+                uncounted: false,
+            },
+            holder_elsewhere: self.elsewhere,
+            precedence: Precedence::default(),
+        }
+    }
+
+    pub(crate) fn facts(&self) -> Facts {
+        let Self { in_flight_max, max_attempts, .. } = *self;
+        Facts { in_flight_max, max_attempts, may_dead_letter: self.dead_letter, ..Facts::default() }
+    }
+
+    pub(crate) fn allowance(&self) -> Allowance {
+        self.facts().into()
+    }
+}
+
 /// A ledger, its topic, its rows and the time.
 #[derive(Clone, Debug)]
 pub(crate) struct World {
@@ -196,8 +246,23 @@ impl World {
     pub(crate) fn pop(&mut self) -> LeasedBatch {
         self.with(|world, changes| {
             world.args.now_ms = world.now;
-            world.ledger.pop(&world.args, &mut world.topic, changes)
+            world.ledger.pick(
+                &world.args.request(),
+                &world.args.allowance(),
+                &mut world.topic,
+                changes,
+            )
         })
+    }
+
+    /// Asks what a pop would find under this in-flight limit, and checks that nothing is written.
+    pub(crate) fn ask(&mut self, in_flight_max: usize) -> LeasedBatch {
+        let args = PopArgs { now_ms: self.now, in_flight_max, ..self.args.clone() };
+        let request = PickRequest { mode: Mode::Notify, ..args.request() };
+        let mut changes = Vec::new();
+        let answer = self.ledger.pick(&request, &args.allowance(), &mut self.topic, &mut changes);
+        assert_eq!((changes.len(), answer.messages.len(), answer.dead.len()), (0, 0, 0));
+        answer
     }
 
     pub(crate) fn pop_max(&mut self, max: usize) -> LeasedBatch {

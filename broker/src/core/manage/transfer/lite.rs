@@ -5,11 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::TRANSFER_HOLDER;
-use crate::core::ledger::{DeliveryRef, LITE_QUEUE, LeaseTerms};
+use crate::core::ledger::{DeliveryRef, LITE_QUEUE, LeaseTerms, Mode};
 use crate::core::manage::Manager;
-use crate::core::receive::lite::choose::LiteDemand;
+use crate::core::receive::pick::Demand;
 use crate::core::state::candidates::ResolvedPop;
-use crate::core::state::filter::Filter;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::group::GroupInfo;
@@ -33,39 +32,32 @@ impl Manager {
         invisible_ms: i64,
         bytes_max: usize,
     ) -> Result<LiteShare, BrokerError> {
-        let resolved = ResolvedPop {
-            group: Arc::clone(group),
-            topic: self.state.topic(&topic.config.topic_name)?,
-            queues: 0..0,
-            filter: Filter::All,
-            group_topic: self.state.open_group_topic(group, topic)?,
-        };
-        let terms =
-            LeaseTerms { invisible_ms, holder: 0, attempt: 0, named: false, uncounted: true };
-        let max = limits::POP_MAX_MESSAGES;
-        let demand = LiteDemand {
-            client: TRANSFER_HOLDER,
-            reads_all: true,
-            max,
-            allowance: max,
+        let topic = self.state.topic(&topic.config.topic_name)?;
+        let group_topic = self.state.open_group_topic(group, &topic)?;
+        let resolved = ResolvedPop::unfiltered(group, &topic, &group_topic);
+        let demand = Demand {
+            mode: Mode::Lease,
+            client: Some(TRANSFER_HOLDER),
+            max: limits::POP_MAX_MESSAGES,
             bytes_max,
-            slot_epoch: None,
-            terms,
+            terms: LeaseTerms { invisible_ms, uncounted: true, ..LeaseTerms::default() },
+            reads_all_lite: true,
+            ..Demand::question()
         };
-        let choice = self.receive.choose_lite(&resolved, demand)?;
-        if let Some((commit, writes)) = choice.commit {
-            commit.await?;
-            resolved.group_topic.lite_state().settle(writes);
-        }
-        if let Some(position) = choice.away.filter(|_| choice.messages.is_empty()) {
+        // A transfer runs no job, so the limits of the whole group do not apply.
+        let allowance = self.receive.facts(group, &topic).into();
+        let mut pick = self.receive.pick(&resolved, &demand, &allowance)?;
+        pick.wait_durable(&resolved).await?;
+        if let Some(position) = pick.away.filter(|_| pick.payloads.is_empty()) {
             self.state.fetch_body(position).await?;
         }
-        let pop_time_ms = choice.leased.pop_time_ms;
-        let (leases, payloads) = (choice.messages.into_iter())
-            .map(|(_, entry, payload)| {
-                (DeliveryRef { queue: LITE_QUEUE, offset: entry.offset, pop_time_ms }, payload)
-            })
-            .unzip();
-        Ok(LiteShare { leases, payloads, scans_on: choice.scans_on || choice.away.is_some() })
+        let pop_time_ms = pick.batch.pop_time_ms;
+        let scans_on = pick.batch.more || pick.away.is_some();
+        let mut share = LiteShare { scans_on, ..LiteShare::default() };
+        for (entry, payload) in pick.payloads {
+            share.leases.push(DeliveryRef { queue: LITE_QUEUE, offset: entry.offset, pop_time_ms });
+            share.payloads.push(payload);
+        }
+        Ok(share)
     }
 }

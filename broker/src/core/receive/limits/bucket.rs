@@ -7,35 +7,35 @@ const BURST_MS: i64 = 100;
 
 /// The deliveries that a rate allows. The rate may differ from call to call.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Bucket {
+pub(in crate::core::receive) struct Bucket {
     credit: i64,
     at_ms: i64,
 }
 
 impl Bucket {
     /// Creates a bucket that allows one message.
-    pub(super) fn new(now_ms: i64) -> Self {
+    pub(in crate::core::receive) fn new(now_ms: i64) -> Self {
         Self { credit: MESSAGE, at_ms: now_ms }
     }
 
     /// Returns the number of messages that may be delivered now.
-    pub(super) fn available(&mut self, now_ms: i64, rate: u32) -> u32 {
+    pub(in crate::core::receive) fn available(&mut self, now_ms: i64, rate: u32) -> u32 {
         let earned = now_ms.saturating_sub(self.at_ms).max(0).saturating_mul(rate.into());
         self.credit = self.credit.saturating_add(earned).min(MESSAGE + BURST_MS * i64::from(rate));
         self.at_ms = self.at_ms.max(now_ms);
         u32::try_from(self.credit / MESSAGE).unwrap_or(0)
     }
 
-    pub(super) fn take(&mut self, messages: u32) {
+    pub(in crate::core::receive) fn take(&mut self, messages: u32) {
         self.credit -= MESSAGE * i64::from(messages);
     }
 
-    pub(super) fn refund(&mut self, messages: u32) {
+    pub(in crate::core::receive) fn refund(&mut self, messages: u32) {
         self.credit += MESSAGE * i64::from(messages);
     }
 
     /// Returns the time at which the next message may be delivered.
-    pub(super) fn next_ms(&self, rate: u32) -> i64 {
+    pub(in crate::core::receive) fn next_ms(&self, rate: u32) -> i64 {
         let missing = (MESSAGE - self.credit).max(0).unsigned_abs();
         self.at_ms.saturating_add(missing.div_ceil(rate.max(1).into()).cast_signed())
     }

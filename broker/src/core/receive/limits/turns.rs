@@ -1,6 +1,5 @@
 //! Lets the pops of a group wait for their turn, first come, first served.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -11,7 +10,6 @@ use waybill_protocol::remoting::{BrokerLeases, GroupLimits, TurnEnd, TurnGrant, 
 
 use super::turnstile::Turnstile;
 use crate::core::receive::Receiver;
-use crate::core::state::waiters::{WaitKind, Waiters};
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -19,20 +17,25 @@ use crate::limits;
 const WAIT_MS_MAX: i64 = 30_000;
 
 #[derive(Debug)]
-pub(super) struct Turns {
+pub(in crate::core::receive) struct PopQueue {
     /// Locked by the request that is first in line.
     line: tokio::sync::Mutex<()>,
     turnstile: Mutex<Turnstile>,
     ended: Notify,
 }
 
-impl Turns {
+impl PopQueue {
     pub(super) fn new(now_ms: i64) -> Self {
         let turnstile = Mutex::new(Turnstile::new(now_ms));
         Self { line: tokio::sync::Mutex::default(), turnstile, ended: Notify::new() }
     }
 
-    pub(super) fn learn(&self, now_ms: i64, known: &[BrokerLeases]) {
+    /// Returns the time from which a rate allows the next turn.
+    pub(super) fn credit_ms(&self, per_s: u32) -> i64 {
+        self.turnstile.lock().bucket.next_ms(per_s)
+    }
+
+    pub(in crate::core::receive) fn learn(&self, now_ms: i64, known: &[BrokerLeases]) {
         self.turnstile.lock().learn(now_ms, known);
     }
 }
@@ -48,10 +51,7 @@ impl Receiver {
         gone: &CancellationToken,
     ) -> Result<TurnGrant, BrokerError> {
         let limiter = self.limiter(self.state.group(&request.group)?.id);
-        let max = self.state.config.load().max_pop_polling_size;
-        let _waiting = Arc::new(Waiters::default())
-            .enter(WaitKind::Notification, &self.polls, max, max)
-            .map_err(BrokerError::PollingFull)?;
+        let _waiting = self.count_waiting_request()?;
         let wanted = request.messages.min(limits::POP_MAX_MESSAGES as u32);
         let wait = millis(request.wait_ms.min(WAIT_MS_MAX));
         let entering = async {

@@ -28,7 +28,7 @@ pub(super) struct Turnstile {
     width: usize,
     pause_ms: i64,
     paused_until_ms: i64,
-    bucket: Bucket,
+    pub(super) bucket: Bucket,
     /// Leases and the time of their count, by broker.
     known: BTreeMap<String, (u32, i64)>,
 }

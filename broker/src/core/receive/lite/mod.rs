@@ -1,4 +1,57 @@
 //! Receiving from lite topics.
+//!
+//! - `source`, `survey`: the names that may have work, for a pick and for a view
+//! - `subscribe`: changes of subscriptions and start positions
 
-pub(crate) mod choose;
+pub(super) mod source;
 pub(crate) mod subscribe;
+pub(super) mod survey;
+
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+
+use super::Receiver;
+use crate::core::state::candidates::ResolvedPop;
+use crate::core::state::lite::check_bound;
+use crate::core::state::lite::group_state::LiteState;
+use crate::core::state::lite::readers::Client;
+use crate::error::BrokerError;
+
+impl Receiver {
+    /// Records a member's request, and returns the signal of its new work.
+    pub(in crate::core) fn join_lite_group(
+        &self,
+        resolved: &ResolvedPop,
+        client: &str,
+    ) -> Result<Arc<Notify>, BrokerError> {
+        check_bound(&resolved.group, &resolved.topic)?;
+        let mut state = self.state.open_lite(&resolved.group, &resolved.group_topic);
+        let client = self.admit_member(&mut state, client)?;
+        Ok(Arc::clone(&state.contacts.entry(client).or_default().wakeup))
+    }
+
+    /// Records a sign of life. Returns the client id, shared with the group's state.
+    pub(in crate::core) fn admit_member(
+        &self,
+        state: &mut LiteState,
+        client: &str,
+    ) -> Result<Client, BrokerError> {
+        let (members, max) =
+            (&state.readers.members, self.state.config.load().max_lite_subscription_count);
+        let client = match members.get_key_value(client) {
+            Some((known, _)) => Client::clone(known),
+            None if !(1..=255).contains(&client.len()) => {
+                return Err(BrokerError::InvalidParameter("clientId needs 1 to 255 bytes".into()));
+            }
+            None if members.len() >= max => {
+                return Err(BrokerError::LiteSubscriptionQuota(format!(
+                    "a lite group may have {max} members; raise maxLiteSubscriptionCount"
+                )));
+            }
+            None => client.into(),
+        };
+        state.readers.touch(&client, self.state.now());
+        Ok(client)
+    }
+}

@@ -7,15 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
-use waybill_protocol::topic::perm;
 
 use super::Receiver;
+use super::admission::ReadBan;
+use super::poll::{Attempt, Poll, PollOutcome, Scan, Wait};
+use super::waiter::Wakeup;
 use crate::config::BrokerConfig;
-use crate::core::ledger::{PullArgs, PullOutcome, Source, browse};
+use crate::core::ledger::{MessageReader, PullArgs, PullOutcome, browse};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::positions::Match;
@@ -29,7 +30,7 @@ use waybill_store::{Admit, Keyspace};
 /// Interval at which a pull checks for a new topic or for the end of a lease.
 ///
 /// Both waits are rare, and a signal would make every ack more expensive.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
+const RECHECK_MS: i64 = 100;
 
 /// Long waits end at multiples of this time, so that idle consumers wake the broker together.
 const ALIGNMENT_MS: u64 = 250;
@@ -113,6 +114,48 @@ impl PullAnswer {
     }
 }
 
+/// A pull in progress. It has its own attempt, since it claims a queue and writes no lease.
+struct PullPoll<'a> {
+    receiver: &'a Receiver,
+    pull: &'a Pull,
+    /// The offset to commit, until an attempt has done so.
+    commit: Option<u64>,
+    fetches: usize,
+    /// The answer of the latest attempt that found nothing.
+    empty: PullAnswer,
+}
+
+impl Poll for PullPoll<'_> {
+    type Found = PullAnswer;
+
+    async fn attempt(&mut self, _scan: Scan) -> Result<Attempt<PullAnswer>, BrokerError> {
+        let Self { receiver, pull, .. } = *self;
+        let state = &receiver.state;
+        let topic = receiver.topic_for_pull(pull)?;
+        let answer = match &topic {
+            Some(topic) => receiver.pull_available(pull, topic, self.commit.take())?,
+            None if pull.offset == 0 => PullAnswer::default(),
+            None => PullAnswer { status: PullStatus::Moved, ..PullAnswer::default() },
+        };
+        if answer.status != PullStatus::Nothing {
+            return Ok(Attempt::Found(answer));
+        }
+        self.empty = answer;
+        if let Some(position) = self.empty.away {
+            state.refetch_body(position, &mut self.fetches).await?;
+            return Ok(Attempt::Again);
+        }
+        let mut wait = Wait { wakeup: Wakeup::Timer, why: None, until_ms: None, limit_ms: None };
+        match topic {
+            Some(topic) if self.empty.next >= self.empty.end => {
+                wait.wakeup = Wakeup::Arrival(state.topic_queues(topic.id), pull.queue);
+            }
+            _ => wait.until_ms = Some(state.now() + RECHECK_MS),
+        }
+        Ok(Attempt::Wait(wait))
+    }
+}
+
 impl Receiver {
     /// Reads messages, waiting up to `pull.wait` for the first or until `gone` is cancelled.
     ///
@@ -122,71 +165,45 @@ impl Receiver {
         pull: &Pull,
         gone: &CancellationToken,
     ) -> Result<PullAnswer, BrokerError> {
-        let deadline = Instant::now() + aligned(pull.wait, self.state.now());
+        let now_ms = self.state.now();
+        let wait_ms = i64::try_from(aligned(pull.wait, now_ms).as_millis()).unwrap_or(i64::MAX);
         if pull.mode != PullMode::Browse {
             self.state.group_for_pop(&pull.group).await?;
         }
-        let (mut commit, mut fetches) = (pull.commit, 0);
-        loop {
-            let topic = self.topic_for_pull(pull)?;
-            let queues = topic.as_ref().map(|topic| self.state.topic_queues(topic.id));
-            // The future receives signals from its creation on, so no arrival is missed.
-            let arrival = queues.as_ref().map(|queues| queues.pull_signal(pull.queue).notified());
-            let answer = match &topic {
-                Some(topic) => self.pull_available(pull, topic, commit.take())?,
-                None if pull.offset == 0 => PullAnswer::default(),
-                None => PullAnswer { status: PullStatus::Moved, ..PullAnswer::default() },
-            };
-            if let (PullStatus::Nothing, Some(position)) = (answer.status, answer.away) {
-                self.state.refetch_body(position, &mut fetches).await?;
-                continue;
-            }
-            if answer.status != PullStatus::Nothing || Instant::now() >= deadline {
-                return Ok(answer);
-            }
-            let arrival = arrival.filter(|_| answer.next >= answer.end);
-            let change = async {
-                match arrival {
-                    Some(arrival) => arrival.await,
-                    None => tokio::time::sleep(RECHECK_INTERVAL).await,
-                }
-            };
-            tokio::select! {
-                biased;
-                // First, or a consumer that has left would claim the queue.
-                () = gone.cancelled() => return Ok(answer),
-                () = change => {}
-                () = sleep_until(deadline) => return Ok(answer),
-                // Clients pause after an error, but would repeat an empty pull at once.
-                () = self.stop.cancelled() => return Err(BrokerError::Stopping),
-            }
+        let empty = PullAnswer::default();
+        let mut poll = PullPoll { receiver: self, pull, commit: pull.commit, fetches: 0, empty };
+        match self.poll(&mut poll, now_ms.saturating_add(wait_ms), gone).await? {
+            PollOutcome::Found(answer) => Ok(answer),
+            PollOutcome::Empty(_) => Ok(poll.empty),
+            // Clients pause after an error, but would repeat an empty pull at once.
+            PollOutcome::Stopping => Err(BrokerError::Stopping),
         }
     }
 
     /// Checks the permissions, and returns the topic or `None` if it is yet to be created.
     fn topic_for_pull(&self, pull: &Pull) -> Result<Option<Arc<TopicInfo>>, BrokerError> {
         let forbidden = |what: String| Err(BrokerError::NoPermission(what));
-        if self.state.config.load().permission() & perm::READ == 0 {
-            return forbidden("the broker is not readable (brokerPermission)".into());
+        let group =
+            (pull.mode != PullMode::Browse).then(|| self.state.group(&pull.group)).transpose()?;
+        let topic = self.state.topic(&pull.topic);
+        if let Err(ban) = self.check_readable(group.as_deref(), topic.as_deref().ok()) {
+            return forbidden(match ban {
+                ReadBan::Broker => "the broker is not readable (brokerPermission)".into(),
+                ReadBan::Group => format!("group {} is disabled (consumeEnable)", pull.group),
+                ReadBan::Topic => format!("topic {} is not readable (perm)", pull.topic),
+            });
         }
-        if pull.mode != PullMode::Browse {
-            let group = self.state.group(&pull.group)?;
-            if !group.config.consume_enable {
-                return forbidden(format!("group {} is disabled (consumeEnable)", pull.group));
-            }
+        if let Some(group) = group {
             crate::core::state::lite::check_plain(&group, &pull.topic)?;
             if pull.mode == PullMode::Broadcast && !group.config.consume_broadcast_enable {
                 let group = &pull.group;
                 return forbidden(format!("group {group} needs consumeBroadcastEnable"));
             }
         }
-        let topic = match self.state.topic(&pull.topic) {
+        let topic = match topic {
             Err(_) if self.state.future_topic(&pull.topic).is_some() => return Ok(None),
             found => found?,
         };
-        if topic.config.perm & perm::READ == 0 {
-            return forbidden(format!("topic {} is not readable (perm)", pull.topic));
-        }
         check_read_queue(&topic, pull.queue)?;
         Ok(Some(topic))
     }

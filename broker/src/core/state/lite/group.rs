@@ -19,7 +19,7 @@ use waybill_store::{Batch, Commit, Keyspace, QueueKey};
 /// Lite topics per step of a sweep.
 const SWEEP_PAGE: usize = 256;
 /// Lite topics whose unread messages are counted one by one. Each further one counts as one.
-const COUNTED_MAX: usize = 2_048;
+pub(in crate::core) const COUNTED_MAX: usize = 2_048;
 
 /// A lite topic as one group sees it.
 pub(in crate::core) struct Standing {

@@ -22,7 +22,7 @@ pub(in crate::core) struct Contact {
 #[derive(Debug)]
 pub(in crate::core) struct OpenBatch {
     pub(in crate::core) name: Name,
-    offsets: Vec<u64>,
+    pub(in crate::core) offsets: Vec<u64>,
     /// Whether further messages are known to follow.
     has_more: bool,
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::types::Lease;
+use crate::core::ledger::types::Lease;
 
 /// A queue with fewer open rows is scanned.
 const ROWS_MIN: usize = 64;

@@ -9,15 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use smallvec::SmallVec;
 use waybill_protocol::message::properties::SHARDING_KEY;
 
-use super::Ledger;
+use super::Queue;
 use super::order::spare_number;
-use super::queue::Queue;
-use super::types::{
-    Lane, LaneId, LaneRow, Lease, LedgerChange, NO_GROUP, NextOfKey, PropertyName, Source,
+use crate::core::ledger::Ledger;
+use crate::core::ledger::reader::{MessageReader, NextOfKey};
+use crate::core::ledger::types::{
+    Lane, LaneId, LaneRow, Lease, LedgerChange, NO_GROUP, PropertyName,
 };
 
 /// The most lanes of one queue. Further keys wait in the order of their messages.
-pub(super) const LANES_MAX: usize = 131_072;
+pub(in crate::core::ledger) const LANES_MAX: usize = 131_072;
 
 /// The most messages of a lane whose offsets are in memory.
 const KNOWN_MAX: usize = 12;
@@ -52,54 +53,59 @@ impl Known {
 
 /// The lanes of one queue.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Lanes {
+pub(in crate::core::ledger) struct Lanes {
     /// `None` without lanes.
     property: Option<PropertyName>,
     stored_property: Option<PropertyName>,
     by_id: BTreeMap<LaneId, (Lane, Known)>,
     by_offset: BTreeSet<(u64, LaneId)>,
-    pub(super) messages: u64,
+    pub(in crate::core::ledger) messages: u64,
     /// The lanes that have changed, and whether they have a row.
     dirty: BTreeMap<LaneId, bool>,
 }
 
 impl Lanes {
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::core::ledger) fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    pub(super) fn get(&self, id: LaneId) -> Option<&Lane> {
+    pub(in crate::core::ledger) fn get(&self, id: LaneId) -> Option<&Lane> {
         self.by_id.get(&id).map(|(lane, _)| lane)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (LaneId, &Lane)> {
+    pub(in crate::core::ledger) fn iter(&self) -> impl Iterator<Item = (LaneId, &Lane)> {
         self.by_id.iter().map(|(id, (lane, _))| (*id, lane))
     }
 
     /// Returns the lane with the lowest `from`.
-    pub(super) fn lowest(&self) -> Option<(u64, LaneId)> {
+    pub(in crate::core::ledger) fn lowest(&self) -> Option<(u64, LaneId)> {
         self.by_offset.first().copied()
     }
 
     /// Returns a lane of an order group. It has several only if their names collide.
-    pub(super) fn of_group(&self, order_group: u32) -> Option<LaneId> {
+    pub(in crate::core::ledger) fn of_group(&self, order_group: u32) -> Option<LaneId> {
         let (id, _) = self.by_id.range(LaneId { order_group, key: 0 }..).next()?;
         Some(*id).filter(|id| id.order_group == order_group)
     }
 
     /// Returns whether there are lanes, and their property is `name`.
-    pub(super) fn are_by(&self, name: &str) -> bool {
+    pub(in crate::core::ledger) fn are_by(&self, name: &str) -> bool {
         self.property.as_ref().is_some_and(|property| property.as_str() == name)
     }
 
     /// Returns whether a message without an open row waits in a lane.
-    pub(super) fn contains(&self, queue: u32, offset: u64, source: &mut dyn Source) -> bool {
+    pub(in crate::core::ledger) fn contains(
+        &self,
+        queue: u32,
+        offset: u64,
+        reader: &mut dyn MessageReader,
+    ) -> bool {
         let Some(property) = &self.property else { return false };
         if self.lowest().is_none_or(|(from, _)| offset < from) {
             return false;
         }
         // A message that cannot be read now must not pass for finished.
-        let Some(key) = source.key(queue, offset, property.as_str()) else { return true };
+        let Some(key) = reader.key(queue, offset, property.as_str()) else { return true };
         let is_in = |order_group| {
             let lane = self.get(LaneId { order_group, key });
             lane.is_some_and(|lane| (lane.from..=lane.last).contains(&offset))
@@ -107,12 +113,12 @@ impl Lanes {
         if !self.are_by(SHARDING_KEY) {
             return is_in(NO_GROUP);
         }
-        is_in(source.message_group(queue, offset).unwrap_or(NO_GROUP)) || is_in(spare_number(key))
+        is_in(reader.message_group(queue, offset).unwrap_or(NO_GROUP)) || is_in(spare_number(key))
     }
 
     /// Reports the rows that have changed.
     #[inline]
-    pub(super) fn flush(&mut self, queue: u32, changes: &mut Vec<LedgerChange>) {
+    pub(in crate::core::ledger) fn flush(&mut self, queue: u32, changes: &mut Vec<LedgerChange>) {
         if !self.dirty.is_empty() {
             self.flush_dirty(queue, changes);
         }
@@ -131,7 +137,7 @@ impl Lanes {
     }
 
     /// Reports the deletion of all rows. The first change voids the others.
-    pub(super) fn delete(&self, queue: u32, changes: &mut Vec<LedgerChange>) {
+    pub(in crate::core::ledger) fn delete(&self, queue: u32, changes: &mut Vec<LedgerChange>) {
         changes.extend(self.property.map(|_| LedgerChange::LaneProperty(queue, None)));
         changes.extend(self.iter().map(|(id, _)| LedgerChange::Lane(queue, id, None)));
     }
@@ -139,7 +145,7 @@ impl Lanes {
 
 impl Queue {
     /// Returns the messages in lanes that the message groups of [`Queue::order`] account for.
-    pub(super) fn ordered_lane_messages(&self) -> u64 {
+    pub(in crate::core::ledger) fn ordered_lane_messages(&self) -> u64 {
         let lanes = &self.lanes;
         let are_ordered =
             lanes.messages > 0 && self.order().is_some() && lanes.are_by(SHARDING_KEY);
@@ -148,7 +154,7 @@ impl Queue {
 
     /// Returns the other messages in lanes.
     #[inline]
-    pub(super) fn unordered_lane_messages(&self) -> u64 {
+    pub(in crate::core::ledger) fn unordered_lane_messages(&self) -> u64 {
         match self.lanes.messages {
             0 => 0,
             messages => messages - self.ordered_lane_messages(),
@@ -156,7 +162,12 @@ impl Queue {
     }
 
     /// Appends messages to a lane. The queue's other lanes must have the same property.
-    pub(super) fn extend_lane(&mut self, property: PropertyName, id: LaneId, more: Lane) {
+    pub(in crate::core::ledger) fn extend_lane(
+        &mut self,
+        property: PropertyName,
+        id: LaneId,
+        more: Lane,
+    ) {
         self.lanes.property = Some(property);
         let extended = match self.lanes.by_id.get(&id) {
             Some((lane, known)) => {
@@ -170,17 +181,17 @@ impl Queue {
     }
 
     /// Returns the first message of a lane, or `None` if the index has not found it yet.
-    pub(super) fn lane_head(
+    pub(in crate::core::ledger) fn lane_head(
         &mut self,
         queue: u32,
         id: LaneId,
-        source: &mut dyn Source,
+        reader: &mut dyn MessageReader,
     ) -> Option<u64> {
         let (lane, known) = self.lanes.by_id.get(&id)?;
         if !known.0.is_empty() || lane.from == lane.last {
             return Some(lane.from);
         }
-        self.search_lane(queue, (id, *lane), source)
+        self.search_lane(queue, (id, *lane), reader)
     }
 
     /// Sets a lane, moved up to its first message or as far as the index has come.
@@ -188,13 +199,13 @@ impl Queue {
         &mut self,
         queue: u32,
         (id, lane): (LaneId, Lane),
-        source: &mut dyn Source,
+        reader: &mut dyn MessageReader,
     ) -> Option<u64> {
         let property = self.lanes.property?;
         let offsets = lane.from..lane.last + 1;
         let found = match lane.from == lane.last {
             true => NextOfKey::NotBefore(lane.last),
-            false => source.next_of_key(queue, property.as_str(), id.key, offsets, KNOWN_MAX),
+            false => reader.next_of_key(queue, property.as_str(), id.key, offsets, KNOWN_MAX),
         };
         let (from, known) = match found {
             NextOfKey::At(first, following) => {
@@ -214,7 +225,12 @@ impl Queue {
     }
 
     /// Removes the message that [`Queue::lane_head`] has returned.
-    pub(super) fn pass_lane_head(&mut self, queue: u32, id: LaneId, source: &mut dyn Source) {
+    pub(in crate::core::ledger) fn pass_lane_head(
+        &mut self,
+        queue: u32,
+        id: LaneId,
+        reader: &mut dyn MessageReader,
+    ) {
         let Some((lane, mut known)) = self.lanes.by_id.get(&id).cloned() else { return };
         if lane.from == lane.last {
             return self.set_lane(id, None);
@@ -225,37 +241,42 @@ impl Queue {
                 self.set_lane(id, Some((starting_at(rest, lane.from + distance), known)));
             }
             // The group's position should not stay at a message of another key.
-            None => _ = self.search_lane(queue, (id, rest), source),
+            None => _ = self.search_lane(queue, (id, rest), reader),
         }
     }
 
     /// Turns the lowest message of all lanes into a deferred row, and returns its offset.
-    pub(super) fn defer_from_lanes(
+    pub(in crate::core::ledger) fn defer_from_lanes(
         &mut self,
         queue: u32,
-        source: &mut dyn Source,
+        reader: &mut dyn MessageReader,
         changes: &mut Vec<LedgerChange>,
     ) -> Option<u64> {
         loop {
             let (from, id) = self.lanes.lowest()?;
-            if self.lane_head(queue, id, source)? != from {
+            if self.lane_head(queue, id, reader)? != from {
                 continue;
             }
             let is_ordered = self.order().is_some();
-            let order_group = is_ordered.then(|| self.order_group_of(queue, from, source));
-            if source.is_waiting() {
+            let order_group = is_ordered.then(|| self.order_group_of(queue, from, reader));
+            if reader.is_waiting() {
                 return None;
             }
             let lease = Lease { order_group, ..Lease::DEFERRED };
             self.put(from, lease);
             changes.push(LedgerChange::Put(queue, from, lease));
-            self.pass_lane_head(queue, id, source);
+            self.pass_lane_head(queue, id, reader);
             return Some(from);
         }
     }
 
     /// Marks the lanes' messages below `min` as done.
-    pub(super) fn raise_lanes(&mut self, queue: u32, min: u64, changes: &mut Vec<LedgerChange>) {
+    pub(in crate::core::ledger) fn raise_lanes(
+        &mut self,
+        queue: u32,
+        min: u64,
+        changes: &mut Vec<LedgerChange>,
+    ) {
         while let Some((_, id)) = self.lanes.lowest().filter(|(from, _)| *from < min) {
             let rest = self.lanes.get(id).filter(|lane| lane.last >= min).map(|lane| {
                 let count = share_from(lane, min).max(1);
@@ -363,7 +384,7 @@ impl Ledger {
     }
 
     /// Returns whether a message without an open row waits in a lane, and so is not done.
-    pub fn is_in_lane(&self, queue: u32, offset: u64, source: &mut dyn Source) -> bool {
-        self.queues.get(&queue).is_some_and(|it| it.lanes.contains(queue, offset, source))
+    pub fn is_in_lane(&self, queue: u32, offset: u64, reader: &mut dyn MessageReader) -> bool {
+        self.queues.get(&queue).is_some_and(|it| it.lanes.contains(queue, offset, reader))
     }
 }

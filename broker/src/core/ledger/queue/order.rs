@@ -12,8 +12,9 @@ use std::ops::Bound;
 use smallvec::SmallVec;
 use waybill_protocol::message::properties::SHARDING_KEY;
 
-use super::queue::Queue;
-use super::types::{LaneId, NO_GROUP, Source};
+use super::Queue;
+use crate::core::ledger::reader::MessageReader;
+use crate::core::ledger::types::{LaneId, NO_GROUP};
 
 #[derive(Clone, Debug, Default)]
 struct Group {
@@ -43,7 +44,7 @@ impl Group {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Order {
+pub(in crate::core::ledger) struct Order {
     groups: HashMap<u32, Group>,
     available: BTreeSet<(i64, u32)>,
     available_rows: usize,
@@ -51,7 +52,7 @@ pub(super) struct Order {
 
 impl Order {
     /// Adds a row, or notes that a row changed from `was_live` to `live`.
-    pub(super) fn put(
+    pub(in crate::core::ledger) fn put(
         &mut self,
         group: u32,
         offset: u64,
@@ -65,7 +66,13 @@ impl Order {
         })
     }
 
-    pub(super) fn remove(&mut self, group: u32, offset: u64, was_live: bool, now_ms: i64) -> bool {
+    pub(in crate::core::ledger) fn remove(
+        &mut self,
+        group: u32,
+        offset: u64,
+        was_live: bool,
+        now_ms: i64,
+    ) -> bool {
         self.update(group, now_ms, |g| {
             g.rows.remove(&offset);
             g.live = g.live.saturating_sub(usize::from(was_live));
@@ -73,22 +80,37 @@ impl Order {
     }
 
     /// Records that a live row of the group expired at `deadline_ms`.
-    pub(super) fn expire(&mut self, group: u32, deadline_ms: i64) {
+    pub(in crate::core::ledger) fn expire(&mut self, group: u32, deadline_ms: i64) {
         self.update(group, deadline_ms, |g| g.live = g.live.saturating_sub(1));
     }
 
     /// Records that a lane of the group had `old` messages and now has `new`.
-    pub(super) fn count_lane(&mut self, group: u32, (old, new): (u64, u64), now_ms: i64) {
+    pub(in crate::core::ledger) fn count_lane(
+        &mut self,
+        group: u32,
+        (old, new): (u64, u64),
+        now_ms: i64,
+    ) {
         self.update(group, now_ms, |g| g.in_lanes = g.in_lanes.saturating_sub(old) + new);
     }
 
+    /// Returns the number under which a name has open messages, without reading any.
+    ///
+    /// A restored group does not know its names, and is assumed to have the usual one.
+    pub(in crate::core::ledger) fn number_of(&self, usual: u32, name: u64) -> Option<u32> {
+        let has_name = |group: &Group| {
+            group.len() > 0 && (group.names.contains(&name) || !group.knows_all_names)
+        };
+        [spare_number(name), usual].into_iter().find(|it| self.groups.get(it).is_some_and(has_name))
+    }
+
     /// Returns the number of a group's open rows.
-    pub(super) fn rows(&self, group: u32) -> usize {
+    pub(in crate::core::ledger) fn rows(&self, group: u32) -> usize {
         self.groups.get(&group).map_or(0, |g| g.rows.len())
     }
 
     /// Records that `pop` leased a row of the group. `retry` means that the message failed earlier.
-    pub(super) fn mark_taken(&mut self, group: u32, pop: u64, retry: bool) {
+    pub(in crate::core::ledger) fn mark_taken(&mut self, group: u32, pop: u64, retry: bool) {
         if let Some(g) = self.groups.get_mut(&group) {
             (g.taken, g.retry) =
                 if g.pop == pop { (g.taken + 1, g.retry || retry) } else { (1, retry) };
@@ -98,23 +120,23 @@ impl Order {
 
     /// Returns whether a new message must wait: an open predecessor is a retry or not part of
     /// `pop`.
-    pub(super) fn blocks(&self, group: u32, pop: u64) -> bool {
+    pub(in crate::core::ledger) fn blocks(&self, group: u32, pop: u64) -> bool {
         let blocks = |g: &Group| g.len() > 0 && (g.pop != pop || g.retry || g.taken < g.len());
         self.groups.get(&group).is_some_and(blocks)
     }
 
     /// Returns whether `pop` leased a retry in this group, which blocks first deliveries.
-    pub(super) fn retries(&self, group: u32, pop: u64) -> bool {
+    pub(in crate::core::ledger) fn retries(&self, group: u32, pop: u64) -> bool {
         self.groups.get(&group).is_some_and(|g| g.pop == pop && g.retry)
     }
 
     /// Returns whether this is the first row of an available group.
-    pub(super) fn is_next(&self, group: u32, offset: u64) -> bool {
+    pub(in crate::core::ledger) fn is_next(&self, group: u32, offset: u64) -> bool {
         self.groups.get(&group).is_some_and(|g| g.is_available() && g.rows.first() == Some(&offset))
     }
 
     /// Returns whether the group has an open row before `offset` that is not part of `pop`.
-    pub(super) fn blocks_row(&self, group: u32, pop: u64, offset: u64) -> bool {
+    pub(in crate::core::ledger) fn blocks_row(&self, group: u32, pop: u64, offset: u64) -> bool {
         self.groups.get(&group).is_some_and(|g| {
             let taken = if g.pop == pop { g.taken } else { 0 };
             g.rows.range(..offset).nth(taken).is_some()
@@ -122,19 +144,22 @@ impl Order {
     }
 
     /// Returns the next available group after `cursor`, longest-waiting first.
-    pub(super) fn next_available(&self, cursor: Option<(i64, u32)>) -> Option<(i64, u32)> {
+    pub(in crate::core::ledger) fn next_available(
+        &self,
+        cursor: Option<(i64, u32)>,
+    ) -> Option<(i64, u32)> {
         let from = cursor.map_or(Bound::Unbounded, Bound::Excluded);
         self.available.range((from, Bound::Unbounded)).next().copied()
     }
 
     /// Returns the group's first open offset after `cursor`.
-    pub(super) fn next_row(&self, group: u32, cursor: Option<u64>) -> Option<u64> {
+    pub(in crate::core::ledger) fn next_row(&self, group: u32, cursor: Option<u64>) -> Option<u64> {
         let from = cursor.map_or(Bound::Unbounded, Bound::Excluded);
         self.groups.get(&group)?.rows.range((from, Bound::Unbounded)).next().copied()
     }
 
     /// Returns the number of messages, in rows and lanes, of available groups.
-    pub(super) fn available_rows(&self) -> usize {
+    pub(in crate::core::ledger) fn available_rows(&self) -> usize {
         self.available_rows
     }
 
@@ -164,7 +189,7 @@ impl Order {
 }
 
 /// Returns the number that a name has while another name has its usual one.
-pub(super) fn spare_number(name: u64) -> u32 {
+pub(in crate::core::ledger) fn spare_number(name: u64) -> u32 {
     (name >> 32) as u32
 }
 
@@ -173,14 +198,14 @@ impl Queue {
     ///
     /// Names whose 32-bit hashes are equal must not block each other. The later one therefore takes
     /// a spare number, and keeps it for as long as it has open messages.
-    pub(super) fn order_group_of(
+    pub(in crate::core::ledger) fn order_group_of(
         &mut self,
         queue: u32,
         offset: u64,
-        source: &mut dyn Source,
+        reader: &mut dyn MessageReader,
     ) -> u32 {
-        let usual = source.message_group(queue, offset).unwrap_or(NO_GROUP);
-        let Some(name) = source.key(queue, offset, SHARDING_KEY) else { return usual };
+        let usual = reader.message_group(queue, offset).unwrap_or(NO_GROUP);
+        let Some(name) = reader.key(queue, offset, SHARDING_KEY) else { return usual };
         let (Some(order), lanes) = self.order_and_lanes() else { return usual };
         let mut has_name = |number: u32, group: &mut Group| {
             if group.names.contains(&name) {
@@ -188,8 +213,8 @@ impl Queue {
             }
             // An unreadable message may be of this name, and must not be overtaken.
             let may_match = |row: &u64| {
-                let is_readable = source.message_group(queue, *row).is_some();
-                !is_readable || source.key(queue, *row, SHARDING_KEY).is_none_or(|key| key == name)
+                let is_readable = reader.message_group(queue, *row).is_some();
+                !is_readable || reader.key(queue, *row, SHARDING_KEY).is_none_or(|key| key == name)
             };
             let is_found = !group.knows_all_names
                 && (lanes.get(LaneId { order_group: number, key: name }).is_some()

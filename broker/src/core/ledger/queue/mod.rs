@@ -1,14 +1,19 @@
 //! The open rows of one queue: by offset, and by deadline.
 
+mod by_holder;
+pub(super) mod lanes;
+mod order;
+pub(super) mod pull_state;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
 
-use super::by_holder::ByHolder;
+use self::by_holder::ByHolder;
+use self::lanes::Lanes;
+use self::order::Order;
+use self::pull_state::PullState;
 use super::census::CachedCensus;
-use super::lanes::Lanes;
-use super::order::Order;
-use super::pull_state::PullState;
-use super::shares::Changed;
+use super::reader::MessageReader;
 use super::types::{Lease, Progress};
 
 /// Deferred rows do not count towards the in-flight limit, but have this multiple of it.
@@ -16,8 +21,23 @@ const DEFERRED_FACTOR: usize = 20;
 /// Beyond this many deferred rows, blocked messages wait in lanes.
 const DEFERRED_ROWS_MAX: usize = 4_096;
 
+/// The rows and lanes of a queue that have changed since the shares last looked.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Changed {
+    pub(super) rows: BTreeSet<u64>,
+    pub(super) lanes: BTreeSet<u64>,
+}
+
+impl Changed {
+    #[inline(never)]
+    pub(super) fn note_row(&mut self, offset: u64) {
+        self.rows.insert(offset);
+    }
+}
+
+/// A group's position and open rows in one queue.
 #[derive(Clone, Debug)]
-pub(super) struct Queue {
+pub(in crate::core) struct Queue {
     pub(super) progress: Progress,
     /// Whether `progress` needs to be written.
     pub(super) dirty: bool,
@@ -110,7 +130,7 @@ impl Queue {
         self.clock_ms = now_ms;
     }
 
-    pub(super) fn get(&self, offset: u64) -> Option<&Lease> {
+    pub(in crate::core) fn get(&self, offset: u64) -> Option<&Lease> {
         self.open.get(&offset)
     }
 
@@ -178,7 +198,7 @@ impl Queue {
         self.open.len() - self.expired
     }
 
-    pub(super) fn expired(&self) -> usize {
+    pub(in crate::core) fn expired(&self) -> usize {
         self.expired
     }
 
@@ -194,6 +214,59 @@ impl Queue {
         let waits = |lease: &&Lease| !lease.is_live(self.clock_ms) && lease.order_group.is_some();
         let in_lanes = usize::try_from(self.ordered_lane_messages()).unwrap_or(0);
         (self.open.values().filter(waits).count() + in_lanes).saturating_sub(order.available_rows())
+    }
+
+    /// Returns whether any message waits for a lease in its message group.
+    pub(super) fn has_blocked_rows(&self) -> bool {
+        self.expired as u64 + self.ordered_lane_messages() > self.available_rows() as u64
+    }
+
+    /// Returns an upper bound on the messages that a pop could lease now.
+    pub(super) fn rest(&self, in_flight_max: usize) -> u64 {
+        if self.is_claimed() {
+            return 0;
+        }
+        let unread = self.end.saturating_sub(self.progress.next);
+        unread
+            .saturating_add(self.unordered_lane_messages())
+            .min(self.unread_allowed(in_flight_max) as u64)
+            .saturating_add(self.available_rows() as u64)
+            .min(in_flight_max.saturating_sub(self.in_flight()) as u64)
+    }
+
+    /// Returns whether a message is unread, has an open row or waits in a lane.
+    pub(super) fn is_unfinished(
+        &self,
+        id: u32,
+        offset: u64,
+        reader: &mut dyn MessageReader,
+    ) -> bool {
+        offset >= self.progress.next
+            || self.open.contains_key(&offset)
+            || self.lanes.contains(id, offset, reader)
+    }
+
+    /// Moves the progress beyond a message that a lite group has leased out of order.
+    pub(in crate::core) fn pass(&mut self, offset: u64) {
+        if offset >= self.progress.next {
+            self.progress.next = offset.saturating_add(1);
+            self.dirty = true;
+        }
+    }
+
+    /// Returns the rows that are expired or deferred.
+    pub(super) fn due_rows(&self) -> impl Iterator<Item = (u64, &Lease)> {
+        self.by_deadline().take(self.expired).map(|(_, offset, lease)| (offset, lease))
+    }
+
+    /// Returns the earliest end of a retry delay.
+    pub(super) fn first_retry_ms(&self) -> Option<i64> {
+        if self.resting == 0 {
+            return None;
+        }
+        let mut live = self.deadlines((self.clock_ms + 1, 0));
+        let first = live.find(|(_, offset)| self.get(*offset).is_some_and(Lease::is_released));
+        first.map(|(deadline_ms, _)| deadline_ms)
     }
 
     pub(super) fn order(&self) -> Option<&Order> {

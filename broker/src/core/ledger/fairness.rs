@@ -1,0 +1,98 @@
+//! Keeps a ledger's fair shares up to date, and reports them.
+
+use std::collections::BTreeMap;
+
+use waybill_protocol::remoting::{KeyLoad, WaitingKey};
+
+use super::Ledger;
+use super::reader::MessageReader;
+use super::shares::Shares;
+use super::types::Fairness;
+
+/// The keys that a ledger offers for the comparison with other brokers.
+const OFFERED_KEYS_MAX: usize = 64;
+
+/// The load of a key, with queue and offset of one of its messages.
+type BusyKey = (KeyLoad, (u32, u64));
+
+impl Ledger {
+    /// Sets the group's fair shares. Call it before each pop; ordered consumption has none.
+    #[inline]
+    pub fn set_fairness(&mut self, settings: Option<&Fairness>) {
+        let settings = settings.filter(|_| !self.ordered);
+        if self.shares.as_ref().map(|shares| &shares.settings) != settings {
+            self.queues.values_mut().for_each(|queue| queue.changed = None);
+            self.shares = settings.map(|settings| Box::new(Shares::new(settings.clone())));
+        }
+    }
+
+    /// Applies the changes of all queues to the shares.
+    pub(super) fn follow_shares(&mut self, reader: &mut dyn MessageReader) {
+        let Some(shares) = &mut self.shares else { return };
+        for (id, queue) in &mut self.queues {
+            shares.follow(*id, queue, Some(&mut *reader));
+        }
+    }
+
+    /// Adds the leases of each fairness key to `sums`.
+    pub fn add_key_leases(&mut self, now_ms: i64, sums: &mut BTreeMap<u64, u32>) {
+        let now = self.tick(now_ms);
+        let Some(shares) = &mut self.shares else { return };
+        for (id, queue) in &mut self.queues {
+            queue.advance(now);
+            shares.follow(*id, queue, None);
+        }
+        for (key, leases) in &shares.leasing {
+            let sum = sums.entry(*key).or_default();
+            *sum = sum.saturating_add(*leases);
+        }
+    }
+
+    /// Returns the keys that are next at a level, as the latest pick has left them.
+    #[must_use]
+    pub fn waiting_keys(&self, level: u32) -> Vec<WaitingKey> {
+        let Some(shares) = &self.shares else { return Vec::new() };
+        let keys = shares.ready(level).take(OFFERED_KEYS_MAX).filter_map(|(_, key)| {
+            let share = shares.get(key)?;
+            Some(WaitingKey { key, weight: share.weight, is_new: share.is_new })
+        });
+        keys.collect()
+    }
+
+    /// Returns the number of fairness keys, and the `max` busiest, each with one of its messages.
+    ///
+    /// Scans every row and lane.
+    #[must_use]
+    pub fn busiest_keys(&self, max: usize) -> (usize, Vec<BusyKey>) {
+        let Some(shares) = &self.shares else { return (0, Vec::new()) };
+        let mut keys = BTreeMap::<u64, BusyKey>::new();
+        let mut count = |key: u64, at: (u32, u64), counts: [u64; 3]| {
+            let (load, example) = keys.entry(key).or_insert_with(|| (KeyLoad::default(), at));
+            load.weight = shares.get(key).map_or(1, |share| share.weight);
+            load.leases += counts[0];
+            load.waiting += counts[1];
+            load.waiting_retry += counts[2];
+            *example = at.max(*example);
+        };
+        for (key, id, offset) in shares.rows() {
+            let Some(lease) = self.get(id, offset) else { continue };
+            let (is_live, is_released) = (lease.is_live(self.clock_ms), lease.is_released());
+            let counts = [is_live && !is_released, !is_live, is_live && is_released];
+            count(key, (id, offset), counts.map(u64::from));
+        }
+        let property = shares.settings.property.as_str();
+        for (id, queue) in self.queues.iter().filter(|(_, queue)| queue.lanes.are_by(property)) {
+            queue
+                .lanes
+                .iter()
+                .for_each(|(of, lane)| count(of.key, (*id, lane.last), [0, lane.count, 0]));
+        }
+        let mut keys: Vec<_> = keys.into_values().collect();
+        let total = keys.len();
+        keys.sort_by_key(|(load, _)| {
+            std::cmp::Reverse(load.leases + load.waiting + load.waiting_retry)
+        });
+        keys.truncate(max);
+        (total, keys)
+    }
+}

@@ -1,0 +1,208 @@
+//! Offers messages key by key, in the order of their fair shares. A key's retries come first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use waybill_protocol::remoting::share_of;
+
+use super::sorting::has_unsorted;
+use crate::core::ledger::Ledger;
+use crate::core::ledger::admission::Candidate;
+use crate::core::ledger::explain::WorkView;
+use crate::core::ledger::pick::WorkSource;
+use crate::core::ledger::picker::{Mode, Picker, Refusal};
+use crate::core::ledger::queue::Queue;
+use crate::core::ledger::shares::{Shares, Work};
+use crate::core::ledger::survey::{KeyLeases, Survey};
+use crate::core::ledger::types::{LaneId, MessageRef, NO_GROUP};
+
+/// The source of a group with fair shares.
+pub(super) struct KeySource;
+
+/// A key that may lease, with its share in the whole group.
+#[derive(Clone, Copy)]
+struct NextKey {
+    key: u64,
+    share: u64,
+}
+
+impl WorkSource for KeySource {
+    fn prepare(&mut self, ledger: &mut Ledger, picker: &mut Picker<'_>) {
+        ledger.follow_shares(picker.reader);
+        let request = picker.request;
+        let Some(shares) = &ledger.shares else { return };
+        if request.mode == Mode::Notify {
+            // Only a pop finds out whether the keys of unsorted messages may lease.
+            for (id, queue) in &mut ledger.queues {
+                if request.queues.contains(id)
+                    && has_unsorted(queue, shares)
+                    && picker.check(queue, Candidate::Unread).is_ok()
+                {
+                    picker.batch.available_level = Some(0);
+                }
+            }
+            return;
+        }
+        let is_hurried = request.precedence.is_hurried;
+        if is_hurried && shares.has_ready_key() {
+            return;
+        }
+        let has_more = ledger.sort_by_key(request, picker.allowance, picker.reader, picker.changes);
+        if has_more {
+            picker.scan_on();
+        }
+        if picker.reader.is_waiting() || (has_more && !is_hurried) {
+            picker.stop();
+        }
+    }
+
+    fn offer_suspect(
+        &mut self,
+        ledger: &mut Ledger,
+        picker: &mut Picker<'_>,
+        row: MessageRef,
+    ) -> Result<(), Refusal> {
+        let shares = ledger.shares.as_deref_mut().ok_or(Refusal::Queue)?;
+        let queue = ledger.queues.get_mut(&row.queue).ok_or(Refusal::Queue)?;
+        let key = shares.key_of(row.queue, row.offset).ok_or(Refusal::Message)?;
+        picker.load.key = Some(picker.allowance.leases_of_key(key, shares.leases(key)));
+        picker.offer_row(row.queue, queue, row.offset)?;
+        shares.follow(row.queue, queue, Some(&mut *picker.reader));
+        Ok(())
+    }
+
+    fn offer(&mut self, ledger: &mut Ledger, picker: &mut Picker<'_>, _queues: Range<u32>) {
+        let Some(shares) = ledger.shares.as_deref_mut() else { return };
+        let precedence = picker.request.precedence;
+        let rival_share = precedence.rival_share.filter(|_| precedence.rival_level == picker.level);
+        let mut passed = BTreeSet::new();
+        while picker.wants_more()
+            && passed.len() < picker.request.scan_max
+            && let Some(NextKey { key, share }) = next_key(shares, picker, &passed)
+        {
+            if picker.load.granted > 0 && rival_share.is_some_and(|rival| rival < share) {
+                picker.stop();
+            } else if !offer_key(&mut ledger.queues, shares, picker, key) {
+                passed.insert(key);
+            }
+        }
+        // The ranking leaves out the keys that have reached their limit in this ledger alone.
+        if picker.wants_more()
+            && let Some(leases) = shares.leases_of_a_full_key()
+            && let Err(reason) = picker.allowance.permits_key(leases)
+        {
+            picker.batch.note(reason);
+        }
+    }
+}
+
+impl WorkView for KeySource {
+    fn survey(&self, ledger: &Ledger, survey: &mut Survey<'_>, id: u32, unread: Range<u64>) {
+        let (Some(shares), Some(queue)) = (&ledger.shares, ledger.queues.get(&id)) else { return };
+        let with_leases = |key| KeyLeases { key, here: shares.leases(key) };
+        for (offset, lease) in queue.due_rows() {
+            let key = shares.key_of(id, offset).map(with_leases);
+            survey.offer_of_key(queue, Candidate::Row(lease), key, 1);
+        }
+        if shares.settings.max_leases.is_none() || queue.is_claimed() {
+            // Keys make no difference, so their number need not cost anything.
+            let count = queue.lanes.messages + (unread.end - unread.start);
+            return survey.offer(queue, Candidate::Unread, count);
+        }
+        let property = shares.settings.property.as_str();
+        if queue.lanes.are_by(property) {
+            for (LaneId { key, .. }, lane) in queue.lanes.iter() {
+                survey.offer_of_key(queue, Candidate::Unread, Some(with_leases(key)), lane.count);
+            }
+        } else {
+            survey.offer(queue, Candidate::Unread, queue.lanes.messages);
+        }
+        survey.offer_by_sample(id, queue, unread, property, |survey, _, key| {
+            let key = with_leases(key);
+            let is_closed = survey.allowance.facts.closed.is_some();
+            if !is_closed {
+                survey.allowance.permits_key(survey.leases_of(key))?;
+            }
+            survey.offer_of_key(queue, Candidate::Unread, Some(key), 1);
+            Ok(())
+        });
+    }
+
+    fn survey_one(&self, ledger: &Ledger, survey: &mut Survey<'_>, message: MessageRef) {
+        let MessageRef { queue: id, offset } = message;
+        let (Some(shares), Some(queue)) = (&ledger.shares, ledger.queues.get(&id)) else { return };
+        if queue.is_unfinished(id, offset, survey.reader) {
+            let key = survey.reader.key(id, offset, shares.settings.property.as_str());
+            let key = key.map(|key| KeyLeases { key, here: shares.leases(key) });
+            let candidate = queue.get(offset).map_or(Candidate::Unread, Candidate::Row);
+            survey.offer_of_key(queue, candidate, key, 1);
+        }
+    }
+}
+
+/// Returns the key that is next at the picker's level, counting its leases elsewhere.
+fn next_key(shares: &Shares, picker: &mut Picker<'_>, passed: &BTreeSet<u64>) -> Option<NextKey> {
+    let mut best: Option<NextKey> = None;
+    let mut refusal = None;
+    for (share_here, key) in shares.ready(picker.level) {
+        // Leases elsewhere only add to a share.
+        if best.is_some_and(|best| best.share <= share_here) {
+            break;
+        }
+        let Some(here) = shares.get(key).filter(|_| !passed.contains(&key)) else { continue };
+        let leases = picker.allowance.leases_of_key(key, here.leases);
+        let share = share_of(leases, here.weight);
+        if let Err(reason) = picker.allowance.permits_key(leases) {
+            refusal = Some(reason);
+        } else if best.is_none_or(|best| share < best.share) {
+            best = Some(NextKey { key, share });
+        }
+    }
+    if let (None, Some(reason)) = (best, refusal) {
+        picker.batch.note(reason);
+    }
+    best
+}
+
+/// Delivers or ends one message of a key. Returns `false` if none is possible.
+fn offer_key(
+    queues: &mut BTreeMap<u32, Queue>,
+    shares: &mut Shares,
+    picker: &mut Picker<'_>,
+    key: u64,
+) -> bool {
+    let Some(share) = shares.get(key) else { return false };
+    picker.load.key = Some(picker.allowance.leases_of_key(key, share.leases));
+    // The key's lanes rotate, so that it reads its queues evenly.
+    let next_queue = share.next_queue;
+    let mut cursor = None;
+    let mut has_wrapped = false;
+    while picker.wants_more() {
+        cursor = shares.next_work(key, picker.level, cursor);
+        let (id, row) = match cursor {
+            Some(Work::Row(offset, id)) if !has_wrapped => (id, Some(offset)),
+            Some(Work::Lane(id)) if (id < next_queue) == has_wrapped => (id, None),
+            Some(_) => continue,
+            None if has_wrapped => return false,
+            None => {
+                has_wrapped = true;
+                continue;
+            }
+        };
+        let is_read = picker.request.queues.contains(&id);
+        let Some(queue) = queues.get_mut(&id).filter(|_| is_read) else { continue };
+        let granted = picker.load.granted;
+        let offered = match row {
+            Some(offset) => picker.offer_row(id, queue, offset),
+            None => picker.offer_lane(id, queue, LaneId { order_group: NO_GROUP, key }),
+        };
+        if offered.is_ok() {
+            if picker.load.granted > granted {
+                shares.record_delivery(key, id);
+            }
+            shares.follow(id, queue, Some(&mut *picker.reader));
+            return true;
+        }
+    }
+    false
+}

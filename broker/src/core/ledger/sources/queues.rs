@@ -1,0 +1,294 @@
+//! Offers messages queue by queue: open rows that are due, and unread messages.
+
+use std::collections::HashSet;
+use std::ops::Range;
+
+use waybill_protocol::blocked::Blocked;
+use waybill_protocol::message::properties::SHARDING_KEY;
+
+use crate::core::ledger::Ledger;
+use crate::core::ledger::admission::{Candidate, Successor};
+use crate::core::ledger::explain::WorkView;
+use crate::core::ledger::pick::WorkSource;
+use crate::core::ledger::picker::{Mode, Permit, Picker, Refusal};
+use crate::core::ledger::queue::Queue;
+use crate::core::ledger::queue::lanes::LANES_MAX;
+use crate::core::ledger::reader::Verdict;
+use crate::core::ledger::survey::Survey;
+use crate::core::ledger::types::{
+    Lane, LaneId, Lease, LedgerChange, MessageRef, NO_GROUP, PropertyName,
+};
+
+/// One in this many pops tries new messages before expired leases.
+const NEW_FIRST_EVERY: u64 = 4;
+/// Beyond this many open rows, the blocked messages of a message group wait in a lane.
+const GROUP_ROWS_MAX: usize = 64;
+
+/// The source of a group without fair shares.
+pub(super) struct QueueSource;
+
+/// The messages that one pass over the queues offers.
+#[derive(Clone, Copy)]
+enum PassKind {
+    Due = 0,
+    Unread = 1,
+}
+
+impl WorkSource for QueueSource {
+    fn offer_suspect(
+        &mut self,
+        ledger: &mut Ledger,
+        picker: &mut Picker<'_>,
+        row: MessageRef,
+    ) -> Result<(), Refusal> {
+        let queue = ledger.queues.get_mut(&row.queue).ok_or(Refusal::Queue)?;
+        picker.offer_row(row.queue, queue, row.offset)
+    }
+
+    fn offer(&mut self, ledger: &mut Ledger, picker: &mut Picker<'_>, queues: Range<u32>) {
+        let has_levels = picker.request.precedence.priority_factor.is_some();
+        // Unread messages always come last: dead letters may have lifted the in-flight limit.
+        let passes: &[PassKind] = if picker.number.is_multiple_of(NEW_FIRST_EVERY) && !has_levels {
+            &[PassKind::Unread, PassKind::Due, PassKind::Unread]
+        } else {
+            &[PassKind::Due, PassKind::Unread]
+        };
+        for (index, kind) in passes.iter().enumerate() {
+            let first = first_queue(ledger, picker.request.mode, *kind, index, &queues);
+            for id in (first..queues.end).chain(queues.start..first) {
+                if !picker.wants_more() {
+                    break;
+                }
+                let Some(queue) = ledger.queues.get_mut(&id) else { continue };
+                match kind {
+                    PassKind::Unread => offer_unread(picker, id, queue),
+                    PassKind::Due if queue.order().is_some() => offer_groups(picker, id, queue),
+                    PassKind::Due => offer_expired(picker, id, queue),
+                }
+            }
+        }
+        if ledger.ordered
+            && picker.load.granted == 0
+            && picker.batch.blocked.is_none()
+            && ledger.range(queues).any(|(_, queue)| queue.has_blocked_rows())
+        {
+            picker.batch.note(Blocked::MessageGroup);
+        }
+    }
+}
+
+impl WorkView for QueueSource {
+    fn survey(&self, ledger: &Ledger, survey: &mut Survey<'_>, id: u32, unread: Range<u64>) {
+        let Some(queue) = ledger.queues.get(&id) else { return };
+        survey.offer(queue, Candidate::Unread, queue.unordered_lane_messages());
+        // Pulls know no message groups.
+        let Some(order) = queue.order().filter(|_| !queue.is_claimed()) else {
+            for (_, lease) in queue.due_rows() {
+                survey.offer(queue, Candidate::Row(lease), 1);
+            }
+            let count = queue.ordered_lane_messages() + (unread.end - unread.start);
+            return survey.offer(queue, Candidate::Unread, count);
+        };
+        // The messages of a group run one after the other, even if one pop delivers several.
+        let mut successors = queue.expired() as u64 + queue.ordered_lane_messages();
+        let mut cursor = None;
+        while let Some((since_ms, group)) = order.next_available(cursor) {
+            cursor = Some((since_ms, group));
+            let first = order.next_row(group, None).and_then(|offset| queue.get(offset));
+            survey.offer(queue, first.map_or(Candidate::Unread, Candidate::Row), 1);
+            successors = successors.saturating_sub(1);
+        }
+        survey.waiting.add(Blocked::MessageGroup, successors);
+        let mut names = HashSet::new();
+        survey.offer_by_sample(id, queue, unread, SHARDING_KEY, |survey, offset, name| {
+            if !names.insert(name) {
+                return Err(Blocked::MessageGroup);
+            }
+            let usual = survey.reader.message_group(id, offset).unwrap_or(NO_GROUP);
+            if order.number_of(usual, name).is_some() {
+                return Err(Blocked::MessageGroup);
+            }
+            survey.offer(queue, Candidate::Unread, 1);
+            Ok(())
+        });
+    }
+
+    fn survey_one(&self, ledger: &Ledger, survey: &mut Survey<'_>, message: MessageRef) {
+        let MessageRef { queue: id, offset } = message;
+        let Some(queue) = ledger.queues.get(&id) else { return };
+        if !queue.is_unfinished(id, offset, survey.reader) {
+            return;
+        }
+        if !queue.is_claimed() && has_predecessor(survey, queue, message) {
+            survey.waiting.add(Blocked::MessageGroup, 1);
+        } else {
+            survey.offer(queue, queue.get(offset).map_or(Candidate::Unread, Candidate::Row), 1);
+        }
+    }
+}
+
+/// Returns whether a message is known to follow an unfinished one of its message group.
+fn has_predecessor(survey: &mut Survey<'_>, queue: &Queue, message: MessageRef) -> bool {
+    let MessageRef { queue: id, offset } = message;
+    let Some(order) = queue.order() else { return false };
+    if let Some(lease) = queue.get(offset) {
+        return lease.order_group.is_some_and(|group| !order.is_next(group, offset));
+    }
+    let Some(name) = survey.reader.key(id, offset, SHARDING_KEY) else { return false };
+    let usual = survey.reader.message_group(id, offset).unwrap_or(NO_GROUP);
+    let Some(order_group) = order.number_of(usual, name) else {
+        return survey.sample(id, queue.progress.next..offset, SHARDING_KEY).contains(&name);
+    };
+    let lane = queue.lanes.get(LaneId { order_group, key: name });
+    order.rows(order_group) > 0 || lane.is_some_and(|lane| lane.from < offset)
+}
+
+/// Returns the queue at which a pass begins. Each pass of a pop rotates by itself.
+fn first_queue(
+    ledger: &mut Ledger,
+    mode: Mode,
+    kind: PassKind,
+    index: usize,
+    queues: &Range<u32>,
+) -> u32 {
+    let count = queues.end.saturating_sub(queues.start);
+    let cursor = ledger.cursors.get_mut(kind as usize).and_then(|cursors| cursors.get_mut(index));
+    match (cursor, mode) {
+        (Some(cursor), Mode::Lease) if count > 1 => {
+            let skipped = *cursor % count;
+            *cursor = skipped + 1;
+            queues.start + skipped
+        }
+        _ => queues.start,
+    }
+}
+
+/// Offers expired leases, oldest deadline first.
+fn offer_expired(picker: &mut Picker<'_>, id: u32, queue: &mut Queue) {
+    let mut cursor = None;
+    while queue.expired() > 0
+        && let Some((deadline_ms, offset)) = queue.next_expired(cursor)
+    {
+        cursor = Some((deadline_ms, offset));
+        if picker.offer_row(id, queue, offset) == Err(Refusal::Queue) {
+            return;
+        }
+    }
+}
+
+/// Offers the available message groups, longest-waiting first.
+fn offer_groups(picker: &mut Picker<'_>, id: u32, queue: &mut Queue) {
+    let mut cursor = None;
+    while picker.wants_more()
+        && let Some((since_ms, group)) = queue.order().and_then(|it| it.next_available(cursor))
+    {
+        cursor = Some((since_ms, group));
+        if offer_group(picker, id, queue, group) == Err(Refusal::Queue) {
+            return;
+        }
+    }
+}
+
+/// Offers the rows of a message group from the first on, and then its lanes.
+fn offer_group(
+    picker: &mut Picker<'_>,
+    id: u32,
+    queue: &mut Queue,
+    group: u32,
+) -> Result<(), Refusal> {
+    let mut cursor = None;
+    while let Some(offset) = queue.order().and_then(|order| order.next_row(group, cursor)) {
+        cursor = Some(offset);
+        picker.offer_row(id, queue, offset)?;
+    }
+    if queue.ordered_lane_messages() > 0
+        && picker.is_in_order(queue, Some(group), Successor::FirstDelivery)
+    {
+        while let Some(lane) = queue.lanes.of_group(group) {
+            // A queue that is too full for unread messages may still deliver other groups' rows.
+            if picker.offer_lane(id, queue, lane).is_err() {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn offer_unread(picker: &mut Picker<'_>, id: u32, queue: &mut Queue) {
+    if queue.unordered_lane_messages() > 0 {
+        drain_lanes(picker, id, queue);
+        if queue.lanes.messages > 0 {
+            return;
+        }
+    }
+    while queue.progress.next < queue.end {
+        let Ok(permit) = picker.admit(queue, Candidate::Unread) else { return };
+        let offset = queue.progress.next;
+        match picker.examine(id, offset) {
+            Verdict::Stop => return,
+            Verdict::Filtered | Verdict::Gone => {}
+            Verdict::Deliver => lease_or_defer(picker, permit, id, queue, offset),
+        }
+        queue.progress.next += 1;
+        queue.dirty = true;
+    }
+}
+
+fn lease_or_defer(
+    picker: &mut Picker<'_>,
+    permit: Permit,
+    id: u32,
+    queue: &mut Queue,
+    offset: u64,
+) {
+    let mut row = Lease::DEFERRED;
+    if queue.order().is_some() {
+        let group = queue.order_group_of(id, offset, picker.reader);
+        row.order_group = Some(group);
+        if !picker.is_in_order(queue, row.order_group, Successor::Unread) {
+            if !add_to_lane(picker, id, queue, offset, group) {
+                queue.put(offset, row);
+                picker.changes.push(LedgerChange::Put(id, offset, row));
+            }
+            return picker.reader.discard(id, offset);
+        }
+    }
+    picker.lease(permit, id, queue, offset, &row);
+}
+
+/// Leaves a blocked message to its group's lane. Returns `false` if it should get a row.
+fn add_to_lane(
+    picker: &mut Picker<'_>,
+    id: u32,
+    queue: &mut Queue,
+    offset: u64,
+    order_group: u32,
+) -> bool {
+    let is_long = queue.order().is_some_and(|order| order.rows(order_group) >= GROUP_ROWS_MAX);
+    let may_begin = (is_long || queue.has_many_deferred(picker.allowance.facts.in_flight_max))
+        && queue.lanes.len() < LANES_MAX;
+    if !may_begin && queue.lanes.of_group(order_group).is_none() {
+        return false;
+    }
+    let key = picker.reader.key(id, offset, SHARDING_KEY);
+    let Some((key, property)) = key.zip(PropertyName::new(SHARDING_KEY)) else { return false };
+    let lane = Lane { from: offset, last: offset, count: 1 };
+    queue.extend_lane(property, LaneId { order_group, key }, lane);
+    true
+}
+
+/// Empties lanes that no longer serve a purpose, oldest message first.
+#[cold]
+fn drain_lanes(picker: &mut Picker<'_>, id: u32, queue: &mut Queue) {
+    while queue.lanes.messages > 0 && picker.admit(queue, Candidate::Unread).is_ok() {
+        let Some(offset) = queue.defer_from_lanes(id, picker.reader, picker.changes) else {
+            picker.scan_on();
+            return picker.stop();
+        };
+        let group = queue.get(offset).and_then(|lease| lease.order_group);
+        let is_next = queue.order().zip(group).is_none_or(|(it, group)| it.is_next(group, offset));
+        if !is_next || picker.offer_row(id, queue, offset) == Err(Refusal::Message) {
+            picker.spend_step();
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Says why messages wait, by asking admission about all of them as a pick asks about one.
+//!
+//! A survey imagines that enough consumers take what admission permits. Those messages use up the
+//! limits of the group and of their keys, so that the ones behind them get these as their reason.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use waybill_protocol::blocked::{Blocked, LimitShare, SharedLimit, Waiting};
+
+use super::admission::{Allowance, Candidate, Load};
+use super::queue::Queue;
+use super::reader::MessageReader;
+use super::types::HolderLoad;
+
+/// The unread messages of a topic that a survey reads to learn their keys, and their bytes.
+const SAMPLE_MESSAGES: usize = 1_024;
+const SAMPLE_BYTES: usize = 1 << 20;
+/// The fairness keys whose limit a view applies over all brokers.
+const SHARED_KEYS_MAX: usize = 1_024;
+
+/// The leases that a survey has imagined so far, on all topics of a group.
+#[derive(Debug, Default)]
+pub(in crate::core) struct Projection {
+    granted: usize,
+    by_key: BTreeMap<u64, u32>,
+}
+
+impl Projection {
+    /// Returns this broker's use of the limits that span brokers, for a reader that adds them up.
+    ///
+    /// `allowance` counts the leases of all topics as outside its ledger.
+    pub(in crate::core) fn shared_limits(
+        &self,
+        allowance: &Allowance,
+        waiting: u64,
+    ) -> Vec<SharedLimit> {
+        let mut limits = Vec::new();
+        for rule in &allowance.rules {
+            let shares = BTreeMap::from([(0, LimitShare { used: rule.used.into(), waiting })]);
+            let reason = rule.reason.clone();
+            limits.push(SharedLimit { reason, max: rule.max.into(), shares, unlisted: 0 });
+        }
+        if let Some(max) = allowance.facts.limits.max_key_leases {
+            let mut shares = BTreeMap::new();
+            for key in allowance.key_leases.keys().chain(self.by_key.keys()).take(SHARED_KEYS_MAX) {
+                let used = allowance.leases_of_key(*key, 0).into();
+                let waiting = self.by_key.get(key).copied().unwrap_or(0).into();
+                shares.insert(*key, LimitShare { used, waiting });
+            }
+            let listed: u64 = shares.values().map(|share| share.waiting).sum();
+            let unlisted = (self.granted as u64).saturating_sub(listed);
+            let reason = Blocked::KeyLeases { max };
+            limits.push(SharedLimit { reason, max: max.into(), shares, unlisted });
+        }
+        limits
+    }
+}
+
+/// A fairness key, and its leases in the surveyed ledger.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyLeases {
+    pub(super) key: u64,
+    pub(super) here: u32,
+}
+
+/// A survey of one ledger.
+pub(in crate::core) struct Survey<'a> {
+    pub(in crate::core) allowance: &'a Allowance,
+    pub(in crate::core) reader: &'a mut dyn MessageReader,
+    pub(in crate::core) projection: &'a mut Projection,
+    /// The load of the consumer that is best able to take a suspect.
+    pub(in crate::core) holder: HolderLoad,
+    /// The number of readable queues.
+    pub(in crate::core) queues: u32,
+    /// Wall time minus lease time.
+    pub(in crate::core) wall_offset_ms: i64,
+    /// The result. `deliverable` counts the messages that admission permits.
+    pub(in crate::core) waiting: Waiting,
+}
+
+impl Survey<'_> {
+    /// Counts messages that are alike to admission.
+    pub(in crate::core) fn offer(&mut self, queue: &Queue, candidate: Candidate<'_>, count: u64) {
+        self.offer_of_key(queue, candidate, None, count);
+    }
+
+    /// Like [`Survey::offer`], for messages that may have a fairness key.
+    pub(super) fn offer_of_key(
+        &mut self,
+        queue: &Queue,
+        candidate: Candidate<'_>,
+        key: Option<KeyLeases>,
+        count: u64,
+    ) {
+        let key_leases = key.map(|key| self.leases_of(key));
+        let permits_after = |others: u64| {
+            let load = Load {
+                granted: self.projection.granted.saturating_add(others as usize),
+                holder: self.holder,
+                key: key_leases.map(|leases| leases.saturating_add(saturate(others))),
+            };
+            self.allowance.permits(queue, candidate, &load)
+        };
+        // More leases never lift a limit, so bisection finds the first message that must wait.
+        let mut permitted = 0;
+        let mut refused_from = count;
+        let mut reason = None;
+        while permitted < refused_from {
+            let middle = permitted.midpoint(refused_from);
+            match permits_after(middle) {
+                Ok(()) => permitted = middle + 1,
+                Err(why) => {
+                    refused_from = middle;
+                    reason = Some(why);
+                }
+            }
+        }
+        if let Some(reason) = reason {
+            self.waiting.add(reason, count - permitted);
+        }
+        self.waiting.deliverable += permitted;
+        self.projection.granted = self.projection.granted.saturating_add(permitted as usize);
+        if let Some(KeyLeases { key, .. }) = key
+            && permitted > 0
+        {
+            let projected = self.projection.by_key.entry(key).or_default();
+            *projected = projected.saturating_add(saturate(permitted));
+        }
+    }
+
+    /// Returns the real and the imagined leases of a key.
+    pub(super) fn leases_of(&self, KeyLeases { key, here }: KeyLeases) -> u32 {
+        let projected = self.projection.by_key.get(&key).copied().unwrap_or(0);
+        self.allowance.leases_of_key(key, here).saturating_add(projected)
+    }
+
+    /// Counts messages whose retry delay ends at `until_ms` of lease time, or later.
+    pub(super) fn add_retry_delay(&mut self, until_ms: i64, count: u64) {
+        let until_ms = until_ms.saturating_add(self.wall_offset_ms);
+        self.waiting.add(Blocked::RetryDelay { until_ms }, count);
+    }
+
+    /// Reads the keys of the first few messages among `offsets`.
+    pub(super) fn sample(&mut self, id: u32, offsets: Range<u64>, property: &str) -> Vec<u64> {
+        let queues = self.queues.max(1) as usize;
+        let mut keys = Vec::new();
+        let mut bytes = 0;
+        for offset in offsets.take(SAMPLE_MESSAGES / queues) {
+            bytes += self.reader.size(id, offset);
+            if bytes > SAMPLE_BYTES / queues || self.reader.is_waiting() {
+                break;
+            }
+            let Some(key) = self.reader.key(id, offset, property) else { break };
+            keys.push(key);
+        }
+        keys
+    }
+
+    /// Counts unread messages whose key decides, which only reading them reveals.
+    ///
+    /// `judge` gets the offset and key of a bounded sample. It offers the message, or returns why
+    /// its key keeps it back. The others are estimated by the later half of the sample, in which
+    /// the busy keys are known. One always passes, since a free consumer would look further.
+    pub(super) fn offer_by_sample(
+        &mut self,
+        id: u32,
+        queue: &Queue,
+        unread: Range<u64>,
+        property: &str,
+        mut judge: impl FnMut(&mut Self, u64, u64) -> Result<(), Blocked>,
+    ) {
+        let mut passes = Vec::new();
+        let mut reason = None;
+        for (offset, key) in unread.clone().zip(self.sample(id, unread.clone(), property)) {
+            let verdict = judge(self, offset, key);
+            passes.push(verdict.is_ok());
+            if let Err(why) = verdict {
+                self.waiting.add(why.clone(), 1);
+                reason = Some(why);
+            }
+        }
+        let others = unread.end - unread.start - passes.len() as u64;
+        let mut passing = others;
+        if let Some(reason) = reason {
+            let later = passes.split_off(passes.len() / 2);
+            let passed = later.iter().filter(|has_passed| **has_passed).count() as u64;
+            passing = (others.saturating_mul(passed) / later.len() as u64).max(1).min(others);
+            self.waiting.add(reason, others - passing);
+        }
+        self.offer(queue, Candidate::Unread, passing);
+    }
+}
+
+fn saturate(count: u64) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}

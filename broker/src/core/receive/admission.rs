@@ -1,0 +1,188 @@
+//! Gathers the facts for the ledger's [admission](crate::core::ledger::admit), under their locks.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use parking_lot::MutexGuard;
+use waybill_protocol::blocked::Blocked;
+use waybill_protocol::group_settings as settings;
+use waybill_protocol::remoting::{Elsewhere, GroupLimits, parse_weight};
+use waybill_protocol::topic::perm;
+use waybill_store::{Admit, KeyHash};
+
+use super::Receiver;
+use super::limits::Limiter;
+use super::limits::bucket::Bucket;
+use crate::core::ledger::{Facts, Fairness, GroupUsage, LeasedBatch, PropertyName};
+use crate::core::state::group_topic::{GroupTopic, max_attempts};
+use crate::core::state::lite::is_bound;
+use crate::core::state::queues::{has_levels, queues};
+use crate::rows::group::GroupInfo;
+use crate::rows::topic::TopicInfo;
+
+/// The interval at which one poll at a limit looks for leases that ended without a request.
+const RECHECK_MS: i64 = 250;
+
+/// The setting that forbids reading. Pops and pulls each have their own text for it.
+#[derive(Clone, Copy)]
+pub(super) enum ReadBan {
+    Broker,
+    Topic,
+    Group,
+}
+
+impl ReadBan {
+    pub(super) fn reason(self) -> Blocked {
+        match self {
+            Self::Broker | Self::Topic => Blocked::NotReadable,
+            Self::Group => Blocked::Paused,
+        }
+    }
+}
+
+impl Receiver {
+    /// Checks the broker's permission, and those of a group and a topic as far as they exist.
+    pub(super) fn check_readable(
+        &self,
+        group: Option<&GroupInfo>,
+        topic: Option<&TopicInfo>,
+    ) -> Result<(), ReadBan> {
+        if self.state.config.load().permission() & perm::READ == 0 {
+            Err(ReadBan::Broker)
+        } else if group.is_some_and(|group| !group.config.consume_enable) {
+            Err(ReadBan::Group)
+        } else if topic.is_some_and(|topic| topic.config.perm & perm::READ == 0) {
+            Err(ReadBan::Topic)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns the facts about a group that may read a topic.
+    pub(in crate::core) fn facts(&self, group: &GroupInfo, topic: &TopicInfo) -> Facts {
+        let mut in_flight_max = self.in_flight_max();
+        if is_bound(group, &topic.config.topic_name) {
+            // Lite topics share one queue, which gets the limit of all.
+            in_flight_max = in_flight_max.saturating_mul(queues(topic) as usize);
+        }
+        Facts {
+            limits: GroupLimits::of(&group.config.attributes),
+            closed: None,
+            claimed: 0,
+            in_flight_max,
+            max_attempts: max_attempts(group),
+            may_dead_letter: self.state.store.admit(Admit::Append).is_ok(),
+        }
+    }
+
+    /// Returns the limit on a group's live leases in one queue.
+    pub(in crate::core) fn in_flight_max(&self) -> usize {
+        match self.state.config.load().pop_inflight_message_threshold {
+            0 => usize::MAX,
+            limit => limit,
+        }
+    }
+}
+
+/// Returns a group's fair shares on a topic, if it has a fairness key and reads the queues.
+pub(super) fn fairness(group: &GroupInfo, topic: &TopicInfo) -> Option<Fairness> {
+    let attributes = &group.config.attributes;
+    let property = PropertyName::new(settings::FAIRNESS_KEY.text(attributes)?)?;
+    if is_bound(group, &topic.config.topic_name) {
+        return None;
+    }
+    let weights = settings::FAIRNESS_WEIGHTS.list(attributes).into_iter().filter_map(parse_weight);
+    Some(Fairness {
+        property,
+        weights: weights.map(|(value, weight)| (KeyHash::of(value).0, weight)).collect(),
+        max_leases: GroupLimits::of(attributes).max_key_leases,
+        has_levels: has_levels(topic),
+    })
+}
+
+/// A group's usage for one attempt. The first question locks the group's limits until the end.
+///
+/// No ledger may be locked during a question.
+pub(super) struct LockedUsage<'a> {
+    receiver: &'a Receiver,
+    group_topic: &'a Arc<GroupTopic>,
+    elsewhere: Option<&'a Elsewhere>,
+    /// Outlives this struct, so that the lock can borrow from it.
+    limiter: &'a OnceCell<Arc<Limiter>>,
+    lock: Option<LimitLock<'a>>,
+}
+
+struct LimitLock<'a> {
+    limiter: &'a Limiter,
+    bucket: MutexGuard<'a, Bucket>,
+    topics: Arc<[Arc<GroupTopic>]>,
+    had_waiters: bool,
+    /// The rate whose credit was asked for.
+    rate: Option<u32>,
+}
+
+impl<'a> LockedUsage<'a> {
+    pub(super) fn new(
+        receiver: &'a Receiver,
+        group_topic: &'a Arc<GroupTopic>,
+        elsewhere: Option<&'a Elsewhere>,
+        limiter: &'a OnceCell<Arc<Limiter>>,
+    ) -> Self {
+        Self { receiver, group_topic, elsewhere, limiter, lock: None }
+    }
+
+    fn lock(&mut self) -> &mut LimitLock<'a> {
+        self.lock.get_or_insert_with(|| {
+            let group = self.group_topic.group;
+            let limiter = self.limiter.get_or_init(|| self.receiver.limiter(group));
+            let bucket = limiter.bucket.lock();
+            // Set before the count, so that a lease that ends right after it wakes the poll.
+            let had_waiters = limiter.waiters.has_waiters.swap(true, Ordering::SeqCst);
+            let topics = self.receiver.topics_of(limiter, group, Some(self.group_topic));
+            LimitLock { limiter, bucket, topics, had_waiters, rate: None }
+        })
+    }
+
+    /// Charges a batch to the limits. If one keeps messages back, returns the time to try again.
+    pub(super) fn charge(self, batch: &LeasedBatch) -> Option<i64> {
+        let state = &self.receiver.state;
+        let mut credit_ms = None;
+        if let Some(mut lock) = self.lock {
+            if let Some(rate) = lock.rate {
+                lock.bucket.take(u32::try_from(batch.messages.len()).unwrap_or(u32::MAX));
+                credit_ms = Some(lock.bucket.next_ms(rate)).filter(|at| *at > state.now());
+            }
+            let waits_for_leases = batch.is_group_limited && credit_ms.is_none();
+            if !waits_for_leases && !lock.had_waiters {
+                lock.limiter.waiters.has_waiters.store(false, Ordering::SeqCst);
+            }
+        }
+        batch.is_group_limited.then(|| credit_ms.unwrap_or(state.now() + RECHECK_MS))
+    }
+}
+
+impl GroupUsage for LockedUsage<'_> {
+    fn leases(&mut self) -> u32 {
+        let here = self.receiver.leases_of(&self.lock().topics);
+        here.saturating_add(self.elsewhere.map_or(0, |elsewhere| elsewhere.leases))
+    }
+
+    fn rate_credit(&mut self, per_s: u32) -> u32 {
+        let state = &self.receiver.state;
+        let lock = self.lock();
+        lock.rate = Some(per_s);
+        lock.bucket.available(state.now(), per_s)
+    }
+
+    fn key_leases(&mut self) -> BTreeMap<u64, u32> {
+        let own = self.group_topic.topic;
+        let mut sums = self.receiver.key_leases_of(&self.lock().topics, Some(own));
+        for (key, leases) in self.elsewhere.iter().flat_map(|elsewhere| &elsewhere.key_leases) {
+            let sum = sums.entry(*key).or_default();
+            *sum = sum.saturating_add(*leases);
+        }
+        sums
+    }
+}
