@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use waybill_protocol::grpc::v2;
 
 pub(crate) use error::CallError;
-pub(crate) use identity::{MessageIds, WORK};
+pub(crate) use identity::{MessageIds, WORK, is_worker};
 pub(crate) use push::{Delivery, PushConsumer};
 pub(crate) use session::Session;
 

@@ -168,7 +168,7 @@ impl Args {
         }
         let broker = embedded::open((*broker_config.get()).clone(), &self.data_dir)?;
         // The sidecar was away too. `waybill work` is back within a second, unlike gRPC's clients.
-        broker.wait_for_reconnects(&|client| !client.contains("waybill-work@"));
+        broker.wait_for_reconnects(&|client| !crate::client::is_worker(client));
         let broker_ports = BrokerPorts::with_aliases(ports.broker, &broker_config.get());
         let name_server = broker_ports.name_server();
         tokio::spawn(embedded::follow(
