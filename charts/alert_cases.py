@@ -144,10 +144,22 @@ def one(name: str, labels: Labels, timeline: Timeline) -> list[Series]:
     return [Series(name, labels, timeline)]
 
 
+def explained(startable: int, reason: str, count: int = 7) -> list[Series]:
+    """Returns `BACKLOG` as a broker reports it that knows why jobs wait."""
+    labels = BROKER | READER
+    return [
+        BACKLOG,
+        Series("waybill_consumer_startable_messages", labels, step(0, startable)),
+        Series("waybill_consumer_waiting_messages", labels | {"reason": reason}, step(None, count)),
+    ]
+
+
 BY_READER = ("namespace", "topic", "consumer_group")
 SHOP = {"namespace": "shop"}
 OPERATORS = {"namespace": "waybill"}
 BACKLOG = Series("rocketmq_consumer_ready_messages", BROKER | READER, step(0, 7))
+IN_FLIGHT = "rocketmq_consumer_inflight_messages"
+OTHER_TOPIC = PEER | GROUP | {"topic": "refunds"}
 UNREAD = "waybill_retention_unread_soon"
 DELIVERED = "rocketmq_messages_out_total"
 DROPPED = "waybill_sidecar_receipts_dropped_total"
@@ -203,6 +215,25 @@ CASES: dict[str, list[Case]] = {
         Fires(600, SHOP | READER, [BACKLOG], "7"),
         Fires(600, SHOP | READER, [BACKLOG, Series(DELIVERED, BROKER | READER, {0: 50})], "7"),
         Silent([BACKLOG, Series(DELIVERED, PEER | READER, {0: "+1"})]),
+        Fires(600, SHOP | READER, explained(7, "no_consumer"), "7"),
+        Fires(600, SHOP | READER, explained(0, "paused"), "7"),
+        Fires(600, SHOP | READER, explained(2, "group_leases", 5), "2"),
+        Silent(explained(7, "slots")),
+        Silent(explained(0, "group_leases")),
+        Silent(explained(0, "a_limit_of_a_later_version")),
+        # The workers are busy with jobs of another broker, or of another topic.
+        Silent([
+            *explained(7, "slots", 3),
+            Series(IN_FLIGHT, PEER | READER, {0: 4}),
+            Series(DELIVERED, OTHER_TOPIC, {0: "+1"}),
+        ]),
+        Silent([*explained(7, "slots", 3), Series(IN_FLIGHT, OTHER_TOPIC, {0: 4})]),
+        # They keep receiving, but not from this topic.
+        Fires(600, SHOP | READER, [
+            *explained(7, "slots", 3),
+            Series(IN_FLIGHT, OTHER_TOPIC, {0: 4}),
+            Series(DELIVERED, OTHER_TOPIC, {0: "+1"}),
+        ], "4"),
     ],
     "WaybillMessageUnfinished": gauge(
         "waybill_consumer_oldest_unfinished_seconds", BROKER | READER, 86400, 86401, 5, BY_READER

@@ -55,6 +55,8 @@ DASHBOARDS = {
         ("Lag", "short", [("sum by (topic, consumer_group) (rocketmq_consumer_lag_messages{$pods})", "{{consumer_group}} · {{topic}}")]),
         ("Ready", "short", [("sum by (topic, consumer_group) (rocketmq_consumer_ready_messages{$pods})", "{{consumer_group}} · {{topic}}")]),
         ("In flight", "short", [("sum by (topic, consumer_group) (rocketmq_consumer_inflight_messages{$pods})", "{{consumer_group}} · {{topic}}")]),
+        ("Why jobs wait", "short", [
+            ("sum by (consumer_group, reason) (waybill_consumer_waiting_messages{$pods})", "{{consumer_group}} · {{reason}}")]),
         ("Waiting for a retry", "short", [
             ("sum by (topic, consumer_group) (waybill_consumer_waiting_retry_messages{$pods})", "{{consumer_group}} · {{topic}}")]),
         ("Blocked behind another message", "short", [

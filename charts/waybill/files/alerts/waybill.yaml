@@ -112,10 +112,23 @@ groups:
   - name: waybill-groups
     rules:
       - alert: WaybillNobodyConsumes
+        # Counts the jobs that neither a limit nor busy slots keep back; for an older broker, the
+        # ready ones. The last two terms spare busy workers whose slots no broker sees as full.
         expr: |-
-          sum by (namespace, topic, consumer_group) (rocketmq_consumer_ready_messages) > 0
+          sum by (namespace, topic, consumer_group) (
+            waybill_consumer_startable_messages
+            or -waybill_consumer_waiting_messages{reason="slots"}
+            or waybill_consumer_waiting_messages{reason=~"paused|not_readable"}
+            or rocketmq_consumer_ready_messages
+          ) > 0
           unless on (namespace, topic, consumer_group)
           sum by (namespace, topic, consumer_group) (rate(rocketmq_messages_out_total[10m])) > 0
+          unless on (namespace, topic, consumer_group)
+          sum by (namespace, topic, consumer_group) (rocketmq_consumer_inflight_messages) > 0
+          unless on (namespace, consumer_group) (
+            sum by (namespace, consumer_group) (rocketmq_consumer_inflight_messages) > 0
+            unless sum by (namespace, consumer_group) (rate(rocketmq_messages_out_total[10m])) > 0
+          )
         for: 10m
         labels: {severity: warning}
         annotations:
