@@ -11,6 +11,7 @@ use waybill_admin::{Error, Request, logs};
 use waybill_net::remoting::client::{RemoteOptions, RemoteTransport, TlsProvider};
 use waybill_net::remoting::{Transport, TransportError};
 use waybill_net::tls::{Connector, Trust};
+use waybill_protocol::blocked::Explanation;
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME, HostStatus, JsonBody, LOG_MOVED_TO};
 
@@ -194,6 +195,16 @@ impl Broker {
     pub(crate) async fn ask<T>(&self, request: Request<T>) -> Result<T, Failure> {
         let answer = self.call(request.command()).await?;
         self.read(&request, answer)
+    }
+
+    /// Like [`Self::ask`], with the reasons why jobs wait. An older broker gives none.
+    pub(crate) async fn ask_why<T>(
+        &self,
+        request: Request<T>,
+    ) -> Result<(T, Explanation), Failure> {
+        let answer = self.call(Explanation::request(request.command())).await?;
+        let explanation = Explanation::of(&answer).unwrap_or_default();
+        Ok((self.read(&request, answer)?, explanation))
     }
 
     /// Reads the response to a request.

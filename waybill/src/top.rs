@@ -10,7 +10,8 @@ use tokio::time::sleep;
 use crate::commands::lease::table::printable;
 use crate::failure::Failure;
 use crate::monitor::{
-    Brokers, FIRST_INTERVAL, Members, Metric, Monitor, Severity, Snapshot, Subject, compact, pace,
+    Brokers, FIRST_INTERVAL, Members, Metric, Monitor, Severity, Snapshot, Subject, compact,
+    count_text, pace,
 };
 use crate::output::{self, Format};
 use crate::terminal::{self, Keys, Size};
@@ -122,6 +123,11 @@ fn document(snapshot: &Snapshot) -> Value {
         }
         if let Subject::Group(name) = &subject {
             figures.insert("members".to_owned(), json!(snapshot.members.get(name)));
+            if let Some(backlog) = snapshot.backlogs.get(name) {
+                let waiting = backlog.waiting();
+                figures.insert("deliverable".to_owned(), json!(waiting.deliverable));
+                figures.insert("reasons".to_owned(), json!(waiting.reasons()));
+            }
             if let Some(members) = snapshot.busy_groups.get(name) {
                 figures.insert("clients".to_owned(), json!(members.by_id));
             }
@@ -200,13 +206,21 @@ fn text(monitor: &Monitor, max: usize, columns: usize) -> String {
     );
     let members = member_rows(&snapshot);
     let jobs = Members::job_rows(snapshot.busy_groups.values());
+    let reasons = reason_lines(&snapshot);
     let sections = [
+        reasons.len(),
         snapshot.notices.len(),
         snapshot.groups.len(),
         snapshot.topics.len(),
         members.len(),
         jobs.len(),
     ];
+    if !reasons.is_empty() {
+        out.push('\n');
+    }
+    for line in reasons.iter().take(max) {
+        out += &(terminal::wrap(line, columns) + "\n");
+    }
     if !members.is_empty() {
         out.push('\n');
         let heading = ["MEMBER", "GROUP", "SLOTS", "JOBS", "OLDEST JOB"];
@@ -220,6 +234,20 @@ fn text(monitor: &Monitor, max: usize, columns: usize) -> String {
         0 => out,
         more => format!("{out}and {more} more: --rows shows them\n"),
     }
+}
+
+/// Returns a line for each reason of each group, except those that have a notice.
+fn reason_lines(snapshot: &Snapshot) -> Vec<String> {
+    let mut lines = Vec::new();
+    for group in &snapshot.groups {
+        let Some(backlog) = snapshot.backlogs.get(group) else { continue };
+        for jobs in backlog.waiting().reasons() {
+            if jobs.reason.alarm().is_none() {
+                lines.push(format!("In {}, {}", printable(group), count_text(jobs)));
+            }
+        }
+    }
+    lines
 }
 
 /// Returns a row for each member of a group that has leases, most jobs first.

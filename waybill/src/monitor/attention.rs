@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::Serialize;
+use waybill_protocol::blocked::{Backlog, ReasonCount, Waiting};
 use waybill_protocol::remoting::inspect::{SubscriptionSummary, Summary};
 
 use super::figures::counted;
 use super::members::Members;
 use super::reading::{Reading, Sample};
+use super::waiting::count_text;
 
 /// A disk is reported this many percent before retention starts to drop messages early.
 const DISK_MARGIN_PERCENT: u64 = 5;
@@ -76,7 +78,7 @@ fn check_hosting(sample: &Sample, notices: &mut Vec<Notice>) {
 
 pub(super) fn notices(
     readings: &[Reading],
-    members: &HashMap<String, usize>,
+    backlogs: &BTreeMap<String, Backlog>,
     busy_groups: &BTreeMap<String, Members>,
 ) -> Vec<Notice> {
     let mut notices: Vec<_> = busy_groups.iter().filter_map(check_hoarding).collect();
@@ -118,13 +120,9 @@ pub(super) fn notices(
     }
     check_clients(readings, &mut notices);
     for ((group, topic), rows) in subscriptions {
-        check_subscription(
-            group,
-            topic,
-            &rows,
-            members.get(group) == Some(&0) && !paused.contains(group),
-            &mut notices,
-        );
+        let waiting = backlogs.get(group).and_then(|backlog| backlog.topics.get(topic));
+        let reasons = waiting.map(Waiting::reasons).unwrap_or_default();
+        check_subscription(group, topic, &rows, reasons, &mut notices);
     }
     for group in paused {
         let reason = format!("To resume it: waybill group resume '{group}'");
@@ -225,7 +223,7 @@ fn check_subscription(
     group: &str,
     topic: &str,
     rows: &[&SubscriptionSummary],
-    is_empty: bool,
+    reasons: &[ReasonCount],
     notices: &mut Vec<Notice>,
 ) {
     let sum = |count: fn(&SubscriptionSummary) -> u64| {
@@ -241,13 +239,11 @@ fn check_subscription(
         let reason = format!("Retention will soon drop {} unfinished.", messages(count));
         report(Severity::Critical, Remedy::Group, "is about to lose messages", reason);
     }
-    if let Some(lag) = sum(|row| row.counts.lag).filter(|_| is_empty) {
-        let reason = format!("{} will wait until a consumer connects.", messages(lag));
-        report(Severity::Critical, Remedy::Group, "has no members", reason);
-    }
-    if let Some(count) = sum(|row| row.counts.limited) {
-        let reason = format!("{} must wait until consumers acknowledge others.", messages(count));
-        report(Severity::Critical, Remedy::Leases, "is at its in-flight limit", reason);
+    for jobs in reasons {
+        if let Some(title) = jobs.reason.alarm() {
+            let remedy = if jobs.reason.needs_worker() { Remedy::Group } else { Remedy::Leases };
+            report(Severity::Critical, remedy, title, format!("In {topic}, {}", count_text(jobs)));
+        }
     }
     if let Some(count) = sum(|row| row.failing) {
         let reason = format!("{} reached a third attempt without an ack.", messages(count));

@@ -80,7 +80,7 @@ impl Metric {
             Self::In => "Messages that enter queues, per second",
             Self::Out => "Deliveries per second, including redeliveries",
             Self::Lag => "Unfinished messages, summed over groups",
-            Self::Ready => "Messages that a consumer could receive now",
+            Self::Ready => "Messages that wait for a consumer, a free slot or the group's limits",
             Self::InFlight => "Messages leased to a consumer",
             Self::Waiting => "Messages waiting for a retry, a predecessor or the in-flight limit",
             Self::Delayed => "Messages that are not due yet",

@@ -7,6 +7,7 @@ mod history;
 mod members;
 mod reading;
 mod snapshot;
+mod waiting;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use waybill_broker::takeover::{HOSTED_BY, STALLED};
 use waybill_ops::clock;
+use waybill_protocol::blocked::Explanation;
 use waybill_protocol::remoting::inspect::SummaryQuery;
 
 pub(crate) use attention::{Notice, Remedy, Severity};
@@ -23,6 +25,7 @@ pub(crate) use cluster::{Brokers, Cluster};
 pub(crate) use figures::{Metric, Subject, compact, counted, exact, span};
 pub(crate) use members::{Member, Members, job_name};
 pub(crate) use snapshot::Snapshot;
+pub(crate) use waiting::{count_text, reason_text};
 pub(crate) use waybill_admin::views::view as request;
 
 use crate::broker::{Broker, body};
@@ -65,11 +68,13 @@ impl Monitor {
     }
 
     async fn read(&self, broker: &Broker) -> Result<Sample, Failure> {
-        let (answer, cost) = broker.inspect(request(&SummaryQuery {})).await?;
+        let (answer, cost) =
+            broker.inspect(Explanation::request(request(&SummaryQuery {}))).await?;
         let summary = answer.as_ref().map(body).transpose()?.unwrap_or_default();
         let field = |name| answer.as_ref()?.ext.get(name).map(str::to_owned);
         let (hosted_by, is_stalled) = (field(HOSTED_BY), field(STALLED).is_some());
-        Ok(Sample { at: self.started.elapsed(), cost, summary, hosted_by, is_stalled })
+        let explanation = answer.as_ref().and_then(Explanation::of).unwrap_or_default();
+        Ok(Sample { at: self.started.elapsed(), cost, summary, explanation, hosted_by, is_stalled })
     }
 
     /// Samples every broker once. Returns the highest CPU time that this cost a broker.

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, HashMap};
 
 use serde::Serialize;
+use waybill_protocol::blocked::Backlog;
 use waybill_protocol::names::DLQ_PREFIX;
 
 use super::attention::{self, Notice};
 use super::figures::{Figures, Metric, Subject};
 use super::members::Members;
-use super::reading::{Reading, Sample};
+use super::reading::{Reading, Sample, backlogs};
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -33,6 +34,8 @@ pub(crate) struct Snapshot {
     pub(crate) members: HashMap<String, usize>,
     /// The members of the groups that have leases.
     pub(crate) busy_groups: BTreeMap<String, Members>,
+    /// The waiting jobs of each group.
+    pub(crate) backlogs: BTreeMap<String, Backlog>,
     /// The most severe notice comes first.
     pub(crate) notices: Vec<Notice>,
     /// Topics with messages or readers, by falling lag and rate.
@@ -60,7 +63,8 @@ impl Snapshot {
                 snapshot.add_broker(sample, before.unwrap_or(sample));
             }
         }
-        snapshot.notices = attention::notices(readings, &snapshot.members, &snapshot.busy_groups);
+        snapshot.backlogs = backlogs(readings);
+        snapshot.notices = attention::notices(readings, &snapshot.backlogs, &snapshot.busy_groups);
         snapshot.rank();
         snapshot
     }

@@ -1,12 +1,16 @@
 //! A group's message counts, for `waybill group describe`.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 use waybill_admin::groups;
+use waybill_protocol::blocked::{Backlog, Waiting};
+use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::remoting::admin::{GroupCounts, TopicCounts};
 
 use crate::broker::Broker;
 use crate::failure::Failure;
-use crate::monitor::span;
+use crate::monitor::{count_text, span};
 use crate::output;
 
 /// The part of a group's counts that is printed.
@@ -19,14 +23,11 @@ pub(super) struct Counts {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     bypassed: Vec<String>,
     topics: Vec<TopicCounts>,
-}
-
-impl From<GroupCounts> for Counts {
-    fn from(
-        GroupCounts { dead_letters, differing_topics, bypassed, topics, .. }: GroupCounts,
-    ) -> Self {
-        Self { dead_letters, differing_topics, bypassed, topics }
-    }
+    /// The jobs that are not running, by topic.
+    waiting: BTreeMap<String, Waiting>,
+    /// One for each broker.
+    #[serde(skip)]
+    backlogs: Vec<Backlog>,
 }
 
 impl Counts {
@@ -35,6 +36,8 @@ impl Counts {
         self.dead_letters += other.dead_letters;
         unite(&mut self.differing_topics, other.differing_topics);
         unite(&mut self.bypassed, other.bypassed);
+        self.backlogs.extend(other.backlogs);
+        self.waiting = Backlog::over_brokers(&self.backlogs).topics;
         for more in other.topics {
             let Some(sum) = self.topics.iter_mut().find(|it| it.topic == more.topic) else {
                 self.topics.push(more);
@@ -86,15 +89,17 @@ impl Counts {
                 lists.join(" / ")
             ),
         };
-        let limited = self.topics.iter().filter(|counts| counts.limited > 0).map(|counts| {
-            let TopicCounts { topic, limited, .. } = counts;
-            format!("\n{limited} messages of {topic} are waiting because their queue has reached popInflightMessageThreshold\n")
-        });
+        let mut reasons = String::new();
+        for (topic, waiting) in &self.waiting {
+            for jobs in waiting.reasons() {
+                reasons += &format!("\nin {topic}, {}\n", count_text(jobs));
+            }
+        }
         let bypassed = self.bypassed.iter();
         let bypassed =
             bypassed.map(|key| format!("\n{key} has no effect on consumers that pull\n"));
-        let notes = differing.chain(limited).chain(bypassed).collect::<String>();
-        format!("dead letters: {}\n\n{topics}{notes}{lists}", self.dead_letters)
+        let notes = differing.chain(bypassed).collect::<String>();
+        format!("dead letters: {}\n\n{topics}{reasons}{notes}{lists}", self.dead_letters)
     }
 }
 
@@ -106,8 +111,28 @@ fn unite(all: &mut Vec<String>, more: Vec<String>) {
 
 impl Broker {
     /// Returns a group's message counts, or `None` if the broker does not support counting.
-    pub(super) async fn counts(&self, group: &str) -> Result<Option<Counts>, Failure> {
-        let answer = self.ask(groups::counts(Some(group), None).if_supported()).await?;
-        Ok(answer.and_then(|answer| answer.groups.into_iter().next()).map(Counts::from))
+    pub(super) async fn counts(
+        &self,
+        group: &SubscriptionGroupConfig,
+    ) -> Result<Option<Counts>, Failure> {
+        let request = groups::counts(Some(&group.group_name), None).if_supported();
+        let (answer, mut explanation) = self.ask_why(request).await?;
+        let Some(counts) = answer.and_then(|answer| answer.groups.into_iter().next()) else {
+            return Ok(None);
+        };
+        let GroupCounts { dead_letters, differing_topics, bypassed, topics, members, .. } = counts;
+        let backlog = match explanation.groups.remove(&group.group_name) {
+            Some(backlog) => backlog,
+            None => Backlog::from_counts(&topics, members > 0, !group.consume_enable),
+        };
+        let waiting = backlog.topics.clone();
+        Ok(Some(Counts {
+            dead_letters,
+            differing_topics,
+            bypassed,
+            topics,
+            waiting,
+            backlogs: vec![backlog],
+        }))
     }
 }

@@ -225,7 +225,8 @@ async fn list(args: ListArgs, format: Format) -> Result<(), Failure> {
 async fn describe(args: NameArgs, format: Format) -> Result<(), Failure> {
     let parts = args.address.each(async |broker| {
         let config = broker.group(&args.name).await?.ok_or_else(|| missing(&args.name))?;
-        Ok((config, broker.detail(&args.name).await?, broker.counts(&args.name).await?))
+        let counts = broker.counts(&config).await?;
+        Ok((config, broker.detail(&args.name).await?, counts))
     });
     let parts = parts.await?;
     let (mut first, mut members, mut counts) = (None, Members::default(), None::<Counts>);

@@ -1,11 +1,16 @@
 //! `waybill message describe`: where a message is, and what each group has done with it.
 
-use waybill_admin::search;
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use waybill_admin::{groups, search};
 use waybill_ops::text::printable;
+use waybill_protocol::blocked::{Backlog, Blocked, Explanation};
 use waybill_protocol::remoting::admin::{DescribeAnswer, MessageDescription};
 
 use crate::broker::{Address, Broker};
 use crate::failure::Failure;
+use crate::monitor::reason_text;
 use crate::output::{self, Format};
 use crate::{names, timestamp};
 
@@ -24,18 +29,71 @@ pub(crate) struct DescribeArgs {
     id: String,
 }
 
+/// A message with the reasons why it waits.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ExplainedMessage {
+    #[serde(flatten)]
+    message: MessageDescription,
+    /// Why it is in no queue yet.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiting: Option<Blocked>,
+    /// Why it waits, by group.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    waiting_in: BTreeMap<String, Blocked>,
+}
+
+impl ExplainedMessage {
+    fn new(message: MessageDescription, explanation: &Explanation) -> Self {
+        let mut waiting_in = BTreeMap::new();
+        for state in &message.groups {
+            if let Some(reason) = explanation.of_message(message.position, Some(&state.group)) {
+                waiting_in.insert(state.group.clone(), reason.clone());
+            }
+        }
+        let waiting = explanation.of_message(message.position, None).cloned();
+        Self { message, waiting, waiting_in }
+    }
+
+    /// Accounts for the slots and limits that jobs on other brokers occupy.
+    async fn correct(&mut self, address: &Address) {
+        for state in self.message.groups.iter().filter(|state| state.state == "Ready") {
+            let group = &state.group;
+            let parts = address.each(async |broker| {
+                let (_, mut explanation) =
+                    broker.ask_why(groups::counts(Some(group), None)).await?;
+                Ok(explanation.groups.remove(group).unwrap_or_default())
+            });
+            // A user who may not count the group keeps the reason of the message's broker.
+            let Ok(parts) = parts.await else { continue };
+            let parts: Vec<_> = parts.found.into_iter().map(|(_, backlog)| backlog).collect();
+            let local = self.waiting_in.remove(group);
+            if let Some(reason) = Backlog::over_brokers(&parts).correct(&self.message.topic, local)
+            {
+                self.waiting_in.insert(group.clone(), reason);
+            }
+        }
+    }
+}
+
 pub(crate) async fn run(args: DescribeArgs, format: Format) -> Result<(), Failure> {
-    let found = args.address.each(async |broker| find(broker, &args, format).await).await?;
-    found.print(format, &[], |messages| messages.iter().map(text).collect())
+    let mut results = args.address.each(async |broker| find(broker, &args, format).await).await?;
+    // A broker that has failed would make each further request wait.
+    if results.is_cluster && results.outcome.is_ok() {
+        for message in results.found.iter_mut().flat_map(|(_, messages)| messages) {
+            message.correct(&args.address).await;
+        }
+    }
+    results.print(format, &[], |messages| messages.iter().map(text).collect())
 }
 
 async fn find(
     broker: &Broker,
     args: &DescribeArgs,
     format: Format,
-) -> Result<Vec<MessageDescription>, Failure> {
+) -> Result<Vec<ExplainedMessage>, Failure> {
     let (mut since, mut until) = (0, i64::MAX);
-    let mut answer = broker.describe(args, since, until).await?;
+    let (mut answer, mut explanation) = broker.describe(args, since, until).await?;
     for _round in 0..ROUNDS_MAX {
         let Some(cut_at) = answer.cut_at.filter(|_| answer.messages.is_empty()) else { break };
         let before = (since, until);
@@ -48,7 +106,7 @@ async fn find(
             break;
         }
         output::progress(format, &format!("searched up to {} …", timestamp::text(cut_at)));
-        answer = broker.describe(args, since, until).await?;
+        (answer, explanation) = broker.describe(args, since, until).await?;
     }
     if answer.messages.is_empty() {
         return Err(match answer.held_cut || answer.cut_at.is_some() {
@@ -59,10 +117,11 @@ async fn find(
             }
         });
     }
-    Ok(answer.messages)
+    let explain = |message| ExplainedMessage::new(message, &explanation);
+    Ok(answer.messages.into_iter().map(explain).collect())
 }
 
-fn text(message: &MessageDescription) -> String {
+fn text(ExplainedMessage { message, waiting, waiting_in }: &ExplainedMessage) -> String {
     let mut out = format!("message {}\n", printable(&message.message_id));
     let mut line = |name: &str, value: String| out.push_str(&output::field(name, &value));
     line(
@@ -75,6 +134,9 @@ fn text(message: &MessageDescription) -> String {
             state => state.to_owned(),
         },
     );
+    if let Some(reason) = waiting {
+        line("waits", reason_text(reason));
+    }
     let offset = message
         .offset
         .map_or_else(|| "no offset yet".to_owned(), |offset| format!("offset {offset}"));
@@ -117,6 +179,9 @@ fn text(message: &MessageDescription) -> String {
         ]
     });
     out.push_str(&output::table(["GROUP", "STATE", "DELIVERIES", "HOLDER", "UNTIL"], rows));
+    for (group, reason) in waiting_in {
+        out.push_str(&format!("\nwaits in {group}: {}\n", reason_text(reason)));
+    }
     for (group, error) in
         message.groups.iter().filter_map(|it| Some((&it.group, it.error.as_ref()?)))
     {
@@ -132,11 +197,13 @@ impl Broker {
         args: &DescribeArgs,
         since: i64,
         until: i64,
-    ) -> Result<DescribeAnswer, Failure> {
+    ) -> Result<(DescribeAnswer, Explanation), Failure> {
         let request = search::describe(&args.topic, &args.id, since..=until);
-        self.ask(request.if_supported()).await?.ok_or_else(|| {
+        let (answer, explanation) = self.ask_why(request.if_supported()).await?;
+        let answer = answer.ok_or_else(|| {
             Failure::failed("this broker does not describe messages: only Waybill's brokers do")
                 .hint("waybill message query")
-        })
+        })?;
+        Ok((answer, explanation))
     }
 }

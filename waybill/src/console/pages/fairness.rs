@@ -4,15 +4,21 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
+use waybill_protocol::blocked::{Backlog, Blocked, Explanation};
+use waybill_protocol::remoting::KeyLoad;
 use waybill_protocol::remoting::inspect::GroupDetail;
-use waybill_protocol::remoting::{FairnessKeys, KeyLoad};
 
 use crate::console::visit::{Answers, Visit};
 use crate::console::widgets::{ROWS, card, table};
 use crate::monitor::exact;
 
 /// Returns nothing for a group without a fairness key.
-pub(super) fn keys(visit: &Visit, parts: &Answers<GroupDetail>) -> Markup {
+pub(super) fn keys(
+    visit: &Visit,
+    parts: &Answers<GroupDetail>,
+    explanations: &[Explanation],
+    backlog: &Backlog,
+) -> Markup {
     let lists: Vec<_> = parts.iter().filter_map(|(_, detail)| detail.fairness.as_ref()).collect();
     let Some(settings) = lists.first() else { return Markup::default() };
     let mut keys = BTreeMap::<&str, KeyLoad>::new();
@@ -28,8 +34,7 @@ pub(super) fn keys(visit: &Visit, parts: &Answers<GroupDetail>) -> Markup {
     let mut keys: Vec<_> = keys.into_iter().collect();
     keys.sort_by_key(|(_, load)| Reverse(load.leases + load.waiting + load.waiting_retry));
     let is_cut = keys.len() > ROWS || lists.iter().any(|list| list.total > list.keys.len() as u64);
-    let clients = parts.iter().flat_map(|(_, detail)| detail.clients.values());
-    let group_leases = clients.map(|client| client.leases).sum();
+    let reasons = reasons(visit, parts, explanations, backlog);
     let rows = html! {
         @for (key, load) in keys.iter().take(ROWS) {
             tr {
@@ -37,13 +42,16 @@ pub(super) fn keys(visit: &Visit, parts: &Answers<GroupDetail>) -> Markup {
                 td data-label="Weight" { (load.weight) }
                 td data-label="Leases" { (exact(load.leases)) }
                 td data-label="Waiting" { (exact(load.waiting + load.waiting_retry)) }
-                td data-label="Waits for" { (obstacle(load, settings, group_leases)) }
+                td.wide.prose data-label="Waits because" {
+                    @if let Some(reason) = reasons.get(key) { (super::waiting::sentence(reason)) }
+                    @else { "–" }
+                }
             }
         }
     };
     let note =
         html! { @if is_cut { "The busiest values of " } @else { "By " } (settings.property) };
-    let headings = ["Key", "Weight", "Leases", "Waiting", "Waits for"];
+    let headings = ["Key", "Weight", "Leases", "Waiting", "Waits because"];
     card("Fair shares", note, table(&headings, &[], rows, "No message is unfinished."))
 }
 
@@ -60,14 +68,28 @@ pub(super) fn bypassed(parts: &Answers<GroupDetail>) -> Markup {
     }
 }
 
-fn obstacle(load: &KeyLoad, settings: &FairnessKeys, group_leases: u64) -> &'static str {
-    let reaches = |leases: u64, limit: Option<u32>| limit.is_some_and(|max| leases >= max.into());
-    match (load.waiting, load.waiting_retry) {
-        (0, 0) => "–",
-        (0, _) => "a retry delay",
-        _ if reaches(load.leases, settings.max_key_leases) => "its own limit on leases",
-        _ if reaches(group_leases, settings.max_leases) => "the group's limit on leases",
-        _ if settings.max_rate.is_some() => "a free slot, or the group's rate",
-        _ => "a free slot",
+/// Returns a reason for each key: of all topics and brokers, that of the job nearest to its start.
+fn reasons<'a>(
+    visit: &Visit,
+    parts: &'a Answers<GroupDetail>,
+    explanations: &[Explanation],
+    backlog: &Backlog,
+) -> BTreeMap<&'a str, Blocked> {
+    let mut reasons = BTreeMap::new();
+    let lists = parts.iter().filter_map(|(_, detail)| detail.fairness.as_ref());
+    for load in lists.flat_map(|list| &list.keys) {
+        if load.waiting + load.waiting_retry == 0 || !visit.viewer.sees_topic(&load.topic) {
+            continue;
+        }
+        let given = explanations.iter().flat_map(|part| &part.keys);
+        let given = given.filter(|one| one.key == load.key && one.topic == load.topic);
+        let mut reason = given.map(|one| &one.reason).max().cloned();
+        if parts.len() > 1 {
+            reason = backlog.correct(&load.topic, reason);
+        }
+        if let Some(reason) = reason.max(reasons.remove(load.key.as_str())) {
+            reasons.insert(load.key.as_str(), reason);
+        }
     }
+    reasons
 }

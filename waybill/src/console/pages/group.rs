@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use maud::{Markup, html};
+use waybill_protocol::blocked::{Backlog, Explanation};
 use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::inspect::{GroupDetail, GroupQuery};
 
@@ -11,19 +12,29 @@ use crate::console::access::Right;
 use crate::console::layout::Page;
 use crate::console::plot::{tile, tiles};
 use crate::console::problem::Problem;
-use crate::console::visit::{Answers, Visit, link};
+use crate::console::visit::{Answers, Visit, decode, link};
 use crate::console::widgets::{
     GROUP_METRICS, ROWS, TOPIC_METRICS, button, card, client_link, field, figures, hidden, notices,
     outdated, table, topic_link,
 };
-use crate::monitor::{Members, Metric, Subject, counted, exact, span};
+use crate::monitor::{Members, Metric, Subject, counted, exact, request, span};
 
 const SHARED_ID: &str = "Both get the same messages. Give each an instanceName of its own.";
 
 pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let name: String = visit.required("group")?;
     visit.viewer.require(&Right::Group(name.clone()))?;
-    let parts = visit.ask(&GroupQuery { group: name.clone() }).await?;
+    let query = Explanation::request(request(&GroupQuery { group: name.clone() }));
+    let answers = visit.call_all(&|_| query.clone()).await?;
+    let explanations: Vec<_> = answers.iter().filter_map(|(_, it)| Explanation::of(it)).collect();
+    let parts: Answers<GroupDetail> = decode(answers)?;
+    let backlog = if explanations.len() == parts.len() {
+        let backlogs = explanations.iter().filter_map(|part| part.groups.get(&name).cloned());
+        Backlog::over_brokers(&backlogs.collect::<Vec<_>>())
+    } else {
+        // Only the sample has the counts of an older broker.
+        visit.snapshot.backlogs.get(&name).cloned().unwrap_or_default()
+    };
     let (_, first) = parts.first().ok_or_else(|| visit.missing("group", &name))?;
     let subscriptions = visit
         .snapshot
@@ -55,10 +66,11 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
         (notices(visit, |notice| notice.group.as_ref() == Some(&name)).unwrap_or_default())
         (tiles(visit, &Subject::Group(name.clone()), &GROUP_METRICS))
         (super::fairness::bypassed(&parts))
+        (super::waiting::card_of(visit, &backlog))
         (members_card(&name, &members, &parts))
         (super::jobs::card_of(visit, &parts))
         (outdated(parts.iter().map(|(_, detail)| (detail.now, detail.counted_at))))
-        (super::fairness::keys(visit, &parts))
+        (super::fairness::keys(visit, &parts, &explanations, &backlog))
         (card("Topics", shown, table))
         (super::lite::of_group(visit, &parts))
         (queues(visit, &name))

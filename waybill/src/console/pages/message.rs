@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use maud::{Markup, html};
+use waybill_protocol::blocked::Explanation;
 use waybill_protocol::message::properties;
 use waybill_protocol::names::DLQ_PREFIX;
 use waybill_protocol::remoting::admin::MessageDescription;
@@ -17,6 +18,7 @@ use crate::console::layout::Page;
 use crate::console::problem::Problem;
 use crate::console::visit::Visit;
 use crate::console::widgets::{button, cancel_button, card, topic_link};
+use crate::monitor::request;
 
 pub(in crate::console) async fn fetch(
     visit: &Visit,
@@ -36,12 +38,16 @@ pub(super) fn id(message: &MessageDescription) -> String {
 }
 
 pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
-    let (broker, history) = fetch(visit).await?;
+    let (broker, query) = locate(visit)?;
+    let query = Explanation::request(request(&query));
+    let answer = visit.call(&broker, query).await?.ok_or_else(missing)?;
+    let history: MessageHistory = crate::broker::body(&answer)?;
+    let explanation = Explanation::of(&answer).unwrap_or_default();
     let body = body::fetch(visit).await?;
     let message = &history.message.description;
     let content = html! {
         div.columns {
-            div { (timeline::render(visit, &broker.address, &history)) }
+            div { (timeline::render(visit, &broker.address, &history, &explanation)) }
             div { (body.render(visit)) (property_list(message)) }
         }
     };

@@ -16,3 +16,4 @@ pub(super) mod search;
 mod sort;
 mod timeline;
 pub(super) mod topic;
+mod waiting;

@@ -1,12 +1,14 @@
 //! The life of a message, as far as the broker's records show it.
 
 use maud::{Markup, html};
+use waybill_protocol::blocked::{Blocked, Explanation};
 use waybill_protocol::message::properties;
 use waybill_protocol::names::DLQ_PREFIX;
 use waybill_protocol::remoting::admin::GroupState;
 use waybill_protocol::remoting::inspect::{LeaseRow, MessageHistory, MessageRow, PastDelivery};
 
 use super::leases::{deadline_reason, work_limit};
+use super::waiting;
 use crate::commands::lease::table::printable;
 use crate::console::visit::Visit;
 use crate::console::widgets::{card, client_link, group_link, message_address, time};
@@ -31,7 +33,12 @@ struct Timeline<'a> {
     events: Vec<Event>,
 }
 
-pub(super) fn render(visit: &Visit, broker: &str, history: &MessageHistory) -> Markup {
+pub(super) fn render(
+    visit: &Visit,
+    broker: &str,
+    history: &MessageHistory,
+    explanation: &Explanation,
+) -> Markup {
     let rows = history.copies.iter().chain([&history.message]);
     let mut rows: Vec<_> =
         rows.filter(|row| visit.viewer.reads_topic(&row.description.topic)).collect();
@@ -45,6 +52,9 @@ pub(super) fn render(visit: &Visit, broker: &str, history: &MessageHistory) -> M
     };
     for (index, row) in rows.iter().enumerate() {
         timeline.add_arrival(row);
+        if let Some(reason) = explanation.of_message(row.description.position, None) {
+            timeline.add_wait(html! { "Waiting" }, reason);
+        }
         let arrived = timeline.events.len();
         for state in
             row.description.groups.iter().filter(|state| visit.viewer.sees_group(&state.group))
@@ -57,10 +67,15 @@ pub(super) fn render(visit: &Visit, broker: &str, history: &MessageHistory) -> M
             past.iter().for_each(|past| timeline.add_past(past));
             let is_explained = past.last().is_some_and(|past| past.outcome == "acked")
                 || rows.iter().skip(index + 1).any(is_letter);
+            let reason = reason_in(visit, explanation, row, state);
             match row.leases.iter().find(|row| row.lease.group == state.group) {
                 Some(lease) => timeline.add_lease(lease, state, past.first().copied()),
                 None if state.state == "Commit" && is_explained => {}
+                None if reason.is_some() => {}
                 None => timeline.add_state(state, history.truncated),
+            }
+            if let Some(reason) = &reason {
+                timeline.add_wait(html! { "Waiting for " (group_link(&state.group)) }, reason);
             }
         }
         // A clock that was set back must not put a delivery before its message.
@@ -100,6 +115,22 @@ pub(super) fn render(visit: &Visit, broker: &str, history: &MessageHistory) -> M
     card("History", Markup::default(), list)
 }
 
+/// Returns why a message waits in a group, given the jobs that run on other brokers.
+fn reason_in(
+    visit: &Visit,
+    explanation: &Explanation,
+    row: &MessageRow,
+    state: &GroupState,
+) -> Option<Blocked> {
+    let local = explanation.of_message(row.description.position, Some(&state.group)).cloned();
+    match visit.snapshot.backlogs.get(&state.group) {
+        Some(backlog) if visit.snapshot.brokers.len() > 1 && state.state == "Ready" => {
+            backlog.correct(&row.description.topic, local)
+        }
+        _ => local,
+    }
+}
+
 fn last_error(error: Option<&String>) -> Markup {
     html! {
         @if let Some(error) = error {
@@ -112,6 +143,11 @@ fn last_error(error: Option<&String>) -> Markup {
 impl Timeline<'_> {
     fn add(&mut self, at: i64, tone: &'static str, title: Markup, detail: Markup) {
         self.events.push(Event { at: Some(at), earliest: 0, tone, title, detail });
+    }
+
+    fn add_wait(&mut self, title: Markup, reason: &Blocked) {
+        let detail = waiting::of_job(reason);
+        self.events.push(Event { at: None, earliest: 0, tone: "future", title, detail });
     }
 
     fn add_arrival(&mut self, row: &MessageRow) {

@@ -7,3 +7,4 @@ mod pages;
 mod previews;
 pub(crate) mod rig;
 mod traps;
+mod waiting;

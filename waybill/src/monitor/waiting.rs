@@ -1,0 +1,58 @@
+//! The wording of the reasons for which jobs wait. Pure.
+
+use waybill_ops::text::printable;
+use waybill_protocol::blocked::{Blocked, ReasonCount};
+
+use super::figures::exact;
+use crate::timestamp;
+
+/// Formats one job's reason with its label, its end and its remedy.
+pub(crate) fn reason_text(reason: &Blocked) -> String {
+    text(reason, "until")
+}
+
+/// Formats a count as `412 wait: all slots are busy (8) [slots]. Start more workers…`.
+pub(crate) fn count_text(ReasonCount { count, reason }: &ReasonCount) -> String {
+    if *count == 1 {
+        format!("1 waits: {}", reason_text(reason))
+    } else {
+        format!("{} wait: {}", exact(*count), text(reason, "the first until"))
+    }
+}
+
+fn text(reason: &Blocked, until: &str) -> String {
+    let end = match reason.until_ms() {
+        Some(ms) => format!(", {until} {}", timestamp::text(ms)),
+        None => String::new(),
+    };
+    // The texts of an unknown reason come from the broker.
+    printable(&format!("{reason} [{}]{end}. {}", reason.label(), reason.remedy()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/troubleshooting.md");
+    const HEADING: &str = "| Reason | The job waits because | Remedy | Another worker helps |\n";
+
+    #[test]
+    fn generated_docs_list_the_reasons() {
+        let page = std::fs::read_to_string(PAGE).expect("the page");
+        let (before, rest) = page.split_once(HEADING).expect("the table");
+        let (_table, after) = rest.split_once("\n\n").expect("the end of the table");
+        let mut table = format!("{HEADING}|---|---|---|---|\n");
+        for row in Blocked::ROWS {
+            let words: Vec<_> = row.sentence.split(['{', '}']).step_by(2).collect();
+            let helps = if row.needs_worker { "yes" } else { "no" };
+            table +=
+                &format!("| `{}` | {} | {} | {helps} |\n", row.label, words.join("N"), row.remedy);
+        }
+        let wanted = format!("{before}{table}\n{after}");
+        if std::env::var_os("WAYBILL_WRITE_DOCS").is_some() {
+            std::fs::write(PAGE, wanted).expect("the page is written");
+        } else {
+            assert!(page == wanted, "docs/troubleshooting.md is out of date: run `make docs`");
+        }
+    }
+}
