@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
+use waybill_protocol::blocked::{Backlog, Explanation};
 use waybill_protocol::remoting::{
     Command, JsonBody as _,
     admin::{CountAnswer, TopicCounts},
@@ -16,7 +17,7 @@ use crate::limits;
 /// The jobs of one group, or of one group on one topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Jobs {
-    /// Messages that could be delivered, unless the group is paused.
+    /// Messages that wait for a consumer, a slot, a limit of the group or the end of its pause.
     pub(crate) ready: u64,
     /// Messages leased to consumers.
     pub(crate) in_flight: u64,
@@ -37,8 +38,16 @@ impl Jobs {
 pub(crate) struct JobCount {
     /// The jobs in each topic that the group reads or names.
     pub(crate) topics: BTreeMap<String, Jobs>,
+    /// Why the jobs wait, unless a broker is too old to say.
+    pub(crate) backlog: Option<Backlog>,
     /// The error of a broker whose jobs are missing.
     pub(crate) incomplete: Option<BackendError>,
+}
+
+/// The answer of one broker.
+struct BrokerCount {
+    topics: Vec<TopicCounts>,
+    backlog: Option<Backlog>,
 }
 
 impl MessageService {
@@ -52,11 +61,11 @@ impl MessageService {
         let names = cluster.brokers.iter().map(|broker| broker.broker_name.as_str());
         let answers = join_all(names.map(|broker| self.count_at(broker, group))).await;
         let mut count = JobCount { incomplete: cluster.silent.clone(), ..JobCount::default() };
-        let mut is_known = false;
+        let mut backlogs = Vec::new();
         for answer in answers {
             match answer {
-                Ok(topics) => {
-                    is_known = true;
+                Ok(BrokerCount { topics, backlog }) => {
+                    backlogs.push(backlog);
                     for TopicCounts { topic, ready, in_flight, .. } in topics {
                         let jobs = count.topics.entry(topic).or_default();
                         *jobs = jobs.plus(Jobs { ready, in_flight });
@@ -66,14 +75,16 @@ impl MessageService {
                 Err(error) => count.incomplete = Some(error),
             }
         }
-        if is_known {
+        if !backlogs.is_empty() {
+            let backlogs: Option<Vec<_>> = backlogs.into_iter().collect();
+            count.backlog = backlogs.as_deref().map(Backlog::over_brokers);
             return Ok(count);
         }
         Err(count.incomplete.unwrap_or_else(|| BackendError::GroupNotFound(group.to_owned())))
     }
 
-    async fn count_at(&self, broker: &str, group: &str) -> Result<Vec<TopicCounts>, BackendError> {
-        let mut request = Command::request(own::COUNT_MESSAGES);
+    async fn count_at(&self, broker: &str, group: &str) -> Result<BrokerCount, BackendError> {
+        let mut request = Explanation::request(Command::request(own::COUNT_MESSAGES));
         request.ext.set("consumerGroup", group);
         let timeout = self.request_timeout().min(limits::COUNT_TIMEOUT);
         let answer = self.call(broker, "", request, timeout).await.map_err(|no_response| {
@@ -82,7 +93,10 @@ impl MessageService {
         if answer.code != response::SUCCESS {
             return Err(from_response(&answer, Subject { topic: "", group, by_handle: false }));
         }
+        let explanation = Explanation::of(&answer);
+        let backlog = explanation.map(|mut all| all.groups.remove(group).unwrap_or_default());
         let answer = CountAnswer::from_json(&answer.body).map_err(unreadable)?;
-        Ok(answer.groups.into_iter().flat_map(|group| group.topics).collect())
+        let topics = answer.groups.into_iter().flat_map(|group| group.topics).collect();
+        Ok(BrokerCount { topics, backlog })
     }
 }

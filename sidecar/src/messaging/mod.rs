@@ -10,6 +10,7 @@ mod call_limits;
 mod caller;
 pub mod direct;
 pub(crate) mod lite;
+pub(crate) mod job_counts;
 mod metrics;
 pub(crate) mod new_message;
 pub mod permissions;

@@ -17,7 +17,7 @@ use waybill_protocol::grpc::keda::{
     MetricValue, ScaledObjectRef,
 };
 
-use self::demand::{Demand, jobs_per_worker};
+use self::demand::jobs_per_worker;
 use self::trigger::Trigger;
 use crate::grpc::call::{self, Reply, Requests};
 use crate::limits;
@@ -73,7 +73,7 @@ struct Query {
 
 impl Query {
     async fn metrics(&self) -> Result<GetMetricsResponse, Status> {
-        let jobs = Demand::measure(&self.context, &self.trigger).await?.total()?;
+        let jobs = demand::total(&self.context, &self.trigger).await?;
         let value = MetricValue {
             metric_name: METRIC.to_owned(),
             metric_value: i64::try_from(jobs).unwrap_or(i64::MAX),
@@ -93,8 +93,8 @@ impl Query {
     }
 
     async fn activity(&self) -> Result<IsActiveResponse, Status> {
-        let demand = Demand::measure(&self.context, &self.trigger).await?;
-        Ok(IsActiveResponse { result: demand.is_active(&self.trigger)? })
+        let result = demand::is_active(&self.context, &self.trigger).await?;
+        Ok(IsActiveResponse { result })
     }
 }
 

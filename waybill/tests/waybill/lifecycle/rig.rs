@@ -16,6 +16,7 @@ use waybill_broker::Peer;
 use waybill_net::listen::listen;
 use waybill_ops::clock::SystemClock;
 use waybill_ops::config::Live;
+use waybill_protocol::blocked::EXPLAIN;
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
     BatchAckBody, Command, JsonBody, SubscriptionGroupConfig, VouchBody,
@@ -67,6 +68,7 @@ impl BrokerRig {
         let live: Arc<Live<Config>> = Arc::new(Live::load(&file).expect("a configuration"));
         let said = Arc::new(RecordingTransport {
             inner: RemoteTransport::new(remote_options(&live.get())),
+            hides_reasons: Mutex::default(),
             vouches: Mutex::default(),
             acks_of_batches: Mutex::default(),
         });
@@ -160,6 +162,8 @@ impl Sidecar {
 /// A transport that records the sidecar's requests to brokers.
 pub(crate) struct RecordingTransport {
     inner: RemoteTransport,
+    /// Makes brokers count as those of 0.2.0 do.
+    pub(crate) hides_reasons: Mutex<bool>,
     vouches: Mutex<Vec<VouchBody>>,
     acks_of_batches: Mutex<Vec<usize>>,
 }
@@ -188,9 +192,12 @@ impl Transport for RecordingTransport {
     async fn call(
         &self,
         address: &str,
-        command: Command,
+        mut command: Command,
         timeout: Duration,
     ) -> Result<Command, TransportError> {
+        if *self.hides_reasons.lock() {
+            command.ext.set(EXPLAIN, "false");
+        }
         if command.code == own::VOUCH_FOR_CLIENTS {
             self.vouches.lock().push(VouchBody::from_json(&command.body).expect("a body"));
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 use waybill_broker::Peer;
+use waybill_protocol::group_settings::{FAIRNESS_KEY, MAX_KEY_LEASES, MAX_LEASES};
 use waybill_protocol::grpc::keda::external_scaler_client::ExternalScalerClient;
 use waybill_protocol::grpc::keda::{GetMetricsRequest, ScaledObjectRef};
 use waybill_protocol::grpc::v2;
@@ -97,8 +98,18 @@ async fn broker(name: &str) -> BrokerRig {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ready_and_running_jobs_count_but_not_delayed_failed_limited_or_paused_ones() {
+    count_jobs_in_each_state(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_same_jobs_count_at_a_broker_that_gives_no_reasons() {
+    count_jobs_in_each_state(true).await;
+}
+
+async fn count_jobs_in_each_state(hides_reasons: bool) {
     let rig = broker("a").await;
     let sidecar = rig.sidecar("s", FRESH).await;
+    *sidecar.recorder().hides_reasons.lock() = hides_reasons;
     let keda = Keda::at(&sidecar).await;
     store(&rig, 2, "TIMER_DELAY_SEC\u{1}3600\u{2}").await;
     assert!(!keda.is_active("group=g").await.unwrap());
@@ -135,12 +146,36 @@ async fn ready_and_running_jobs_count_but_not_delayed_failed_limited_or_paused_o
 async fn the_first_poll_after_the_refresh_interval_has_the_new_settings() {
     let rig = broker("a").await;
     let sidecar = rig.sidecar("s", FRESH).await;
+    *sidecar.recorder().hides_reasons.lock() = true;
     let keda = Keda::at(&sidecar).await;
     store(&rig, 5, "").await;
     assert_eq!(keda.jobs("group=g").await.unwrap(), 5);
     set(&rig, "waybill.max.leases", "2").await;
     tokio::time::sleep(Duration::from_millis(1_100)).await;
     assert_eq!(keda.jobs("group=g").await.unwrap(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_limit_counts_once_however_many_brokers_have_jobs() {
+    for (brokers, limit) in [(1, MAX_KEY_LEASES.key), (3, MAX_KEY_LEASES.key), (3, MAX_LEASES.key)]
+    {
+        let mut rigs = Vec::new();
+        for name in &["a", "b", "c"][..brokers] {
+            let rig = broker(name).await;
+            set(&rig, FAIRNESS_KEY.key, "tenant").await;
+            set(&rig, limit, "2").await;
+            store(&rig, 20, "tenant\u{1}acme\u{2}").await;
+            rigs.push(rig);
+        }
+        rigs[0].address = rigs.iter().map(|rig| &*rig.address).collect::<Vec<_>>().join(";");
+        let sidecar = rigs[0].sidecar("s", "").await;
+        let keda = Keda::at(&sidecar).await;
+        assert_eq!(keda.jobs("group=g").await.unwrap(), 2, "{limit} on {brokers}, no worker");
+        assert!(keda.is_active("group=g activationThreshold=5").await.unwrap());
+        let mut worker = Client::new(&sidecar.endpoint, "c", "g").await;
+        worker.receive(1).await;
+        assert_eq!(keda.jobs("group=g").await.unwrap(), 2, "{limit} on {brokers}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
