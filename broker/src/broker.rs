@@ -24,7 +24,7 @@ use crate::clients::registry::Clients;
 use crate::clients::verdict::Presence;
 use crate::config::{BrokerConfig, EffectiveConfig};
 use crate::core::retention::{Retention, RetentionState};
-use crate::core::{Core, store_options};
+use crate::core::{ClientDirectory, Core, store_options};
 use crate::error::BrokerError;
 use crate::gate::Gate;
 use crate::metrics::Metrics;
@@ -541,6 +541,16 @@ impl Broker {
                 error!(%error, "cannot reopen the store, retrying")
             }
         }
+    }
+}
+
+impl ClientDirectory for Broker {
+    fn is_alive(&self, client: &str) -> bool {
+        self.is_watched(client)
+    }
+
+    fn registered(&self, group: &str) -> Vec<String> {
+        self.clients().consumers(group)
     }
 }
 

@@ -128,6 +128,8 @@ impl BrokerError {
         let mut response = Command::response(self.code(), self.to_string());
         if let Self::SlotsOutdated(epoch) = self {
             response.ext.set_number(SLOT_EPOCH, *epoch);
+        } else if let Self::Blocked(reason) = self {
+            reason.add_to(&mut response);
         }
         response
     }

@@ -9,6 +9,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetri
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
+use waybill_protocol::blocked::Waiting;
 
 use crate::Broker;
 use crate::core::UnreadCount;
@@ -26,6 +27,13 @@ pub(crate) fn register(broker: &Arc<Broker>) {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByPinReason {
     promised: &'static str,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ByWaitReason {
+    topic: String,
+    consumer_group: String,
+    reason: String,
 }
 
 /// Collects from whichever core the broker has open at the time of the scrape.
@@ -198,13 +206,14 @@ fn encode_objects(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Resul
 
 /// Encodes the backlog of each consumer group.
 fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-    let counts: Vec<(ByTopicAndGroup, Counts)> = broker
-        .core()
-        .inspect
-        .group_counts()
-        .into_iter()
-        .map(|(topic, consumer_group, counts)| (ByTopicAndGroup { topic, consumer_group }, counts))
-        .collect();
+    let mut counts = Vec::new();
+    let mut waiting = Vec::new();
+    for (group, part) in broker.core().inspect.backlogs(None, broker) {
+        let labels = |topic| ByTopicAndGroup { topic, consumer_group: group.clone() };
+        counts.extend(part.counts.into_iter().map(|(topic, counts)| (labels(topic), counts)));
+        waiting.extend(part.backlog.topics.into_iter().map(|(topic, jobs)| (labels(topic), jobs)));
+    }
+    encode_waiting(&waiting, encoder)?;
     type Value = fn(&Counts) -> u64;
     let gauges: [(&str, &str, Value); 6] = [
         (
@@ -215,7 +224,7 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
         ("rocketmq_consumer_inflight_messages", "Messages leased to consumers", |c| c.in_flight),
         (
             "rocketmq_consumer_ready_messages",
-            "Messages that could be delivered now",
+            "Messages that wait for a consumer, a free slot or the group's limits",
             Counts::takeable,
         ),
         (
@@ -261,6 +270,40 @@ fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result
         let letters =
             i64::try_from(broker.core().inspect.dead_letters(&consumer_group)).unwrap_or(i64::MAX);
         ConstGauge::new(letters).encode(family.encode_family(&ByGroup { consumer_group })?)?;
+    }
+    Ok(())
+}
+
+/// Encodes why messages wait. Only reasons with messages have a series, and none is kept.
+fn encode_waiting(
+    all: &[(ByTopicAndGroup, Waiting)],
+    encoder: &mut DescriptorEncoder<'_>,
+) -> Result<(), fmt::Error> {
+    let gauge = |count: u64| ConstGauge::new(i64::try_from(count).unwrap_or(i64::MAX));
+    let name = "waybill_consumer_waiting_messages";
+    let help = "Unfinished messages that wait, by reason; a reason without any has no series";
+    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    for (reader, waiting) in all {
+        for jobs in waiting.reasons() {
+            let labels = ByWaitReason {
+                topic: reader.topic.clone(),
+                consumer_group: reader.consumer_group.clone(),
+                reason: jobs.reason.label().to_owned(),
+            };
+            gauge(jobs.count).encode(family.encode_family(&labels)?)?;
+        }
+    }
+    let name = "waybill_consumer_deliverable_messages";
+    let help = "Unfinished messages that are not in flight and have no reason to wait";
+    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    for (reader, waiting) in all {
+        gauge(waiting.deliverable).encode(family.encode_family(reader)?)?;
+    }
+    let name = "waybill_consumer_startable_messages";
+    let help = "Messages that would be delivered now if there were enough workers";
+    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    for (reader, waiting) in all {
+        gauge(waiting.startable()).encode(family.encode_family(reader)?)?;
     }
     Ok(())
 }

@@ -9,8 +9,8 @@
 mod call_limits;
 mod caller;
 pub mod direct;
-pub(crate) mod lite;
 pub(crate) mod job_counts;
+pub(crate) mod lite;
 mod metrics;
 pub(crate) mod new_message;
 pub mod permissions;

@@ -51,6 +51,16 @@ impl QueueStats {
     }
 }
 
+/// Writes a ledger's counts into a row of a response.
+pub(crate) fn set_counts(row: &mut TopicCounts, counts: &Counts) {
+    row.lag = counts.lag;
+    row.ready = counts.takeable();
+    row.in_flight = counts.in_flight;
+    row.waiting_retry = counts.waiting;
+    row.blocked = counts.blocked;
+    row.limited = counts.limited;
+}
+
 impl Inspector {
     /// What one group, or every group, has before it on one topic, or on every one that it reads.
     ///
@@ -73,15 +83,8 @@ impl Inspector {
         };
         let mut of_group: HashMap<u32, Vec<TopicCounts>> = HashMap::new();
         for (group, topic, counts) in self.ledgers_of(&groups, &topics) {
-            let Counts { in_flight, waiting, blocked, limited, lag, .. } = counts;
-            of_group.entry(group.id).or_default().push(TopicCounts {
+            let mut row = TopicCounts {
                 topic: topic.config.topic_name.clone(),
-                lag,
-                ready: counts.takeable(),
-                in_flight,
-                waiting_retry: waiting,
-                blocked,
-                limited,
                 delayed: self.append.delayed(&topic),
                 oldest_ms: self.oldest_unfinished_ms(&group, &topic),
                 differing_filters: self
@@ -89,7 +92,10 @@ impl Inspector {
                     .find_group_topic(group.id, topic.id)
                     .map(|group_topic| group_topic.differing_filters(self.state.now()))
                     .unwrap_or_default(),
-            });
+                ..TopicCounts::default()
+            };
+            set_counts(&mut row, &counts);
+            of_group.entry(group.id).or_default().push(row);
         }
         let now = self.state.now();
         let counts = groups.iter().map(|group| {

@@ -20,6 +20,7 @@ mod oldest;
 pub(super) mod query;
 mod readers;
 mod summary;
+pub(super) mod waiting;
 
 use std::sync::Arc;
 

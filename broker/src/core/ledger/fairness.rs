@@ -69,10 +69,14 @@ impl Ledger {
         let mut count = |key: u64, at: (u32, u64), counts: [u64; 3]| {
             let (load, example) = keys.entry(key).or_insert_with(|| (KeyLoad::default(), at));
             load.weight = shares.get(key).map_or(1, |share| share.weight);
+            // A view explains the key by this message, so one that waits for a consumer is best.
+            let is_better = counts[1] > 0 || (counts[2] > 0 && load.waiting == 0);
+            if is_better {
+                *example = at;
+            }
             load.leases += counts[0];
             load.waiting += counts[1];
             load.waiting_retry += counts[2];
-            *example = at.max(*example);
         };
         for (key, id, offset) in shares.rows() {
             let Some(lease) = self.get(id, offset) else { continue };

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use waybill_protocol::group_settings as settings;
-use waybill_protocol::remoting::{FairnessKeys, GroupLimits, GroupLoad, LoadQuery, Slots};
+use waybill_protocol::remoting::{FairnessKeys, GroupLimits, GroupLoad, KeyLoad, LoadQuery, Slots};
 
 use super::Receiver;
 use super::admission::fairness;
 use super::pick::Demand;
 use super::pop::request::attempt_hash;
-use crate::core::ledger::MessageReader;
+use crate::core::ledger::{MessageReader, MessageRef};
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
@@ -27,6 +27,13 @@ const REPORTED_KEYS_MAX: usize = 4_096;
 const LISTED_KEYS_MAX: usize = 100;
 /// The characters of a key that are listed.
 const KEY_CHARS_MAX: usize = 256;
+
+/// A listed fairness key with one of its messages, which waits if any does.
+#[derive(Debug)]
+pub struct KeyExample {
+    pub(in crate::core) load: KeyLoad,
+    pub(in crate::core) message: MessageRef,
+}
 
 impl Receiver {
     /// Returns a group's leases, and what it could get from a topic. What is missing has none.
@@ -85,7 +92,10 @@ impl Receiver {
     ///
     /// # Errors
     /// [`BrokerError::GroupNotFound`].
-    pub async fn fairness_keys(&self, group: &str) -> Result<Option<FairnessKeys>, BrokerError> {
+    pub async fn fairness_keys(
+        &self,
+        group: &str,
+    ) -> Result<Option<(FairnessKeys, Vec<KeyExample>)>, BrokerError> {
         let group = self.state.group(group)?;
         let attributes = &group.config.attributes;
         let Some(property) = settings::FAIRNESS_KEY.text(attributes) else { return Ok(None) };
@@ -97,6 +107,7 @@ impl Receiver {
             max_rate,
             ..FairnessKeys::default()
         };
+        let mut examples = Vec::new();
         for group_topic in self.state.group_topics_of(group.id) {
             let Some(topic) = self.state.catalog.topic_by_id(group_topic.topic) else { continue };
             // Sorting would start a group that only pulls. A store that rejects it can be read.
@@ -114,13 +125,15 @@ impl Receiver {
                 let Some(key) = source.property(queue, offset, property) else { continue };
                 load.key = key.chars().take(KEY_CHARS_MAX).collect();
                 load.topic.clone_from(&topic.config.topic_name);
-                list.keys.push(load);
+                examples.push(KeyExample { load, message: MessageRef { queue, offset } });
             }
         }
-        list.keys
-            .sort_by_key(|key| std::cmp::Reverse(key.leases + key.waiting + key.waiting_retry));
-        list.keys.truncate(LISTED_KEYS_MAX);
-        Ok(Some(list))
+        examples.sort_by_key(|KeyExample { load, .. }| {
+            std::cmp::Reverse(load.leases + load.waiting + load.waiting_retry)
+        });
+        examples.truncate(LISTED_KEYS_MAX);
+        list.keys = examples.iter().map(|example| example.load.clone()).collect();
+        Ok(Some((list, examples)))
     }
 
     /// Returns the attributes of a group that have no effect because consumers pull.

@@ -13,7 +13,7 @@ mod admission;
 pub(crate) mod explain;
 pub(crate) mod limits;
 pub(crate) mod lite;
-mod load;
+pub(crate) mod load;
 pub(crate) mod members;
 pub(crate) mod pick;
 mod poll;

@@ -29,10 +29,8 @@ struct TopicOffset {
 
 /// COUNT_MESSAGES, a Waybill request used by `waybill group describe` and the operator.
 pub(crate) fn messages(broker: &Broker, command: &Command) -> HandlerResult {
-    let mut groups = broker
-        .core()
-        .inspect
-        .counts(selector_field(command, "consumerGroup")?, selector_field(command, "topic")?)?;
+    let only = selector_field(command, "consumerGroup")?;
+    let mut groups = broker.core().inspect.counts(only, selector_field(command, "topic")?)?;
     let (mut rows, all) = (0, groups.len());
     groups.retain(|group| {
         rows += 1 + group.topics.len();
@@ -45,7 +43,8 @@ pub(crate) fn messages(broker: &Broker, command: &Command) -> HandlerResult {
             + broker.clients().consumers(&counts.group).len();
         GroupCounts { members, ..counts }
     });
-    Ok(ok_json(&CountAnswer { groups: groups.collect(), truncated }))
+    let answer = CountAnswer { groups: groups.collect(), truncated };
+    Ok(super::explain::counts(broker, command, only, answer))
 }
 
 /// COUNT_LEFT, a Waybill request that the operator sends before it removes a broker.

@@ -13,6 +13,7 @@ use waybill_protocol::remoting::inspect::{
     TopicQuery, TopicsQuery, VIEW, View,
 };
 
+use super::explain;
 use crate::Broker;
 use crate::clients::registry::is_broadcasting;
 use crate::error::BrokerError;
@@ -57,7 +58,7 @@ async fn view(broker: &Broker, command: &Command) -> HandlerResult {
     }
     let core = broker.core();
     Ok(match command.ext.get(VIEW).unwrap_or_default() {
-        SummaryQuery::NAME => ok_json(&summary(broker)?),
+        SummaryQuery::NAME => explain::summary(broker, command, &summary(broker)?),
         TopicsQuery::NAME => ok_json(&core.inspect.topic_page(&command.json()?)),
         GroupsQuery::NAME => ok_json(&core.inspect.group_page(&command.json()?)),
         TopicQuery::NAME => {
@@ -65,9 +66,10 @@ async fn view(broker: &Broker, command: &Command) -> HandlerResult {
         }
         GroupQuery::NAME => {
             let name = command.json::<GroupQuery>()?.group;
-            let fairness = core.receive.fairness_keys(&name).await?;
+            let (fairness, examples) = core.receive.fairness_keys(&name).await?.unzip();
             let config = core.state.catalog().group(&name).map(|group| group.config.clone());
-            ok_json(&GroupDetail { config, fairness, ..group(broker, &name)? })
+            let detail = GroupDetail { config, fairness, ..group(broker, &name)? };
+            explain::group(broker, command, &name, &detail, examples.unwrap_or_default())
         }
         LeasesQuery::NAME => {
             let mut page = core.inspect.lease_page(&command.json()?)?;
@@ -86,7 +88,8 @@ async fn view(broker: &Broker, command: &Command) -> HandlerResult {
             for row in history.copies.iter_mut().chain([&mut history.message]) {
                 add_work_limits(broker, &mut row.leases);
             }
-            ok_json(&history)
+            let rows = history.copies.iter().chain([&history.message]);
+            explain::messages(broker, command, &history, rows.map(|row| &row.description))
         }
         IdQuery::NAME => ok_json(&Box::pin(core.inspect.find_id(&command.json()?)).await?),
         PAYLOAD_VIEW => ok().with_body(core.inspect.payload(&command.json()?).await?.0),

@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod broker_config;
 pub(crate) mod counts;
+mod explain;
 pub(crate) mod groups;
 pub(crate) mod inspect;
 pub(crate) mod key_values;

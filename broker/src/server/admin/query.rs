@@ -6,7 +6,6 @@ use waybill_protocol::remoting::{
     ViewMessageRequestHeader,
 };
 
-use super::counts::json_body;
 use crate::Broker;
 use crate::core::{MessageSelector, Query};
 use crate::error::BrokerError;
@@ -109,5 +108,6 @@ pub(crate) async fn describe(broker: &Broker, command: &Command) -> HandlerResul
         until_ms: optional_number(command, "endTimestamp")?.unwrap_or(i64::MAX).min(i64::MAX - 1),
         max: max.clamp(1, limits::QUERY_MESSAGES_MAX),
     };
-    json_body(&broker.core().inspect.describe(&query).await?)
+    let answer = broker.core().inspect.describe(&query).await?;
+    Ok(super::explain::messages(broker, command, &answer, answer.messages.iter()))
 }

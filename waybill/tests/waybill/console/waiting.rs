@@ -1,8 +1,11 @@
 //! Commands, console and metrics give the same reason why a job waits.
 
+use std::sync::Arc;
+
 use serde_json::Value;
 use tokio::runtime::Runtime;
 use waybill_broker::Peer;
+use waybill_ops::clock::{ManualClock, now_ms};
 use waybill_protocol::blocked::{Blocked, Waiting};
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{Command, HOLDER_DIED_WITH};
@@ -23,11 +26,13 @@ struct Rig {
 impl Rig {
     fn start(name: &str) -> Self {
         let runtime = Runtime::new().unwrap();
-        let server = runtime.block_on(BrokerRig::with(|config| {
+        // While time stands still, no member is forgotten and a rate earns no credit.
+        let clock = Arc::new(ManualClock::new(now_ms()));
+        let server = runtime.block_on(BrokerRig::with_clock("127.0.0.1:0", clock, |config| {
             config.broker_name = name.to_owned();
             // No sidecar vouches for the consumer.
             config.client_gone_after = 0;
-            config.pop_inflight_message_threshold = IN_FLIGHT_MAX.try_into().unwrap();
+            config.pop_inflight_message_threshold = IN_FLIGHT_MAX as usize;
         }));
         Self { server, runtime }
     }
@@ -144,6 +149,7 @@ fn each_reason_has_one_label_in_commands_console_and_metrics() {
         ("in_flight", "", "", IN_FLIGHT_MAX),
         ("key_leases", "--fairness-key tenant --max-key-leases 1", "tenant\u{1}acme\u{2}", 1),
         ("group_leases", "--max-leases 1", "", 1),
+        ("group_rate", "--max-rate 1", "", 1),
     ] {
         rig.fill(label, options, properties);
         rig.pop(label, running, "");
@@ -167,9 +173,6 @@ fn each_reason_has_one_label_in_commands_console_and_metrics() {
     );
     check("pulled", "J3", JOBS);
 
-    rig.fill("group_rate", "--max-rate 1", "");
-    check("group_rate", "J3", JOBS - 1);
-
     // Before its last attempt, a suspect needs a consumer without any other job.
     rig.fill("suspect", "--retry-max-times 1", "");
     let popped = rig.pop("suspect", 2, "");
@@ -190,8 +193,24 @@ fn each_reason_has_one_label_in_commands_console_and_metrics() {
     assert_eq!(rig.gauge("waybill_consumer_waiting_messages", "consumer_group=\"slots\""), 0);
 
     rig.fill("store_unavailable", "", "");
-    rig.server.broker.core().store().close().unwrap();
+    rig.server.broker.core().state.store().close().unwrap();
     rig.check_counts(&browser, "store_unavailable", JOBS);
+}
+
+#[test]
+fn a_remoting_consumer_is_a_member_by_its_heartbeat_and_has_the_groups_slots() {
+    let rig = Rig::start("a");
+    let (_console, browser) = Console::start(&["--broker", &rig.server.address]);
+    rig.fill("slots", "--slots 1", "");
+    let body = r#"{"clientID":"old","consumerDataSet":[{"groupName":"slots"}]}"#;
+    let heartbeat = Command::request(request::HEART_BEAT).with_body(body);
+    let peer = Peer::local();
+    let answer = rig.runtime.block_on(rig.server.broker.handle_boxed(&peer, heartbeat)).unwrap();
+    assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
+    assert_eq!(rig.gauge("waybill_consumer_deliverable_messages", "slots"), JOBS);
+    let fields = "invisibleTime=3600000,pollTime=0,initMode=0,maxMsgNums=1";
+    rig.call(request::POP_MESSAGE, "slots", fields);
+    rig.check_counts(&browser, "slots", JOBS - 1);
 }
 
 #[test]

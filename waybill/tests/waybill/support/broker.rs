@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use waybill_broker::{Broker, BrokerConfig, FlushDiskType};
+use waybill_ops::clock::{Clock, SystemClock};
 
 /// A broker that creates topics and groups on first use, and stops when dropped.
 pub(crate) struct BrokerRig {
@@ -28,6 +29,14 @@ impl BrokerRig {
     }
 
     pub(crate) async fn at(listen: &str, change: impl FnOnce(&mut BrokerConfig)) -> Self {
+        Self::with_clock(listen, Arc::new(SystemClock::new()), change).await
+    }
+
+    pub(crate) async fn with_clock(
+        listen: &str,
+        clock: Arc<dyn Clock>,
+        change: impl FnOnce(&mut BrokerConfig),
+    ) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let listener = TcpListener::bind(listen).await.expect("a port");
         let address = listener.local_addr().expect("an address");
@@ -43,7 +52,7 @@ impl BrokerRig {
             ..BrokerConfig::default()
         };
         change(&mut config);
-        let broker = Broker::open(config).expect("a broker");
+        let broker = Broker::open_with_clock(config, clock).expect("a broker");
         let stop = CancellationToken::new();
         let (serving, stopped) = (Arc::clone(&broker), stop.clone());
         tokio::spawn(async move { serving.serve(listener, stopped).await });
