@@ -205,6 +205,10 @@ impl<F: Future<Output = Response>, C: Fn(Command) -> F> PopRelay for ClientPop<C
     async fn has_messages(&self, end: Instant) -> bool {
         let watch = Command { code: request::NOTIFICATION, ..until(&self.command, end) };
         let Ok(answer) = (self.forward)(watch).await else { return false };
+        // The pop then gets the broker's reason, as for a group that has been paused meanwhile.
+        if answer.code != response::SUCCESS {
+            return true;
+        }
         answer.header::<NotificationResponseHeader>().is_ok_and(|notice| notice.has_msg)
     }
 }

@@ -190,7 +190,7 @@ fn unknown_clients_leave_no_trace() {
     table.call_began("x");
     table.call_ended(1, "x");
     table.stream_closed(1, "x", 1);
-    assert!(table.update_settings("x", Arc::default()).is_none());
+    table.update_profile("x", |_, _| panic!("it has no profile"));
     assert_eq!(table.len(), 0);
 }
 

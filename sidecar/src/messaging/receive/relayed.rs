@@ -22,7 +22,7 @@ pub(crate) trait PopRelay {
     /// Pops within `terms`, or just as the client asked if nothing limits it.
     async fn pop(&self, terms: Option<RelayTerms>) -> Result<Command, BackendError>;
 
-    /// Waits until `end` for messages that the pop could get, and leases none.
+    /// Waits until `end` for messages, and leases none. Returns whether to pop again.
     async fn has_messages(&self, end: Instant) -> bool;
 }
 
