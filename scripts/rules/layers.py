@@ -1,11 +1,15 @@
-"""The layers of the broker's core and of the sidecar. Run it alone with `cd scripts && python3 -m rules.layers`.
+"""The layers of the broker's core and of the sidecar.
 
-A folder names only folders in rows below its own, in a `use` or in any other path. Re-exports and aliases are followed.
+Run it alone with `cd scripts && python3 -m rules.layers`.
 
-No files of the core import each other in a circle. A `mod.rs` defines what its folder shares, such as a struct whose
-fields and methods come from the files beside it. A file's use of an item that an enclosing `mod.rs` itself defines is
-therefore no step of a circle. Every other import is one, and leads to the file that defines the item. A method call is
-no import: across folders it needs a field of the other folder's struct, whose type is imported.
+A folder names only folders in rows below its own, in a `use` or in any other path. Re-exports and
+aliases are followed.
+
+No files of the core import each other in a circle. A `mod.rs` defines what its folder shares, such
+as a struct whose fields and methods come from the files beside it. A file's use of an item that an
+enclosing `mod.rs` itself defines is therefore no step of a circle. Every other import is one, and
+leads to the file that defines the item. A method call is no import: across folders it needs a field
+of the other folder's struct, whose type is imported.
 """
 
 import graphlib
@@ -20,18 +24,38 @@ ROOT = Path(__file__).resolve().parents[2]
 Rows = Sequence[Sequence[str]]
 
 CORE = ("crate", "core")
-CORE_ROWS: Rows = [["manage"], ["inspect", "retention"], ["receive"], ["settle"], ["append"], ["state"], ["ledger"]]
+CORE_ROWS: Rows = [
+    ["manage"],
+    ["inspect", "retention"],
+    ["receive"],
+    ["settle"],
+    ["append"],
+    ["state"],
+    ["ledger"],
+]
 CORE_FILES = ("core/mod.rs", "core/open.rs")
 # The files that may have an `impl` of each struct, by the start of their names.
 HOMES = {
-    "Core": CORE_FILES, "Manager": ("core/manage/",), "Inspector": ("core/inspect/",),
-    "Retainer": ("core/retention/",), "Receiver": ("core/receive/",), "Settler": ("core/settle/",),
-    "Appender": ("core/append/",), "State": ("core/state/",), "Ledger": ("core/ledger/",),
+    "Core": CORE_FILES,
+    "Manager": ("core/manage/",),
+    "Inspector": ("core/inspect/",),
+    "Retainer": ("core/retention/",),
+    "Receiver": ("core/receive/",),
+    "Settler": ("core/settle/",),
+    "Appender": ("core/append/",),
+    "State": ("core/state/",),
+    "Ledger": ("core/ledger/",),
 }
 IMPL = re.compile(r"^[ \t]*impl\b[^{;]*?([\w:]+)\s*(?:\bwhere\b[^{]*)?\{", re.MULTILINE)
 
 SIDECAR_ROWS: Rows = [
-    ["app"], ["grpc", "remoting"], ["messaging", "serve"], ["backend"], ["clients", "slots"], ["receipts"], ["batching"],
+    ["app"],
+    ["grpc", "remoting"],
+    ["messaging", "serve"],
+    ["backend"],
+    ["clients", "slots"],
+    ["receipts"],
+    ["batching"],
 ]
 PROTOCOL_NEUTRAL = ("messaging", "backend", "clients", "slots", "receipts", "batching")
 GRPC = re.compile(r"((tonic|prost)(_\w+)?|waybill_protocol::grpc)(::|$)")
@@ -39,7 +63,7 @@ GRPC = re.compile(r"((tonic|prost)(_\w+)?|waybill_protocol::grpc)(::|$)")
 
 def folder_of(path: RustPath, root: RustPath) -> str:
     """Returns the segment that follows `root`, or "" if there is none."""
-    return path[len(root)] if path[:len(root)] == root and len(path) > len(root) else ""
+    return path[len(root)] if path[: len(root)] == root and len(path) > len(root) else ""
 
 
 def against_rows(crate: Crate, root: RustPath, rows: Rows) -> Iterator[str]:
@@ -67,7 +91,7 @@ def above_rows(crate: Crate) -> Iterator[str]:
         for mention in mentions:
             path = crate.route(mention.module, mention.path)[-1]
             if crate.file_of(path) in (*CORE_FILES, "broker.rs"):
-                yield f"{file}:{mention.line}: {'::'.join(path)} is above all layers; take the lower parts instead"
+                yield f"{file}:{mention.line}: {'::'.join(path)} is above all layers"
 
 
 def misplaced_impls(crate: Crate) -> Iterator[str]:
@@ -76,7 +100,9 @@ def misplaced_impls(crate: Crate) -> Iterator[str]:
         for match in IMPL.finditer(code):
             path = crate.route(module_of(file), tuple(match[1].split("::")))[-1]
             homes = HOMES.get(path[-1])
-            is_namesake = path[:2] != CORE and (len(path) > 1 or re.search(rf"\b(struct|enum) {path[0]}\b", code))
+            is_namesake = path[:2] != CORE and (
+                len(path) > 1 or re.search(rf"\b(struct|enum) {path[0]}\b", code)
+            )
             if homes and not is_namesake and not file.startswith(homes):
                 line = code.count("\n", 0, match.start()) + 1
                 yield f"{file}:{line}: impl {path[-1]} belongs in {' or '.join(homes)}"
@@ -90,7 +116,7 @@ def circles(crate: Crate) -> Iterator[str]:
             other = crate.file_of(crate.route(mention.module, mention.path)[-1])
             if other is None or other not in graph or other in imported:
                 continue
-            encloses = module_of(file)[:len(module_of(other))] == module_of(other)
+            encloses = module_of(file)[: len(module_of(other))] == module_of(other)
             if not encloses:
                 imported.append(other)
     while True:
@@ -116,7 +142,12 @@ def grpc_below_adapters(crate: Crate) -> Iterator[str]:
 
 def broker_problems(crate: Crate) -> list[str]:
     """Returns what breaks the layers of the broker's core."""
-    return [*against_rows(crate, CORE, CORE_ROWS), *above_rows(crate), *misplaced_impls(crate), *circles(crate)]
+    return [
+        *against_rows(crate, CORE, CORE_ROWS),
+        *above_rows(crate),
+        *misplaced_impls(crate),
+        *circles(crate),
+    ]
 
 
 def sidecar_problems(crate: Crate) -> list[str]:
@@ -129,7 +160,9 @@ def problems() -> list[str]:
     found = []
     for folder, check in (("broker/src", broker_problems), ("sidecar/src", sidecar_problems)):
         source = ROOT / folder
-        crate = Crate({path.relative_to(source).as_posix(): path.read_text() for path in source.rglob("*.rs")})
+        crate = Crate(
+            {path.relative_to(source).as_posix(): path.read_text() for path in source.rglob("*.rs")}
+        )
         found += [f"{folder}/{problem}" for problem in check(crate)]
     return found
 

@@ -1,4 +1,7 @@
-"""Finds the paths that the files of a Rust crate name, and the files that define them. Macros are not expanded."""
+"""Finds the paths that the files of a Rust crate name, and the files that define them.
+
+Macros are not expanded.
+"""
 
 import re
 from collections.abc import Iterator, Mapping
@@ -8,9 +11,14 @@ from dataclasses import dataclass
 RustPath = tuple[str, ...]
 
 NOT_CODE = re.compile(
-    r"""//[^\n]*|/\*.*?\*/|\bb?r(\#*)".*?"\1|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])'|\bpub\s*\(in\s[^)]*\)""", re.DOTALL)
+    r"""//[^\n]*|/\*.*?\*/|\bb?r(\#*)".*?"\1"""
+    r"""|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])'|\bpub\s*\(in\s[^)]*\)""",
+    re.DOTALL,
+)
 TOKEN = re.compile(
-    r"\buse\s+(?P<use>[^;]+);|\bmod\s+(?P<module>\w+)\s*\{|(?P<brace>[{}])|(?P<path>\b\w+(?:::\w+)+)")
+    r"\buse\s+(?P<use>[^;]+);|\bmod\s+(?P<module>\w+)\s*\{"
+    r"|(?P<brace>[{}])|(?P<path>\b\w+(?:::\w+)+)"
+)
 
 
 @dataclass(frozen=True)
@@ -107,8 +115,12 @@ class Crate:
                 break
             followed.add(name)
             # `use prost;` names another crate, not itself.
-            origin = target if target[0] == name[-1] and name not in self.files else self.absolute(name[:-1], target)
-            route.append(origin + route[-1][len(name):])
+            origin = (
+                target
+                if target[0] == name[-1] and name not in self.files
+                else self.absolute(name[:-1], target)
+            )
+            route.append(origin + route[-1][len(name) :])
         return route
 
     def _first_import(self, path: RustPath) -> tuple[RustPath, RustPath] | None:

@@ -32,7 +32,8 @@ def sidecar(file: str, text: str) -> str:
 class Broker(unittest.TestCase):
     def test_lower_layers_comments_and_strings_pass(self) -> None:
         text = """use crate::core::state::State; // crate::core::Pop
-            pub(in crate::core) fn f<'a>(_: &'a str) { ('"', "crate::core::Pop }", r#"" crate::core::Pop"#) }
+            pub(in crate::core) fn f<'a>(_: &'a str)
+            { ('"', "crate::core::Pop }", r#"" crate::core::Pop"#) }
             mod tests { use super::super::*; }"""
         self.assertEqual(broker("core/settle/ack.rs", text), "")
 
@@ -48,10 +49,14 @@ class Broker(unittest.TestCase):
             "mod tests { use super::super::super::receive::*; }",
         ]:
             with self.subTest(text):
-                self.assertIn("core/settle/ack.rs:1: settle/ may not use", broker("core/settle/ack.rs", text))
+                self.assertIn(
+                    "core/settle/ack.rs:1: settle/ may not use", broker("core/settle/ack.rs", text)
+                )
 
     def test_a_neighbour_in_the_row_fails(self) -> None:
-        self.assertIn("may not use retention/", broker("core/inspect/mod.rs", "use super::retention::Plan;"))
+        self.assertIn(
+            "may not use retention/", broker("core/inspect/mod.rs", "use super::retention::Plan;")
+        )
 
     def test_the_whole_core_is_out_of_reach(self) -> None:
         for text in ["use crate::core::Core;", "use super::*;", "use crate::Broker;"]:
@@ -63,7 +68,10 @@ class Broker(unittest.TestCase):
 
     def test_an_impl_away_from_home_fails(self) -> None:
         self.assertIn("impl Core belongs", broker("run.rs", "use crate::core::Core;\nimpl Core {}"))
-        for text in ["impl crate::core::state::State {}", "use super::state::State as S;\nimpl<T> From<T> for S {}"]:
+        for text in [
+            "impl crate::core::state::State {}",
+            "use super::state::State as S;\nimpl<T> From<T> for S {}",
+        ]:
             with self.subTest(text):
                 self.assertIn("impl State belongs", broker("core/settle/mod.rs", text))
 
@@ -78,12 +86,21 @@ class Broker(unittest.TestCase):
 
 class Sidecar(unittest.TestCase):
     def test_an_adapter_uses_the_core_and_its_libraries(self) -> None:
-        self.assertEqual(sidecar("grpc/mod.rs", "use crate::{messaging::A, serve::B};\nuse tonic::Status;"), "")
+        self.assertEqual(
+            sidecar("grpc/mod.rs", "use crate::{messaging::A, serve::B};\nuse tonic::Status;"), ""
+        )
 
     def test_a_higher_folder_or_another_adapter_fails(self) -> None:
-        for own, other in [("remoting", "grpc"), ("grpc", "remoting"), ("messaging", "grpc"), ("receipts", "slots")]:
+        for own, other in [
+            ("remoting", "grpc"),
+            ("grpc", "remoting"),
+            ("messaging", "grpc"),
+            ("receipts", "slots"),
+        ]:
             with self.subTest(own):
-                self.assertIn(f"may not use {other}/", sidecar(f"{own}/mod.rs", f"use super::{other}::A;"))
+                self.assertIn(
+                    f"may not use {other}/", sidecar(f"{own}/mod.rs", f"use super::{other}::A;")
+                )
 
     def test_grpc_below_the_adapters_fails(self) -> None:
         for text in [

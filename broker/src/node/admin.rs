@@ -48,7 +48,9 @@ impl Node {
             "needsRestart": own.map_or(&*config, Broker::config).needs_restart(&file.get()),
             "file": file.status(),
             "users": gate.access.status(),
-            "diskFull": own.is_some_and(|own| own.core().state.store().health() == Health::DiskFull),
+            "diskFull": own.is_some_and(|own| {
+                own.core().state.store().health() == Health::DiskFull
+            }),
             "overrides": own.map(Broker::overrides).unwrap_or_default(),
         });
         if let Some(hosting) = self.hosting() {

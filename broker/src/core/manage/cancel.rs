@@ -1,6 +1,6 @@
 //! Cancels one job for one group.
 //!
-//! A note makes every later scan skip the message. A lease that it has ends like an acknowledged one.
+//! A note makes every later scan skip the message. A lease that it has ends at once.
 
 use serde::Serialize;
 use waybill_protocol::message::{peek_properties, properties};

@@ -9,16 +9,16 @@
 //! - `check`: judges a change without making it
 
 pub(crate) mod cancel;
-pub(crate) mod check;
-pub(crate) mod delete;
-pub(crate) mod dismiss;
+mod check;
+mod delete;
+mod dismiss;
 pub(crate) mod lite_reset;
 pub(crate) mod redrive;
 pub(crate) mod reset;
-pub(crate) mod shrink;
-pub(crate) mod stranded;
+mod shrink;
+mod stranded;
 pub(crate) mod transfer;
-pub(crate) mod update;
+mod update;
 
 use std::sync::Arc;
 

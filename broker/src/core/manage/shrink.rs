@@ -12,16 +12,16 @@ use waybill_store::QueueKey;
 
 /// A topic's current and requested number of read queues.
 #[derive(Clone, Copy)]
-pub(in crate::core) struct ReadQueues {
-    pub(in crate::core) now: u32,
-    pub(in crate::core) wanted: u32,
+pub(super) struct ReadQueues {
+    pub(super) now: u32,
+    pub(super) wanted: u32,
     /// The requested number of write queues.
     write: u32,
 }
 
 impl ReadQueues {
     /// Returns the change if it lowers the number of read queues.
-    pub(in crate::core) fn lowered(now: &TopicConfig, wanted: &TopicConfig) -> Option<Self> {
+    pub(super) fn lowered(now: &TopicConfig, wanted: &TopicConfig) -> Option<Self> {
         let number = |number: i32| u32::try_from(number).unwrap_or(0);
         let write = number(wanted.write_queue_nums);
         let change = Self {
@@ -34,9 +34,9 @@ impl ReadQueues {
 }
 
 /// A group that reads the topic, with its locked ledger.
-pub(in crate::core) struct Reader<'a> {
-    pub(in crate::core) group_topic: &'a GroupTopic,
-    pub(in crate::core) slot: &'a LedgerSlot,
+pub(super) struct Reader<'a> {
+    pub(super) group_topic: &'a GroupTopic,
+    pub(super) slot: &'a LedgerSlot,
 }
 
 impl Manager {

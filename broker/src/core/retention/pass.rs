@@ -50,7 +50,7 @@ impl Retention<'_> {
     }
 
     /// Returns the segments with times in uptime. Those with only deleted topics count as empty.
-    pub(in crate::core) async fn segments_to_judge(
+    pub(super) async fn segments_to_judge(
         &self,
         retainer: &Retainer,
         uptime: &Uptime,
@@ -93,7 +93,7 @@ impl Retention<'_> {
     }
 
     /// Returns the up-to-date uptime history.
-    pub(in crate::core) fn uptime(&self, retainer: &Retainer) -> Uptime {
+    pub(super) fn uptime(&self, retainer: &Retainer) -> Uptime {
         self.state.lock().update_uptime(retainer, i64::MAX).clone()
     }
 

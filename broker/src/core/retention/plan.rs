@@ -90,17 +90,17 @@ impl PinReason {
 
 /// The pinned messages that a truncation would have to move.
 #[derive(Debug, Clone)]
-pub(in crate::core) struct Obstacles {
+pub(super) struct Obstacles {
     /// By the base of their segment.
-    pub(in crate::core) bytes: BTreeMap<u64, PinnedBytes>,
+    pub(super) bytes: BTreeMap<u64, PinnedBytes>,
     /// Nothing is known of the segments from this position on, so they stay.
-    pub(in crate::core) until: u64,
+    pub(super) until: u64,
     /// The most bytes to move in one truncation.
-    pub(in crate::core) move_max: u64,
+    pub(super) move_max: u64,
     /// Set if the disk is so full that a truncation may not fit.
-    pub(in crate::core) space: Option<TruncationSpace>,
+    pub(super) space: Option<TruncationSpace>,
     /// Whether the disk is full, so that sends are refused.
-    pub(in crate::core) is_full: bool,
+    pub(super) is_full: bool,
 }
 
 impl Obstacles {
@@ -157,7 +157,7 @@ impl Plan {
     }
 
     /// Returns the end of the leading segments that are dropped for their age, or 0.
-    pub(in crate::core) fn end_of_expired(&self) -> u64 {
+    pub(super) fn end_of_expired(&self) -> u64 {
         let expired = self.drop.iter().take_while(|(_, cause)| *cause == TruncationCause::Age);
         expired.last().map_or(0, |(segment, _)| segment.end)
     }
@@ -191,7 +191,7 @@ pub fn plan(
 }
 
 /// Like [`plan`], with pinned messages, which free no space and must be moved.
-pub(in crate::core) fn plan_around(
+pub(super) fn plan_around(
     now_ms: i64,
     policy: Policy,
     segments: &[SegmentInfo],
@@ -245,11 +245,7 @@ pub(in crate::core) fn plan_around(
 }
 
 /// Returns the size that the log may have, and whether other files alone exceed the disk's limit.
-pub(in crate::core) fn budget(
-    policy: Policy,
-    log_bytes: u64,
-    disk: Option<DiskUsage>,
-) -> (u64, bool) {
+pub(super) fn budget(policy: Policy, log_bytes: u64, disk: Option<DiskUsage>) -> (u64, bool) {
     let most = if policy.log_bytes_max == 0 { u64::MAX } else { policy.log_bytes_max };
     let Some(disk) = disk else { return (most, false) };
     let allowed = allowed_bytes(policy, disk);
@@ -258,7 +254,7 @@ pub(in crate::core) fn budget(
 }
 
 /// Returns the most bytes that all files on the disk may use.
-pub(in crate::core) fn allowed_bytes(policy: Policy, disk: DiskUsage) -> u64 {
+pub(super) fn allowed_bytes(policy: Policy, disk: DiskUsage) -> u64 {
     (u128::from(disk.total) * u128::from(policy.disk_max_percent) / 100) as u64
 }
 

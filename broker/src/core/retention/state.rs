@@ -33,18 +33,18 @@ pub struct RetentionReport {
 /// State kept between retention passes.
 #[derive(Debug)]
 pub(crate) struct RetentionState {
-    pub(in crate::core) uptime: Uptime,
+    pub(super) uptime: Uptime,
     /// The lease time of the last update of `uptime`.
-    pub(in crate::core) seen_ms: i64,
-    pub(in crate::core) saved: Instant,
-    pub(in crate::core) forecast: Forecast,
+    pub(super) seen_ms: i64,
+    pub(super) saved: Instant,
+    pub(super) forecast: Forecast,
     /// The first message in the log whose topic existed at the last scan.
-    pub(in crate::core) living: LiveScan,
-    pub(in crate::core) last: RetentionReport,
+    pub(super) living: LiveScan,
+    pub(super) last: RetentionReport,
     /// Time of the last warning about lack of space.
-    pub(in crate::core) warned: Option<Instant>,
+    pub(super) warned: Option<Instant>,
     /// Bytes restated by the last truncation.
-    pub(in crate::core) restated_bytes: u64,
+    pub(super) restated_bytes: u64,
 }
 
 impl RetentionState {
@@ -82,11 +82,7 @@ impl RetentionState {
     }
 
     /// Adds the elapsed time, capped at `longest_ms`, to the uptime and returns the result.
-    pub(in crate::core) fn update_uptime(
-        &mut self,
-        retainer: &Retainer,
-        longest_ms: i64,
-    ) -> &Uptime {
+    pub(super) fn update_uptime(&mut self, retainer: &Retainer, longest_ms: i64) -> &Uptime {
         let now_ms = retainer.state.now();
         let passed_ms = now_ms.saturating_sub(self.seen_ms).clamp(0, longest_ms);
         self.seen_ms = now_ms;
@@ -101,7 +97,7 @@ impl RetentionState {
     }
 
     /// Saves the uptime.
-    pub(in crate::core) fn save(&self, retainer: &Retainer) {
+    pub(super) fn save(&self, retainer: &Retainer) {
         if retainer.state.store().admit(Admit::State).is_err() {
             return;
         }
@@ -119,17 +115,17 @@ const WARN_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The latest forecast of unread messages to be dropped.
 #[derive(Debug, Default)]
-pub(in crate::core) struct Forecast {
-    pub(in crate::core) checked: Option<Instant>,
+pub(super) struct Forecast {
+    pub(super) checked: Option<Instant>,
     /// The expected start of the log, and the first offsets that the queues will then have.
-    pub(in crate::core) cut: Option<(u64, Arc<HashMap<QueueKey, u64>>)>,
-    pub(in crate::core) unread: Vec<UnreadCount>,
-    pub(in crate::core) warned: BTreeMap<(String, String), Instant>,
+    pub(super) cut: Option<(u64, Arc<HashMap<QueueKey, u64>>)>,
+    pub(super) unread: Vec<UnreadCount>,
+    pub(super) warned: BTreeMap<(String, String), Instant>,
 }
 
 impl Forecast {
     /// Returns the entries that are due for a warning, and marks them as warned.
-    pub(in crate::core) fn pending_warnings(&mut self) -> Vec<UnreadCount> {
+    pub(super) fn pending_warnings(&mut self) -> Vec<UnreadCount> {
         let now = Instant::now();
         self.warned.retain(|_, warned| now.duration_since(*warned) < WARN_INTERVAL);
         let name = |unread: &UnreadCount| (unread.topic.clone(), unread.group.clone());

@@ -7,17 +7,17 @@
 //! - `dead_letters`, `origin`, `late_acks`: the other rows that an outcome writes
 //! - `grace`, `adoption`: keep leases alive through an outage, or a change of sidecar
 
-pub(crate) mod ack;
-pub(crate) mod adoption;
+mod ack;
+mod adoption;
 pub(crate) mod apply;
 pub(crate) mod dead_letters;
 pub(crate) mod forward;
 pub(crate) mod grace;
-pub(crate) mod last_attempts;
-pub(crate) mod late_acks;
+mod last_attempts;
+mod late_acks;
 pub(crate) mod origin;
 pub(crate) mod outcome;
-pub(crate) mod release;
+mod release;
 pub(crate) mod send_back;
 
 use std::sync::Arc;

@@ -34,7 +34,8 @@ impl Settler {
     /// Durably schedules a redelivery, or dead-letters on request or after the last attempt.
     ///
     /// # Errors
-    /// The group does not exist; see also [`Settler::forward_to_dead_letters`] and `Appender::send`.
+    /// The group does not exist; see also [`Settler::forward_to_dead_letters`]
+    /// and `Appender::send`.
     pub async fn send_back(&self, back: &SendBack) -> Result<(), BrokerError> {
         let group = self.state.group(&back.forward.group)?;
         let retries =

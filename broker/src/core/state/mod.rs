@@ -20,7 +20,7 @@ pub(crate) mod floor;
 pub(crate) mod group_copies;
 pub(crate) mod group_topic;
 pub(crate) mod holders;
-pub(crate) mod implicit;
+mod implicit;
 pub(crate) mod journal;
 pub(crate) mod lease_clock;
 pub(crate) mod limit_waiters;
@@ -35,7 +35,7 @@ pub(crate) mod record;
 pub(crate) mod redrive_marks;
 pub(crate) mod subscriptions;
 pub(crate) mod suspects;
-pub(crate) mod tables;
+mod tables;
 pub(crate) mod validate;
 pub(crate) mod waiters;
 
@@ -66,13 +66,6 @@ use redrive_marks::RedriveMarks;
 use subscriptions::Subscriptions;
 use suspects::Suspects;
 use waybill_store::Store;
-
-/// Returns the address for message ids, which have no space for a host name.
-fn store_host(config: &BrokerConfig, bound_port: u16) -> SocketAddr {
-    let ip = without_brackets(&config.broker_host).parse();
-    let ip = ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
-    SocketAddr::new(ip, config.port_to_announce(bound_port))
-}
 
 /// The store, and the tables that all layers share.
 pub struct State {
@@ -203,4 +196,11 @@ impl State {
             config.broker_name
         )))
     }
+}
+
+/// Returns the address for message ids, which have no space for a host name.
+fn store_host(config: &BrokerConfig, bound_port: u16) -> SocketAddr {
+    let ip = without_brackets(&config.broker_host).parse();
+    let ip = ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
+    SocketAddr::new(ip, config.port_to_announce(bound_port))
 }

@@ -56,7 +56,8 @@ impl Appender {
     /// Durably parks a half message until its decision. The returned offset is its log position.
     ///
     /// # Errors
-    /// The send has several messages, or too many transactions are open; see also [`Appender::send`].
+    /// The send has several messages, or too many transactions are open; see also
+    /// [`Appender::send`].
     pub async fn send_half(
         &self,
         mut send: Send,
