@@ -109,5 +109,5 @@ fn an_older_brokers_counts_give_reasons_without_invented_values() {
     let old = TopicCounts { ready: 1, waiting_retry: 2, limited: 4, ..TopicCounts::default() };
     let waiting = Backlog::from_counts([&old], false, false).waiting();
     assert_eq!(counts(&waiting), [("no_consumer", 1), ("in_flight", 4), ("retry_delay", 2)]);
-    assert!(!json!(waiting).to_string().contains('0'));
+    assert!(!json!(waiting.reasons()).to_string().contains('0'));
 }
