@@ -68,6 +68,13 @@ pub(super) enum PollOutcome<T> {
     Stopping,
 }
 
+impl<T> Attempt<T> {
+    /// Waits for a signal or a time, with no message refused.
+    pub(super) fn pause(wakeup: Wakeup, until_ms: i64) -> Self {
+        Self::Wait(Wait { wakeup, why: None, until_ms: Some(until_ms), limit_ms: None })
+    }
+}
+
 impl Scan {
     fn new(now_ms: i64) -> Self {
         Self { began_ms: now_ms, attempts: 0, is_hurried: false }

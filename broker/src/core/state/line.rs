@@ -39,6 +39,13 @@ impl Line {
         RankedPoll { line: Arc::clone(self), key, wakeup, seen_wakes: state.wakes }
     }
 
+    /// Returns a holder's leases, if it has a poll here.
+    pub(crate) fn leases_of(&self, holder: u32) -> Option<usize> {
+        let state = self.state.lock();
+        let (_, (leases, _)) = state.polls.range((holder, 0)..=(holder, u64::MAX)).next()?;
+        Some(*leases)
+    }
+
     /// Wakes up to `count` polls.
     pub(in crate::core) fn wake(&self, count: usize) {
         if self.len.load(Ordering::SeqCst) == 0 {

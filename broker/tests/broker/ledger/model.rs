@@ -221,7 +221,15 @@ impl Life {
 
     fn pop(&mut self) -> usize {
         self.world.topic.stopped.set(false);
+        let mut asked = self.world.clone();
+        let answer = asked.ask(self.world.args.in_flight_max);
+        assert_eq!(asked.ledger.progress().count(), self.world.ledger.progress().count());
         let popped = self.world.pop();
+        assert_eq!(asked.pop(), popped, "a question has changed the next pop");
+        assert!(
+            answer.available_level.is_some() || popped.messages.len() + popped.dead.len() == 0,
+            "a question has missed a message"
+        );
         self.oracle.pop(&self.world.args, &popped, &self.world.topic, &self.world.ledger);
         popped.messages.len() + popped.dead.len() + usize::from(popped.more)
     }

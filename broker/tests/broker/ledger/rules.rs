@@ -544,6 +544,6 @@ fn a_row_beyond_the_progress_is_not_delivered_twice() {
     let mut damaged = Ledger::restore(false, [], [(0, 1, lease)]);
     let mut changes = Vec::new();
     w.args.max = 9;
-    let popped = damaged.pop(&w.args, &mut w.topic, &mut changes);
+    let popped = damaged.pick(&w.args.request(), &w.args.allowance(), &mut w.topic, &mut changes);
     assert_eq!(offsets(&popped), [2]);
 }

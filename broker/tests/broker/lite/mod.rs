@@ -1,5 +1,6 @@
 //! Lite topics, through the requests of sidecars and of mqadmin.
 
+mod admission;
 mod delivery;
 pub(crate) mod life;
 mod subscriptions;

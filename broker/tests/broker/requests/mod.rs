@@ -377,7 +377,7 @@ async fn a_notification_reports_messages_without_leasing_them() {
 }
 
 /// The page that Prometheus reads.
-fn metrics(rig: &Rig) -> String {
+pub(crate) fn metrics(rig: &Rig) -> String {
     let registry = rig.broker.metrics().registry();
     let mut text = String::new();
     prometheus_client::encoding::text::encode(&mut text, &registry.lock()).unwrap();

@@ -25,6 +25,9 @@ use crate::core::state::queues::has_levels;
 use crate::error::BrokerError;
 use crate::limits;
 
+/// The head start of the subscriber with the fewest leases. Its pop wakes the others earlier.
+const YIELD_MS: i64 = 50;
+
 /// The result of a notification request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Notice {
@@ -47,7 +50,7 @@ impl Receiver {
         if self.state.now() > pop.end_ms().saturating_add(limits::POP_LATE_MS) {
             return Err(BrokerError::PollingTimeout);
         }
-        let mut poll = PopPoll { receiver: self, pop, mode: Mode::Lease, resolved: None };
+        let mut poll = PopPoll::new(self, pop, Mode::Lease);
         let outcome = self.poll(&mut poll, pop.end_ms(), gone).await?;
         let (pick, resolved) = match (outcome, poll.resolved) {
             (PollOutcome::Found(pick), Some(resolved)) => (pick, resolved),
@@ -70,7 +73,7 @@ impl Receiver {
     /// # Errors
     /// The request is invalid.
     pub async fn notice(&self, pop: &Pop, gone: &CancellationToken) -> Result<Notice, BrokerError> {
-        let mut poll = PopPoll { receiver: self, pop, mode: Mode::Notify, resolved: None };
+        let mut poll = PopPoll::new(self, pop, Mode::Notify);
         match self.poll(&mut poll, pop.end_ms(), gone).await {
             Ok(PollOutcome::Found(_)) => Ok(Notice::Messages),
             Ok(PollOutcome::Empty(_) | PollOutcome::Stopping) => Ok(Notice::Nothing),
@@ -97,6 +100,8 @@ struct PopPoll<'a> {
     mode: Mode,
     /// `None` while the topic does not exist.
     resolved: Option<ResolvedPop>,
+    /// Whether the previous attempt left a lite topic to another member.
+    has_yielded: bool,
 }
 
 impl Poll for PopPoll<'_> {
@@ -108,14 +113,22 @@ impl Poll for PopPoll<'_> {
             return Ok(Attempt::Closed);
         }
         let Some(resolved) = &self.resolved else {
-            let until_ms = Some(receiver.state.now() + limits::NEW_TOPIC_INTERVAL_MS);
-            let wakeup = Wakeup::NewTopic;
-            return Ok(Attempt::Wait(Wait { wakeup, why: None, until_ms, limit_ms: None }));
+            let until_ms = receiver.state.now() + limits::NEW_TOPIC_INTERVAL_MS;
+            return Ok(Attempt::pause(Wakeup::NewTopic, until_ms));
         };
         let mut lite_member = None;
         if pop.is_lite {
             let client = pop.client_id.as_deref().unwrap_or_default();
             lite_member = Some(receiver.join_lite_group(resolved, client)?);
+            // New work wakes all its subscribers, past the line, so the busier ones stand back once.
+            self.has_yielded =
+                !self.has_yielded && receiver.has_idler_subscriber(&resolved.group_topic, client);
+            if self.has_yielded {
+                return Ok(Attempt::pause(
+                    self.wakeup(resolved, lite_member),
+                    receiver.state.now() + YIELD_MS,
+                ));
+            }
         }
         let (mut pick, limit_ms) = self.admit_and_pick(resolved, scan)?;
         pick.wait_durable(resolved).await?;
@@ -143,7 +156,11 @@ impl Poll for PopPoll<'_> {
     }
 }
 
-impl PopPoll<'_> {
+impl<'a> PopPoll<'a> {
+    fn new(receiver: &'a Receiver, pop: &'a Pop, mode: Mode) -> Self {
+        Self { receiver, pop, mode, resolved: None, has_yielded: false }
+    }
+
     /// Resolves the names with today's settings. Returns `false` if group or topic was replaced.
     async fn refresh(&mut self) -> Result<bool, BrokerError> {
         let Self { receiver, pop, mode, .. } = *self;

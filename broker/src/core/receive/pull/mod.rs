@@ -13,7 +13,7 @@ use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use super::Receiver;
 use super::admission::ReadBan;
-use super::poll::{Attempt, Poll, PollOutcome, Scan, Wait};
+use super::poll::{Attempt, Poll, PollOutcome, Scan};
 use super::waiter::Wakeup;
 use crate::config::BrokerConfig;
 use crate::core::ledger::{MessageReader, PullArgs, PullOutcome, browse};
@@ -145,14 +145,12 @@ impl Poll for PullPoll<'_> {
             state.refetch_body(position, &mut self.fetches).await?;
             return Ok(Attempt::Again);
         }
-        let mut wait = Wait { wakeup: Wakeup::Timer, why: None, until_ms: None, limit_ms: None };
-        match topic {
+        Ok(match topic {
             Some(topic) if self.empty.next >= self.empty.end => {
-                wait.wakeup = Wakeup::Arrival(state.topic_queues(topic.id), pull.queue);
+                Attempt::pause(Wakeup::Arrival(state.topic_queues(topic.id), pull.queue), i64::MAX)
             }
-            _ => wait.until_ms = Some(state.now() + RECHECK_MS),
-        }
-        Ok(Attempt::Wait(wait))
+            _ => Attempt::pause(Wakeup::Timer, state.now() + RECHECK_MS),
+        })
     }
 }
 
