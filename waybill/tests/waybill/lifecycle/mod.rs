@@ -4,6 +4,7 @@
 mod adapter;
 mod addresses;
 mod client;
+mod crossed;
 mod delays;
 mod large_sends;
 mod limits;

@@ -14,7 +14,6 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use waybill_broker::Peer;
 use waybill_net::listen::listen;
-use waybill_ops::clock::SystemClock;
 use waybill_ops::config::Live;
 use waybill_protocol::blocked::EXPLAIN;
 use waybill_protocol::remoting::codes::{own, request, response};
@@ -75,7 +74,7 @@ impl BrokerRig {
         let address = address.parse().expect("an address");
         let bind = || listen(address).expect("a port");
         let listeners = Listeners { grpc: bind(), admin: Some(bind()) };
-        let app = App::build(live, said.clone(), Arc::new(SystemClock::new()), listeners)
+        let app = App::build(live, said.clone(), Arc::clone(&self.clock), listeners)
             .await
             .expect("a sidecar");
         let endpoint = format!("http://{}", app.grpc_address());

@@ -12,6 +12,7 @@ pub(crate) struct BrokerRig {
     pub(crate) broker: Arc<Broker>,
     pub(crate) address: String,
     pub(crate) dir: tempfile::TempDir,
+    pub(crate) clock: Arc<dyn Clock>,
     _stops: DropGuard,
 }
 
@@ -52,10 +53,10 @@ impl BrokerRig {
             ..BrokerConfig::default()
         };
         change(&mut config);
-        let broker = Broker::open_with_clock(config, clock).expect("a broker");
+        let broker = Broker::open_with_clock(config, Arc::clone(&clock)).expect("a broker");
         let stop = CancellationToken::new();
         let (serving, stopped) = (Arc::clone(&broker), stop.clone());
         tokio::spawn(async move { serving.serve(listener, stopped).await });
-        Self { broker, address: address.to_string(), dir, _stops: stop.drop_guard() }
+        Self { broker, address: address.to_string(), dir, clock, _stops: stop.drop_guard() }
     }
 }

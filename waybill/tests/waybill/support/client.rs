@@ -34,9 +34,20 @@ pub(crate) async fn announce(
     group: &str,
     kind: v2::ClientType,
 ) -> tonic::Streaming<v2::TelemetryCommand> {
+    announce_topic(grpc, id, group, "t", kind).await
+}
+
+/// Like [`announce`], for any topic.
+pub(crate) async fn announce_topic(
+    grpc: &mut Grpc,
+    id: &str,
+    group: &str,
+    topic: &str,
+    kind: v2::ClientType,
+) -> tonic::Streaming<v2::TelemetryCommand> {
     let expression =
         v2::FilterExpression { r#type: v2::FilterType::Tag.into(), expression: "*".into() };
-    let entry = v2::SubscriptionEntry { topic: resource("t"), expression: Some(expression) };
+    let entry = v2::SubscriptionEntry { topic: resource(topic), expression: Some(expression) };
     let subscription = v2::Subscription {
         group: resource(group),
         subscriptions: vec![entry],
