@@ -169,8 +169,8 @@ impl Plan {
             // Apache's brokers have no such attribute.
             _ if plan.moving => Slots::Unlimited,
             2 => Slots::Exact([1, 2, 5][(seed / 5 % 7 % 3) as usize]),
-            4 => Slots::Auto,
-            _ => Slots::Unlimited,
+            _ if seed.is_multiple_of(7) => Slots::Unlimited,
+            _ => Slots::Auto,
         };
         Self { slots, ..plan }
     }

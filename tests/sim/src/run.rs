@@ -52,7 +52,7 @@ pub fn run(seed: u64, on_objects: bool, bug: Option<Bug>, dir: &Path) -> Report 
 async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     let mut rng = Rng::new(seed);
     let mut plan = Plan::of(seed, &mut rng);
-    if matches!(bug, None | Some(Bug::BrokersDecideAlone)) {
+    if matches!(bug, None | Some(Bug::BrokersDecideAlone | Bug::WakeUpLost)) {
         plan = plan.with_limits(seed);
     } else if bug != Some(Bug::SlotsStartEmpty) {
         // Some of the other bugs show only with many leases at once.

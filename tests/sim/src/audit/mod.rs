@@ -10,6 +10,7 @@ mod clocks;
 pub mod lease;
 mod limits;
 mod maintenance;
+mod occupancy;
 mod order;
 mod outages;
 mod reports;
@@ -47,7 +48,7 @@ pub enum Promise {
     Bystanders,
     /// A dead letter exists within two seconds of the last failure.
     DeadLetters,
-    /// A waiting consumer gets an available message within a second.
+    /// A waiting consumer gets an available message within a second, unless it is at a limit.
     Latency,
     /// A failed message gets all its attempts, and its message group waits for it.
     Retries,
@@ -193,6 +194,7 @@ pub struct Audit {
     order: Order,
     reports: Reports,
     choices: Vec<limits::Choice>,
+    spans: Vec<occupancy::LeaseSpan>,
     maintenance: MaintenanceState,
     brokers: BTreeMap<String, BrokerLiveness>,
     bodies: BTreeMap<MessageLocation, String>,
@@ -236,6 +238,7 @@ impl Audit {
             order: Order::default(),
             reports: Reports::default(),
             choices: Vec::new(),
+            spans: Vec::new(),
             maintenance: MaintenanceState::default(),
             brokers: BTreeMap::new(),
             bodies: BTreeMap::new(),

@@ -6,7 +6,7 @@ use super::{Audit, MessageLocation, Promise};
 use crate::plan::{GROUPS, Scenario};
 
 /// The longest that a lease is prolonged beyond the end of an outage.
-const GRACE_MS: i64 = 31_000;
+pub(super) const GRACE_MS: i64 = 31_000;
 
 impl Audit {
     /// Records that a consumer has stopped cleanly.

@@ -1,7 +1,5 @@
 //! Checks the guarantees that have a time limit.
 
-use waybill_protocol::remoting::Slots;
-
 use super::client::ClientDelivery;
 use super::lease::{Delivery, Nack};
 use super::{Audit, MessageLocation, Promise};
@@ -23,9 +21,11 @@ const POLL_RETRY_MS: i64 = 3_000;
 /// A receive that has not returned.
 #[derive(Debug)]
 pub(super) struct PendingReceive {
-    group: &'static str,
+    pub(super) group: &'static str,
     pub(super) sidecar: String,
     since: i64,
+    /// The true time at which its first pop reached a broker.
+    pub(super) first_pop_at: Option<i64>,
 }
 
 impl Audit {
@@ -67,7 +67,12 @@ impl Audit {
     /// Records that a consumer waits for messages.
     pub fn receive_began(&mut self, client: &str, group: &'static str, sidecar: &str) {
         if !self.is_draining(sidecar) {
-            let receive = PendingReceive { group, sidecar: sidecar.to_owned(), since: self.now };
+            let receive = PendingReceive {
+                group,
+                sidecar: sidecar.to_owned(),
+                since: self.now,
+                first_pop_at: None,
+            };
             self.receives.insert(client.to_owned(), receive);
         }
     }
@@ -84,6 +89,9 @@ impl Audit {
             return;
         }
         self.note(if ok { "nacks" } else { "failed_nacks" });
+        if ok {
+            self.settled(sidecar, delivery);
+        }
         let nack = Nack {
             due: self.now + if delay == 0 { RETRY_DELAY_MAX_MS } else { delay },
             pending: (!ok).then(|| (sidecar.to_owned(), self.now)),
@@ -97,6 +105,7 @@ impl Audit {
 
     /// Reports the first overdue event. The auditor must know the dead letters and lease times.
     pub fn check_time_limits(&mut self) {
+        self.end_spans();
         let overdue = self.open_deliveries().find_map(|(location, group, delivery)| {
             let (promise, what) = if self.is_nack_overdue(&location.broker, delivery) {
                 (Promise::Handles, "is still invisible after the delay of its nack")
@@ -148,25 +157,35 @@ impl Audit {
             && self.slow_until < since
     }
 
-    /// Describes a message that has been available for too long while a consumer waited.
-    fn overdue_delivery(&self) -> Option<(Promise, String)> {
+    /// Returns the true time from which a wait is too long, unless a fault excuses every wait.
+    pub(super) fn overdue_since(&self) -> Option<i64> {
         // The time in the simulated network and disk comes on top: a round trip to each broker.
         let brokers = i64::try_from(self.plan.brokers).unwrap_or(1);
-        // With priorities or fair shares, a look at all brokers precedes each pop.
+        // With limits, priorities or fair shares, a look at all brokers precedes each pop.
         let trips = if self.plan.chooses() { 2 * brokers + 2 } else { brokers };
         let since = self.now - DELIVERY_MS - 2 * trips * self.plan.delay_ms - self.plan.sync_ms;
-        // A consumer with slots also waits because they are occupied.
-        if self.slow_until.max(self.lost_poll_until) >= since
-            || self.anything_failed(since)
-            || self.plan.slots != Slots::Unlimited
-            || self.plan.limits.has_limit()
-        {
-            return None;
-        }
-        let mut waiting = self.receives.iter().filter(|(_, receive)| receive.since < since);
-        waiting.find_map(|(client, receive)| {
+        let is_excused =
+            self.slow_until.max(self.lost_poll_until) >= since || self.anything_failed(since);
+        (!is_excused).then_some(since)
+    }
+
+    /// Returns the consumers that have waited with a free slot from `since` on.
+    pub(super) fn free_consumers(
+        &self,
+        since: i64,
+    ) -> impl Iterator<Item = (&String, &PendingReceive)> {
+        self.receives.iter().filter(move |(client, receive)| {
+            receive.since < since && !self.may_be_full(client, receive, since)
+        })
+    }
+
+    /// Describes a message that has been available for too long while a consumer waited.
+    fn overdue_delivery(&self) -> Option<(Promise, String)> {
+        let since = self.overdue_since()?;
+        self.free_consumers(since).find_map(|(client, receive)| {
             let (location, _) = self.stored_at.iter().find(|(location, stored_at)| {
                 self.was_available(location, receive.group, **stored_at, since)
+                    && !self.may_be_limited(location, receive.group, since)
             })?;
             let what = format!("{location} has been available for a second while {client} waits");
             (!self.may_isolate(receive)).then_some((Promise::Latency, what))

@@ -46,6 +46,9 @@ impl Audit {
             RequestKind::Pop { group, client, .. } => {
                 let _ = write!(line, " {group} {}", client.as_deref().unwrap_or("?"));
                 self.heard(broker, clock, client.iter().map(String::as_str));
+                if let Some(receive) = client.as_ref().and_then(|it| self.receives.get_mut(it)) {
+                    receive.first_pop_at.get_or_insert(self.now);
+                }
             }
             RequestKind::Ack { targets, .. } => {
                 for target in targets {
@@ -250,6 +253,7 @@ impl Audit {
                     self.note("in_order_again");
                 }
             }
+            self.lease_began(&location, group, header.pop_time, client);
             self.check_exclusive(&location, group, header.pop_time, client);
         }
     }

@@ -218,6 +218,7 @@ impl Consumer {
                     &delivery,
                 );
             if code == i32::from(Code::Ok) {
+                sim.audit().settled(&sidecar, &delivery);
                 if draining {
                     sim.audit().note("acks_in_drain");
                 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use waybill_broker::Broker;
+use waybill_broker::{Broker, Peer};
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::message::{StoredMessage, properties};
-use waybill_protocol::remoting::codes::{own, request};
+use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
     BatchChangeInvisibleBody, BatchChangeInvisibleEntry, Command, HOLDER_DIED_WITH,
     HOLDER_WORKS_ON, JsonBody, NAMED_BY_CLIENT,
@@ -90,6 +90,22 @@ pub(super) fn add_successor(broker: &Broker, answer: Command) -> Command {
         successor.encode(&mut body).expect("a message that was stored");
     }
     answer.with_body(body.freeze())
+}
+
+/// [`Bug::WakeUpLost`]: looks for messages once, and then waits for the end of the poll.
+pub(super) async fn pop_without_wake_up(
+    broker: &Arc<Broker>,
+    peer: &Peer,
+    mut pop: Command,
+) -> Option<Command> {
+    let poll_ms = pop.ext.get("pollTime").and_then(|ms| ms.parse().ok()).unwrap_or(0);
+    pop.ext.set_number("pollTime", 0_i64);
+    pop.ext.set_number("bornTime", 0_i64);
+    let answer = broker.handle_boxed(peer, pop).await?;
+    if answer.code == response::POLLING_TIMEOUT {
+        tokio::time::sleep(Duration::from_millis(poll_ms)).await;
+    }
+    Some(answer)
 }
 
 /// [`Bug::DeadLetterWaitsForPoll`]: periodic work that leaves dead letters to the next pop.

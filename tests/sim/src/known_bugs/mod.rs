@@ -93,6 +93,8 @@ pub enum Bug {
     WaitsAtEmptyBroker,
     /// A sidecar does not count the leases that a consumer brings from another.
     SlotsStartEmpty,
+    /// A waiting pop is woken neither by a message nor by a limit that opens.
+    WakeUpLost,
     /// Limits, priorities and fair shares apply to each broker by itself.
     BrokersDecideAlone,
     /// A failed message is redelivered together with the next of its message group.
@@ -183,6 +185,9 @@ impl BugInjector {
             (Bug::SuccessorJoinsRetry, request::POP_MESSAGE) => Some(
                 broken_promises::add_successor(broker, broker.handle_boxed(peer, command).await?),
             ),
+            (Bug::WakeUpLost, request::POP_MESSAGE) => {
+                broken_promises::pop_without_wake_up(broker, peer, command).await
+            }
             (Bug::AckBuffered, request::ACK_MESSAGE | request::BATCH_ACK_MESSAGE) => {
                 let Some(early) = early_ack(&command) else {
                     return broker.handle_boxed(peer, command).await;
