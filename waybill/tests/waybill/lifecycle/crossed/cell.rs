@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use waybill_protocol::group_settings::{
-    Attributes, FAIRNESS_KEY, LITE_PARENT, MAX_KEY_LEASES, MAX_LEASES, MAX_RATE, SLOTS,
+    Attributes, FAIRNESS_KEY, LITE_PARENT, MAX_KEY_LEASES, MAX_LEASES, MAX_RATE, SLOTS, TOPICS,
 };
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::{
@@ -31,6 +31,20 @@ pub(super) enum Limit {
     Rate,
     InFlight,
     Pause,
+}
+
+impl Limit {
+    /// Returns the label of the reason that the jobs behind this limit have.
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Self::Slots => "slots",
+            Self::GroupLeases => "group_leases",
+            Self::KeyLeases => "key_leases",
+            Self::Rate => "group_rate",
+            Self::InFlight => "in_flight",
+            Self::Pause => "paused",
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +123,9 @@ impl Cell {
         }
         if self.kind == GroupKind::Lite {
             set(LITE_PARENT.key, &self.name());
+        } else {
+            // The jobs then count even on a broker that a full consumer has never asked.
+            set(TOPICS.key, &self.name());
         }
         SubscriptionGroupConfig {
             group_name: self.name(),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use waybill_ops::clock::Clock;
+use waybill_protocol::blocked::{Backlog, Explanation, Waiting};
 use waybill_protocol::remoting::admin::{CountAnswer, TopicCounts};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{Command, SubscriptionGroupConfig};
@@ -83,6 +84,17 @@ impl Cluster {
             let answer = self.call(cell.broker_of(job), send).await;
             assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
         }
+    }
+
+    /// Returns the reasons for which the cell's jobs wait, summed over the brokers.
+    pub(super) async fn waiting(&self, cell: Cell) -> Waiting {
+        let mut query = Explanation::request(Command::request(own::COUNT_MESSAGES));
+        query.ext.set("consumerGroup", cell.name());
+        let mut parts = Vec::new();
+        for answer in self.call_all(query).await {
+            parts.extend(Explanation::of(&answer).expect("reasons").groups.into_values());
+        }
+        Backlog::over_brokers(&parts).waiting()
     }
 
     /// Returns one of the counts of the cell's group, summed over the brokers.

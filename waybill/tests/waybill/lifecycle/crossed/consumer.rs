@@ -6,7 +6,8 @@ use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::message::StoredMessage;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    AckMessageRequestHeader, Command, PopMessageRequestHeader, PopMessageResponseHeader,
+    AckMessageRequestHeader, Command, ConsumerData, HeartbeatData, PopMessageRequestHeader,
+    PopMessageResponseHeader,
 };
 use waybill_sidecar::backend::{RemoteTransport, Transport, remote_options};
 use waybill_sidecar::config::Config;
@@ -53,10 +54,7 @@ impl Consumer {
         let connection = if cell.protocol == Protocol::Grpc {
             Connection::Grpc(subscribe(sidecar, cell, &id).await)
         } else {
-            Connection::Remoting {
-                transport: Box::new(RemoteTransport::new(remote_options(&Config::default()))),
-                address: sidecar.remoting.expect("a remoting port").to_string(),
-            }
+            register(sidecar, cell, &id).await
         };
         Self { cell, number, id, connection }
     }
@@ -205,6 +203,25 @@ async fn subscribe(sidecar: &Sidecar, cell: Cell, id: &str) -> Grpc {
         assert_ok(answer.expect("an answer").into_inner().status);
     }
     grpc
+}
+
+/// Connects a remoting consumer, which a heartbeat makes a member at each broker.
+async fn register(sidecar: &Sidecar, cell: Cell, id: &str) -> Connection {
+    let transport = Box::new(RemoteTransport::new(remote_options(&Config::default())));
+    let address = sidecar.remoting.expect("a remoting port").to_string();
+    let consumer = ConsumerData { group_name: cell.name(), ..Default::default() };
+    let body = HeartbeatData {
+        client_id: id.into(),
+        consumer_data_set: vec![consumer],
+        ..Default::default()
+    };
+    for broker in &BROKER_NAMES[..cell.brokers] {
+        let mut heartbeat = Command::request(request::HEART_BEAT).with_json(&body);
+        heartbeat.ext.set("bname", *broker);
+        let answer = transport.call(&address, heartbeat, PATIENCE).await.expect("an answer");
+        assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
+    }
+    Connection::Remoting { transport, address }
 }
 
 fn assert_ok(status: Option<v2::Status>) {

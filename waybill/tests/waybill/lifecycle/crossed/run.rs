@@ -38,7 +38,10 @@ pub(super) async fn check(cluster: Arc<Cluster>, cell: Cell) {
     let mut run = Run::start(cluster, cell).await;
     match cell.limit {
         Limit::Pause => run.fill_during_pause().await,
-        Limit::Rate => run.cluster.fill(cell).await,
+        Limit::Rate => {
+            run.cluster.fill(cell).await;
+            run.assert_limit_is_named().await;
+        }
         Limit::Slots | Limit::GroupLeases | Limit::KeyLeases | Limit::InFlight => {
             run.cluster.fill(cell).await;
             run.reach_limit().await;
@@ -134,6 +137,7 @@ impl Run {
             assert_eq!(latecomer.receive(broker).await.err(), Some(ReceiveError::Forbidden));
         }
         self.assert_receives_wait().await;
+        self.assert_limit_is_named().await;
         self.cluster.call_all(update_group(&self.cell.group())).await;
     }
 
@@ -142,6 +146,17 @@ impl Run {
         let is_reached = self.undelivered.iter().any(|job| self.is_next_in_order(*job));
         assert!(is_reached, "no job waits for the limit");
         self.assert_receives_wait().await;
+        self.assert_limit_is_named().await;
+    }
+
+    async fn assert_limit_is_named(&self) {
+        let waiting = self.cluster.waiting(self.cell).await;
+        assert!(waiting.count(self.cell.limit.label()) > 0, "another reason: {waiting:?}");
+        // A rate opens by itself at any moment.
+        if self.cell.limit != Limit::Rate {
+            assert_eq!(waiting.deliverable, 0, "jobs without a reason");
+            assert_eq!(waiting.total(), self.undelivered.len() as u64, "jobs with a reason");
+        }
     }
 
     async fn finish_all(&mut self) {
