@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// The events that a thousand seeds must cover.
-const REQUIRED_EVENTS: [&str; 59] = [
+const REQUIRED_EVENTS: [&str; 65] = [
     "acked_in_calm",
     "acks_in_drain",
     "broker_clock_steps",
@@ -19,6 +19,12 @@ const REQUIRED_EVENTS: [&str; 59] = [
     "downtimes",
     "drains_leave",
     "drains_release",
+    "explained_group_leases",
+    "explained_group_rate",
+    "explained_key_leases",
+    "explained_message_group",
+    "explained_retry_delay",
+    "explained_suspect",
     "failed_changes",
     "failed_nacks",
     "finished_in_outage",

@@ -15,6 +15,7 @@ mod lite;
 pub mod net;
 mod objects;
 pub mod plan;
+mod reasons;
 pub mod report;
 mod reports;
 pub mod rng;

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use tokio::task::JoinSet;
 use waybill_protocol::remoting::Slots;
 
 use crate::audit::TICK_MS;
@@ -18,6 +19,7 @@ use crate::known_bugs::Bug;
 use crate::lite;
 use crate::net::Net;
 use crate::plan::{GROUPS, Plan};
+use crate::reasons::sample_reasons;
 use crate::report::{Report, settle};
 use crate::rng::Rng;
 use crate::sidecar::SidecarNode;
@@ -52,7 +54,15 @@ pub fn run(seed: u64, on_objects: bool, bug: Option<Bug>, dir: &Path) -> Report 
 async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     let mut rng = Rng::new(seed);
     let mut plan = Plan::of(seed, &mut rng);
-    if matches!(bug, None | Some(Bug::BrokersDecideAlone | Bug::WakeUpLost)) {
+    if matches!(
+        bug,
+        None | Some(
+            Bug::BrokersDecideAlone
+                | Bug::WakeUpLost
+                | Bug::LimitedCountsAsReady
+                | Bug::LimitBlamedOnSlots
+        )
+    ) {
         plan = plan.with_limits(seed);
     } else if bug != Some(Bug::SlotsStartEmpty) {
         // Some of the other bugs show only with many leases at once.
@@ -75,7 +85,14 @@ async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     }
     let mut world =
         World { sim: sim.clone(), net: net.clone(), sidecars, consumers: Vec::new(), born: 0 };
-    let watching = tokio::spawn(watch(sim.clone(), net.clone()));
+    let mut watching = JoinSet::new();
+    watching.spawn(watch(sim.clone(), net.clone()));
+    // Apache's brokers give no reasons.
+    if !plan.moving {
+        for group in GROUPS {
+            watching.spawn(sample_reasons(sim.clone(), net.brokers().to_vec(), group));
+        }
+    }
     let producer = Client::new(&sim, &net, &world.sidecars, "producer", 0);
     let producing = tokio::spawn(produce(producer, plan.messages));
     while plan.backlog && !producing.is_finished() {
@@ -106,7 +123,7 @@ async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     if let Some(streaming) = streaming {
         streaming.await.expect("the lite topics end");
     }
-    watching.abort();
+    watching.abort_all();
     net.brokers().iter().for_each(|broker| broker.inspect());
     if plan.downtime {
         world.consumers.clear();

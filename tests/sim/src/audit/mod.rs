@@ -13,6 +13,7 @@ mod maintenance;
 mod occupancy;
 mod order;
 mod outages;
+mod reasons;
 mod reports;
 pub(crate) mod requests;
 mod slots;
@@ -27,6 +28,7 @@ use clocks::BrokerClock;
 use lease::{Delivery, MessageHistory};
 use maintenance::MaintenanceState;
 use order::Order;
+pub use reasons::ReasonSample;
 use reports::Reports;
 use timeliness::PendingReceive;
 pub use timeliness::TICK_MS;
@@ -64,6 +66,8 @@ pub enum Promise {
     Priorities,
     /// A tenant stays within its limit, and gets no further message while one without any waits.
     Fairness,
+    /// A job that waits beside a free consumer has a reason, and the reason is true.
+    Reasons,
 }
 
 /// Returns the name of a message: its body without the padding.
@@ -183,6 +187,8 @@ pub struct Audit {
     clocks: BTreeMap<String, BrokerClock>,
     /// The true time at which a broker confirmed each send.
     stored_at: BTreeMap<MessageLocation, i64>,
+    /// Messages that reached a broker, which may have stored them without confirming it.
+    unconfirmed_messages: u64,
     /// The receive of each consumer that waits.
     receives: BTreeMap<String, PendingReceive>,
     /// The true time until which a disk is or was slow.
@@ -231,6 +237,7 @@ impl Audit {
             },
             clocks: BTreeMap::new(),
             stored_at: BTreeMap::new(),
+            unconfirmed_messages: 0,
             receives: BTreeMap::new(),
             slow_until: i64::MIN,
             lost_poll_until: i64::MIN,

@@ -133,6 +133,18 @@ impl Audit {
         self.spans.iter().any(|span| span.began >= since && span.group == group)
     }
 
+    /// Whether a group has got this message from `since` on.
+    pub(super) fn was_delivered(
+        &self,
+        location: &MessageLocation,
+        group: &str,
+        since: i64,
+    ) -> bool {
+        self.spans
+            .iter()
+            .any(|span| span.began >= since && span.group == group && span.location == *location)
+    }
+
     /// Whether a limit of the group may have kept a message back at some time from `since` on.
     pub(super) fn may_be_limited(
         &self,

@@ -215,7 +215,7 @@ impl Audit {
     }
 
     /// Whether the group may have had suspects during a receive. Their isolation delays messages.
-    fn may_isolate(&self, receive: &PendingReceive) -> bool {
+    pub(super) fn may_isolate(&self, receive: &PendingReceive) -> bool {
         self.histories.iter().any(|((location, group), history)| {
             let died = |last| self.may_count_as_death(&location.broker, last);
             let done_at = history.acked_at.or(self.dead_at(location, group));

@@ -87,6 +87,7 @@ impl Audit {
             }
             RequestKind::Send { bodies, .. } => {
                 let _ = write!(line, " {}", bodies.join(" "));
+                self.unconfirmed_messages += bodies.len() as u64;
             }
             RequestKind::Forward(None) | RequestKind::Other => {}
         }
@@ -121,6 +122,7 @@ impl Audit {
                 if answer.code == response::SUCCESS =>
             {
                 let Ok(header) = answer.header::<SendMessageResponseHeader>() else { return line };
+                self.unconfirmed_messages -= bodies.len() as u64;
                 for (offset, body) in (header.queue_offset..).zip(bodies) {
                     let location = location(&asked.broker, topic, header.queue_id, offset);
                     let _ = write!(line, " {location}");

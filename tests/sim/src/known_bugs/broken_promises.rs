@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use waybill_broker::{Broker, Peer};
+use waybill_protocol::blocked::{Blocked, ReasonCount, Waiting};
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::remoting::codes::{own, request, response};
@@ -106,6 +107,23 @@ pub(super) async fn pop_without_wake_up(
         tokio::time::sleep(Duration::from_millis(poll_ms)).await;
     }
     Some(answer)
+}
+
+/// Replaces the reason of the jobs at a limit on leases, according to the bug.
+pub(crate) fn alter_reasons(bug: Option<Bug>, waiting: Waiting) -> Waiting {
+    let mut altered = Waiting::default();
+    altered.deliverable = waiting.deliverable;
+    for ReasonCount { count, reason } in waiting.reasons() {
+        let is_limit = matches!(reason, Blocked::GroupLeases { .. } | Blocked::KeyLeases { .. });
+        match bug {
+            Some(Bug::LimitedCountsAsReady) if is_limit => altered.deliverable += count,
+            Some(Bug::LimitBlamedOnSlots) if is_limit => {
+                altered.add(Blocked::Slots { busy: 1 }, *count)
+            }
+            _ => altered.add(reason.clone(), *count),
+        }
+    }
+    altered
 }
 
 /// [`Bug::DeadLetterWaitsForPoll`]: periodic work that leaves dead letters to the next pop.

@@ -5,6 +5,7 @@
 
 mod broken_promises;
 
+pub(crate) use broken_promises::alter_reasons;
 pub use broken_promises::housekeeping_without_dead_letters;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,6 +96,10 @@ pub enum Bug {
     SlotsStartEmpty,
     /// A waiting pop is woken neither by a message nor by a limit that opens.
     WakeUpLost,
+    /// Jobs that a limit on leases keeps back count as deliverable.
+    LimitedCountsAsReady,
+    /// Jobs that a limit on leases keeps back are said to wait for a slot.
+    LimitBlamedOnSlots,
     /// Limits, priorities and fair shares apply to each broker by itself.
     BrokersDecideAlone,
     /// A failed message is redelivered together with the next of its message group.
