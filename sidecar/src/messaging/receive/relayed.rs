@@ -203,6 +203,9 @@ impl<R: PopRelay> PopSource for RelayedSource<'_, R> {
             let leased =
                 self.core.messages.relayed_messages(answer.clone(), self.broker, self.holder.topic);
             permit.record(self.broker, u32::try_from(leased.len()).unwrap_or(u32::MAX));
+            // The claims of other turns count against every key. Unless turns then go one by one,
+            // each keeps the others empty.
+            permit.is_limited |= leased.is_empty() && permit.loads.claimed > 0;
         }
         Ok(if Self::is_empty(&answer) { None } else { Some(answer) })
     }
