@@ -46,6 +46,11 @@ impl Line {
         Some(*leases)
     }
 
+    /// Returns whether the holder of any poll here has fewer than `leases`.
+    pub(crate) fn has_fewer_than(&self, leases: usize) -> bool {
+        self.state.lock().polls.values().any(|(other, _)| *other < leases)
+    }
+
     /// Wakes up to `count` polls.
     pub(in crate::core) fn wake(&self, count: usize) {
         if self.len.load(Ordering::SeqCst) == 0 {

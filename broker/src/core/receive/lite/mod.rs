@@ -10,23 +10,26 @@ pub(super) mod survey;
 use std::sync::Arc;
 
 use tokio::sync::Notify;
+use waybill_protocol::lite::LiteGroup;
 
 use super::Receiver;
 use crate::core::state::candidates::ResolvedPop;
-use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::lite::check_bound;
 use crate::core::state::lite::group_state::LiteState;
 use crate::core::state::lite::readers::Client;
 use crate::error::BrokerError;
 
 impl Receiver {
-    /// Returns whether a member's next name has another subscriber in line, with fewer leases.
-    pub(super) fn has_idler_subscriber(&self, group_topic: &GroupTopic, client: &str) -> bool {
-        let leases_of = |client: &str| {
-            group_topic.waiters.line.leases_of(self.state.holders.find(Some(client)))
-        };
+    /// Returns whether a member's next name has another reader in line, with fewer leases.
+    pub(super) fn has_idler_reader(&self, resolved: &ResolvedPop, client: &str) -> bool {
+        let line = &resolved.group_topic.waiters.line;
+        let leases_of = |client: &str| line.leases_of(self.state.holders.find(Some(client)));
         let Some(own) = leases_of(client).filter(|leases| *leases > 0) else { return false };
-        let readers = &group_topic.lite_state().readers;
+        let readers = &resolved.group_topic.lite_state().readers;
+        if LiteGroup::of(&resolved.group.config.attributes).is_wildcard {
+            let has_work = readers.everyone.as_ref().is_some_and(|names| names.len() > 0);
+            return has_work && line.has_fewer_than(own);
+        }
         let name = readers.members.get(client).and_then(|member| member.ready.iter().next());
         let mut subscribers = name.into_iter().flat_map(|name| readers.subscribers(name));
         subscribers.any(|other| leases_of(other).is_some_and(|leases| leases < own))

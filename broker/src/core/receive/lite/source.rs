@@ -158,7 +158,8 @@ impl<'a> LiteSource<'a> {
             match offered {
                 Ok(()) if picker.granted() > granted => self.outcome.offsets.push(cursor.offset),
                 // The message is gone or filtered, and the next pick finds the name free.
-                Ok(()) => picker.scan_on(),
+                Ok(()) if queue.get(cursor.parent).is_none() => picker.scan_on(),
+                Ok(()) => break,
                 Err(_) if granted > granted_before => break,
                 // Every pick looks at the suspects, so this one need not keep other names waiting.
                 Err(Refusal::Message) if lease.is_suspect() => break,

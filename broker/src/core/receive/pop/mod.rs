@@ -25,7 +25,7 @@ use crate::core::state::queues::has_levels;
 use crate::error::BrokerError;
 use crate::limits;
 
-/// The head start of the subscriber with the fewest leases. Its pop wakes the others earlier.
+/// The head start of a lite topic's reader with the fewest leases.
 const YIELD_MS: i64 = 50;
 
 /// The result of a notification request.
@@ -120,9 +120,8 @@ impl Poll for PopPoll<'_> {
         if pop.is_lite {
             let client = pop.client_id.as_deref().unwrap_or_default();
             lite_member = Some(receiver.join_lite_group(resolved, client)?);
-            // New work wakes all its subscribers, past the line, so the busier ones stand back once.
-            self.has_yielded =
-                !self.has_yielded && receiver.has_idler_subscriber(&resolved.group_topic, client);
+            // New work may wake several of its readers, so the busier ones stand back once.
+            self.has_yielded = !self.has_yielded && receiver.has_idler_reader(resolved, client);
             if self.has_yielded {
                 return Ok(Attempt::pause(
                     self.wakeup(resolved, lite_member),
