@@ -34,17 +34,17 @@ const CAUGHT_WITHIN: [(&str, u64, u64); 18] = [
     ("lite-subscriptions-lost", 100, 31),
     ("repeat-stored-again", 40, 1),
     ("answered-before-durable", 40, 5),
-    ("failed-sync-ignored", 150, 79),
+    ("failed-sync-ignored", 150, 4),
     ("ack-buffered", 40, 2),
-    ("renewal-buffered", 100, 18),
+    ("renewal-buffered", 100, 0),
     ("old-handle-acks-new-delivery", 100, 10),
-    ("equal-deadlines-erase", 100, 3),
-    ("renewal-brings-lease-back", 40, 2),
+    ("equal-deadlines-erase", 100, 0),
+    ("renewal-brings-lease-back", 40, 0),
     ("batch-order-mixed-up", 150, 45),
-    ("one-result-for-batch", 150, 7),
+    ("one-result-for-batch", 150, 0),
     ("moved-client-returned", 100, 6),
     ("count-reset-by-renewal", 40, 2),
-    ("count-lost-in-crash", 40, 5),
+    ("count-lost-in-crash", 40, 1),
     ("pop-lock-dropped", 40, 0),
     ("change-of-nothing-answered-ok", 100, 76),
     ("order-forgotten-in-restart", 60, 11),
@@ -52,10 +52,10 @@ const CAUGHT_WITHIN: [(&str, u64, u64); 18] = [
 ];
 
 /// Waybill's own earlier bugs, each with the promise that it breaks and the seed to try first.
-const BROKEN_PROMISES: [(&str, &str, u64); 18] = [
+const BROKEN_PROMISES: [(&str, &str, u64); 20] = [
     ("silent-connection-kept", "Connections", 18),
     ("failed-change-drops-handle", "Handles", 3),
-    ("failed-nack-renewed", "Handles", 80),
+    ("failed-nack-renewed", "Handles", 51),
     ("buffer-time-counts-as-work", "Leases", 3),
     ("silence-ends-named-lease", "Leases", 24),
     ("leases-follow-wall-clock", "Leases", 34),
@@ -63,7 +63,7 @@ const BROKEN_PROMISES: [(&str, &str, u64); 18] = [
     ("return-overtakes-departure", "Leases", 8),
     ("outage-ends-leases", "Outages", 32),
     ("clean-stop-counts", "Outages", 14),
-    ("departure-reported-once", "Liveness", 62),
+    ("departure-reported-once", "Liveness", 8),
     ("death-counts-for-all", "Bystanders", 9),
     ("unread-response-counts", "Bystanders", 12),
     ("dead-letter-waits-for-poll", "DeadLetters", 15),
@@ -71,6 +71,8 @@ const BROKEN_PROMISES: [(&str, &str, u64); 18] = [
     ("successor-joins-retry", "Retries", 21),
     ("downtime-counts-as-age", "Retention", 105),
     ("slots-start-empty", "Slots", 17),
+    ("limited-counts-as-ready", "Reasons", 76),
+    ("limit-blamed-on-slots", "Reasons", 76),
 ];
 
 /// Whether a seed below `within` reports `violation` with the bug, and passes without it.
@@ -118,6 +120,15 @@ fn brokers_that_decide_alone_break_limits_priorities_and_fairness() {
         // Every 75th seed has a plan with the same limits.
         let (seeds, violation) = ((first..).step_by(75).take(50), format!(" ms: {promise}: "));
         assert!(is_caught_by(&[], "brokers-decide-alone", &violation, seeds), "from {first}");
+    }
+}
+
+#[test]
+fn a_lost_wake_up_breaks_latency_with_auto_with_slots_and_with_a_limit() {
+    for (first, setting) in [(4, "slots: Auto"), (22, "slots: Exact"), (58, "max_rate: Some")] {
+        let has_setting = |seed: &u64| sim(&["--seed", &seed.to_string()]).0.contains(setting);
+        let seeds = (first..200).filter(has_setting);
+        assert!(is_caught_by(&[], "wake-up-lost", " ms: Latency: ", seeds), "with {setting}");
     }
 }
 
