@@ -49,7 +49,7 @@ pub(super) enum Requests {
 }
 
 /// A call whose request is on its way. Dropping it cancels it.
-pub(super) struct Begun {
+pub(super) struct PendingCall {
     response: ResponseFuture,
     requests: SendStream<Bytes>,
 }
@@ -95,12 +95,12 @@ impl Connection {
         message: &impl Message,
         requests: Requests,
         timeout: Duration,
-    ) -> Result<Begun, CallError> {
+    ) -> Result<PendingCall, CallError> {
         let frame = framing::encode(message)?;
         let (response, mut outgoing) = self.start(self.request(path, timeout)).await?;
         // If the server has already ended the call, its response says why.
         let _ended = outgoing.send_data(frame, requests == Requests::One);
-        Ok(Begun { response, requests: outgoing })
+        Ok(PendingCall { response, requests: outgoing })
     }
 
     /// Sends later calls over a new connection, if one can be opened.
@@ -142,7 +142,7 @@ impl Connection {
     }
 }
 
-impl Begun {
+impl PendingCall {
     /// Waits for the headers of the response.
     async fn responses(self) -> Result<Responses, CallError> {
         let (head, body) = self.response.await?.into_parts();

@@ -10,7 +10,7 @@ use super::Inspector;
 use crate::core::ledger::Ledger;
 use crate::core::state::State;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
-use crate::core::state::lite::group::Standing;
+use crate::core::state::lite::group::LiteProgress;
 use crate::core::state::lite::group_state::LiteState;
 use crate::core::state::lite::heads::lite_queue;
 use crate::core::state::lite::{check_bound, check_parent, is_bound, is_parent};
@@ -159,9 +159,9 @@ impl Inspector {
         state: &LiteState,
         ledger: &Ledger,
         name: &str,
-        standing: &Standing,
+        standing: &LiteProgress,
     ) -> Result<LiteLag, BrokerError> {
-        let (open, Standing { head, position, .. }) = (standing.open(ledger), standing);
+        let (open, LiteProgress { head, position, .. }) = (standing.open(ledger), standing);
         let oldest = match open.first() {
             Some(offset) => self.state.store.entries(lite_queue(at.topic), *offset, 1)?,
             None => {

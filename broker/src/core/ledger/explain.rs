@@ -1,7 +1,5 @@
 //! Walks a ledger for a [`Survey`]. It leases nothing, writes nothing and moves no rotation.
 
-use std::ops::Range;
-
 use waybill_protocol::blocked::Blocked;
 
 use super::Ledger;
@@ -10,8 +8,8 @@ use super::types::MessageRef;
 
 /// The side of a work source that only reads: it offers messages in bulk, and in no order.
 pub(in crate::core) trait WorkView {
-    /// Offers all due messages of a queue: rows, lanes and as many others as `unread` is long.
-    fn survey(&self, ledger: &Ledger, survey: &mut Survey<'_>, id: u32, unread: Range<u64>);
+    /// Offers all due messages of a queue: rows, lanes and `unread` others.
+    fn survey(&self, ledger: &Ledger, survey: &mut Survey<'_>, id: u32, unread: u64);
 
     /// Offers a message that is not live, unless it is finished.
     fn survey_one(&self, ledger: &Ledger, survey: &mut Survey<'_>, message: MessageRef);
@@ -33,9 +31,8 @@ impl Ledger {
             if let Some(until_ms) = queue.first_retry_ms() {
                 survey.add_retry_delay(until_ms, resting as u64);
             }
-            let next = queue.progress.next;
             if *id < survey.queues {
-                source.survey(self, survey, *id, next..next.saturating_add(unread(*id)));
+                source.survey(self, survey, *id, unread(*id));
             } else {
                 let due = queue.expired() as u64 + queue.lanes.messages + unread(*id);
                 survey.waiting.add(Blocked::NotReadable, due);

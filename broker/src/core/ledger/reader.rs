@@ -44,9 +44,9 @@ pub trait MessageReader {
     fn property(&mut self, _queue: u32, _offset: u64, _name: &str) -> Option<String> {
         None
     }
-    /// Returns the bytes that reading a message takes; 0 if unknown.
-    fn size(&mut self, _queue: u32, _offset: u64) -> usize {
-        0
+    /// Returns the bytes of a message without reading it, or `None` if it is cancelled or gone.
+    fn size(&mut self, _queue: u32, _offset: u64) -> Option<usize> {
+        Some(0)
     }
     /// Has the queue's new messages indexed by a property as they arrive.
     fn index(&mut self, _queue: u32, _property: &str) {}

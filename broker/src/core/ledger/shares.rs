@@ -12,7 +12,7 @@ use std::ops::Bound;
 use smallvec::SmallVec;
 use waybill_protocol::remoting::share_of;
 
-use super::queue::{Changed, Queue};
+use super::queue::{Queue, QueueChanges};
 use super::reader::MessageReader;
 use super::types::{Fairness, LaneId, NO_GROUP};
 
@@ -194,7 +194,10 @@ impl Shares {
     ) {
         let mut changed = queue.changed.take().unwrap_or_else(|| {
             let rows = queue.iter().map(|(offset, _)| offset).collect();
-            Box::new(Changed { rows, lanes: queue.lanes.iter().map(|(id, _)| id.key).collect() })
+            Box::new(QueueChanges {
+                rows,
+                lanes: queue.lanes.iter().map(|(id, _)| id.key).collect(),
+            })
         });
         let level = if self.settings.has_levels { id } else { 0 };
         let property = self.settings.property;

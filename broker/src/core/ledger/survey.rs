@@ -141,18 +141,24 @@ impl Survey<'_> {
         self.waiting.add(Blocked::RetryDelay { until_ms }, count);
     }
 
-    /// Reads the keys of the first few messages among `offsets`.
-    pub(super) fn sample(&mut self, id: u32, offsets: Range<u64>, property: &str) -> Vec<u64> {
+    /// Returns offset and key of the first few waiting messages among `offsets`.
+    pub(super) fn sample(
+        &mut self,
+        id: u32,
+        offsets: Range<u64>,
+        property: &str,
+    ) -> Vec<(u64, u64)> {
         let queues = self.queues.max(1) as usize;
         let mut keys = Vec::new();
         let mut bytes = 0;
         for offset in offsets.take(SAMPLE_MESSAGES / queues) {
-            bytes += self.reader.size(id, offset);
+            let Some(size) = self.reader.size(id, offset) else { continue };
+            bytes += size;
             if bytes > SAMPLE_BYTES / queues || self.reader.is_waiting() {
                 break;
             }
             let Some(key) = self.reader.key(id, offset, property) else { break };
-            keys.push(key);
+            keys.push((offset, key));
         }
         keys
     }
@@ -166,13 +172,14 @@ impl Survey<'_> {
         &mut self,
         id: u32,
         queue: &Queue,
-        unread: Range<u64>,
+        unread: u64,
         property: &str,
         mut judge: impl FnMut(&mut Self, u64, u64) -> Result<(), Blocked>,
     ) {
         let mut passes = Vec::new();
         let mut reason = None;
-        for (offset, key) in unread.clone().zip(self.sample(id, unread.clone(), property)) {
+        let sample = self.sample(id, queue.progress.next..queue.end, property);
+        for (offset, key) in sample.into_iter().take(unread as usize) {
             let verdict = judge(self, offset, key);
             passes.push(verdict.is_ok());
             if let Err(why) = verdict {
@@ -180,7 +187,7 @@ impl Survey<'_> {
                 reason = Some(why);
             }
         }
-        let others = unread.end - unread.start - passes.len() as u64;
+        let others = unread - passes.len() as u64;
         let mut passing = others;
         if let Some(reason) = reason {
             let later = passes.split_off(passes.len() / 2);

@@ -362,8 +362,12 @@ impl MessageReader for LogCandidates<'_> {
         self.with_property(queue, offset, name, str::to_owned)
     }
 
-    fn size(&mut self, queue: u32, offset: u64) -> usize {
-        self.entry(queue, offset).ok().flatten().map_or(0, |(entry, _)| entry.len as usize)
+    fn size(&mut self, queue: u32, offset: u64) -> Option<usize> {
+        if self.state.notes.len() > 0 && self.is_cancelled(queue, offset) {
+            return None;
+        }
+        let (entry, _) = self.entry(queue, offset).ok()??;
+        Some(entry.len as usize)
     }
 
     fn index(&mut self, queue: u32, property: &str) {

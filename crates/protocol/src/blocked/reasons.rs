@@ -61,20 +61,20 @@ super::row::reasons! {
     }
     KeyLeases { max: u32 } => {
         label: "key_leases",
-        sentence: "the fairness key is at its limit on leases ({max})",
-        remedy: "Wait, or raise it with `waybill group update --max-key-leases`.",
+        sentence: "earlier jobs take up the limit on leases of the fairness key ({max})",
+        remedy: "If workers are idle, raise it with `waybill group update --max-key-leases`.",
         needs_worker: false,
     }
     GroupLeases { max: u32 } => {
         label: "group_leases",
-        sentence: "the group is at its limit on leases ({max})",
-        remedy: "Wait, or raise it with `waybill group update --max-leases`.",
+        sentence: "earlier jobs take up the limit on leases of the group ({max})",
+        remedy: "If workers are idle, raise it with `waybill group update --max-leases`.",
         needs_worker: false,
     }
     GroupRate { per_s: u32 } => {
         label: "group_rate",
-        sentence: "the group is at its limit on deliveries ({per_s} a second)",
-        remedy: "Wait, or raise it with `waybill group update --max-rate`.",
+        sentence: "earlier jobs take up the rate of the group ({per_s} a second)",
+        remedy: "If workers are idle, raise it with `waybill group update --max-rate`.",
         needs_worker: false,
     }
 

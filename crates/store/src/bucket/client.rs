@@ -31,7 +31,7 @@ pub struct Bucket {
     prefix: String,
     /// Whether a put must fail rather than risk overwriting an object.
     must_fence: bool,
-    learnt: Arc<Mutex<Learnt>>,
+    learnt: Arc<Mutex<BucketTraits>>,
 }
 
 struct Shared {
@@ -50,7 +50,7 @@ struct LoadedConnection {
 
 /// What the responses to puts have shown about the bucket.
 #[derive(Debug, Clone, Copy, Default)]
-struct Learnt {
+struct BucketTraits {
     style: PutStyle,
     is_versioned: bool,
 }
@@ -87,7 +87,7 @@ impl Bucket {
     /// Returns what an operator should know about the bucket, as far as its puts have shown it.
     #[must_use]
     pub fn remarks(&self) -> Vec<&'static str> {
-        let Learnt { style, is_versioned } = *self.learnt.lock();
+        let BucketTraits { style, is_versioned } = *self.learnt.lock();
         let remarks = [
             (
                 is_versioned,

@@ -188,7 +188,7 @@ fn a_group_with_fair_shares_shows_its_busiest_keys_and_what_they_wait_for() {
     shop.send("--body one --property tenant=acme");
     shop.send("--body two --property tenant=acme");
     assert_eq!(shop.receive("").len(), 1);
-    let cell = "data-label=\"Waits because\">the fairness key is at its limit on leases (1)";
+    let cell = "data-label=\"Waits because\">earlier jobs take up the limit on leases of the fairness key (1)";
     shop.browser.wait_for("/group?group=billing", cell).has(&["acme"]);
 }
 

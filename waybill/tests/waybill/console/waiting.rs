@@ -7,7 +7,7 @@ use tokio::runtime::Runtime;
 use waybill_broker::Peer;
 use waybill_ops::clock::{ManualClock, now_ms};
 use waybill_protocol::blocked::{Blocked, Waiting};
-use waybill_protocol::remoting::codes::{request, response};
+use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{Command, HOLDER_DIED_WITH};
 
 use super::rig::{Browser, Console};
@@ -243,4 +243,17 @@ fn slots_and_limits_count_the_jobs_of_all_brokers() {
             assert_eq!(messages[broker]["waitingIn"][label]["reason"], label, "{messages}");
         }
     }
+}
+
+#[test]
+fn a_cancelled_job_keeps_no_other_waiting() {
+    let rig = Rig::start("a");
+    rig.fill("g", "--orderly", "__SHARDINGKEY\u{1}one\u{2}");
+    let reason = |id: &str| {
+        let message = rig.run(&format!("message describe --topic g --id {id} --output json"));
+        message.json()[0]["waitingIn"]["g"]["reason"].take()
+    };
+    assert_eq!(reason("J1"), "message_group");
+    assert_eq!(rig.call(own::CANCEL_MESSAGE, "g", "messageId=J0").code, response::SUCCESS);
+    assert_eq!([reason("J1"), reason("J2")], ["no_consumer", "message_group"]);
 }

@@ -27,9 +27,9 @@ const KNOWN_MAX: usize = 12;
 ///
 /// Each is given by its distance from the one before, and the first one is at the lane's `from`.
 #[derive(Clone, Debug, Default)]
-struct Known(SmallVec<[u16; KNOWN_MAX]>);
+struct KnownOffsets(SmallVec<[u16; KNOWN_MAX]>);
 
-impl Known {
+impl KnownOffsets {
     fn first() -> Self {
         Self(smallvec::smallvec![0])
     }
@@ -57,7 +57,7 @@ pub(in crate::core::ledger) struct Lanes {
     /// `None` without lanes.
     property: Option<PropertyName>,
     stored_property: Option<PropertyName>,
-    by_id: BTreeMap<LaneId, (Lane, Known)>,
+    by_id: BTreeMap<LaneId, (Lane, KnownOffsets)>,
     by_offset: BTreeSet<(u64, LaneId)>,
     pub(in crate::core::ledger) messages: u64,
     /// The lanes that have changed, and whether they have a row.
@@ -175,7 +175,7 @@ impl Queue {
                 known.push(lane.from, lane.last, more.from);
                 (Lane { last: more.last, count: lane.count + more.count, ..*lane }, known)
             }
-            None => (more, Known::first()),
+            None => (more, KnownOffsets::first()),
         };
         self.set_lane(id, Some(extended));
     }
@@ -209,15 +209,17 @@ impl Queue {
         };
         let (from, known) = match found {
             NextOfKey::At(first, following) => {
-                let mut known = Known::first();
+                let mut known = KnownOffsets::first();
                 following.into_iter().fold(first, |previous, next| {
                     known.push(first, previous, next);
                     next
                 });
                 (first, known)
             }
-            NextOfKey::NotBefore(offset) if offset >= lane.last => (lane.last, Known::first()),
-            NextOfKey::NotBefore(offset) => (offset.max(lane.from), Known::default()),
+            NextOfKey::NotBefore(offset) if offset >= lane.last => {
+                (lane.last, KnownOffsets::first())
+            }
+            NextOfKey::NotBefore(offset) => (offset.max(lane.from), KnownOffsets::default()),
         };
         let head = (!known.0.is_empty()).then_some(from);
         self.set_lane(id, Some((starting_at(lane, from), known)));
@@ -280,14 +282,14 @@ impl Queue {
         while let Some((_, id)) = self.lanes.lowest().filter(|(from, _)| *from < min) {
             let rest = self.lanes.get(id).filter(|lane| lane.last >= min).map(|lane| {
                 let count = share_from(lane, min).max(1);
-                (Lane { from: min, count, ..*lane }, Known::default())
+                (Lane { from: min, count, ..*lane }, KnownOffsets::default())
             });
             self.set_lane(id, rest);
         }
         self.lanes.flush(queue, changes);
     }
 
-    fn set_lane(&mut self, id: LaneId, new: Option<(Lane, Known)>) {
+    fn set_lane(&mut self, id: LaneId, new: Option<(Lane, KnownOffsets)>) {
         let is_by_group = self.lanes.are_by(SHARDING_KEY);
         let lanes = &mut self.lanes;
         let (new, old) = match new {
@@ -344,7 +346,7 @@ impl Ledger {
                     if queue.lanes.stored_property.is_some() && lane.last < queue.progress.next =>
                 {
                     queue.lanes.property = queue.lanes.stored_property;
-                    queue.set_lane(lane_id, Some((lane, Known::default())));
+                    queue.set_lane(lane_id, Some((lane, KnownOffsets::default())));
                     queue.lanes.dirty.clear();
                 }
                 (None, LaneRow::Property(_)) => void.push(LedgerChange::LaneProperty(id, None)),

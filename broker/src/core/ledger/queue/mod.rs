@@ -23,12 +23,12 @@ const DEFERRED_ROWS_MAX: usize = 4_096;
 
 /// The rows and lanes of a queue that have changed since the shares last looked.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Changed {
+pub(super) struct QueueChanges {
     pub(super) rows: BTreeSet<u64>,
     pub(super) lanes: BTreeSet<u64>,
 }
 
-impl Changed {
+impl QueueChanges {
     #[inline(never)]
     pub(super) fn note_row(&mut self, offset: u64) {
         self.rows.insert(offset);
@@ -57,7 +57,7 @@ pub(in crate::core) struct Queue {
     /// Unread messages below this offset are read one by one to learn their keys.
     pub(super) no_jump_before: u64,
     /// Kept while the ledger has fair shares.
-    pub(super) changed: Option<Box<Changed>>,
+    pub(super) changed: Option<Box<QueueChanges>>,
     /// The offsets of the rows that ended since a lite group last asked.
     pub(super) ended: Option<Vec<u64>>,
     open: BTreeMap<u64, Lease>,

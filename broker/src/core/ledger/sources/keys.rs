@@ -97,7 +97,7 @@ impl WorkSource for KeySource {
 }
 
 impl WorkView for KeySource {
-    fn survey(&self, ledger: &Ledger, survey: &mut Survey<'_>, id: u32, unread: Range<u64>) {
+    fn survey(&self, ledger: &Ledger, survey: &mut Survey<'_>, id: u32, unread: u64) {
         let (Some(shares), Some(queue)) = (&ledger.shares, ledger.queues.get(&id)) else { return };
         let with_leases = |key| KeyLeases { key, here: shares.leases(key) };
         for (offset, lease) in queue.due_rows() {
@@ -106,7 +106,7 @@ impl WorkView for KeySource {
         }
         if shares.settings.max_leases.is_none() || queue.is_claimed() {
             // Keys make no difference, so their number need not cost anything.
-            let count = queue.lanes.messages + (unread.end - unread.start);
+            let count = queue.lanes.messages + unread;
             return survey.offer(queue, Candidate::Unread, count);
         }
         let property = shares.settings.property.as_str();

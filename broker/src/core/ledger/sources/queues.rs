@@ -78,7 +78,7 @@ impl WorkSource for QueueSource {
 }
 
 impl WorkView for QueueSource {
-    fn survey(&self, ledger: &Ledger, survey: &mut Survey<'_>, id: u32, unread: Range<u64>) {
+    fn survey(&self, ledger: &Ledger, survey: &mut Survey<'_>, id: u32, unread: u64) {
         let Some(queue) = ledger.queues.get(&id) else { return };
         survey.offer(queue, Candidate::Unread, queue.unordered_lane_messages());
         // Pulls know no message groups.
@@ -86,7 +86,7 @@ impl WorkView for QueueSource {
             for (_, lease) in queue.due_rows() {
                 survey.offer(queue, Candidate::Row(lease), 1);
             }
-            let count = queue.ordered_lane_messages() + (unread.end - unread.start);
+            let count = queue.ordered_lane_messages() + unread;
             return survey.offer(queue, Candidate::Unread, count);
         };
         // The messages of a group run one after the other, even if one pop delivers several.
@@ -137,7 +137,8 @@ fn has_predecessor(survey: &mut Survey<'_>, queue: &Queue, message: MessageRef) 
     let Some(name) = survey.reader.key(id, offset, SHARDING_KEY) else { return false };
     let usual = survey.reader.message_group(id, offset).unwrap_or(NO_GROUP);
     let Some(order_group) = order.number_of(usual, name) else {
-        return survey.sample(id, queue.progress.next..offset, SHARDING_KEY).contains(&name);
+        let earlier = survey.sample(id, queue.progress.next..offset, SHARDING_KEY);
+        return earlier.iter().any(|(_, other)| *other == name);
     };
     let lane = queue.lanes.get(LaneId { order_group, key: name });
     order.rows(order_group) > 0 || lane.is_some_and(|lane| lane.from < offset)

@@ -12,7 +12,7 @@ use crate::core::ledger::{
 use crate::core::state::State;
 use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::group_topic::max_attempts;
-use crate::core::state::lite::group::Standing;
+use crate::core::state::lite::group::LiteProgress;
 use crate::core::state::lite::group_state::{LiteState, is_blocked};
 use crate::core::state::lite::readers::{Name, Subscription};
 use crate::error::BrokerError;
@@ -143,7 +143,7 @@ impl<'a> LiteSource<'a> {
         &mut self,
         ledger: &mut Ledger,
         picker: &mut Picker<'_>,
-        standing: &Standing,
+        standing: &LiteProgress,
     ) -> Visit {
         let queue = ledger.lite_queue();
         let granted_before = picker.granted();
@@ -175,7 +175,7 @@ impl<'a> LiteSource<'a> {
         ledger: &mut Ledger,
         picker: &mut Picker<'_>,
         name: &Name,
-        Standing { head, position, .. }: Standing,
+        LiteProgress { head, position, .. }: LiteProgress,
     ) -> Result<Visit, StoreError> {
         let queue = ledger.lite_queue();
         // Asked before the index is searched, and again for each message.

@@ -1,14 +1,12 @@
 //! Offers the waiting messages of a lite group to a survey. One of each lite topic could run.
 
-use std::ops::Range;
-
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::message::properties::LITE_TOPIC;
 
 use crate::core::ledger::{Candidate, LITE_QUEUE, Ledger, MessageRef, Survey, WorkView};
 use crate::core::state::State;
 use crate::core::state::candidates::ResolvedPop;
-use crate::core::state::lite::group::{COUNTED_MAX, Standing};
+use crate::core::state::lite::group::{COUNTED_MAX, LiteProgress};
 use crate::core::state::lite::group_state::LiteState;
 
 /// A lite group's state, for reading only.
@@ -19,9 +17,8 @@ pub(in crate::core::receive) struct LiteView<'a> {
 }
 
 impl WorkView for LiteView<'_> {
-    fn survey(&self, ledger: &Ledger, survey: &mut Survey<'_>, id: u32, unread: Range<u64>) {
+    fn survey(&self, ledger: &Ledger, survey: &mut Survey<'_>, id: u32, mut unread: u64) {
         let Some(queue) = ledger.queue(id).filter(|_| id == LITE_QUEUE) else { return };
-        let mut unread = unread.end - unread.start;
         let mut rows = queue.expired() as u64;
         let names = State::active_names(self.lite);
         for name in names.iter().take(COUNTED_MAX) {
@@ -78,7 +75,7 @@ impl WorkView for LiteView<'_> {
 }
 
 impl LiteView<'_> {
-    fn standing(&self, name: &str) -> Option<Standing> {
+    fn standing(&self, name: &str) -> Option<LiteProgress> {
         // An unreadable index fails the store, which is reported elsewhere.
         self.state.standing(&self.resolved.group_topic, self.lite, name).ok()?
     }

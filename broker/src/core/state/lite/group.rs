@@ -22,14 +22,14 @@ const SWEEP_PAGE: usize = 256;
 pub(in crate::core) const COUNTED_MAX: usize = 2_048;
 
 /// A lite topic as one group sees it.
-pub(in crate::core) struct Standing {
+pub(in crate::core) struct LiteProgress {
     pub(in crate::core) head: Head,
     pub(in crate::core) position: Position,
     /// Whether the group has ever received from it or chosen a start.
     pub(in crate::core) has_position: bool,
 }
 
-impl Standing {
+impl LiteProgress {
     pub(in crate::core) fn has_unread(&self) -> bool {
         self.position.next.parent <= self.head.last
     }
@@ -142,7 +142,7 @@ impl State {
         at: &GroupTopic,
         state: &LiteState,
         name: &str,
-    ) -> Result<Option<Standing>, BrokerError> {
+    ) -> Result<Option<LiteProgress>, BrokerError> {
         let head = self.head(at.topic, name)?;
         head.map(|head| self.standing_in(at, state, name, head)).transpose()
     }
@@ -153,7 +153,7 @@ impl State {
         state: &LiteState,
         name: &str,
         head: Head,
-    ) -> Result<Standing, BrokerError> {
+    ) -> Result<LiteProgress, BrokerError> {
         let stored = match state.unwritten.get(name) {
             Some((_, position)) => Some(position.clone()),
             None => self
@@ -165,7 +165,7 @@ impl State {
         let stored = stored.filter(|position| position.first == head.first);
         let has_position = stored.is_some();
         let position = stored.unwrap_or_else(|| Position::at(&head, head.start()));
-        Ok(Standing { head, position, has_position })
+        Ok(LiteProgress { head, position, has_position })
     }
 
     /// Returns the number of retained messages that the group has never received.
@@ -173,9 +173,9 @@ impl State {
         &self,
         topic: u32,
         name: &str,
-        standing: &Standing,
+        standing: &LiteProgress,
     ) -> u64 {
-        let Standing { head, position, .. } = standing;
+        let LiteProgress { head, position, .. } = standing;
         let next = self.retained_from(topic, name, head, position.next).unwrap_or(position.next);
         if next.parent > head.last { 0 } else { head.count.saturating_sub(next.offset).max(1) }
     }
