@@ -15,7 +15,7 @@ super::row::reasons! {
     RetryDelay { until_ms: i64 } => {
         label: "retry_delay",
         sentence: "the delay before a retry has not ended",
-        remedy: "Wait, or shorten later delays with `waybill group update --retry-delays`.",
+        remedy: "Wait, or shorten later delays: `waybill group update GROUP --retry-delays DELAYS`.",
         needs_worker: false,
         until: until_ms,
     }
@@ -36,7 +36,7 @@ super::row::reasons! {
     Paused => {
         label: "paused",
         sentence: "the group is paused",
-        remedy: "Resume it with `waybill group resume`.",
+        remedy: "Resume it with `waybill group resume GROUP`.",
         needs_worker: false,
     }
     NotReadable => {
@@ -62,19 +62,19 @@ super::row::reasons! {
     KeyLeases { max: u32 } => {
         label: "key_leases",
         sentence: "earlier jobs take up the limit on leases of the fairness key ({max})",
-        remedy: "If workers are idle, raise it with `waybill group update --max-key-leases`.",
+        remedy: "If workers are idle, raise it: `waybill group update GROUP --max-key-leases N`.",
         needs_worker: false,
     }
     GroupLeases { max: u32 } => {
         label: "group_leases",
         sentence: "earlier jobs take up the limit on leases of the group ({max})",
-        remedy: "If workers are idle, raise it with `waybill group update --max-leases`.",
+        remedy: "If workers are idle, raise it: `waybill group update GROUP --max-leases N`.",
         needs_worker: false,
     }
     GroupRate { per_s: u32 } => {
         label: "group_rate",
         sentence: "earlier jobs take up the rate of the group ({per_s} a second)",
-        remedy: "If workers are idle, raise it with `waybill group update --max-rate`.",
+        remedy: "If workers are idle, raise it: `waybill group update GROUP --max-rate N`.",
         needs_worker: false,
     }
 
@@ -95,7 +95,7 @@ super::row::reasons! {
     Slots { busy: u32 } => {
         label: "slots",
         sentence: "all slots are busy ({busy})",
-        remedy: "Start more workers, or give each more with `waybill group update --slots`.",
+        remedy: "Start more workers, or raise their concurrency and any `--slots` of the group.",
         needs_worker: true,
     }
 }
