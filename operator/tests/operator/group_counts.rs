@@ -23,6 +23,7 @@ async fn receive(broker: &TestBroker) {
     let pop = Pop {
         group: "Billing".into(),
         topic: "orders".into(),
+        is_lite: false,
         queue_id: -1,
         max: 1,
         invisible_ms: 600_000,

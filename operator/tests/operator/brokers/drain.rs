@@ -80,6 +80,7 @@ impl DrainRig {
         let pop = Pop {
             group: "g".into(),
             topic: "t".into(),
+            is_lite: false,
             queue_id: -1,
             max: 32,
             invisible_ms: 600_000,

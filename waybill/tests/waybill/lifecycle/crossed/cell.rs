@@ -97,7 +97,7 @@ impl Cell {
         let attributes = Some(format!("+message.type={message_type}"));
         CreateTopicRequestHeader {
             attributes,
-            ..CreateTopicRequestHeader::new(&self.name(), queues)
+            ..CreateTopicRequestHeader::new(self.name(), queues)
         }
     }
 
