@@ -391,8 +391,8 @@ impl Ledger {
 
     /// Counts messages by state, in every queue ever read and in the first `queues`.
     ///
-    /// A queue that was never read counts from its start. `bounds` is as in [`MessageReader::bounds`].
-    /// Scans every open row.
+    /// A queue that was never read counts from its start. `bounds` is as in
+    /// [`MessageReader::bounds`]. Scans every open row.
     pub fn counts(
         &mut self,
         now_ms: i64,

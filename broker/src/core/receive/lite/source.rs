@@ -1,4 +1,4 @@
-//! The work source of a lite group: its names that may have work, each in the order of its position.
+//! The work source of a lite group: its names that may have work, each from its position on.
 
 use std::ops::Range;
 

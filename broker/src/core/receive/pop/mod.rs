@@ -47,11 +47,13 @@ impl Receiver {
     /// to wait, [`BrokerError::PollingFull`] if too many polls are waiting, or the request is
     /// invalid.
     pub async fn pop(&self, pop: &Pop, gone: &CancellationToken) -> Result<PopAnswer, BrokerError> {
-        if self.state.now() > pop.end_ms().saturating_add(limits::POP_LATE_MS) {
+        let now_ms = self.state.now();
+        let end_ms = pop.end_ms(now_ms);
+        if now_ms > end_ms.saturating_add(limits::POP_LATE_MS) {
             return Err(BrokerError::PollingTimeout);
         }
         let mut poll = PopPoll::new(self, pop, Mode::Lease);
-        let outcome = self.poll(&mut poll, pop.end_ms(), gone).await?;
+        let outcome = self.poll(&mut poll, end_ms, gone).await?;
         let (pick, resolved) = match (outcome, poll.resolved) {
             (PollOutcome::Found(pick), Some(resolved)) => (pick, resolved),
             (PollOutcome::Empty(Some(reason)), _) => return Err(BrokerError::Blocked(reason)),
@@ -74,7 +76,7 @@ impl Receiver {
     /// The request is invalid.
     pub async fn notice(&self, pop: &Pop, gone: &CancellationToken) -> Result<Notice, BrokerError> {
         let mut poll = PopPoll::new(self, pop, Mode::Notify);
-        match self.poll(&mut poll, pop.end_ms(), gone).await {
+        match self.poll(&mut poll, pop.end_ms(self.state.now()), gone).await {
             Ok(PollOutcome::Found(_)) => Ok(Notice::Messages),
             Ok(PollOutcome::Empty(_) | PollOutcome::Stopping) => Ok(Notice::Nothing),
             Err(BrokerError::PollingFull(_)) => Ok(Notice::Full),

@@ -54,9 +54,9 @@ pub struct Pop {
 }
 
 impl Pop {
-    /// Returns the lease time at which the poll ends.
-    pub(super) fn end_ms(&self) -> i64 {
-        self.born_ms.saturating_add(self.poll_ms.max(0))
+    /// Returns the lease time at which the poll ends. It waits no longer than `poll_ms` from now.
+    pub(super) fn end_ms(&self, now_ms: i64) -> i64 {
+        self.born_ms.min(now_ms).saturating_add(self.poll_ms.max(0))
     }
 
     /// Returns the queue, if the request reads only one.
