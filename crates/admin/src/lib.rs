@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod config;
 pub mod drain;
 pub mod groups;
+pub mod jobs;
 pub mod leases;
 pub mod logs;
 pub mod messages;

@@ -7,6 +7,7 @@ pub mod filter;
 pub mod group_settings;
 pub mod grpc;
 pub mod handle;
+pub mod job;
 pub mod lite;
 pub mod message;
 pub mod names;

@@ -81,6 +81,13 @@ pub struct ConsumerGroupSpec {
         inner(length(min = 1, max = 127), regex(pattern = r"^[A-Za-z0-9_%|-]+$"))
     )]
     pub topics: Vec<String>,
+    /// Whether each end of a job, with its result, becomes a message in the topic `%RESULT%GROUP`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub results: Option<bool>,
+    /// Whether deliveries have the property `WAYBILL_DELIVERY`, with which a worker on any client
+    /// can report over HTTP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delivery_token: Option<bool>,
     /// The Deployment that runs the group's workers. The operator raises the deletion cost of its
     /// busy pods, so that a scale-down removes idle ones first.
     #[serde(default, skip_serializing_if = "Option::is_none")]

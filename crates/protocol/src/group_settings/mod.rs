@@ -123,6 +123,27 @@ settings! {
         absent: Absent::Means("none; those that it has read count"),
     }
 
+    /// Whether each end of a job, with its result, becomes a message in the topic %RESULT%GROUP
+    RESULTS {
+        key: "waybill.results",
+        option: "results",
+        field: "results",
+        label: "results",
+        kind: Kind::Switch,
+        absent: Absent::Means("off"),
+    }
+
+    /// Whether deliveries have the property WAYBILL_DELIVERY, with which a worker on any client
+    /// can report over HTTP
+    DELIVERY_TOKEN {
+        key: "waybill.delivery.token",
+        option: "delivery-token",
+        field: "deliveryToken",
+        label: "delivery token",
+        kind: Kind::Switch,
+        absent: Absent::Means("off"),
+    }
+
     /// Whether sidecars renew the leases of push consumers (on) or lease messages for the whole
     /// consume timeout (off)
     RENEW {

@@ -250,6 +250,14 @@ requests! {
     BATCH_CHANGE_MESSAGE_INVISIBLETIME: SuperUser,    Never,       Read,    [];
     /// Marks renewed leases as received by their client. Body: `ConfirmedDeliveries`.
     CONFIRM_DELIVERIES = 200920:      SuperUser,    Never,       Read,    [];
+    /// Applies the reports of workers. Header: consumerGroup, topic. Body: `ReportBatch`.
+    /// Response: `ReportAnswers`.
+    REPORT_JOBS = 200971:             Consume,      Never,       Read,    [];
+    /// Returns a `JobStatus`, or QUERY_NOT_FOUND. Header: consumerGroup, topic, and messageId or
+    /// key; optionally waitMs.
+    JOB_STATUS = 200972:              Consume,      Never,       Read,    [polls];
+    /// Returns a `JobList`. Header: consumerGroup, state, max; optionally topic.
+    LIST_JOBS = 200973:               SuperUser,    Never,       Read,    [];
     /// Stores why a delivery failed. Header: consumerGroup, topic, queueId, offset, popTime.
     /// Body: the text.
     NOTE_ERROR = 200976:              SuperUser,    Never,       Read,    [];
