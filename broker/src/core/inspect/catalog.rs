@@ -120,6 +120,7 @@ impl Inspector {
             max_attempts,
             ordered,
             slots: Slots::of(&group.config.attributes).to_string(),
+            slots_advice: None,
             attributes: group.config.attributes.clone(),
             clients,
             jobs: Vec::new(),

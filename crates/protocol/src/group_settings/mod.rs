@@ -33,8 +33,8 @@ macro_rules! settings {
 }
 
 settings! {
-    /// Messages that one consumer may have at once; auto is as many as a push consumer can begin
-    /// soon
+    /// Messages that one consumer may have at once; auto guesses a push consumer's threads, and
+    /// a number is better for long jobs
     SLOTS {
         key: "waybill.slots",
         option: "slots",

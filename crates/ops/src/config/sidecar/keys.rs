@@ -185,6 +185,9 @@ keys! {
     /// Maximum number of messages per receive.
     grpc_client_consumer_long_polling_batch_size: i64 =
         "grpcClientConsumerLongPollingBatchSize", 32, Number(1, 32), "", Dynamic;
+    /// Jobs that each push or POP consumer of this sidecar runs at once. It gets that many slots,
+    /// or its group's number if that is lower. 0: unknown.
+    consumer_concurrency: i64 = "consumerConcurrency", 0, Number(0, 65_535), "", Dynamic;
     /// A long poll ends this long before the call's deadline, so the response arrives in time.
     long_polling_reserve_time_ms: i64 =
         "longPollingReserveTimeInMillis", 100, Number(0, 10 * SECOND), "ms", Dynamic;

@@ -254,6 +254,9 @@ bodies! {
         ordered: bool,
         /// The group's [`Slots`](super::Slots); empty from a broker that has none.
         slots: String,
+        /// Why the group needs a number of slots, if it does, and how to set one.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        slots_advice: Option<String>,
         /// All its settings. A summary leaves them out, and so does an older broker.
         #[serde(skip_serializing_if = "Option::is_none")]
         config: Option<SubscriptionGroupConfig>,

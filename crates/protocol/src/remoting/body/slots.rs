@@ -6,6 +6,8 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use super::overrides::{OverrideError, SLOTS};
+use crate::group_settings::{self as settings, Setting};
+use crate::remoting::Command;
 
 /// The range of [`Slots::Exact`].
 pub const SLOTS_RANGE: RangeInclusive<usize> = 1..=100_000;
@@ -51,7 +53,7 @@ impl FromStr for Slots {
             ("unlimited", _) => Ok(Self::Unlimited),
             ("auto", _) => Ok(Self::Auto),
             (_, Ok(number)) if SLOTS_RANGE.contains(&number) => Ok(Self::Exact(number)),
-            _ => Err(crate::group_settings::SLOTS.rejection(text)),
+            _ => Err(settings::SLOTS.rejection(text)),
         }
     }
 }
@@ -63,5 +65,90 @@ impl fmt::Display for Slots {
             Self::Auto => formatter.write_str("auto"),
             Self::Exact(number) => number.fmt(formatter),
         }
+    }
+}
+
+/// Ext field of the response to a pop under `auto`: an [`Opening::word`].
+pub const SLOT_OPENING: &str = "slotOpening";
+/// Ext field of COUNT_MESSAGES: `true` if an autoscaler of the group's workers asks.
+pub const FOR_SCALER: &str = "forScaler";
+
+/// How far `auto` may go beyond the threads that a consumer has proved. Its broker decides.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Opening {
+    /// The group has a [`BufferHarm`], or the broker does not say.
+    #[default]
+    Cautious,
+    /// Other members may be free.
+    Shared,
+    /// The consumer is the group's only member.
+    Alone,
+}
+
+impl Opening {
+    /// Returns the value of [`SLOT_OPENING`].
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Cautious => "cautious",
+            Self::Shared => "shared",
+            Self::Alone => "alone",
+        }
+    }
+
+    /// Reads the response to a pop.
+    #[must_use]
+    pub fn of(response: &Command) -> Self {
+        match response.ext.get(SLOT_OPENING) {
+            Some("shared") => Self::Shared,
+            Some("alone") => Self::Alone,
+            _ => Self::Cautious,
+        }
+    }
+}
+
+/// A feature that jobs in a consumer's buffer escape, so that its group needs a number of slots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BufferHarm {
+    /// The group has a rate.
+    Rate,
+    /// It reads a topic with priorities.
+    Priorities,
+    /// It has fair shares.
+    FairShares,
+    /// An autoscaler adds workers.
+    Scaling,
+}
+
+impl BufferHarm {
+    /// Returns the harm that a group's attributes alone show.
+    #[must_use]
+    pub fn of(attributes: &BTreeMap<String, String>) -> Option<Self> {
+        let has = |setting: &Setting| attributes.contains_key(setting.key);
+        if has(&settings::MAX_RATE) {
+            Some(Self::Rate)
+        } else if has(&settings::FAIRNESS_KEY) {
+            Some(Self::FairShares)
+        } else if has(&settings::PRIORITY_FACTOR) {
+            Some(Self::Priorities)
+        } else {
+            None
+        }
+    }
+
+    /// Says why the group needs a number, and how to give it one.
+    #[must_use]
+    pub fn advice(self, group: &str) -> String {
+        let effect = match self {
+            Self::Rate => "can begin faster than the rate allows",
+            Self::Priorities => "run before more urgent ones",
+            Self::FairShares => "run before those of other keys",
+            Self::Scaling => "cannot move to the workers that scaling adds",
+        };
+        format!(
+            "{group} needs a number of slots: jobs in a push consumer's buffer {effect}. Unless \
+             its workers state their concurrency, run `waybill group update '{group}' --slots N` \
+             or set spec.limits.slots, with N the threads of one worker"
+        )
     }
 }
