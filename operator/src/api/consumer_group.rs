@@ -243,10 +243,11 @@ pub struct GroupLimits {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = settings::MAX_LEASES.least(), max = settings::MAX_LEASES.most()))]
     pub max_leases: Option<i64>,
-    /// Deliveries per second at most, including retries, over all brokers.
+    /// Deliveries at most, including retries, over all brokers: a number per second, or a rate
+    /// such as `30/m` or `100/h`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = settings::MAX_RATE.least(), max = settings::MAX_RATE.most()))]
-    pub max_rate: Option<i64>,
+    #[schemars(schema_with = "rate_schema")]
+    pub max_rate: Option<IntOrString>,
 }
 
 /// Fair shares: the next free slot goes to the key that has the fewest leases.
@@ -265,6 +266,21 @@ pub struct Fairness {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = settings::MAX_KEY_LEASES.least(), max = settings::MAX_KEY_LEASES.most()))]
     pub max_leases: Option<i64>,
+    /// Deliveries of one value at most: a number per second, or a rate such as `30/m` or `100/h`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "rate_schema")]
+    pub max_rate: Option<IntOrString>,
+}
+
+fn rate_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+    // The range applies to a number, and the pattern to a text.
+    schemars::json_schema!({
+        "x-kubernetes-int-or-string": true,
+        "nullable": true,
+        "minimum": settings::MAX_RATE.least(),
+        "maximum": settings::MAX_RATE.most(),
+        "pattern": "^([1-9][0-9]{0,5}|1000000)(/[smh])?$",
+    })
 }
 
 fn slots_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {

@@ -94,7 +94,7 @@ fn every_setting_of_a_group_is_a_field_with_its_type_and_range() {
         let fits = match setting.kind {
             Kind::Switch => field["type"] == "boolean",
             Kind::Number(..) | Kind::Millis(..) => field["type"] == "integer" && has_range,
-            Kind::Slots => field["x-kubernetes-int-or-string"] == true,
+            Kind::Slots | Kind::Rate => field["x-kubernetes-int-or-string"] == true,
             Kind::Text(_) => field["type"] == "string",
             Kind::List(..) => field["type"] == "array",
         };

@@ -54,7 +54,7 @@ impl Ledger {
         let Some(shares) = &self.shares else { return Vec::new() };
         let keys = shares.ready(level).take(OFFERED_KEYS_MAX).filter_map(|(_, key)| {
             let share = shares.get(key)?;
-            Some(WaitingKey { key, weight: share.weight, is_new: share.is_new })
+            Some(WaitingKey { key, weight: share.weight, is_new: share.is_new, oldest: None })
         });
         keys.collect()
     }

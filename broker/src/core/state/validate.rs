@@ -55,8 +55,12 @@ pub(in crate::core) fn group(config: &SubscriptionGroupConfig) -> Result<(), Bro
 fn fairness(config: &SubscriptionGroupConfig) -> Result<(), BrokerError> {
     let (key, has) =
         (group_settings::FAIRNESS_KEY.key, |key: &str| config.attributes.contains_key(key));
-    let mut dependants =
-        [group_settings::FAIRNESS_WEIGHTS.key, group_settings::MAX_KEY_LEASES.key].into_iter();
+    let mut dependants = [
+        group_settings::FAIRNESS_WEIGHTS.key,
+        group_settings::MAX_KEY_LEASES.key,
+        group_settings::MAX_KEY_RATE.key,
+    ]
+    .into_iter();
     let problem = match dependants.find(|dependant| has(dependant)) {
         _ if has(key) && config.consume_message_orderly => format!(
             "{key} is set in an ordered group, whose message groups take turns already; remove it"

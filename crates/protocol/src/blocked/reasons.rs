@@ -65,6 +65,12 @@ super::row::reasons! {
         remedy: "If workers are idle, raise it: `waybill group update GROUP --max-key-leases N`.",
         needs_worker: false,
     }
+    KeyRate => {
+        label: "key_rate",
+        sentence: "earlier jobs take up the rate of the fairness key",
+        remedy: "If workers are idle, raise it: `waybill group update GROUP --max-key-rate N`.",
+        needs_worker: false,
+    }
     GroupLeases { max: u32 } => {
         label: "group_leases",
         sentence: "earlier jobs take up the limit on leases of the group ({max})",
@@ -97,5 +103,15 @@ super::row::reasons! {
         sentence: "all slots are busy ({busy})",
         remedy: "Start more workers, or raise their concurrency and any `--slots` of the group.",
         needs_worker: true,
+    }
+}
+
+impl Blocked {
+    /// Returns `group_rate` for a rate that [`Blocked::GroupRate`] cannot express.
+    #[must_use]
+    pub fn slow_rate(rate: crate::remoting::Rate) -> Self {
+        let mut texts = WireReason::from(Self::GroupRate { per_s: 0 }).texts;
+        texts.sentence = texts.sentence.replace("0 a second", &rate.to_string());
+        Self::Other(Box::new(texts))
     }
 }

@@ -54,13 +54,13 @@ settings! {
         absent: Absent::Means("no limit"),
     }
 
-    /// Messages that the group gets per second at most, including retries
+    /// Messages that the group gets per second, minute or hour at most, including retries
     MAX_RATE {
         key: "waybill.max.rate",
         option: "max-rate",
         field: "limits.maxRate",
-        label: "deliveries per second at most",
-        kind: Kind::Number(1, 1_000_000),
+        label: "rate of deliveries at most",
+        kind: Kind::Rate,
         absent: Absent::Means("no limit"),
     }
 
@@ -110,6 +110,17 @@ settings! {
         field: "fairness.maxLeases",
         label: "leases per fairness key at most",
         kind: Kind::Number(1, 1_000_000),
+        absent: Absent::Means("no limit"),
+    }
+
+    /// Messages of one value of the fairness key that the group gets per second, minute or hour at
+    /// most, including retries
+    MAX_KEY_RATE {
+        key: "waybill.fairness.max.rate",
+        option: "max-key-rate",
+        field: "fairness.maxRate",
+        label: "rate per fairness key at most",
+        kind: Kind::Rate,
         absent: Absent::Means("no limit"),
     }
 

@@ -1,7 +1,7 @@
 //! One row of the table of settings: its names, and the values that it takes.
 
 use super::Attributes;
-use crate::remoting::{OverrideError, SLOTS_RANGE, Slots};
+use crate::remoting::{OverrideError, Rate, SLOTS_RANGE, Slots};
 
 /// Separates the items of a list in an attribute. `mqadmin` separates attributes with commas.
 pub const LIST_SEPARATOR: &str = ";";
@@ -36,6 +36,8 @@ pub enum Kind {
     Millis(i64, i64),
     /// A value of [`Slots`].
     Slots,
+    /// A value of [`Rate`].
+    Rate,
     /// A text of some form.
     Text(Form),
     /// At least one and at most this many items of some form, with [`LIST_SEPARATOR`] between them.
@@ -71,13 +73,21 @@ impl Setting {
     /// Returns the lower end of a number's or a duration's range, and 0 for other kinds.
     #[must_use]
     pub const fn least(&self) -> i64 {
-        if let Kind::Number(least, _) | Kind::Millis(least, _) = self.kind { least } else { 0 }
+        match self.kind {
+            Kind::Number(least, _) | Kind::Millis(least, _) => least,
+            Kind::Rate => 1,
+            _ => 0,
+        }
     }
 
     /// Returns the upper end of a number's or a duration's range, and 0 for other kinds.
     #[must_use]
     pub const fn most(&self) -> i64 {
-        if let Kind::Number(_, most) | Kind::Millis(_, most) = self.kind { most } else { 0 }
+        match self.kind {
+            Kind::Number(_, most) | Kind::Millis(_, most) => most,
+            Kind::Rate => Rate::COUNT_MAX as i64,
+            _ => 0,
+        }
     }
 
     /// Returns whether the attribute may have this value.
@@ -89,6 +99,7 @@ impl Setting {
                 value.parse().is_ok_and(|number: i64| (least..=most).contains(&number))
             }
             Kind::Slots => value.parse::<Slots>().is_ok(),
+            Kind::Rate => Rate::parse(value).is_some(),
             Kind::Text(form) => (form.accepts)(value),
             Kind::List(most, form) => {
                 let mut items = value.split(LIST_SEPARATOR);
@@ -105,6 +116,9 @@ impl Setting {
             Kind::Number(least, most) | Kind::Millis(least, most) => format!("{least} to {most}"),
             Kind::Slots => {
                 format!("{} to {}, auto or unlimited", SLOTS_RANGE.start(), SLOTS_RANGE.end())
+            }
+            Kind::Rate => {
+                format!("1 to {} a second, a minute (30/m) or an hour (100/h)", Rate::COUNT_MAX)
             }
             Kind::Text(form) => form.expected.to_owned(),
             Kind::List(most, form) => {

@@ -22,7 +22,7 @@ impl Loads {
         let answered = self.answers.iter().map(|(broker, load)| BrokerLeases {
             broker: broker.clone(),
             leases: load.leases,
-            age_ms: 0,
+            ..BrokerLeases::default()
         });
         answered.chain(silent.cloned())
     }

@@ -72,7 +72,7 @@ impl Drop for PopPermit {
             of_broker.leases = of_broker.leases.saturating_add(delivered);
         }
         let (group, is_limited) = (std::mem::take(&mut self.group), self.is_limited);
-        let end = TurnEnd { group, turn, delivered, is_limited, known };
+        let end = TurnEnd { group, turn, delivered, is_limited, known, ..TurnEnd::default() };
         let (service, request) =
             (self.service.clone(), Command::request(own::END_TURN).with_json(&end));
         // A turn that is not ended expires.
@@ -195,6 +195,7 @@ async fn wait_for_ticket(mut turn: PopPermit, end: Instant) -> Option<PopPermit>
         group: turn.group.clone(),
         messages: turn.messages,
         wait_ms: i64::try_from(wait.as_millis()).unwrap_or(0),
+        ..TurnRequest::default()
     });
     let service = turn.service.clone();
     for broker in service.own_brokers() {

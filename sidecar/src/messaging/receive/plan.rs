@@ -47,13 +47,14 @@ mod tests {
     use super::*;
 
     fn load(level: Option<u32>, key_leases: &[(u64, u32)], waiting: &[u64]) -> GroupLoad {
-        let waiting = waiting.iter().map(|key| WaitingKey { key: *key, weight: 1, is_new: false });
+        let waiting =
+            waiting.iter().map(|key| WaitingKey { key: *key, weight: 1, ..WaitingKey::default() });
         GroupLoad {
             leases: key_leases.iter().map(|(_, leases)| leases).sum(),
             key_leases: key_leases.to_vec(),
             level,
             waiting: waiting.collect(),
-            is_repeated: false,
+            ..GroupLoad::default()
         }
     }
 
@@ -94,7 +95,11 @@ mod tests {
             load(None, &[(1, 2)], &[]),
             load(None, &[], &[]),
         ]);
-        let count = |broker: &str| BrokerLeases { broker: broker.into(), leases: 2, age_ms: 9 };
+        let count = |broker: &str| BrokerLeases {
+            broker: broker.into(),
+            leases: 2,
+            ..BrokerLeases::default()
+        };
         loads.known = vec![count("a"), count("d")];
         assert_eq!((loads.free(&limits), loads.elsewhere("a").leases), (1, 4));
         loads.claimed = 1;

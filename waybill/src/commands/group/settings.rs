@@ -45,6 +45,7 @@ fn option(setting: &'static Setting) -> Arg {
         Kind::Switch => "ON|OFF|DEFAULT",
         Kind::Number(..) => "N|default",
         Kind::Millis(..) => "DURATION|default",
+        Kind::Rate => "N|N/m|N/h|default",
         Kind::Slots => "N|auto|unlimited",
         Kind::Text(form) | Kind::List(_, form) => form.name,
     };
@@ -76,6 +77,7 @@ fn expected(setting: &Setting) -> String {
         Kind::Millis(least, most) => {
             format!("a value from {} to {}", quantity::exact(least), quantity::exact(most))
         }
+        Kind::Rate => format!("a value from {}", setting.allowed()),
         Kind::Slots => format!("a number from {}", setting.allowed()),
         Kind::Text(form) => form.expected.to_owned(),
         Kind::List(most, form) => format!("1 to {most} {}, separated by commas", form.expected),
@@ -95,6 +97,11 @@ fn parse(setting: &Setting, text: &str) -> Result<Option<String>, String> {
         (Kind::Number(..), _) => text.parse().ok().map(|number: i64| number.to_string()),
         (Kind::Millis(..), _) => Some(quantity::duration(text)?.as_millis().to_string()),
         (Kind::Slots, _) => text.parse().ok().map(|slots: Slots| slots.to_string()),
+        // Older brokers and sidecars read only the plain number.
+        (Kind::Rate, _) => match text.strip_suffix("/s").unwrap_or(text).parse::<i64>() {
+            Ok(per_s) => Some(per_s.to_string()),
+            Err(_) => Some(text.to_owned()),
+        },
         (Kind::Text(_), _) => Some(text.to_owned()),
         (Kind::List(..), _) => {
             Some(text.split(',').map(str::trim).collect::<Vec<_>>().join(LIST_SEPARATOR))

@@ -79,8 +79,15 @@ impl Turnstile {
             broker: broker.clone(),
             leases: *leases,
             age_ms: now_ms - at_ms,
+            ..BrokerLeases::default()
         });
-        Ok(TurnGrant { turn: self.last_turn, messages, claimed, known: known.collect() })
+        Ok(TurnGrant {
+            turn: self.last_turn,
+            messages,
+            claimed,
+            known: known.collect(),
+            ..TurnGrant::default()
+        })
     }
 
     pub(super) fn leave(&mut self, now_ms: i64, end: &TurnEnd) {
@@ -97,7 +104,7 @@ impl Turnstile {
 
     /// Keeps the newer count of each broker.
     pub(super) fn learn(&mut self, now_ms: i64, known: &[BrokerLeases]) {
-        for BrokerLeases { broker, leases, age_ms } in known {
+        for BrokerLeases { broker, leases, age_ms, .. } in known {
             let at_ms = now_ms - (*age_ms).clamp(0, KNOWN_MS);
             let has_room = self.known.len() < KNOWN_BROKERS_MAX && broker.len() <= 255;
             if self.known.get(broker).map_or(has_room, |(_, old_ms)| *old_ms <= at_ms) {
@@ -148,7 +155,12 @@ mod tests {
 
     #[test]
     fn the_leases_of_a_silent_broker_count_for_a_minute() {
-        let count = |leases, age_ms| BrokerLeases { broker: "b".into(), leases, age_ms };
+        let count = |leases, age_ms| BrokerLeases {
+            broker: "b".into(),
+            leases,
+            age_ms,
+            ..BrokerLeases::default()
+        };
         let mut turns = Turnstile::new(0);
         turns.learn(1_000, &[count(3, 0), count(9, 500)]);
         let mut known = |now| turns.enter(now, 1, &GroupLimits::default()).map(|it| it.known);

@@ -218,7 +218,7 @@ keys! {
         "maxLiteSubscriptionCount", 100_000, Number(1, 10_000_000), "", Dynamic;
     /// Maximum number of waiting polls and notifications per consumer group and topic. More get
     /// POLLING_FULL (`pollingFull`).
-    pop_polling_size: usize = "popPollingSize", 1_024, Number(1, 1 << 20), "", Dynamic;
+    pop_polling_size: usize = "popPollingSize", 100_000, Number(1, 1 << 20), "", Dynamic;
     /// Maximum number of waiting polls and notifications in the whole broker.
     max_pop_polling_size: usize = "maxPopPollingSize", 100_000, Number(1, 1 << 24), "", Dynamic;
     /// Maximum number of entries in a batch of acks or of invisible durations. A longer batch is
