@@ -5,7 +5,9 @@ use std::ops::RangeInclusive;
 use waybill_protocol::message::StoredMessage;
 use waybill_protocol::remoting::admin::DescribeAnswer;
 use waybill_protocol::remoting::codes::{own, request, response};
-use waybill_protocol::remoting::{Command, QueryMessageRequestHeader, UNIQUE_KEY_QUERY};
+use waybill_protocol::remoting::{
+    Command, JobSelection, QueryMessageRequestHeader, SelectedJobs, UNIQUE_KEY_QUERY,
+};
 
 use crate::request::{field, with_fields};
 use crate::{Error, Request};
@@ -104,4 +106,16 @@ pub fn cancel(group: &str, topic: &str, job: Job<'_>, dry_run: bool) -> Request<
     Request::new(with_fields(code, &fields), |answer| {
         serde_json::from_slice(&answer.body).map_err(Error::unreadable)
     })
+}
+
+/// Cancels one page of the selected jobs for one group.
+pub fn cancel_jobs(group: &str, topic: &str, selection: &JobSelection) -> Request<SelectedJobs> {
+    let fields = [("consumerGroup", field(group)), ("topic", field(topic))];
+    Request::json(with_fields(own::CANCEL_JOBS, &fields).with_json(selection))
+}
+
+/// Ends the retry delays of one page of the selected jobs.
+pub fn retry_jobs(group: &str, topic: &str, selection: &JobSelection) -> Request<SelectedJobs> {
+    let fields = [("consumerGroup", field(group)), ("topic", field(topic))];
+    Request::json(with_fields(own::RETRY_JOBS, &fields).with_json(selection))
 }

@@ -14,6 +14,10 @@ use crate::remoting::JsonBody;
 pub const WINDOW: &str = "waybill.dedup.window.ms";
 /// The attribute with the [`DedupBy`]. The default is `id`.
 pub const BY: &str = "waybill.dedup.by";
+/// The attribute that keeps a key taken while its job is unfinished, if `true`.
+///
+/// It needs a [`BY`] other than `id`, and a [`WINDOW`], which may then be 0.
+pub const UNFINISHED: &str = "waybill.dedup.unfinished";
 /// The valid windows: a second to 30 days.
 pub const WINDOW_MS: RangeInclusive<i64> = 1_000..=30 * 86_400_000;
 /// The valid values of [`BY`], for errors.
@@ -99,12 +103,13 @@ impl<'a> Deduplication<'a> {
     #[must_use]
     #[inline]
     pub fn of(attributes: &'a BTreeMap<String, String>) -> Option<Self> {
-        let window_ms = attributes.get(WINDOW)?.parse().ok().filter(|ms| WINDOW_MS.contains(ms))?;
+        let is_valid = |ms: &i64| WINDOW_MS.contains(ms) || (*ms == 0 && is_unique(attributes));
+        let window_ms = attributes.get(WINDOW)?.parse().ok().filter(is_valid)?;
         let by = attributes.get(BY).map_or(Some(DedupBy::Id), |text| DedupBy::parse(text))?;
         Some(Self { window_ms, by })
     }
 
-    /// Checks the two attributes of a topic.
+    /// Checks the attributes of a topic.
     ///
     /// # Errors
     /// The text names the attribute and its valid values.
@@ -114,6 +119,9 @@ impl<'a> Deduplication<'a> {
             (_, Some(by)) if DedupBy::parse(by).is_none() => {
                 Err(format!("{BY} is {by:?}, expected {BY_EXPECTED}"))
             }
+            (_, by) if is_unique(attributes) && by.is_none_or(|by| by == "id") => {
+                Err(format!("{UNFINISHED} needs {BY} to be key or property:NAME"))
+            }
             (None, Some(_)) => Err(format!("{BY} has no effect without {WINDOW}; set that too")),
             (Some(window), _) if Deduplication::of(attributes).is_none() => {
                 Err(format!("{WINDOW} is {window:?}, expected {least} to {most}"))
@@ -121,6 +129,12 @@ impl<'a> Deduplication<'a> {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns whether a topic stores no message while an unfinished job has its key.
+#[must_use]
+pub fn is_unique(attributes: &BTreeMap<String, String>) -> bool {
+    attributes.get(UNFINISHED).is_some_and(|value| value == "true")
 }
 
 /// The answer that the send of one message got.

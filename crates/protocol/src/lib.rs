@@ -3,6 +3,7 @@
 
 pub mod blocked;
 pub mod deduplication;
+pub mod expiry;
 pub mod filter;
 pub mod group_settings;
 pub mod grpc;

@@ -13,6 +13,8 @@ pub const RESERVE_TIME: &str = "reserve.time";
 pub const RESERVE_HOURS_MAX: i64 = 876_000;
 /// The attribute that keeps messages until all groups have finished them, if `true`.
 pub const KEEP_UNFINISHED: &str = "waybill.keep.unfinished";
+/// The attribute with the priority of messages that have none, for the type PRIORITY.
+pub const DEFAULT_PRIORITY: &str = "waybill.priority.default";
 /// A value of [`MESSAGE_TYPE`] that stands for none.
 pub const UNSPECIFIED: &str = "UNSPECIFIED";
 
@@ -148,6 +150,12 @@ pub fn retention_hours(attributes: &Attributes) -> Option<i64> {
 #[must_use]
 pub fn keeps_unfinished(attributes: &Attributes) -> bool {
     attributes.get(KEEP_UNFINISHED).is_some_and(|value| value == "true")
+}
+
+/// Returns the priority that a topic gives to messages without one, if it accepts those.
+#[must_use]
+pub fn default_priority(attributes: &Attributes) -> Option<u32> {
+    attributes.get(DEFAULT_PRIORITY)?.parse().ok()
 }
 
 /// Encodes a change of attributes for a broker, which rejects the removal of an absent key.

@@ -73,6 +73,9 @@ pub struct ConsumerGroupSpec {
     /// Shares the group's slots fairly between the values of a user property.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fairness: Option<Fairness>,
+    /// Keeps jobs from beginning after their deadline. Off by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expiry: Option<GroupExpiry>,
     /// The topics that the group reads. Their messages count as its lag on every broker, even
     /// before a consumer has asked for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -126,6 +129,20 @@ pub enum WorkloadKind {
     /// A Deployment of `apps/v1`.
     #[default]
     Deployment,
+}
+
+/// When jobs expire. With either field, the property `WAYBILL_DEADLINE` of a message counts too.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct GroupExpiry {
+    /// Milliseconds in the queue after which no attempt of a job begins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = settings::EXPIRE_AFTER.least(), max = settings::EXPIRE_AFTER.most()))]
+    pub after_ms: Option<i64>,
+    /// What becomes of an expired job: `dead-letter`, the default, or `drop`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = "^(dead-letter|drop)$"))]
+    pub action: Option<String>,
 }
 
 /// How a group reads lite topics.

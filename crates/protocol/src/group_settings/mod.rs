@@ -124,6 +124,31 @@ settings! {
         absent: Absent::Means("no limit"),
     }
 
+    /// Time in the queue after which a job expires: no attempt begins later
+    EXPIRE_AFTER {
+        key: "waybill.expire.after",
+        option: "expire-after",
+        field: "expiry.afterMs",
+        label: "jobs expire after",
+        kind: Kind::Millis(1_000, 31_536_000_000),
+        absent: Absent::Means("no limit"),
+    }
+
+    /// What becomes of an expired job; with this or a time of expiry, the deadlines of messages
+    /// count too
+    ON_EXPIRY {
+        key: "waybill.expire.action",
+        option: "on-expiry",
+        field: "expiry.action",
+        label: "on expiry",
+        kind: Kind::Text(Form {
+            name: "dead-letter|drop",
+            expected: "dead-letter or drop",
+            accepts: |text| matches!(text, "dead-letter" | "drop"),
+        }),
+        absent: Absent::Means("dead-letter, if a time of expiry is set"),
+    }
+
     /// Topics whose messages count as the group's lag even before it has read them
     TOPICS {
         key: "waybill.topics",

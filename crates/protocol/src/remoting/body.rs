@@ -22,6 +22,7 @@ mod rate;
 mod rebalance;
 mod retry;
 mod route;
+mod selection;
 mod slots;
 mod topic;
 
@@ -46,6 +47,7 @@ pub use rate::Rate;
 pub use rebalance::*;
 pub use retry::RetrySchedule;
 pub use route::*;
+pub use selection::*;
 pub use slots::*;
 pub use topic::*;
 

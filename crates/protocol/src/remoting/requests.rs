@@ -227,6 +227,10 @@ requests! {
     CANCEL_MESSAGE = 200975:          Consume,      Never,       Put,     [];
     /// Answers as CANCEL_MESSAGE would, and changes nothing.
     PREVIEW_CANCEL = 200977:          Consume,      Never,       Read,    [];
+    /// Cancels one page of a `JobSelection`. Header: consumerGroup, topic.
+    CANCEL_JOBS = 200996:             Consume,      Never,       Put,     [];
+    /// Ends the retry delays of one page of a `JobSelection`. Header: consumerGroup, topic.
+    RETRY_JOBS = 200997:              Consume,      Never,       Put,     [];
     QUERY_ASSIGNMENT:                 Assignment,   AllBrokers,  Read,    [merged_for_tools];
     CHECK_CLIENT_CONFIG:              Subscription, AllBrokers,  Exempt,  [];
     GET_CONSUMER_LIST_BY_GROUP:       Group,        AllBrokers,  Exempt,  [];
