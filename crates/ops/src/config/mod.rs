@@ -42,6 +42,7 @@ pub use error::{ConfigError, Invalid};
 use file::{Fingerprint, Hasher, PollAction, Poller};
 pub use key::{Allowed, Effect, Key};
 pub use lenient::{read_changes, read_integer, read_object};
+pub use nearest::nearest;
 use parse::parse;
 pub use rocketmq::{Guard, MigrationGuide};
 

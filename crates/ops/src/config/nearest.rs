@@ -1,7 +1,7 @@
-//! Suggestions for misspelled keys.
+//! Suggestions for misspelled names.
 
 /// Returns the known name closest to `written`, if at most a third of the letters differ.
-pub(super) fn nearest<'a>(written: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn nearest<'a>(written: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let letters = |name: &str| name.to_lowercase().chars().collect::<Vec<_>>();
     let wanted = letters(written);
     let (distance, name) = known.map(|name| (distance(&wanted, &letters(name)), name)).min()?;

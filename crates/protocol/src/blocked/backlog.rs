@@ -3,17 +3,18 @@
 //! Each broker sees only its own leases, so each reports free slots and a free part of a limit that
 //! the others have used, or offer too. It therefore sends its use of both with its counts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::members::{MemberInterest, depends_on_members, merge_interests};
 use super::reasons::Blocked;
 use super::waiting::Waiting;
 use crate::remoting::admin::TopicCounts;
 
 /// The waiting jobs of one group.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 #[non_exhaustive]
 pub struct Backlog {
     /// The jobs by topic. A topic without any may be absent.
@@ -24,6 +25,12 @@ pub struct Backlog {
     /// Members and lease holders, by a hash of the client id.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub members: BTreeMap<u64, MemberLoad>,
+    /// The jobs that those members ask for. A member without an entry may ask for any.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub interests: BTreeMap<u64, MemberInterest>,
+    /// Topics on which members wait although they do not exist.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub missing_topics: BTreeSet<String>,
 }
 
 /// A limit that spans brokers.
@@ -109,12 +116,15 @@ impl Backlog {
     #[must_use]
     pub fn over_brokers(parts: &[Self]) -> Self {
         if let [only] = parts {
-            return only.clone();
+            let mut all = only.clone();
+            all.excuse_unused_rate();
+            return all;
         }
-        let mut all = Self::default();
+        let mut all = Self { interests: merge_interests(parts), ..Self::default() };
         for part in parts {
             all.merge(part);
         }
+        all.missing_topics.retain(|topic| !all.topics.contains_key(topic));
         for waiting in all.topics.values_mut() {
             waiting.unblock(depends_on_members);
         }
@@ -125,6 +135,7 @@ impl Backlog {
         }
         all.limits = limits;
         all.apply_members();
+        all.excuse_unused_rate();
         all
     }
 
@@ -159,7 +170,7 @@ impl Backlog {
     #[must_use]
     pub fn startable_in(&self, topic: &str) -> u64 {
         let Some(waiting) = self.topics.get(topic) else { return 0 };
-        let mut wanted = waiting.startable();
+        let mut wanted = waiting.startable().saturating_add(waiting.beyond_rate);
         let mut allowed = u64::MAX;
         for limit in &self.limits {
             allowed = allowed.min(limit.allowance());
@@ -211,6 +222,7 @@ impl Backlog {
         for (topic, waiting) in &other.topics {
             self.topics.entry(topic.clone()).or_default().merge(waiting);
         }
+        self.missing_topics.extend(other.missing_topics.iter().cloned());
         for limit in &other.limits {
             let label = limit.reason.label();
             match self.limits.iter_mut().find(|known| known.reason.label() == label) {
@@ -226,17 +238,8 @@ impl Backlog {
         }
     }
 
-    /// Gives a reason to the deliverable jobs for which no member has a free slot.
-    pub fn apply_members(&mut self) {
-        if !self.has_members() {
-            self.block_beyond(0, &Blocked::NoConsumer);
-        } else if let Some(free) = self.free_slots() {
-            self.block_beyond(free, &Blocked::Slots { busy: self.slots() });
-        }
-    }
-
     /// Leaves `max` jobs deliverable, spread evenly since each topic may have its own workers.
-    fn block_beyond(&mut self, max: u64, reason: &Blocked) {
+    pub(super) fn block_beyond(&mut self, max: u64, reason: &Blocked) {
         let mut topics: Vec<_> = self.topics.values_mut().collect();
         topics.sort_by_key(|waiting| waiting.deliverable);
         let mut left = max;
@@ -245,8 +248,4 @@ impl Backlog {
             left -= waiting.deliverable;
         }
     }
-}
-
-fn depends_on_members(reason: &Blocked) -> bool {
-    matches!(reason, Blocked::NoConsumer | Blocked::Slots { .. })
 }

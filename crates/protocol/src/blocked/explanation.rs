@@ -11,6 +11,10 @@ use crate::remoting::{Command, JsonBody};
 
 /// Ext field of COUNT_MESSAGES, DESCRIBE_MESSAGE and INSPECT: `true` asks for an [`Explanation`].
 pub const EXPLAIN: &str = "explain";
+/// Ext field of COUNT_MESSAGES: `true` asks only for the names of the groups that may have lag.
+///
+/// An older broker answers with all groups.
+pub const ONLY_UNFINISHED: &str = "onlyUnfinished";
 /// Ext field of the response to a pop that got nothing although jobs wait: a [`Blocked`] as JSON.
 pub const BLOCKED: &str = "blocked";
 
@@ -28,6 +32,21 @@ pub struct Explanation {
     /// The listed fairness keys whose jobs wait.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<BlockedKey>,
+    /// In a summary, some of the topics whose messages no group reads.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unread: Vec<UnreadTopic>,
+}
+
+/// A topic that has messages, but no consumer group.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct UnreadTopic {
+    /// The topic.
+    pub topic: String,
+    /// Its stored messages.
+    pub messages: u64,
+    /// The age of the oldest.
+    pub oldest_ms: u64,
 }
 
 /// The reason why one message waits.

@@ -5,12 +5,16 @@
 
 mod backlog;
 mod explanation;
+mod members;
 mod reasons;
 mod row;
 mod waiting;
 
 pub use backlog::{Backlog, LimitShare, MemberLoad, SharedLimit};
-pub use explanation::{BLOCKED, BlockedKey, BlockedMessage, EXPLAIN, Explanation};
+pub use explanation::{
+    BLOCKED, BlockedKey, BlockedMessage, EXPLAIN, Explanation, ONLY_UNFINISHED, UnreadTopic,
+};
+pub use members::MemberInterest;
 pub use reasons::Blocked;
 pub use row::{ReasonRow, UnknownReason};
 pub use waiting::{ReasonCount, Waiting};

@@ -85,6 +85,12 @@ super::row::reasons! {
     }
 
     // The consumers.
+    NoGroup => {
+        label: "no_group",
+        sentence: "no group reads the topic yet",
+        remedy: "Start a worker, or compare the topic's name in producers and workers.",
+        needs_worker: true,
+    }
     Suspect => {
         label: "suspect",
         sentence: "a message whose holders died needs a consumer with few other jobs",
@@ -97,6 +103,19 @@ super::row::reasons! {
         remedy: "Start a worker, or check its endpoint, group and credentials.",
         needs_worker: true,
         alarm: "has no members",
+    }
+    NoSubscriber => {
+        label: "no_subscriber",
+        sentence: "the connected consumers read other topics",
+        remedy: "Start a worker for this topic, or correct the topic of the others.",
+        needs_worker: true,
+        alarm: "has no member for a topic",
+    }
+    NotReceiving => {
+        label: "not_receiving",
+        sentence: "no connected consumer asks for more jobs",
+        remedy: "Start more workers: these have no free thread, are stopping or hang.",
+        needs_worker: true,
     }
     Slots { busy: u32 } => {
         label: "slots",

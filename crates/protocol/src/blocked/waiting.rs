@@ -21,6 +21,9 @@ pub struct Waiting {
     /// Jobs that nothing keeps back: a connected consumer gets them when it asks.
     pub deliverable: u64,
     reasons: Vec<ReasonCount>,
+    /// Jobs that wait for a worker, but that the group's rate would not let begin at once.
+    #[serde(skip)]
+    pub(super) beyond_rate: u64,
 }
 
 impl Waiting {
@@ -44,6 +47,7 @@ impl Waiting {
     /// Adds the jobs of another topic or broker. [`super::Backlog`] also applies shared limits.
     pub fn merge(&mut self, other: &Self) {
         self.deliverable = self.deliverable.saturating_add(other.deliverable);
+        self.beyond_rate = self.beyond_rate.saturating_add(other.beyond_rate);
         for ReasonCount { count, reason } in &other.reasons {
             self.add(reason.clone(), *count);
         }
@@ -70,7 +74,8 @@ impl Waiting {
     /// Returns the number of jobs that would run if there were enough workers.
     #[must_use]
     pub fn startable(&self) -> u64 {
-        self.deliverable.saturating_add(self.sum(Blocked::needs_worker))
+        let without_worker = self.sum(Blocked::needs_worker).saturating_sub(self.beyond_rate);
+        self.deliverable.saturating_add(without_worker)
     }
 
     fn sum(&self, is_wanted: impl Fn(&Blocked) -> bool) -> u64 {
@@ -82,6 +87,15 @@ impl Waiting {
     pub(super) fn unblock(&mut self, matches: impl Fn(&Blocked) -> bool) {
         self.deliverable = self.deliverable.saturating_add(self.sum(&matches));
         self.reasons.retain(|known| !matches(&known.reason));
+    }
+
+    /// Gives `reason`, which needs a worker, to the jobs behind the group's rate.
+    pub(super) fn excuse_rate(&mut self, reason: Blocked) {
+        let is_rate = |reason: &Blocked| reason.label() == "group_rate";
+        let count = self.sum(is_rate);
+        self.reasons.retain(|known| !is_rate(&known.reason));
+        self.beyond_rate = self.beyond_rate.saturating_add(count);
+        self.add(reason, count);
     }
 
     /// Gives `reason` to the deliverable jobs beyond `max`.
