@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
+use super::job_stats::JobStats;
 use super::lite::group_state::LiteState;
 use super::subscriptions::Subscriptions;
 use super::waiters::Waiters;
@@ -27,6 +28,7 @@ pub(crate) struct GroupTopic {
     /// The group's attempt limit.
     pub(in crate::core) max_attempts: AtomicU32,
     pub(in crate::core) ledger: Mutex<LedgerSlot>,
+    pub(crate) stats: JobStats,
     pub(in crate::core) waiters: Arc<Waiters>,
     /// The earliest deadline for which a waiting poll has set a timer, in lease time.
     pub(in crate::core) armed_ms: AtomicI64,
@@ -56,6 +58,7 @@ impl GroupTopic {
             group_name: group.config.group_name.clone(),
             max_attempts: AtomicU32::new(max_attempts(group)),
             ledger: Mutex::new(slot),
+            stats: JobStats::default(),
             waiters: Arc::default(),
             armed_ms: AtomicI64::new(i64::MAX),
             limit_timer: tokio::sync::Mutex::default(),

@@ -21,6 +21,7 @@ pub(crate) mod group_copies;
 pub(crate) mod group_topic;
 pub(crate) mod holders;
 mod implicit;
+pub(crate) mod job_stats;
 pub(crate) mod journal;
 pub(crate) mod lease_clock;
 pub(crate) mod limit_waiters;

@@ -1,0 +1,119 @@
+//! Counts what becomes of a group's jobs on a topic, and how long they wait and run.
+//!
+//! The counters are part of the state that a request has at hand, so counting needs no lookup.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::core::ledger::{ChangedBy, Lease, LeaseChange};
+
+/// The upper bounds of the histograms' buckets: from a tenth of a second to a day.
+const BOUNDS_MS: [u64; 10] =
+    [100, 1_000, 5_000, 15_000, 60_000, 300_000, 900_000, 3_600_000, 14_400_000, 86_400_000];
+
+/// The end of an attempt or, from `Dead` on, of a job that has not succeeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Succeeded,
+    Failed,
+    /// The holder died.
+    Lost,
+    /// The lease expired, or the limit on work ended it.
+    TimedOut,
+    /// The job was put off, or its holder stopped cleanly.
+    Released,
+    Dead,
+    Cancelled,
+    Expired,
+}
+
+impl Ending {
+    /// The values of the label `outcome`, in the order of the variants.
+    const LABELS: [&str; 8] =
+        ["succeeded", "failed", "lost", "timed_out", "released", "dead", "cancelled", "expired"];
+}
+
+/// A histogram of durations.
+#[derive(Debug, Default)]
+pub(crate) struct Durations {
+    buckets: [AtomicU64; BOUNDS_MS.len() + 1],
+    sum_ms: AtomicU64,
+}
+
+impl Durations {
+    #[inline(always)]
+    pub(in crate::core) fn observe(&self, duration_ms: i64) {
+        let duration_ms = duration_ms.max(0).cast_unsigned();
+        let index = BOUNDS_MS.iter().position(|bound_ms| duration_ms <= *bound_ms);
+        if let Some(bucket) = self.buckets.get(index.unwrap_or(BOUNDS_MS.len())) {
+            bucket.fetch_add(1, Ordering::Relaxed);
+        }
+        self.sum_ms.fetch_add(duration_ms, Ordering::Relaxed);
+    }
+
+    /// Returns each bucket's bound in seconds and its own count. The last bound is `f64::MAX`.
+    pub(crate) fn buckets(&self) -> Vec<(f64, u64)> {
+        let bounds = BOUNDS_MS.iter().map(|ms| *ms as f64 / 1_000.0).chain([f64::MAX]);
+        bounds.zip(self.buckets.iter().map(|count| count.load(Ordering::Relaxed))).collect()
+    }
+
+    pub(crate) fn sum_seconds(&self) -> f64 {
+        self.sum_ms.load(Ordering::Relaxed) as f64 / 1_000.0
+    }
+}
+
+/// The counters of one group on one topic, since the store was opened.
+#[derive(Debug, Default)]
+pub(crate) struct JobStats {
+    endings: [AtomicU64; Ending::LABELS.len()],
+    /// From a job's arrival in its queue to its first delivery.
+    pub(crate) waits: Durations,
+    /// From a delivery to its success or failure.
+    pub(crate) runs: Durations,
+}
+
+impl JobStats {
+    /// Counts endings that have no run time.
+    #[inline(always)]
+    pub(in crate::core) fn count(&self, ending: Ending, jobs: u64) {
+        if let Some(counter) = self.endings.get(ending as usize) {
+            counter.fetch_add(jobs, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts an attempt that its holder has ended.
+    #[inline(always)]
+    pub(in crate::core) fn count_attempt(&self, ending: Ending, lease: &Lease, now_ms: i64) {
+        self.count(ending, 1);
+        self.runs.observe(now_ms - lease.pop_time_ms);
+    }
+
+    /// Counts the attempt that a change is about to end, if it ends one.
+    pub(in crate::core) fn count_release(
+        &self,
+        lease: Option<&Lease>,
+        change: &LeaseChange,
+        now_ms: i64,
+    ) {
+        let is_running =
+            |it: &&Lease| it.pop_time_ms == change.lease.pop_time_ms && it.is_live(now_ms);
+        let Some(lease) = lease.filter(is_running).filter(|it| !it.is_released()) else { return };
+        if !matches!(change.by, ChangedBy::Client | ChangedBy::Return | ChangedBy::Broker) {
+            return;
+        }
+        if change.died_with.is_some() {
+            self.count(Ending::Lost, 1);
+        } else if change.works_on {
+            self.count(Ending::TimedOut, 1);
+        } else if change.has_stopped || !change.count {
+            self.count(Ending::Released, 1);
+        } else {
+            self.count_attempt(Ending::Failed, lease, now_ms);
+        }
+    }
+
+    /// Returns the label and the count of each ending.
+    pub(crate) fn endings(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let counts = self.endings.iter().map(|count| count.load(Ordering::Relaxed));
+        Ending::LABELS.into_iter().zip(counts)
+    }
+}
