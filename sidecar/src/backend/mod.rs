@@ -11,6 +11,7 @@
 mod broker_features;
 mod error;
 mod job_count;
+mod jobs;
 mod leases;
 mod lite;
 mod local;
@@ -34,6 +35,7 @@ pub use waybill_net::remoting::{
 
 pub use self::error::BackendError;
 pub(crate) use self::job_count::{JobCount, Jobs};
+pub(crate) use self::jobs::{FoundJobs, JobQuery};
 pub use self::local::LocalTransport;
 pub use self::metrics::BackendMetrics;
 pub use self::remote::{remote_options, tls_provider};

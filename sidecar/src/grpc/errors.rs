@@ -78,6 +78,7 @@ impl Problem {
             | Self::AttemptIdTooLong
             | Self::RecallHandle(_)
             | Self::NoEntry
+            | Self::Report(_)
             | Self::TooManyEntries
             | Self::NoPublishingOrSubscription
             | Self::SettingsTooLarge => Code::BadRequest,

@@ -1,5 +1,6 @@
 //! Every failure of a call. Its text reaches the client unchanged; each adapter chooses a code.
 
+use waybill_protocol::job::ReportError;
 use waybill_protocol::{lite::InvalidName, message::MAX_PROPERTIES, names::NameError};
 
 use crate::access::AccessError;
@@ -151,6 +152,8 @@ pub enum Problem {
     NoMatchingMessage,
     #[error("polling full")]
     PollingFull,
+    #[error(transparent)]
+    Report(#[from] ReportError),
 
     // Lite topics
     #[error(transparent)]

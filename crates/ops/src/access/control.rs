@@ -190,6 +190,12 @@ impl Access {
         self.allowed(caller, needs).inspect_err(|refusal| self.metrics.refused(refusal))
     }
 
+    /// Whether the caller has a permission. Lacking it is not counted as a refusal.
+    #[must_use]
+    pub fn allows(&self, caller: &CallerIdentity, need: Need<'_>) -> bool {
+        self.allowed(caller, [need]).is_ok()
+    }
+
     /// Whether permissions limit the caller: they are enforced, and the caller is no super user.
     #[must_use]
     pub fn limits(&self, caller: &CallerIdentity) -> bool {

@@ -1,0 +1,122 @@
+//! Requests about single jobs: the reports of workers, status and cancellation.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use waybill_protocol::job::{
+    JobName, JobStatus, ReportAnswer, ReportAnswers, ReportBatch, status_request,
+};
+use waybill_protocol::remoting::codes::{own, response};
+use waybill_protocol::remoting::{Command, JsonBody as _};
+
+use super::error::{BackendError, Subject, from_response, unreadable};
+use super::service::MessageService;
+
+/// Names a job on any broker.
+#[derive(Clone, Copy)]
+pub(crate) struct JobQuery<'a> {
+    pub(crate) group: &'a str,
+    pub(crate) topic: &'a str,
+    pub(crate) name: JobName<'a>,
+}
+
+/// The answers of a topic's brokers to a [`JobQuery`].
+#[derive(Default)]
+pub(crate) struct FoundJobs {
+    /// At most one for each broker.
+    pub(crate) jobs: Vec<JobStatus>,
+    /// The error of a broker whose answer is missing.
+    pub(crate) incomplete: Option<BackendError>,
+}
+
+impl MessageService {
+    /// Sends reports to their broker in one request, and returns an answer for each.
+    pub(crate) async fn report_jobs(
+        &self,
+        broker: &str,
+        (group, topic): (&str, &str),
+        batch: &ReportBatch,
+    ) -> Result<Vec<Result<ReportAnswer, BackendError>>, BackendError> {
+        let subject = Subject { topic, group, by_handle: true };
+        let mut request = Command::request(own::REPORT_JOBS).with_json(batch);
+        request.ext.set("consumerGroup", group);
+        request.ext.set("topic", topic);
+        let answer = self.call(broker, topic, request, self.request_timeout()).await?;
+        if answer.code != response::SUCCESS {
+            return Err(from_response(&answer, subject));
+        }
+        let answers = ReportAnswers::from_json(&answer.body).map_err(unreadable)?.entries;
+        if answers.len() != batch.entries.len() {
+            return Err(BackendError::unanswered_entry());
+        }
+        let convert = |answer: ReportAnswer| match answer.code {
+            response::SUCCESS => Ok(answer),
+            code => Err(from_response(&Command::response(code, answer.remark), subject)),
+        };
+        Ok(answers.into_iter().map(convert).collect())
+    }
+
+    /// Asks all brokers of the topic, because an id names none.
+    pub(crate) async fn find_jobs(&self, query: JobQuery<'_>) -> Result<FoundJobs, BackendError> {
+        let route = self.route(query.topic).await?;
+        let mut calls = Vec::new();
+        for broker in &route.brokers {
+            calls.push(self.job_at(&broker.broker_name, query, Duration::ZERO));
+        }
+        let mut found = FoundJobs::default();
+        if route.is_partial {
+            found.incomplete = Some(cannot_tell("a broker does not answer"));
+        }
+        for answer in join_all(calls).await {
+            match answer {
+                Ok(job) => found.jobs.extend(job),
+                Err(error) => found.incomplete = Some(error),
+            }
+        }
+        Ok(found)
+    }
+
+    /// Asks one broker, which waits for the end of a job that it has.
+    pub(crate) async fn job_at(
+        &self,
+        broker: &str,
+        JobQuery { group, topic, name }: JobQuery<'_>,
+        wait: Duration,
+    ) -> Result<Option<JobStatus>, BackendError> {
+        let wait_ms = i64::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(i64::MAX);
+        let request = status_request(group, topic, name, wait_ms);
+        let answer = self.call(broker, topic, request, self.request_timeout() + wait).await;
+        let answer =
+            answer.map_err(|silent| cannot_tell(&format!("{broker}: {}", silent.error)))?;
+        match answer.code {
+            response::SUCCESS => JobStatus::from_json(&answer.body).map(Some).map_err(unreadable),
+            response::QUERY_NOT_FOUND | response::TOPIC_NOT_EXIST => Ok(None),
+            _ => Err(from_response(&answer, Subject { topic, group, by_handle: false })),
+        }
+    }
+
+    /// Cancels a job on the broker that has reported it.
+    pub(crate) async fn cancel_job(
+        &self,
+        group: &str,
+        job: &JobStatus,
+    ) -> Result<(), BackendError> {
+        let topic = job.topic.as_str();
+        let mut request = Command::request(own::CANCEL_MESSAGE);
+        request.ext.set("consumerGroup", group);
+        request.ext.set("topic", topic);
+        request.ext.set("messageId", &job.message_id);
+        let answer = self.call(&job.broker, topic, request, self.request_timeout()).await?;
+        let remark = answer.remark.clone().unwrap_or_default();
+        match answer.code {
+            response::SUCCESS => Ok(()),
+            response::ILLEGAL_OPERATION => Err(BackendError::TooLate(remark)),
+            response::QUERY_NOT_FOUND => Err(BackendError::MessageNotFound(remark)),
+            _ => Err(from_response(&answer, Subject { topic, group, by_handle: false })),
+        }
+    }
+}
+
+fn cannot_tell(cause: &str) -> BackendError {
+    BackendError::Unavailable(format!("cannot tell the state of the job, retry: {cause}"))
+}

@@ -1,0 +1,145 @@
+//! Tells callers the state of a job, waits for its end, and cancels it.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use waybill_protocol::job::{JobName, JobState, JobStatus, results};
+
+use super::{Caller, Family, Messaging, Problem, Subscription, permissions};
+use crate::access::{Action, Need, Resource};
+use crate::backend::{BackendError, FoundJobs, JobQuery};
+
+/// The longest wait at one broker, after which all are asked again.
+const BROKER_WAIT: Duration = Duration::from_secs(10);
+/// The pause after a wait that has failed or was cut short.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The most bytes of an id or a key.
+const NAME_BYTES_MAX: usize = 16 * 1024;
+
+impl Messaging {
+    /// Returns the status of a job as soon as it has ended, and after `wait` at the latest.
+    ///
+    /// It takes PUB or SUB on the topic. What workers have written is left out unless the caller
+    /// may consume in the group, or from its result topic.
+    ///
+    /// # Errors
+    /// `MessageNotFound` if every broker has denied the job, and `Unavailable` if one is silent.
+    pub async fn job_status(
+        &self,
+        caller: &Caller,
+        subscription: Subscription<'_>,
+        name: JobName<'_>,
+        wait: Duration,
+    ) -> Result<JobStatus, Problem> {
+        let _permit = if wait.is_zero() {
+            self.call_limits.call(Family::Route)?
+        } else {
+            self.call_limits.receive()?
+        };
+        let query = query(subscription, name)?;
+        let on_topic =
+            Need { resource: Resource::Topic(query.topic), any_of: &[Action::Pub, Action::Sub] };
+        self.access.authorize(&caller.identity, [on_topic])?;
+        let status = tokio::select! {
+            biased;
+            status = self.await_end(query, wait) => status?,
+            refusal = self.access.revoked(&caller.identity, [on_topic]) => {
+                return Err(refusal.into());
+            }
+        };
+        let results = results::topic(query.group);
+        let mut either = permissions::consuming(&results, query.group).into_iter();
+        if either.any(|need| self.access.allows(&caller.identity, need)) {
+            Ok(status)
+        } else {
+            Ok(status.without_details())
+        }
+    }
+
+    /// Durably cancels a job, and returns its status before. A repetition succeeds.
+    ///
+    /// # Errors
+    /// `TooLate` if it has ended otherwise, `Illegal` if several unfinished jobs have the key, and
+    /// those of [`Messaging::job_status`].
+    pub async fn cancel_job(
+        &self,
+        caller: &Caller,
+        subscription: Subscription<'_>,
+        name: JobName<'_>,
+    ) -> Result<JobStatus, Problem> {
+        let _permit = self.call_limits.call(Family::Producer)?;
+        self.access.authorize(&caller.identity, subscription.needs())?;
+        let query = query(subscription, name)?;
+        let found = self.messages.find_jobs(query).await?;
+        let status = choose(&found, query)?;
+        if status.state.has_ended() && status.state != JobState::Cancelled {
+            let reason = format!("the job has already ended: {}", status.state.word());
+            return Err(BackendError::TooLate(reason).into());
+        }
+        if status.other_unfinished > 0 {
+            let id = &status.message_id;
+            let reason = format!("several jobs have this key, such as {id}; name one by its id");
+            return Err(BackendError::Illegal(reason).into());
+        }
+        // A repeated send may have left the job on several brokers.
+        for job in found.jobs.iter().filter(|job| !job.state.has_ended()) {
+            self.messages.cancel_job(query.group, job).await?;
+        }
+        Ok(status)
+    }
+
+    async fn await_end(&self, query: JobQuery<'_>, wait: Duration) -> Result<JobStatus, Problem> {
+        let began = Instant::now();
+        loop {
+            // Even after an end, all are asked: the job may only have moved to another broker.
+            let status = self.messages.find_jobs(query).await.and_then(|it| choose(&it, query));
+            let rest = wait.saturating_sub(began.elapsed()).min(BROKER_WAIT);
+            let may_change = match &status {
+                Ok(status) => !status.state.has_ended(),
+                Err(error) => error.is_retryable(),
+            };
+            if !may_change || rest.is_zero() {
+                return Ok(status?);
+            }
+            let pause_end = Instant::now() + RETRY_PAUSE.min(rest);
+            let change = async {
+                if let Ok(status) = &status
+                    && let Ok(Some(later)) = self.messages.job_at(&status.broker, query, rest).await
+                    && later.state.has_ended()
+                {
+                    return;
+                }
+                tokio::time::sleep_until(pause_end).await;
+            };
+            if self.stop.run_until_cancelled(change).await.is_none() {
+                return Ok(status?);
+            }
+        }
+    }
+}
+
+fn query<'a>(subscription: Subscription<'a>, name: JobName<'a>) -> Result<JobQuery<'a>, Problem> {
+    subscription.validate()?;
+    match name {
+        JobName::Id("") => Err(Problem::MessageIdBlank),
+        JobName::Key("") => Err(Problem::KeyBlank),
+        JobName::Id(text) | JobName::Key(text) if text.len() > NAME_BYTES_MAX => {
+            Err(Problem::PropertiesTooLarge)
+        }
+        _ => Ok(JobQuery { group: subscription.group, topic: subscription.topic, name }),
+    }
+}
+
+fn choose(found: &FoundJobs, query: JobQuery<'_>) -> Result<JobStatus, BackendError> {
+    let is_key = matches!(query.name, JobName::Key(_));
+    match (JobStatus::choose(found.jobs.iter().cloned()), &found.incomplete) {
+        // The silent broker may have a newer job with the key.
+        (Some(job), Some(error)) if is_key && job.state.has_ended() => Err(error.clone()),
+        (Some(job), _) => Ok(job),
+        (None, Some(error)) => Err(error.clone()),
+        (None, None) => Err(BackendError::MessageNotFound(format!(
+            "topic {} has no such job; it was never sent, or retention has dropped it",
+            query.topic
+        ))),
+    }
+}
