@@ -71,9 +71,23 @@ pub fn query(topic: &str, term: Term<'_>, times: RangeInclusive<i64>, max: u64) 
 
 /// Reports where the messages with an id are, and their state in each group.
 pub fn describe(topic: &str, id: &str, times: RangeInclusive<i64>) -> Request<DescribeAnswer> {
+    describe_by(topic, "messageId", id, times)
+}
+
+/// Like [`describe`], for the messages that have a key.
+pub fn describe_key(topic: &str, key: &str, times: RangeInclusive<i64>) -> Request<DescribeAnswer> {
+    describe_by(topic, "key", key, times)
+}
+
+fn describe_by(
+    topic: &str,
+    name: &'static str,
+    value: &str,
+    times: RangeInclusive<i64>,
+) -> Request<DescribeAnswer> {
     let fields = [
         ("topic", field(topic)),
-        ("messageId", field(id)),
+        (name, field(value)),
         ("beginTimestamp", field(times.start())),
         ("endTimestamp", field(times.end())),
     ];

@@ -35,6 +35,23 @@ pub struct Explanation {
     /// In a summary, some of the topics whose messages no group reads.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unread: Vec<UnreadTopic>,
+    /// In a summary, recent losses that the counts no longer show.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub losses: Vec<RecentLoss>,
+}
+
+/// The jobs and workers that a group has lost on a topic, the last of them within an hour.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RecentLoss {
+    /// The consumer group.
+    pub group: String,
+    /// The topic.
+    pub topic: String,
+    /// Unfinished messages that retention has dropped.
+    pub dropped: u64,
+    /// The times that workers have died with jobs since the last success.
+    pub deaths: u64,
 }
 
 /// A topic that has messages, but no consumer group.

@@ -12,7 +12,8 @@ mod waiting;
 
 pub use backlog::{Backlog, LimitShare, MemberLoad, SharedLimit};
 pub use explanation::{
-    BLOCKED, BlockedKey, BlockedMessage, EXPLAIN, Explanation, ONLY_UNFINISHED, UnreadTopic,
+    BLOCKED, BlockedKey, BlockedMessage, EXPLAIN, Explanation, ONLY_UNFINISHED, RecentLoss,
+    UnreadTopic,
 };
 pub use members::MemberInterest;
 pub use reasons::Blocked;
