@@ -81,6 +81,9 @@ pub trait Validate {
         changes::between(Self::table(), self.table_values(), next.table_values())
     }
 
+    /// Sets the keys that the file leaves out, and whose defaults depend on other keys.
+    fn derive_defaults(&mut self, _is_set: IsSet<'_>) {}
+
     /// Checks the values and returns the first invalid key.
     fn validate(&self) -> Result<(), Invalid>;
 }

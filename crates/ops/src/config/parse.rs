@@ -58,6 +58,7 @@ fn parse_strict<T: DeserializeOwned + Validate>(
         return Err(ConfigError::invalid(path, text, reserved.clone()));
     }
     (adjust.apply)(&mut value, &|key| keys_of(text).contains_key(key));
+    value.derive_defaults(&|key| keys_of(text).contains_key(key));
     value.validate().map_err(|invalid| ConfigError::invalid(path, text, invalid))?;
     Ok(value)
 }

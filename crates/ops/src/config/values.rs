@@ -82,6 +82,7 @@ pub(super) fn build_valid<T: DeserializeOwned + Validate>(
         let mut value: T = serde_json::from_value(Value::Object(set.clone()))
             .map_err(|error| vec![Invalid::new(String::new(), error.to_string())])?;
         (adjust.apply)(&mut value, &|key| set.contains_key(key));
+        value.derive_defaults(&|key| set.contains_key(key));
         match value.validate() {
             Ok(()) if found.is_empty() => return Ok(value),
             Ok(()) => return Err(found),

@@ -119,8 +119,8 @@ keys! {
     /// limit.
     log_bytes_max: u64 = "logBytesMax", 0, ZeroOr(4 * MIB, LOG_BYTES_MAX), "bytes", Dynamic;
 
-    /// Bucket that keeps the log, below the broker's name; see object-store.md. `storePathRootDir`
-    /// is then a cache. Empty: the log is on the volume alone.
+    /// Bucket or database that keeps the log, below the broker's name; see object-store.md and
+    /// postgres.md. `storePathRootDir` is then a cache. Empty: the log is on the volume alone.
     object_store_url: String = "objectStoreUrl",
         String::new(), Text(is_url, URL_FORMS), "", Restart;
     /// Address of the server. Empty: the public one of the URL's cloud.
@@ -135,15 +135,20 @@ keys! {
     /// identity of its pod or machine.
     object_store_credentials: String =
         "objectStoreCredentials", "file".into(), OneOf(&["file", "instance"]), "", Restart;
-    /// File or directory, such as a mounted Secret, with the credentials that stores.md lists.
-    /// Reloaded on change.
+    /// File or directory, such as a mounted Secret, with the credentials that stores.md lists, or
+    /// the password of a database. Reloaded on change.
     object_store_credentials_path: PathBuf =
         "objectStoreCredentialsPath", PathBuf::new(), PATH, "", Restart;
     /// PEM file with the CAs of the object store.
     object_store_ca_path: PathBuf = "objectStoreCaPath", PathBuf::new(), PATH, "", Restart;
+    /// What protects a commit of PostgreSQL. `standby` refuses a server without a synchronous
+    /// standby. `storage`: its disk is replicated. `none`: it is one machine, without failover.
+    object_store_replication: String = "objectStoreReplication",
+        "standby".into(), OneOf(&["standby", "storage", "none"]), "", Restart;
     /// Time between two puts of a log, below 5 MB/s. Less lowers latency and raises the bill.
+    /// With PostgreSQL, the default is 0.
     object_put_interval: u64 = "objectPutInterval", 50, Number(0, SECOND), "ms", Restart;
-    /// Maximum number of concurrent puts of a log.
+    /// Maximum number of concurrent puts of a log. With PostgreSQL, the default is 2.
     object_puts_in_flight: usize = "objectPutsInFlight", 8, Number(1, 64), "", Restart;
     /// Size above which a log's cache drops segments that the object store has; at least 4
     /// segments. 0: 1 GiB.

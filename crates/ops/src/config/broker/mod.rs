@@ -2,6 +2,7 @@
 
 mod keys;
 mod objects;
+mod postgres;
 mod rocketmq;
 mod syntax;
 
@@ -9,6 +10,7 @@ use std::path::PathBuf;
 
 pub use self::keys::{BrokerConfig, FlushDiskType, TlsServerMode};
 use self::keys::{LOG_BYTES_MAX, MESSAGE_BYTES_MAX};
+pub use self::postgres::{PostgresHost, PostgresUrl, SslMode};
 pub use self::syntax::{DEFAULT_DELAY_LEVELS, delay_levels_ms};
 pub use super::document::broker_page as document;
 use super::sidecar::check_access;
@@ -104,6 +106,19 @@ impl Validate for BrokerConfig {
         self.values()
     }
 
+    fn derive_defaults(&mut self, is_set: IsSet<'_>) {
+        if !PostgresUrl::has_scheme(&self.object_store_url) {
+            return;
+        }
+        // Puts are quick and not billed, so messages need to gather only while others are stored.
+        if !is_set("objectPutInterval") {
+            self.object_put_interval = 0;
+        }
+        if !is_set("objectPutsInFlight") {
+            self.object_puts_in_flight = 2;
+        }
+    }
+
     fn validate(&self) -> Result<(), Invalid> {
         // The segment size narrows some ranges. It comes earlier in the table and is checked first.
         let segment = i64::try_from(self.mapped_file_size_commit_log).unwrap_or(i64::MAX);
@@ -116,7 +131,12 @@ impl Validate for BrokerConfig {
                 _ => key.allowed,
             };
             if !key.allowed.accepts(&value) {
-                return Err(Invalid::new(key.name, format!("is {value}; use {}", key.expected())));
+                let mut shown = value.to_string();
+                if key.name == "objectStoreUrl" && shown.contains(['@', '=']) {
+                    // It may contain a password.
+                    shown = "invalid".to_owned();
+                }
+                return Err(Invalid::new(key.name, format!("is {shown}; use {}", key.expected())));
             }
         }
         check_access(

@@ -1,7 +1,7 @@
 //! The checks that span several keys of a log in an object store.
 
 use super::syntax::{entries, is_segment};
-use super::{BrokerConfig, FlushDiskType};
+use super::{BrokerConfig, FlushDiskType, PostgresUrl};
 use crate::config::Invalid;
 
 impl BrokerConfig {
@@ -19,6 +19,11 @@ impl BrokerConfig {
 
     pub(super) fn check_objects(&self) -> Result<(), Invalid> {
         let invalid = |key, reason: &str| Err(Invalid::new(key, reason));
+        let is_database = PostgresUrl::has_scheme(&self.object_store_url);
+        if !is_database && self.object_store_replication != "standby" {
+            let reason = "needs an objectStoreUrl with postgres://; set that or remove this key";
+            return invalid("objectStoreReplication", reason);
+        }
         if !self.has_object_store() {
             // Ignoring these would leave the messages on one volume unnoticed.
             let needs = "needs objectStoreUrl, which is not set; set it or remove this key";
@@ -37,6 +42,10 @@ impl BrokerConfig {
         if !is_segment(&self.broker_name) {
             return invalid("brokerName", "names a folder of objectStoreUrl; use more than dots");
         }
+        if is_database {
+            self.check_database()?;
+            return self.check_peers();
+        }
         let has_path = !self.object_store_credentials_path.as_os_str().is_empty();
         match (self.object_store_credentials == "instance", has_path) {
             (false, false) => invalid(
@@ -50,6 +59,21 @@ impl BrokerConfig {
                 "is not used while objectStoreCredentials is instance; remove one of them",
             ),
             _ => self.check_peers(),
+        }
+    }
+
+    fn check_database(&self) -> Result<(), Invalid> {
+        PostgresUrl::parse(&self.object_store_url)
+            .map_err(|reason| Invalid::new("objectStoreUrl", reason))?;
+        let of_buckets = [
+            ("objectStoreEndpoint", !self.object_store_endpoint.is_empty()),
+            ("objectStoreRegion", self.object_store_region != "us-east-1"),
+            ("objectStoreVirtualHosted", self.object_store_virtual_hosted),
+            ("objectStoreCredentials", self.object_store_credentials != "file"),
+        ];
+        match of_buckets.into_iter().find(|(_, is_set)| *is_set) {
+            Some((key, _)) => Err(Invalid::new(key, "has no meaning for postgres://; remove it")),
+            None => Ok(()),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The syntax of names, URLs, peer lists and delay levels.
 
+use super::PostgresUrl;
 use crate::address;
 use crate::config::key::{DAY, HOUR, MINUTE, SECOND};
 
@@ -12,7 +13,8 @@ const DELAY_MS_MAX: i64 = 10 * 365 * DAY;
 const PEERS_MAX: usize = 256;
 
 pub(super) const URL_FORMS: &str = "s3://bucket, gs://bucket, az://account/container, oss://bucket \
-                                    or cos://bucket-appid, with an optional /prefix";
+                                    or cos://bucket-appid, with an optional /prefix, or \
+                                    postgres://user@host/database";
 
 /// Receipt handles contain the name and use spaces as separators.
 pub(super) fn is_name(name: &str) -> bool {
@@ -36,7 +38,10 @@ pub(super) fn is_url(url: &str) -> bool {
         "az" => is_path(path) && path.trim_end_matches('/').contains('/'),
         _ => false,
     };
-    url.is_empty() || (url.len() <= 512 && url.split_once("://").is_some_and(is_bucket))
+    // The URL of a database has a check of its own, which says what is wrong with it.
+    url.is_empty()
+        || PostgresUrl::has_scheme(url)
+        || (url.len() <= 512 && url.split_once("://").is_some_and(is_bucket))
 }
 
 pub(super) fn is_endpoint(url: &str) -> bool {

@@ -1,0 +1,182 @@
+//! The URL of a PostgreSQL database, in libpq's form. No error quotes what could be a password.
+
+use std::net::{IpAddr, Ipv6Addr};
+
+use super::syntax::is_segment;
+
+const SCHEMES: [&str; 2] = ["postgres://", "postgresql://"];
+const DEFAULT_PORT: u16 = 5432;
+const URL_BYTES_MAX: usize = 512;
+const FORM: &str = "use postgres://user@host:port/database, with commas between several hosts";
+const HAS_PASSWORD: &str = "has a password, which would be shown; remove it, and name a file \
+                            that has it in objectStoreCredentialsPath";
+const PARAMETERS: &str = "sslmode, sslrootcert, channel_binding, host, port, user, dbname, \
+                          options, application_name, connect_timeout, target_session_attrs or \
+                          prefix";
+
+/// The protection of a connection, as libpq's `sslmode`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SslMode {
+    /// Plain text.
+    Disable,
+    /// Like `Require` if the server has TLS, and plain text otherwise.
+    Prefer,
+    /// TLS. The certificate's authority is checked only if authorities are given.
+    Require,
+    /// TLS, with a certificate from a trusted authority.
+    VerifyCa,
+    /// Likewise, and the certificate must name the host.
+    VerifyFull,
+}
+
+/// A server that may be the primary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PostgresHost {
+    /// A host name, an IP address, or the directory of a Unix socket.
+    pub name: String,
+    /// The port, which also names a Unix socket.
+    pub port: u16,
+}
+
+impl PostgresHost {
+    /// Returns whether a connection stays on this machine.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        let is_loopback = self.name.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        is_loopback || self.name == "localhost" || self.name.starts_with('/')
+    }
+}
+
+/// A checked URL. A text is empty if the URL leaves it out.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PostgresUrl {
+    /// At least one server.
+    pub hosts: Vec<PostgresHost>,
+    /// The role.
+    pub user: String,
+    /// The database.
+    pub database: String,
+    /// Separates the clusters that share a database. libpq has no such parameter.
+    pub prefix: String,
+    /// `sslmode`.
+    pub ssl_mode: Option<SslMode>,
+    /// `sslrootcert`: a PEM file, or `system`.
+    pub root_certificate: String,
+    /// `channel_binding`: `disable`, `prefer` or `require`.
+    pub channel_binding: String,
+    /// `options`, for the server's command line.
+    pub options: String,
+    /// `application_name`.
+    pub application_name: String,
+    /// `connect_timeout`, from 1 to 60.
+    pub connect_timeout_seconds: Option<u64>,
+}
+
+impl PostgresUrl {
+    /// Returns whether the text begins like the URL of a database.
+    #[must_use]
+    pub fn has_scheme(text: &str) -> bool {
+        SCHEMES.iter().any(|scheme| text.starts_with(scheme))
+    }
+
+    /// Reads a URL.
+    ///
+    /// # Errors
+    /// What is wrong and what to do, in words that follow the name of the key.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let rest = SCHEMES.iter().find_map(|scheme| text.strip_prefix(scheme));
+        let Some(rest) = rest.filter(|_| text.len() <= URL_BYTES_MAX) else {
+            return Err(format!("is not a URL of at most {URL_BYTES_MAX} bytes; {FORM}"));
+        };
+        // This comes first, because a password may contain any other separator.
+        let (user, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        if user.contains(':') || text.contains("password=") {
+            return Err(HAS_PASSWORD.to_owned());
+        }
+        if user.contains(['/', '?']) {
+            return Err("has an @ after its host; write it as %40".to_owned());
+        }
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (hosts, database) = rest.split_once('/').unwrap_or((rest, ""));
+        if database.contains('/') {
+            return Err("has a path after its database; use ?prefix=name".to_owned());
+        }
+        let mut url = Self { user: decode(user)?, database: decode(database)?, ..Self::default() };
+        let (mut hosts, mut port) = (decode(hosts)?, DEFAULT_PORT);
+        for parameter in query.split('&').filter(|it| !it.is_empty()) {
+            let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
+            match name {
+                "host" => hosts = decode(value)?,
+                "port" => port = parse_port(value)?,
+                _ => url.set(name, decode(value)?)?,
+            }
+        }
+        url.hosts = hosts.split(',').map(|it| parse_host(it, port)).collect::<Result<_, _>>()?;
+        Ok(url)
+    }
+
+    fn set(&mut self, name: &str, value: String) -> Result<(), String> {
+        let invalid = |allowed: &str| Err(format!("has an invalid {name}; use {allowed}"));
+        match (name, value.as_str()) {
+            ("user", _) => self.user = value,
+            ("dbname", _) => self.database = value,
+            ("options", _) => self.options = value,
+            ("application_name", _) => self.application_name = value,
+            ("sslrootcert", _) => self.root_certificate = value,
+            ("sslmode", "disable") => self.ssl_mode = Some(SslMode::Disable),
+            ("sslmode", "prefer") => self.ssl_mode = Some(SslMode::Prefer),
+            ("sslmode", "require") => self.ssl_mode = Some(SslMode::Require),
+            ("sslmode", "verify-ca") => self.ssl_mode = Some(SslMode::VerifyCa),
+            ("sslmode", "verify-full") => self.ssl_mode = Some(SslMode::VerifyFull),
+            ("sslmode", _) => return invalid("verify-full, verify-ca, require, prefer or disable"),
+            ("channel_binding", "disable" | "prefer" | "require") => self.channel_binding = value,
+            ("channel_binding", _) => return invalid("require, prefer or disable"),
+            // Only the primary is ever used, which satisfies each of these.
+            ("target_session_attrs", "read-write" | "primary" | "any") => {}
+            ("target_session_attrs", _) => return invalid("read-write"),
+            ("connect_timeout", seconds) => match seconds.parse::<u64>() {
+                Ok(seconds @ 1..=60) => self.connect_timeout_seconds = Some(seconds),
+                _ => return invalid("1 to 60 seconds"),
+            },
+            ("prefix", path) if path.split('/').all(is_segment) => self.prefix = value,
+            ("prefix", _) => return invalid("letters, digits, -, _ and ., with / between names"),
+            _ => return Err(format!("has the unsupported parameter {name:?}; use {PARAMETERS}")),
+        }
+        Ok(())
+    }
+}
+
+fn parse_host(text: &str, default_port: u16) -> Result<PostgresHost, String> {
+    let (name, port) = match text.rsplit_once(':') {
+        Some((name, port)) if !text.ends_with(']') => (name, parse_port(port)?),
+        _ => (text, default_port),
+    };
+    let in_brackets = name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    let is_valid = match in_brackets {
+        Some(address) => address.parse::<Ipv6Addr>().is_ok(),
+        None => name.starts_with('/') || (!name.is_empty() && name.bytes().all(is_plain)),
+    };
+    if !is_valid {
+        return Err(format!("has a missing or invalid host; {FORM}"));
+    }
+    Ok(PostgresHost { name: in_brackets.unwrap_or(name).to_owned(), port })
+}
+
+fn parse_port(text: &str) -> Result<u16, String> {
+    let port = text.parse::<u16>().ok().filter(|port| *port != 0);
+    port.ok_or_else(|| format!("has an invalid port; {FORM}"))
+}
+
+/// Resolves escapes such as `%40`.
+fn decode(text: &str) -> Result<String, String> {
+    let invalid = || "has an invalid character or escape; write % as %25".to_owned();
+    let mut pieces = text.split('%');
+    let mut bytes = pieces.next().unwrap_or_default().as_bytes().to_vec();
+    for piece in pieces {
+        let (digits, rest) = piece.split_at_checked(2).ok_or_else(invalid)?;
+        bytes.push(u8::from_str_radix(digits, 16).map_err(|_| invalid())?);
+        bytes.extend_from_slice(rest.as_bytes());
+    }
+    String::from_utf8(bytes).ok().filter(|it| !it.contains(char::is_control)).ok_or_else(invalid)
+}
