@@ -125,7 +125,7 @@ impl BufferHarm {
     #[must_use]
     pub fn of(attributes: &BTreeMap<String, String>) -> Option<Self> {
         let has = |setting: &Setting| attributes.contains_key(setting.key);
-        if has(&settings::MAX_RATE) {
+        if has(&settings::MAX_RATE) || has(&settings::MAX_KEY_RATE) {
             Some(Self::Rate)
         } else if has(&settings::FAIRNESS_KEY) {
             Some(Self::FairShares)
