@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use waybill_protocol::remoting::codes::response;
+use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::inspect::COST_MICROS;
 use waybill_protocol::remoting::{Command, HostStatus};
 
@@ -66,6 +66,8 @@ impl Broker {
         &self,
         request: Command,
     ) -> Result<(Option<Command>, Duration), Failure> {
+        // An older broker has the views, but no record of jobs.
+        let is_about_jobs = matches!(request.code, own::JOB_STATUS | own::LIST_JOBS);
         let answer = self.call(request).await?;
         let micros = answer.ext.get(COST_MICROS).and_then(|micros| micros.parse().ok());
         let cost = Duration::from_micros(micros.unwrap_or(0));
@@ -74,6 +76,7 @@ impl Broker {
             response::TOPIC_NOT_EXIST
             | response::SUBSCRIPTION_GROUP_NOT_EXIST
             | response::QUERY_NOT_FOUND => Ok((None, cost)),
+            response::REQUEST_CODE_NOT_SUPPORTED if is_about_jobs => Ok((None, cost)),
             response::REQUEST_CODE_NOT_SUPPORTED => Err(Failure::failed(format!(
                 "the broker at {} cannot be inspected: use a Waybill broker of 0.2.0 or newer",
                 self.address

@@ -18,6 +18,8 @@ use waybill_store::{Keyspace, ParkedMessage, QueueKey};
 const TIMER_PAGES_MAX: usize = 64;
 /// A key with more messages is searched among the delayed ones, in the order of their due times.
 const FEW: usize = 256;
+/// States of a message in a group that one list looks up.
+const STATES_MAX: usize = 512;
 /// The length to which a list cuts bodies, tags and keys.
 const PREVIEW_CHARS: usize = 120;
 
@@ -54,6 +56,14 @@ impl Inspector {
         let found = self.query(query).await?;
         let rows = found.matches.iter().map(|found| self.queued_row(topic, found));
         let mut messages = rows.collect::<Result<Vec<_>, _>>()?;
+        let mut states = 0;
+        for (row, found) in messages.iter_mut().zip(&found.matches) {
+            row.description.groups = self.group_states(topic, found).await?;
+            states += row.description.groups.len();
+            if states == 0 || states >= STATES_MAX {
+                break;
+            }
+        }
         if messages.is_empty() {
             messages = self.parked_rows(&found.parked)?;
         }
@@ -207,6 +217,7 @@ impl Inspector {
 /// Reduces a message to the parts that a list shows.
 pub(super) fn abridge(row: &mut MessageRow) {
     row.description.message_id = shorten(&row.description.message_id);
+    row.description.groups.iter_mut().for_each(|state| state.error = None);
     row.description.properties.retain(|name, value| {
         *value = shorten(value);
         name == properties::TAGS || name == properties::KEYS

@@ -149,7 +149,7 @@ impl Inspector {
         Ok(of_topic)
     }
 
-    async fn group_states(
+    pub(super) async fn group_states(
         &self,
         topic: &TopicInfo,
         found: &Match,

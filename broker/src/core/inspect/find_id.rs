@@ -70,7 +70,9 @@ impl Inspector {
         for query in [during(likely_ms, i64::MAX - 1), during(0, likely_ms - 1)] {
             let found = self.search(&query, SCAN_MAX).await?;
             if let Some(found) = found.matches.first() {
-                return Ok((vec![self.queued_row(topic, found)?], false));
+                let mut row = self.queued_row(topic, found)?;
+                row.description.groups = self.group_states(topic, found).await?;
+                return Ok((vec![row], false));
             }
             if !found.parked.is_empty() {
                 return Ok((self.parked_rows(&found.parked)?, false));

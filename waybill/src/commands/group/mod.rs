@@ -68,7 +68,7 @@ Examples:
     /// List the consumer groups
     #[command(after_help = "Example:\n  waybill group list --output json")]
     List(ListArgs),
-    /// Show a consumer group's settings, its message counts by state, and its members
+    /// Show a consumer group's message counts by state, why jobs wait, its members and settings
     #[command(after_help = "\
 LAG counts unfinished messages: READY could be delivered now, IN FLIGHT are leased to consumers,
 WAITING RETRY will be redelivered later, and BLOCKED wait for an earlier message of their message
@@ -254,11 +254,11 @@ async fn describe(args: NameArgs, format: Format) -> Result<(), Failure> {
             .map_or_else(|| "this broker does not count messages\n".to_owned(), Counts::text);
         let details = settings::details(&group.attributes);
         format!(
-            "group {}: {}\nlimit on work: {}\nwaits before a retry: {waits}\n{details}{counts}{}",
+            "group {}: {}\n{counts}{}\nlimit on work: {}\nwaits before a retry: {waits}\n{details}",
             group.name,
             group.settings(),
-            group.work_limit.text(),
-            members::text(&group.name, &members)
+            members::text(&group.name, &members),
+            group.work_limit.text()
         )
     })?;
     parts.outcome

@@ -136,11 +136,12 @@ pub(super) fn summary(attributes: &Attributes) -> String {
     ALL.iter().filter_map(phrase).flat_map(|phrase| [", ".to_owned(), phrase]).collect()
 }
 
-/// Formats every setting on its own line.
+/// Formats every setting on its own line, with its option and meaning below.
 pub(super) fn details(attributes: &Attributes) -> String {
     let line = |setting: &Setting| {
         let value = typed(setting, attributes);
-        format!("{}: {}\n", setting.label, value.as_deref().unwrap_or(absent(setting)))
+        let value = value.as_deref().unwrap_or(absent(setting));
+        format!("{}: {value}\n    --{}  {}\n", setting.label, setting.option, setting.meaning)
     };
     ALL.iter().map(line).collect()
 }

@@ -1,4 +1,4 @@
-//! One consumer group: its members, its lag, and the forms for a reset and its settings.
+//! One consumer group: its jobs, members and lag, and the forms for a reset and its settings.
 
 use std::cmp::Reverse;
 
@@ -62,13 +62,14 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     );
     let mut members = Members::default();
     parts.iter().for_each(|(_, detail)| members.add(detail));
+    let jobs = super::jobs::card_of(visit, &name, &parts, &backlog).await?;
     let content = html! {
         (notices(visit, |notice| notice.group.as_ref() == Some(&name)).unwrap_or_default())
+        (super::waiting::card_of(visit, &backlog))
+        (jobs)
+        (members_card(&name, &members, &parts))
         (tiles(visit, &Subject::Group(name.clone()), &GROUP_METRICS))
         (super::fairness::bypassed(&parts))
-        (super::waiting::card_of(visit, &backlog))
-        (members_card(&name, &members, &parts))
-        (super::jobs::card_of(visit, &parts))
         (outdated(parts.iter().map(|(_, detail)| (detail.now, detail.counted_at))))
         (super::fairness::keys(visit, &parts, &explanations, &backlog))
         (card("Topics", shown, table))
@@ -149,7 +150,13 @@ fn members_card(group: &str, members: &Members, parts: &Answers<GroupDetail>) ->
         @if parts.iter().any(|(_, detail)| detail.truncated) { "Not all holders are listed" }
     };
     let headings = ["Client", "Connected from", "Last seen", "Slots", "Leases", "Oldest lease"];
-    card("Members", note, table(&headings, &[], rows, "No consumer is connected."))
+    let content = html! {
+        (table(&headings, &[], rows, "No consumer is connected."))
+        @if let Some(advice) = parts.iter().find_map(|(_, detail)| detail.slots_advice.as_ref()) {
+            p.note { (advice) }
+        }
+    };
+    card("Members", note, content)
 }
 
 fn queues(visit: &Visit, name: &str) -> Markup {

@@ -75,10 +75,13 @@ pub(super) fn form(visit: &Visit, group: &str, detail: &GroupDetail) -> Markup {
             @for field in fields(detail) {
                 @let (initial, rest) = field.label.split_at(1);
                 @let short = field.absent.split(['(', ';']).next().map(str::trim_end);
-                label title=(field.meaning) {
-                    (initial.to_uppercase()) (rest)
-                    input name=(field.option) value=[field.value] placeholder=[short]
-                        spellcheck="false" readonly[!may_change];
+                div {
+                    label {
+                        (initial.to_uppercase()) (rest)
+                        input name=(field.option) value=[field.value] placeholder=[short]
+                            spellcheck="false" readonly[!may_change];
+                    }
+                    small { (field.meaning) }
                 }
             }
             @if may_change { div.buttons { button { "Preview settings" } } }

@@ -45,9 +45,10 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let explanation = Explanation::of(&answer).unwrap_or_default();
     let body = body::fetch(visit).await?;
     let message = &history.message.description;
+    let jobs = super::job::cards(visit, &broker, message).await?;
     let content = html! {
         div.columns {
-            div { (timeline::render(visit, &broker.address, &history, &explanation)) }
+            div { (jobs) (timeline::render(visit, &broker.address, &history, &explanation)) }
             div { (body.render(visit)) (property_list(message)) }
         }
     };

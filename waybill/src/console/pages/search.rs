@@ -14,7 +14,7 @@ use crate::console::layout::Page;
 use crate::console::problem::Problem;
 use crate::console::visit::{Answers, Visit, parse_time};
 use crate::console::widgets::{
-    ROWS, button, choice, field, group_link, message_address, pager, table, time, topic_link,
+    ROWS, button, card, choice, field, group_link, message_address, pager, table, time, topic_link,
 };
 use crate::monitor::{Metric, Subject, counted};
 
@@ -22,7 +22,9 @@ use crate::monitor::{Metric, Subject, counted};
 const SCANS_MAX: usize = 16;
 /// Messages of one millisecond that can be paged through, within the brokers' page size.
 const SKIP_MAX: usize = 1_950;
-const HEADINGS: [&str; 5] = ["Message id", "Time", "Tag", "Keys", "Body"];
+/// Messages of each topic and broker in a search by key alone.
+const ROWS_PER_TOPIC: usize = 5;
+const HEADINGS: [&str; 6] = ["Message id", "State", "Time", "Tag", "Keys", "Body"];
 
 /// The point at which a search continues.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,7 +60,8 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let known = visit.snapshot.topics.iter().filter(|topic| visit.viewer.reads_topic(topic));
     let known: Vec<_> = known.take(ROWS).collect();
     let results = match (topic, visit.get("id")) {
-        ("", "") => None,
+        ("", "") if visit.get("key").is_empty() => None,
+        ("", "") => Some(key_everywhere(visit).await?),
         ("", id) => Some(search_everywhere(visit, id).await?),
         _ => match super::dead_letters::open(visit).await? {
             None => Some(list(visit, &search(visit).await?)),
@@ -68,14 +71,14 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let group = topic.strip_prefix(DLQ_PREFIX);
     let states = match group {
         Some(_) => [("", "Open"), ("all", "All")],
-        None => [("", "Queued"), ("delayed", "Delayed")],
+        None => [("", "Due"), ("delayed", "Delayed")],
     };
     let content = html! {
         section.card {
             form.fields role="search" {
                 label {
                     "Topic"
-                    input name="topic" list="topics" value=(topic) placeholder="any, with an id";
+                    input name="topic" list="topics" value=(topic) placeholder="any";
                 }
                 datalist #topics { @for name in &known { option value=(name) {} } }
                 (field("Message id", "id", visit.get("id"), "any"))
@@ -89,7 +92,7 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
         @if let Some(results) = &results {
             (results)
         } @else {
-            p.muted { "Enter a message id, or choose a topic to search by key or time." }
+            p.muted { "Enter a message id or a key, or choose a topic to search by time." }
             div.buttons {
                 @for name in &known {
                     a.button href=(visit.link_with(&[("topic", name)])) { (name) }
@@ -142,7 +145,8 @@ async fn search_everywhere(visit: &Visit, id: &str) -> Result<Markup, Problem> {
         found.retain(|(_, row)| visit.viewer.reads_topic(&row.description.topic));
     }
     unfinished.retain(|topic| visit.viewer.reads_topic(topic));
-    let rows = html! { @for (broker, message) in &found { (row(&broker.address, message)) } };
+    let rows =
+        html! { @for (broker, message) in &found { (row(visit, &broker.address, message)) } };
     let empty = nothing(next.is_some() || !unfinished.is_empty());
     Ok(html! {
         section.card { (table(&HEADINGS, &[], rows, empty)) }
@@ -163,23 +167,56 @@ async fn search_everywhere(visit: &Visit, id: &str) -> Result<Markup, Problem> {
     })
 }
 
-async fn search(visit: &Visit) -> Result<Results, Problem> {
-    let [topic, id, key] = ["topic", "id", "key"].map(|name| visit.get(name).to_owned());
-    visit.viewer.require(&Right::Consume(topic.clone()))?;
+/// Searches a page of the topics that the viewer may read, since keys are indexed by topic.
+async fn key_everywhere(visit: &Visit) -> Result<Markup, Problem> {
+    let is_left =
+        |topic: &&String| topic.as_str() > visit.get("after") && visit.viewer.reads_topic(topic);
+    let topics: BTreeSet<&String> = visit.snapshot.topics.iter().filter(is_left).collect();
+    let next = topics.iter().nth(ROWS - 1).filter(|_| topics.len() > ROWS);
+    let mut cards = Vec::new();
+    for topic in topics.iter().take(ROWS) {
+        let pages =
+            visit.ask(&MessagesQuery { max: ROWS_PER_TOPIC, ..query(visit, topic)? }).await?;
+        if pages.iter().any(|(_, page)| !page.messages.is_empty() || page.cut_at.is_some()) {
+            let rows = html! {
+                @for (broker, page) in &pages {
+                    @for message in &page.messages { (row(visit, &broker.address, message)) }
+                }
+            };
+            let address = visit.link_with(&[("topic", topic), ("after", "")]);
+            let all = html! { a href=(address) { "All in this topic" } };
+            cards.push(card(topic, all, table(&HEADINGS, &[], rows, nothing(true))));
+        }
+    }
+    Ok(html! {
+        @if cards.is_empty() { section.card { p.empty { (nothing(next.is_some())) } } }
+        @for card in cards { (card) }
+        @if next.is_some() { p.muted { "The next page searches further topics." } }
+        (pager(visit, next.map(|topic| topic.as_str())))
+    })
+}
+
+fn query(visit: &Visit, topic: &str) -> Result<MessagesQuery, Problem> {
+    let [id, key] = ["id", "key"].map(|name| visit.get(name).to_owned());
+    visit.viewer.require(&Right::Consume(topic.to_owned()))?;
     let bound = |name, default| match visit.get(name) {
         "" => Ok(default),
         text => parse_time(text),
     };
     let (since, until) = (bound("since", 0)?, bound("until", i64::MAX)?);
-    let query = MessagesQuery {
-        topic,
+    Ok(MessagesQuery {
+        topic: topic.to_owned(),
         id,
         key,
         delayed: visit.get("state") == "delayed",
         since,
         until,
         max: ROWS + 1,
-    };
+    })
+}
+
+async fn search(visit: &Visit) -> Result<Results, Problem> {
+    let query = query(visit, visit.get("topic"))?;
     let mut results = Results { next: Cursor::parse(visit.get("after")), ..Results::default() };
     for _ in 0..SCANS_MAX {
         results = scan(visit, query.clone(), results.next).await?;
@@ -238,8 +275,7 @@ fn time_of(row: &MessageRow) -> i64 {
 }
 
 fn list(visit: &Visit, results: &Results) -> Markup {
-    let rows =
-        html! { @for (broker, message) in &results.rows { (row(&broker.address, message)) } };
+    let rows = html! { @for (broker, message) in &results.rows { (row(visit, &broker.address, message)) } };
     let topic = Subject::Topic(visit.get("topic").to_owned());
     let delayed = visit.snapshot.value(&topic, Metric::Delayed).unwrap_or(0.0) as u64;
     html! {
@@ -258,7 +294,7 @@ fn list(visit: &Visit, results: &Results) -> Markup {
     }
 }
 
-fn row(broker: &str, row: &MessageRow) -> Markup {
+fn row(visit: &Visit, broker: &str, row: &MessageRow) -> Markup {
     let message = &row.description;
     let property = |name| printable(message.properties.get(name).map_or("", String::as_str));
     let address = message_address(broker, &message.topic, message.position);
@@ -269,6 +305,7 @@ fn row(broker: &str, row: &MessageRow) -> Markup {
                 @if row.redriven { " " span.badge.good { "Redriven" } }
                 @if row.dismissed { " " span.badge { "Dismissed" } }
             }
+            td data-label="State" { (super::job::states(visit, message)) }
             td.wide data-label="Time" { @if message.due.is_some() { "due " } (time(time_of(row))) }
             td data-label="Tag" { (property(properties::TAGS)) }
             td data-label="Keys" { (property(properties::KEYS)) }

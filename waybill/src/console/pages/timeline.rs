@@ -55,6 +55,14 @@ pub(super) fn render(
         if let Some(reason) = explanation.of_message(row.description.position, None) {
             timeline.add_wait(html! { "Waiting" }, reason);
         }
+        let message = &row.description;
+        if message.offset.is_some()
+            && message.groups.is_empty()
+            && !message.topic.contains('%')
+            && explanation.of_message(message.position, None).is_none()
+        {
+            timeline.add_wait(html! { "Waiting" }, &Blocked::NoGroup);
+        }
         let arrived = timeline.events.len();
         for state in
             row.description.groups.iter().filter(|state| visit.viewer.sees_group(&state.group))
@@ -108,7 +116,7 @@ pub(super) fn render(
             @for (kind, since) in horizons.into_iter().filter(|(_, since)| *since >= stored) {
                 (kind) " before " (time(since)) " are no longer known. "
             }
-            "Only waybill work reports why a job failed; other consumers log it."
+            "Only waybill work and HTTP workers report why a job failed; other consumers log it."
             @if history.truncated { " The search for copies hit its limit; some may be missing." }
         }
     };

@@ -1,0 +1,145 @@
+//! What a group knows of one job: its state, progress, checkpoint, error and result.
+
+use std::collections::BTreeSet;
+
+use maud::{Markup, html};
+use waybill_admin::jobs;
+use waybill_protocol::job::{JobName, JobState, JobStatus, Progress, results};
+use waybill_protocol::remoting::admin::MessageDescription;
+
+use crate::broker::{Broker, body};
+use crate::commands::lease::table::printable;
+use crate::console::problem::Problem;
+use crate::console::visit::{Visit, link};
+use crate::console::widgets::{button, card, client_link, time};
+use crate::monitor::counted;
+
+/// Groups that get a card. The history shows all.
+const GROUPS_MAX: usize = 8;
+/// The start of a result that is shown.
+const RESULT_CHARS_MAX: usize = 2_000;
+
+/// Renders a card for each group that reads the message's topic.
+pub(super) async fn cards(
+    visit: &Visit,
+    broker: &Broker,
+    message: &MessageDescription,
+) -> Result<Markup, Problem> {
+    let mut groups: BTreeSet<&String> = message.groups.iter().map(|state| &state.group).collect();
+    if message.due.is_some() {
+        let readers = visit.snapshot.subscriptions().filter(|(_, topic)| **topic == message.topic);
+        groups.extend(readers.map(|(group, _)| group));
+    }
+    groups.retain(|group| visit.viewer.sees_group(group) && !message.message_id.is_empty());
+    let mut cards = Vec::new();
+    for group in groups.into_iter().take(GROUPS_MAX) {
+        let request = jobs::status(group, &message.topic, JobName::Id(&message.message_id), 0);
+        if let Some(answer) = visit.call(broker, request.command()).await? {
+            cards.push(card_of(&broker.address, group, &body(&answer)?));
+        }
+    }
+    Ok(html! { @for card in cards { (card) } })
+}
+
+fn card_of(broker: &str, group: &str, job: &JobStatus) -> Markup {
+    let times = [("Began", job.started_at), ("Due", job.next_at), ("Ended", job.ended_at)];
+    let facts = html! {
+        dl.facts {
+            dt { "State" } dd { (badge(job.state)) }
+            @if job.attempts > 0 { dt { "Attempts" } dd { (job.attempts) } }
+            @if let Some(worker) = &job.worker { dt { "Worker" } dd { (client_link(worker)) } }
+            @for (label, at) in times { @if let Some(at) = at { dt { (label) } dd { (time(at)) } } }
+            @if job.progress.is_some() { dt { "Progress" } dd { (progress(job.progress.as_ref())) } }
+            @if let Some(text) = &job.checkpoint { dt { "Checkpoint" } dd { (lines(text)) } }
+            @if let Some(text) = &job.error { dt { "Last error" } dd { (lines(text)) } }
+            @if let Some(bytes) = &job.result { dt { "Result" } dd { (result(group, job, bytes)) } }
+        }
+    };
+    card(&format!("Job of {group}"), buttons(broker, group, job), facts)
+}
+
+fn result(group: &str, job: &JobStatus, bytes: &[u8]) -> Markup {
+    let address = link("/messages", &[("topic", &results::topic(group)), ("key", &job.message_id)]);
+    html! {
+        @if let Ok(text) = std::str::from_utf8(bytes) {
+            (lines(&text.chars().take(RESULT_CHARS_MAX).collect::<String>()))
+        }
+        a href=(address) { "Open the result (" (counted(bytes.len() as u64, "byte")) ")" }
+    }
+}
+
+fn lines(text: &str) -> Markup {
+    html! { pre { (text.lines().map(printable).collect::<Vec<_>>().join("\n")) } }
+}
+
+/// Renders the actions that the job's state allows.
+pub(super) fn buttons(broker: &str, group: &str, job: &JobStatus) -> Markup {
+    let name = match (job.queue_id, job.offset) {
+        (Some(queue), Some(offset)) => {
+            vec![("queue", queue.to_string()), ("offset", offset.to_string())]
+        }
+        _ => vec![("id", job.message_id.clone())],
+    };
+    let action = |label: &str, action: &str| {
+        let mut parameters =
+            vec![("action", action), ("broker", broker), ("group", group), ("topic", &job.topic)];
+        parameters.extend(name.iter().map(|(key, value)| (*key, value.as_str())));
+        button(label, "/confirm", &parameters)
+    };
+    html! {
+        @if job.state == JobState::Retrying { (action("Retry now", "retry")) " " }
+        @if !job.state.has_ended() { (action("Cancel", "cancel")) }
+    }
+}
+
+pub(super) fn label(state: JobState) -> String {
+    let (initial, rest) = state.word().split_at(1);
+    initial.to_uppercase() + rest
+}
+
+pub(super) fn badge(state: JobState) -> Markup {
+    let tone = match state {
+        JobState::Running => "inFlight",
+        JobState::Succeeded => "good",
+        JobState::Failed | JobState::Expired => "bad",
+        JobState::Retrying | JobState::Cancelled => "warn",
+        JobState::Scheduled | JobState::Waiting | JobState::Finished => "",
+    };
+    html! { span.badge.(tone) { (label(state)) } }
+}
+
+pub(super) fn progress(progress: Option<&Progress>) -> Markup {
+    html! {
+        @if let Some(progress) = progress {
+            @if let Some(fraction) = progress.fraction {
+                progress value=(fraction) {} (format!("{:.0} % ", fraction * 100.0))
+            }
+            (printable(&progress.text))
+        } @else {
+            span.muted { "–" }
+        }
+    }
+}
+
+/// Renders the state of a listed message in each group that the viewer may see.
+pub(super) fn states(visit: &Visit, message: &MessageDescription) -> Markup {
+    let visible: Vec<_> =
+        message.groups.iter().filter(|state| visit.viewer.sees_group(&state.group)).collect();
+    html! {
+        @if message.due.is_some() { (badge(JobState::Scheduled)) }
+        @for state in &visible {
+            div {
+                (badge(match state.state.as_str() {
+                    "Ready" => JobState::Waiting,
+                    "Inflight" => JobState::Running,
+                    "WaitingRetry" => JobState::Retrying,
+                    "DLQ" => JobState::Failed,
+                    "Cancelled" => JobState::Cancelled,
+                    "Expired" => JobState::Expired,
+                    _ => JobState::Finished,
+                }))
+                @if visible.len() > 1 { " " span.muted { (state.group) } }
+            }
+        }
+    }
+}
