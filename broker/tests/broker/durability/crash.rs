@@ -17,7 +17,8 @@ use waybill_protocol::remoting::{
     ChangeInvisibleTimeRequestHeader, Command, EntryCodes,
 };
 
-const CYCLES: u32 = 200;
+/// One for each time of a crash. The soak stages set `WAYBILL_CRASHES` higher.
+const CYCLES: u32 = 60;
 /// Short, so that messages of a dead consumer are back within a few cycles.
 const INVISIBLE_MS: i64 = 1_000;
 /// The target for a start is two seconds; this limit allows for a loaded machine.
@@ -43,8 +44,9 @@ impl Ledger {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_hundred_crashes_lose_nothing_and_bring_nothing_back() {
-    let cycles = objects::cycles(CYCLES, 20);
+async fn repeated_crashes_lose_nothing_and_bring_nothing_back() {
+    let wanted = std::env::var("WAYBILL_CRASHES").map_or(CYCLES, |count| count.parse().unwrap());
+    let cycles = objects::cycles(wanted, 20);
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("broker.yaml");
     std::fs::write(&config, "mappedFileSizeCommitLog: 1048576\nindexCheckpointBytes: 131072\nmaxMessageSize: 65536\ndiskMaxUsedSpaceRatio: 100\n")
