@@ -4,14 +4,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use http::uri::Authority;
 use http::{HeaderMap, Method, StatusCode};
-use waybill_ops::access::{Action, CallSignature, Need, Resource, Users, authorization};
+use waybill_ops::access::{
+    Action, BasicCredentials, CallSignature, Need, Resource, Throttle, Users,
+};
 
 use super::problem::Problem;
-use super::throttle::Throttle;
 
 /// A permission that a page or an action requires.
 #[derive(Debug, Clone)]
@@ -58,8 +57,9 @@ impl Viewer {
                 )
             });
         };
-        if let Some((name, secret)) = header("authorization").and_then(credentials) {
-            let is_valid = authenticate(&users, &name, &secret);
+        if let Some(credentials) = header("authorization").and_then(BasicCredentials::read) {
+            let is_valid = authenticate(&users, &credentials);
+            let name = credentials.access_key;
             throttle.attempt(Instant::now(), peer, &name, is_valid).map_err(|wait| {
                 let seconds = wait.as_secs() + 1;
                 let text = format!("Too many failed sign-ins. Try again in {seconds} s.");
@@ -116,17 +116,11 @@ impl Viewer {
     }
 }
 
-/// Reads the name and password of Basic authentication.
-fn credentials(header: &str) -> Option<(String, String)> {
-    let text = String::from_utf8(STANDARD.decode(header.strip_prefix("Basic ")?).ok()?).ok()?;
-    text.split_once(':').map(|(name, secret)| (name.to_owned(), secret.to_owned()))
-}
-
-/// Checks credentials by signing with them as a client does, which takes constant time.
-fn authenticate(users: &Users, name: &str, secret: &str) -> bool {
-    const CONTENT: &str = "console";
-    CallSignature::read(Some(&authorization(name, secret, CONTENT)), Some(CONTENT))
-        .is_ok_and(|signed| signed.access_key() == name && users.authenticate(&signed).is_ok())
+fn authenticate(users: &Users, credentials: &BasicCredentials) -> bool {
+    let BasicCredentials { access_key, authorization } = credentials;
+    CallSignature::read(Some(authorization), Some(BasicCredentials::SIGNED)).is_ok_and(|signed| {
+        signed.access_key() == access_key && users.authenticate(&signed).is_ok()
+    })
 }
 
 fn is_loopback(host: &str) -> bool {

@@ -10,7 +10,6 @@ mod pages;
 mod plot;
 mod problem;
 mod server;
-mod throttle;
 mod visit;
 mod widgets;
 
@@ -112,7 +111,7 @@ struct State {
     resample: Notify,
     users: Option<Arc<Live<Users>>>,
     endpoint: Option<String>,
-    sign_ins: throttle::Throttle,
+    sign_ins: waybill_ops::access::Throttle,
     tickets: actions::Tickets,
     renders: Semaphore,
 }
@@ -155,7 +154,7 @@ impl Console {
             resample: Notify::new(),
             users,
             endpoint: options.endpoint,
-            sign_ins: throttle::Throttle::default(),
+            sign_ins: waybill_ops::access::Throttle::default(),
             tickets: actions::Tickets::default(),
             renders: Semaphore::new(RENDERS_MAX),
         });

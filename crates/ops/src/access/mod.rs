@@ -1,5 +1,6 @@
 //! Users, permissions and signatures. [`Access`] joins them with their sources; the rest is pure.
 
+mod basic;
 mod changes;
 mod control;
 mod directory;
@@ -12,17 +13,20 @@ mod secret;
 mod signature;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod user_dates;
 mod users;
 mod wrong_keys;
 
 pub use self::{
+    basic::BasicCredentials,
     control::{Access, CallerIdentity, warn_if_open},
     error::AccessError,
     managed::{ManagedUser, ManagedUsers, UnreadableUsers, UserRecord},
     rules::{Action, Decision, Need, Permission, Resource},
     secret::SecretKey,
     signature::{CallSignature, authorization},
+    throttle::Throttle,
     users::{User, Users, find_error},
     wrong_keys::users_with_wrong_keys,
 };

@@ -111,6 +111,11 @@ keys! {
     /// YAML file with users, secret keys and permissions, reloaded on change.
     users_file_path: String = "usersFilePath", "".into(), PATH, "", Restart;
 
+    /// Serve the JSON calls for jobs on the port of gRPC clients.
+    http_enable: bool = "httpEnable", true, Bool, "", Dynamic;
+    /// Public host names, separated by commas, under which local callers and browsers may make
+    /// those calls while authentication is off.
+    http_allowed_hosts: String = "httpAllowedHosts", "".into(), Any("host names"), "", Dynamic;
     /// Maximum number of client connections. More are closed at once.
     grpc_max_connections: i64 = "grpcMaxConnections", 10_000, ANY_COUNT, "", Restart;
     /// Maximum number of concurrent TLS handshakes. More wait.

@@ -15,8 +15,9 @@ const BURST: u32 = 10;
 const INTERVAL: Duration = Duration::from_secs(6);
 const ENTRIES_MAX: usize = 4_096;
 
+/// The recent failures to sign in.
 #[derive(Default)]
-pub(super) struct Throttle {
+pub struct Throttle {
     hasher: RandomState,
     /// The time at which all failures are forgiven, by the hash of address and name.
     forgiven_at: Mutex<HashMap<u64, Instant>>,
@@ -24,7 +25,10 @@ pub(super) struct Throttle {
 
 impl Throttle {
     /// Records a sign-in, or returns the time to wait. A valid one waits too, or it would show.
-    pub(super) fn attempt(
+    ///
+    /// # Errors
+    /// The name has failed too often from this address.
+    pub fn attempt(
         &self,
         now: Instant,
         peer: IpAddr,
