@@ -86,7 +86,7 @@ impl Core {
         let core = Self { state, append, settle, receive, inspect, retention, manage };
         core.retention.update_admission(None);
         core.adopt(rows);
-        core.state.restore_late_acks();
+        core.state.restore_notes()?;
         core.state.open_named_topics();
         core.state.restore_lite()?;
         core.settle.prolong_restored_leases();
@@ -123,8 +123,14 @@ impl Core {
             if ledger.has_suspects() {
                 self.state.suspects.add(group);
             }
-            let group_topic =
-                Arc::new(GroupTopic::new(info, topic, ledger, self.state.subscribed_by(group)));
+            let notes = self.state.notes.open(group, topic);
+            let group_topic = Arc::new(GroupTopic::new(
+                info,
+                topic,
+                ledger,
+                self.state.subscribed_by(group),
+                notes,
+            ));
             drop(self.settle.submit_if_any(&group_topic, &void_lanes));
             self.settle.reschedule_last_attempts(&group_topic, info);
             self.state.topic_queues(topic).add_group_topic(Arc::clone(&group_topic));

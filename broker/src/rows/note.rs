@@ -2,13 +2,17 @@
 //!
 //! ```text
 //! Key:   "note/" · group u32 · topic u32 · queue u32 · offset u64, big-endian
-//! Value: JobNote as JSON
+//! Value: JobNote as JSON [· 0 · checkpoint as UTF-8]
 //! ```
+//!
+//! Versions without checkpoints pass over a row that has one. A cancellation never has one.
 
 use serde::{Deserialize, Serialize};
 use waybill_store::QueueKey;
 
 pub(crate) const NOTES: &[u8] = b"note/";
+/// The first key after all notes.
+pub(crate) const NOTES_END: &[u8] = b"note0";
 
 /// One message in one group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,13 +22,22 @@ pub(crate) struct JobKey {
     pub(crate) offset: u64,
 }
 
-/// The rare facts about a job, which its lease has no space for or must not take with it.
+/// The facts about a job, which its lease has no space for or must not take with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct JobNote {
-    /// The lease time of its cancellation.
+    /// The lease time of its cancellation or expiry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) cancelled_ms: Option<i64>,
+    /// Whether it has expired.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_expired: bool,
+    /// The latest checkpoint. An empty one hides that which a copy of the message has brought.
+    #[serde(skip)]
+    pub(crate) checkpoint: Option<String>,
+    /// The pop times of the latest deliveries that a report has ended, whose acks no longer count.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) put_off_pops: Vec<i64>,
     /// The latest error that a consumer reported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
@@ -34,6 +47,23 @@ pub(crate) struct JobNote {
     /// The topic id and offset of the dead letter that such an ack withdraws.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) dead_letter: Option<(u32, u64)>,
+}
+
+impl JobNote {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut value = serde_json::to_vec(self).unwrap_or_default();
+        if let Some(checkpoint) = &self.checkpoint {
+            value.push(0);
+            value.extend_from_slice(checkpoint.as_bytes());
+        }
+        value
+    }
+
+    pub(crate) fn decode(value: &[u8]) -> Option<Self> {
+        let mut parts = str::from_utf8(value).ok()?.splitn(2, '\0');
+        let note = serde_json::from_str(parts.next()?).ok()?;
+        Some(Self { checkpoint: parts.next().map(str::to_owned), ..note })
+    }
 }
 
 impl JobKey {

@@ -298,7 +298,7 @@ fn acked(effect: &Effect) -> Result<(), BrokerError> {
     }
 }
 
-fn refused(effect: &Effect) -> BrokerError {
+pub(super) fn refused(effect: &Effect) -> BrokerError {
     BrokerError::StaleHandle(
         match effect {
             Effect::Expired => "the invisible duration is over",

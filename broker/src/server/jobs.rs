@@ -1,11 +1,11 @@
-//! CANCEL_MESSAGE, PREVIEW_CANCEL and NOTE_ERROR, Waybill's requests about a single job.
+//! CANCEL_MESSAGE and PREVIEW_CANCEL, Waybill's requests about a single job.
 
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{canonical, own};
 
 use super::{HandlerResult, ok, required_field, required_number};
 use crate::Broker;
-use crate::core::{DeliveryRef, JobSelector, MessageSelector};
+use crate::core::{JobSelector, MessageSelector};
 use crate::error::BrokerError;
 
 pub(super) async fn cancel(broker: &Broker, command: &Command) -> HandlerResult {
@@ -30,17 +30,6 @@ pub(super) async fn cancel(broker: &Broker, command: &Command) -> HandlerResult 
         _ => broker.core().manage.cancel(group, topic, selector).await?,
     };
     Ok(ok().with_body(serde_json::json!({ "cancelled": jobs }).to_string()))
-}
-
-pub(super) async fn note_error(broker: &Broker, command: &Command) -> HandlerResult {
-    let delivery = DeliveryRef {
-        queue: required_number(command, "queueId")?,
-        offset: required_number(command, "offset")?,
-        pop_time_ms: required_number(command, "popTime")?,
-    };
-    let ((group, topic), error) = (names(command)?, String::from_utf8_lossy(&command.body));
-    broker.core().state.note_error((group, topic), delivery, &error).await?;
-    Ok(ok())
 }
 
 fn names(command: &Command) -> Result<(&str, &str), BrokerError> {

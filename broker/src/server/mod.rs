@@ -7,6 +7,7 @@ mod clients;
 mod connections;
 mod conventions;
 mod group_limits;
+mod job_life;
 mod jobs;
 mod leases;
 mod listener;
@@ -148,7 +149,10 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         TAKE_TURN | END_TURN | QUERY_LOAD => group_limits::dispatch(broker, peer, command).await,
         LIST_LEASES => leases::list(broker, command),
         CANCEL_MESSAGE | PREVIEW_CANCEL => jobs::cancel(broker, command).await,
-        NOTE_ERROR => jobs::note_error(broker, command).await,
+        NOTE_ERROR => job_life::note_error(broker, command).await,
+        REPORT_JOBS => job_life::report(broker, command).await,
+        JOB_STATUS => job_life::status(broker, peer, command).await,
+        LIST_JOBS => job_life::list(broker, command).await,
         LITE_SUBSCRIPTION_CTL => lite::subscribe(broker, peer, command).await,
         GET_BROKER_LITE_INFO..=GET_LITE_GROUP_INFO => lite::describe(broker, command),
         TRIGGER_LITE_DISPATCH => lite::dispatch_again(broker, command),

@@ -1,5 +1,6 @@
 //! Stores messages of one topic.
 
+use waybill_protocol::job;
 use waybill_protocol::message::offset_of_msg_id;
 use waybill_protocol::topic::MessageType as TopicType;
 use waybill_protocol::transaction::TransactionId;
@@ -39,6 +40,12 @@ impl Messaging {
         let _permit = self.call_limits.call(Family::Producer)?;
         self.record_activity(caller)?;
         self.authorize_send(caller, &messages)?;
+        // A worker may send its job on with all properties, and these two belong to its delivery.
+        for message in messages.iter_mut().filter(|it| !it.user_properties.is_empty()) {
+            message
+                .user_properties
+                .retain(|name, _| name != job::CHECKPOINT && name != job::DELIVERY);
+        }
         let now_ms = self.clock.now_ms();
         let topic = validate(&messages, &self.config.get(), now_ms)?;
         let sizes: Vec<usize> = messages.iter().map(|message| message.body.len()).collect();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use waybill_protocol::job;
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 use waybill_protocol::remoting::TopicConfig;
 use waybill_protocol::topic::perm;
@@ -229,12 +230,15 @@ impl Appender {
     }
 }
 
-/// Strips the receipt handle from re-sent messages, or the next consumer would use it as its own.
+/// Strips a delivery's properties from re-sent messages, or the next consumer would use them.
 pub(in crate::core) fn forget_delivery(messages: &mut [OutgoingMessage]) {
     for message in messages {
-        // The property is rare, and a substring search is faster than parsing.
-        if message.properties.contains(properties::POP_CK) {
-            properties::remove(&mut message.properties, properties::POP_CK);
+        // They are rare, and one search for a part of both `POP_CK` and `WAYBILL_CHECKPOINT` is
+        // faster than parsing. A token never comes without the former, except through a sidecar.
+        if message.properties.contains("_C") {
+            for name in [properties::POP_CK, job::CHECKPOINT, job::DELIVERY] {
+                properties::remove(&mut message.properties, name);
+            }
         }
     }
 }

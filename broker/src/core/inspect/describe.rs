@@ -119,7 +119,7 @@ impl Inspector {
 
     /// Returns a topic's parked messages up to the search limit, and notes in `answer` if more
     /// exist.
-    async fn first_parked(
+    pub(super) async fn first_parked(
         &self,
         keyspace: Keyspace,
         topic: u32,
@@ -202,9 +202,11 @@ impl Inspector {
             dead_letter_offset: None,
             error: None,
         };
-        let note = self.state.notes.get(group_topic.job(queue, offset)).unwrap_or_default();
+        let note = group_topic.notes.get(&self.state.store, (queue, offset));
         if note.cancelled_ms.is_some() {
-            return Some(GroupState { state: "Cancelled".to_owned(), ..state });
+            // Like any job that the group has passed, an expired one may have a dead letter.
+            let word = if note.is_expired { "Commit" } else { "Cancelled" };
+            return Some(GroupState { state: word.to_owned(), ..state });
         }
         let mut source = LogCandidates::of_topic(&self.state, topic, name, &Filter::All, 0);
         match ledger.get(queue, offset) {

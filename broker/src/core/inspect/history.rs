@@ -11,7 +11,6 @@ use crate::core::ledger::ChangedBy;
 use crate::core::state::journal::{EndCause, EndedDelivery};
 use crate::core::state::positions::Match;
 use crate::error::BrokerError;
-use crate::rows::note::JobKey;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Keyspace, ParkedMessage, QueueKey, StoreError};
 
@@ -142,8 +141,9 @@ impl Inspector {
                 row.leases.extend(self.lease_row(group.id, key, found.entry.offset));
                 let own: Vec<_> = ended.iter().filter(|one| one.group == group.id).collect();
                 let latest = own.iter().skip(own.len().saturating_sub(DELIVERIES_MAX));
-                let job = JobKey { group: group.id, queue: key, offset: found.entry.offset };
-                let cancelled_ms = self.state.notes.get(job).and_then(|note| note.cancelled_ms);
+                let notes = self.state.notes.find(group.id, topic.id).unwrap_or_default();
+                let note = notes.get(&self.state.store, (found.queue, found.entry.offset));
+                let cancelled_ms = note.cancelled_ms;
                 row.deliveries
                     .extend(latest.map(|one| self.past_delivery(name, one, cancelled_ms)));
             }

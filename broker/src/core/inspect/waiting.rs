@@ -32,7 +32,7 @@ pub(crate) struct GroupBacklog {
 }
 
 /// The members and lease holders of one group, by client id.
-struct Members(BTreeMap<Arc<str>, MemberLoad>);
+pub(super) struct Members(BTreeMap<Arc<str>, MemberLoad>);
 
 impl Members {
     fn with_free_slot(&self) -> Vec<Arc<str>> {
@@ -150,7 +150,7 @@ impl Inspector {
         GroupBacklog { counts, backlog }
     }
 
-    fn reason_of(
+    pub(super) fn reason_of(
         &self,
         group: &Arc<GroupInfo>,
         members: &Members,
@@ -166,7 +166,7 @@ impl Inspector {
         backlog.waiting().reasons().first().map(|jobs| jobs.reason.clone())
     }
 
-    fn member_loads(
+    pub(super) fn member_loads(
         &self,
         group: &GroupInfo,
         group_topics: &[Arc<GroupTopic>],

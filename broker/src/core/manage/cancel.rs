@@ -9,12 +9,11 @@ use super::Manager;
 use crate::core::append::transactions::GIVEN_UP_TOPIC;
 use crate::core::inspect::query::{MessageSelector, Query};
 use crate::core::ledger::Ledger;
-use crate::core::settle::outcome::Outcome;
+use crate::core::settle::ends::ForcedEnd;
 use crate::core::state::attributes::keeps_unfinished;
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
-use crate::core::state::notes::NOTES_MAX;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
@@ -58,19 +57,18 @@ impl Manager {
         let (found, is_cut) = self.find_unfinished(&group_info, &topic_info, selector).await?;
         self.state.store.admit(Admit::State)?;
         let group_topic = self.state.open_group_topic(&group_info, &topic_info)?;
-        let (jobs, mut settlement) = {
+        let mut jobs = {
             let gone = || BrokerError::TopicNotFound(topic.to_owned());
             let ledger = group_topic.open_ledger().ok_or_else(gone)?;
             let jobs = self.choose_jobs(&group_topic, &ledger, found);
             self.check_jobs(&jobs, group, is_cut)?;
-            let outcomes =
-                jobs.iter().map(|job| Outcome::Cancel { queue: job.queue_id, offset: job.offset });
-            let settlement = self.settle.apply(&group_topic, ledger, self.state.now(), outcomes);
-            (jobs, settlement)
+            jobs
         };
-        self.settle.complete(&group_topic, &mut settlement).await?;
-        let rejected = settlement.effects.len() - settlement.applied;
-        self.state.metrics.acked(settlement.applied as u64, rejected as u64);
+        let offsets: Vec<_> = jobs.iter().map(|job| (job.queue_id, job.offset)).collect();
+        self.settle.end_jobs(&group_topic, &offsets, ForcedEnd::Cancel).await?;
+        // Its worker may have finished it meanwhile.
+        jobs.retain(|job| self.is_cancelled(&group_topic, job));
+        check_one(&jobs, group)?;
         tracing::info!(group, topic, ?jobs, "a job was cancelled");
         Ok(jobs)
     }
@@ -147,13 +145,7 @@ impl Manager {
                  to search; name one by its id"
             )));
         }
-        check_one(jobs, group)?;
-        if self.state.notes.len() + jobs.len() > NOTES_MAX {
-            return Err(BrokerError::Busy(format!(
-                "{NOTES_MAX} jobs are cancelled, which is the limit; reset the group instead"
-            )));
-        }
-        Ok(())
+        check_one(jobs, group)
     }
 
     /// Keeps a topic from retaining all its messages for a group that was named by mistake.
@@ -170,10 +162,7 @@ impl Manager {
     }
 
     pub(in crate::core) fn is_cancelled(&self, of: &GroupTopic, job: &CancelledJob) -> bool {
-        self.state
-            .notes
-            .get(of.job(job.queue_id, job.offset))
-            .is_some_and(|it| it.cancelled_ms.is_some())
+        of.notes.is_skipped(job.queue_id, job.offset)
     }
 
     /// Returns whether a group has finished a message, and not by a cancellation.
@@ -183,11 +172,7 @@ impl Manager {
             LogCandidates::of_topic(&self.state, of.topic, &of.group_name, &Filter::All, 0);
         ledger.next(queue).is_some_and(|next| offset < next)
             && ledger.get(queue, offset).is_none()
-            && self
-                .state
-                .notes
-                .get(of.job(queue, offset))
-                .is_none_or(|it| it.cancelled_ms.is_none())
+            && !of.notes.is_skipped(queue, offset)
             && !ledger.is_in_lane(queue, offset, &mut source)
     }
 

@@ -123,7 +123,8 @@ fn describe(payload: Option<Bytes>, group: &str) -> DeadLetter {
     };
     let deaths = property(properties::HOLDER_DEATHS)
         .map(|deaths| format!("consumers that died with it: {deaths}"));
-    let causes: Vec<String> = property(properties::LAST_ERROR).into_iter().chain(deaths).collect();
+    let causes = [property(waybill_protocol::job::CAUSE), property(properties::LAST_ERROR), deaths];
+    let causes: Vec<String> = causes.into_iter().flatten().collect();
     // A dead letter counts its last attempt too, unless an earlier version wrote it.
     let lacks_last = property(properties::ORIGIN_MESSAGE_ID).is_none();
     let keys = property(properties::KEYS).unwrap_or_default();

@@ -322,6 +322,7 @@ fn restore_message(mut message: StoredMessage, group: &str, origin: &str) -> Sto
         properties::DLQ_ORIGIN_MESSAGE_ID,
         properties::HOLDER_DEATHS,
         properties::LAST_ERROR,
+        waybill_protocol::job::CAUSE,
         properties::ORIGIN_MESSAGE_ID,
         properties::MAX_RECONSUME_TIMES,
     ] {

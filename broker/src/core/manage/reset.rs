@@ -85,7 +85,9 @@ impl Manager {
                     (false, false) => {}
                 }
             }
-            (offsets, self.submit_reset(&group_topic, first, &changes))
+            let commit = self.submit_reset(&group_topic, first, &changes);
+            self.state.forget_reset_notes(&group_topic, &ledger);
+            (offsets, commit)
         };
         commit.await?;
         group_topic.waiters.wake_each_queue();

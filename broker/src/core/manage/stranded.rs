@@ -129,8 +129,7 @@ impl Manager {
                 return Some((Some(topic), size));
             }
         }
-        let letter =
-            DeadLetter { payload, position: entry.position, attempts: 0, deaths: 0, job: None };
+        let letter = DeadLetter { payload, position: entry.position, ..DeadLetter::default() };
         drop(self.settle.submit_with_dead_letters(group, vec![letter], batch));
         Some((None, size))
     }

@@ -127,6 +127,7 @@ impl Manager {
     ) -> Result<(), BrokerError> {
         check_group_name(&wanted.group_name)?;
         validate::group(wanted)?;
+        self.settle.check_results(wanted)?;
         self.check_rebinding(old, wanted)
     }
 
@@ -149,6 +150,7 @@ impl Manager {
             let old = self.state.catalog.group(name);
             let wanted = make(old.as_ref().map(|old| &old.config))?;
             self.check_rebinding(old.as_deref(), &wanted)?;
+            self.settle.check_results(&wanted)?;
             let info = writer.put_group(wanted, self.state.date(), &mut batch)?;
             (old, info, self.state.submit_if_changed(batch))
         };
@@ -172,6 +174,7 @@ impl Manager {
                 .iter()
                 .for_each(|group_topic| self.settle.reschedule_last_attempts(group_topic, &info));
         }
+        self.settle.configure_jobs(&info).await?;
         if let Some(commit) = commit {
             commit.await?;
             info!(group = info.config.group_name, ordered, "consumer group created or changed");

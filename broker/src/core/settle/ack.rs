@@ -24,6 +24,9 @@ impl Settler {
             return Ok(smallvec![Effect::Unknown; handles.len()]);
         };
         self.state.store.admit(Admit::State)?;
+        if group_topic.notes.keeps_results() {
+            return Box::pin(self.ack_with_results(group, topic, handles)).await;
+        }
         let outcomes = handles.iter().map(|it| Outcome::Done(*it));
         let mut settlement = match group_topic.open_ledger() {
             Some(ledger) => self.apply(&group_topic, ledger, self.state.now(), outcomes),

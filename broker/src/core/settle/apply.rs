@@ -6,10 +6,12 @@ use std::sync::atomic::Ordering;
 use parking_lot::MappedMutexGuard;
 
 use super::Settler;
-use super::dead_letters::DeadLetter;
+use super::dead_letters::{DeadLetter, PendingCommit};
+use super::ends::Ends;
 use super::outcome::{Effect, Effects, Outcome};
 use crate::core::ledger::{AckOutcome, ChangedBy, DeliveryRef, LeaseChange, Ledger, LedgerChange};
 use crate::core::state::group_topic::GroupTopic;
+use crate::core::state::job_stats::Ending;
 use crate::core::state::journal::EndCause;
 use crate::core::state::queues::TopicQueues;
 use crate::core::state::record::record_changes;
@@ -24,19 +26,27 @@ pub(in crate::core) struct Settlement {
     pub(super) commit: Option<Commit>,
     /// Queues in which an end has unblocked a message group or freed in-flight capacity.
     unblocked: Vec<u32>,
-    dead_letter_topic: Option<Arc<TopicQueues>>,
+    aftermath: Option<Box<Aftermath>>,
     has_ends: bool,
 }
 
+/// The work that follows the commit of [`Ends`].
+struct Aftermath {
+    /// The topics that have got dead letters or results.
+    topics: Box<[Arc<TopicQueues>]>,
+    note_writes: u64,
+}
+
 /// The changes under one lock of a ledger.
-struct Edit<'a> {
-    settler: &'a Settler,
-    group_topic: &'a GroupTopic,
-    ledger: &'a mut Ledger,
-    now_ms: i64,
+pub(super) struct Edit<'a> {
+    pub(super) settler: &'a Settler,
+    pub(super) group_topic: &'a GroupTopic,
+    pub(super) ledger: &'a mut Ledger,
+    pub(super) now_ms: i64,
     changes: &'a mut Vec<LedgerChange>,
     unblocked: &'a mut Vec<u32>,
-    has_ends: bool,
+    ends: Option<Box<Ends>>,
+    pub(super) has_ends: bool,
     has_releases: bool,
     has_deaths: bool,
     /// The earliest of the new deadlines.
@@ -61,9 +71,7 @@ impl Settler {
         let mut effects = Effects::with_capacity(outcomes.len());
         let mut changes = Vec::with_capacity(outcomes.len());
         let mut unblocked = Vec::new();
-        let mut dead = Vec::new();
-        let mut cancellations = None;
-        let mut commit = None;
+        let has_notes = group_topic.notes.is_used();
         let mut edit = Edit {
             settler: self,
             group_topic,
@@ -71,6 +79,7 @@ impl Settler {
             now_ms,
             changes: &mut changes,
             unblocked: &mut unblocked,
+            ends: None,
             has_ends: false,
             has_releases: false,
             has_deaths: false,
@@ -78,56 +87,55 @@ impl Settler {
         };
         for outcome in outcomes {
             match outcome {
+                Outcome::Done(delivery) if has_notes => effects.push(edit.succeed(delivery, None)),
                 Outcome::Done(delivery) => {
-                    let effect = edit.end(delivery, Some(EndCause::Acked));
-                    if matches!(effect, Effect::AlreadyDone) && self.state.notes.len() > 0 {
-                        commit = self.withdraw_dead_letter(group_topic, delivery).or(commit);
-                    }
-                    effects.push(effect);
+                    effects.push(edit.end(
+                        delivery,
+                        Some(EndCause::Acked),
+                        Some(Ending::Succeeded),
+                    ));
                 }
-                Outcome::Extend(change) => effects.push(edit.move_deadline(change)),
-                Outcome::Retry(change) => effects.push(edit.retry(change)),
+                Outcome::Extend(change) => {
+                    let late = if has_notes { edit.after_outcome(&change) } else { None };
+                    effects.push(if let Some(late) = late {
+                        late
+                    } else {
+                        edit.move_deadline(change)
+                    });
+                }
+                Outcome::Retry(change) => {
+                    let late = if has_notes { edit.after_outcome(&change) } else { None };
+                    effects.push(if let Some(late) = late { late } else { edit.retry(change) });
+                }
                 Outcome::Fail { delivery, position, payload } => {
-                    let DeliveryRef { queue, offset, .. } = delivery;
-                    let attempts = edit.ledger.get(queue, offset).map_or(0, |it| it.attempts);
-                    let effect = edit.end(delivery, Some(EndCause::Forwarded));
+                    let letter =
+                        DeadLetter { payload: payload.clone(), position, ..DeadLetter::default() };
+                    effects.push(edit.fail(delivery, letter));
+                }
+                Outcome::Report(statement) => effects.push(edit.report(statement)),
+                Outcome::Force { job, message, end } => effects.push(edit.force(job, message, end)),
+                Outcome::Transferred(delivery) => {
+                    let effect = edit.end(delivery, None, None);
                     if effect == Effect::Ended {
-                        let job = Some(group_topic.job(queue, offset));
-                        let payload = payload.clone();
-                        dead.push(DeadLetter { payload, position, attempts, deaths: 0, job });
+                        edit.forget(delivery);
                     }
                     effects.push(effect);
                 }
-                Outcome::Cancel { queue, offset } => {
-                    let batch = cancellations.get_or_insert_with(Batch::new);
-                    effects.extend(edit.cancel(queue, offset, batch));
-                }
-                Outcome::Transferred(delivery) => effects.push(edit.end(delivery, None)),
                 Outcome::Exhausted(source) => {
                     let letters =
                         self.end_exhausted(group_topic, edit.ledger, now_ms, source, edit.changes);
                     edit.has_ends |= !edit.changes.is_empty();
                     effects.extend(letters.iter().map(|_| Effect::Ended));
-                    dead.extend(letters);
+                    edit.ends().dead.extend(letters);
                 }
             }
         }
-        let Edit { has_ends, has_releases, has_deaths, earliest_ms, .. } = edit;
+        let Edit { ends, has_ends, has_releases, has_deaths, earliest_ms, .. } = edit;
 
-        if let Some(batch) = cancellations {
-            commit = Some(self.state.store.submit(batch));
-        }
-        let mut dead_letter_topic = None;
-        if dead.is_empty() {
-            commit = self.submit_if_any(group_topic, &changes).or(commit);
-        } else {
-            let mut batch = Batch::new();
-            record_changes(&mut batch, group_topic.group, group_topic.topic, &changes);
-            self.note_last_attempts(group_topic, &changes);
-            let pending = self.submit_with_dead_letters(&group_topic.group_name, dead, batch);
-            commit = Some(pending.commit);
-            dead_letter_topic = pending.dead_letters;
-        }
+        let (commit, aftermath) = match ends {
+            None => (self.submit_if_any(group_topic, &changes), None),
+            Some(ends) => self.submit_with_ends(group_topic, &changes, *ends),
+        };
         drop(ledger);
 
         if has_deaths {
@@ -141,14 +149,35 @@ impl Settler {
                 group_topic.waiters.notify_observers();
             }
         }
-        Settlement {
-            effects,
-            applied: changes.len(),
-            commit,
-            unblocked,
-            dead_letter_topic,
-            has_ends,
+        Settlement { effects, applied: changes.len(), commit, unblocked, aftermath, has_ends }
+    }
+
+    #[cold]
+    fn submit_with_ends(
+        &self,
+        of: &GroupTopic,
+        changes: &[LedgerChange],
+        mut ends: Ends,
+    ) -> (Option<Commit>, Option<Box<Aftermath>>) {
+        let has_messages = !ends.dead.is_empty() || !ends.results.is_empty();
+        if !has_messages && ends.rows.is_empty() {
+            return (self.submit_if_any(of, changes), None);
         }
+        if has_messages || changes.len() <= self.state.rows_at_once() {
+            record_changes(&mut ends.rows, of.group, of.topic, changes);
+            self.note_last_attempts(of, changes);
+        } else {
+            // Only acks come in such numbers, and a start removes the notes that they leave.
+            drop(self.submit_if_any(of, changes));
+        }
+        let PendingCommit { commit, topics } = if has_messages {
+            self.submit_ends(&of.group_name, ends)
+        } else {
+            PendingCommit { commit: self.state.store.submit(ends.rows), topics: None }
+        };
+        let aftermath =
+            Aftermath { topics: topics.unwrap_or_default(), note_writes: of.notes.writes() };
+        (Some(commit), Some(Box::new(aftermath)))
     }
 
     /// Waits until a settlement is durable, and wakes the polls that its ends let go on.
@@ -166,11 +195,12 @@ impl Settler {
             // A repeated request writes nothing but reports success, so it waits for the original.
             self.state.store.barrier().await?;
         }
+        if let Some(aftermath) = &settlement.aftermath {
+            group_topic.notes.settle(aftermath.note_writes);
+            aftermath.topics.iter().for_each(|topic| topic.arrived(0));
+        }
         if !settlement.has_ends {
             return Ok(());
-        }
-        if let Some(topic) = &settlement.dead_letter_topic {
-            topic.arrived(0);
         }
         if !self.wake_for_lower_load(group_topic.group) {
             for queue in &settlement.unblocked {
@@ -211,9 +241,23 @@ impl Settler {
 }
 
 impl Edit<'_> {
+    pub(super) fn ends(&mut self) -> &mut Ends {
+        self.ends.get_or_insert_default()
+    }
+
+    #[inline(always)]
+    pub(super) fn max_attempts(&self) -> u32 {
+        self.group_topic.max_attempts.load(Ordering::Relaxed)
+    }
+
     /// Ends a lease. With a `cause`, the delivery appears in the message's history.
     #[inline(always)]
-    fn end(&mut self, delivery: DeliveryRef, cause: Option<EndCause>) -> Effect {
+    pub(super) fn end(
+        &mut self,
+        delivery: DeliveryRef,
+        cause: Option<EndCause>,
+        ending: Option<Ending>,
+    ) -> Effect {
         let Self { settler, group_topic, now_ms, .. } = *self;
         let outcome = self.ledger.ack_and(
             now_ms,
@@ -222,6 +266,9 @@ impl Edit<'_> {
             #[inline(always)]
             |lease| {
                 group_topic.waiters.line.add_leases(lease.holder, -1);
+                if let Some(ending) = ending {
+                    group_topic.stats.count_attempt(ending, lease, now_ms);
+                }
                 let Some(cause) = cause else { return };
                 let journal = &settler.state.journal;
                 let ring = if matches!(cause, EndCause::Acked) {
@@ -248,24 +295,23 @@ impl Edit<'_> {
         outcome.into()
     }
 
-    /// Adds the note that makes scans skip a job, and ends its lease if it has one.
-    fn cancel(&mut self, queue: u32, offset: u64, batch: &mut Batch) -> Option<Effect> {
-        self.settler.state.notes.change(self.group_topic.job(queue, offset), batch, |note| {
-            note.cancelled_ms.get_or_insert(self.now_ms);
-        });
-        let pop_time_ms = self.ledger.get(queue, offset)?.pop_time_ms;
-        Some(self.end(DeliveryRef { queue, offset, pop_time_ms }, Some(EndCause::Acked)))
-    }
-
     #[inline(always)]
     fn retry(&mut self, change: LeaseChange) -> Effect {
-        self.has_releases = true;
-        let max_attempts = self.group_topic.max_attempts.load(Ordering::Relaxed);
-        self.move_deadline(adapt(self.ledger, change, max_attempts))
+        self.release(adapt(self.ledger, change, self.max_attempts()))
     }
 
     #[inline(always)]
-    fn move_deadline(&mut self, change: LeaseChange) -> Effect {
+    pub(super) fn release(&mut self, change: LeaseChange) -> Effect {
+        self.has_releases = true;
+        if !matches!(change.by, ChangedBy::Unknown | ChangedBy::Extension) {
+            let lease = self.ledger.get(change.lease.queue, change.lease.offset);
+            self.group_topic.stats.count_release(lease, &change, self.now_ms);
+        }
+        self.move_deadline(change)
+    }
+
+    #[inline(always)]
+    pub(super) fn move_deadline(&mut self, change: LeaseChange) -> Effect {
         if change.works_on {
             self.settler.allow_late_ack(self.group_topic, self.ledger, change.lease);
         }

@@ -3,28 +3,28 @@
 //! One batch copies the message to `%DLQ%<group>` and ends its lease, so a crash leaves it in
 //! exactly one of the two topics.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tracing::{info, warn};
+use tracing::warn;
+use waybill_protocol::job::{CAUSE, CHECKPOINT, FAILED_FOR_GOOD, JobState};
 use waybill_protocol::message::{StoredMessage, offset_msg_id, properties, sys_flag};
 use waybill_protocol::names::{RETRY_PREFIX, dlq_topic};
 
 use super::Settler;
+use super::ends::Ends;
 use crate::core::append::deduplication::copies::leave_window;
 use crate::core::append::send::{EncodedMessage, encode};
 use crate::core::ledger::LeasedMessage;
 use crate::core::state::candidates::LogCandidates;
-use crate::core::state::catalog::Writer;
-use crate::core::state::create::topic_config;
+use crate::core::state::job_message::set_if_it_fits;
 use crate::core::state::queues::TopicQueues;
-use crate::error::BrokerError;
 use crate::limits;
-use crate::rows::note::JobKey;
-use waybill_store::{Batch, Commit, QueueKey, StoreError};
+use crate::rows::note::{JobKey, JobNote};
+use waybill_store::{Batch, Commit, StoreError};
 
 /// A message to copy to the dead-letter topic.
+#[derive(Default)]
 pub(in crate::core) struct DeadLetter {
     pub(in crate::core) payload: Bytes,
     /// Position in the log.
@@ -34,6 +34,41 @@ pub(in crate::core) struct DeadLetter {
     pub(in crate::core) deaths: u32,
     /// The job that ends with it, if it had a lease.
     pub(in crate::core) job: Option<JobKey>,
+    pub(in crate::core) cause: LetterCause,
+    /// The pop time of the delivery that has asked for it.
+    pub(in crate::core) pop_time_ms: Option<i64>,
+    /// The body of the job's result.
+    pub(in crate::core) result: Bytes,
+}
+
+/// The reason for a [`DeadLetter`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::core) enum LetterCause {
+    /// No attempt is left, by the count of broker or client.
+    #[default]
+    Attempts,
+    FailedForGood,
+    Expired,
+    /// The job ends like an expired one, but no copy is written.
+    ExpiredAndDropped,
+}
+
+impl LetterCause {
+    pub(super) fn state(self) -> JobState {
+        match self {
+            Self::Attempts | Self::FailedForGood => JobState::Failed,
+            Self::Expired | Self::ExpiredAndDropped => JobState::Expired,
+        }
+    }
+
+    /// Returns the value of [`CAUSE`].
+    fn word(self) -> &'static str {
+        match self {
+            Self::Attempts => "",
+            Self::FailedForGood => FAILED_FOR_GOOD,
+            Self::Expired | Self::ExpiredAndDropped => JobState::Expired.word(),
+        }
+    }
 }
 
 /// Pairs exhausted messages with the payloads that `source` has already read.
@@ -49,6 +84,7 @@ pub(in crate::core) fn letters(
             attempts: taken.attempts,
             deaths: taken.deaths,
             job: source.job(taken.queue, taken.offset),
+            ..DeadLetter::default()
         })
     };
     dead.iter().filter_map(letter).collect()
@@ -63,76 +99,45 @@ pub(in crate::core) fn record_origin(raw: &mut String, topic: &str, offset_id: &
     properties::set(raw, properties::WAIT, "false");
 }
 
-/// A submitted batch that may contain dead letters.
+/// A submitted batch that may contain dead letters and results.
 pub(in crate::core) struct PendingCommit {
     pub(super) commit: Commit,
-    pub(super) dead_letters: Option<Arc<TopicQueues>>,
+    pub(super) topics: Option<Box<[Arc<TopicQueues>]>>,
 }
 
 impl PendingCommit {
-    /// Waits until the batch is durable, then wakes polls on the dead-letter topic.
+    /// Waits until the batch is durable, then wakes polls on their topics.
     pub(in crate::core) async fn done(self) -> Result<(), StoreError> {
         self.commit.await?;
-        if let Some(queues) = self.dead_letters {
-            queues.arrived(0);
+        if let Some(topics) = self.topics {
+            topics.iter().for_each(|topic| topic.arrived(0));
         }
         Ok(())
     }
 }
 
 impl Settler {
-    /// Adds dead letters to `batch`, creates their topic if needed, and submits the batch.
+    /// Adds dead letters and their results to `batch`, and submits the batch.
     ///
     /// If the batch changes a ledger, the caller must hold that ledger's lock.
     pub(in crate::core) fn submit_with_dead_letters(
         &self,
         group: &str,
         dead: Vec<DeadLetter>,
-        mut batch: Batch,
+        batch: Batch,
     ) -> PendingCommit {
         if dead.is_empty() {
-            return PendingCommit { commit: self.state.store.submit(batch), dead_letters: None };
+            return PendingCommit { commit: self.state.store.submit(batch), topics: None };
         }
-        let now = self.state.date();
-        // Keep the writer until the batch is submitted, so that no message precedes its topic in
-        // the log.
-        let mut writer = self.state.catalog.writer();
-        let topic = match self.dead_letter_topic(&mut writer, group, &mut batch) {
-            Ok(topic) => topic,
-            Err(error) => {
-                self.state.metrics.damaged_message();
-                warn!(group, %error, "dropping dead letters: cannot create their topic");
-                return PendingCommit {
-                    commit: self.state.store.submit(batch),
-                    dead_letters: None,
-                };
-            }
-        };
-        let encode =
-            |letter: &DeadLetter| Some((letter.job, self.dead_letter(group, letter, now)?));
-        let encoded: Vec<_> = dead.iter().filter_map(encode).collect();
-        let queues = self.state.topic_queues(topic);
-        let counter = queues.next_offset(0, &self.state.store);
-        let commit = {
-            let mut next = counter.lock();
-            for (job, message) in &encoded {
-                batch.append(QueueKey { topic, queue: 0 }, *next, message.meta, &message.payload);
-                if let Some(job) = job.filter(|job| self.state.notes.get(*job).is_some()) {
-                    self.state.notes.change(job, &mut batch, |note| {
-                        note.error = None;
-                        note.dead_letter = (!note.late_pops.is_empty()).then_some((topic, *next));
-                    });
-                }
-                *next += 1;
-            }
-            self.state.store.submit(batch)
-        };
-        self.state.metrics.dead_letters(group, encoded.len() as u64);
-        info!(group, messages = encoded.len(), "moved messages to the dead-letter topic");
-        PendingCommit { commit, dead_letters: Some(queues) }
+        self.submit_ends(group, Ends { rows: batch, dead, results: Vec::new() })
     }
 
-    fn dead_letter(&self, group: &str, letter: &DeadLetter, now: i64) -> Option<EncodedMessage> {
+    pub(super) fn dead_letter(
+        &self,
+        group: &str,
+        letter: &DeadLetter,
+        note: &JobNote,
+    ) -> Option<EncodedMessage> {
         let mut message = match StoredMessage::decode(&mut letter.payload.clone()) {
             Ok(message) => message,
             Err(error) => {
@@ -165,12 +170,9 @@ impl Settler {
         if letter.deaths > 0 {
             properties::set(&mut raw, properties::HOLDER_DEATHS, &letter.deaths.to_string());
         }
-        if let Some(error) = letter.job.and_then(|job| self.state.notes.get(job)?.error)
-            && raw.len() + properties::LAST_ERROR.len() + error.len() + 3
-                <= limits::PROPERTIES_BYTES_MAX
-        {
-            properties::set(&mut raw, properties::LAST_ERROR, &error);
-        }
+        set_if_it_fits(&mut raw, CHECKPOINT, note.checkpoint.as_deref());
+        set_if_it_fits(&mut raw, CAUSE, Some(letter.cause.word()));
+        set_if_it_fits(&mut raw, properties::LAST_ERROR, note.error.as_deref());
         // If the origin does not fit into the properties, omit it rather than lose the message.
         if raw.len() <= limits::PROPERTIES_BYTES_MAX {
             message.properties = raw;
@@ -178,7 +180,7 @@ impl Settler {
             super::origin::forget_claims(&mut message.properties, &origin_topic);
         }
         message.queue_id = 0;
-        message.store_timestamp = now;
+        message.store_timestamp = self.state.date();
         message.store_host = self.state.store_host();
         // As in Apache, all failed deliveries count. A pull delivers the stored count; a pop adds
         // its attempts to that of a retry copy only.
@@ -186,22 +188,5 @@ impl Settler {
         let earlier = if continues { message.reconsume_times } else { 0 };
         message.reconsume_times = earlier.saturating_add_unsigned(letter.attempts.max(1));
         encode(&message).ok()
-    }
-
-    /// Returns the id of a group's dead-letter topic, creating it in `batch` if needed.
-    fn dead_letter_topic(
-        &self,
-        writer: &mut Writer<'_>,
-        group: &str,
-        batch: &mut Batch,
-    ) -> Result<u32, BrokerError> {
-        let name = dlq_topic(group);
-        if let Some(topic) = self.state.catalog.topic(&name) {
-            return Ok(topic.id);
-        }
-        let topic =
-            writer.put_topic(topic_config(&name, 1, BTreeMap::new()), self.state.date(), batch)?;
-        info!(topic = name, "dead-letter topic created");
-        Ok(topic.id)
     }
 }

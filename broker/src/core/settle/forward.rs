@@ -38,13 +38,8 @@ impl Settler {
         let group = self.state.group(&forward.group)?;
         let Some(handle) = forward.handle else {
             let payload = self.read_received(&group, forward.position).await?;
-            let letter = DeadLetter {
-                payload,
-                position: forward.position,
-                attempts: 0,
-                deaths: 0,
-                job: None,
-            };
+            let letter =
+                DeadLetter { payload, position: forward.position, ..DeadLetter::default() };
             self.submit_with_dead_letters(&group.config.group_name, vec![letter], Batch::new())
                 .done()
                 .await?;

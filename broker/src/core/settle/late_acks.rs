@@ -3,8 +3,7 @@
 use super::Settler;
 use crate::core::ledger::{DeliveryRef, Ledger};
 use crate::core::state::group_topic::GroupTopic;
-use crate::rows::note::JobNote;
-use waybill_store::{Batch, Commit, QueueKey};
+use waybill_store::{Batch, QueueKey};
 
 /// The most late deliveries of a job.
 const LATE_POPS_MAX: usize = 32;
@@ -24,37 +23,29 @@ impl Settler {
         }
         ledger.allow_late_ack(delivery);
         let mut batch = Batch::new();
-        // With a full table, the permission lasts only until a restart.
-        self.state.notes.change(of.job(queue, offset), &mut batch, |note| {
-            note.late_pops.retain(|earlier| *earlier != pop_time_ms);
-            note.late_pops.insert(0, pop_time_ms);
-            note.late_pops.truncate(LATE_POPS_MAX);
-        });
+        let mut note = of.notes.get(&self.state.store, (queue, offset));
+        note.late_pops.retain(|earlier| *earlier != pop_time_ms);
+        note.late_pops.insert(0, pop_time_ms);
+        note.late_pops.truncate(LATE_POPS_MAX);
+        of.notes.put((queue, offset), note, &mut batch);
         // The change of the lease follows in the log, and is awaited.
         drop(self.state.store.submit(batch));
     }
 
-    /// Withdraws the dead letter of a late ack, as a redrive would.
+    /// Withdraws the dead letter of a late ack, as a redrive would. Returns whether it has one.
     ///
-    /// The caller has locked the ledger.
+    /// The caller has locked the ledger, and awaits the removal of the note, which follows.
     #[cold]
-    pub(super) fn withdraw_dead_letter(
-        &self,
-        of: &GroupTopic,
-        delivery: DeliveryRef,
-    ) -> Option<Commit> {
-        let key = of.job(delivery.queue, delivery.offset);
-        let note = self.state.notes.get(key)?;
-        if !note.late_pops.contains(&delivery.pop_time_ms) {
-            return None;
-        }
-        let (topic, offset) = note.dead_letter?;
+    pub(super) fn withdraw_dead_letter(&self, of: &GroupTopic, delivery: DeliveryRef) -> bool {
+        let note = of.notes.get(&self.state.store, (delivery.queue, delivery.offset));
+        let letter = note.dead_letter.filter(|_| note.late_pops.contains(&delivery.pop_time_ms));
+        let Some((topic, offset)) = letter else { return false };
         let queue = QueueKey { topic, queue: 0 };
         let mut batch = Batch::new();
         let mut marks = self.state.redrive_marks.0.lock();
         marks.mark(queue, self.state.store.bounds(queue).0, &[offset], &mut batch);
-        self.state.notes.change(key, &mut batch, |note| *note = JobNote::default());
         tracing::info!(group = of.group_name, offset, "a late ack has withdrawn a dead letter");
-        Some(self.state.store.submit(batch))
+        drop(self.state.store.submit(batch));
+        true
     }
 }

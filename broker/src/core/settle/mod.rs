@@ -2,15 +2,16 @@
 //!
 //! It may use `append`, `state` and `ledger`, and delivers nothing.
 //!
-//! - `outcome`, `apply`: what can become of a lease, and the one function that makes it so
-//! - `ack`, `forward`, `send_back`, `release`, `last_attempts`: choose outcomes and apply them
-//! - `dead_letters`, `origin`, `late_acks`: the other rows that an outcome writes
+//! - `outcome`, `apply`, `statements`: what can become of a lease, and the function that does it
+//! - `ack`, `reports`, `forward`, `send_back`, `release`, `last_attempts`: choose outcomes
+//! - `ends`, `dead_letters`, `results`, `origin`, `late_acks`: the other rows that an outcome writes
 //! - `grace`, `adoption`: keep leases alive through an outage, or a change of sidecar
 
 mod ack;
 mod adoption;
 pub(crate) mod apply;
 pub(crate) mod dead_letters;
+pub(crate) mod ends;
 pub(crate) mod forward;
 pub(crate) mod grace;
 mod last_attempts;
@@ -18,7 +19,10 @@ mod late_acks;
 pub(crate) mod origin;
 pub(crate) mod outcome;
 mod release;
+mod reports;
+pub(crate) mod results;
 pub(crate) mod send_back;
+mod statements;
 
 use std::sync::Arc;
 

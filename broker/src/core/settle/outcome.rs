@@ -2,9 +2,13 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use waybill_protocol::job::Report;
 
+use super::ends::ForcedEnd;
 use crate::core::ledger::{AckOutcome, ChangeOutcome, ChangedBy, DeliveryRef, LeaseChange};
 use crate::core::state::candidates::LogCandidates;
+use crate::core::state::notes::Job;
+use crate::core::state::positions::Match;
 
 /// The end or change of a lease.
 pub(in crate::core) enum Outcome<'a, 'log> {
@@ -16,12 +20,22 @@ pub(in crate::core) enum Outcome<'a, 'log> {
     Retry(LeaseChange),
     /// The message becomes a dead letter at once. `position` is that of `payload` in the log.
     Fail { delivery: DeliveryRef, position: u64, payload: &'a Bytes },
-    /// The job is finished for the group, whether it waits or runs.
-    Cancel { queue: u32, offset: u64 },
+    /// The worker says what becomes of the delivery, with facts about the job.
+    Report(&'a Statement<'a>),
+    /// The job is finished for the group. Its dead letter and its result need the message.
+    Force { job: Job, message: Option<&'a Match>, end: ForcedEnd },
     /// Another broker has stored the message.
     Transferred(DeliveryRef),
     /// Messages whose last attempt has expired become dead letters. The ledger finds them.
     Exhausted(&'a mut LogCandidates<'log>),
+}
+
+/// A report that has been checked.
+pub(in crate::core) struct Statement<'a> {
+    pub(super) delivery: DeliveryRef,
+    pub(super) report: &'a Report,
+    /// The job's message, if a dead letter or a result needs it.
+    pub(super) message: Option<Match>,
 }
 
 impl From<LeaseChange> for Outcome<'_, '_> {

@@ -13,7 +13,9 @@ use super::State;
 use super::filter::Filter;
 use super::floor::RetentionFloor;
 use super::group_topic::GroupTopic;
+use super::job_message::is_job_of;
 use super::journal::EndCause;
+use super::notes::JobNotes;
 use super::queues::queues;
 use crate::core::ledger::{Lane, Lease, Ledger, MessageReader, NextOfKey, Verdict};
 use crate::error::BrokerError;
@@ -69,6 +71,7 @@ pub(in crate::core) struct LogCandidates<'a> {
     topic: u32,
     group: &'a str,
     group_id: OnceLock<Option<u32>>,
+    notes: OnceLock<Option<Arc<JobNotes>>>,
     filter: &'a Filter,
     /// The queue that was examined last, and some of its entries.
     chunk: (u32, Vec<Entry>),
@@ -114,6 +117,7 @@ impl<'a> LogCandidates<'a> {
             topic,
             group,
             group_id: OnceLock::new(),
+            notes: OnceLock::new(),
             filter,
             chunk: (0, Vec::new()),
             gap: 0..0,
@@ -168,11 +172,20 @@ impl<'a> LogCandidates<'a> {
         Some(JobKey { group: group?, queue: QueueKey { topic: self.topic, queue }, offset })
     }
 
+    fn notes(&self) -> Option<&JobNotes> {
+        let find = || self.state.notes.find(self.job(0, 0)?.group, self.topic);
+        self.notes.get_or_init(find).as_deref()
+    }
+
     #[cold]
     fn is_cancelled(&self, queue: u32, offset: u64) -> bool {
-        let count =
-            |job: JobKey| self.state.notes.cancelled(job.group, job.queue, offset..offset + 1);
-        self.job(queue, offset).map_or(0, count) > 0
+        self.notes().is_some_and(|notes| notes.is_skipped(queue, offset))
+    }
+
+    /// Returns the bytes that a job's note and result may add to an answer or a batch.
+    #[cold]
+    fn extra_bytes(&self, queue: u32, entry: &Entry) -> usize {
+        self.notes().map_or(0, |notes| notes.extra_bytes((queue, entry.offset), entry.len as usize))
     }
 
     /// Returns the entry at `offset` and the index of the next one in the chunk.
@@ -241,10 +254,13 @@ impl<'a> LogCandidates<'a> {
         if by_hash == Some(false) {
             return Ok(Verdict::Filtered);
         }
-        if self.state.notes.len() > 0 && self.is_cancelled(queue, offset) {
-            return Ok(Verdict::Filtered);
+        let mut len = entry.len as usize;
+        if self.state.notes.is_used() {
+            if self.is_cancelled(queue, offset) {
+                return Ok(Verdict::Filtered);
+            }
+            len += self.extra_bytes(queue, &entry);
         }
-        let len = entry.len as usize;
         if self.bytes > 0 && self.bytes + len > self.bytes_max {
             return Ok(Verdict::Stop);
         }
@@ -260,19 +276,15 @@ impl<'a> LogCandidates<'a> {
         {
             return Ok(Verdict::Filtered);
         }
-        if peek_sys_flag(&payload) & sys_flag::FOR_ONE_GROUP != 0 && !is_for(self.group, &payload) {
+        if peek_sys_flag(&payload) & sys_flag::FOR_ONE_GROUP != 0
+            && !is_job_of(self.group, &payload)
+        {
             return Ok(Verdict::Filtered);
         }
         self.bytes += len;
         self.found.push_back((queue, entry, payload));
         Ok(Verdict::Deliver)
     }
-}
-
-/// Returns whether a group-restricted message is meant for `group`.
-fn is_for(group: &str, payload: &Bytes) -> bool {
-    peek_properties(payload)
-        .is_ok_and(|raw| properties::get(raw, properties::ORIGIN_GROUP) == Some(group))
 }
 
 fn find(chunk: &[Entry], offset: u64) -> Option<(Entry, usize)> {
@@ -350,7 +362,9 @@ impl MessageReader for LogCandidates<'_> {
 
     fn discard(&mut self, queue: u32, offset: u64) {
         if let Some((entry, _)) = self.take(queue, offset) {
-            self.bytes -= entry.len as usize;
+            let extra =
+                if self.state.notes.is_used() { self.extra_bytes(queue, &entry) } else { 0 };
+            self.bytes = self.bytes.saturating_sub(entry.len as usize + extra);
         }
     }
 
@@ -363,7 +377,7 @@ impl MessageReader for LogCandidates<'_> {
     }
 
     fn size(&mut self, queue: u32, offset: u64) -> Option<usize> {
-        if self.state.notes.len() > 0 && self.is_cancelled(queue, offset) {
+        if self.state.notes.is_used() && self.is_cancelled(queue, offset) {
             return None;
         }
         let (entry, _) = self.entry(queue, offset).ok()??;

@@ -100,7 +100,7 @@ impl State {
     }
 
     /// Durably creates a topic, unless it exists.
-    pub(super) async fn create_topic(
+    pub(in crate::core) async fn create_topic(
         &self,
         fresh: TopicConfig,
     ) -> Result<Arc<TopicInfo>, BrokerError> {

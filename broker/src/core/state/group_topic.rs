@@ -7,6 +7,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use super::job_stats::JobStats;
 use super::lite::group_state::LiteState;
+use super::notes::JobNotes;
 use super::subscriptions::Subscriptions;
 use super::waiters::Waiters;
 use crate::core::ledger::Ledger;
@@ -29,6 +30,7 @@ pub(crate) struct GroupTopic {
     pub(in crate::core) max_attempts: AtomicU32,
     pub(in crate::core) ledger: Mutex<LedgerSlot>,
     pub(crate) stats: JobStats,
+    pub(in crate::core) notes: Arc<JobNotes>,
     pub(in crate::core) waiters: Arc<Waiters>,
     /// The earliest deadline for which a waiting poll has set a timer, in lease time.
     pub(in crate::core) armed_ms: AtomicI64,
@@ -50,7 +52,9 @@ impl GroupTopic {
         topic: u32,
         ledger: Ledger,
         topics: Arc<Subscriptions>,
+        notes: Arc<JobNotes>,
     ) -> Self {
+        notes.configure(group);
         let slot = LedgerSlot { ledger, closed: false };
         Self {
             group: group.id,
@@ -66,6 +70,7 @@ impl GroupTopic {
             filters: Subscriptions::default(),
             lite: OnceLock::new(),
             topics,
+            notes,
         }
     }
 

@@ -123,7 +123,7 @@ fn anchor(clock: &dyn Clock, row: Option<&LeaseClockRow>, latest_ms: i64, idle: 
 
 impl State {
     /// Returns the amount to add to a lease time to get a date: the sum of the clock's steps.
-    pub(in crate::core) fn date_shift(&self) -> i64 {
+    pub(crate) fn date_shift(&self) -> i64 {
         let shift = self.date().saturating_sub(self.lease_clock.elapsed());
         // The clocks are not read at the same instant, which must not make dates flicker.
         if (-DRIFT_MS..=DRIFT_MS).contains(&shift) { 0 } else { shift }

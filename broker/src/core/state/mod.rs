@@ -8,7 +8,7 @@
 //! - `waiters`, `line`, `limit_waiters`: waiting polls, and their wake-ups
 //! - `holders`, `suspects`, `subscriptions`: the consumers
 //! - `notes`, `journal`, `redrive_marks`, `group_copies`: facts about single messages
-//! - `candidates`, `filter`, `positions`, `objects`, `floor`: reading messages
+//! - `candidates`, `filter`, `positions`, `job_message`, `objects`, `floor`: reading messages
 //! - `lease_clock`, `record`: a ledger's time, and its rows
 
 pub(crate) mod attributes;
@@ -21,6 +21,7 @@ pub(crate) mod group_copies;
 pub(crate) mod group_topic;
 pub(crate) mod holders;
 mod implicit;
+pub(crate) mod job_message;
 pub(crate) mod job_stats;
 pub(crate) mod journal;
 pub(crate) mod lease_clock;
@@ -61,7 +62,7 @@ use holders::Holders;
 use journal::Journal;
 use lease_clock::LeaseClock;
 use limit_waiters::LimitWaiters;
-use notes::JobNotes;
+use notes::AllNotes;
 use queues::TopicQueues;
 use redrive_marks::RedriveMarks;
 use subscriptions::Subscriptions;
@@ -82,7 +83,7 @@ pub struct State {
     pub(super) subscribed: Mutex<HashMap<u32, Arc<Subscriptions>>>,
     pub(super) holders: Holders,
     pub(super) journal: Journal,
-    pub(super) notes: JobNotes,
+    pub(super) notes: AllNotes,
     pub(super) suspects: Suspects,
     pub(super) redrive_marks: RedriveMarks,
     pub(super) group_copies: GroupCopies,
@@ -121,7 +122,7 @@ impl State {
         Ok(Self {
             journal: Journal::new(lease_clock.now()),
             redrive_marks: RedriveMarks::load(&store, &topic_ids)?,
-            notes: JobNotes::load(&store)?,
+            notes: AllNotes::default(),
             config,
             clock,
             lease_clock,

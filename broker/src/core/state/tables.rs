@@ -65,9 +65,11 @@ impl State {
         if self.catalog.topic_by_id(topic.id).is_none() {
             return Err(BrokerError::TopicNotFound(topic.config.topic_name.clone()));
         }
-        if self.catalog.group(&group.config.group_name).is_none_or(|now| now.id != group.id) {
+        // An update that has not found this ledger is in the catalog by now.
+        let current = self.catalog.group(&group.config.group_name).filter(|now| now.id == group.id);
+        let Some(group) = current.as_deref() else {
             return Err(BrokerError::GroupNotFound(group.config.group_name.clone()));
-        }
+        };
         if ledgers.len() >= crate::limits::LEDGERS_MAX {
             return Err(BrokerError::Busy(format!(
                 "{} group subscriptions are open, which is the limit; delete unused groups",
@@ -76,7 +78,9 @@ impl State {
         }
         let ordered = group.config.consume_message_orderly;
         let subscribed = self.subscribed_by(group.id);
-        let fresh = Arc::new(GroupTopic::new(group, topic.id, Ledger::new(ordered), subscribed));
+        let notes = self.notes.open(group.id, topic.id);
+        let fresh =
+            Arc::new(GroupTopic::new(group, topic.id, Ledger::new(ordered), subscribed, notes));
         ledgers.insert((group.id, topic.id), Arc::clone(&fresh));
         self.topic_queues(topic.id).add_group_topic(Arc::clone(&fresh));
         Ok(fresh)

@@ -56,7 +56,8 @@ impl Manager {
         let mut share = LiteShare { scans_on, ..LiteShare::default() };
         for (entry, payload) in pick.payloads {
             share.leases.push(DeliveryRef { queue: LITE_QUEUE, offset: entry.offset, pop_time_ms });
-            share.payloads.push(payload);
+            let job = (LITE_QUEUE, entry.offset);
+            share.payloads.push(self.state.with_facts(&group_topic, job, payload, None)?);
         }
         Ok(share)
     }

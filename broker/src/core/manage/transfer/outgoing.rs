@@ -207,10 +207,14 @@ impl<'a> Transfer<'a> {
             manager.state.fetch_body(position).await?;
             return Ok(true);
         }
-        let payloads = leases.iter().map(|lease| Some((None, source.take(queue, lease.offset)?.1)));
-        let messages = payloads.collect::<Option<_>>().ok_or_else(|| {
-            BrokerError::Internal("a message was leased for a transfer without its body".into())
-        })?;
+        let mut messages = Vec::with_capacity(leases.len());
+        for &DeliveryRef { offset, .. } in &leases {
+            let (_, payload) = source.take(queue, offset).ok_or_else(|| {
+                BrokerError::Internal("a message was leased for a transfer without its body".into())
+            })?;
+            let payload = manager.state.with_facts(group_topic, (queue, offset), payload, None)?;
+            messages.push((None, payload));
+        }
         let destination =
             Destination { topic: topic.config.clone(), queue, group: Some(group.config.clone()) };
         let has_arrived = self.ship(target, Shipment { destination, messages }).await;

@@ -7,7 +7,7 @@ use waybill_protocol::lite::{LiteGroup, validate_name};
 use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::{Command, LiteAction, LiteStart, LiteSubscription};
 
-use crate::core::ledger::Ledger;
+use crate::core::ledger::{LITE_QUEUE, Ledger};
 use crate::core::receive::Receiver;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::lite::check_bound;
@@ -142,7 +142,9 @@ impl Receiver {
             return Ok(());
         };
         let (mut changes, mut batch) = (Vec::new(), Batch::new());
-        ledger.discard(standing.open(ledger), &mut changes);
+        let open = standing.open(ledger);
+        open.iter().for_each(|offset| at.notes.remove((LITE_QUEUE, *offset), &mut batch));
+        ledger.discard(open, &mut changes);
         record_changes(&mut batch, at.group, at.topic, &changes);
         state.put(at, name, position, &mut batch);
         drop(self.state.store.submit(batch));

@@ -1,6 +1,8 @@
 //! Turns leased messages into the answer to a pop.
 
 use bytes::{Bytes, BytesMut};
+use waybill_protocol::handle::{ReceiptHandle, TopicType};
+use waybill_protocol::job::DeliveryToken;
 use waybill_protocol::message::{Delivery, StoredMessage, patch_delivery, properties};
 use waybill_protocol::names::RETRY_PREFIX;
 use waybill_store::Entry;
@@ -53,7 +55,41 @@ impl Receiver {
         if let Ok(_open) = resolved.open_ledger() {
             self.state.metrics.messages_out(topic, &resolved.group.config.group_name, &payloads);
         }
+        if resolved.group_topic.notes.is_used() {
+            self.add_facts(resolved, &pick.batch, &mut payloads)?;
+        }
         encode(topic, pick.batch, payloads)
+    }
+
+    /// Adds checkpoints and tokens as properties, which every sidecar and client passes on.
+    #[cold]
+    fn add_facts(
+        &self,
+        resolved: &ResolvedPop,
+        batch: &LeasedBatch,
+        payloads: &mut [(Entry, Bytes)],
+    ) -> Result<(), BrokerError> {
+        let of = &resolved.group_topic;
+        for (leased, (entry, payload)) in batch.messages.iter().zip(payloads) {
+            let token = of.notes.has_tokens().then(|| {
+                let handle = ReceiptHandle {
+                    start_offset: leased.offset.cast_signed(),
+                    pop_time: batch.pop_time_ms,
+                    invisible_time: batch.invisible_ms,
+                    revive_queue_id: 0,
+                    topic_type: TopicType::Normal,
+                    broker_name: self.state.config.load().broker_name.clone(),
+                    queue_id: leased.queue.cast_signed(),
+                    offset: leased.offset.cast_signed(),
+                    commit_log_offset: Some(entry.position.cast_signed()),
+                };
+                let topic = resolved.topic.config.topic_name.clone();
+                DeliveryToken { group: of.group_name.clone(), topic, handle }.to_string()
+            });
+            let job = (leased.queue, leased.offset);
+            *payload = self.state.with_facts(of, job, payload.clone(), token.as_deref())?;
+        }
+        Ok(())
     }
 }
 

@@ -1,0 +1,334 @@
+//! The status of one job, from its lease, its note, its result or its dead letter.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+use waybill_protocol::blocked::Blocked;
+use waybill_protocol::job::{CAUSE, CHECKPOINT, JobName, JobState, JobStatus, results};
+use waybill_protocol::message::{StoredMessage, properties};
+use waybill_protocol::names::dlq_topic;
+
+use super::Inspector;
+use super::query::{MessageSelector, Query, QueryAnswer};
+use super::waiting::ClientDirectory;
+use crate::core::ledger::MessageRef;
+use crate::core::settle::origin;
+use crate::core::settle::results::key_of_id;
+use crate::core::state::job_message::is_job_of;
+use crate::core::state::notes::Job;
+use crate::core::state::positions::Match;
+use crate::error::BrokerError;
+use crate::rows::group::GroupInfo;
+use crate::rows::topic::TopicInfo;
+
+/// The most messages with one id or key that are read in each topic.
+const MATCHES_MAX: usize = 16;
+/// The interval at which a wait looks for what no settlement announces, such as a reset.
+const RECHECK: Duration = Duration::from_millis(500);
+
+/// A request for the status of a job.
+pub(crate) struct StatusQuery<'a> {
+    pub(crate) group: &'a str,
+    pub(crate) topic: &'a str,
+    pub(crate) name: JobName<'a>,
+    /// The longest wait for the job's end.
+    pub(crate) wait: Duration,
+}
+
+impl Inspector {
+    /// Returns a job's status once it has ended, the wait is over or `gone` is cancelled.
+    pub(crate) async fn job_status(
+        &self,
+        query: &StatusQuery<'_>,
+        clients: &(dyn ClientDirectory + Sync),
+        gone: &CancellationToken,
+    ) -> Result<JobStatus, BrokerError> {
+        let deadline = tokio::time::Instant::now() + query.wait;
+        let mut may_wait = !query.wait.is_zero();
+        loop {
+            let topic = self.state.topic(query.topic)?;
+            let (group, mut status) = self.find_job(query, &topic).await?;
+            if status.state.has_ended() || !may_wait {
+                self.add_reasons(&group, std::slice::from_mut(&mut status), clients);
+                return Ok(status);
+            }
+            may_wait = tokio::select! {
+                biased;
+                () = tokio::time::sleep_until(deadline) => false,
+                () = gone.cancelled() => false,
+                () = self.receive.stop.cancelled() => false,
+                () = self.await_change(group.id, topic.id, status.queue_id.zip(status.offset)) => true,
+            };
+        }
+    }
+
+    async fn await_change(&self, group: u32, topic: u32, job: Option<Job>) {
+        let Some(job) = job else { return tokio::time::sleep(RECHECK).await };
+        let notes = self.state.notes.open(group, topic);
+        loop {
+            let signal = notes.watch(job);
+            // The wait begins before the look, so that no end falls between them.
+            let ended = signal.notified();
+            if !self.is_open(group, topic, job) {
+                return tokio::task::yield_now().await;
+            }
+            let _recheck = tokio::time::timeout(RECHECK, ended).await;
+        }
+    }
+
+    /// Like `State::is_unfinished`, also for a group that has never read the topic.
+    pub(super) fn is_open(&self, group: u32, topic: u32, (queue, offset): Job) -> bool {
+        let Some(of) = self.state.find_group_topic(group, topic) else {
+            let notes = self.state.notes.find(group, topic);
+            return notes.is_none_or(|notes| !notes.is_skipped(queue, offset));
+        };
+        of.open_ledger().is_some_and(|ledger| self.state.is_unfinished(&of, &ledger, queue, offset))
+    }
+
+    async fn find_job(
+        &self,
+        query: &StatusQuery<'_>,
+        topic: &TopicInfo,
+    ) -> Result<(Arc<GroupInfo>, JobStatus), BrokerError> {
+        let not_found = || {
+            BrokerError::NotFound(format!("topic {} has no such job on this broker", query.topic))
+        };
+        let mut found = self.named(query.topic, query.name).await?;
+        // A group may exist only on the brokers that have its jobs.
+        let group = self.state.group(query.group);
+        let group = group.map_err(|error| if found.count() == 0 { not_found() } else { error })?;
+        if let JobName::Key(key) = query.name
+            && found.count() >= MATCHES_MAX
+            && !found.is_scan
+        {
+            let is_open = |queue, offset| self.is_open(group.id, topic.id, (queue, offset));
+            found.matches.extend(self.pick_by_key(topic.id, key, MATCHES_MAX, is_open).await?.0);
+        }
+        let mut jobs = Vec::new();
+        for queued in &found.matches {
+            jobs.extend(self.queued_status(&group, topic.id, queued)?);
+        }
+        // A half message is no job yet.
+        for parked in &found.parked {
+            let status =
+                |due_ms| self.scheduled_status(&group, &parked.row, &parked.payload, due_ms);
+            jobs.extend(parked.due_ms.and_then(status));
+        }
+        let mut status = JobStatus::choose(jobs);
+        if status.as_ref().is_none_or(|status| status.state.has_ended()) {
+            status = self.ended_status(query, status).await?;
+        }
+        match status {
+            Some(status) => Ok((group, status)),
+            None if found.cut_at.is_some() => {
+                Err(BrokerError::Busy("older messages are still being indexed, retry".into()))
+            }
+            None => Err(not_found()),
+        }
+    }
+
+    /// Finds out how a job has ended. Its result and its dead letter may outlive its message.
+    async fn ended_status(
+        &self,
+        query: &StatusQuery<'_>,
+        known: Option<JobStatus>,
+    ) -> Result<Option<JobStatus>, BrokerError> {
+        // Memory is ahead of the log, in which the result is looked for.
+        self.state.store.barrier().await?;
+        let name = known.as_ref().map_or(query.name, |known| JobName::Id(&known.message_id));
+        let since_ms = known.as_ref().map_or(0, |known| known.stored_at);
+        let is_it = |end: &JobStatus| {
+            let is_named = match name {
+                JobName::Id(id) => end.message_id == id,
+                JobName::Key(key) => end.keys.iter().any(|own| own == key),
+            };
+            is_named && end.topic == query.topic && end.stored_at >= since_ms
+        };
+        let (JobName::Id(text) | JobName::Key(text)) = name;
+        let found =
+            self.named(&results::topic(query.group), JobName::Key(&key_of_id(text))).await?;
+        let mut end = found.matches.iter().filter_map(|it| self.result_status(it)).find(is_it);
+        if end.as_ref().is_none_or(|end| matches!(end.state, JobState::Failed | JobState::Expired))
+        {
+            let found = self.named(&dlq_topic(query.group), name).await?;
+            let mut letters =
+                found.matches.iter().filter_map(|it| self.letter_status(query.group, it));
+            end = match (end, letters.find(is_it)) {
+                (Some(end), Some(letter)) => {
+                    Some(JobStatus { checkpoint: letter.checkpoint, ..end })
+                }
+                (end, letter) => end.or(letter),
+            };
+        }
+        Ok(match (end, known) {
+            (Some(end), Some(known)) if [JobState::Finished, end.state].contains(&known.state) => {
+                let JobStatus { queue_id, offset, position, stored_at, .. } = known;
+                Some(JobStatus { queue_id, offset, position, stored_at, ..end })
+            }
+            (end, known) => known.or(end),
+        })
+    }
+
+    /// Searches a topic, if it exists. The newest match comes first.
+    async fn named(&self, topic: &str, name: JobName<'_>) -> Result<QueryAnswer, BrokerError> {
+        let wanted = match name {
+            JobName::Id(id) => MessageSelector::Id(id.to_owned()),
+            JobName::Key(key) => MessageSelector::Key(key.to_owned()),
+        };
+        // The search for an id may begin with the oldest, and each redrive adds a copy.
+        let max = if matches!(name, JobName::Id(_)) { usize::MAX } else { MATCHES_MAX };
+        let (topic, until_ms) = (topic.to_owned(), i64::MAX - 1);
+        let mut found = match self.query(&Query { topic, wanted, since_ms: 0, until_ms, max }).await
+        {
+            Err(BrokerError::TopicNotFound(_)) => QueryAnswer::default(),
+            found => found?,
+        };
+        found.matches.sort_by_key(|it| std::cmp::Reverse(it.entry.position));
+        Ok(found)
+    }
+
+    /// Returns the facts that a message has itself.
+    fn stored_status(&self, message: &StoredMessage, position: u64) -> JobStatus {
+        let keys = properties::get(&message.properties, properties::KEYS).unwrap_or_default();
+        JobStatus {
+            message_id: self.state.job_id(&message.properties, position),
+            topic: message.topic.clone(),
+            keys: keys.split(' ').filter(|key| !key.is_empty()).map(str::to_owned).collect(),
+            broker: self.state.config.load().broker_name.clone(),
+            position: Some(position),
+            stored_at: message.store_timestamp,
+            checkpoint: property(message, CHECKPOINT),
+            ..JobStatus::default()
+        }
+    }
+
+    pub(super) fn scheduled_status(
+        &self,
+        group: &GroupInfo,
+        row: &waybill_store::ParkedMessage,
+        payload: &bytes::Bytes,
+        due_ms: u64,
+    ) -> Option<JobStatus> {
+        let message = StoredMessage::decode(&mut payload.clone()).ok()?;
+        let at_ms = due_ms.cast_signed();
+        is_job_of(&group.config.group_name, payload).then(|| JobStatus {
+            state: JobState::Scheduled,
+            next_at: Some(at_ms),
+            reason: Some(Blocked::NotDue { at_ms }),
+            ..self.stored_status(&message, row.position)
+        })
+    }
+
+    /// Returns `None` for a message that is damaged or another group's.
+    pub(super) fn queued_status(
+        &self,
+        group: &GroupInfo,
+        topic: u32,
+        found: &Match,
+    ) -> Result<Option<JobStatus>, BrokerError> {
+        let message = StoredMessage::decode(&mut found.payload.clone()).ok();
+        let Some(message) = message.filter(|_| is_job_of(&group.config.group_name, &found.payload))
+        else {
+            return Ok(None);
+        };
+        let job @ (queue, offset) = (found.queue, found.entry.offset);
+        let mut status = self.stored_status(&message, found.entry.position);
+        (status.queue_id, status.offset) = (Some(queue), Some(offset));
+        let of = self.state.find_group_topic(group.id, topic);
+        let lease = of.and_then(|of| of.open_ledger()?.get(queue, offset).copied());
+        let is_open = self.is_open(group.id, topic, job);
+        let notes = self.state.notes.find(group.id, topic).unwrap_or_default();
+        let note = notes.read(&self.state.store, job)?;
+        let (now, shift) = (self.state.now(), self.state.date_shift());
+        if !is_open {
+            status.state = match notes.is_skipped(queue, offset) {
+                true if note.is_expired => JobState::Expired,
+                true => JobState::Cancelled,
+                false => JobState::Finished,
+            };
+            let ended_at = note.cancelled_ms.map(|ms| ms + shift);
+            return Ok(Some(JobStatus { ended_at, checkpoint: None, ..status }));
+        }
+        status.error = note.error;
+        status.checkpoint = note.checkpoint.or(status.checkpoint).filter(|it| !it.is_empty());
+        let Some(lease) = lease.filter(|lease| !lease.is_deferred()) else {
+            return Ok(Some(status));
+        };
+        status.attempts = lease.counted();
+        status.started_at = Some(lease.pop_time_ms + shift);
+        status.worker = self.state.holders.name(lease.holder).map(|name| name.to_string());
+        if lease.is_leased(now) {
+            status.state = JobState::Running;
+            status.attempts = lease.attempts;
+            status.progress = notes.progress(job, lease.pop_time_ms);
+        } else if lease.is_live(now) {
+            let until_ms = lease.deadline_ms() + shift;
+            status.state = JobState::Retrying;
+            status.next_at = Some(until_ms);
+            status.reason = Some(Blocked::RetryDelay { until_ms });
+        }
+        Ok(Some(status))
+    }
+
+    pub(super) fn result_status(&self, found: &Match) -> Option<JobStatus> {
+        let message = StoredMessage::decode(&mut found.payload.clone()).ok()?;
+        let own = self.stored_status(&message, found.entry.position);
+        let state = JobState::of_word(&property::<String>(&message, properties::TAGS)?);
+        Some(JobStatus {
+            state: state.filter(|state| state.has_ended())?,
+            message_id: property(&message, results::JOB_ID)?,
+            topic: property(&message, results::JOB_TOPIC)?,
+            keys: own.keys.into_iter().skip(1).collect(),
+            attempts: property(&message, results::ATTEMPTS)?,
+            broker: own.broker,
+            stored_at: property(&message, results::STORED_AT)?,
+            started_at: property(&message, results::STARTED_AT),
+            ended_at: Some(message.born_timestamp),
+            error: property(&message, properties::LAST_ERROR),
+            result: Some(message.body).filter(|body| !body.is_empty()),
+            ..JobStatus::default()
+        })
+    }
+
+    pub(super) fn letter_status(&self, group: &str, found: &Match) -> Option<JobStatus> {
+        let message = StoredMessage::decode(&mut found.payload.clone()).ok()?;
+        let has_expired =
+            properties::get(&message.properties, CAUSE) == Some(JobState::Expired.word());
+        Some(JobStatus {
+            state: if has_expired { JobState::Expired } else { JobState::Failed },
+            topic: origin::of_dead_letter(&message.properties, group)?,
+            attempts: message.reconsume_times.unsigned_abs(),
+            ended_at: Some(message.store_timestamp),
+            error: property(&message, properties::LAST_ERROR),
+            ..self.stored_status(&message, found.entry.position)
+        })
+    }
+
+    /// Says why the waiting jobs wait.
+    pub(super) fn add_reasons(
+        &self,
+        group: &Arc<GroupInfo>,
+        jobs: &mut [JobStatus],
+        clients: &dyn ClientDirectory,
+    ) {
+        let mut members = None;
+        for job in jobs.iter_mut().filter(|job| job.state == JobState::Waiting) {
+            let Some((queue, offset)) = job.queue_id.zip(job.offset) else { continue };
+            let topic = self.state.catalog.topic(&job.topic);
+            if topic.and_then(|topic| self.state.find_group_topic(group.id, topic.id)).is_none() {
+                let is_paused = !group.config.consume_enable;
+                job.reason = Some(if is_paused { Blocked::Paused } else { Blocked::NoConsumer });
+                continue;
+            }
+            let members = members.get_or_insert_with(|| {
+                self.member_loads(group, &self.state.group_topics_of(group.id), clients)
+            });
+            job.reason = self.reason_of(group, members, &job.topic, MessageRef { queue, offset });
+        }
+    }
+}
+
+fn property<T: std::str::FromStr>(message: &StoredMessage, name: &str) -> Option<T> {
+    properties::get(&message.properties, name)?.parse().ok()
+}

@@ -1,0 +1,315 @@
+//! Writes the ends of jobs: one batch has the lease, the note, the dead letter and the result.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tracing::{info, warn};
+use waybill_protocol::job::{JobState, results};
+use waybill_protocol::names::dlq_topic;
+
+use super::Settler;
+use super::apply::Edit;
+use super::dead_letters::{DeadLetter, LetterCause, PendingCommit};
+use super::outcome::{Effect, Outcome};
+use super::results::{JobResult, keeps_results};
+use crate::core::append::send::EncodedMessage;
+use crate::core::ledger::DeliveryRef;
+use crate::core::state::catalog::Writer;
+use crate::core::state::create::topic_config;
+use crate::core::state::group_topic::GroupTopic;
+use crate::core::state::job_message::is_job_of;
+use crate::core::state::job_stats::Ending;
+use crate::core::state::journal::EndCause;
+use crate::core::state::notes::{Job, JobNotes, NOTE_BYTES_MAX};
+use crate::core::state::positions::Match;
+use crate::error::BrokerError;
+use crate::rows::note::{JobKey, JobNote};
+use waybill_store::{Admit, Batch, QueueKey};
+
+/// The most bytes of messages, notes and results under one lock of a ledger.
+const WRITE_BYTES_MAX: usize = 48 * 1024 * 1024;
+
+/// The end of a job that no worker has asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::core) enum ForcedEnd {
+    /// Whether it waits or runs.
+    Cancel,
+    /// Unless it runs.
+    Expire { dead_letter: bool },
+}
+
+/// The rows and messages that accompany the changes of a ledger.
+#[derive(Default)]
+pub(super) struct Ends {
+    pub(super) rows: Batch,
+    pub(super) dead: Vec<DeadLetter>,
+    pub(super) results: Vec<JobResult>,
+}
+
+/// A dead letter or a result.
+struct EndMessage {
+    message: EncodedMessage,
+    /// The note that gets its offset, because a late ack may withdraw it.
+    late: Option<LateNote>,
+}
+
+struct LateNote {
+    notes: Arc<JobNotes>,
+    job: Job,
+    note: JobNote,
+}
+
+impl Settler {
+    /// Durably ends those of the jobs that are unfinished, and returns their number.
+    pub(in crate::core) async fn end_jobs(
+        &self,
+        of: &GroupTopic,
+        jobs: &[Job],
+        end: ForcedEnd,
+    ) -> Result<usize, BrokerError> {
+        let mut ended = 0;
+        let (mut part, mut bytes) = (Vec::new(), 0);
+        for &job in jobs {
+            let mut message = None;
+            if end != ForcedEnd::Cancel || of.notes.keeps_results() {
+                message = self.state.job_message(of.topic, job).await?;
+            }
+            if message.as_ref().is_some_and(|it| !is_job_of(&of.group_name, &it.payload)) {
+                continue;
+            }
+            let size = bytes_of_end(of, message.as_ref());
+            if self.is_write_full(part.len(), bytes + size) {
+                ended += self.end_at_once(of, &std::mem::take(&mut part), end).await?;
+                bytes = 0;
+            }
+            bytes += size;
+            part.push((job, message));
+        }
+        Ok(ended + self.end_at_once(of, &part, end).await?)
+    }
+
+    /// Returns whether a write of `jobs` must do without one more, with which it has `bytes`.
+    pub(super) fn is_write_full(&self, jobs: usize, bytes: usize) -> bool {
+        jobs >= self.state.rows_at_once()
+            || (jobs > 0 && bytes > self.state.payload_bytes_max().min(WRITE_BYTES_MAX))
+    }
+
+    async fn end_at_once(
+        &self,
+        of: &GroupTopic,
+        jobs: &[(Job, Option<Match>)],
+        end: ForcedEnd,
+    ) -> Result<usize, BrokerError> {
+        let copies = end == ForcedEnd::Expire { dead_letter: true };
+        self.state.store.admit(if copies { Admit::Append } else { Admit::State })?;
+        let mut settlement = {
+            let Some(ledger) = of.open_ledger() else { return Ok(0) };
+            let outcomes = jobs.iter().map(|(job, message)| Outcome::Force {
+                job: *job,
+                message: message.as_ref(),
+                end,
+            });
+            self.apply(of, ledger, self.state.now(), outcomes)
+        };
+        self.complete(of, &mut settlement).await?;
+        if end == ForcedEnd::Cancel {
+            self.state.metrics.acked(settlement.applied as u64, 0);
+        }
+        Ok(settlement.effects.iter().filter(|effect| **effect == Effect::Ended).count())
+    }
+
+    /// Submits `rows` with the result of a cancelled message that is in no queue yet.
+    pub(in crate::core) fn submit_with_cancelled(
+        &self,
+        group: &str,
+        payload: &Bytes,
+        position: u64,
+        rows: Batch,
+    ) -> PendingCommit {
+        let (state, payload) = (JobState::Cancelled, payload.clone());
+        let results = vec![JobResult { state, payload, position, ..JobResult::default() }];
+        self.submit_ends(group, Ends { rows, dead: Vec::new(), results })
+    }
+
+    /// Submits one batch. If it changes a ledger, the caller must hold that ledger's lock.
+    #[inline(never)]
+    pub(super) fn submit_ends(&self, group: &str, ends: Ends) -> PendingCommit {
+        let Ends { mut rows, dead, results: mut ended } = ends;
+        let has_results =
+            self.state.catalog.group(group).is_some_and(|it| keeps_results(&it.config));
+        let mut letters = Vec::with_capacity(dead.len());
+        for letter in dead {
+            let (note, late) = self.close_note(&letter, has_results, &mut rows);
+            if letter.cause != LetterCause::ExpiredAndDropped {
+                let message = self.dead_letter(group, &letter, &note);
+                letters.extend(message.map(|message| EndMessage { message, late }));
+            }
+            let DeadLetter {
+                payload, position, attempts, cause, result: body, pop_time_ms, ..
+            } = letter;
+            let (state, error) = (cause.state(), note.error);
+            ended.push(JobResult { state, payload, position, attempts, pop_time_ms, body, error });
+        }
+        let mut by_topic = Vec::new();
+        if !letters.is_empty() {
+            self.state.metrics.dead_letters(group, letters.len() as u64);
+            info!(group, messages = letters.len(), "moved messages to the dead-letter topic");
+            by_topic.push((dlq_topic(group), letters));
+        }
+        if has_results && !ended.is_empty() {
+            let topic = results::topic(group);
+            let encoded = ended.into_iter().filter_map(|end| self.encode_result(&topic, end));
+            let messages = encoded.map(|message| EndMessage { message, late: None }).collect();
+            by_topic.push((topic, messages));
+        }
+        self.append_and_submit(by_topic, rows)
+    }
+
+    /// Counts a letter's job as ended. Returns its note, and what a late ack needs of it.
+    fn close_note(
+        &self,
+        letter: &DeadLetter,
+        has_results: bool,
+        rows: &mut Batch,
+    ) -> (JobNote, Option<LateNote>) {
+        let of = letter.job.and_then(|job| self.state.find_group_topic(job.group, job.queue.topic));
+        let (Some(of), Some(JobKey { queue, offset, .. })) = (of, letter.job) else {
+            return (JobNote::default(), None);
+        };
+        let is_expired = letter.cause.state() == JobState::Expired;
+        of.stats.count(if is_expired { Ending::Expired } else { Ending::Dead }, 1);
+        let job = (queue.queue, offset);
+        let note = of.notes.get(&self.state.store, job);
+        let mut rest = JobNote { cancelled_ms: note.cancelled_ms, ..JobNote::default() };
+        // Nothing else would tell such a job from one that has succeeded.
+        if letter.cause == LetterCause::ExpiredAndDropped && !has_results {
+            rest.cancelled_ms = Some(self.state.now());
+        }
+        rest.is_expired = is_expired && rest.cancelled_ms.is_some();
+        let late = (rest.cancelled_ms.is_none() && !note.late_pops.is_empty()).then(|| LateNote {
+            notes: Arc::clone(&of.notes),
+            job,
+            note: JobNote { error: None, checkpoint: None, ..note.clone() },
+        });
+        of.notes.put(job, rest, rows);
+        of.notes.announce_end(job);
+        (note, late)
+    }
+
+    /// Appends messages to the first queue of their topics, which are created if needed.
+    fn append_and_submit(
+        &self,
+        by_name: Vec<(String, Vec<EndMessage>)>,
+        mut batch: Batch,
+    ) -> PendingCommit {
+        // Keep the writer until the batch is submitted, so that no message precedes its topic in
+        // the log.
+        let mut writer = self.state.catalog.writer();
+        let mut by_id = BTreeMap::new();
+        for (name, messages) in by_name {
+            match self.topic_of_group(&mut writer, &name, &mut batch) {
+                Ok(topic) => drop(by_id.insert(topic, messages)),
+                Err(error) => {
+                    self.state.metrics.damaged_message();
+                    warn!(topic = name, %error, "dropping messages: cannot create their topic");
+                }
+            }
+        }
+        let topics: Vec<_> = by_id.keys().map(|topic| self.state.topic_queues(*topic)).collect();
+        let counters: Vec<_> =
+            topics.iter().map(|it| it.next_offset(0, &self.state.store)).collect();
+        let mut offsets: Vec<_> = counters.iter().map(|counter| counter.lock()).collect();
+        for ((topic, messages), next) in by_id.into_iter().zip(&mut offsets) {
+            for EndMessage { message, late } in messages {
+                batch.append(QueueKey { topic, queue: 0 }, **next, message.meta, &message.payload);
+                if let Some(LateNote { notes, job, note }) = late {
+                    let note = JobNote { dead_letter: Some((topic, **next)), ..note };
+                    notes.put(job, note, &mut batch);
+                }
+                **next += 1;
+            }
+        }
+        PendingCommit { commit: self.state.store.submit(batch), topics: Some(topics.into()) }
+    }
+
+    fn topic_of_group(
+        &self,
+        writer: &mut Writer<'_>,
+        name: &str,
+        batch: &mut Batch,
+    ) -> Result<u32, BrokerError> {
+        if let Some(topic) = self.state.catalog.topic(name) {
+            return Ok(topic.id);
+        }
+        let topic =
+            writer.put_topic(topic_config(name, 1, BTreeMap::new()), self.state.date(), batch)?;
+        info!(topic = name, "topic created for dead letters or results");
+        Ok(topic.id)
+    }
+}
+
+/// Returns the most that a job adds to a write, apart from the body of its result.
+pub(super) fn bytes_of_end(of: &GroupTopic, message: Option<&Match>) -> usize {
+    let len = message.map_or(0, |message| message.payload.len());
+    // The job may get a note before the ledger is locked.
+    len + NOTE_BYTES_MAX + of.notes.result_bytes(len)
+}
+
+impl Edit<'_> {
+    /// Adds the note that makes scans skip a job, and ends its lease if it has one.
+    pub(super) fn force(&mut self, job: Job, message: Option<&Match>, end: ForcedEnd) -> Effect {
+        let Self { settler, group_topic: of, now_ms, .. } = *self;
+        let (queue, offset) = job;
+        let lease = self.ledger.get(queue, offset).copied();
+        let is_running = lease.is_some_and(|lease| lease.is_leased(now_ms));
+        if !settler.state.is_unfinished(of, self.ledger, queue, offset)
+            || (is_running && end != ForcedEnd::Cancel)
+        {
+            return Effect::AlreadyDone;
+        }
+        if let Some(lease) = lease {
+            let delivery = DeliveryRef { queue, offset, pop_time_ms: lease.pop_time_ms };
+            let cause = (end == ForcedEnd::Cancel).then_some(EndCause::Acked);
+            self.end(delivery, cause, None);
+            // The holder's thread works on, so idle members stay ahead of it.
+            of.waiters.line.add_leases(lease.holder, isize::from(is_running));
+        }
+        self.has_ends = true;
+        let attempts = lease.map_or(0, |lease| lease.attempts);
+        let note = of.notes.get(&settler.state.store, job);
+        let payload = message.map(|it| it.payload.clone()).unwrap_or_default();
+        let position = message.map_or(0, |it| it.entry.position);
+        let ends = self.ends();
+        if let ForcedEnd::Expire { dead_letter } = end {
+            of.notes.put(job, JobNote { cancelled_ms: Some(now_ms), ..note }, &mut ends.rows);
+            let cause =
+                if dead_letter { LetterCause::Expired } else { LetterCause::ExpiredAndDropped };
+            let job = Some(of.job(queue, offset));
+            ends.dead.push(DeadLetter {
+                payload,
+                position,
+                attempts,
+                job,
+                cause,
+                ..DeadLetter::default()
+            });
+            return Effect::Ended;
+        }
+        of.notes.mark_cancelled(queue, offset, now_ms, &mut ends.rows);
+        of.notes.announce_end(job);
+        of.stats.count(Ending::Cancelled, 1);
+        if message.is_some() {
+            let (state, error) = (JobState::Cancelled, note.error);
+            ends.results.push(JobResult {
+                state,
+                payload,
+                position,
+                attempts,
+                error,
+                ..JobResult::default()
+            });
+        }
+        Effect::Ended
+    }
+}

@@ -1,0 +1,196 @@
+//! What workers say about their deliveries: checks it, reads what it needs, and applies it.
+
+use waybill_protocol::job::{CHECKPOINT, CHECKPOINT_BYTES_MAX, JobOutcome, Report, ReportError};
+use waybill_protocol::message::{peek_properties, properties};
+use waybill_protocol::remoting::RetrySchedule;
+
+use super::Settler;
+use super::ends::bytes_of_end;
+use super::outcome::{Effect, Effects, Outcome, Statement};
+use crate::core::ledger::DeliveryRef;
+use crate::core::state::group_topic::GroupTopic;
+use crate::core::state::positions::Match;
+use crate::error::BrokerError;
+use crate::limits;
+use waybill_store::{Admit, QueueKey};
+
+/// The bytes that a message's own properties and its checkpoint share. The rest is for a token, a
+/// handle and the origin of a dead letter.
+const SHARED_PROPERTY_BYTES: usize = limits::PROPERTIES_BYTES_MAX - 2_048;
+
+impl Settler {
+    /// Durably applies reports in order, in one write if they fit. A rejected one changes nothing.
+    ///
+    /// # Errors
+    /// The topic does not exist, or a write has failed.
+    pub async fn report(
+        &self,
+        group: &str,
+        topic: &str,
+        reports: &[(DeliveryRef, Report)],
+    ) -> Result<Vec<Result<Effect, BrokerError>>, BrokerError> {
+        let Some(of) = self.state.group_topic_by_name(group, topic)? else {
+            self.state.prove_ownership().await?;
+            return Ok(vec![Ok(Effect::Unknown); reports.len()]);
+        };
+        let mut results = Vec::with_capacity(reports.len());
+        let mut effects = Effects::new();
+        let (mut part, mut bytes) = (Vec::new(), 0);
+        for (delivery, report) in reports {
+            let message = match self.prepare(&of, *delivery, report).await {
+                Ok(message) => message,
+                Err(error) => {
+                    results.push(Err(error));
+                    continue;
+                }
+            };
+            let size = bytes_of_end(&of, message.as_ref()) + result_len(report);
+            if self.is_write_full(part.len(), bytes + size) {
+                effects.extend(self.report_at_once(&of, &std::mem::take(&mut part)).await?);
+                bytes = 0;
+            }
+            bytes += size;
+            part.push(Statement { delivery: *delivery, report, message });
+            results.push(Ok(Effect::Unknown));
+        }
+        effects.extend(self.report_at_once(&of, &part).await?);
+        for (result, effect) in results.iter_mut().flatten().zip(effects) {
+            *result = effect;
+        }
+        Ok(results)
+    }
+
+    /// Acknowledges deliveries in a group with results, which need the ids and keys of their jobs.
+    pub(super) async fn ack_with_results(
+        &self,
+        group: &str,
+        topic: &str,
+        handles: &[DeliveryRef],
+    ) -> Result<Effects, BrokerError> {
+        let reports: Vec<_> = handles.iter().map(|it| (*it, JobOutcome::Succeed.into())).collect();
+        self.report(group, topic, &reports).await?.into_iter().collect()
+    }
+
+    /// Checks a report, and returns its job's message if a dead letter or a result needs that.
+    async fn prepare(
+        &self,
+        of: &GroupTopic,
+        delivery: DeliveryRef,
+        report: &Report,
+    ) -> Result<Option<Match>, BrokerError> {
+        let job = (delivery.queue, delivery.offset);
+        self.check_report(of, report)?;
+        // As ever, a plain ack of a cancelled job succeeds.
+        if of.notes.is_skipped(job.0, job.1) && *report != JobOutcome::Succeed.into() {
+            return Err(BrokerError::StaleHandle("the job was cancelled or has expired".into()));
+        }
+        if let Some(checkpoint) = &report.checkpoint {
+            self.check_checkpoint(of, delivery, checkpoint).await?;
+        }
+        let fails = report.outcome == JobOutcome::Fail;
+        let has_result = report.outcome == JobOutcome::Succeed && of.notes.keeps_results();
+        if !fails && !has_result {
+            return Ok(None);
+        }
+        let message = self.state.job_message(of.topic, job).await?;
+        let bytes = result_len(report);
+        if message.is_none() && (fails || bytes > 0) {
+            return Err(BrokerError::StaleHandle("its message is no longer stored".into()));
+        }
+        let letter = message.as_ref().filter(|_| fails).map_or(0, |it| it.payload.len());
+        let space = self.state.payload_bytes_max().saturating_sub(letter);
+        let max = space.min(self.state.config.load().max_message_size);
+        if bytes > max {
+            return Err(invalid(ReportError::ResultTooLarge { bytes, max }));
+        }
+        Ok(message)
+    }
+
+    fn check_report(&self, of: &GroupTopic, report: &Report) -> Result<(), BrokerError> {
+        report.check().map_err(invalid)?;
+        let max = limits::INVISIBLE_MS_MAX;
+        if let Some(ms) = report.outcome.duration_ms().filter(|ms| !(0..=max).contains(ms)) {
+            return Err(invalid(format!("the duration is {ms} ms, expected 0 to {max}")));
+        }
+        if report.result.is_some() && !of.notes.keeps_results() {
+            let group = &of.group_name;
+            return Err(invalid(format!(
+                "group {group} keeps no results; run waybill group update {group} --results on"
+            )));
+        }
+        // The reserve of a full disk is for acks, which let retention free space.
+        let is_large = report.outcome == JobOutcome::Fail
+            || report.checkpoint.is_some()
+            || result_len(report) > 0;
+        Ok(self.state.store.admit(if is_large { Admit::Append } else { Admit::State })?)
+    }
+
+    /// Rejects a checkpoint that a redelivery would have no space for.
+    async fn check_checkpoint(
+        &self,
+        of: &GroupTopic,
+        DeliveryRef { queue, offset, .. }: DeliveryRef,
+        checkpoint: &str,
+    ) -> Result<(), BrokerError> {
+        let entry = self.state.entry(QueueKey { topic: of.topic, queue }, offset)?;
+        if entry.is_none_or(|it| it.len as usize + CHECKPOINT_BYTES_MAX <= SHARED_PROPERTY_BYTES) {
+            return Ok(());
+        }
+        let Some(message) = self.state.job_message(of.topic, (queue, offset)).await? else {
+            return Ok(());
+        };
+        let raw = peek_properties(&message.payload).unwrap_or_default();
+        let own = raw.len() - properties::get(raw, CHECKPOINT).map_or(0, str::len);
+        let (bytes, space) = (checkpoint.len(), SHARED_PROPERTY_BYTES.saturating_sub(own));
+        if bytes > space {
+            return Err(invalid(format!(
+                "the checkpoint has {bytes} bytes, but the properties of this message leave {space}"
+            )));
+        }
+        Ok(())
+    }
+
+    async fn report_at_once(
+        &self,
+        of: &GroupTopic,
+        statements: &[Statement<'_>],
+    ) -> Result<Effects, BrokerError> {
+        let mut settlement = {
+            let Some(ledger) = of.open_ledger() else {
+                return Ok(Effects::from_elem(Effect::Unknown, statements.len()));
+            };
+            self.apply(of, ledger, self.state.now(), statements.iter().map(Outcome::Report))
+        };
+        let mut is_only_progress = settlement.commit.is_none();
+        for (statement, effect) in statements.iter().zip(&settlement.effects) {
+            let is_applied = matches!(effect, Effect::Ended | Effect::Changed { .. });
+            let (applied, rejected) = (u64::from(is_applied), u64::from(!is_applied));
+            match statement.report.outcome {
+                JobOutcome::Continue | JobOutcome::Fail => {}
+                JobOutcome::Succeed => self.state.metrics.acked(applied, rejected),
+                _ => self.state.metrics.changed(applied, rejected),
+            }
+            is_only_progress &= is_applied;
+        }
+        // Progress promises nothing, so it need not pay for a proof of ownership.
+        if !is_only_progress {
+            self.complete(of, &mut settlement).await?;
+        }
+        Ok(settlement.effects)
+    }
+
+    /// Returns the group's delay after an attempt.
+    pub(super) fn retry_delay_ms(&self, of: &GroupTopic, attempt: u32) -> i64 {
+        let group = self.state.catalog.group(&of.group_name);
+        let delay_ms = group.map_or(0, |group| RetrySchedule::of(&group.config).delay_ms(attempt));
+        delay_ms.min(limits::INVISIBLE_MS_MAX)
+    }
+}
+
+fn result_len(report: &Report) -> usize {
+    report.result.as_ref().map_or(0, |result| result.len())
+}
+
+fn invalid(reason: impl std::fmt::Display) -> BrokerError {
+    BrokerError::InvalidParameter(reason.to_string())
+}

@@ -1,0 +1,133 @@
+//! Turns the end of a job into a message of its group's result topic.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use waybill_protocol::group_settings::RESULTS;
+use waybill_protocol::job::{JobState, results};
+use waybill_protocol::message::{StoredMessage, properties};
+use waybill_protocol::names::validate_topic;
+use waybill_protocol::remoting::SubscriptionGroupConfig;
+use waybill_protocol::topic::MessageType;
+
+use super::Settler;
+use crate::core::append::send::{EncodedMessage, encode};
+use crate::core::state::create::topic_config;
+use crate::core::state::job_message::set_if_it_fits;
+use crate::error::BrokerError;
+use crate::rows::group::GroupInfo;
+use waybill_store::KeyHash;
+
+/// The end of a job.
+#[derive(Default)]
+pub(super) struct JobResult {
+    pub(super) state: JobState,
+    /// The job's message, and its position in the log.
+    pub(super) payload: Bytes,
+    pub(super) position: u64,
+    pub(super) attempts: u32,
+    /// The pop time of the delivery that has ended the job.
+    pub(super) pop_time_ms: Option<i64>,
+    pub(super) body: Bytes,
+    pub(super) error: Option<String>,
+}
+
+pub(in crate::core) fn keeps_results(group: &SubscriptionGroupConfig) -> bool {
+    RESULTS.switch(&group.attributes) == Some(true)
+}
+
+/// Returns the key under which the results of a job are found. Spaces separate keys.
+pub(in crate::core) fn key_of_id(id: &str) -> String {
+    id.replace(' ', "_")
+}
+
+impl Settler {
+    /// Rejects results for a group that cannot have their topic.
+    pub(in crate::core) fn check_results(
+        &self,
+        group: &SubscriptionGroupConfig,
+    ) -> Result<(), BrokerError> {
+        if !keeps_results(group) {
+            return Ok(());
+        }
+        let name = results::topic(&group.group_name);
+        let kind = self.state.catalog.topic(&name).map(|it| MessageType::of(&it.config.attributes));
+        let problem = if let Err(error) = validate_topic(&name) {
+            format!("{error}; use a group with a shorter name")
+        } else if kind == Some(MessageType::Lite) {
+            "it is a parent of lite topics; delete it".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(BrokerError::InvalidParameter(format!("results cannot go to {name}: {problem}")))
+    }
+
+    /// Adopts a group's settings for jobs. Its result topic can be subscribed to from then on.
+    pub(in crate::core) async fn configure_jobs(
+        &self,
+        group: &GroupInfo,
+    ) -> Result<(), BrokerError> {
+        let name = &group.config.group_name;
+        for of in self.state.group_topics_of(group.id) {
+            // Of two concurrent updates, the later one must win.
+            let _ledger = of.open_ledger();
+            of.notes.configure(self.state.catalog.group(name).as_deref().unwrap_or(group));
+        }
+        if keeps_results(&group.config) {
+            self.state
+                .create_topic(topic_config(&results::topic(name), 1, BTreeMap::new()))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Returns `None` for a damaged job, and for one that is itself a result of the group.
+    pub(super) fn encode_result(&self, topic: &str, end: JobResult) -> Option<EncodedMessage> {
+        let job = StoredMessage::decode(&mut end.payload.clone()).ok()?;
+        if job.topic == topic {
+            return None;
+        }
+        let now = self.state.date();
+        let job_id = self.state.job_id(&job.properties, end.position);
+        let state = end.state.word();
+        let started_ms = end.pop_time_ms.map(|ms| ms + self.state.date_shift());
+        let hash = KeyHash::of(&format!("{topic} {job_id} {state} {started_ms:?}")).0;
+        let own_id = format!("{hash:016X}{now:012X}{:014X}", end.position);
+        let mut raw = String::with_capacity(512);
+        properties::add(&mut raw, properties::UNIQ_KEY, &own_id);
+        properties::add(&mut raw, properties::TAGS, state);
+        properties::add(&mut raw, results::JOB_TOPIC, &job.topic);
+        properties::add(&mut raw, results::ATTEMPTS, &end.attempts.to_string());
+        properties::add(&mut raw, results::STORED_AT, &job.store_timestamp.to_string());
+        if let Some(started_ms) = started_ms {
+            properties::add(&mut raw, results::STARTED_AT, &started_ms.to_string());
+        }
+        let mut keys = key_of_id(&job_id);
+        if let Some(own) = properties::get(&job.properties, properties::KEYS) {
+            keys.extend([" ", own]);
+        }
+        let trace = properties::get(&job.properties, properties::TRACE_CONTEXT);
+        set_if_it_fits(&mut raw, results::JOB_ID, Some(&job_id));
+        set_if_it_fits(&mut raw, properties::KEYS, Some(&keys));
+        set_if_it_fits(&mut raw, properties::LAST_ERROR, end.error.as_deref());
+        set_if_it_fits(&mut raw, properties::TRACE_CONTEXT, trace);
+        let host = self.state.store_host();
+        let message = StoredMessage {
+            topic: topic.to_owned(),
+            queue_id: 0,
+            flag: 0,
+            queue_offset: 0,
+            physical_offset: 0,
+            sys_flag: 0,
+            born_timestamp: now,
+            born_host: host,
+            store_timestamp: now,
+            store_host: host,
+            reconsume_times: 0,
+            prepared_transaction_offset: 0,
+            body: end.body,
+            properties: raw,
+        };
+        encode(&message).ok()
+    }
+}

@@ -1,0 +1,179 @@
+//! The part of [`Settler::apply`](super::Settler) that reads and writes notes.
+//!
+//! The first outcome of a delivery stands. A worker on a RocketMQ client reports through another
+//! connection, and its listener then still has to return something.
+
+use waybill_protocol::job::{JobOutcome, JobState, Report};
+
+use super::apply::Edit;
+use super::dead_letters::{DeadLetter, LetterCause};
+use super::outcome::{Effect, Statement};
+use super::results::JobResult;
+use crate::core::ledger::{ChangedBy, DeliveryRef, LeaseChange};
+use crate::core::state::job_stats::Ending;
+use crate::core::state::journal::EndCause;
+
+/// The most bytes of an error. Its end is kept.
+const ERROR_BYTES_MAX: usize = 2_560;
+/// The deliveries of a job that are remembered as put off.
+const PUT_OFF_MAX: usize = 16;
+
+impl Edit<'_> {
+    pub(super) fn report(&mut self, statement: &Statement<'_>) -> Effect {
+        let Statement { delivery, report, ref message } = *statement;
+        if self.is_put_off(delivery) {
+            return if report.outcome.ends_delivery() {
+                Effect::AlreadyDone
+            } else {
+                Effect::Expired
+            };
+        }
+        let payload = message.as_ref().map(|it| it.payload.clone()).unwrap_or_default();
+        let position = message.as_ref().map_or(0, |it| it.entry.position);
+        let body = report.result.clone().unwrap_or_default();
+        if report.outcome == JobOutcome::Succeed {
+            let result = JobResult { payload, position, body, ..JobResult::default() };
+            return self.succeed(delivery, message.is_some().then_some(result));
+        }
+        let effect = if report.outcome == JobOutcome::Fail {
+            let cause = LetterCause::FailedForGood;
+            self.fail(
+                delivery,
+                DeadLetter { payload, position, cause, result: body, ..DeadLetter::default() },
+            )
+        } else {
+            self.go_on(delivery, report.outcome)
+        };
+        if matches!(effect, Effect::Ended | Effect::Changed { .. }) {
+            self.note(delivery, report);
+        }
+        effect
+    }
+
+    /// Acknowledges a delivery whose job may have a note.
+    #[cold]
+    pub(super) fn succeed(&mut self, delivery: DeliveryRef, result: Option<JobResult>) -> Effect {
+        if self.is_put_off(delivery) {
+            return Effect::AlreadyDone;
+        }
+        let Self { settler, group_topic: of, .. } = *self;
+        let job = (delivery.queue, delivery.offset);
+        let attempts = self.ledger.get(job.0, job.1).map_or(0, |lease| lease.attempts);
+        let effect = self.end(delivery, Some(EndCause::Acked), Some(Ending::Succeeded));
+        let has_ended = effect == Effect::Ended
+            || (effect == Effect::AlreadyDone && settler.withdraw_dead_letter(of, delivery));
+        if has_ended {
+            self.has_ends = true;
+            self.forget(delivery);
+            let (state, pop_time_ms) = (JobState::Succeeded, Some(delivery.pop_time_ms));
+            let result = result.map(|result| JobResult { state, attempts, pop_time_ms, ..result });
+            self.ends().results.extend(result);
+        }
+        effect
+    }
+
+    /// Makes a delivery's message a dead letter at once.
+    pub(super) fn fail(&mut self, delivery: DeliveryRef, letter: DeadLetter) -> Effect {
+        if self.is_put_off(delivery) {
+            return Effect::AlreadyDone;
+        }
+        let DeliveryRef { queue, offset, pop_time_ms } = delivery;
+        let attempts = self.ledger.get(queue, offset).map_or(0, |lease| lease.attempts);
+        let effect = self.end(delivery, Some(EndCause::Forwarded), Some(Ending::Failed));
+        if effect == Effect::Ended {
+            let (job, pop_time_ms) = (Some(self.group_topic.job(queue, offset)), Some(pop_time_ms));
+            self.ends().dead.push(DeadLetter { attempts, job, pop_time_ms, ..letter });
+        }
+        effect
+    }
+
+    /// Removes the note of a job that has ended.
+    pub(super) fn forget(&mut self, DeliveryRef { queue, offset, .. }: DeliveryRef) {
+        let notes = &self.group_topic.notes;
+        notes.remove((queue, offset), &mut self.ends().rows);
+        notes.announce_end((queue, offset));
+    }
+
+    /// Returns the answer to a change that comes after the outcome of its delivery.
+    #[cold]
+    pub(super) fn after_outcome(&self, change: &LeaseChange) -> Option<Effect> {
+        let DeliveryRef { queue, offset, pop_time_ms } = change.lease;
+        let lease = self.ledger.get(queue, offset);
+        let notes = &self.group_topic.notes;
+        let is_late = match change.by {
+            ChangedBy::Operator | ChangedBy::Broker => false,
+            ChangedBy::Renewal => return self.is_put_off(change.lease).then_some(Effect::Expired),
+            // A job that has ended leaves no note, so the group's setting has to decide.
+            ChangedBy::Client | ChangedBy::Unknown if lease.is_none() => {
+                notes.has_tokens()
+                    && !notes.is_skipped(queue, offset)
+                    && self.ledger.next(queue).is_some_and(|next| offset < next)
+            }
+            _ => self.is_put_off(change.lease),
+        };
+        let own = lease.filter(|lease| lease.pop_time_ms == pop_time_ms);
+        let invisible_ms = own.map_or(0, |lease| lease.invisible_ms);
+        is_late.then_some(Effect::Changed { pop_time_ms, invisible_ms })
+    }
+
+    fn is_put_off(&self, delivery: DeliveryRef) -> bool {
+        self.group_topic.notes.is_put_off(&self.settler.state.store, delivery)
+    }
+
+    /// Applies an outcome that leaves the job unfinished.
+    fn go_on(&mut self, delivery: DeliveryRef, outcome: JobOutcome) -> Effect {
+        let DeliveryRef { queue, offset, pop_time_ms } = delivery;
+        let Some(lease) = self.ledger.get(queue, offset).copied() else {
+            let has_passed = self.ledger.next(queue).is_some_and(|next| offset < next);
+            return if has_passed { Effect::AlreadyDone } else { Effect::Unknown };
+        };
+        if lease.pop_time_ms != pop_time_ms || lease.is_deferred() {
+            return Effect::Stale;
+        }
+        match outcome {
+            JobOutcome::Extend { .. } if lease.is_released() => Effect::Expired,
+            JobOutcome::Extend { invisible_ms } => {
+                self.move_deadline(LeaseChange::new(delivery, invisible_ms, ChangedBy::Extension))
+            }
+            JobOutcome::Retry { delay_ms } | JobOutcome::Snooze { delay_ms } => {
+                let count = matches!(outcome, JobOutcome::Retry { .. });
+                let of_group = || self.settler.retry_delay_ms(self.group_topic, lease.attempts);
+                let is_last = count && lease.is_exhausted(self.max_attempts());
+                let delay_ms = if is_last { 0 } else { delay_ms.unwrap_or_else(of_group) };
+                let change = LeaseChange::new(delivery, delay_ms, ChangedBy::Client);
+                self.release(LeaseChange { count, ..change })
+            }
+            // Until a redelivery, no other worker's checkpoint can be overwritten.
+            _ => Effect::Changed { pop_time_ms, invisible_ms: lease.invisible_ms },
+        }
+    }
+
+    /// Stores the facts of a report that has taken effect.
+    fn note(&mut self, delivery: DeliveryRef, report: &Report) {
+        let notes = &self.group_topic.notes;
+        let ends_delivery = report.outcome.ends_delivery();
+        if let Some(progress) = report.progress.as_ref().filter(|_| !ends_delivery) {
+            notes.set_progress(delivery, progress.clone());
+        }
+        if !ends_delivery && report.error.is_none() && report.checkpoint.is_none() {
+            return;
+        }
+        let job = (delivery.queue, delivery.offset);
+        let mut note = notes.get(&self.settler.state.store, job);
+        note.error = report.error.as_deref().map(storable).or(note.error);
+        note.checkpoint = report.checkpoint.clone().or(note.checkpoint);
+        if ends_delivery {
+            note.put_off_pops.insert(0, delivery.pop_time_ms);
+            note.put_off_pops.truncate(PUT_OFF_MAX);
+        }
+        notes.put(job, note, &mut self.ends().rows);
+    }
+}
+
+/// Returns the end of an error, without the control characters that delimit properties.
+fn storable(error: &str) -> String {
+    let end =
+        (error.len().saturating_sub(ERROR_BYTES_MAX)..error.len()).find_map(|at| error.get(at..));
+    let is_unwanted = |c: char| c.is_control() && c != '\n' && c != '\t';
+    end.unwrap_or_default().replace(is_unwanted, " ")
+}

@@ -1,0 +1,76 @@
+//! The message of a job: reads it, and adds the job's facts to a copy.
+
+use bytes::{Bytes, BytesMut};
+use waybill_protocol::job::{CHECKPOINT, DELIVERY};
+use waybill_protocol::message::{
+    StoredMessage, offset_msg_id, peek_properties, peek_sys_flag, properties, sys_flag,
+};
+
+use super::State;
+use super::group_topic::GroupTopic;
+use super::notes::Job;
+use super::positions::Match;
+use crate::limits;
+use waybill_store::{QueueKey, StoreError};
+
+impl State {
+    /// Reads the message of a job, unless it is gone or damaged.
+    pub(in crate::core) async fn job_message(
+        &self,
+        topic: u32,
+        (queue, offset): Job,
+    ) -> Result<Option<Match>, StoreError> {
+        let entry = self.entry(QueueKey { topic, queue }, offset)?;
+        let Some(entry) = entry.filter(|entry| entry.offset == offset) else { return Ok(None) };
+        match self.read_body(entry.position).await {
+            Err(StoreError::NotFound(_) | StoreError::Corrupt { .. }) => Ok(None),
+            read => Ok(Some(Match { queue, entry, payload: read? })),
+        }
+    }
+
+    /// Returns the id by which consumers know a message: its producer's, or else its position.
+    pub(in crate::core) fn job_id(&self, raw_properties: &str, position: u64) -> String {
+        match properties::get(raw_properties, properties::UNIQ_KEY).filter(|id| !id.is_empty()) {
+            Some(id) => id.to_owned(),
+            None => offset_msg_id(self.store_host(), position.cast_signed()),
+        }
+    }
+
+    /// Adds a job's checkpoint and a delivery's token to a message that leaves the broker.
+    pub(in crate::core) fn with_facts(
+        &self,
+        of: &GroupTopic,
+        job: Job,
+        payload: Bytes,
+        token: Option<&str>,
+    ) -> Result<Bytes, StoreError> {
+        let checkpoint = of.notes.read(&self.store, job)?.checkpoint;
+        if checkpoint.is_none() && token.is_none() {
+            return Ok(payload);
+        }
+        let Ok(mut message) = StoredMessage::decode(&mut payload.clone()) else {
+            return Ok(payload);
+        };
+        set_if_it_fits(&mut message.properties, CHECKPOINT, checkpoint.as_deref());
+        set_if_it_fits(&mut message.properties, DELIVERY, token);
+        let mut copy = BytesMut::new();
+        Ok(if message.encode(&mut copy).is_ok() { copy.freeze() } else { payload })
+    }
+}
+
+/// Replaces a property if there is a value. An empty one, or one without space, only removes it.
+pub(in crate::core) fn set_if_it_fits(raw: &mut String, name: &str, value: Option<&str>) {
+    let Some(value) = value else { return };
+    properties::remove(raw, name);
+    if !value.is_empty() && raw.len() + name.len() + value.len() + 3 <= limits::PROPERTIES_BYTES_MAX
+    {
+        properties::add(raw, name, value);
+    }
+}
+
+/// Returns whether a message is a job of `group`, and no copy for another.
+pub(in crate::core) fn is_job_of(group: &str, payload: &Bytes) -> bool {
+    let raw = peek_properties(payload).unwrap_or_default();
+    peek_sys_flag(payload) & sys_flag::FOR_ONE_GROUP == 0
+        || properties::get(raw, properties::ORIGIN_GROUP) == Some(group)
+}

@@ -1,0 +1,208 @@
+//! Loads the bits of the notes, and removes those whose jobs have ended without a settlement.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use waybill_protocol::message::properties;
+
+use super::{Job, JobNotes};
+use crate::core::ledger::{DeliveryRef, Ledger, MessageReader};
+use crate::core::state::State;
+use crate::core::state::candidates::LogCandidates;
+use crate::core::state::filter::Filter;
+use crate::core::state::group_topic::GroupTopic;
+use crate::core::state::lite::is_bound;
+use crate::rows::note::{JobKey, JobNote, NOTES, NOTES_END};
+use waybill_store::{Admit, Batch, Keyspace, QueueKey, StoreError};
+
+/// Notes that are read or removed at a time.
+const PAGE: usize = 256;
+
+impl State {
+    /// Reads all notes once, after the ledgers were restored.
+    pub(in crate::core) fn restore_notes(&self) -> Result<(), StoreError> {
+        let mut from = NOTES.to_vec();
+        loop {
+            let page = self.store.range(Keyspace::Meta, &from, NOTES_END, PAGE)?;
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            from = [last.as_ref(), &[0]].concat();
+            let mut orphans = Vec::new();
+            for (row_key, value) in &page {
+                if let Some((key, note)) = JobKey::decode(row_key).zip(JobNote::decode(value))
+                    && !self.restore_note(key, &note)
+                {
+                    orphans.push(row_key);
+                }
+            }
+            self.store.clean_up(Keyspace::Meta, orphans);
+        }
+    }
+
+    /// Returns `false` for a note that has outlived its lease, as in an interrupted reset.
+    fn restore_note(&self, JobKey { group, queue, offset }: JobKey, note: &JobNote) -> bool {
+        let mut matters = note.cancelled_ms.is_some() || note.dead_letter.is_some();
+        if let Some(of) = self.find_group_topic(group, queue.topic)
+            && let Some(mut ledger) = of.open_ledger()
+        {
+            matters |= ledger.get(queue.queue, offset).is_some();
+            for &pop_time_ms in &note.late_pops {
+                ledger.allow_late_ack(DeliveryRef { queue: queue.queue, offset, pop_time_ms });
+            }
+        }
+        if matters {
+            self.notes.open(group, queue.topic).lock_for_use().index((queue.queue, offset), note);
+        }
+        matters
+    }
+
+    /// Returns whether a group still has to finish a stored message.
+    pub(in crate::core) fn is_unfinished(
+        &self,
+        of: &GroupTopic,
+        ledger: &Ledger,
+        queue: u32,
+        offset: u64,
+    ) -> bool {
+        if ledger.get(queue, offset).is_some() {
+            return true;
+        }
+        let key = QueueKey { topic: of.topic, queue };
+        if of.notes.is_skipped(queue, offset)
+            || offset < self.floor.bounds(key, &self.store).0
+            || self.group_copies.foreign(key, offset..offset.saturating_add(1), of.group) > 0
+        {
+            return false;
+        }
+        let mut source = LogCandidates::of_topic(self, of.topic, &of.group_name, &Filter::All, 0);
+        if self.reads_lite_topics(of) {
+            let Some(name) = source.property(queue, offset, properties::LITE_TOPIC) else {
+                return true;
+            };
+            let standing = self.standing(of, &of.lite_state(), &name);
+            return standing.ok().flatten().is_some_and(|it| offset >= it.position.next.parent);
+        }
+        ledger.next(queue).is_none_or(|next| offset >= next)
+            || ledger.is_in_lane(queue, offset, &mut source)
+    }
+
+    /// Returns whether the positions in lite topics, and not the ledger, say what is unread.
+    pub(in crate::core) fn reads_lite_topics(&self, of: &GroupTopic) -> bool {
+        let both = self.catalog.group(&of.group_name).zip(self.catalog.topic_by_id(of.topic));
+        both.is_some_and(|(group, topic)| is_bound(&group, &topic.config.topic_name))
+    }
+
+    /// Removes the notes whose leases a reset has dropped. Cancellations stay.
+    pub(in crate::core) fn forget_reset_notes(&self, of: &GroupTopic, ledger: &Ledger) {
+        let jobs: Vec<Job> = of.notes.table.lock().noted.iter().collect();
+        for jobs in jobs.chunks(PAGE) {
+            self.forget_among(&of.notes, jobs, |job| self.matters(&of.notes, Some(ledger), job));
+        }
+    }
+
+    /// Removes the notes that no longer matter.
+    pub(crate) async fn forget_notes(&self) {
+        let all: Vec<_> = {
+            let mut by_ledger = self.notes.by_ledger.write();
+            by_ledger.retain(|_, notes| Arc::strong_count(notes) > 1 || notes.has_rows());
+            by_ledger.values().filter(|notes| notes.is_used()).cloned().collect()
+        };
+        if all.is_empty() {
+            return;
+        }
+        let groups: HashSet<u32> = self.catalog.groups().iter().map(|group| group.id).collect();
+        let mut written = Vec::with_capacity(all.len());
+        for notes in &all {
+            let exists =
+                groups.contains(&notes.group) && self.catalog.topic_by_id(notes.topic).is_some();
+            for jobs in self.doubtful_jobs(notes, exists).chunks(PAGE) {
+                if self.store.admit(Admit::State).is_err() {
+                    return;
+                }
+                self.with_ledger(notes, |ledger| {
+                    self.forget_among(notes, jobs, |job| {
+                        exists && self.matters(notes, ledger, job)
+                    });
+                });
+                tokio::task::yield_now().await;
+            }
+            written.push(self.with_ledger(notes, |ledger| notes.shrink(ledger)));
+        }
+        // A request that was abandoned has left its notes in memory.
+        if self.store.barrier().await.is_ok() {
+            all.iter().zip(written).for_each(|(notes, writes)| notes.settle(writes));
+        }
+    }
+
+    fn with_ledger<T>(&self, notes: &JobNotes, work: impl FnOnce(Option<&Ledger>) -> T) -> T {
+        let of = self.find_group_topic(notes.group, notes.topic);
+        let ledger = of.as_ref().and_then(|of| of.open_ledger());
+        work(ledger.as_deref())
+    }
+
+    /// Returns the jobs with notes, except the skipped ones that are still stored.
+    fn doubtful_jobs(&self, notes: &JobNotes, exists: bool) -> Vec<Job> {
+        let (noted, skipped) = {
+            let table = notes.table.lock();
+            (table.noted.clone(), table.skipped.clone())
+        };
+        let mut stored_queue = None;
+        let mut jobs: Vec<Job> = noted.iter().collect();
+        for job @ (queue, _) in skipped.iter() {
+            if stored_queue == Some(queue) || (exists && self.matters(notes, None, job)) {
+                stored_queue = Some(queue);
+            } else {
+                jobs.push(job);
+            }
+        }
+        jobs
+    }
+
+    fn matters(&self, notes: &JobNotes, ledger: Option<&Ledger>, (queue, offset): Job) -> bool {
+        let is_stored = |topic, queue, offset| {
+            offset >= self.store.bounds(QueueKey { topic, queue }).0
+                && self.catalog.topic_by_id(topic).is_some()
+        };
+        if ledger.is_some_and(|ledger| ledger.get(queue, offset).is_some()) {
+            true
+        } else if notes.is_skipped(queue, offset) {
+            is_stored(notes.topic, queue, offset)
+        } else {
+            let letter = notes.get(&self.store, (queue, offset)).dead_letter;
+            letter.is_some_and(|(topic, offset)| is_stored(topic, 0, offset))
+        }
+    }
+
+    fn forget_among(&self, notes: &JobNotes, jobs: &[Job], matters: impl Fn(Job) -> bool) {
+        let mut batch = Batch::new();
+        for job in jobs.iter().filter(|job| !matters(**job)) {
+            notes.remove(*job, &mut batch);
+        }
+        // No need to wait: a failed commit fails the whole store.
+        drop(self.store.submit(batch));
+    }
+}
+
+impl JobNotes {
+    fn has_rows(&self) -> bool {
+        let table = self.table.lock();
+        !table.noted.is_empty() || !table.skipped.is_empty()
+    }
+
+    /// Drops what is only in memory and of no more use. Returns [`JobNotes::writes`].
+    fn shrink(&self, ledger: Option<&Ledger>) -> u64 {
+        let mut table = self.table.lock();
+        table.watchers.retain(|_, signal| Arc::strong_count(signal) > 1);
+        table.progress.retain(|&(queue, offset), (pop_time_ms, _)| {
+            let lease = ledger.and_then(|ledger| ledger.get(queue, offset));
+            lease.is_some_and(|lease| lease.pop_time_ms == *pop_time_ms && !lease.is_released())
+        });
+        let is_empty = table.noted.is_empty()
+            && table.skipped.is_empty()
+            && table.progress.is_empty()
+            && table.watchers.is_empty();
+        let is_used = !is_empty || self.keeps_results() || self.has_tokens();
+        self.is_used.store(is_used, Ordering::Relaxed);
+        table.writes
+    }
+}

@@ -1,0 +1,281 @@
+//! The facts about single jobs that a lease has no space for.
+//!
+//! A job's note is a row that is read by key. Memory has a few bits for each, so that a job without
+//! a note costs no read. A note changes under the lock of its ledger, so the log has the order of
+//! its changes.
+//!
+//! - `job_set`: the bits
+//! - `lifetime`: whether a job is unfinished, and the removal of notes that no ack has removed
+
+mod job_set;
+mod lifetime;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use tokio::sync::Notify;
+use waybill_protocol::group_settings::{DELIVERY_TOKEN, RESULTS};
+use waybill_protocol::job::Progress;
+
+use self::job_set::JobSet;
+use super::group_topic::GroupTopic;
+use crate::core::ledger::DeliveryRef;
+use crate::limits::PROPERTIES_BYTES_MAX;
+use crate::rows::group::GroupInfo;
+use crate::rows::note::{JobKey, JobNote};
+use waybill_store::{Batch, Keyspace, QueueKey, Store, StoreError};
+
+/// The most that a note adds to a batch: as a row, in a dead letter and in a result.
+pub(in crate::core) const NOTE_BYTES_MAX: usize = 28 * 1024;
+/// The most bytes of a result without id, keys, error and body.
+const RESULT_BYTES: usize = 768;
+
+/// The queue and offset of a job.
+pub(in crate::core) type Job = (u32, u64);
+
+/// The notes of all groups, by group and topic. They may be older than a ledger.
+#[derive(Debug, Default)]
+pub(in crate::core) struct AllNotes {
+    by_ledger: RwLock<BTreeMap<(u32, u32), Arc<JobNotes>>>,
+    /// Whether any was ever used, so that other brokers take no lock.
+    is_used: Arc<AtomicBool>,
+}
+
+/// The notes of one group on one topic. No other lock is taken under this one.
+#[derive(Debug, Default)]
+pub(in crate::core) struct JobNotes {
+    group: u32,
+    topic: u32,
+    table: Mutex<Table>,
+    /// Whether the table or a setting may concern a request.
+    is_used: AtomicBool,
+    is_any_used: Arc<AtomicBool>,
+    keeps_results: AtomicBool,
+    has_tokens: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    /// The cancelled and expired jobs, whose notes last as long as their messages.
+    skipped: JobSet,
+    /// All other jobs with a note.
+    noted: JobSet,
+    /// Those with a delivery that a report has put off.
+    put_off: JobSet,
+    /// Notes that the store may not show yet, each with the number of its write.
+    unwritten: BTreeMap<Job, (u64, JobNote)>,
+    writes: u64,
+    /// With the pop time of the delivery.
+    progress: BTreeMap<Job, (i64, Progress)>,
+    /// Signalled at the end of a job.
+    watchers: BTreeMap<Job, Arc<Notify>>,
+}
+
+impl Table {
+    fn has(&self, job: Job) -> bool {
+        self.noted.has(job) || self.skipped.has(job)
+    }
+
+    fn index(&mut self, job: Job, note: &JobNote) {
+        self.skipped.set(job, note.cancelled_ms.is_some());
+        self.noted.set(job, note.cancelled_ms.is_none() && *note != JobNote::default());
+        self.put_off.set(job, !note.put_off_pops.is_empty());
+    }
+}
+
+impl AllNotes {
+    #[inline(always)]
+    pub(in crate::core) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::core) fn find(&self, group: u32, topic: u32) -> Option<Arc<JobNotes>> {
+        self.by_ledger.read().get(&(group, topic)).cloned()
+    }
+
+    pub(in crate::core) fn open(&self, group: u32, topic: u32) -> Arc<JobNotes> {
+        let is_any_used = Arc::clone(&self.is_used);
+        let fresh = || Arc::new(JobNotes { group, topic, is_any_used, ..JobNotes::default() });
+        Arc::clone(self.by_ledger.write().entry((group, topic)).or_insert_with(fresh))
+    }
+
+    /// Counts the messages among `offsets` that are cancelled or have expired for a group.
+    #[inline]
+    pub(in crate::core) fn cancelled(
+        &self,
+        group: u32,
+        queue: QueueKey,
+        offsets: Range<u64>,
+    ) -> u64 {
+        if !self.is_used() {
+            return 0;
+        }
+        let notes = self.find(group, queue.topic);
+        notes.map_or(0, |notes| notes.table.lock().skipped.count(queue.queue, offsets))
+    }
+}
+
+impl JobNotes {
+    #[inline(always)]
+    pub(in crate::core) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Relaxed)
+    }
+
+    #[inline(always)]
+    pub(in crate::core) fn keeps_results(&self) -> bool {
+        self.keeps_results.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::core) fn has_tokens(&self) -> bool {
+        self.has_tokens.load(Ordering::Relaxed)
+    }
+
+    /// Adopts a group's settings.
+    pub(in crate::core) fn configure(&self, group: &GroupInfo) {
+        for (flag, setting) in [(&self.keeps_results, RESULTS), (&self.has_tokens, DELIVERY_TOKEN)]
+        {
+            let is_on = setting.switch(&group.config.attributes) == Some(true);
+            let _table = is_on.then(|| self.lock_for_use());
+            flag.store(is_on, Ordering::Relaxed);
+        }
+    }
+
+    fn lock_for_use(&self) -> MutexGuard<'_, Table> {
+        let table = self.table.lock();
+        self.is_used.store(true, Ordering::Relaxed);
+        self.is_any_used.store(true, Ordering::Relaxed);
+        table
+    }
+
+    fn key(&self, (queue, offset): Job) -> JobKey {
+        JobKey { group: self.group, queue: QueueKey { topic: self.topic, queue }, offset }
+    }
+
+    /// Returns whether a job is cancelled or has expired.
+    pub(in crate::core) fn is_skipped(&self, queue: u32, offset: u64) -> bool {
+        self.is_used() && self.table.lock().skipped.has((queue, offset))
+    }
+
+    /// Returns up to `max` of those jobs, from the ends of the queues.
+    pub(in crate::core) fn last_skipped(&self, max: usize) -> Vec<Job> {
+        self.table.lock().skipped.iter().rev().take(max).collect()
+    }
+
+    /// Returns whether a report has put off this delivery, which later requests must not undo.
+    pub(in crate::core) fn is_put_off(&self, store: &Store, delivery: DeliveryRef) -> bool {
+        let job = (delivery.queue, delivery.offset);
+        let may_be = self.table.lock().put_off.has(job);
+        may_be && self.get(store, job).put_off_pops.contains(&delivery.pop_time_ms)
+    }
+
+    /// Returns the most that the end of a job adds to a batch, beside its message of `len` bytes.
+    pub(in crate::core) fn extra_bytes(&self, job: Job, len: usize) -> usize {
+        let has_note = self.is_used() && self.table.lock().noted.has(job);
+        self.result_bytes(len) + usize::from(has_note) * NOTE_BYTES_MAX
+    }
+
+    /// Returns the part of that which its result has, without error and body.
+    pub(in crate::core) fn result_bytes(&self, len: usize) -> usize {
+        // The id is there twice.
+        if self.keeps_results() { RESULT_BYTES + (2 * len).min(PROPERTIES_BYTES_MAX) } else { 0 }
+    }
+
+    /// Reads a job's note, which is empty if it has none.
+    pub(in crate::core) fn read(&self, store: &Store, job: Job) -> Result<JobNote, StoreError> {
+        {
+            let table = self.table.lock();
+            if !table.has(job) {
+                return Ok(JobNote::default());
+            }
+            if let Some((_, note)) = table.unwritten.get(&job) {
+                return Ok(note.clone());
+            }
+        }
+        let row = store.get(Keyspace::Meta, &self.key(job).encode())?;
+        Ok(row.and_then(|row| JobNote::decode(&row)).unwrap_or_default())
+    }
+
+    /// Like [`Self::read`], where nothing can be rejected any more. Damage fails the store anyway.
+    pub(in crate::core) fn get(&self, store: &Store, job: Job) -> JobNote {
+        self.read(store, job).unwrap_or_else(|error| {
+            tracing::error!(job = ?self.key(job), %error, "cannot read the note on a job");
+            JobNote::default()
+        })
+    }
+
+    /// Replaces a note, and adds its row to `batch`. An empty note has no row.
+    pub(in crate::core) fn put(&self, job: Job, note: JobNote, batch: &mut Batch) {
+        if note == JobNote::default() {
+            return self.remove(job, batch);
+        }
+        batch.put(Keyspace::Meta, &self.key(job).encode(), &note.encode());
+        let table = &mut *self.lock_for_use();
+        table.index(job, &note);
+        table.writes += 1;
+        table.unwritten.insert(job, (table.writes, note));
+    }
+
+    pub(in crate::core) fn remove(&self, job: Job, batch: &mut Batch) {
+        let mut table = self.table.lock();
+        if table.has(job) {
+            batch.delete(Keyspace::Meta, &self.key(job).encode());
+            table.index(job, &JobNote::default());
+            table.unwritten.remove(&job);
+        }
+    }
+
+    /// Makes scans skip a job from the lease time `now_ms` on, and drops its other facts.
+    pub(in crate::core) fn mark_cancelled(
+        &self,
+        queue: u32,
+        offset: u64,
+        now_ms: i64,
+        batch: &mut Batch,
+    ) {
+        let note = JobNote { cancelled_ms: Some(now_ms), ..JobNote::default() };
+        self.put((queue, offset), note, batch);
+    }
+
+    /// Returns a number for [`Self::settle`], which stands for all notes put so far.
+    pub(in crate::core) fn writes(&self) -> u64 {
+        self.table.lock().writes
+    }
+
+    /// Forgets the notes that the store has committed.
+    pub(in crate::core) fn settle(&self, writes: u64) {
+        self.table.lock().unwritten.retain(|_, (write, _)| *write > writes);
+    }
+
+    pub(in crate::core) fn set_progress(&self, delivery: DeliveryRef, progress: Progress) {
+        let job = (delivery.queue, delivery.offset);
+        self.lock_for_use().progress.insert(job, (delivery.pop_time_ms, progress));
+    }
+
+    pub(in crate::core) fn progress(&self, job: Job, pop_time_ms: i64) -> Option<Progress> {
+        let (of_delivery, progress) = self.table.lock().progress.get(&job).cloned()?;
+        (of_delivery == pop_time_ms).then_some(progress)
+    }
+
+    /// Returns the signal of [`Self::announce_end`].
+    pub(in crate::core) fn watch(&self, job: Job) -> Arc<Notify> {
+        Arc::clone(self.lock_for_use().watchers.entry(job).or_default())
+    }
+
+    /// Wakes the callers that wait for a job, and forgets its progress.
+    pub(in crate::core) fn announce_end(&self, job: Job) {
+        let mut table = self.table.lock();
+        table.progress.remove(&job);
+        if let Some(signal) = table.watchers.remove(&job) {
+            signal.notify_waiters();
+        }
+    }
+}
+
+impl GroupTopic {
+    pub(in crate::core) fn job(&self, queue: u32, offset: u64) -> JobKey {
+        self.notes.key((queue, offset))
+    }
+}
