@@ -401,3 +401,16 @@ async fn the_unfinished_messages_of_lite_topics_move_even_without_a_subscriber()
     lite::subscribe(&pair.target, "c", &["a", "b", "c"]).await;
     assert_eq!(lite::drain(&pair.target, "c").await, "a1 b0 b1 c1");
 }
+
+#[tokio::test]
+async fn a_checkpoint_moves_with_its_job() {
+    let pair = Pair::new().await;
+    pair.group("g", false, 3).await;
+    pair.source.send("t", "job").await;
+    let got = pair.source.pop("g", "t", 1, HOUR_MS).await;
+    crate::jobs::report(&pair.source, &got[0], crate::jobs::checkpoint("half")).await;
+    pair.source.clock.advance(HOUR_MS);
+    assert_eq!(pair.transfer().await, 1);
+    let raw = &pair.target.pop("g", "t", 1, HOUR_MS).await[0].message.properties;
+    assert_eq!(properties::get(raw, waybill_protocol::job::CHECKPOINT), Some("half"));
+}

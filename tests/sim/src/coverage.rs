@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 /// The events that a thousand seeds must cover.
-const REQUIRED_EVENTS: [&str; 65] = [
+const REQUIRED_EVENTS: [&str; 66] = [
     "acked_in_calm",
     "acks_in_drain",
     "broker_clock_steps",
@@ -49,6 +49,7 @@ const REQUIRED_EVENTS: [&str; 65] = [
     "lethal_dead_letters",
     "lite",
     "lite_again",
+    "resumed_from_checkpoint",
     "long_outages",
     "moved_handles",
     "nacks",

@@ -10,6 +10,7 @@ pub mod disk;
 pub mod entropy;
 pub mod expectations;
 pub mod faults;
+mod job_life;
 pub mod known_bugs;
 mod lite;
 pub mod net;

@@ -15,6 +15,7 @@ use crate::faults::clock_steps::step_clocks;
 use crate::faults::downtime::{LATECOMERS, read_after_downtime};
 use crate::faults::maintenance::maintenance;
 use crate::faults::slow_disks::slow_disks;
+use crate::job_life;
 use crate::known_bugs::Bug;
 use crate::lite;
 use crate::net::Net;
@@ -110,6 +111,8 @@ async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     tokio::spawn(step_clocks(sim.clone(), net.brokers().to_vec(), world.sidecars.clone()));
     let streaming = lite::is_included(&sim, seed)
         .then(|| tokio::spawn(lite::exercise(sim.clone(), net.brokers()[0].clone(), seed)));
+    let encoding = job_life::is_included(&sim, seed)
+        .then(|| tokio::spawn(job_life::exercise(sim.clone(), net.brokers()[0].clone(), seed)));
     world.inject_faults().await;
     world.heal().await;
     let _ = producing.await;
@@ -122,6 +125,9 @@ async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     }
     if let Some(streaming) = streaming {
         streaming.await.expect("the lite topics end");
+    }
+    if let Some(encoding) = encoding {
+        encoding.await.expect("the jobs end");
     }
     watching.abort_all();
     net.brokers().iter().for_each(|broker| broker.inspect());

@@ -30,8 +30,10 @@ fn a_seed_gives_the_same_trace_byte_for_byte() {
 
 /// Each known bug, the number of seeds from 0 within which the auditor must detect it, and the seed
 /// to try first. That seed only saves time; the test prints the one that caught the bug.
-const CAUGHT_WITHIN: [(&str, u64, u64); 18] = [
+const CAUGHT_WITHIN: [(&str, u64, u64); 20] = [
     ("lite-subscriptions-lost", 100, 31),
+    ("checkpoint-throttled", 40, 1),
+    ("result-beside-ack", 40, 1),
     ("repeat-stored-again", 40, 1),
     ("answered-before-durable", 40, 5),
     ("failed-sync-ignored", 150, 4),

@@ -1,6 +1,7 @@
 //! Lists some of a group's jobs in one state, with a bounded effort.
 
 use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::sync::Arc;
 
 use waybill_protocol::job::{JobList, JobState, JobStatus, results};
@@ -171,8 +172,8 @@ impl Listing<'_> {
                 self.find_unread(of, &mut candidates).await?;
             }
         }
-        candidates.sort_unstable();
-        for Candidate { topic, job: (queue, offset), .. } in candidates {
+        let mut candidates: BinaryHeap<_> = candidates.into_iter().map(Reverse).collect();
+        while let Some(Reverse(Candidate { topic, job: (queue, offset), .. })) = candidates.pop() {
             if self.stops() {
                 break;
             }
@@ -200,7 +201,7 @@ impl Listing<'_> {
             };
             if is_wanted {
                 // Negative, because these are older than all unread messages.
-                let rank = lease.first_pop_ms - now;
+                let rank = lease.pop_time_ms - now;
                 candidates.push(Candidate { rank, topic: of.topic, job: (queue, offset) });
             }
         }

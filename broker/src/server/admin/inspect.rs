@@ -34,7 +34,12 @@ const LITE_TOPICS_MAX: usize = 50;
 
 /// Returns a view with its CPU time, which unlike wall time does not grow on a busy machine.
 pub(crate) async fn inspect(broker: &Broker, command: &Command) -> HandlerResult {
-    let (mut view, mut cost) = (pin!(view(broker, command)), 0);
+    with_cost(view(broker, command)).await
+}
+
+/// Adds a handler's CPU time to its response, by which the console paces itself.
+pub(crate) async fn with_cost(view: impl Future<Output = HandlerResult>) -> HandlerResult {
+    let (mut view, mut cost) = (pin!(view), 0);
     let measured = poll_fn(|context| {
         let before = thread_micros();
         let polled = view.as_mut().poll(context);

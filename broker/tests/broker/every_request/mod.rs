@@ -278,6 +278,12 @@ async fn row(code: i32) -> bool {
                 usize::from(code != own::PREVIEW_CANCEL)
             );
         }
+        own::REPORT_JOBS | own::JOB_STATUS | own::LIST_JOBS => {
+            crate::jobs::report(&rig, &got[0], crate::jobs::checkpoint("half")).await;
+            let job = crate::jobs::status(&rig, "m000").await;
+            assert_eq!(job.checkpoint.unwrap(), "half");
+            assert_eq!(crate::jobs::list(&rig, job.state, 10).await.jobs.len(), 3);
+        }
         own::LIST_DEAD_LETTERS | own::DISMISS_DEAD_LETTERS => {
             send_back(&rig, &got[0]).await;
             let page = body(&rig.ok(with(ask, &[("consumerGroup", "g")])).await);

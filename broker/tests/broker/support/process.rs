@@ -49,6 +49,13 @@ impl BrokerProcess {
         Self::spawn(Process::new(BINARY), dir, more)
     }
 
+    /// Starts the program in `WAYBILL_BENCH_DIR`, if that is set.
+    pub fn start_for_measuring(dir: &Path) -> Self {
+        let folder = std::env::var_os("WAYBILL_BENCH_DIR");
+        let program = folder.map_or(BINARY.into(), |it| Path::new(&it).join("waybill-broker"));
+        Self::spawn(Process::new(program), dir, &[])
+    }
+
     /// Starts a broker with a private disk of `mib` MiB at `dir`. See [`small_disks_can_be_had`].
     pub fn start_in_namespace(dir: &Path, mib: u32, more: &[&str]) -> Self {
         let mut process = on_small_disk(dir, mib);

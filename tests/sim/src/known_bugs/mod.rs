@@ -120,6 +120,10 @@ pub enum Bug {
     RepeatStoredAgain,
     /// Subscriptions to lite topics do not survive a restart.
     LiteSubscriptionsLost,
+    /// A checkpoint that soon follows another is confirmed but not stored.
+    CheckpointThrottled,
+    /// A result is sent beside its ack, so a repeated ack sends another.
+    ResultBesideAck,
     /// With `--objects`: a put replaces a seal, as if a lifecycle rule had removed it.
     SealOverwritten,
     /// With `--objects`: a conflict is taken for the broker's own earlier put.

@@ -6,6 +6,7 @@ mod addresses;
 mod client;
 mod crossed;
 mod delays;
+mod job_life;
 mod large_sends;
 mod limits;
 mod lite;

@@ -63,9 +63,15 @@ const CLIENT_REQUESTS: &[(&[i32], &str)] = &[
         "no-group",
     ),
     (&[QUERY_MESSAGE, VIEW_MESSAGE_BY_ID], NEEDS_SUB),
-    (&[own::CANCEL_MESSAGE, own::PREVIEW_CANCEL], NEEDS_BOTH),
+    (&[own::CANCEL_MESSAGE, own::PREVIEW_CANCEL, own::REPORT_JOBS, own::JOB_STATUS], NEEDS_BOTH),
 ];
-const BROKER_ONLY: &[i32] = &[own::CANCEL_MESSAGE, own::PREVIEW_CANCEL, own::DESCRIBE_CLUSTER];
+const BROKER_ONLY: &[i32] = &[
+    own::CANCEL_MESSAGE,
+    own::PREVIEW_CANCEL,
+    own::REPORT_JOBS,
+    own::JOB_STATUS,
+    own::DESCRIBE_CLUSTER,
+];
 
 /// A body that suits every request that has one.
 const BODY: &str = r#"{"clientID": "USER", "clientId": "USER", "group": "g", "consumerGroup": "g",

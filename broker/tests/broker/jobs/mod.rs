@@ -1,0 +1,129 @@
+//! The life of a job: reports, notes, results and status.
+
+mod costs;
+mod notes;
+mod reports;
+mod status;
+
+use waybill_protocol::group_settings::{DELIVERY_TOKEN, RESULTS, Setting};
+use waybill_protocol::job::{
+    CHECKPOINT, JobList, JobName, JobOutcome, JobState, JobStatus, Report, ReportAnswer,
+    ReportAnswers, ReportBatch, ReportEntry, results, status_request,
+};
+use waybill_protocol::message::properties;
+use waybill_protocol::remoting::codes::{own, request, response};
+use waybill_protocol::remoting::{Command, SendMessageRequestHeader, SubscriptionGroupConfig};
+
+use crate::support::{Got, Rig};
+
+const MINUTE: i64 = 60_000;
+const RETRY_NOW: JobOutcome = JobOutcome::Retry { delay_ms: Some(0) };
+
+/// Returns a group with two attempts and these switches on.
+fn group(name: &str, switches: &[Setting]) -> SubscriptionGroupConfig {
+    let attributes = switches.iter().map(|it| (it.key.to_owned(), "true".to_owned())).collect();
+    SubscriptionGroupConfig {
+        group_name: name.into(),
+        retry_max_times: 1,
+        attributes,
+        ..Default::default()
+    }
+}
+
+/// Creates the topic `t` and the group `g`. Each job has the key `key-ID`.
+async fn rig(switches: &[Setting], ids: &[&str]) -> Rig {
+    let rig = Rig::new();
+    rig.topic("t", 1).await;
+    rig.group_with(group("g", switches)).await;
+    for id in ids {
+        rig.ok(send(id, &[(properties::KEYS, &format!("key-{id}"))])).await;
+    }
+    rig
+}
+
+fn send(id: &str, more: &[(&str, &str)]) -> Command {
+    let command = Rig::send_command("t", id, None, id);
+    let mut header = SendMessageRequestHeader::decode_v2(&command.ext).unwrap();
+    for (name, value) in more {
+        properties::set(header.properties.as_mut().unwrap(), name, value);
+    }
+    Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body(command.body)
+}
+
+fn command(code: i32, fields: &[(&str, &str)]) -> Command {
+    let mut command = Command::request(code);
+    for (name, value) in [("consumerGroup", "g"), ("topic", "t")].iter().chain(fields) {
+        command.ext.set(name, value);
+    }
+    command
+}
+
+fn cancel(id: &str) -> Command {
+    command(own::CANCEL_MESSAGE, &[("messageId", id)])
+}
+
+fn reports<'a>(all: impl IntoIterator<Item = (&'a Got, Report)>) -> Command {
+    let entry = |(got, report): (&Got, Report)| ReportEntry {
+        queue_id: got.handle.queue_id.cast_unsigned(),
+        offset: got.handle.offset.cast_unsigned(),
+        pop_time: got.handle.pop_time,
+        report,
+    };
+    let entries = all.into_iter().map(entry).collect();
+    command(own::REPORT_JOBS, &[]).with_json(&ReportBatch { entries })
+}
+
+fn codes(answer: &Command) -> Vec<i32> {
+    answer.json::<ReportAnswers>().unwrap().entries.iter().map(|entry| entry.code).collect()
+}
+
+async fn try_report(rig: &Rig, got: &Got, report: Report) -> ReportAnswer {
+    let mut request = reports([(got, report)]);
+    request.ext.set("topic", &got.message.topic);
+    rig.ok(request).await.json::<ReportAnswers>().unwrap().entries.remove(0)
+}
+
+pub(crate) async fn report(rig: &Rig, got: &Got, report: Report) -> ReportAnswer {
+    let answer = try_report(rig, got, report).await;
+    assert_eq!(answer.code, response::SUCCESS, "{}", answer.remark);
+    answer
+}
+
+pub(crate) fn checkpoint(text: &str) -> Report {
+    Report { checkpoint: Some(text.to_owned()), ..Report::default() }
+}
+
+fn success(result: &str) -> Report {
+    Report { result: Some(result.to_owned().into()), ..JobOutcome::Succeed.into() }
+}
+
+fn failure(error: &str) -> Report {
+    Report { error: Some(error.to_owned()), ..JobOutcome::Fail.into() }
+}
+
+async fn next(rig: &Rig) -> Got {
+    rig.pop("g", "t", 1, MINUTE).await.pop().expect("a job")
+}
+
+fn property<'a>(got: &'a Got, name: &str) -> Option<&'a str> {
+    properties::get(&got.message.properties, name)
+}
+
+pub(crate) async fn status(rig: &Rig, id: &str) -> JobStatus {
+    rig.ok(status_request("g", "t", JobName::Id(id), 0)).await.json().unwrap()
+}
+
+pub(crate) async fn list(rig: &Rig, state: JobState, max: usize) -> JobList {
+    let request = command(own::LIST_JOBS, &[("state", state.word()), ("max", &max.to_string())]);
+    rig.ok(request).await.json().unwrap()
+}
+
+/// Consumes the new results, each as `id tag body`.
+async fn new_results(rig: &Rig) -> Vec<String> {
+    let line = |got: &Got| {
+        let [id, tag] = [results::JOB_ID, properties::TAGS].map(|it| property(got, it).unwrap());
+        format!("{id} {tag} {}", String::from_utf8_lossy(&got.message.body)).trim().to_owned()
+    };
+    rig.group("next-step").await;
+    rig.pop("next-step", "%RESULT%g", 32, 600 * MINUTE).await.iter().map(line).collect()
+}
