@@ -26,6 +26,8 @@ const LEASES_MAX: usize = 262_144;
 const ENTRIES_MAX: usize = 50_000;
 /// The most bytes of messages that are read.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
+/// A read counts as at least this many bytes, which bounds the number of reads too.
+const READ_BYTES_MIN: usize = 8 * 1024;
 /// The most keys of a listed job.
 const KEYS_MAX: usize = 8;
 
@@ -129,7 +131,7 @@ impl Listing<'_> {
     async fn read(&mut self, position: u64) -> Result<Option<bytes::Bytes>, BrokerError> {
         tokio::task::coop::consume_budget().await;
         let payload = self.inspector.state.search_body(position, &mut self.bytes).await?;
-        self.bytes += payload.as_ref().map_or(0, |payload| payload.len());
+        self.bytes += payload.as_ref().map_or(0, |payload| payload.len()).max(READ_BYTES_MIN);
         Ok(payload)
     }
 

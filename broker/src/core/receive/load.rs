@@ -143,6 +143,9 @@ impl Receiver {
         let slots = matches!(Slots::of(attributes), Slots::Exact(_)).then_some(SLOTS.key);
         let others = [MAX_LEASES.key, MAX_RATE.key, PRIORITY_FACTOR.key, FAIRNESS_KEY.key];
         let set = slots.into_iter().chain(others).filter(|key| attributes.contains_key(*key));
+        let switches = [settings::RESULTS, settings::DELIVERY_TOKEN].into_iter();
+        let on = switches.filter(|it| it.switch(attributes) == Some(true));
+        let set = set.chain(on.map(|it| it.key));
         let set: Vec<_> = set.map(str::to_owned).collect();
         let is_pulled = |it: &Arc<GroupTopic>| {
             it.open_ledger().is_some_and(|it| it.is_pulled(self.state.now()))
