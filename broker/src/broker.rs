@@ -395,6 +395,7 @@ impl Broker {
         let mut cut_off = liveness.lock().cut_off();
         cut_off.retain(|client| !liveness.lock().has_left(client));
         self.core().settle.record_likely_deaths(&cut_off);
+        self.core().receive.forget_members(&cut_off.iter().map(|id| &**id).collect::<Vec<_>>());
         liveness.lock().judge(self.now())
     }
 
@@ -479,9 +480,9 @@ impl Broker {
         self.liveness.as_ref()?.lock().location(client)
     }
 
-    /// Returns whether a client has recently polled or been vouched for.
+    /// Returns whether a client has recently polled or been vouched for, and is not cut off.
     pub(crate) fn is_watched(&self, client: &str) -> bool {
-        self.liveness.as_ref().is_some_and(|liveness| liveness.lock().last_ms(client).is_some())
+        self.liveness.as_ref().is_some_and(|liveness| liveness.lock().is_connected(client))
     }
 
     /// Returns the number of watched clients.

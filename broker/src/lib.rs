@@ -35,6 +35,7 @@ mod resume;
 pub mod rows;
 mod run;
 mod scrape;
+mod scrape_jobs;
 mod scrape_lite;
 pub mod server;
 pub mod takeover;

@@ -11,6 +11,7 @@ use prometheus_client::registry::Registry;
 use waybill_protocol::remoting::codes::{self, response};
 use waybill_protocol::remoting::{Treatment, requests};
 
+use crate::error::BrokerError;
 use crate::rates::{Amount, Subject};
 use crate::rows::decision::Decision;
 use waybill_store::Entry;
@@ -47,6 +48,15 @@ struct ByReason {
     reason: &'static str,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ByRefusal {
+    topic: String,
+    reason: &'static str,
+}
+
+/// The values of that `reason`.
+const REFUSALS: [&str; 5] = ["no_space", "forbidden", "no_topic", "invalid", "unavailable"];
+
 waybill_ops::metrics! {
     /// The broker's counters.
     #[derive(Debug)]
@@ -57,6 +67,8 @@ waybill_ops::metrics! {
         messages_in: Family<ByTopic, Counter> = "rocketmq_messages_in";
         /// Bytes of messages stored
         bytes_in: Family<ByTopic, Counter> = "rocketmq_throughput_in";
+        /// Send requests refused
+        sends_refused: Family<ByRefusal, Counter> = "waybill_sends_refused";
         /// Messages delivered
         messages_out: Family<ByTopicAndGroup, Counter> = "rocketmq_messages_out";
         /// Bytes of messages delivered
@@ -174,6 +186,23 @@ impl Metrics {
         self.bytes_in.get_or_create(&label).inc_by(bytes);
     }
 
+    /// Counts a refused send. `topic` must exist or be empty.
+    pub(crate) fn send_refused(&self, topic: &str, error: &BrokerError) {
+        let [no_space, forbidden, no_topic, invalid, unavailable] = REFUSALS;
+        let reason = match error {
+            BrokerError::DiskFull(_)
+            | BrokerError::SendsSuspended(_)
+            | BrokerError::LiteTopicQuota(_) => no_space,
+            BrokerError::NoPermission(_) => forbidden,
+            BrokerError::TopicNotFound(_) => no_topic,
+            BrokerError::Illegal(_)
+            | BrokerError::IllegalOperation(_)
+            | BrokerError::InvalidParameter(_) => invalid,
+            _ => unavailable,
+        };
+        self.sends_refused.get_or_create(&ByRefusal { topic: topic.to_owned(), reason }).inc();
+    }
+
     /// Counts the messages of a send that were repeats, and those that had no key.
     pub(crate) fn deduplicated(&self, topic: &str, repeats: usize, without_key: usize) {
         for (family, count) in [(&self.repeats, repeats), (&self.without_key, without_key)] {
@@ -248,6 +277,9 @@ impl Metrics {
         self.without_key.remove(&label);
         self.unchecked.remove(&label);
         self.timer_moved.remove(&label);
+        for reason in REFUSALS {
+            self.sends_refused.remove(&ByRefusal { topic: topic.to_owned(), reason });
+        }
         // Messages of a topic without readers are counted under these names.
         self.forget(topic, topic.strip_prefix(waybill_protocol::names::DLQ_PREFIX).unwrap_or(""));
         for group in groups {

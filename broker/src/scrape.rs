@@ -208,7 +208,11 @@ fn encode_objects(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Resul
 fn encode_groups(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     let mut counts = Vec::new();
     let mut waiting = Vec::new();
-    for (group, part) in broker.core().inspect.backlogs(None, broker) {
+    let backlogs = broker.core().inspect.backlogs(None, broker);
+    crate::scrape_jobs::encode_members(&backlogs, encoder)?;
+    crate::scrape_jobs::encode_outcomes(broker, encoder)?;
+    for (group, mut part) in backlogs {
+        part.backlog.excuse_unused_rate();
         let labels = |topic| ByTopicAndGroup { topic, consumer_group: group.clone() };
         counts.extend(part.counts.into_iter().map(|(topic, counts)| (labels(topic), counts)));
         waiting.extend(part.backlog.topics.into_iter().map(|(topic, jobs)| (labels(topic), jobs)));

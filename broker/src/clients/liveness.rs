@@ -301,6 +301,11 @@ impl Liveness {
         cut_off.map(|(name, _)| Arc::clone(name)).collect()
     }
 
+    /// Returns whether a client is watched, and no connection that leads to it has ended.
+    pub(crate) fn is_connected(&self, client: &str) -> bool {
+        self.clients.get(client).is_some_and(|it| !it.evidence.verdict(self.gone_after_ms).cut_off)
+    }
+
     /// Returns the time of a watched client's last vouch or poll.
     pub(crate) fn last_ms(&self, client: &str) -> Option<i64> {
         self.clients.get(client).map(|known| known.evidence.last_ms)

@@ -105,7 +105,10 @@ pub(crate) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         request::BATCH_CHANGE_MESSAGE_INVISIBLETIME => ack::batch_change(broker, command).await,
         code => treat(broker, command, handler(broker, peer, command, code)).await,
     };
-    let mut answer = answer.unwrap_or_else(|error| refusal(broker, &error));
+    let mut answer = answer.unwrap_or_else(|error| {
+        send::count_refusal(broker, command, &error);
+        refusal(broker, &error)
+    });
     let code = canonical(command.code);
     if Treatment::of(code).proof.needs_put(answer.code) {
         Box::pin(ownership::prove(broker, command, &mut answer)).await;

@@ -3,6 +3,7 @@
 use waybill_ops::access::remoting::UNVERIFIED_ORIGIN;
 use waybill_protocol::deduplication::Deduplication;
 use waybill_protocol::message::{decode_batch, offset_msg_id, properties};
+use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::{
     Command, ConsumerSendMsgBackRequestHeader, SendMessageRequestHeader, SendMessageResponseHeader,
 };
@@ -130,6 +131,18 @@ pub(super) async fn send(
             batch_uniq_id,
         },
     ))
+}
+
+/// Counts a refused request, if it is a send.
+pub(super) fn count_refusal(broker: &Broker, command: &Command, error: &BrokerError) {
+    let field = match command.code {
+        request::SEND_MESSAGE => "topic",
+        request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE => "b",
+        _ => return,
+    };
+    // Unknown names share one label, or a producer could create series without limit.
+    let exists = |name: &&str| broker.core().state.catalog().topic(name).is_some();
+    broker.metrics.send_refused(command.ext.get(field).filter(exists).unwrap_or_default(), error);
 }
 
 /// Returns a recall handle for a delayed message that has an id and was sent alone.

@@ -25,7 +25,9 @@ pub(crate) async fn sample_reasons(
     let mut deliverable_since = None;
     loop {
         let waiting = explain(&sim, &brokers, group).await;
-        if waiting.as_ref().is_some_and(|waiting| waiting.deliverable > 0) {
+        // Beside a consumer that waits, `not_receiving` is no reason.
+        let unexplained = |waiting: &Waiting| waiting.deliverable + waiting.count("not_receiving");
+        if waiting.as_ref().is_some_and(|waiting| unexplained(waiting) > 0) {
             deliverable_since.get_or_insert(sim.now());
         } else {
             deliverable_since = None;

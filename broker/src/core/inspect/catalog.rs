@@ -104,11 +104,11 @@ impl Inspector {
             clients.insert(id, client);
         }
         let subscribed = self.state.subscribed.lock().get(&group.id).cloned();
-        for (id, (polled, slots)) in
-            subscribed.iter().flat_map(|members| members.last_polls(now, alive))
-        {
+        for (id, member) in subscribed.iter().flat_map(|members| members.last_polls(now, alive)) {
             let client = clients.entry(id).or_default();
-            (client.member, client.last_seen, client.slots) = (true, Some(polled), slots);
+            client.member = true;
+            client.last_seen = Some(member.seen_ms);
+            client.slots = member.slots;
         }
         let ordered = group.config.consume_message_orderly;
         Ok(GroupDetail {

@@ -77,16 +77,17 @@ impl Inspector {
             Some(name) => vec![self.state.group(name)?],
             None => self.state.catalog.groups(),
         };
-        let topics = match topic {
-            Some(name) => vec![self.state.topic(name)?],
-            None => self.state.catalog.topics(),
-        };
+        let only = topic.map(|name| self.state.topic(name)).transpose()?.map(|topic| topic.id);
         let mut of_group: HashMap<u32, Vec<TopicCounts>> = HashMap::new();
-        for (group, topic, counts) in self.ledgers_of(&groups, &topics) {
+        for (group, topic, counts) in self.ledgers_of(&groups, only) {
             let mut row = TopicCounts {
                 topic: topic.config.topic_name.clone(),
                 delayed: self.append.delayed(&topic),
-                oldest_ms: self.oldest_unfinished_ms(&group, &topic),
+                oldest_ms: if counts.lag > 0 {
+                    self.oldest_unfinished_ms(&group, &topic)
+                } else {
+                    0
+                },
                 differing_filters: self
                     .state
                     .find_group_topic(group.id, topic.id)
@@ -119,11 +120,11 @@ impl Inspector {
 
     /// Returns (topic, group, counts) for every topic that each group reads.
     pub fn group_counts(&self) -> Vec<(String, String, Counts)> {
-        let (groups, topics) = (self.state.catalog.groups(), self.state.catalog.topics());
+        let groups = self.state.catalog.groups();
         let named = |(group, topic, counts): (Arc<GroupInfo>, Arc<TopicInfo>, Counts)| {
             (topic.config.topic_name.clone(), group.config.group_name.clone(), counts)
         };
-        self.ledgers_of(&groups, &topics).into_iter().map(named).collect()
+        self.ledgers_of(&groups, None).into_iter().map(named).collect()
     }
 
     /// Returns the number of a group's dead letters that were neither redriven nor dismissed.
@@ -141,24 +142,42 @@ impl Inspector {
     fn ledgers_of(
         &self,
         groups: &[Arc<GroupInfo>],
-        topics: &[Arc<TopicInfo>],
+        only_topic: Option<u32>,
     ) -> Vec<(Arc<GroupInfo>, Arc<TopicInfo>, Counts)> {
-        let groups: HashMap<u32, _> = groups.iter().map(|group| (group.id, group)).collect();
-        let topics: HashMap<u32, _> = topics.iter().map(|topic| (topic.id, topic)).collect();
-        let group_topics: Vec<Arc<GroupTopic>> =
-            self.state.ledgers.read().values().cloned().collect();
         let mut all = Vec::new();
-        for group_topic in group_topics {
-            let (Some(topic), Some(group)) =
-                (topics.get(&group_topic.topic), groups.get(&group_topic.group))
-            else {
-                continue;
-            };
-            let Some(mut ledger) = group_topic.open_ledger() else { continue };
-            let counts = self.receive.count_states(&mut ledger, group, topic);
-            all.push((Arc::clone(group), Arc::clone(topic), counts));
+        for group in groups {
+            for group_topic in self.state.group_topics_of(group.id) {
+                if only_topic.is_none_or(|id| id == group_topic.topic)
+                    && let Some(topic) = self.state.catalog.topic_by_id(group_topic.topic)
+                    && let Some(mut ledger) = group_topic.open_ledger()
+                {
+                    let counts = self.receive.count_states(&mut ledger, group, &topic);
+                    all.push((Arc::clone(group), topic, counts));
+                }
+            }
         }
         all
+    }
+
+    /// Returns the groups that may have lag. It reads no row and no message.
+    pub(crate) fn unfinished_groups(&self) -> Vec<String> {
+        let all: Vec<_> = self.state.ledgers.read().values().cloned().collect();
+        let unfinished = all.iter().filter(|group_topic| self.may_have_lag(group_topic));
+        let mut names: Vec<_> = unfinished.map(|it| it.group_name.clone()).collect();
+        names.dedup();
+        names
+    }
+
+    fn may_have_lag(&self, group_topic: &GroupTopic) -> bool {
+        let Some(topic) = self.state.catalog.topic_by_id(group_topic.topic) else { return false };
+        let Some(ledger) = group_topic.open_ledger() else { return false };
+        // The ledger of a lite group knows only how far its foremost lite topic was read.
+        group_topic.lite.get().is_some()
+            || ledger.iter().next().is_some()
+            || (0..queues(&topic)).any(|queue| {
+                let (min, end) = self.state.store.bounds(QueueKey { topic: topic.id, queue });
+                ledger.first_unread(queue).max(min) < end
+            })
     }
 
     /// Returns (topic, queue, position) for a group on one topic, or on all topics that it reads.

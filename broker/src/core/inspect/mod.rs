@@ -22,6 +22,7 @@ mod oldest;
 pub(super) mod query;
 mod readers;
 mod summary;
+mod trouble;
 pub(super) mod waiting;
 
 use std::sync::Arc;

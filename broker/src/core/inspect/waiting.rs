@@ -1,9 +1,11 @@
 //! Why jobs wait: the verdict of admission, and then the members with their slots.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use waybill_protocol::blocked::{Backlog, Blocked, BlockedKey, BlockedMessage, MemberLoad};
+use waybill_protocol::blocked::{
+    Backlog, Blocked, BlockedKey, BlockedMessage, MemberInterest, MemberLoad,
+};
 use waybill_protocol::remoting::Slots;
 use waybill_protocol::remoting::admin::MessageDescription;
 use waybill_store::KeyHash;
@@ -13,7 +15,12 @@ use crate::core::ledger::census::RecountBudget;
 use crate::core::ledger::{Counts, MessageRef};
 use crate::core::receive::load::KeyExample;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
+use crate::core::state::member::Member;
+use crate::core::state::subscriptions::REMEMBERED_MS;
 use crate::rows::group::GroupInfo;
+
+/// A consumer with a free thread begins its next receive within this time.
+const RECEIVING_MS: i64 = 5_000;
 
 /// The broker's knowledge of clients, which the core lacks.
 pub(crate) trait ClientDirectory {
@@ -32,25 +39,36 @@ pub(crate) struct GroupBacklog {
 }
 
 /// The members and lease holders of one group, by client id.
-pub(super) struct Members(BTreeMap<Arc<str>, MemberLoad>);
+pub(super) struct Members {
+    loads: BTreeMap<Arc<str>, MemberLoad>,
+    interests: BTreeMap<u64, MemberInterest>,
+    missing_topics: BTreeSet<String>,
+}
 
 impl Members {
     fn with_free_slot(&self) -> Vec<Arc<str>> {
         let is_free = |member: &MemberLoad| {
             member.is_connected && member.slots.is_none_or(|slots| member.leases < slots.into())
         };
-        self.0.iter().filter(|(_, member)| is_free(member)).map(|(id, _)| Arc::clone(id)).collect()
+        self.loads
+            .iter()
+            .filter(|(_, member)| is_free(member))
+            .map(|(id, _)| Arc::clone(id))
+            .collect()
     }
 
     fn empty_backlog(&self) -> Backlog {
         let mut backlog = Backlog::default();
-        backlog.members = self.0.iter().map(|(id, member)| (KeyHash::of(id).0, *member)).collect();
+        backlog.members =
+            self.loads.iter().map(|(id, member)| (KeyHash::of(id).0, *member)).collect();
+        backlog.interests.clone_from(&self.interests);
+        backlog.missing_topics.clone_from(&self.missing_topics);
         backlog
     }
 }
 
 impl Inspector {
-    /// Explains one group or all, by name. A group that reads no topic is absent.
+    /// Explains one group or all, by name. A group without topics and members is absent.
     pub(crate) fn backlogs(
         &self,
         only: Option<&str>,
@@ -60,19 +78,11 @@ impl Inspector {
             Some(name) => Vec::from_iter(self.state.catalog.group(name)),
             None => self.state.catalog.groups(),
         };
-        let mut by_group: HashMap<_, _> = groups.iter().map(|it| (it.id, Vec::new())).collect();
-        for group_topic in self.state.ledgers.read().values() {
-            if let Some(group_topics) = by_group.get_mut(&group_topic.group) {
-                group_topics.push(Arc::clone(group_topic));
-            }
-        }
         let mut all = BTreeMap::new();
         for group in &groups {
-            let mut group_topics = by_group.remove(&group.id).unwrap_or_default();
-            if !group_topics.is_empty() {
-                group_topics.sort_by_key(|group_topic| group_topic.topic);
-                let backlog = self.backlog(group, &group_topics, clients);
-                all.insert(group.config.group_name.clone(), backlog);
+            let part = self.backlog(group, &self.state.group_topics_of(group.id), clients);
+            if !part.counts.is_empty() || part.backlog.has_members() {
+                all.insert(group.config.group_name.clone(), part);
             }
         }
         all
@@ -178,11 +188,14 @@ impl Inspector {
             Slots::Auto | Slots::Unlimited => None,
         };
         let mut members = BTreeMap::new();
+        let mut interests = BTreeMap::new();
+        let mut missing_topics = BTreeSet::new();
         // Remoting consumers pop without their ids, so they count together, as one member.
         let mut unnamed = MemberLoad::default();
         for (holder, leases) in self.leases_by_holder(group, group_topics) {
             if let Some(id) = self.state.holders.name(holder) {
                 let is_connected = clients.is_alive(&id);
+                interests.insert(KeyHash::of(&id).0, MemberInterest::default());
                 members.insert(id, MemberLoad { is_connected, slots: group_slots, leases });
             } else {
                 unnamed.leases += leases;
@@ -191,10 +204,14 @@ impl Inspector {
         let subscribed = self.state.subscribed.lock().get(&group.id).cloned();
         if let Some(subscribed) = subscribed {
             let polls = subscribed.last_polls(self.state.now(), &|id| clients.is_alive(id));
-            for (id, (_polled_ms, slots)) in polls {
+            for (id, known) in polls {
+                interests.insert(KeyHash::of(&id).0, self.interest(group, &known));
+                let polled = known.polled_since(self.state.now() - REMEMBERED_MS);
+                let missing = polled.filter(|name| self.state.catalog.topic(name).is_none());
+                missing_topics.extend(missing.map(str::to_owned));
                 let member = members.entry(id.into()).or_default();
                 member.is_connected = true;
-                member.slots = slots.and_then(|slots| u32::try_from(slots).ok());
+                member.slots = known.slots.and_then(|slots| u32::try_from(slots).ok());
             }
         }
         let mut unnamed_slots: u32 = 0;
@@ -213,7 +230,19 @@ impl Inspector {
         if unnamed != MemberLoad::default() {
             members.insert("".into(), unnamed);
         }
-        Members(members)
+        Members { loads: members, interests, missing_topics }
+    }
+
+    fn interest(&self, group: &GroupInfo, member: &Member) -> MemberInterest {
+        let now_ms = self.state.now();
+        let has_polls = |topic| {
+            self.receive.polling(&group.config.group_name, topic).is_ok_and(|polls| polls > 0)
+        };
+        let mut interest = MemberInterest::default();
+        interest.topics = member.topics();
+        interest.is_receiving = member.polled_since(now_ms - RECEIVING_MS).next().is_some()
+            || member.polled_since(now_ms - REMEMBERED_MS).any(has_polls);
+        interest
     }
 
     fn leases_by_holder(

@@ -1,16 +1,19 @@
 //! Keeps a ledger's fair shares up to date, and reports them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use waybill_protocol::remoting::{KeyLoad, WaitingKey};
 
 use super::Ledger;
 use super::reader::MessageReader;
 use super::shares::Shares;
-use super::types::Fairness;
+use super::types::{Fairness, LaneId, NO_GROUP};
 
 /// The keys that a ledger offers for the comparison with other brokers.
 const OFFERED_KEYS_MAX: usize = 64;
+
+/// Beyond this many keys, only those with rows or long lanes are sure to be compared.
+const COMPARED_KEYS_MAX: usize = 1_024;
 
 /// The load of a key, with queue and offset of one of its messages.
 type BusyKey = (KeyLoad, (u32, u64));
@@ -61,7 +64,7 @@ impl Ledger {
 
     /// Returns the number of fairness keys, and the `max` busiest, each with one of its messages.
     ///
-    /// Scans every row and lane.
+    /// Scans every row, and a bounded number of lanes.
     #[must_use]
     pub fn busiest_keys(&self, max: usize) -> (usize, Vec<BusyKey>) {
         let Some(shares) = &self.shares else { return (0, Vec::new()) };
@@ -84,15 +87,27 @@ impl Ledger {
             let counts = [is_live && !is_released, !is_live, is_live && is_released];
             count(key, (id, offset), counts.map(u64::from));
         }
-        let property = shares.settings.property.as_str();
-        for (id, queue) in self.queues.iter().filter(|(_, queue)| queue.lanes.are_by(property)) {
-            queue
-                .lanes
-                .iter()
-                .for_each(|(of, lane)| count(of.key, (*id, lane.last), [0, lane.count, 0]));
+        let total = shares.key_count();
+        let per_queue = if total <= COMPARED_KEYS_MAX {
+            total
+        } else {
+            COMPARED_KEYS_MAX.div_ceil(self.queues.len().max(1))
+        };
+        let mut compared: BTreeSet<_> = shares.rows().map(|(key, ..)| key).collect();
+        for queue in self.queues.values() {
+            let any = queue.lanes.iter().map(|(id, _)| id).take(per_queue);
+            compared.extend(queue.lanes.longest().take(per_queue).chain(any).map(|id| id.key));
+        }
+        for key in compared {
+            for id in shares.queues_of(key) {
+                if let Some(queue) = self.queues.get(id)
+                    && let Some(lane) = queue.lanes.get(LaneId { order_group: NO_GROUP, key })
+                {
+                    count(key, (*id, lane.last), [0, lane.count, 0]);
+                }
+            }
         }
         let mut keys: Vec<_> = keys.into_values().collect();
-        let total = keys.len();
         keys.sort_by_key(|(load, _)| {
             std::cmp::Reverse(load.leases + load.waiting + load.waiting_retry)
         });

@@ -364,6 +364,12 @@ impl Ledger {
         self.queues.get(&queue).map(Queue::position)
     }
 
+    /// Returns the lowest offset that has an open row.
+    #[must_use]
+    pub fn first_open(&self, queue: u32) -> Option<u64> {
+        self.queues.get(&queue)?.iter().next().map(|(offset, _)| offset)
+    }
+
     /// Returns a message's open row.
     #[must_use]
     pub fn get(&self, queue: u32, offset: u64) -> Option<&Lease> {

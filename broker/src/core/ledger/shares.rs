@@ -118,6 +118,15 @@ impl Shares {
         self.keys.get(&key)
     }
 
+    pub(super) fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// Returns the queues in which a key has a lane.
+    pub(super) fn queues_of(&self, key: u64) -> &[u32] {
+        self.keys.get(&key).map_or(&[], |share| &share.lanes)
+    }
+
     /// Returns a key's leases in this ledger.
     pub(super) fn leases(&self, key: u64) -> u32 {
         self.keys.get(&key).map_or(0, |share| share.leases)

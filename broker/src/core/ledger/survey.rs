@@ -3,8 +3,7 @@
 //! A survey imagines that enough consumers take what admission permits. Those messages use up the
 //! limits of the group and of their keys, so that the ones behind them get these as their reason.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
+use std::collections::{BTreeMap, BTreeSet};
 
 use waybill_protocol::blocked::{Blocked, LimitShare, SharedLimit, Waiting};
 
@@ -16,6 +15,9 @@ use super::types::HolderLoad;
 /// The unread messages of a topic that a survey reads to learn their keys, and their bytes.
 const SAMPLE_MESSAGES: usize = 1_024;
 const SAMPLE_BYTES: usize = 1 << 20;
+/// The lanes of a queue that a survey judges: the longest, and a sample of the others.
+const LONG_LANES_MAX: usize = 64;
+const SAMPLE_LANES: usize = 1_024;
 /// The fairness keys whose limit a view applies over all brokers.
 const SHARED_KEYS_MAX: usize = 1_024;
 
@@ -129,6 +131,37 @@ impl Survey<'_> {
         }
     }
 
+    /// Counts the messages in the lanes of fairness keys, in bounded time.
+    ///
+    /// Lanes are in the order of a hash, so the first are a fair sample of the others.
+    pub(super) fn offer_lanes(&mut self, queue: &Queue, with_leases: impl Fn(u64) -> KeyLeases) {
+        let mut others = queue.lanes.messages;
+        let longest: BTreeSet<_> = queue.lanes.longest().take(LONG_LANES_MAX).collect();
+        for id in &longest {
+            let count = queue.lanes.get(*id).map_or(0, |lane| lane.count);
+            self.offer_of_key(queue, Candidate::Unread, Some(with_leases(id.key)), count);
+            others -= count;
+        }
+        let before = std::mem::take(&mut self.waiting);
+        let shorter = queue.lanes.iter().filter(|(id, _)| !longest.contains(id));
+        for (id, lane) in shorter.take(SAMPLE_LANES) {
+            self.offer_of_key(queue, Candidate::Unread, Some(with_leases(id.key)), lane.count);
+            others -= lane.count;
+        }
+        let sample = std::mem::replace(&mut self.waiting, before);
+        self.waiting.merge(&sample);
+        let mut passing = others;
+        for jobs in sample.reasons() {
+            if matches!(jobs.reason, Blocked::KeyLeases { .. } | Blocked::KeyRate) {
+                // Rounded down, so that one passes: a free consumer would look further.
+                let share = others.saturating_sub(1).saturating_mul(jobs.count) / sample.total();
+                self.waiting.add(jobs.reason.clone(), share);
+                passing -= share;
+            }
+        }
+        self.offer(queue, Candidate::Unread, passing);
+    }
+
     /// Returns the real and the imagined leases of a key.
     pub(super) fn leases_of(&self, KeyLeases { key, here }: KeyLeases) -> u32 {
         let projected = self.projection.by_key.get(&key).copied().unwrap_or(0);
@@ -141,21 +174,28 @@ impl Survey<'_> {
         self.waiting.add(Blocked::RetryDelay { until_ms }, count);
     }
 
-    /// Returns offset and key of the first few waiting messages among `offsets`.
+    /// Returns offset and key of the first few messages below `end` whose key is unknown.
     pub(super) fn sample(
         &mut self,
         id: u32,
-        offsets: Range<u64>,
+        queue: &Queue,
+        end: u64,
         property: &str,
     ) -> Vec<(u64, u64)> {
         let queues = self.queues.max(1) as usize;
         let mut keys = Vec::new();
         let mut bytes = 0;
-        for offset in offsets.take(SAMPLE_MESSAGES / queues) {
+        let next = queue.progress.next;
+        let has_old_lanes = queue.order().is_some() && !queue.lanes.are_by(property);
+        let start = queue.lanes.lowest().filter(|_| has_old_lanes).map_or(next, |(from, _)| from);
+        for offset in (start..end).take(SAMPLE_MESSAGES / queues) {
             let Some(size) = self.reader.size(id, offset) else { continue };
             bytes += size;
             if bytes > SAMPLE_BYTES / queues || self.reader.is_waiting() {
                 break;
+            }
+            if offset < next && !queue.lanes.contains(id, offset, self.reader) {
+                continue;
             }
             let Some(key) = self.reader.key(id, offset, property) else { break };
             keys.push((offset, key));
@@ -178,7 +218,7 @@ impl Survey<'_> {
     ) {
         let mut passes = Vec::new();
         let mut reason = None;
-        let sample = self.sample(id, queue.progress.next..queue.end, property);
+        let sample = self.sample(id, queue, queue.end, property);
         for (offset, key) in sample.into_iter().take(unread as usize) {
             let verdict = judge(self, offset, key);
             passes.push(verdict.is_ok());

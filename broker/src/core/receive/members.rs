@@ -5,6 +5,8 @@ use tracing::{info, warn};
 use super::Receiver;
 use super::pop::request::Pop;
 use crate::core::state::candidates::ResolvedPop;
+use crate::core::state::lite::check_plain;
+use crate::core::state::member::MemberPoll;
 use crate::core::state::subscriptions::text;
 
 impl Receiver {
@@ -14,7 +16,12 @@ impl Receiver {
             return;
         };
         let group = &resolved.group.config.group_name;
-        resolved.group_topic.topics.note_member(self.state.now(), client, pop.client_slots);
+        resolved.group_topic.topics.note_member(
+            self.state.now(),
+            client,
+            pop.client_slots,
+            Some(member_poll(pop)),
+        );
         if let Some(topics) = &pop.subscribed_topics
             && let Some((differ, topics)) =
                 resolved.group_topic.topics.record(self.state.now(), client, topics)
@@ -48,10 +55,32 @@ impl Receiver {
         }
     }
 
+    /// Records a member whose group is paused, or whose topic does not exist.
+    #[cold]
+    pub(super) fn note_unserved_member(&self, pop: &Pop) {
+        let Some(group) = self.state.catalog.group(&pop.group) else { return };
+        if let Some(topic) = self.state.catalog.topic(&pop.topic)
+            && !pop.is_lite
+            && check_plain(&group, &pop.topic).is_ok()
+        {
+            // The topic's jobs now wait for this group. An error recurs once it is resumed.
+            let _opened = self.state.open_group_topic(&group, &topic);
+        }
+        if let Some(client) = pop.client_id.as_deref().filter(|client| !client.is_empty()) {
+            let members = self.state.subscribed_by(group.id);
+            members.note_member(self.state.now(), client, pop.client_slots, Some(member_poll(pop)));
+        }
+    }
+
     /// Records a member that does not poll because all its slots are occupied.
     pub(crate) fn note_full_member(&self, group: &str, client: &str, slots: usize) {
         if let Some(group) = self.state.catalog.group(group) {
-            self.state.subscribed_by(group.id).note_member(self.state.now(), client, Some(slots));
+            self.state.subscribed_by(group.id).note_member(
+                self.state.now(),
+                client,
+                Some(slots),
+                None,
+            );
         }
     }
 
@@ -61,5 +90,12 @@ impl Receiver {
             let groups: Vec<_> = self.state.subscribed.lock().values().cloned().collect();
             groups.iter().for_each(|group| group.forget_members(clients));
         }
+    }
+}
+
+fn member_poll(pop: &Pop) -> MemberPoll<'_> {
+    MemberPoll {
+        topic: &pop.topic,
+        subscribed: pop.subscribed_topics.as_deref().unwrap_or_default(),
     }
 }

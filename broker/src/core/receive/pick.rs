@@ -69,6 +69,8 @@ pub(in crate::core) struct Pick {
     /// The position of a body to fetch before the next pick.
     pub(in crate::core) away: Option<u64>,
     pub(super) next_deadline_ms: Option<i64>,
+    /// The ledger's time, which a first delivery has as its first pop time.
+    pub(super) now_ms: i64,
     commit: Option<PendingCommit>,
     /// The number of the last lite position in that commit.
     lite_writes: Option<u64>,
@@ -147,6 +149,7 @@ impl Receiver {
         } else {
             pick.batch = ledger.pick(&request, allowance, &mut reader, &mut changes);
         }
+        pick.now_ms = ledger.now_ms();
         pick.away = pick.away.or(reader.away());
         pick.payloads.reserve_exact(pick.batch.messages.len());
         for message in &pick.batch.messages {

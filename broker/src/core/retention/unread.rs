@@ -8,6 +8,7 @@ use waybill_protocol::names::DLQ_PREFIX;
 use super::Retainer;
 use super::pins::PinScope;
 use crate::core::ledger::{LITE_QUEUE, Lease};
+use crate::core::state::State;
 use crate::core::state::attributes::keeps_unfinished;
 use crate::core::state::catalog::reserved_hours;
 use crate::core::state::floor::UnreadCount;
@@ -81,7 +82,7 @@ impl Retainer {
         let (groups, mut all) = (self.state.catalog.groups(), Vec::new());
         for at in &group_topics {
             let group = groups.iter().find(|group| group.id == at.group);
-            let counts = unfinished(at, spans, self.pinned_rows(at, at_ms, keep));
+            let counts = unfinished(&self.state, at, spans, self.pinned_rows(at, at_ms, keep));
             let (Some(group), Some((mut fresh, open))) = (group, counts) else { continue };
             if is_bound(group, name) {
                 // The ledger knows only how far the foremost lite topic was read.
@@ -122,6 +123,9 @@ impl Retainer {
     pub(super) fn report_dropped(&self, unread: &[UnreadCount]) {
         for UnreadCount { topic, group, messages } in unread {
             self.state.metrics.unread_dropped(topic, group, *messages);
+            if let Ok(Some(reader)) = self.state.group_topic_by_name(group, topic) {
+                reader.stats.note_dropped(self.state.now(), *messages);
+            }
             warn!(topic, group, messages, "unread messages were dropped by retention");
         }
     }
@@ -129,14 +133,16 @@ impl Retainer {
 
 /// Counts a group's unread and open messages in `spans`. Returns `None` if its ledger is closed.
 fn unfinished(
+    state: &State,
     group_topic: &GroupTopic,
     spans: &[(u32, u64, u64)],
     is_pinned: impl Fn(u32, u64, &Lease) -> bool,
 ) -> Option<(u64, u64)> {
     let ledger = group_topic.open_ledger()?;
-    let fresh = spans
-        .iter()
-        .map(|(queue, low, end)| end.saturating_sub(ledger.next(*queue).unwrap_or(0).max(*low)));
+    let fresh = spans.iter().map(|&(queue, low, end)| {
+        let key = QueueKey { topic: group_topic.topic, queue };
+        state.wanted_among(group_topic.group, key, ledger.next(queue).unwrap_or(0).max(low)..end)
+    });
     let open = ledger.iter().filter(|(queue, offset, lease)| {
         let span =
             spans.binary_search_by_key(queue, |span| span.0).ok().and_then(|at| spans.get(at));

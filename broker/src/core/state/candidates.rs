@@ -14,6 +14,7 @@ use super::filter::Filter;
 use super::floor::RetentionFloor;
 use super::group_topic::GroupTopic;
 use super::job_message::is_job_of;
+use super::job_stats::Ending;
 use super::journal::EndCause;
 use super::notes::JobNotes;
 use super::queues::queues;
@@ -338,6 +339,12 @@ impl MessageReader for LogCandidates<'_> {
             true => (now_ms, EndCause::Repeated),
             false => (lease.deadline_ms(), EndCause::Deadline(lease.changed_by)),
         };
+        if !lease.is_live(now_ms)
+            && !lease.is_released()
+            && let Some(reader) = self.state.find_group_topic(group.id, self.topic)
+        {
+            reader.stats.count(Ending::TimedOut, 1);
+        }
         let at = (QueueKey { topic: self.topic, queue }, offset);
         self.state.journal.failures.lock().record(group.id, at, lease, end_ms, outcome);
     }

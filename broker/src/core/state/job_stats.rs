@@ -4,11 +4,44 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::{Mutex, MutexGuard};
+use waybill_protocol::blocked::RecentLoss;
+
 use crate::core::ledger::{ChangedBy, Lease, LeaseChange};
 
 /// The upper bounds of the histograms' buckets: from a tenth of a second to a day.
 const BOUNDS_MS: [u64; 10] =
     [100, 1_000, 5_000, 15_000, 60_000, 300_000, 900_000, 3_600_000, 14_400_000, 86_400_000];
+
+/// The time for which a loss is reported.
+const RECENT_MS: i64 = 3_600_000;
+/// Jobs that are lost within this time are taken for those of one worker, or of one node.
+const ONE_DEATH_MS: i64 = 2_000;
+
+/// A number of events, of which each has followed the last within [`RECENT_MS`].
+#[derive(Clone, Copy, Debug, Default)]
+struct Streak {
+    count: u64,
+    last_ms: i64,
+}
+
+impl Streak {
+    fn recent(self, now_ms: i64) -> u64 {
+        if now_ms - self.last_ms < RECENT_MS { self.count } else { 0 }
+    }
+
+    fn add(&mut self, now_ms: i64, count: u64) {
+        *self = Self { count: self.recent(now_ms) + count, last_ms: now_ms };
+    }
+}
+
+#[derive(Debug, Default)]
+struct Losses {
+    dropped: Streak,
+    deaths: Streak,
+    /// The successes before those deaths.
+    successes: u64,
+}
 
 /// The end of an attempt or, from `Dead` on, of a job that has not succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +102,8 @@ pub(crate) struct JobStats {
     pub(crate) waits: Durations,
     /// From a delivery to its success or failure.
     pub(crate) runs: Durations,
+    /// No other lock is taken under this one.
+    losses: Mutex<Losses>,
 }
 
 impl JobStats {
@@ -102,6 +137,8 @@ impl JobStats {
         }
         if change.died_with.is_some() {
             self.count(Ending::Lost, 1);
+            let deaths = &mut self.losses().deaths;
+            deaths.add(now_ms, u64::from(now_ms - deaths.last_ms >= ONE_DEATH_MS));
         } else if change.works_on {
             self.count(Ending::TimedOut, 1);
         } else if change.has_stopped || !change.count {
@@ -109,6 +146,38 @@ impl JobStats {
         } else {
             self.count_attempt(Ending::Failed, lease, now_ms);
         }
+    }
+
+    /// Records unfinished jobs that retention has dropped.
+    pub(in crate::core) fn note_dropped(&self, now_ms: i64, jobs: u64) {
+        self.losses().dropped.add(now_ms, jobs);
+    }
+
+    /// Returns the recent losses, without names.
+    pub(in crate::core) fn recent_loss(&self, now_ms: i64) -> RecentLoss {
+        let Losses { dropped, deaths, .. } = *self.losses();
+        RecentLoss {
+            dropped: dropped.recent(now_ms),
+            deaths: deaths.recent(now_ms),
+            ..RecentLoss::default()
+        }
+    }
+
+    /// Locks the losses. A success ends a streak of deaths here, so that an ack need not.
+    fn losses(&self) -> MutexGuard<'_, Losses> {
+        let [succeeded, ..] = &self.endings;
+        let successes = succeeded.load(Ordering::Relaxed);
+        let mut losses = self.losses.lock();
+        if std::mem::replace(&mut losses.successes, successes) != successes {
+            losses.deaths = Streak::default();
+        }
+        losses
+    }
+
+    /// Returns whether any job has begun or ended.
+    pub(crate) fn has_times(&self) -> bool {
+        let mut buckets = self.waits.buckets.iter().chain(&self.runs.buckets);
+        buckets.any(|count| count.load(Ordering::Relaxed) > 0)
     }
 
     /// Returns the label and the count of each ending.

@@ -6,7 +6,8 @@
 //! - `create`, `implicit`, `named`: topics, groups and ledgers that appear on first use
 //! - `tables`, `queues`, `group_topic`, `lite`: the state of a topic, and of a group on it
 //! - `waiters`, `line`, `limit_waiters`: waiting polls, and their wake-ups
-//! - `holders`, `suspects`, `subscriptions`: the consumers
+//! - `holders`, `suspects`, `subscriptions`, `member`: the consumers
+//! - `job_stats`: counters of outcomes and times
 //! - `notes`, `journal`, `redrive_marks`, `group_copies`: facts about single messages
 //! - `candidates`, `filter`, `positions`, `job_message`, `objects`, `floor`: reading messages
 //! - `lease_clock`, `record`: a ledger's time, and its rows
@@ -28,6 +29,7 @@ pub(crate) mod lease_clock;
 pub(crate) mod limit_waiters;
 pub(crate) mod line;
 pub(crate) mod lite;
+pub(crate) mod member;
 pub(crate) mod named;
 pub(crate) mod notes;
 pub(crate) mod objects;
@@ -41,7 +43,7 @@ mod tables;
 pub(crate) mod validate;
 pub(crate) mod waiters;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -78,7 +80,8 @@ pub struct State {
     pub(super) store: Store,
     pub(super) catalog: Catalog,
     pub(super) topics: RwLock<HashMap<u32, Arc<TopicQueues>>>,
-    pub(super) ledgers: RwLock<HashMap<(u32, u32), Arc<GroupTopic>>>,
+    /// By group and topic.
+    pub(super) ledgers: RwLock<BTreeMap<(u32, u32), Arc<GroupTopic>>>,
     /// Subscribed topics by group id.
     pub(super) subscribed: Mutex<HashMap<u32, Arc<Subscriptions>>>,
     pub(super) holders: Holders,

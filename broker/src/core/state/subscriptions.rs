@@ -10,11 +10,12 @@ use std::collections::HashMap;
 use parking_lot::Mutex;
 
 use super::filter::Filter;
+use super::member::{Member, MemberPoll};
 
 /// Maximum number of distinct filters tracked.
 const FILTERS_MAX: usize = 8;
 /// Time for which a filter stays in use after its last poll; longer than a poll waits.
-const REMEMBERED_MS: i64 = 60_000;
+pub(in crate::core) const REMEMBERED_MS: i64 = 60_000;
 /// Clients tracked per filter. With two, the filter stays in use when one of them switches.
 const CLIENTS_MAX: usize = 2;
 /// Maximum number of members counted per group.
@@ -33,8 +34,8 @@ struct FilterUsage {
 struct State {
     seen: Vec<FilterUsage>,
     differ: bool,
-    /// Last poll time and slots per client. Used only in the group-wide instance.
-    members: HashMap<String, (i64, Option<usize>)>,
+    /// By client id. Used only in the group-wide instance.
+    members: HashMap<String, Member>,
 }
 
 impl FilterUsage {
@@ -91,18 +92,31 @@ impl Subscriptions {
     }
 
     /// Records a client as a member.
-    pub(in crate::core) fn note_member(&self, now_ms: i64, client: &str, slots: Option<usize>) {
+    pub(in crate::core) fn note_member(
+        &self,
+        now_ms: i64,
+        client: &str,
+        slots: Option<usize>,
+        poll: Option<MemberPoll<'_>>,
+    ) {
+        let note = |member: &mut Member| {
+            member.seen_ms = now_ms;
+            member.slots = slots;
+            if let Some(poll) = poll {
+                member.note_poll(now_ms, poll);
+            }
+        };
         let client = truncate(client);
         let members = &mut self.0.lock().members;
         if let Some(known) = members.get_mut(client) {
-            *known = (now_ms, slots);
+            note(known);
             return;
         }
         if members.len() >= MEMBERS_MAX {
-            members.retain(|_, (at_ms, _)| is_fresh(*at_ms, now_ms));
+            members.retain(|_, member| is_fresh(member.seen_ms, now_ms));
         }
         if members.len() < MEMBERS_MAX {
-            members.insert(client.to_owned(), (now_ms, slots));
+            note(members.entry(client.to_owned()).or_default());
         }
     }
 
@@ -117,7 +131,7 @@ impl Subscriptions {
     /// Counts the clients that polled recently or are `alive`, and forgets the others.
     pub(in crate::core) fn members(&self, now_ms: i64, alive: &dyn Fn(&str) -> bool) -> usize {
         let members = &mut self.0.lock().members;
-        members.retain(|client, (at_ms, _)| is_fresh(*at_ms, now_ms) || alive(client));
+        members.retain(|client, member| is_fresh(member.seen_ms, now_ms) || alive(client));
         members.len()
     }
 
@@ -126,7 +140,7 @@ impl Subscriptions {
         &self,
         now_ms: i64,
         alive: &dyn Fn(&str) -> bool,
-    ) -> HashMap<String, (i64, Option<usize>)> {
+    ) -> HashMap<String, Member> {
         self.members(now_ms, alive);
         self.0.lock().members.clone()
     }
@@ -205,9 +219,9 @@ mod tests {
     #[test]
     fn members_are_recent_callers_and_later_live_clients() {
         let group = Subscriptions::default();
-        group.note_member(0, "a", None);
-        group.note_member(0, "b", None);
-        group.note_member(50_000, "b", None);
+        group.note_member(0, "a", None, None);
+        group.note_member(0, "b", None, None);
+        group.note_member(50_000, "b", None, None);
         let nobody: &dyn Fn(&str) -> bool = &|_| false;
         let a: &dyn Fn(&str) -> bool = &|client| client == "a";
         assert_eq!(group.members(59_999, nobody), 2);
@@ -223,7 +237,7 @@ mod tests {
             group.record(0, &format!("client {n}"), &format!("{n}{}", "ü".repeat(10_000)));
         }
         for n in 0..2 * MEMBERS_MAX {
-            group.note_member(0, &format!("client {n}"), None);
+            group.note_member(0, &format!("client {n}"), None, None);
         }
         assert_eq!(group.members(0, &|_| false), MEMBERS_MAX);
         let kept = group.now(0);

@@ -1,5 +1,6 @@
 //! Finds topics and groups, and opens the state of a group on a topic.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::State;
@@ -19,7 +20,20 @@ impl State {
             return unread;
         }
         let (min, end) = self.floor.bounds(key, &self.store);
-        let start = next.max(min);
+        self.wanted_among(group, key, next.max(min)..end)
+    }
+
+    /// Counts the messages among `offsets`, except cancelled ones and copies for other groups.
+    pub(in crate::core) fn wanted_among(
+        &self,
+        group: u32,
+        key: QueueKey,
+        offsets: Range<u64>,
+    ) -> u64 {
+        let Range { start, end } = offsets;
+        if start >= end {
+            return 0;
+        }
         let cancelled = self.notes.cancelled(group, key, start..end);
         end.saturating_sub(start + cancelled + self.group_copies.foreign(key, start..end, group))
     }
@@ -88,15 +102,8 @@ impl State {
 
     /// Returns a group's state on each topic, in lock order.
     pub(in crate::core) fn group_topics_of(&self, group: u32) -> Vec<Arc<GroupTopic>> {
-        let mut group_topics: Vec<_> = self
-            .ledgers
-            .read()
-            .values()
-            .filter(|group_topic| group_topic.group == group)
-            .cloned()
-            .collect();
-        group_topics.sort_by_key(|group_topic| group_topic.topic);
-        group_topics
+        let ledgers = self.ledgers.read();
+        ledgers.range((group, 0)..=(group, u32::MAX)).map(|(_, one)| Arc::clone(one)).collect()
     }
 
     /// Looks up a group's state on a topic. Returns `None` if the group never read the topic.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 use serde_json::json;
+use waybill_protocol::blocked::ONLY_UNFINISHED;
 use waybill_protocol::remoting::admin::{CountAnswer, GroupCounts};
 use waybill_protocol::remoting::{
     Command, GetConsumeStatsRequestHeader, MessageQueue, TopicRequestHeader, queue_table,
@@ -29,6 +30,9 @@ struct TopicOffset {
 
 /// COUNT_MESSAGES, a Waybill request used by `waybill group describe` and the operator.
 pub(crate) fn messages(broker: &Broker, command: &Command) -> HandlerResult {
+    if command.ext.get(ONLY_UNFINISHED) == Some("true") {
+        return Ok(unfinished_groups(broker));
+    }
     let only = selector_field(command, "consumerGroup")?;
     let mut groups = broker.core().inspect.counts(only, selector_field(command, "topic")?)?;
     let (mut rows, all) = (0, groups.len());
@@ -45,6 +49,14 @@ pub(crate) fn messages(broker: &Broker, command: &Command) -> HandlerResult {
     });
     let answer = CountAnswer { groups: groups.collect(), truncated };
     Ok(super::explain::counts(broker, command, only, answer))
+}
+
+fn unfinished_groups(broker: &Broker) -> Command {
+    let names = broker.core().inspect.unfinished_groups();
+    let truncated = names.len() > limits::COUNTS_MAX;
+    let named = |group| GroupCounts { group, ..GroupCounts::default() };
+    let groups = names.into_iter().take(limits::COUNTS_MAX).map(named).collect();
+    ok_json(&CountAnswer { groups, truncated })
 }
 
 /// COUNT_LEFT, a Waybill request that the operator sends before it removes a broker.

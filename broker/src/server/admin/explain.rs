@@ -1,5 +1,7 @@
 //! Adds the reasons why jobs wait to the responses whose requests ask for them.
 
+use std::collections::HashSet;
+
 use waybill_protocol::blocked::{Backlog, Explanation};
 use waybill_protocol::remoting::admin::{CountAnswer, MessageDescription};
 use waybill_protocol::remoting::inspect::{GroupDetail, Summary};
@@ -47,7 +49,13 @@ pub(super) fn summary(broker: &Broker, request: &Command, answer: &Summary) -> C
             part.backlog.topics.retain(|_, waiting| waiting.total() > 0);
         }
         backlogs.retain(|_, part| part.backlog != Backlog::default());
-        of_groups(backlogs)
+        let mut explanation = of_groups(backlogs);
+        // A consumer that broadcasts leaves no position on the broker.
+        let subscribed: HashSet<_> =
+            broker.clients().subscribed_topics().map(|(_, topic)| topic.to_owned()).collect();
+        explanation.unread = broker.core().inspect.unread_topics(|it| subscribed.contains(it));
+        explanation.losses = broker.core().inspect.recent_losses();
+        explanation
     })
 }
 
@@ -116,6 +124,9 @@ fn estimated_bytes(backlog: &Backlog) -> usize {
     let mut bytes = ENTRY_BYTES * (1 + backlog.members.len());
     for (topic, waiting) in &backlog.topics {
         bytes += topic.len() + ENTRY_BYTES + REASON_BYTES * waiting.reasons().len();
+    }
+    for interest in backlog.interests.values() {
+        bytes += ENTRY_BYTES + interest.topics.iter().map(|name| name.len() + 3).sum::<usize>();
     }
     for limit in &backlog.limits {
         bytes += REASON_BYTES + ENTRY_BYTES * limit.shares.len();

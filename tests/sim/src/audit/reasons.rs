@@ -108,6 +108,8 @@ impl Audit {
             Blocked::Suspect => self.may_isolate(receive),
             // The free slot leaves one job deliverable.
             Blocked::Slots { .. } => self.slots_of(group) != Slots::Unlimited && passing > 0,
+            // These count as deliverable, and must not stay so.
+            Blocked::NotReceiving => true,
             // A consumer is connected, and no run gives cause for the other reasons.
             _ => false,
         };

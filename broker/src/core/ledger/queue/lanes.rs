@@ -59,6 +59,8 @@ pub(in crate::core::ledger) struct Lanes {
     stored_property: Option<PropertyName>,
     by_id: BTreeMap<LaneId, (Lane, KnownOffsets)>,
     by_offset: BTreeSet<(u64, LaneId)>,
+    /// The long lanes by [`size_class`], which seldom changes.
+    by_size: BTreeSet<(u32, LaneId)>,
     pub(in crate::core::ledger) messages: u64,
     /// The lanes that have changed, and whether they have a row.
     dirty: BTreeMap<LaneId, bool>,
@@ -75,6 +77,11 @@ impl Lanes {
 
     pub(in crate::core::ledger) fn iter(&self) -> impl Iterator<Item = (LaneId, &Lane)> {
         self.by_id.iter().map(|(id, (lane, _))| (*id, lane))
+    }
+
+    /// Returns the lanes of four messages or more, the longest first to within a factor of two.
+    pub(in crate::core::ledger) fn longest(&self) -> impl Iterator<Item = LaneId> {
+        self.by_size.iter().rev().map(|(_, id)| *id)
     }
 
     /// Returns the lane with the lowest `from`.
@@ -304,6 +311,12 @@ impl Queue {
             old_from.inspect(|from| _ = lanes.by_offset.remove(&(*from, id)));
             lanes.by_offset.extend(new_from.map(|from| (from, id)));
         }
+        if size_class(old_count) != size_class(new_count) {
+            if let Some(class) = size_class(old_count) {
+                lanes.by_size.remove(&(class, id));
+            }
+            lanes.by_size.extend(size_class(new_count).map(|class| (class, id)));
+        }
         lanes.messages = lanes.messages - old_count + new_count;
         if lanes.by_id.is_empty() {
             lanes.property = None;
@@ -316,6 +329,10 @@ impl Queue {
             order.count_lane(id.order_group, (old_count, new_count), now_ms);
         }
     }
+}
+
+fn size_class(messages: u64) -> Option<u32> {
+    (messages / 4).checked_ilog2()
 }
 
 /// Returns a lane that is known to have no message before `from`.

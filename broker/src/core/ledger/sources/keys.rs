@@ -111,9 +111,7 @@ impl WorkView for KeySource {
         }
         let property = shares.settings.property.as_str();
         if queue.lanes.are_by(property) {
-            for (LaneId { key, .. }, lane) in queue.lanes.iter() {
-                survey.offer_of_key(queue, Candidate::Unread, Some(with_leases(key)), lane.count);
-            }
+            survey.offer_lanes(queue, with_leases);
         } else {
             survey.offer(queue, Candidate::Unread, queue.lanes.messages);
         }

@@ -80,7 +80,8 @@ impl WorkSource for QueueSource {
 impl WorkView for QueueSource {
     fn survey(&self, ledger: &Ledger, survey: &mut Survey<'_>, id: u32, unread: u64) {
         let Some(queue) = ledger.queues.get(&id) else { return };
-        survey.offer(queue, Candidate::Unread, queue.unordered_lane_messages());
+        // Lanes that are left from fair shares say nothing about message groups.
+        let unread = unread + queue.unordered_lane_messages();
         // Pulls know no message groups.
         let Some(order) = queue.order().filter(|_| !queue.is_claimed()) else {
             for (_, lease) in queue.due_rows() {
@@ -137,7 +138,7 @@ fn has_predecessor(survey: &mut Survey<'_>, queue: &Queue, message: MessageRef) 
     let Some(name) = survey.reader.key(id, offset, SHARDING_KEY) else { return false };
     let usual = survey.reader.message_group(id, offset).unwrap_or(NO_GROUP);
     let Some(order_group) = order.number_of(usual, name) else {
-        let earlier = survey.sample(id, queue.progress.next..offset, SHARDING_KEY);
+        let earlier = survey.sample(id, queue, offset, SHARDING_KEY);
         return earlier.iter().any(|(_, other)| *other == name);
     };
     let lane = queue.lanes.get(LaneId { order_group, key: name });

@@ -58,6 +58,12 @@ impl Receiver {
         if resolved.group_topic.notes.is_used() {
             self.add_facts(resolved, &pick.batch, &mut payloads)?;
         }
+        let date_ms = self.state.date();
+        for (message, (entry, _)) in pick.batch.messages.iter().zip(&payloads) {
+            if message.first_pop_ms == pick.now_ms {
+                resolved.group_topic.stats.waits.observe(date_ms - entry.store_time_ms);
+            }
+        }
         encode(topic, pick.batch, payloads)
     }
 

@@ -168,7 +168,10 @@ impl<'a> PopPoll<'a> {
         let Some(old) = &self.resolved else {
             self.resolved = match receiver.resolve(pop).await {
                 Ok(resolved) => Some(resolved),
-                Err(BrokerError::TopicNotFound(_)) if receiver.may_await_topic(pop)? => None,
+                Err(BrokerError::TopicNotFound(_)) if receiver.may_await_topic(pop)? => {
+                    receiver.note_unserved_member(pop);
+                    None
+                }
                 Err(error) => return Err(error),
             };
             if let (Some(resolved), Mode::Lease) = (&self.resolved, mode) {

@@ -122,7 +122,10 @@ impl Receiver {
             }
         };
         let group = self.state.group_for_pop(&pop.group).await?;
-        self.check_readable(Some(&group), None).map_err(refuse)?;
+        if let Err(ban) = self.check_readable(Some(&group), None) {
+            self.note_unserved_member(pop);
+            return Err(refuse(ban));
+        }
         if !pop.is_lite {
             check_plain(&group, &pop.topic)?;
         }
