@@ -1,9 +1,9 @@
 //! Counts the work of a consumer group that can run now, over all brokers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use futures::future::join_all;
-use waybill_protocol::blocked::{Backlog, Explanation};
+use waybill_protocol::blocked::{Backlog, Explanation, ONLY_UNFINISHED};
 use waybill_protocol::remoting::{
     Command, JsonBody as _,
     admin::{CountAnswer, TopicCounts},
@@ -81,6 +81,26 @@ impl MessageService {
             return Ok(count);
         }
         Err(count.incomplete.unwrap_or_else(|| BackendError::GroupNotFound(group.to_owned())))
+    }
+
+    /// Returns the groups that may have jobs on a broker that answers, or `None` if any may.
+    pub(crate) async fn unfinished_groups(&self) -> Option<HashSet<String>> {
+        let cluster = self.inner.routes.cluster().await.ok()?;
+        let mut request = Command::request(own::COUNT_MESSAGES);
+        request.ext.set(ONLY_UNFINISHED, "true");
+        let timeout = self.request_timeout().min(limits::COUNT_TIMEOUT);
+        let names = cluster.brokers.iter().map(|broker| broker.broker_name.as_str());
+        let answers =
+            join_all(names.map(|name| self.call(name, "", request.clone(), timeout))).await;
+        let mut groups = HashSet::new();
+        for answer in answers.into_iter().flatten() {
+            let counts = CountAnswer::from_json(&answer.body).ok()?;
+            if answer.code != response::SUCCESS || counts.truncated {
+                return None;
+            }
+            groups.extend(counts.groups.into_iter().map(|counts| counts.group));
+        }
+        Some(groups)
     }
 
     async fn count_at(&self, broker: &str, group: &str) -> Result<BrokerCount, BackendError> {

@@ -9,6 +9,7 @@
 mod call_limits;
 mod caller;
 pub mod direct;
+mod idle_groups;
 pub(crate) mod job_counts;
 mod job_status;
 pub(crate) mod lite;
@@ -33,6 +34,7 @@ use waybill_protocol::remoting::RetrySchedule;
 use self::call_limits::CallLimits;
 pub(crate) use self::call_limits::{Family, Permit};
 pub use self::caller::{Caller, Subscription};
+use self::idle_groups::IdleGroups;
 pub use self::metrics::Metrics;
 pub use self::new_message::NewMessage;
 pub use self::problem::{Problem, ResourceKind};
@@ -87,6 +89,7 @@ pub struct Messaging {
     pub(crate) draining: CancellationToken,
     pub(crate) stop: CancellationToken,
     pub(crate) call_limits: CallLimits,
+    pub(crate) idle_groups: IdleGroups,
     pub(crate) resets: StreamResets,
 }
 
@@ -105,6 +108,7 @@ impl Messaging {
             draining: parts.draining,
             stop: parts.stop,
             call_limits: CallLimits::default(),
+            idle_groups: IdleGroups::default(),
             resets: StreamResets::default(),
         })
     }

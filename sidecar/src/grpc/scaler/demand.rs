@@ -52,7 +52,7 @@ pub(super) async fn jobs_per_worker(context: &Messaging, trigger: &Trigger) -> R
 }
 
 /// Checks that the trigger's user may consume in the group.
-fn admit(context: &Messaging, trigger: &Trigger) -> Result<CallerIdentity, Status> {
+pub(super) fn admit(context: &Messaging, trigger: &Trigger) -> Result<CallerIdentity, Status> {
     let (access, header) = (&context.access, trigger.authorization.as_deref());
     let caller = access.authenticate(header, Some(SIGNED_TEXT)).map_err(access_status)?;
     access.authorize(&caller, [permissions::in_group(&trigger.group)]).map_err(access_status)?;

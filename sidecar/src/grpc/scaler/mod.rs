@@ -28,9 +28,11 @@ use crate::serve::ResponseFuture;
 pub(super) const SERVICE: &str = "externalscaler.ExternalScaler";
 /// The name of the only metric. KEDA makes it unique by the number of the trigger.
 const METRIC: &str = "waybill-jobs";
-/// The time between two counts for a stream whose workload needs no worker.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The time between two elements of any other stream.
+/// The time before a stream repeats a count that failed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The seconds after which an idle group is counted anyway, which notices its deletion.
+const IDLE_ROUNDS_MAX: usize = 30;
+/// The time between two readings of a stream, unless its workload needs no worker.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts a call.
@@ -92,6 +94,21 @@ impl Query {
         Ok(GetMetricSpecResponse { metric_specs: vec![spec] })
     }
 
+    /// Waits until the next reading is due.
+    async fn pause(&self, is_idle: bool) {
+        let Self { context, trigger, .. } = self;
+        if !is_idle {
+            return tokio::time::sleep(INTERVAL).await;
+        }
+        for _round in 0..IDLE_ROUNDS_MAX {
+            let stays_idle =
+                context.idle_groups.stays_idle(&context.messages, &trigger.group).await;
+            if !stays_idle || demand::admit(context, trigger).is_err() {
+                return;
+            }
+        }
+    }
+
     async fn activity(&self) -> Result<IsActiveResponse, Status> {
         let result = demand::is_active(&self.context, &self.trigger).await?;
         Ok(IsActiveResponse { result })
@@ -101,8 +118,8 @@ impl Query {
 /// An element of a stream.
 trait Followed: Clone + PartialEq + Send + Sized + 'static {
     fn read(query: &Query) -> impl Future<Output = Result<Self, Status>> + Send;
-    /// Returns the time until the next reading.
-    fn interval(&self) -> Duration;
+    /// Returns whether only a new job can change the element.
+    fn is_idle(&self) -> bool;
     /// Returns whether the element is sent even if it equals the last.
     fn repeats(&self) -> bool;
 }
@@ -112,8 +129,8 @@ impl Followed for IsActiveResponse {
         query.activity().await
     }
 
-    fn interval(&self) -> Duration {
-        if self.result { INTERVAL } else { IDLE_INTERVAL }
+    fn is_idle(&self) -> bool {
+        !self.result
     }
 
     /// KEDA drops an activation that arrives before its autoscaler exists.
@@ -127,8 +144,8 @@ impl Followed for GetMetricSpecResponse {
         query.metric_spec().await
     }
 
-    fn interval(&self) -> Duration {
-        INTERVAL
+    fn is_idle(&self) -> bool {
+        false
     }
 
     fn repeats(&self) -> bool {
@@ -147,14 +164,18 @@ fn follow<A: Followed>(query: Query) -> impl Stream<Item = Result<A, Status>> + 
 }
 
 async fn next<A: Followed>(query: &Query, last: Option<A>) -> Result<A, Status> {
-    let mut pause = last.as_ref().map_or(Duration::ZERO, A::interval);
+    let is_idle = last.as_ref().is_some_and(A::is_idle);
+    if last.is_some() {
+        query.pause(is_idle).await;
+    }
     loop {
-        tokio::time::sleep(pause).await;
-        pause = match A::read(query).await {
-            Ok(now) if last.as_ref() == Some(&now) && !now.repeats() => now.interval(),
+        match A::read(query).await {
+            Ok(now) if last.as_ref() == Some(&now) && !now.repeats() => query.pause(is_idle).await,
             // KEDA would wait up to a minute before it opens another stream.
-            Err(status) if status.code() == Code::Unavailable => IDLE_INTERVAL,
+            Err(status) if status.code() == Code::Unavailable => {
+                tokio::time::sleep(RETRY_INTERVAL).await
+            }
             result => return result,
-        };
+        }
     }
 }

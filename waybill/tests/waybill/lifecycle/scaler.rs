@@ -295,3 +295,35 @@ async fn a_trigger_needs_the_rights_of_a_consumer_for_as_long_as_it_streams() {
     write("rotated");
     assert_eq!(next(&mut activity).await.unwrap_err().code(), Code::Unauthenticated);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_streams_share_their_question_and_still_report_the_first_job() {
+    const STREAMS: u64 = 20;
+    let rig = broker("a").await;
+    let sidecar = rig.sidecar("s", "").await;
+    let mut keda = Keda::at(&sidecar).await;
+    let mut streams = Vec::new();
+    for _ in 0..STREAMS {
+        let mut stream = keda.0.stream_is_active(trigger("group=g")).await.unwrap().into_inner();
+        assert!(!next(&mut stream).await.unwrap().unwrap().result);
+        streams.push(stream);
+    }
+    let questions = || -> u64 {
+        let mut text = String::new();
+        let registry = rig.broker.metrics().registry();
+        prometheus_client::encoding::text::encode(&mut text, &registry.lock()).unwrap();
+        let line = text.lines().find(|line| line.contains("request_code=\"200903\"")).unwrap();
+        line.rsplit(' ').next().unwrap().parse().unwrap()
+    };
+    until("a round with few questions", async || {
+        let before = questions();
+        tokio::time::sleep(Duration::from_millis(1_200)).await;
+        questions() - before < STREAMS / 4
+    })
+    .await;
+    store(&rig, 1, "").await;
+    for stream in &mut streams {
+        let woken = tokio::time::timeout(Duration::from_secs(15), next(stream)).await;
+        assert!(woken.expect("before the next full count").unwrap().unwrap().result);
+    }
+}
