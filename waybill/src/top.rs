@@ -11,7 +11,7 @@ use crate::commands::lease::table::printable;
 use crate::failure::Failure;
 use crate::monitor::{
     Brokers, FIRST_INTERVAL, Members, Metric, Monitor, Severity, Snapshot, Subject, compact,
-    count_text, pace,
+    count_text, nearest_text, pace,
 };
 use crate::output::{self, Format};
 use crate::terminal::{self, Keys, Size};
@@ -113,7 +113,13 @@ fn document(snapshot: &Snapshot) -> Value {
     let figures = |subject: Subject| {
         let mut figures = Map::new();
         for metric in Metric::ALL {
-            let value = value(snapshot, &subject, metric);
+            let mut value = value(snapshot, &subject, metric);
+            if metric == Metric::Waiting {
+                // Scripts rely on this key to leave out the ready messages.
+                let ready = snapshot.value(&subject, Metric::Ready);
+                figures.insert(Metric::Ready.key().to_owned(), json!(ready.map(|it| it as u64)));
+                value = value.zip(ready).map(|(all, ready)| all - ready);
+            }
             let value = if metric.is_rate() {
                 json!(value)
             } else {
@@ -157,7 +163,8 @@ fn text(monitor: &Monitor, max: usize, columns: usize) -> String {
     );
     for notice in snapshot.notices.iter().take(max) {
         let mark = if notice.severity == Severity::Critical { "!!" } else { " !" };
-        let line = printable(&format!("{mark} {}. {}", notice.title, notice.reason));
+        let nearest = nearest_text(notice.nearest_topic.as_deref());
+        let line = printable(&format!("{mark} {}. {}{nearest}", notice.title, notice.reason));
         out += &(terminal::wrap(&line, columns) + "\n");
     }
     if snapshot.notices.is_empty() {

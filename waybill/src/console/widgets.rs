@@ -6,7 +6,7 @@ use waybill_protocol::names::dlq_topic;
 use super::plot::spark;
 use super::visit::{Visit, link};
 use crate::commands::lease::table::printable;
-use crate::monitor::{Metric, Notice, Remedy, Severity, Subject, span};
+use crate::monitor::{Metric, Notice, Remedy, Severity, Subject, nearest_text, span};
 use crate::timestamp;
 
 /// Rows per page.
@@ -129,6 +129,8 @@ fn notice(visit: &Visit, notice: &Notice) -> Markup {
     let [group, topic] =
         [&notice.group, &notice.topic].map(|name| name.as_deref().unwrap_or_default());
     let leases = |order| link("/leases", &[("group", group), ("topic", topic), ("order", order)]);
+    let nearest = notice.nearest_topic.as_deref().filter(|name| visit.viewer.sees_topic(name));
+    let nearest = nearest_text(nearest);
     let remedy = match notice.remedy {
         Remedy::None => None,
         Remedy::Group if visit.path == "/group" => None,
@@ -145,7 +147,7 @@ fn notice(visit: &Visit, notice: &Notice) -> Markup {
                 Severity::Critical => span.badge.bad { "Critical" },
                 Severity::Warning => span.badge.warn { "Warning" },
             }
-            p { strong { (notice.title) } " " span.muted { (notice.reason) } }
+            p { strong { (notice.title) } " " span.muted { (notice.reason) (nearest) } }
             @if let Some((label, target)) = remedy { a href=(target) { (label) } }
         }
     }

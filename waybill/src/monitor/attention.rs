@@ -42,6 +42,9 @@ pub(crate) struct Notice {
     pub(crate) reason: String,
     pub(crate) group: Option<String>,
     pub(crate) topic: Option<String>,
+    /// A topic that may have been meant. It stands apart, since not every user may see it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) nearest_topic: Option<String>,
     #[serde(skip)]
     pub(crate) remedy: Remedy,
     /// Whether the notice names a user, which only administrators may see.
@@ -50,13 +53,14 @@ pub(crate) struct Notice {
 }
 
 impl Notice {
-    fn new(severity: Severity, title: String, reason: impl Into<String>) -> Self {
+    pub(super) fn new(severity: Severity, title: String, reason: impl Into<String>) -> Self {
         Self {
             severity,
             title,
             reason: reason.into(),
             group: None,
             topic: None,
+            nearest_topic: None,
             remedy: Remedy::None,
             names_user: false,
         }
@@ -138,7 +142,6 @@ pub(super) fn notices(
         );
         notices.push(Notice { group: Some(group.clone()), remedy: Remedy::DeadLetters, ..notice });
     }
-    notices.sort_by_key(|notice| notice.severity);
     notices
 }
 
@@ -233,7 +236,7 @@ fn check_subscription(
     let mut report = |severity, remedy, title: &str, reason: String| {
         let (title, group, topic) =
             (format!("{group} {title}"), Some(group.to_owned()), Some(topic.to_owned()));
-        notices.push(Notice { severity, title, reason, group, topic, remedy, names_user: false });
+        notices.push(Notice { group, topic, remedy, ..Notice::new(severity, title, reason) });
     };
     if let Some(count) = sum(|row| row.dropped_soon) {
         let reason = format!("Retention will soon drop {} unfinished.", messages(count));

@@ -82,7 +82,7 @@ impl Metric {
             Self::Lag => "Unfinished messages, summed over groups",
             Self::Ready => "Messages that wait for a consumer, a free slot or the group's limits",
             Self::InFlight => "Messages leased to a consumer",
-            Self::Waiting => "Messages waiting for a retry, a predecessor or the in-flight limit",
+            Self::Waiting => "Unfinished messages that are not in flight, for any reason",
             Self::Delayed => "Messages that are not due yet",
             Self::DeadLetters => "Dead letters that have not been redriven",
         }

@@ -65,6 +65,8 @@ impl Snapshot {
         }
         snapshot.backlogs = backlogs(readings);
         snapshot.notices = attention::notices(readings, &snapshot.backlogs, &snapshot.busy_groups);
+        snapshot.notices.extend(super::neglect::notices(readings, &snapshot.backlogs));
+        snapshot.notices.sort_by_key(|notice| notice.severity);
         snapshot.rank();
         snapshot
     }
@@ -111,7 +113,8 @@ impl Snapshot {
                     (Metric::InFlight, counts.in_flight as f64),
                     (
                         Metric::Waiting,
-                        (counts.waiting_retry + counts.blocked + counts.limited) as f64,
+                        (counts.ready + counts.waiting_retry + counts.blocked + counts.limited)
+                            as f64,
                     ),
                 ];
                 self.add(Subject::All, &values);

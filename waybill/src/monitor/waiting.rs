@@ -20,6 +20,16 @@ pub(crate) fn count_text(ReasonCount { count, reason }: &ReasonCount) -> String 
     }
 }
 
+/// Explains a topic that members wait on although it does not exist.
+pub(crate) fn missing_text(topic: &str) -> String {
+    format!("Nothing was ever sent to {topic}: compare its name in producers and workers.")
+}
+
+/// Suggests another topic, after a sentence.
+pub(crate) fn nearest_text(topic: Option<&str>) -> String {
+    topic.map(|name| format!(" The nearest name is {name}.")).unwrap_or_default()
+}
+
 fn text(reason: &Blocked, until: &str) -> String {
     let end = match reason.until_ms() {
         Some(ms) => format!(", {until} {}", timestamp::text(ms)),

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use waybill_admin::groups;
+use waybill_ops::config::nearest;
 use waybill_protocol::blocked::{Backlog, Waiting};
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::remoting::admin::{GroupCounts, TopicCounts};
 
 use crate::broker::Broker;
 use crate::failure::Failure;
-use crate::monitor::{count_text, span};
+use crate::monitor::{count_text, missing_text, nearest_text, span};
 use crate::output;
 
 /// The part of a group's counts that is printed.
@@ -25,6 +26,9 @@ pub(super) struct Counts {
     topics: Vec<TopicCounts>,
     /// The jobs that are not running, by topic.
     waiting: BTreeMap<String, Waiting>,
+    /// The topics that members wait on although they do not exist, each with the nearest name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    missing_topics: BTreeMap<String, Option<String>>,
     /// One for each broker.
     #[serde(skip)]
     backlogs: Vec<Backlog>,
@@ -38,6 +42,11 @@ impl Counts {
         unite(&mut self.bypassed, other.bypassed);
         self.backlogs.extend(other.backlogs);
         self.waiting = Backlog::over_brokers(&self.backlogs).topics;
+        for (topic, nearest) in other.missing_topics {
+            let known = self.missing_topics.entry(topic).or_default();
+            *known = known.take().or(nearest);
+        }
+        self.missing_topics.retain(|topic, _| !self.waiting.contains_key(topic));
         for more in other.topics {
             let Some(sum) = self.topics.iter_mut().find(|it| it.topic == more.topic) else {
                 self.topics.push(more);
@@ -95,6 +104,10 @@ impl Counts {
                 reasons += &format!("\nin {topic}, {}\n", count_text(jobs));
             }
         }
+        for (topic, nearest) in &self.missing_topics {
+            let advice = missing_text(topic) + &nearest_text(nearest.as_deref());
+            reasons += &format!("\na member waits on a topic that does not exist. {advice}\n");
+        }
         let bypassed = self.bypassed.iter();
         let bypassed =
             bypassed.map(|key| format!("\n{key} has no effect on consumers that pull\n"));
@@ -125,13 +138,23 @@ impl Broker {
             Some(backlog) => backlog,
             None => Backlog::from_counts(&topics, members > 0, !group.consume_enable),
         };
-        let waiting = backlog.topics.clone();
+        let waiting = Backlog::over_brokers(std::slice::from_ref(&backlog)).topics;
+        let mut missing_topics = BTreeMap::new();
+        if !backlog.missing_topics.is_empty() {
+            // A user who may not list the topics gets no suggestion.
+            let known = self.topics().await.unwrap_or_default();
+            for topic in &backlog.missing_topics {
+                let names = known.iter().map(|config| config.topic_name.as_str());
+                missing_topics.insert(topic.clone(), nearest(topic, names).map(str::to_owned));
+            }
+        }
         Ok(Some(Counts {
             dead_letters,
             differing_topics,
             bypassed,
             topics,
             waiting,
+            missing_topics,
             backlogs: vec![backlog],
         }))
     }

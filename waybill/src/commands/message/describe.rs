@@ -25,8 +25,11 @@ pub(crate) struct DescribeArgs {
     #[arg(long, value_parser = names::topic)]
     topic: String,
     /// The message id assigned by the producer or by the broker
-    #[arg(long, value_name = "MESSAGE_ID")]
-    id: String,
+    #[arg(long, value_name = "MESSAGE_ID", required_unless_present = "key")]
+    id: Option<String>,
+    /// A key of the message, instead of its id
+    #[arg(long, conflicts_with = "id")]
+    key: Option<String>,
 }
 
 /// A message with the reasons why it waits.
@@ -35,7 +38,7 @@ pub(crate) struct DescribeArgs {
 struct ExplainedMessage {
     #[serde(flatten)]
     message: MessageDescription,
-    /// Why it is in no queue yet.
+    /// Why it is in no queue yet, or before no group.
     #[serde(skip_serializing_if = "Option::is_none")]
     waiting: Option<Blocked>,
     /// Why it waits, by group.
@@ -51,7 +54,11 @@ impl ExplainedMessage {
                 waiting_in.insert(state.group.clone(), reason.clone());
             }
         }
-        let waiting = explanation.of_message(message.position, None).cloned();
+        let mut waiting = explanation.of_message(message.position, None).cloned();
+        if message.offset.is_some() && message.groups.is_empty() && !message.topic.contains("%DLQ%")
+        {
+            waiting = Some(Blocked::NoGroup);
+        }
         Self { message, waiting, waiting_in }
     }
 
@@ -112,7 +119,9 @@ async fn find(
         return Err(match answer.held_cut || answer.cut_at.is_some() {
             true => super::query::cut_short(),
             false => {
-                Failure::failed(format!("no message {} is found in topic {}", args.id, args.topic))
+                let key = args.key.as_ref().map(|key| format!("with key {key}"));
+                let name = key.or_else(|| args.id.clone()).unwrap_or_default();
+                Failure::failed(format!("no message {name} is found in topic {}", args.topic))
                     .absent()
             }
         });
@@ -155,7 +164,6 @@ fn text(ExplainedMessage { message, waiting, waiting_in }: &ExplainedMessage) ->
         line("property", format!("{name}={value}"));
     }
     if message.groups.is_empty() {
-        line("groups", "no group reads the topic yet".to_owned());
         return out;
     }
     let rows = message.groups.iter().map(|group| {
@@ -198,7 +206,12 @@ impl Broker {
         since: i64,
         until: i64,
     ) -> Result<(DescribeAnswer, Explanation), Failure> {
-        let request = search::describe(&args.topic, &args.id, since..=until);
+        let request = match &args.key {
+            Some(key) => search::describe_key(&args.topic, key, since..=until),
+            None => {
+                search::describe(&args.topic, args.id.as_deref().unwrap_or_default(), since..=until)
+            }
+        };
         let (answer, explanation) = self.ask_why(request.if_supported()).await?;
         let answer = answer.ok_or_else(|| {
             Failure::failed("this broker does not describe messages: only Waybill's brokers do")

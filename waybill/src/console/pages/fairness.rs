@@ -24,7 +24,7 @@ pub(super) fn keys(
     let mut keys = BTreeMap::<&str, KeyLoad>::new();
     let loads = lists.iter().flat_map(|list| &list.keys);
     // A key is part of a message, which only readers of its topic may see.
-    for load in loads.filter(|load| visit.viewer.sees_topic(&load.topic)) {
+    for load in loads.filter(|load| visit.viewer.reads_topic(&load.topic)) {
         let sum = keys.entry(&load.key).or_default();
         sum.weight = load.weight;
         sum.leases += load.leases;
@@ -51,8 +51,11 @@ pub(super) fn keys(
     };
     let note =
         html! { @if is_cut { "The busiest values of " } @else { "By " } (settings.property) };
+    let is_hidden = lists.iter().any(|list| !list.keys.is_empty());
+    let empty =
+        if is_hidden { "Keys need SUB on their topic." } else { "No message is unfinished." };
     let headings = ["Key", "Weight", "Leases", "Waiting", "Waits because"];
-    card("Fair shares", note, table(&headings, &[], rows, "No message is unfinished."))
+    card("Fair shares", note, table(&headings, &[], rows, empty))
 }
 
 /// Warns of the settings that consumers bypass by pulling.
@@ -78,7 +81,7 @@ fn reasons<'a>(
     let mut reasons = BTreeMap::new();
     let lists = parts.iter().filter_map(|(_, detail)| detail.fairness.as_ref());
     for load in lists.flat_map(|list| &list.keys) {
-        if load.waiting + load.waiting_retry == 0 || !visit.viewer.sees_topic(&load.topic) {
+        if load.waiting + load.waiting_retry == 0 || !visit.viewer.reads_topic(&load.topic) {
             continue;
         }
         let given = explanations.iter().flat_map(|part| &part.keys);

@@ -29,7 +29,7 @@ pub(super) fn of_topic(parts: &Answers<TopicDetail>) -> Markup {
 /// Renders the lite topics in which a group has the most lag.
 pub(super) fn of_group(visit: &Visit, parts: &Answers<GroupDetail>) -> Markup {
     let details = parts.iter().filter_map(|(_, detail)| detail.lite.as_ref());
-    let details: Vec<_> = details.filter(|it| visit.viewer.sees_topic(&it.parent_topic)).collect();
+    let details: Vec<_> = details.filter(|it| visit.viewer.reads_topic(&it.parent_topic)).collect();
     // Every broker has every subscription.
     let Some(subscriptions) = details.iter().map(|detail| detail.subscriptions).max() else {
         return html! {};

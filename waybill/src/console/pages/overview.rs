@@ -36,6 +36,7 @@ pub(in crate::console) fn show(visit: &Visit) -> Page {
         @if viewer.is_administrator() { (tiles(visit, &Subject::All, &GROUP_METRICS)) }
         @if snapshot.has_answers() {
             (card("Groups", html! { a href="/groups" { "All groups" } }, groups))
+            (super::waiting::overview(visit, ROWS))
             (card("Topics", html! { a href="/topics" { "All topics" } }, topics))
         }
         (card("Brokers", Markup::default(), brokers(visit)))

@@ -1,10 +1,10 @@
 //! Why the jobs of a group wait.
 
 use maud::{Markup, html};
-use waybill_protocol::blocked::{Backlog, Blocked};
+use waybill_protocol::blocked::{Backlog, Blocked, ReasonCount, Waiting};
 
 use crate::console::visit::Visit;
-use crate::console::widgets::{ROWS, card, table, time, topic_link};
+use crate::console::widgets::{ROWS, card, group_link, table, time, topic_link};
 use crate::monitor::exact;
 
 /// Returns nothing while no job has a reason to wait.
@@ -12,17 +12,22 @@ pub(super) fn card_of(visit: &Visit, backlog: &Backlog) -> Markup {
     let mut counts = Vec::new();
     for (topic, waiting) in &backlog.topics {
         if visit.viewer.sees_topic(topic) {
-            counts.extend(waiting.reasons().iter().map(|jobs| (topic, jobs)));
+            counts.extend(waiting.reasons().iter().map(|jobs| (topic_link(topic), jobs.clone())));
         }
     }
+    counts_card("Topic", counts, ROWS)
+}
+
+/// Each count comes with a link, which stands under `heading`.
+fn counts_card(heading: &str, mut counts: Vec<(Markup, ReasonCount)>, max: usize) -> Markup {
     if counts.is_empty() {
         return Markup::default();
     }
     counts.sort_by_key(|(_, jobs)| std::cmp::Reverse(jobs.count));
     let rows = html! {
-        @for (topic, jobs) in counts.iter().take(ROWS) {
+        @for (link, jobs) in counts.iter().take(max) {
             tr {
-                td.name { (topic_link(topic)) }
+                td.name { (link) }
                 td data-label="Jobs" { (exact(jobs.count)) }
                 td.wide.prose data-label="Wait because" {
                     (sentence(&jobs.reason))
@@ -32,8 +37,23 @@ pub(super) fn card_of(visit: &Visit, backlog: &Backlog) -> Markup {
             }
         }
     };
-    let note = html! { @if counts.len() > ROWS { "The " (ROWS) " largest counts" } };
-    card("Why jobs wait", note, table(&["Topic", "Jobs", "Wait because", "Remedy"], &[], rows, ""))
+    let note = html! { @if counts.len() > max { "The " (max) " largest counts" } };
+    card("Why jobs wait", note, table(&[heading, "Jobs", "Wait because", "Remedy"], &[], rows, ""))
+}
+
+/// Lists the `max` largest counts of all groups, or nothing while no job has a reason to wait.
+pub(super) fn overview(visit: &Visit, max: usize) -> Markup {
+    let mut counts = Vec::new();
+    for (group, backlog) in &visit.snapshot.backlogs {
+        let mut visible = Waiting::default();
+        for (topic, waiting) in &backlog.topics {
+            if visit.viewer.sees_group(group) && visit.viewer.sees_topic(topic) {
+                visible.merge(waiting);
+            }
+        }
+        counts.extend(visible.reasons().iter().map(|jobs| (group_link(group), jobs.clone())));
+    }
+    counts_card("Group", counts, max)
 }
 
 /// Explains why one job waits.

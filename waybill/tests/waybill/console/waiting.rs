@@ -1,5 +1,7 @@
 //! Commands, console and metrics give the same reason why a job waits.
 
+mod trouble;
+
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -21,6 +23,7 @@ const IN_FLIGHT_MAX: u64 = 3;
 struct Rig {
     server: BrokerRig,
     runtime: Runtime,
+    clock: Arc<ManualClock>,
 }
 
 impl Rig {
@@ -28,13 +31,14 @@ impl Rig {
         let runtime = Runtime::new().unwrap();
         // While time stands still, no member is forgotten and a rate earns no credit.
         let clock = Arc::new(ManualClock::new(now_ms()));
-        let server = runtime.block_on(BrokerRig::with_clock("127.0.0.1:0", clock, |config| {
-            config.broker_name = name.to_owned();
-            // No sidecar vouches for the consumer.
-            config.client_gone_after = 0;
-            config.pop_inflight_message_threshold = IN_FLIGHT_MAX as usize;
-        }));
-        Self { server, runtime }
+        let server =
+            runtime.block_on(BrokerRig::with_clock("127.0.0.1:0", clock.clone(), |config| {
+                config.broker_name = name.to_owned();
+                // No sidecar vouches for the consumer.
+                config.client_gone_after = 0;
+                config.pop_inflight_message_threshold = IN_FLIGHT_MAX as usize;
+            }));
+        Self { server, runtime, clock }
     }
 
     fn run(&self, line: &str) -> CommandResult {
@@ -57,13 +61,17 @@ impl Rig {
         self.run(&format!("topic create {name} --queues 1 --type mixed"));
         self.run(&format!("group create {name} --topics {name} {options}"));
         for number in 0..JOBS {
-            let fields = format!(
-                "producerGroup=p,defaultTopic=TBW102,defaultTopicQueueNums=1,sysFlag=0,flag=0,\
-                 bornTimestamp=1,properties=UNIQ_KEY\u{1}J{number}\u{2}{properties}"
-            );
-            let answer = self.call(request::SEND_MESSAGE, name, &fields);
+            let answer = self.send(name, &format!("J{number}"), properties);
             assert_eq!(answer.code, response::SUCCESS, "{:?}", answer.remark);
         }
+    }
+
+    fn send(&self, topic: &str, id: &str, properties: &str) -> Command {
+        let fields = format!(
+            "producerGroup=p,defaultTopic=TBW102,defaultTopicQueueNums=1,sysFlag=0,flag=0,\
+             bornTimestamp=1,properties=UNIQ_KEY\u{1}{id}\u{2}{properties}"
+        );
+        self.call(request::SEND_MESSAGE, topic, &fields)
     }
 
     fn pop(&self, name: &str, count: u64, more: &str) -> Command {
