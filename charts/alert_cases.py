@@ -154,6 +154,15 @@ def explained(startable: int, reason: str, count: int = 7) -> list[Series]:
     ]
 
 
+def outcomes(**timelines: Timeline) -> list[Series]:
+    return [
+        Series("waybill_job_outcomes_total", BROKER | READER | {"outcome": outcome}, timeline)
+        for outcome, timeline in timelines.items()
+    ]
+
+
+REFUSED = "waybill_sends_refused_total"
+NO_SPACE = {"topic": "orders", "reason": "no_space"}
 BY_READER = ("namespace", "topic", "consumer_group")
 SHOP = {"namespace": "shop"}
 OPERATORS = {"namespace": "waybill"}
@@ -195,6 +204,24 @@ CASES: dict[str, list[Case]] = {
             annotations={"description": "Retention soon drops 7 messages that no group reads."},
         ),
         Silent(one(UNREAD, BROKER | READER, step(None, 7, 5))),
+    ],
+    "WaybillUnreadMessagesDropped": lazy_counter(
+        "waybill_retention_unread_dropped_total", READER, BROKER, SHOP | READER
+    ),
+    "WaybillSendsRefused": [
+        Fires(760, SHOP | NO_SPACE, one(REFUSED, BROKER | NO_SPACE, step(None, "+1"))),
+        Silent(one(REFUSED, BROKER | NO_SPACE, step(1, 500))),
+    ],
+    "WaybillJobsFail": [
+        Fires(600, SHOP | GROUP, outcomes(failed=step(0, "+9"), succeeded={0: 0, 1: 5})),
+        Fires(4200, SHOP | GROUP, outcomes(timed_out={0: 0, 20: 1, 50: 2, 80: 3})),
+        Silent(outcomes(failed=step(0, "+2"), succeeded={0: "+1"})),
+        Silent(outcomes(failed=step(0, 2), released=step(0, "+9"), succeeded={0: 0})),
+    ],
+    "WaybillWorkersDie": [
+        Fires(900, SHOP | GROUP, outcomes(lost=step(0, "+1"), succeeded={0: 0})),
+        Silent(outcomes(lost=step(0, 50), succeeded={0: 0})),
+        Silent(outcomes(lost=step(0, "+1"), succeeded={0: "+20"})),
     ],
     "WaybillDelayedMessagesLate": gauge(
         "waybill_timer_overdue_milliseconds", BROKER, 30_000, 31_000, 5, value="31k"

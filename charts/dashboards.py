@@ -9,6 +9,16 @@ FOLDER = pathlib.Path(__file__).resolve().parent / "waybill" / "files" / "dashbo
 WIDTH, HEIGHT, COLUMNS = 8, 8, 3
 # What stands for $pods in the queries: the pods that were chosen at the top of the dashboard.
 PODS = 'namespace=~"$namespace",pod=~"$pod"'
+# The selector of the dashboard on which the viewer also chooses groups.
+GROUPS = '{$pods,consumer_group=~"$group"}'
+BUSY = f"sum by (consumer_group) (rocketmq_consumer_inflight_messages{GROUPS})"
+
+
+def quantiles(histogram):
+    """The median and the 95th percentile of each group."""
+    rates = f"sum by (le, consumer_group) (rate({histogram}_bucket{GROUPS}[$__rate_interval]))"
+    return [(f"histogram_quantile({n / 100}, {rates})", "{{consumer_group}} · p" + str(n)) for n in (50, 95)]
+
 
 # File → title, what lists its pods, and its panels: (title, unit, [(query, legend)…]). "row" begins a row.
 DASHBOARDS = {
@@ -70,6 +80,27 @@ DASHBOARDS = {
             ("sum by (consumer_group) (rate(waybill_broker_dead_letters_redriven_total{$pods}[$__rate_interval]))", "sent back: {{consumer_group}}")]),
         ("Leases of lost clients", "cps", [
             ("sum by (pod) (rate(waybill_broker_leases_of_gone_clients_total{$pods}[$__rate_interval]))", "{{pod}}")]),
+    ]),
+    "jobs": ("Waybill / Jobs", "rocketmq_consumer_lag_messages", [
+        ("row", "Waiting"),
+        ("Waiting, by reason", "short", [
+            (f"sum by (consumer_group, reason) (waybill_consumer_waiting_messages{GROUPS})", "{{consumer_group}} · {{reason}}")]),
+        ("Age of the oldest job", "s", [
+            (f"max by (consumer_group) (waybill_consumer_oldest_unfinished_seconds{GROUPS})", "{{consumer_group}}")]),
+        ("Wait before the first attempt", "s", quantiles("waybill_job_wait_seconds")),
+        ("row", "Running"),
+        ("Busy and free slots", "short", [
+            (BUSY, "{{consumer_group}} · busy"),
+            (f"clamp_min(max by (consumer_group) (waybill_consumer_slots{GROUPS}) - {BUSY}, 0)", "{{consumer_group}} · free")]),
+        ("Workers", "short", [(f"max by (consumer_group) (waybill_consumer_members{GROUPS})", "{{consumer_group}}")]),
+        ("Run time", "s", quantiles("waybill_job_run_seconds")),
+        ("row", "Outcomes"),
+        ("Outcomes", "cpm", [
+            (f"60 * sum by (consumer_group, outcome) (rate(waybill_job_outcomes_total{GROUPS}[$__rate_interval])) > 0",
+             "{{consumer_group}} · {{outcome}}")]),
+        ("Dead letters", "short", [(f"sum by (consumer_group) (waybill_consumer_dead_letters{GROUPS})", "{{consumer_group}}")]),
+        ("Refused sends, of all topics", "cpm", [
+            ("60 * sum by (topic, reason) (rate(waybill_sends_refused_total{$pods}[$__rate_interval]))", "{{topic}} · {{reason}}")]),
     ]),
     "sidecar": ("Waybill / Proxies and sidecars", "waybill_sidecar_connections", [
         ("row", "Clients"),
@@ -188,6 +219,8 @@ def files():
             ]},
             "panels": panels(rows),
         }
+        if "$group" in str(rows):
+            dashboard["templating"]["list"].append(variable("group", f"label_values({lists}{{{PODS}}}, consumer_group)"))
         made.append((FOLDER / f"{name}.json", json.dumps(dashboard, indent=1, ensure_ascii=False) + "\n"))
     return made
 

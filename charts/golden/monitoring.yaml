@@ -325,6 +325,7 @@ metadata:
 data:
   broker.json: (left out)
   groups.json: (left out)
+  jobs.json: (left out)
   operator.json: (left out)
   sidecar.json: (left out)
 ---
@@ -731,6 +732,24 @@ spec:
         summary: Unread messages of {{ $labels.topic }} are about to be dropped
         description: Retention soon drops {{ $value }} messages that {{ with $labels.consumer_group -}} consumer group {{ . }} has not finished{{ else }}no group reads{{ end }}.
         runbook_url: https://git.example/waybill/docs/alerts.md#waybillunreadmessagesexpire
+    - alert: WaybillUnreadMessagesDropped
+      expr: "sum by (namespace, topic, consumer_group) (\n  increase(waybill_retention_unread_dropped_total{consumer_group!=\"\"}[15m]) > 0\n  or waybill_retention_unread_dropped_total{consumer_group!=\"\
+        \"} > 0\n  and count_over_time(waybill_retention_unread_dropped_total[15m])\n  < on (job, instance) group_left max by (job, instance) (sum_over_time(up[15m]))\n)"
+      labels:
+        severity: critical
+      annotations:
+        summary: Retention dropped messages of {{ $labels.topic }} that group {{ $labels.consumer_group }} had not finished
+        description: These jobs will not run unless their producer sends them again.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybillunreadmessagesdropped
+    - alert: WaybillSendsRefused
+      expr: sum by (namespace, topic, reason) (increase(waybill_sends_refused_total[10m])) > 0
+      for: 12m
+      labels:
+        severity: warning
+      annotations:
+        summary: 'Brokers keep refusing sends to topic {{ $labels.topic }}: {{ $labels.reason }}'
+        description: The producers get an error that names the cause.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybillsendsrefused
     - alert: WaybillDelayedMessagesLate
       expr: waybill_timer_overdue_milliseconds > 30000
       for: 5m
@@ -807,6 +826,34 @@ spec:
         summary: Group {{ $labels.consumer_group }} is not consuming the messages of {{ $labels.topic }}
         description: '{{ $value }} messages are ready and none was delivered for ten minutes.'
         runbook_url: https://git.example/waybill/docs/alerts.md#waybillnobodyconsumes
+    - alert: WaybillJobsFail
+      expr: 'sum by (namespace, consumer_group) (increase(waybill_job_outcomes_total{outcome=~"failed|timed_out"}[15m])) >= 3
+
+        > 3 * sum by (namespace, consumer_group) (increase(waybill_job_outcomes_total{outcome="succeeded"}[15m]))
+
+        or sum by (namespace, consumer_group) (increase(waybill_job_outcomes_total{outcome=~"failed|timed_out"}[6h])) >= 3
+
+        unless sum by (namespace, consumer_group) (increase(waybill_job_outcomes_total{outcome="succeeded"}[6h])) > 0
+
+        unless sum by (namespace, consumer_group) (rocketmq_consumer_lag_messages) == 0'
+      for: 10m
+      labels:
+        severity: warning
+      annotations:
+        summary: Most attempts of group {{ $labels.consumer_group }} fail
+        description: Its jobs are retried, and become dead letters after their last attempt.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybilljobsfail
+    - alert: WaybillWorkersDie
+      expr: 'sum by (namespace, consumer_group) (increase(waybill_job_outcomes_total{outcome="lost"}[10m]))
+
+        > 0.1 * sum by (namespace, consumer_group) (increase(waybill_job_outcomes_total{outcome="succeeded"}[10m]))'
+      for: 15m
+      labels:
+        severity: warning
+      annotations:
+        summary: Workers of group {{ $labels.consumer_group }} keep dying with their jobs
+        description: They crash, or are killed for their memory. Their jobs are redelivered.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybillworkersdie
     - alert: WaybillMessageUnfinished
       expr: max by (namespace, topic, consumer_group) (waybill_consumer_oldest_unfinished_seconds) > 86400
       for: 5m
