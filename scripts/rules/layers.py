@@ -50,7 +50,7 @@ IMPL = re.compile(r"^[ \t]*impl\b[^{;]*?([\w:]+)\s*(?:\bwhere\b[^{]*)?\{", re.MU
 
 SIDECAR_ROWS: Rows = [
     ["app"],
-    ["grpc", "remoting"],
+    ["grpc", "http", "remoting"],
     ["messaging", "serve"],
     ["backend"],
     ["clients", "slots"],

@@ -25,6 +25,7 @@ use crate::{
     config::{Config, ShutdownPolicy, effective, report_changes},
     effective_config::with_groups,
     grpc::{self, GrpcServices, TransactionChecks},
+    http,
     messaging::{Messaging, Metrics, ServiceParts},
     readiness::Readiness,
     receipts::{DrainPolicy, Policy, Receipts},
@@ -142,7 +143,8 @@ impl App {
         });
         let transaction_checks =
             TransactionChecks::new(messages.clone(), sessions.clone(), call_metrics.clone());
-        let served = grpc::router(Arc::clone(&messaging), &started_with).await?;
+        let mut served = grpc::router(Arc::clone(&messaging), &started_with).await?;
+        served.router.serve_other_calls(http::handler(Arc::clone(&messaging)));
         let serve_metrics = ServeMetrics::default();
         let mut registry = Registry::default();
         backend_metrics.register(&mut registry);

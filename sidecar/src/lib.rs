@@ -9,6 +9,7 @@ pub mod clients;
 pub mod drain_socket;
 mod effective_config;
 pub mod grpc;
+pub mod http;
 pub mod limits;
 pub mod link;
 pub mod messaging;

@@ -130,6 +130,17 @@ pub const HTTP2_CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
 /// Maximum size of a call's headers.
 pub const HTTP2_HEADER_BYTES: u32 = 64 * 1024;
 
+/// Maximum size of the head of an HTTP/1 request, and of its connection's buffers.
+pub const HTTP1_BUFFER_BYTES: usize = 64 * 1024;
+/// The time for the head of an HTTP/1 request, and the longest pause in the body of an HTTP call.
+pub const HTTP_READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for the whole body of an HTTP call.
+pub const HTTP_BODY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Idle time after which an HTTP/1 connection is closed. Load balancers must close theirs first.
+pub const HTTP1_IDLE_TIMEOUT: Duration = Duration::from_secs(620);
+/// The longest wait of an HTTP call for the end of a job.
+pub const HTTP_STATUS_WAIT_MS: u64 = 600_000;
+
 /// Time for which a client gets one message per receive after resetting a stream.
 pub const SINGLE_DELIVERY_MS: i64 = 60_000;
 

@@ -10,8 +10,10 @@ use crate::messaging::{Problem, ResourceKind};
 
 impl Problem {
     /// Returns the code that the client gets.
+    ///
+    /// Its name is the code of the HTTP calls too.
     #[must_use]
-    pub(super) fn code(&self) -> Code {
+    pub(crate) fn code(&self) -> Code {
         match self {
             Self::Access(refusal) if refusal.is_forbidden() => Code::Forbidden,
             Self::Access(_) => Code::Unauthorized,
@@ -71,6 +73,7 @@ impl Problem {
 
             Self::PollingTime { old_client: true }
             | Self::TooManyMessages
+            | Self::EarlierFailed
             | Self::NoSystemProperties
             | Self::TextControl(_)
             | Self::RecoveryTooLong(_)

@@ -8,7 +8,6 @@ pub mod call;
 mod client_kinds;
 mod client_metrics;
 mod convert;
-pub mod decompress;
 mod errors;
 pub mod framing;
 mod implicit_settings;
@@ -28,6 +27,7 @@ mod validate;
 
 pub use self::server::{GrpcServices, SERVICE, router};
 pub use self::transaction_checks::TransactionChecks;
+pub use crate::messaging::decompress;
 
 /// The `protocol_type` in metrics.
 const PROTOCOL: &str = "grpc";

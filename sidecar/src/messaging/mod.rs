@@ -8,6 +8,7 @@
 
 mod call_limits;
 mod caller;
+pub mod decompress;
 pub mod direct;
 mod idle_groups;
 pub(crate) mod job_counts;
@@ -22,7 +23,9 @@ mod report;
 mod resets;
 pub mod rules;
 mod send;
+mod send_each;
 mod settle;
+mod unregistered;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -62,6 +62,8 @@ pub enum Problem {
     MessagesTooLarge(i64),
     #[error("topic in message is not same")]
     TopicsDiffer,
+    #[error("not sent, because an earlier message of its message group or lite topic has failed")]
+    EarlierFailed,
     #[error("message has no system properties")]
     NoSystemProperties,
     #[error("message body cannot be empty")]

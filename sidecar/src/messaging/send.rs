@@ -32,10 +32,20 @@ impl Messaging {
     ///
     /// # Errors
     /// The call is not admitted, or a message breaks a rule. Nothing is stored then.
-    pub async fn send(
+    pub fn send(
+        &self,
+        caller: &Caller,
+        messages: Vec<NewMessage>,
+    ) -> impl Future<Output = Result<Vec<Result<SentMessage, Problem>>, Problem>> {
+        self.send_batch(caller, messages, false)
+    }
+
+    /// Messages that `are_alike` in order key and priority, and are not delayed, share a request.
+    pub(super) async fn send_batch(
         &self,
         caller: &Caller,
         mut messages: Vec<NewMessage>,
+        are_alike: bool,
     ) -> Result<Vec<Result<SentMessage, Problem>>, Problem> {
         let _permit = self.call_limits.call(Family::Producer)?;
         self.record_activity(caller)?;
@@ -57,7 +67,8 @@ impl Messaging {
 
         // Such a message selects its queue, or needs its own recall handle or transaction id.
         let one_by_one = messages.iter().any(|message| message.actual_type() != TopicType::Normal);
-        let requests = self.send_requests(caller, &mut messages, one_by_one, now_ms)?;
+        let requests =
+            self.send_requests(caller, &mut messages, one_by_one && !are_alike, now_ms)?;
         let mut results = Vec::with_capacity(messages.len());
         for request in requests {
             let batch = messages.iter_mut().skip(results.len()).take(request.messages.len());

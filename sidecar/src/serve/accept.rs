@@ -1,4 +1,4 @@
-//! Admits client connections: PROXY header, TLS handshake and HTTP/2 preface, within a time limit.
+//! Admits client connections: PROXY header, TLS handshake and first bytes, within a time limit.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -130,7 +130,7 @@ impl Admission {
             let client = match first {
                 proxy::V2_FIRST => Some(proxy::read_v2(&mut socket).await?),
                 _ if Some(&first) == PREFACE.first() => {
-                    // "PROXY" and the HTTP/2 preface both begin with "PR".
+                    // "PROXY", "POST" and the HTTP/2 preface all begin with "P".
                     let mut seen = [0; proxy::V1.len()];
                     socket.read_exact(&mut seen).await?;
                     if seen != *proxy::V1 {

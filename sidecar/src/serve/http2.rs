@@ -1,4 +1,4 @@
-//! Serves HTTP/2 on admitted connections.
+//! Serves HTTP/2 on admitted connections, and passes the others to `http1`.
 //!
 //! tonic's server would wrap every call in several boxed layers and poll a connection once per
 //! response. `grpc-timeout` starts no timer here: clients cancel their own calls, and every wait
@@ -12,7 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::body::Body;
 
-use super::io::ClientIo;
+use super::{http1, io::ClientIo};
 use crate::link::Link;
 use crate::{config::Config, limits};
 
@@ -22,12 +22,14 @@ const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// The response to one call.
 pub type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
-type Handler = Arc<dyn Fn(Request<Incoming>, &Arc<Link>) -> ResponseFuture + Send + Sync>;
+/// Answers the calls that come over a connection.
+pub type Handler = Arc<dyn Fn(Request<Incoming>, &Arc<Link>) -> ResponseFuture + Send + Sync>;
 
 /// Passes the calls of all connections to one handler, each call in a task of its own.
 pub struct Http2Server {
     builder: Builder<TokioExecutor>,
     handler: Handler,
+    other_calls: Option<Handler>,
 }
 
 impl Http2Server {
@@ -52,7 +54,12 @@ impl Http2Server {
             .max_header_list_size(limits::HTTP2_HEADER_BYTES)
             .keep_alive_interval(idle)
             .keep_alive_timeout(PING_TIMEOUT);
-        Self { builder, handler: Arc::new(handler) }
+        Self { builder, handler: Arc::new(handler), other_calls: None }
+    }
+
+    /// Passes all that is not gRPC to `handler`. Without one, HTTP/1 connections are closed.
+    pub fn serve_other_calls(&mut self, handler: Handler) {
+        self.other_calls = Some(handler);
     }
 
     /// Serves until `stop` or the end of `connections`, then waits for the calls in progress.
@@ -66,9 +73,20 @@ impl Http2Server {
         let mut connections = Box::pin(connections.take_until(stop.cancelled_owned()));
         while let Some(connection) = connections.next().await {
             let Ok(connection) = connection else { continue };
+            if !connection.is_http2() {
+                if let Some(handler) = &self.other_calls {
+                    tasks.spawn(http1::serve(
+                        connection,
+                        Arc::clone(handler),
+                        closing.child_token(),
+                    ));
+                }
+                continue;
+            }
             let service = ConnectionService {
                 link: Arc::clone(connection.link()),
                 handler: Arc::clone(&self.handler),
+                other_calls: self.other_calls.clone(),
             };
             let mut connection =
                 Box::pin(self.builder.serve_connection(TokioIo::new(connection), service));
@@ -96,6 +114,7 @@ impl Http2Server {
 struct ConnectionService {
     link: Arc<Link>,
     handler: Handler,
+    other_calls: Option<Handler>,
 }
 
 impl Service<Request<Incoming>> for ConnectionService {
@@ -104,8 +123,20 @@ impl Service<Request<Incoming>> for ConnectionService {
     type Future = ResponseFuture;
 
     fn call(&self, request: Request<Incoming>) -> ResponseFuture {
-        (self.handler)(request, &self.link)
+        match &self.other_calls {
+            Some(handler) if !is_grpc(&request) => handler(request, &self.link),
+            _ => (self.handler)(request, &self.link),
+        }
     }
+}
+
+fn is_grpc(request: &Request<Incoming>) -> bool {
+    // The path spares the calls for messages a search of their headers.
+    if request.uri().path().starts_with("/apache.") {
+        return true;
+    }
+    let content_type = request.headers().get(hyper::header::CONTENT_TYPE);
+    content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
 }
 
 /// Polls a woken future only after the other runnable tasks have run.

@@ -1,4 +1,4 @@
-//! A client's connection as the gRPC server sees it.
+//! A client's connection as the server sees it.
 
 use std::{
     io,
@@ -16,36 +16,43 @@ use crate::link::Link;
 
 /// The first bytes from every HTTP/2 client.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The `waybill` command takes a port that answers this for an admin port.
+const PORT_PROBE: &[u8] = b"GET / HTTP/1.0\r\n\r\n";
 
-/// A connection that has sent the HTTP/2 preface.
+/// A connection that has sent the HTTP/2 preface, or begun an HTTP/1 request.
 pub struct ClientIo {
     socket: Stream,
-    /// Bytes of the consumed preface that must still be replayed to the server.
-    preface_left: usize,
+    /// The consumed bytes that must still be replayed to the server.
+    opening: Vec<u8>,
     link: Arc<Link>,
     /// Counts against the connection limit and signals an abort.
     slot: ConnectionSlot,
 }
 
 impl ClientIo {
-    /// Reads the preface, of which the caller has already consumed `seen`.
+    /// Reads the first bytes, of which the caller has already consumed `seen`.
     pub(super) async fn new(
         mut socket: Stream,
         seen: &[u8],
         peer: SocketAddr,
         slot: ConnectionSlot,
     ) -> io::Result<Self> {
-        read_preface(&mut seen.chain(&mut socket)).await?;
+        let opening = read_opening(&mut seen.chain(&mut socket)).await?;
         let link = Arc::new(Link::new(peer));
-        Ok(Self { socket, preface_left: PREFACE.len(), link, slot })
+        Ok(Self { socket, opening, link, slot })
     }
 
     /// Admits a connection of a simulated network, where no limit applies.
     ///
     /// # Errors
-    /// The client does not begin with the HTTP/2 preface.
+    /// The client does not speak HTTP.
     pub async fn in_memory(stream: DuplexStream, peer: SocketAddr) -> io::Result<Self> {
         Self::new(Stream::Memory(stream), &[], peer, ConnectionSlot::unlimited()).await
+    }
+
+    /// Only valid before the first read.
+    pub(super) fn is_http2(&self) -> bool {
+        self.opening == PREFACE
     }
 
     pub(super) fn link(&self) -> &Arc<Link> {
@@ -64,13 +71,19 @@ impl ClientIo {
     }
 }
 
-async fn read_preface(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
-    let mut seen = [0; PREFACE.len()];
-    socket.read_exact(&mut seen).await?;
-    if seen != *PREFACE {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the client does not speak HTTP/2"));
+/// Reads until the bytes are the HTTP/2 preface, or differ from it.
+async fn read_opening(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+    let mut seen = Vec::with_capacity(PREFACE.len());
+    let mut socket = socket.take(PREFACE.len() as u64);
+    while seen != PREFACE && PREFACE.starts_with(&seen) {
+        if socket.read_buf(&mut seen).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
     }
-    Ok(())
+    if !seen.first().is_some_and(u8::is_ascii_uppercase) || seen == PORT_PROBE {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the client makes no HTTP call"));
+    }
+    Ok(seen)
 }
 
 impl AsyncRead for ClientIo {
@@ -83,11 +96,9 @@ impl AsyncRead for ClientIo {
         if this.slot.poll_abort(context) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        if this.preface_left > 0 {
-            let left = PREFACE.get(PREFACE.len() - this.preface_left..).unwrap_or_default();
-            let taken = left.len().min(into.remaining());
-            into.put_slice(left.get(..taken).unwrap_or_default());
-            this.preface_left -= taken;
+        if !this.opening.is_empty() {
+            let taken = this.opening.len().min(into.remaining());
+            into.put_slice(this.opening.drain(..taken).as_slice());
             return Poll::Ready(Ok(()));
         }
         let before = into.filled().len();

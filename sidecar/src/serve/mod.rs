@@ -1,9 +1,10 @@
 //! The client port, which serves both TLS and plaintext.
 //!
-//! The first byte decides, as the official clients expect. A connection reaches the gRPC server
-//! only after it has sent the HTTP/2 preface.
+//! The first byte decides, as the official clients expect. A connection reaches the server only
+//! after it has sent the HTTP/2 preface or begun an HTTP/1 request.
 
 mod accept;
+mod http1;
 mod http2;
 mod io;
 mod proxy;
@@ -12,7 +13,7 @@ mod tls;
 
 pub use self::{
     accept::{Limits, ServeMetrics, incoming},
-    http2::{Http2Server, ResponseFuture, after_others},
+    http2::{Handler, Http2Server, ResponseFuture, after_others},
     io::ClientIo,
     tls::Tls,
 };

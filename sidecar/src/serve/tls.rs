@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use waybill_net::tls::{Acceptor, CertificateError, CertificateSource, TlsDetector};
 
-/// The only protocol spoken inside TLS.
-const ALPN: &[u8] = b"h2";
+/// The protocols spoken inside TLS, the preferred one first.
+const ALPN: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// Accepts TLS connections, if there is a certificate. Cheap to clone.
 #[derive(Clone)]
@@ -24,7 +24,7 @@ impl Tls {
     /// # Errors
     /// There is no usable certificate.
     pub fn new(source: CertificateSource) -> Result<Self, CertificateError> {
-        Acceptor::new(source, &[ALPN]).map(|acceptor| Self(Some(acceptor)))
+        Acceptor::new(source, &ALPN).map(|acceptor| Self(Some(acceptor)))
     }
 
     pub(crate) fn into_detector(self, max_handshakes: usize) -> TlsDetector {

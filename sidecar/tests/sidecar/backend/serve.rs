@@ -158,11 +158,9 @@ async fn plaintext_and_tls_come_through_one_port_unchanged() {
 }
 
 #[tokio::test]
-async fn connections_without_http2_are_closed() {
+async fn connections_without_http_are_closed() {
     let mut port = port(self_signed(), |_| {}).await;
-    for bytes in
-        [&b"GET / HTTP/1.1\r\nHost: here\r\n\r\n"[..], &[0x16, 3, 1, 0xff, 0xff, 1, 2, 3], &[0; 64]]
-    {
+    for bytes in [&b"GET / HTTP/1.0\r\n\r\n"[..], &[0x16, 3, 1, 0xff, 0xff, 1, 2, 3], &[0; 64]] {
         let mut socket = TcpStream::connect(port.address).await.expect("connect");
         socket.write_all(bytes).await.expect("write");
         socket.shutdown().await.expect("shutdown");

@@ -6,7 +6,7 @@
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use flate2::read::ZlibDecoder;
+use flate2::read::{MultiGzDecoder, ZlibDecoder};
 use lz4_flex::frame::FrameDecoder;
 use ruzstd::decoding::StreamingDecoder;
 
@@ -54,6 +54,14 @@ pub fn decompressed(body: &[u8], max_bytes: usize) -> Result<Option<Bytes>, Deco
             bounded(ZlibDecoder::new(body), max_bytes).map(Some)
         }
         _ => Err(DecompressError::Format),
+    }
+}
+
+/// Like [`decompressed`], for callers that cannot read gzip either.
+pub(crate) fn restored(body: &[u8], max_bytes: usize) -> Result<Bytes, DecompressError> {
+    match decompressed(body, max_bytes)? {
+        Some(plain) => Ok(plain),
+        None => bounded(MultiGzDecoder::new(body), max_bytes),
     }
 }
 

@@ -1,0 +1,144 @@
+//! Reads and parses the body of a request, within bounds on time and memory.
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use hyper::body::{Body as _, Incoming};
+use hyper::header::CONTENT_ENCODING;
+use hyper::{HeaderMap, StatusCode};
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, timeout_at};
+use waybill_protocol::job::RESULT_BYTES_MAX;
+
+use super::errors::Failure;
+use crate::limits;
+use crate::messaging::{Messaging, Permit};
+
+/// The limits on calls bound bodies up to this size, so that sends cannot starve acks of memory.
+const SMALL_BYTES: usize = 16 * 1024;
+/// Room for Base64, or for text of which every letter is escaped.
+const ENCODING_FACTOR: usize = 4;
+/// Parsed, a value takes many times the bytes of its text.
+const CONTAINERS_MAX: usize = 4 * limits::ACK_ENTRIES;
+const VALUES_MAX: usize = 32 * limits::ACK_ENTRIES;
+
+/// Returns the body, with its share of the bytes in flight.
+pub(super) async fn read(
+    core: &Messaging,
+    headers: &HeaderMap,
+    mut body: Incoming,
+) -> Result<(Bytes, Option<Permit>), Failure> {
+    if headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
+        let text = "Content-Encoding is not supported; send the request uncompressed";
+        return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "BAD_REQUEST", text));
+    }
+    let inbound = usize::try_from(core.config.get().grpc_max_inbound_message_size).unwrap_or(0);
+    let max = core.body_max().max(RESULT_BYTES_MAX).saturating_mul(ENCODING_FACTOR).min(inbound);
+    let too_long =
+        || too_large(format!("a request has at most {max} bytes; send less in one call"));
+    if body.size_hint().lower() > max as u64 {
+        return Err(too_long());
+    }
+    let end = Instant::now() + limits::HTTP_BODY_TIMEOUT;
+    let mut all = Vec::new();
+    let mut memory: Option<Permit> = None;
+    let mut counted = 0;
+    while !body.is_end_stream() {
+        let deadline = end.min(Instant::now() + limits::HTTP_READ_TIMEOUT);
+        let Ok(frame) = timeout_at(deadline, body.frame()).await else {
+            let text = "the body of the request has not arrived in time";
+            return Err(Failure::new(StatusCode::REQUEST_TIMEOUT, "REQUEST_TIMEOUT", text));
+        };
+        let Some(frame) = frame else { break };
+        let frame = frame.map_err(|error| Failure::invalid(error.to_string()))?;
+        let Ok(chunk) = frame.into_data() else { continue };
+        if all.len() + chunk.len() > max {
+            return Err(too_long());
+        }
+        if all.is_empty() && chunk.len() <= SMALL_BYTES && body.is_end_stream() {
+            return Ok((chunk, None));
+        }
+        all.extend_from_slice(&chunk);
+        // An announced length reserves nothing, or a silent peer could take all.
+        if all.capacity() > counted {
+            let more = core.call_limits.send_bytes(all.capacity() - counted)?;
+            counted = all.capacity();
+            match &mut memory {
+                Some(memory) => memory.merge(more),
+                None => memory = Some(more),
+            }
+        }
+    }
+    Ok((all.into(), memory))
+}
+
+fn too_large(text: String) -> Failure {
+    Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "PAYLOAD_TOO_LARGE", text)
+}
+
+/// Parses a JSON object, whatever the content type. An empty body is an empty object.
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+    let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
+    let text: &[u8] = match body.trim_ascii() {
+        [] => b"{}",
+        [b'{', ..] => body,
+        _ => return Err(Failure::invalid("the body of the request must be a JSON object")),
+    };
+    if text.len() > SMALL_BYTES && has_too_many_values(text) {
+        let max = limits::ACK_ENTRIES;
+        return Err(too_large(format!(
+            "a request has at most {max} entries and {VALUES_MAX} values; send less in one call"
+        )));
+    }
+    serde_json::from_slice(text).map_err(|error| explain(&error))
+}
+
+fn has_too_many_values(text: &[u8]) -> bool {
+    let (mut containers, mut values, mut is_quoted) = (0, 0, false);
+    let mut bytes = text.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => is_quoted = !is_quoted,
+            b'{' | b'[' if !is_quoted => containers += 1,
+            b',' if !is_quoted => values += 1,
+            _ => {}
+        }
+    }
+    containers > CONTAINERS_MAX || values > VALUES_MAX
+}
+
+pub(super) fn explain(error: &serde_json::Error) -> Failure {
+    let text = error.to_string();
+    if let Some((name, expected)) =
+        text.strip_prefix("unknown field `").and_then(|rest| rest.rsplit_once("`, expected"))
+    {
+        let known: Vec<&str> = expected.split('`').skip(1).step_by(2).collect();
+        return Failure::unknown_field(name, &known);
+    }
+    if text.contains("expected a string") {
+        return Failure::invalid(format!("{text}; encode other JSON as a string first"));
+    }
+    Failure::invalid(text.replace("expected u64", "expected a whole number from 0"))
+}
+
+/// Returns the bytes of the field `name` or of its twin in Base64.
+pub(super) fn text_or_base64(
+    name: &str,
+    text: Option<String>,
+    base64: Option<String>,
+) -> Result<Option<Bytes>, Failure> {
+    match (text, base64) {
+        (text, None) => Ok(text.map(Bytes::from)),
+        (Some(_), Some(_)) => Err(Failure::both(name, &format!("{name}Base64"))),
+        (None, Some(base64)) => match BASE64_STANDARD.decode(base64) {
+            Ok(bytes) => Ok(Some(bytes.into())),
+            Err(error) => Err(Failure::invalid(format!("{name}Base64 is not Base64: {error}"))),
+        },
+    }
+}
+
+/// Converts a time or a duration. One that does not fit exceeds every limit anyway.
+pub(super) fn signed(ms: u64) -> i64 {
+    i64::try_from(ms).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,112 @@
+//! An admitted call, and the names that it carries.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use hyper::header::HeaderName;
+use hyper::http::request::Parts;
+use serde_json::{Map, Value};
+use waybill_protocol::names::{in_namespace, validate_namespace};
+
+use super::errors::Failure;
+use super::routes::{Target, ValueType, decode};
+use crate::access::CallerIdentity;
+use crate::link::Link;
+use crate::messaging::{Caller, Messaging, Problem, ResourceKind};
+
+const NAMESPACE: HeaderName = HeaderName::from_static("x-mq-namespace");
+/// With the longest access key, this still fits into a client id.
+const WORKER_BYTES_MAX: usize = 100;
+/// Precedes the worker's name in a receipt handle, so that an ack frees that worker's slot.
+pub(super) const WORKER_SEPARATOR: char = '~';
+
+pub(super) struct Call<'a> {
+    pub(super) core: &'a Arc<Messaging>,
+    pub(super) link: &'a Arc<Link>,
+    pub(super) identity: CallerIdentity,
+    pub(super) head: &'a Parts,
+    pub(super) target: Target<'a>,
+    pub(super) body: Bytes,
+}
+
+impl Call<'_> {
+    /// Returns the caller of a call that concerns no lease.
+    pub(super) fn caller(&self) -> Caller {
+        // No client can register the empty id, and so tie these calls to its group.
+        Caller {
+            client_id: String::new(),
+            identity: self.identity.clone(),
+            link: Arc::clone(self.link),
+        }
+    }
+
+    /// Returns the holder `WORKER@http@ACCESS_KEY`, whose slots no other user can fill.
+    pub(super) fn holder(&self, worker: Option<&str>) -> Result<Caller, Failure> {
+        let mut id = String::with_capacity(64);
+        if let Some(worker) = worker {
+            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte);
+            if !(1..=WORKER_BYTES_MAX).contains(&worker.len()) || !worker.bytes().all(is_allowed) {
+                return Err(Failure::invalid(format!(
+                    "worker must be 1 to {WORKER_BYTES_MAX} letters, digits or any of - _ . :"
+                )));
+            }
+            id.push_str(worker);
+        } else if let Some(peer) = self.link.peer {
+            let _infallible = write!(id, "{}", peer.ip());
+        }
+        id.push_str("@http");
+        if let Some(access_key) = self.identity.access_key() {
+            id.extend(["@", access_key]);
+        }
+        Ok(Caller::new(&id, self.identity.clone(), Arc::clone(self.link))?)
+    }
+
+    /// Returns the topic under its name on the brokers.
+    pub(super) fn topic(&self) -> Result<String, Failure> {
+        self.resolve(self.target.topic, ResourceKind::Topic)
+    }
+
+    /// Returns the group under its name on the brokers.
+    pub(super) fn group(&self) -> Result<String, Failure> {
+        self.resolve(self.target.group, ResourceKind::Group)
+    }
+
+    fn resolve(&self, segment: &str, kind: ResourceKind) -> Result<String, Failure> {
+        let name = decode(segment)?;
+        // A blank name stays blank, so that validation rejects it.
+        let Some(namespace) = self.head.headers.get(NAMESPACE).filter(|_| !name.is_empty()) else {
+            return Ok(name.into_owned());
+        };
+        let namespace = String::from_utf8_lossy(namespace.as_bytes());
+        validate_namespace(&namespace)
+            .map_err(|error| Problem::of_namespace(&namespace, kind, error))?;
+        Ok(in_namespace(&namespace, &name))
+    }
+
+    /// Returns the query as the fields of a JSON object.
+    pub(super) fn query(&self) -> Result<Map<String, Value>, Failure> {
+        let known = self.target.route.operation.parameters();
+        let query = self.head.uri.query().unwrap_or_default();
+        // The parser below would replace bad escapes in silence.
+        decode(query)?;
+        let mut fields = Map::new();
+        for (name, text) in form_urlencoded::parse(query.as_bytes()) {
+            let Some(&(name, kind)) = known.iter().find(|(known, _)| *known == name) else {
+                let names: Vec<&str> = known.iter().map(|(name, _)| *name).collect();
+                return Err(Failure::unknown_field(&name, &names));
+            };
+            let no_number = |_| Failure::invalid(format!("{name} must be a whole number from 0"));
+            match (fields.entry(name).or_insert(Value::Null), kind) {
+                (Value::Array(texts), _) => texts.push(text.into()),
+                (field @ Value::Null, ValueType::Text) => *field = text.into(),
+                (field @ Value::Null, ValueType::Texts) => *field = vec![text].into(),
+                (field @ Value::Null, ValueType::Number) => {
+                    *field = text.parse::<u64>().map_err(no_number)?.into();
+                }
+                _ => return Err(Failure::invalid(format!("the query has {name} twice"))),
+            }
+        }
+        Ok(fields)
+    }
+}

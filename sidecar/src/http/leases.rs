@@ -1,0 +1,161 @@
+//! Acks, nacks and extensions, of one delivery or of a list.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use serde::de::DeserializeOwned;
+use waybill_protocol::job::{DeliveryToken, JobOutcome, Progress, Report};
+
+use super::body::{parse, signed, text_or_base64};
+use super::call::{Call, WORKER_SEPARATOR};
+use super::errors::{Failure, Reply, json};
+use super::receive::handle_text;
+use super::routes::{Operation, decode};
+use super::wire::{Ack, Entries, Extend, LeaseAnswer, LeaseAnswers, Nack};
+use crate::limits;
+use crate::messaging::Problem;
+
+type LeaseResult = Result<LeaseAnswer, Failure>;
+
+/// A request about one delivery.
+pub(super) trait LeaseRequest: DeserializeOwned {
+    /// Returns its receipt handle and what it says.
+    fn split(self) -> Result<(Option<String>, Report), Failure>;
+}
+
+impl LeaseRequest for Ack {
+    fn split(self) -> Result<(Option<String>, Report), Failure> {
+        let result = text_or_base64("result", self.result, self.result_base64)?;
+        Ok((self.receipt_handle, Report { result, ..JobOutcome::Succeed.into() }))
+    }
+}
+
+impl LeaseRequest for Nack {
+    fn split(self) -> Result<(Option<String>, Report), Failure> {
+        let delay_ms = self.delay_ms.map(signed);
+        let outcome = match (self.retry.unwrap_or(true), self.count.unwrap_or(true)) {
+            (true, true) => JobOutcome::Retry { delay_ms },
+            (true, false) => JobOutcome::Snooze { delay_ms },
+            (false, true) if delay_ms.is_none() => JobOutcome::Fail,
+            (false, true) => return Err(Failure::both("retry: false", "delayMs")),
+            (false, false) => return Err(Failure::both("retry: false", "count: false")),
+        };
+        let result = text_or_base64("result", self.result, self.result_base64)?;
+        let Self { error, checkpoint, .. } = self;
+        Ok((self.receipt_handle, Report { error, checkpoint, result, ..outcome.into() }))
+    }
+}
+
+impl LeaseRequest for Extend {
+    fn split(self) -> Result<(Option<String>, Report), Failure> {
+        let Self { receipt_handle, invisible_ms, checkpoint, progress } = self;
+        let outcome = match invisible_ms {
+            Some(ms) => JobOutcome::Extend { invisible_ms: signed(ms) },
+            None if checkpoint.is_some() || progress.is_some() => JobOutcome::Continue,
+            None => return Err(Failure::invalid("give invisibleMs, checkpoint or progress")),
+        };
+        let progress = progress
+            .map(|it| Progress { fraction: it.fraction, text: it.text.unwrap_or_default() });
+        Ok((receipt_handle, Report { checkpoint, progress, ..outcome.into() }))
+    }
+}
+
+pub(super) async fn answer<T: LeaseRequest>(call: &Call<'_>) -> Reply {
+    let Some(handle) = call.target.handle else {
+        return list(call, read_list::<T>(&call.body)?).await;
+    };
+    let handle = decode(handle)?;
+    let (in_body, report) = parse::<T>(&call.body)?.split()?;
+    if in_body.is_some_and(|in_body| in_body != handle) {
+        return Err(Failure::invalid("receiptHandle differs from the handle in the path"));
+    }
+    let (token, worker) = read_handle(&handle)?;
+    let result = report_as(call, worker, vec![(token, report)]).await?.pop();
+    Ok(json(&result.ok_or(Problem::Defect)??))
+}
+
+fn read_list<T: LeaseRequest>(body: &[u8]) -> Result<Vec<(String, Report)>, Failure> {
+    let Entries::<T> { entries } = parse(body)?;
+    if entries.len() > limits::ACK_ENTRIES {
+        return Err(Problem::TooManyEntries.into());
+    }
+    let mut reports = Vec::with_capacity(entries.len());
+    for (index, entry) in entries.into_iter().enumerate() {
+        let failure = match entry.split() {
+            Ok((Some(handle), report)) => {
+                reports.push((handle, report));
+                continue;
+            }
+            Ok((None, _)) => Failure::invalid("receiptHandle is missing"),
+            Err(failure) => failure,
+        };
+        return Err(failure.in_entry("entries", index));
+    }
+    Ok(reports)
+}
+
+/// The entries of a list that one worker has received.
+#[derive(Default)]
+struct WorkerShare {
+    indexes: Vec<usize>,
+    reports: Vec<(DeliveryToken, Report)>,
+}
+
+async fn list(call: &Call<'_>, mut entries: Vec<(String, Report)>) -> Reply {
+    let mut results = Vec::with_capacity(entries.len());
+    let mut shares: BTreeMap<Option<&str>, WorkerShare> = BTreeMap::new();
+    for (index, (handle, report)) in entries.iter_mut().enumerate() {
+        match read_handle(handle) {
+            Ok((token, worker)) => {
+                let share = shares.entry(worker).or_default();
+                share.indexes.push(index);
+                share.reports.push((token, std::mem::take(report)));
+            }
+            Err(failure) => results.push((index, Err(failure))),
+        }
+    }
+    let mut calls = Vec::with_capacity(shares.len());
+    for (worker, WorkerShare { indexes, reports }) in shares {
+        calls.push(async move {
+            let answers = report_as(call, worker, reports).await;
+            let answers = answers.unwrap_or_else(|failure| vec![Err(failure); indexes.len()]);
+            indexes.into_iter().zip(answers)
+        });
+    }
+    results.extend(join_all(calls).await.into_iter().flatten());
+    results.sort_by_key(|(index, _)| *index);
+    let failed = |failure: Failure| LeaseAnswer {
+        error: Some(failure.into_detail()),
+        ..LeaseAnswer::default()
+    };
+    let results = results.into_iter().map(|(_, result)| result.unwrap_or_else(failed));
+    Ok(json(&LeaseAnswers { results: results.collect() }))
+}
+
+fn read_handle(text: &str) -> Result<(DeliveryToken, Option<&str>), Failure> {
+    let (token, worker) = match text.split_once(WORKER_SEPARATOR) {
+        Some((token, worker)) => (token, Some(worker)),
+        None => (text, None),
+    };
+    match token.parse::<DeliveryToken>() {
+        Ok(token) => Ok((token, worker)),
+        Err(error) => Err(Problem::HandleMalformed(error.to_string()).into()),
+    }
+}
+
+async fn report_as(
+    call: &Call<'_>,
+    worker: Option<&str>,
+    reports: Vec<(DeliveryToken, Report)>,
+) -> Result<Vec<LeaseResult>, Failure> {
+    let goes_on = call.target.route.operation == Operation::Extend;
+    let mut answers = Vec::with_capacity(reports.len());
+    for result in call.core.report(&call.holder(worker)?, reports).await? {
+        answers.push(result.map_err(Failure::from).map(|reported| LeaseAnswer {
+            invisible_until: reported.invisible_until_ms,
+            receipt_handle: goes_on.then(|| handle_text(&reported.token, worker)),
+            error: None,
+        }));
+    }
+    Ok(answers)
+}

@@ -1,0 +1,99 @@
+//! The JSON calls for jobs, on the port of gRPC clients.
+//!
+//! `routes` finds the operation, `guard` admits the caller and `body` reads the request. `send`,
+//! `receive`, `leases` and `jobs` translate it for [`crate::messaging`].
+//!
+//! A caller never joins the table of clients: its leases must outlast its connections.
+
+mod body;
+mod call;
+mod errors;
+mod guard;
+mod jobs;
+mod leases;
+mod message_ids;
+mod openapi;
+mod receive;
+mod routes;
+mod send;
+pub mod wire;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use hyper::{Request, Response, body::Incoming};
+use tonic::body::Body;
+use waybill_ops::access::Throttle;
+
+use self::call::Call;
+use self::errors::{Failure, Reply};
+use self::message_ids::MessageIds;
+use self::routes::{Operation, Target};
+use self::wire::{Ack, Extend, Nack};
+use crate::link::Link;
+use crate::messaging::Messaging;
+use crate::serve::{Handler, ResponseFuture};
+
+/// The `protocol_type` in metrics.
+const PROTOCOL: &str = "http";
+
+struct Adapter {
+    core: Arc<Messaging>,
+    sign_ins: Throttle,
+    ids: MessageIds,
+}
+
+/// Returns the handler of all HTTP calls.
+#[must_use]
+pub fn handler(core: Arc<Messaging>) -> Handler {
+    let adapter = Arc::new(Adapter { core, sign_ins: Throttle::default(), ids: MessageIds::new() });
+    Arc::new(move |request, link| -> ResponseFuture {
+        let (adapter, link) = (Arc::clone(&adapter), Arc::clone(link));
+        Box::pin(async move { Ok(adapter.respond(request, &link).await) })
+    })
+}
+
+impl Adapter {
+    async fn respond(&self, request: Request<Incoming>, link: &Arc<Link>) -> Response<Body> {
+        let began = Instant::now();
+        let mut name = "unknown";
+        let reply = self.dispatch(request, link, &mut name).await;
+        let code = reply.as_ref().map_or_else(Failure::code, |_| "OK");
+        self.core.metrics.call(PROTOCOL, name, code, began.elapsed());
+        reply.unwrap_or_else(Failure::into_response)
+    }
+
+    /// Sets `name` once the operation is known.
+    async fn dispatch(
+        &self,
+        request: Request<Incoming>,
+        link: &Arc<Link>,
+        name: &mut &'static str,
+    ) -> Reply {
+        let (core, (head, body)) = (&self.core, request.into_parts());
+        guard::admit(core, &head, link)?;
+        let target = Target::find(&head.method, &head.uri)?;
+        *name = target.route.name;
+        let operation = target.route.operation;
+        let identity = if operation == Operation::Document {
+            Default::default()
+        } else {
+            guard::authenticate(core, &self.sign_ins, &head.headers, link)?
+        };
+        let (body, _memory) = body::read(core, &head.headers, body).await?;
+        let call = &Call { core, link, identity, head: &head, target, body };
+        // Boxed, so that the future of a send does not have the size of the largest.
+        match operation {
+            Operation::Send => send::one(call, &self.ids).await,
+            Operation::SendBatch => Box::pin(send::list(call, &self.ids)).await,
+            Operation::SendRaw => send::raw(call, &self.ids).await,
+            Operation::Receive => Box::pin(receive::answer(call)).await,
+            Operation::Ack => Box::pin(leases::answer::<Ack>(call)).await,
+            Operation::Nack => Box::pin(leases::answer::<Nack>(call)).await,
+            Operation::Extend => Box::pin(leases::answer::<Extend>(call)).await,
+            Operation::Status => Box::pin(jobs::status(call)).await,
+            Operation::Cancel => Box::pin(jobs::cancel(call)).await,
+            Operation::Document => Ok(errors::json(&openapi::document())),
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Builds the OpenAPI document from the table of routes and the types of `wire`.
+
+use schemars::generate::SchemaSettings;
+use schemars::{JsonSchema, SchemaGenerator};
+use serde_json::{Map, Value, json};
+
+use super::routes::{Operation, ROUTES, Route, ValueType};
+use super::wire::{
+    Ack, Entries, ErrorAnswer, Extend, Job, LeaseAnswer, LeaseAnswers, Message, Messages, Nack,
+    Receive, ReceiveAnswer, SendAnswer, SendAnswers,
+};
+
+const FAILURES: [(&str, &str); 13] = [
+    ("400", "The request is invalid."),
+    ("401", "The credentials are missing or wrong."),
+    ("403", "The caller lacks a permission, or is a web page."),
+    ("404", "There is no such topic, group or job."),
+    ("408", "The request came too slowly."),
+    ("409", "The lease is lost, or the job has ended."),
+    ("413", "The request or a part of it is too large."),
+    ("415", "The request is compressed."),
+    ("429", "There are too many calls. Retry."),
+    ("500", "The server has failed."),
+    ("501", "The calls are turned off, or the broker lacks this one."),
+    ("503", "A broker is not available. Retry."),
+    ("504", "A broker has not answered in time. The call may have taken effect."),
+];
+
+pub(super) fn document() -> Value {
+    let mut settings = SchemaSettings::draft2020_12();
+    settings.definitions_path = "/components/schemas".into();
+    let mut schemas = settings.into_generator();
+    let mut paths = Map::new();
+    for route in ROUTES {
+        let method = route.operation.method().to_lowercase();
+        paths.insert(route.path.to_owned(), json!({ method: operation(route, &mut schemas) }));
+    }
+    json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Waybill",
+            "version": env!("CARGO_PKG_VERSION"),
+            "description": "A queue for long jobs. Times are Unix milliseconds.",
+        },
+        "security": [{}, { "basic": [] }],
+        "paths": paths,
+        "components": {
+            "schemas": schemas.take_definitions(true),
+            "securitySchemes": { "basic": { "type": "http", "scheme": "basic" } },
+        },
+    })
+}
+
+fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Value {
+    let (request, answer) = bodies(route, schemas);
+    let mut responses = json!({ "200": { "description": "Success.", "content": answer } });
+    for (status, description) in FAILURES {
+        let content = content::<ErrorAnswer>(schemas);
+        responses[status] = json!({ "description": description, "content": content });
+    }
+    let mut operation = json!({
+        "operationId": route.name,
+        "tags": ["jobs"],
+        "summary": route.summary,
+        "parameters": parameters(route),
+        "responses": responses,
+    });
+    if let Some(content) = request {
+        let may_be_empty = matches!(route.name, "receive" | "ack" | "nack");
+        operation["requestBody"] = json!({ "required": !may_be_empty, "content": content });
+    }
+    operation
+}
+
+/// Returns the content of the request and of the answer.
+fn bodies(route: &Route, schemas: &mut SchemaGenerator) -> (Option<Value>, Value) {
+    match route.operation {
+        Operation::Send => pair::<Message, SendAnswer>(schemas),
+        Operation::SendBatch => pair::<Messages, SendAnswers>(schemas),
+        Operation::SendRaw => {
+            let bytes = json!({ "schema": { "type": "string", "format": "binary" } });
+            (Some(json!({ "application/octet-stream": bytes })), content::<SendAnswer>(schemas))
+        }
+        Operation::Receive => pair::<Receive, ReceiveAnswer>(schemas),
+        Operation::Ack => lease_bodies::<Ack>(route, schemas),
+        Operation::Nack => lease_bodies::<Nack>(route, schemas),
+        Operation::Extend => lease_bodies::<Extend>(route, schemas),
+        Operation::Status | Operation::Cancel => (None, content::<Job>(schemas)),
+        Operation::Document => (None, content::<Map<String, Value>>(schemas)),
+    }
+}
+
+fn lease_bodies<T: JsonSchema>(
+    route: &Route,
+    schemas: &mut SchemaGenerator,
+) -> (Option<Value>, Value) {
+    if route.path.contains("{handle}") {
+        pair::<T, LeaseAnswer>(schemas)
+    } else {
+        pair::<Entries<T>, LeaseAnswers>(schemas)
+    }
+}
+
+fn pair<Q: JsonSchema, A: JsonSchema>(schemas: &mut SchemaGenerator) -> (Option<Value>, Value) {
+    (Some(content::<Q>(schemas)), content::<A>(schemas))
+}
+
+fn content<T: JsonSchema>(schemas: &mut SchemaGenerator) -> Value {
+    json!({ "application/json": { "schema": schemas.subschema_for::<T>() } })
+}
+
+fn parameters(route: &Route) -> Vec<Value> {
+    let text = json!({ "type": "string" });
+    let mut all = Vec::new();
+    for name in route.path.split('/').filter_map(|it| it.strip_prefix('{')?.strip_suffix('}')) {
+        all.push(json!({ "name": name, "in": "path", "required": true, "schema": text }));
+    }
+    for (name, kind) in route.operation.parameters() {
+        let schema = match kind {
+            ValueType::Text => text.clone(),
+            ValueType::Texts => json!({ "type": "array", "items": text }),
+            ValueType::Number => json!({ "type": "integer", "format": "int64", "minimum": 0 }),
+        };
+        all.push(json!({ "name": name, "in": "query", "schema": schema }));
+    }
+    if route.path.contains("{topic}") {
+        let name = json!({ "type": "string", "pattern": "^[a-zA-Z0-9_-]*$" });
+        all.push(json!({ "name": "x-mq-namespace", "in": "header", "schema": name }));
+    }
+    all
+}

@@ -1,0 +1,190 @@
+//! Receives. Until the connection has taken the whole answer, a hang-up releases its messages.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use futures::stream;
+use http_body_util::{Full, StreamBody};
+use hyper::body::Frame;
+use tonic::body::Body;
+use waybill_protocol::job::{self, DeliveryToken};
+use waybill_protocol::message::{properties, sys_flag};
+
+use super::body::{parse, signed};
+use super::call::{Call, WORKER_SEPARATOR};
+use super::errors::{Failure, Reply, json, json_response};
+use super::routes::decode;
+use super::wire::{self, ReceiveAnswer, ReceivedMessage};
+use crate::messaging::new_message::is_reserved;
+use crate::messaging::{
+    Delivery, FilterKind, LeaseSource, PoppedMessage, Problem, Profile, Receive, Subscription,
+    decompress, rules,
+};
+
+/// A longer answer is encoded part by part, as the caller reads it.
+const PART_BYTES: usize = 64 * 1024;
+/// Room for a small message.
+const MESSAGE_BYTES: usize = 512;
+const START: &[u8] = b"{\"messages\":[";
+const END: &[u8] = b"]}\n";
+
+pub(super) async fn answer(call: &Call<'_>) -> Reply {
+    let core = call.core;
+    let request: wire::Receive = parse(&call.body)?;
+    let (group, topic) = (call.group()?, call.topic()?);
+    let subscription = Subscription { group: &group, topic: &topic };
+    let caller = call.holder(request.worker.as_deref())?;
+    let permit = core.admit_receive(&caller, subscription).await?;
+    if request.max == Some(0) {
+        return Err(Failure::invalid("max must be 1 or more"));
+    }
+    let filter = match (&request.filter, &request.sql) {
+        (tags, None) => rules::filter(FilterKind::Tag, tags.as_deref().unwrap_or_default())?,
+        (None, Some(sql)) => rules::filter(FilterKind::Sql92, sql)?,
+        (Some(_), Some(_)) => return Err(Failure::both("filter", "sql")),
+    };
+    let invisible_ms = match request.invisible_ms {
+        Some(ms) => signed(ms),
+        None => core.group_lease_ms(subscription).await?,
+    };
+    let wait_ms = request.wait_ms.unwrap_or(u64::MAX);
+    let receive = Receive {
+        max_messages: request.max.unwrap_or(1).try_into().unwrap_or(i32::MAX),
+        wait_ms: signed(wait_ms),
+        filter,
+        attempt_id: request.attempt_id,
+        ..Receive::new(Profile::consumer(&group), LeaseSource::Client(invisible_ms))
+    };
+    let delivery = match core.receive(&caller, permit, receive).await {
+        Ok(delivery) => delivery,
+        Err(Problem::NoNewMessage | Problem::NoMatchingMessage) => {
+            return Ok(json(&ReceiveAnswer::default()));
+        }
+        Err(problem) if problem.is_pause() => {
+            core.delay_paused(Duration::from_millis(wait_ms)).await;
+            return Ok(json(&ReceiveAnswer { messages: Vec::new(), paused: Some(true) }));
+        }
+        Err(problem) => return Err(problem.into()),
+    };
+    let writer = AnswerWriter {
+        delivery: Some(delivery),
+        encoded: 0,
+        group,
+        topic,
+        shown_topic: decode(call.target.topic)?.into_owned(),
+        worker: request.worker,
+        invisible_until: core.clock.now_ms().saturating_add(invisible_ms),
+        body_max: core.body_max(),
+    };
+    Ok(json_response(writer.into_body()))
+}
+
+/// Yields the parts of a [`ReceiveAnswer`], and confirms the delivery with the last.
+struct AnswerWriter {
+    delivery: Option<Delivery>,
+    /// The number of messages in the parts so far.
+    encoded: usize,
+    group: String,
+    topic: String,
+    shown_topic: String,
+    worker: Option<String>,
+    invisible_until: i64,
+    body_max: usize,
+}
+
+impl Iterator for AnswerWriter {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        let rest = self.delivery.as_ref()?.unwritten().get(self.encoded..)?;
+        let mut part = Vec::with_capacity(rest.len() * MESSAGE_BYTES);
+        for popped in rest {
+            part.extend_from_slice(if self.encoded == 0 { START } else { b"," });
+            // A vector always has room.
+            let _written = serde_json::to_writer(&mut part, &self.convert(popped));
+            self.encoded += 1;
+            if part.len() > PART_BYTES {
+                return Some(part.into());
+            }
+        }
+        part.extend_from_slice(END);
+        // Taken only now: a hang-up after a taken message would count as its rejection.
+        let mut delivery = self.delivery.take()?;
+        while delivery.next_message().is_some() {}
+        delivery.confirm();
+        Some(part.into())
+    }
+}
+
+impl AnswerWriter {
+    fn into_body(mut self) -> Body {
+        let first = self.next().unwrap_or_default();
+        if self.delivery.is_none() {
+            return Body::new(Full::new(first));
+        }
+        let frames = std::iter::once(first).chain(self).map(Frame::data);
+        Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>))))
+    }
+
+    fn convert(&self, popped: &PoppedMessage) -> ReceivedMessage {
+        let stored = &popped.message;
+        let mut message = ReceivedMessage {
+            message_id: popped.message_id.clone(),
+            topic: self.shown_topic.clone(),
+            born_timestamp: stored.born_timestamp,
+            store_timestamp: stored.store_timestamp,
+            receipt_handle: self.receipt_handle(popped),
+            delivery_attempt: stored.reconsume_times.saturating_add(1),
+            invisible_until: self.invisible_until,
+            ..ReceivedMessage::default()
+        };
+        for (name, value) in properties::iter(&stored.properties) {
+            add_property(&mut message, name, value);
+        }
+        let mut body = stored.body.clone();
+        if stored.sys_flag & sys_flag::COMPRESSED != 0 {
+            match decompress::restored(&body, self.body_max) {
+                Ok(plain) => body = plain,
+                Err(error) => message.body_error = Some(error.to_string()),
+            }
+        }
+        match str::from_utf8(&body) {
+            Ok(text) => message.body = Some(text.to_owned()),
+            Err(_) => message.body_base64 = Some(BASE64_STANDARD.encode(&body)),
+        }
+        message
+    }
+
+    fn receipt_handle(&self, popped: &PoppedMessage) -> String {
+        let (group, topic) = (self.group.clone(), self.topic.clone());
+        let token = DeliveryToken { group, topic, handle: popped.handle.clone() };
+        handle_text(&token, self.worker.as_deref())
+    }
+}
+
+/// Returns a receipt handle as callers see it.
+pub(super) fn handle_text(token: &DeliveryToken, worker: Option<&str>) -> String {
+    match worker {
+        Some(worker) => format!("{token}{WORKER_SEPARATOR}{worker}"),
+        None => token.to_string(),
+    }
+}
+
+fn add_property(message: &mut ReceivedMessage, name: &str, value: &str) {
+    match name {
+        properties::TAGS => message.tag = Some(value.to_owned()),
+        properties::KEYS => {
+            message.keys = value.split(' ').filter(|key| !key.is_empty()).map(Into::into).collect();
+        }
+        properties::SHARDING_KEY => message.message_group = Some(value.to_owned()),
+        properties::LITE_TOPIC => message.lite_topic = Some(value.to_owned()),
+        properties::PRIORITY => message.priority = value.parse().ok(),
+        properties::TRACE_CONTEXT => message.traceparent = Some(value.to_owned()),
+        job::CHECKPOINT => message.checkpoint = Some(value.to_owned()),
+        job::DELIVERY => {}
+        _ if is_reserved(name) => {}
+        _ => _ = message.properties.insert(name.to_owned(), value.to_owned()),
+    }
+}

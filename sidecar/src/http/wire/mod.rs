@@ -1,0 +1,36 @@
+//! The bodies of the HTTP calls. Their comments are the descriptions in the OpenAPI document.
+//!
+//! Times are Unix milliseconds.
+
+mod jobs;
+mod leases;
+mod messages;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+pub use self::jobs::Job;
+pub use self::leases::{Ack, Entries, Extend, LeaseAnswer, LeaseAnswers, Nack, Progress};
+pub use self::messages::{
+    Message, Messages, Receive, ReceiveAnswer, ReceivedMessage, SendAnswer, SendAnswers,
+};
+
+/// The body of every answer whose status is not 200.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ErrorAnswer {
+    /// The failure.
+    pub error: ErrorDetail,
+}
+
+/// The failure of a call, or of one entry of a list.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ErrorDetail {
+    /// A stable name, such as TOPIC_NOT_FOUND.
+    pub code: String,
+    /// An explanation for people.
+    pub message: String,
+    /// Whether the same request may succeed later.
+    pub retryable: bool,
+}

@@ -1,0 +1,119 @@
+//! Stores a list of messages that succeed or fail on their own, in as few requests as they allow.
+
+use std::collections::HashMap;
+use std::slice;
+
+use futures::{StreamExt as _, stream};
+
+use super::new_message::{NewMessage, validate};
+use super::{Caller, Messaging, Problem, SentMessage, permissions, rules};
+use crate::limits;
+
+/// The lanes of one call that are sent at once. A broker commits them together.
+const LANES_IN_FLIGHT: usize = 256;
+/// Room for what the stored form adds to a message.
+const OVERHEAD_BYTES: usize = 256;
+
+type SendResult = Result<SentMessage, Problem>;
+
+/// Messages that can share a request, each with its index in the call.
+type Lane = Vec<(usize, NewMessage)>;
+
+#[derive(PartialEq, Eq, Hash)]
+struct LaneKey {
+    message_group: String,
+    lite_topic: String,
+    priority: Option<i32>,
+}
+
+impl Messaging {
+    /// Stores messages of `topic`, and returns one result for each, in order.
+    ///
+    /// After a failure, the later messages of the same message group or lite topic are not sent.
+    ///
+    /// # Errors
+    /// The topic is invalid or not permitted, or there are too many messages.
+    pub async fn send_each(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        messages: Vec<NewMessage>,
+    ) -> Result<Vec<SendResult>, Problem> {
+        self.access.authorize(&caller.identity, [permissions::sending(rules::topic(topic)?)])?;
+        if messages.len() > limits::ACK_ENTRIES {
+            return Err(Problem::TooManyEntries);
+        }
+        // Reports a missing topic once.
+        self.check_types(topic, []).await?;
+        let mut sends = Vec::new();
+        for lane in lanes(messages) {
+            sends.push(self.send_lane(caller, lane));
+        }
+        let mut results = stream::iter(sends).buffer_unordered(LANES_IN_FLIGHT).concat().await;
+        results.sort_by_key(|(index, _)| *index);
+        Ok(results.into_iter().map(|(_, result)| result).collect())
+    }
+
+    async fn send_lane(&self, caller: &Caller, lane: Lane) -> Vec<(usize, SendResult)> {
+        let is_ordered = lane.first().is_some_and(|(_, message)| message.order_key().is_some());
+        let (config, now_ms) = (self.config.get(), self.clock.now_ms());
+        let bytes_max = self.body_max().min(limits::BATCH_BODY_BYTES);
+        let mut results = Vec::with_capacity(lane.len());
+        let mut rest = lane.into_iter().peekable();
+        let mut is_broken = false;
+        while rest.peek().is_some() && !is_broken {
+            let (mut indexes, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+            while !is_broken
+                && let Some((index, message)) =
+                    rest.next_if(|(_, next)| bytes == 0 || bytes + size(next) <= bytes_max)
+            {
+                if let Err(problem) = validate(slice::from_ref(&message), &config, now_ms) {
+                    results.push((index, Err(problem)));
+                    is_broken = is_ordered;
+                    continue;
+                }
+                bytes += size(&message);
+                indexes.push(index);
+                batch.push(message);
+            }
+            if batch.is_empty() {
+                break;
+            }
+            let sent = Box::pin(self.send_batch(caller, batch, true)).await;
+            let sent = sent.unwrap_or_else(|problem| vec![Err(problem); indexes.len()]);
+            is_broken |= is_ordered && sent.iter().any(Result::is_err);
+            results.extend(indexes.into_iter().zip(sent));
+        }
+        results.extend(rest.map(|(index, _)| (index, Err(Problem::EarlierFailed))));
+        results
+    }
+}
+
+fn lanes(messages: Vec<NewMessage>) -> Vec<Lane> {
+    let mut lanes: Vec<Lane> = Vec::new();
+    let mut numbers = HashMap::new();
+    for (index, message) in messages.into_iter().enumerate() {
+        let mut number = lanes.len();
+        // The others each need a recall handle or a transaction id.
+        if message.due_ms.is_none() && !message.is_half {
+            let key = LaneKey {
+                message_group: message.message_group.clone(),
+                lite_topic: message.lite_topic.clone(),
+                priority: message.priority,
+            };
+            number = *numbers.entry(key).or_insert(number);
+        }
+        match lanes.get_mut(number) {
+            Some(lane) => lane.push((index, message)),
+            None => lanes.push(vec![(index, message)]),
+        }
+    }
+    lanes
+}
+
+fn size(message: &NewMessage) -> usize {
+    let properties = message.user_properties.iter().map(|(key, value)| key.len() + value.len());
+    let texts = [&message.tag, &message.message_id, &message.trace_context];
+    let texts = message.keys.iter().chain(texts).map(String::len);
+    OVERHEAD_BYTES + message.body.len() + properties.chain(texts).sum::<usize>()
+}

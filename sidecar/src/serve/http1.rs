@@ -1,0 +1,160 @@
+//! Serves one HTTP/1 connection, in one task.
+//!
+//! A slow tick finds stalled peers, so a call sets no timer.
+
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::{io, time::Duration};
+
+use futures::FutureExt as _;
+use hyper::{server::conn::http1::Builder, service::service_fn};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::{http2::Handler, io::ClientIo};
+use crate::limits;
+
+const TICK: Duration = Duration::from_secs(5);
+/// The time for a refused peer to finish its request. An earlier close would lose it the answer.
+const LINGER: Duration = Duration::from_secs(2);
+
+/// What a connection waits for.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Phase {
+    #[default]
+    NextRequest,
+    RestOfHead,
+    /// It bounds its own waits.
+    Handler,
+    PeerToRead,
+}
+
+#[derive(Default)]
+struct Watchdog {
+    phase: Phase,
+    waited: Duration,
+}
+
+impl Watchdog {
+    fn enter(&mut self, phase: Phase) {
+        *self = Self { phase, waited: Duration::ZERO };
+    }
+
+    /// Returns whether the peer has used up its time.
+    fn tick(&mut self) -> bool {
+        self.waited += TICK;
+        match self.phase {
+            Phase::NextRequest => self.waited >= limits::HTTP1_IDLE_TIMEOUT,
+            Phase::RestOfHead => self.waited >= limits::HTTP_READ_TIMEOUT,
+            Phase::Handler => false,
+            Phase::PeerToRead => self.waited >= limits::HTTP_BODY_TIMEOUT,
+        }
+    }
+}
+
+/// Serves until the peer leaves or stalls, or until `closing` and the end of the open call.
+pub(super) async fn serve(socket: ClientIo, handler: Handler, closing: CancellationToken) {
+    let link = Arc::clone(socket.link());
+    let watchdog = &Mutex::new(Watchdog::default());
+    let service = service_fn(move |request| {
+        watchdog.lock().enter(Phase::Handler);
+        handler(request, &link).map(move |response| {
+            watchdog.lock().enter(Phase::PeerToRead);
+            response
+        })
+    });
+    let mut connection = Builder::new()
+        .auto_date_header(false)
+        .header_read_timeout(None)
+        .max_buf_size(limits::HTTP1_BUFFER_BYTES)
+        .writev(true)
+        .serve_connection(TokioIo::new(WatchedIo { socket, watchdog }), service);
+    let mut stalled = pin!(async {
+        loop {
+            sleep(TICK).await;
+            if watchdog.lock().tick() {
+                return;
+            }
+        }
+    });
+    let ended = tokio::select! {
+        biased;
+        ended = &mut connection => ended,
+        () = &mut stalled => return,
+        () = closing.cancelled() => {
+            Pin::new(&mut connection).graceful_shutdown();
+            futures::future::select(&mut connection, stalled).await;
+            return;
+        }
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%error, "a client connection failed");
+    }
+    let mut socket = connection.into_parts().io.into_inner().socket;
+    let _ended = timeout(LINGER, tokio::io::copy(&mut socket, &mut tokio::io::sink())).await;
+}
+
+/// Reports the progress of a connection to its watchdog.
+struct WatchedIo<'a> {
+    socket: ClientIo,
+    watchdog: &'a Mutex<Watchdog>,
+}
+
+impl AsyncRead for WatchedIo<'_> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = ready!(Pin::new(&mut self.socket).poll_read(context, into));
+        let mut watchdog = self.watchdog.lock();
+        if watchdog.phase == Phase::NextRequest {
+            watchdog.enter(Phase::RestOfHead);
+        }
+        Poll::Ready(read)
+    }
+}
+
+impl AsyncWrite for WatchedIo<'_> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[io::IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.socket).poll_write_vectored(context, bytes);
+        let mut watchdog = self.watchdog.lock();
+        // A write during the handler is `100 Continue`.
+        if watchdog.phase != Phase::Handler {
+            if written.is_ready() {
+                watchdog.enter(Phase::NextRequest);
+            } else {
+                watchdog.phase = Phase::PeerToRead;
+            }
+        }
+        written
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(context)
+    }
+}
