@@ -196,7 +196,12 @@ impl BrokerSearch {
         // receive, so even a watched one is asked. But one that hangs must not keep the slots.
         let must_ask = |broker: &&String| {
             let may_hang = || poll.is_contended() && self.receiver.has_failed(broker);
-            is_first_round && (poll.takes_turns || (request.attempt_id.is_some() && !may_hang()))
+            // An announcement that is under way would come too late for a receive without a wait.
+            let cannot_wait = || request.poll_ms == 0 && !self.receiver.has_failed(broker);
+            is_first_round
+                && (poll.takes_turns
+                    || (request.attempt_id.is_some() && !may_hang())
+                    || cannot_wait())
         };
         let in_order = brokers.get(self.first.wrapping_add(self.attempts) % brokers.len().max(1));
         let next = in_order.filter(must_ask).or_else(|| self.receiver.next(brokers, self.first));
