@@ -94,6 +94,12 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
 }
 
 fn has_too_many_values(text: &[u8]) -> bool {
+    // This count is vectorised, and settles nearly every request.
+    let is_mark = |byte: &u8| u8::from(matches!(byte, b',' | b'[' | b'{'));
+    let marks = text.chunks(128).map(|part| usize::from(part.iter().map(is_mark).sum::<u8>()));
+    if marks.sum::<usize>() <= CONTAINERS_MAX {
+        return false;
+    }
     let (mut containers, mut values, mut is_quoted) = (0, 0, false);
     let mut bytes = text.iter();
     while let Some(byte) = bytes.next() {

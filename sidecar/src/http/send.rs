@@ -15,6 +15,11 @@ const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACEPARENT_BYTES_MAX: usize = 128;
 
 pub(super) async fn one(call: &Call<'_>, ids: &MessageIds) -> Reply {
+    // Lists have a path of their own only so that generated clients get one type for each call.
+    let fields = call.body.trim_ascii_start().get(1..).unwrap_or_default();
+    if fields.trim_ascii_start().starts_with(b"\"messages\"") {
+        return Box::pin(list(call, ids)).await;
+    }
     store(call, vec![convert(call, ids, call.topic()?, parse(&call.body)?)?]).await
 }
 
