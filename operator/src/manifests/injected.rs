@@ -43,6 +43,8 @@ pub fn proxy_of(labels: &BTreeMap<String, String>) -> Option<&str> {
 pub struct Sidecar {
     /// The init container, which keeps running.
     pub container: Value,
+    /// The container that posts jobs to the application, if the pod asks for one.
+    pub worker: Option<Value>,
     /// The volume with its configuration.
     pub volume: Value,
     /// The value of [`ENDPOINTS`].
@@ -124,6 +126,7 @@ pub fn sidecar(
         json!({ "name": SIDECAR, "projected": { "sources": sources, "defaultMode": 0o444 } });
     Ok(Sidecar {
         container,
+        worker: None,
         volume,
         endpoints: format!("127.0.0.1:{}", ports.clients),
         pull_secrets: pods::pull_secrets(&proxy.spec.pod, images),

@@ -15,6 +15,7 @@ mod proxy;
 mod proxy_configuration;
 mod storage_state;
 pub mod users;
+pub(crate) mod worker;
 
 use std::collections::BTreeMap;
 

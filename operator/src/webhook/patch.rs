@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::manifests::injectable::{OMITTED, has};
+use crate::manifests::worker::WORKER;
 use crate::manifests::{ENDPOINTS, SIDECAR, Sidecar};
 
 const PULL_SECRETS: &str = "/spec/imagePullSecrets";
@@ -42,6 +43,10 @@ pub fn patch(
             "0",
             &sidecar.container,
         );
+    }
+    if let Some(worker) = sidecar.worker.as_ref().filter(|_| !has(&spec["containers"], WORKER)) {
+        // Last, so that the application stays the default container of kubectl.
+        add_to(&mut changes, "/spec/containers", &spec["containers"], "-", worker);
     }
     if !has(&spec["volumes"], SIDECAR) {
         add_to(&mut changes, "/spec/volumes", &spec["volumes"], "-", &sidecar.volume);

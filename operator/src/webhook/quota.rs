@@ -5,12 +5,13 @@ use kube::ResourceExt;
 use serde_json::Value;
 
 use super::resources::amount;
+use crate::manifests::Sidecar;
 use crate::quantity;
 
-/// Fails if the API server would admit `pod` alone, but not with the `sidecar` container.
+/// Fails if the API server would admit `pod` alone, but not with the containers of `sidecar`.
 pub(super) fn check(
     pod: &Value,
-    sidecar: &Value,
+    sidecar: &Sidecar,
     quotas: &[ResourceQuota],
     ranges: &[LimitRange],
 ) -> Result<(), String> {
@@ -25,7 +26,9 @@ pub(super) fn check(
             let (Some(hard), Some(used)) = (quantity::parse(&hard.0), used) else { continue };
             let (which, name) = key.split_once('.').unwrap_or(("requests", key));
             let left = hard.saturating_sub(used).saturating_sub(pod_usage(pod, which, name));
-            if (0..sidecar_usage(sidecar, ranges, which, name)).contains(&left) {
+            let added = sidecar.worker.iter().chain([&sidecar.container]);
+            let needed = added.map(|container| sidecar_usage(container, ranges, which, name));
+            if (0..needed.fold(0, i128::saturating_add)).contains(&left) {
                 let quota = quota.name_any();
                 return Err(format!("the quota {quota} has no room for it: raise {key}"));
             }

@@ -19,6 +19,7 @@ use crate::api::Proxy;
 use crate::manifests::injectable::{
     NEED, check_pod, choose_ports, has, is_mirror, is_optional, stops_deliveries,
 };
+use crate::manifests::worker::worker;
 use crate::manifests::{self, INJECT, INJECT_NAMESPACE, Ports, SIDECAR, Sidecar};
 use crate::metrics::Admission;
 use crate::reconcile::{Context, provide};
@@ -105,10 +106,11 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
     if stops_deliveries(pod)? {
         sidecar.stop_deliveries_on_deletion();
     }
+    sidecar.worker = worker(pod, &proxy, &sidecar, ports, &context.images)?;
     // Any other pod gets its sidecar, and the quota rejects both.
     if is_optional(pod) && !has(&pod["spec"]["initContainers"], SIDECAR) {
         let quotas = list_or_empty(Api::namespaced(context.client.clone(), namespace)).await;
-        quota::check(pod, &sidecar.container, &quotas, &ranges)?;
+        quota::check(pod, &sidecar, &quotas, &ranges)?;
     }
     let changes = patch(pod, &sidecar, |container| imports.supply(container));
     // The sidecar could not start without its configuration, and the pod would wait.

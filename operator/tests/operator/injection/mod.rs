@@ -2,6 +2,7 @@
 
 mod hostile;
 mod obstacles;
+mod worker;
 
 use serde_json::{Value, json};
 use waybill_operator::Scope;

@@ -1,0 +1,174 @@
+//! The injected `waybill work --url`, which makes a web application a worker; pure.
+
+use serde_json::{Value, json};
+use waybill_protocol::names::{validate_group, validate_topic};
+
+use super::injectable::has;
+use super::{ENDPOINTS, Images, Ports, SIDECAR, Sidecar};
+use crate::api::Proxy;
+use crate::names::is_object_name;
+
+/// The name of the worker in a pod.
+pub(crate) const WORKER: &str = "waybill-worker";
+/// Precedes each of [`SETTINGS`] in a pod's annotations.
+const PREFIX: &str = "waybill.dev/worker-";
+const SETTINGS: [&str; 9] =
+    ["topic", "group", "port", "path", "result", "envelope", "fail-on", "content-type", "secret"];
+const CONCURRENCY: &str = "waybill.dev/concurrency";
+/// Kubernetes' default `terminationGracePeriodSeconds`.
+const GRACE_SECONDS: u64 = 30;
+/// The end of the grace period, in which the worker releases the jobs that have not finished.
+const RELEASE_SECONDS: u64 = 10;
+
+/// A pod's annotations.
+#[derive(Clone, Copy)]
+struct Settings<'a>(&'a Value);
+
+impl<'a> Settings<'a> {
+    /// Returns a valid setting. `advice` completes an error's "use …".
+    fn optional(
+        self,
+        name: &str,
+        is_valid: impl Fn(&str) -> bool,
+        advice: &str,
+    ) -> Result<Option<&'a str>, String> {
+        match self.0[format!("{PREFIX}{name}")].as_str() {
+            Some(text) if !is_valid(text) => {
+                Err(format!("{PREFIX}{name} is {text:.40}: use {advice}"))
+            }
+            found => Ok(found),
+        }
+    }
+
+    fn required(
+        self,
+        name: &str,
+        is_valid: impl Fn(&str) -> bool,
+        advice: &str,
+    ) -> Result<&'a str, String> {
+        let found = self.optional(name, is_valid, advice)?;
+        found.ok_or_else(|| format!("{PREFIX}{name} is missing: use {advice}"))
+    }
+}
+
+/// Builds the worker that the annotations of `pod` ask for, if they do.
+///
+/// It is an ordinary container, so it drains together with the application, and before the sidecar.
+pub(crate) fn worker(
+    pod: &Value,
+    proxy: &Proxy,
+    sidecar: &Sidecar,
+    ports: Ports,
+    images: &Images,
+) -> Result<Option<Value>, String> {
+    let settings = Settings(&pod["metadata"]["annotations"]);
+    let annotations = settings.0.as_object().into_iter().flatten();
+    let given: Vec<&str> = annotations.filter_map(|(name, _)| name.strip_prefix(PREFIX)).collect();
+    if given.is_empty() {
+        return Ok(None);
+    }
+    if let Some(unknown) = given.iter().find(|name| !SETTINGS.contains(name)) {
+        return Err(format!("{PREFIX}{unknown:.40} is unknown: use {}", SETTINGS.join(", ")));
+    }
+    let (containers, init) = (&pod["spec"]["containers"], &pod["spec"]["initContainers"]);
+    if has(init, WORKER) || (has(containers, WORKER) && !has(init, SIDECAR)) {
+        return Err(format!("one of its containers is called {WORKER}"));
+    }
+    if images.console.is_empty() {
+        return Err("its worker needs the operator's --console-image".to_owned());
+    }
+    let mut args = arguments(settings, ports)?;
+    let grace = pod["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap_or(GRACE_SECONDS);
+    args.push(format!("--drain-timeout={}s", (grace - RELEASE_SECONDS.min(grace / 2)).max(1)));
+    args.push(format!("--endpoint={}", sidecar.endpoints));
+    let mut container = json!({
+        "name": WORKER,
+        "image": images.console,
+        "imagePullPolicy": images.pull_policy.as_str(),
+        "args": args,
+        "env": environment(settings, proxy, sidecar)?,
+    });
+    for shared in ["resources", "securityContext", "terminationMessagePolicy"] {
+        if let Some(value) = sidecar.container.get(shared) {
+            container[shared] = value.clone();
+        }
+    }
+    Ok(Some(container))
+}
+
+fn arguments(settings: Settings<'_>, ports: Ports) -> Result<Vec<String>, String> {
+    let are_topics = |text: &str| text.split(',').all(|topic| validate_topic(topic).is_ok());
+    let topics = settings.required("topic", are_topics, "topics, separated by commas")?;
+    let group = settings.required("group", |it| validate_group(it).is_ok(), "a consumer group")?;
+    let is_port = |text: &str| {
+        number(text).is_some_and(|port| ![0, ports.clients, ports.admin].contains(&port.into()))
+    };
+    let port = settings.required("port", is_port, "the number of the application's port")?;
+    // Without the slash, a path could name another host.
+    let is_path =
+        |text: &str| text.starts_with('/') && text.bytes().all(|it| it.is_ascii_graphic());
+    let path = settings.required("path", is_path, "a path such as /jobs")?;
+    let mut args = vec![
+        "work".to_owned(),
+        "--log-format=json".to_owned(),
+        format!("--topic={topics}"),
+        format!("--group={group}"),
+        format!("--url=http://127.0.0.1:{port}{path}"),
+    ];
+    if let Some(text) = settings.0[CONCURRENCY].as_str() {
+        if !matches!(number(text), Some(1..=1024)) {
+            return Err(format!("{CONCURRENCY} is {text:.20}: a worker takes 1 to 1024"));
+        }
+        args.push(format!("--concurrency={text}"));
+    }
+    for flag in ["result", "envelope"] {
+        let is_bool = |text: &str| matches!(text, "true" | "false");
+        if settings.optional(flag, is_bool, "true or false")? == Some("true") {
+            args.push(format!("--{flag}"));
+        }
+    }
+    let are_statuses = |text: &str| text.split(',').all(|it| matches!(number(it), Some(300..=599)));
+    if let Some(statuses) =
+        settings.optional("fail-on", are_statuses, "statuses such as 400,422")?
+    {
+        args.push(format!("--fail-on={statuses}"));
+    }
+    let has_envelope = args.iter().any(|arg| arg == "--envelope");
+    let is_type =
+        |text: &str| !has_envelope && text.contains('/') && !text.contains(char::is_control);
+    if let Some(kind) =
+        settings.optional("content-type", is_type, "a media type, and no envelope")?
+    {
+        args.push(format!("--content-type={kind}"));
+    }
+    // Kubernetes would expand $(NAME).
+    Ok(args.iter().map(|arg| arg.replace('$', "$$")).collect())
+}
+
+fn number(text: &str) -> Option<u16> {
+    text.parse().ok().filter(|_| !text.starts_with('+'))
+}
+
+fn environment(
+    settings: Settings<'_>,
+    proxy: &Proxy,
+    sidecar: &Sidecar,
+) -> Result<Vec<Value>, String> {
+    // A second review of the pod would otherwise add this.
+    let mut variables = vec![json!({ "name": ENDPOINTS, "value": sidecar.endpoints })];
+    let advice = "the name of a Secret with a user's accessKey and secretKey";
+    let secret = if proxy.requires_authentication() {
+        Some(settings.required("secret", is_object_name, advice)?)
+    } else {
+        settings.optional("secret", is_object_name, advice)?
+    };
+    if let Some(secret) = secret {
+        for (name, key) in
+            [("WAYBILL_ACCESS_KEY", "accessKey"), ("WAYBILL_SECRET_KEY", "secretKey")]
+        {
+            let source = json!({ "secretKeyRef": { "name": secret, "key": key } });
+            variables.push(json!({ "name": name, "valueFrom": source }));
+        }
+    }
+    Ok(variables)
+}
