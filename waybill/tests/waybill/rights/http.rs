@@ -1,0 +1,110 @@
+//! One row per HTTP call in the OpenAPI document, with the users that it rejects.
+
+use std::io::{Read, Write};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use serde_json::{Value, json};
+
+use super::rig::{Guarded, USERS};
+
+const RECEIVE: &str = "POST /v1/topics/t/groups/g/receive";
+
+/// Makes a call such as `GET /path`, with `name:secret`.
+fn call(rig: &Guarded, credentials: &str, line: &str, body: &Value) -> Value {
+    let (basic, body) = (BASE64_STANDARD.encode(credentials), body.to_string());
+    let headers = format!("Authorization: Basic {basic}\r\nContent-Length: {}", body.len());
+    let mut socket = std::net::TcpStream::connect(&rig.waybill.endpoint).unwrap();
+    socket.write_all(format!("{line} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes()).unwrap();
+    let mut answer = String::new();
+    socket.read_to_string(&mut answer).unwrap();
+    serde_json::from_str(answer.split_once("\r\n\r\n").expect("a head").1).expect("JSON")
+}
+
+/// Sends a job with a key, and leases it.
+fn running_job(rig: &Guarded, key: &str) -> Value {
+    call(rig, "root:s", "POST /v1/topics/t/messages", &json!({ "body": "x", "keys": [key] }));
+    loop {
+        let job = call(rig, "root:s", RECEIVE, &json!({}))["messages"][0].take();
+        assert!(job.is_object());
+        if job["keys"][0] == key {
+            return job;
+        }
+    }
+}
+
+/// Returns a valid body of a call, and the users who may not make it.
+fn row(name: &str, handle: &str) -> (Value, &'static str) {
+    let (senders, consumers) = ("no-topic no-pub", "no-topic no-sub no-group");
+    let extension = json!({ "receiptHandle": handle, "invisibleMs": 600_000 });
+    match name {
+        "openapi" => (json!({}), ""),
+        "send" | "sendRaw" => (json!({ "body": "x" }), senders),
+        "sendBatch" => (json!({ "messages": [{ "body": "x" }] }), senders),
+        "receive" => (json!({ "waitMs": 0 }), consumers),
+        "ack" | "nack" | "cancel" | "cancelByKey" => (json!({}), consumers),
+        "ackBatch" | "nackBatch" => {
+            (json!({ "entries": [{ "receiptHandle": handle }] }), consumers)
+        }
+        "extend" => (extension, consumers),
+        "extendBatch" => (json!({ "entries": [extension] }), consumers),
+        "status" | "statusByKey" => (json!({}), "no-topic"),
+        _ => panic!("the call {name} has no row"),
+    }
+}
+
+#[tokio::test]
+async fn every_call_rejects_exactly_the_users_who_lack_its_right() {
+    let rig = Guarded::start().await;
+    let document = call(&rig, "", "GET /v1/openapi.json", &json!({}));
+    for (path, methods) in document["paths"].as_object().unwrap() {
+        let (method, operation) = methods.as_object().unwrap().iter().next().unwrap();
+        let name = operation["operationId"].as_str().unwrap();
+        // The name of the call stands for an unknown user.
+        for user in USERS.map(|(user, _)| user).into_iter().chain([name]) {
+            let key = format!("{name}-{user}");
+            let job = running_job(&rig, &key);
+            let [id, handle] = ["messageId", "receiptHandle"].map(|it| job[it].as_str().unwrap());
+            let mut line = format!("{} {path}", method.to_uppercase());
+            for (part, value) in
+                [("topic", "t"), ("group", "g"), ("id", id), ("key", &key), ("handle", handle)]
+            {
+                line = line.replace(&format!("{{{part}}}"), value);
+            }
+            let (body, rejected) = row(name, handle);
+            let answer = call(&rig, &format!("{user}:s"), &line, &body);
+            let expected = if user == name && name != "openapi" {
+                Some("UNAUTHORIZED")
+            } else {
+                rejected.split(' ').any(|it| it == user).then_some("FORBIDDEN")
+            };
+            let entry = answer.pointer("/results/0").unwrap_or(&answer);
+            assert_eq!(entry["error"]["code"].as_str(), expected, "{key}: {answer}");
+            if name.starts_with("status") && expected.is_none() {
+                assert_eq!(answer["worker"].is_null(), user == "no-group", "{key}: {answer}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn guesses_of_a_secret_key_are_slowed_down() {
+    let rig = Guarded::start().await;
+    let code = |credentials| {
+        call(&rig, credentials, RECEIVE, &json!({ "waitMs": 0 }))["error"]["code"].take()
+    };
+    assert_eq!(code("root/other:s"), "UNAUTHORIZED");
+    assert!((0..20).any(|_| code("root:wrong") == "TOO_MANY_REQUESTS"));
+    assert_eq!(code("no-admin:s"), Value::Null);
+}
+
+#[tokio::test]
+async fn messages_pass_between_http_and_remoting() {
+    let rig = Guarded::start().await;
+    rig.send(&rig.ports[1], "root", "").await;
+    assert_eq!(call(&rig, "root:s", RECEIVE, &json!({}))["messages"][0]["body"], "body");
+    // Sends rotate over the queues, and the pull reads the first.
+    for _ in 0..32 {
+        call(&rig, "root:s", "POST /v1/topics/own/messages", &json!({ "bodyBase64": "/wA=" }));
+    }
+    assert_eq!(rig.pull("g", "own").await[0].body, [0xff, 0][..]);
+}
