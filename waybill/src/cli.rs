@@ -45,9 +45,12 @@ enum Command {
     /// Send, receive, look at and find messages, and redrive dead letters
     #[command(subcommand, arg_required_else_help = true)]
     Message(commands::message::Command),
-    /// Run a program for each message of a topic
+    /// Run a program, or call a web server, for each message of a topic
     #[command(arg_required_else_help = true)]
     Work(work::Args),
+    /// Inside a job: store a checkpoint, report progress, put the job off or fail it for good
+    #[command(subcommand, arg_required_else_help = true)]
+    Job(commands::job::Command),
     /// List, release and extend the leases on delivered messages
     #[command(subcommand, arg_required_else_help = true)]
     Lease(commands::lease::Command),
@@ -124,6 +127,7 @@ impl Cli {
             Command::Import(args) => commands::import::run(args, self.output).await,
             Command::Message(command) => command.run(self.output).await,
             Command::Work(args) => args.run(self.output).await,
+            Command::Job(command) => command.run(self.output).await,
             Command::Lease(command) => command.run(self.output).await,
             Command::Broker(command) => command.run(self.output).await,
             Command::Backup(command) => command.run(self.output).await,

@@ -13,8 +13,10 @@ Exit codes:
   0   success
   1   the server rejected the request, or the command failed
   2   invalid arguments
+  3   with --wait: the job has failed, was cancelled or has expired
   64  invalid configuration file
-  69  no server of the right kind can be reached, or it does not answer in time";
+  69  no server of the right kind can be reached, or it does not answer in time
+  75  with --wait: the job has not ended within --timeout";
 
 /// How a command prints its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -44,10 +46,14 @@ pub(crate) enum FailureKind {
     Failed = 1,
     /// The arguments are invalid.
     Usage = 2,
+    /// An awaited job has ended without success.
+    JobFailed = 3,
     /// The configuration file is invalid.
     Config = 64,
     /// The server is unreachable or does not respond.
     Unavailable = 69,
+    /// An awaited job has not ended in time.
+    JobUnfinished = 75,
 }
 
 impl FailureKind {
@@ -55,6 +61,8 @@ impl FailureKind {
         match self {
             Self::Failed => "failed",
             Self::Usage => "usage",
+            Self::JobFailed => "jobFailed",
+            Self::JobUnfinished => "jobUnfinished",
             Self::Config => "config",
             Self::Unavailable => "unavailable",
         }
@@ -73,7 +81,7 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    fn new(kind: FailureKind, message: impl Into<String>) -> Self {
+    pub(crate) fn new(kind: FailureKind, message: impl Into<String>) -> Self {
         let message = without_error_numbers(&message.into());
         Self { kind, message, hint: None, expected_server: None, is_absence: false }
     }
@@ -198,9 +206,14 @@ mod tests {
 
     #[test]
     fn every_kind_has_a_documented_code() {
-        for kind in
-            [FailureKind::Failed, FailureKind::Usage, FailureKind::Config, FailureKind::Unavailable]
-        {
+        for kind in [
+            FailureKind::Failed,
+            FailureKind::Usage,
+            FailureKind::Config,
+            FailureKind::Unavailable,
+            FailureKind::JobFailed,
+            FailureKind::JobUnfinished,
+        ] {
             let code = format!("\n  {:<4}", kind as u8);
             assert!(EXIT_CODES.contains(&code), "{code:?} is not documented");
         }

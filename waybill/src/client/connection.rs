@@ -9,7 +9,7 @@ use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, header};
 use prost::Message;
 use tokio::sync::Mutex;
 use tonic::Status;
@@ -97,10 +97,42 @@ impl Connection {
         timeout: Duration,
     ) -> Result<PendingCall, CallError> {
         let frame = framing::encode(message)?;
-        let (response, mut outgoing) = self.start(self.request(path, timeout)).await?;
+        let (response, mut outgoing) =
+            self.start(self.request(PathAndQuery::from_static(path), timeout)).await?;
         // If the server has already ended the call, its response says why.
         let _ended = outgoing.send_data(frame, requests == Requests::One);
         Ok(PendingCall { response, requests: outgoing })
+    }
+
+    /// Makes a JSON call instead of a gRPC one, with the same signature. The caller adds a timeout.
+    pub(super) async fn exchange(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Response<Vec<u8>>, CallError> {
+        let path = path.parse().map_err(|_| Status::invalid_argument("a name is too long"))?;
+        let mut request = self.request(path, CALL_TIMEOUT);
+        *request.method_mut() = method;
+        let headers = request.headers_mut();
+        headers.remove(TIMEOUT);
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        headers.insert(header::CONTENT_LENGTH, body.len().into());
+        let (response, mut outgoing) = self.start(request).await?;
+        // If the server has already ended the call, its response says why.
+        let _ended = outgoing.send_data(body, true);
+        let (head, mut incoming) = response.await?.into_parts();
+        let mut answer = Vec::new();
+        while !incoming.is_end_stream()
+            && let Some(chunk) = incoming.data().await.transpose()?
+        {
+            incoming.flow_control().release_capacity(chunk.len())?;
+            answer.extend_from_slice(&chunk);
+            if answer.len() > MESSAGE_BYTES_MAX {
+                return Err(Status::data_loss("the response does not end").into());
+            }
+        }
+        Ok(Response::from_parts(head, answer))
     }
 
     /// Sends later calls over a new connection, if one can be opened.
@@ -110,11 +142,11 @@ impl Connection {
         }
     }
 
-    fn request(&self, path: &'static str, timeout: Duration) -> Request<()> {
+    fn request(&self, path: PathAndQuery, timeout: Duration) -> Request<()> {
         let mut uri = http::uri::Parts::default();
         uri.scheme = Some(self.scheme.clone());
         uri.authority = Some(self.authority.clone());
-        uri.path_and_query = Some(PathAndQuery::from_static(path));
+        uri.path_and_query = Some(path);
         let mut request = Request::new(());
         *request.method_mut() = Method::POST;
         *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();

@@ -25,7 +25,7 @@ impl CallError {
     }
 
     /// Returns the text of the error, without its code.
-    pub(super) fn message(&self) -> &str {
+    pub(crate) fn message(&self) -> &str {
         let (Self::Refused { message, .. } | Self::Transport { message, .. }) = self;
         message
     }
@@ -34,6 +34,24 @@ impl CallError {
     /// tells that from a lack of rights.
     pub(crate) fn is_paused(&self) -> bool {
         self.is(v2::Code::Forbidden) && self.message().contains("subscription group no permission")
+    }
+
+    /// Whether the server is away or overloaded, so that the same call may succeed later.
+    pub(crate) fn is_outage(&self) -> bool {
+        use tonic::Code::{DataLoss, InvalidArgument, Unimplemented};
+        match self {
+            Self::Transport { code, .. } => {
+                !matches!(code, DataLoss | InvalidArgument | Unimplemented)
+            }
+            Self::Refused { .. } => {
+                self.is(v2::Code::TooManyRequests) || self.is(v2::Code::RequestTimeout)
+            }
+        }
+    }
+
+    /// Whether a result exceeds a limit. A broker's own limit shows only in the text.
+    pub(crate) fn is_too_large(&self) -> bool {
+        self.is(v2::Code::PayloadTooLarge) || self.message().contains("the result has ")
     }
 
     /// Whether the server answered with this code.

@@ -1,8 +1,10 @@
 //! A small `apache.rocketmq.v2` gRPC client for `waybill message`, `work` and `bench`.
 
+mod acks;
 mod connection;
 mod error;
 mod identity;
+mod jobs;
 mod push;
 mod session;
 mod socket;

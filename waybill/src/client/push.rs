@@ -1,6 +1,6 @@
 //! A push consumer: the sidecar renews its leases, and its registration outlasts restarts.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -8,9 +8,11 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use waybill_protocol::grpc::NoteErrorRequest;
 use waybill_protocol::grpc::v2::{self, retry_policy::Strategy, telemetry_command::Command};
+use waybill_protocol::job::{DeliveryToken, Report};
 use waybill_protocol::remoting::{ExponentialRetryPolicy, RetrySchedule};
 use waybill_sidecar::slots::stated;
 
+use super::acks::AckBatcher;
 use super::connection::Responses;
 use super::session::{self, HEARTBEAT_EVERY};
 use super::{CallError, Client, Receipt, ReceiveOptions, error, method, receipt, resource};
@@ -19,10 +21,14 @@ use super::{CallError, Client, Receipt, ReceiveOptions, error, method, receipt, 
 const REGISTER_PAUSE: Duration = Duration::from_millis(500);
 /// The servers' shortest long poll, because a worker that stops waits for its end.
 const POLL_WAIT: Duration = Duration::from_secs(5);
+/// Shorter delays have meanings of their own: the group's delay, and an interruption.
+const DELAY_MIN: Duration = Duration::from_millis(stated::INTERRUPTED_DELAY_MS.unsigned_abs() + 1);
 
 /// Names one delivery.
 #[derive(Debug, Clone)]
 pub(crate) struct Delivery {
+    pub(crate) topic: Arc<str>,
+    acks: AckBatcher,
     pub(crate) message_id: String,
     receipt_handle: String,
     /// Counts from 1.
@@ -30,108 +36,214 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
-    pub(crate) fn of(message: &v2::Message) -> Self {
-        let system = message.system_properties.clone().unwrap_or_default();
-        Self {
-            attempt: u32::try_from(system.delivery_attempt()).unwrap_or(1),
-            message_id: system.message_id,
-            receipt_handle: system.receipt_handle.unwrap_or_default(),
-        }
-    }
-
     fn receipt(&self) -> Receipt {
         receipt(&self.message_id, &self.receipt_handle)
     }
 }
 
-/// A registered push consumer of one topic.
+/// One of a consumer's topics.
+struct Topic {
+    name: Arc<str>,
+    acks: AckBatcher,
+}
+
+impl Topic {
+    fn delivery(&self, message: &v2::Message) -> Delivery {
+        let absent = v2::SystemProperties::default();
+        let system = message.system_properties.as_ref().unwrap_or(&absent);
+        Delivery {
+            topic: Arc::clone(&self.name),
+            acks: self.acks.clone(),
+            attempt: u32::try_from(system.delivery_attempt()).unwrap_or(1),
+            message_id: system.message_id.clone(),
+            receipt_handle: system.receipt_handle().to_owned(),
+        }
+    }
+}
+
+/// The group's settings, as the server last sent them.
+#[derive(Default)]
+struct GroupRules {
+    retries: Option<RetrySchedule>,
+    is_ordered: bool,
+}
+
+impl GroupRules {
+    fn apply(&mut self, command: v2::TelemetryCommand) {
+        let Some(Command::Settings(settings)) = command.command else { return };
+        if let Some(v2::settings::PubSub::Subscription(subscription)) = &settings.pub_sub {
+            self.is_ordered = subscription.fifo();
+        }
+        if let Some(retries) = retry_schedule(settings) {
+            self.retries = Some(retries);
+        }
+    }
+}
+
+/// A registered push consumer.
 pub(crate) struct PushConsumer {
     client: Client,
-    options: ReceiveOptions,
-    /// Names the next receive. It stays after a failure.
-    attempt_id: AtomicU64,
-    /// The group's retry delays, as the server last sent them.
-    retries: watch::Receiver<Option<RetrySchedule>>,
+    group: Arc<str>,
+    topics: Vec<Topic>,
+    rules: watch::Receiver<GroupRules>,
     registration: AbortOnDropHandle<()>,
 }
 
 impl PushConsumer {
-    /// Registers `client` as a consumer of all messages of `topic` in `group`, which runs up to
+    /// Registers `client` as a consumer of all messages of some topics in `group`, which runs up to
     /// `concurrency` of them at once.
     pub(crate) async fn open(
         client: Client,
-        topic: &str,
+        topic_names: &[String],
         group: &str,
         concurrency: u16,
     ) -> Result<Self, CallError> {
-        client.query_route(topic).await?;
-        let subscription = session::subscription(topic, group, super::tags("*"));
+        let mut subscription = v2::Subscription { group: resource(group), ..Default::default() };
+        let mut topics = Vec::new();
+        for name in topic_names {
+            client.query_route(name).await?;
+            let (topic, expression) = (resource(name), Some(super::tags("*")));
+            subscription.subscriptions.push(v2::SubscriptionEntry { topic, expression });
+            let name: Arc<str> = name.as_str().into();
+            let acks = AckBatcher::start(client.clone(), Arc::clone(&name), group.into());
+            topics.push(Topic { name, acks });
+        }
+        let subscription = v2::settings::PubSub::Subscription(subscription);
         let mut settings = session::settings(v2::ClientType::PushConsumer, subscription);
         settings.user_agent.get_or_insert_default().platform = stated::platform(concurrency);
         let (stream, first) = session::open_stream(&client, settings.clone()).await?;
-        let (sender, retries) = watch::channel(retry_schedule(first));
+        let (sender, rules) = watch::channel(GroupRules::default());
         let registration =
             Registration { client: client.clone(), group: resource(group), settings, sender };
+        registration.apply(first);
+        let registration = AbortOnDropHandle::new(tokio::spawn(registration.keep(stream)));
+        Ok(Self { client, group: group.into(), topics, rules, registration })
+    }
+
+    pub(crate) fn topic_count(&self) -> usize {
+        self.topics.len()
+    }
+
+    pub(crate) fn group(&self) -> &Arc<str> {
+        &self.group
+    }
+
+    /// Returns whether one receive can bring messages that must not run together.
+    pub(crate) fn is_ordered(&self) -> bool {
+        self.rules.borrow().is_ordered
+    }
+
+    /// Receives from the topic with this index. The result is empty if the long poll times out.
+    pub(crate) async fn receive(
+        &self,
+        topic: usize,
+        max: usize,
+        attempt_id: u64,
+    ) -> Result<Vec<(Delivery, v2::Message)>, CallError> {
+        let Some(topic) = self.topics.get(topic) else { return Ok(Vec::new()) };
         let options = ReceiveOptions {
-            topic: topic.to_owned(),
-            group: group.to_owned(),
+            topic: topic.name.to_string(),
+            group: self.group.to_string(),
             tags: "*".to_owned(),
-            // A batch may have several messages of a message group, which must not run together.
-            max: 1,
+            max: i32::try_from(max).unwrap_or(1),
             invisible: Duration::ZERO,
             wait: POLL_WAIT,
             renew: true,
         };
-        let registration = AbortOnDropHandle::new(tokio::spawn(registration.keep(stream)));
-        let attempt_id = AtomicU64::new(rand::random());
-        Ok(Self { client, options, attempt_id, retries, registration })
+        let (filter, id) = (super::tags(&options.tags), format!("{attempt_id:016x}"));
+        let messages = self.client.receive_attempt(&options, filter, Some(id)).await?;
+        Ok(messages.into_iter().map(|message| (topic.delivery(&message), message)).collect())
     }
 
-    pub(crate) fn topic(&self) -> &str {
-        &self.options.topic
-    }
-
-    pub(crate) fn group(&self) -> &str {
-        &self.options.group
-    }
-
-    /// Receives one message, or `None` if the long poll times out. Calls must not overlap.
-    pub(crate) async fn receive(&self) -> Result<Option<v2::Message>, CallError> {
-        let id = format!("{:016x}", self.attempt_id.load(Ordering::Relaxed));
-        let filter = super::tags(&self.options.tags);
-        let mut messages = self.client.receive_attempt(&self.options, filter, Some(id)).await?;
-        self.attempt_id.store(rand::random(), Ordering::Relaxed);
-        Ok(messages.pop())
+    /// Returns the name of a delivery in the calls over HTTP; empty if its handle is unreadable.
+    pub(crate) fn token(&self, delivery: &Delivery) -> String {
+        let Ok(handle) = delivery.receipt_handle.parse() else { return String::new() };
+        let (group, topic) = (self.group.to_string(), delivery.topic.to_string());
+        DeliveryToken { group, topic, handle }.to_string()
     }
 
     pub(crate) async fn ack(&self, delivery: &Delivery) -> Result<(), CallError> {
-        let results = self.client.ack(self.topic(), self.group(), vec![delivery.receipt()]).await?;
-        results.into_iter().collect()
+        delivery.acks.ack(delivery.receipt()).await
     }
 
-    /// Fails the attempt. The message is redelivered after the group's retry delay.
-    pub(crate) async fn nack(&self, delivery: &Delivery) -> Result<(), CallError> {
-        let delay_ms =
-            self.retries.borrow().as_ref().map_or(0, |retries| retries.delay_ms(delivery.attempt));
-        let delay = Duration::from_millis(u64::try_from(delay_ms).unwrap_or_default());
-        self.client.change(self.topic(), self.group(), delivery.receipt(), delay).await.map(drop)
+    /// Ends a delivery with a report that gRPC cannot express.
+    pub(crate) async fn finish(
+        &self,
+        delivery: &Delivery,
+        report: &Report,
+    ) -> Result<(), CallError> {
+        let reported = self.client.report(&self.token(delivery), report).await;
+        match &reported {
+            // The ack changes nothing in the broker. It frees the slot, and ends the renewal.
+            Ok(()) => self.ack(delivery).await,
+            // A late ack could end the job without its result, or as a success.
+            Err(error) if error.is(v2::Code::InvalidReceiptHandle) => {
+                let _lost = self.nack(delivery, None).await;
+                reported
+            }
+            Err(_) => reported,
+        }
+    }
+
+    /// Fails the attempt. The message is redelivered after `delay`, or else the group's delay.
+    pub(crate) async fn nack(
+        &self,
+        delivery: &Delivery,
+        delay: Option<Duration>,
+    ) -> Result<(), CallError> {
+        let delay = delay.map_or_else(|| self.retry_delay(delivery), |it| it.max(DELAY_MIN));
+        self.client.change(&delivery.topic, self.group(), delivery.receipt(), delay).await.map(drop)
+    }
+
+    /// Like [`Self::nack`], without counting the attempt.
+    pub(crate) async fn snooze(
+        &self,
+        delivery: &Delivery,
+        delay: Option<Duration>,
+    ) -> Result<(), CallError> {
+        let delay = delay.unwrap_or_else(|| self.retry_delay(delivery)).max(DELAY_MIN);
+        let names = (&*delivery.topic, &*self.group);
+        self.client.change_lease(names, delivery.receipt(), delay, Some(true)).await.map(drop)
+    }
+
+    fn retry_delay(&self, delivery: &Delivery) -> Duration {
+        let rules = self.rules.borrow();
+        let delay_ms = rules.retries.as_ref().map_or(0, |it| it.delay_ms(delivery.attempt));
+        Duration::from_millis(u64::try_from(delay_ms).unwrap_or_default())
+    }
+
+    /// Dead-letters a message with the call that every server has, which names no cause.
+    pub(crate) async fn dead_letter(&self, delivery: &Delivery) -> Result<(), CallError> {
+        let attempt = i32::try_from(delivery.attempt).unwrap_or(i32::MAX);
+        let body = v2::ForwardMessageToDeadLetterQueueRequest {
+            group: resource(self.group()),
+            topic: resource(&delivery.topic),
+            receipt_handle: delivery.receipt_handle.clone(),
+            message_id: delivery.message_id.clone(),
+            delivery_attempt: attempt,
+            max_delivery_attempts: attempt,
+            lite_topic: None,
+        };
+        let answer: v2::ForwardMessageToDeadLetterQueueResponse =
+            self.client.unary(method!("ForwardMessageToDeadLetterQueue"), &body).await?;
+        error::check(answer.status)
     }
 
     /// Ends the lease at once, without counting its attempt.
     pub(crate) async fn release(&self, delivery: &Delivery) -> Result<(), CallError> {
-        self.client.release(self.topic(), self.group(), delivery.receipt()).await
+        self.client.release(&delivery.topic, self.group(), delivery.receipt()).await
     }
 
     /// Like [`Self::release`], but the attempt counts if that keeps happening to the job.
     pub(crate) async fn release_interrupted(&self, delivery: &Delivery) -> Result<(), CallError> {
-        self.client.release_interrupted(self.topic(), self.group(), delivery.receipt()).await
+        self.client.release_interrupted(&delivery.topic, self.group(), delivery.receipt()).await
     }
 
     /// Fails with INVALID_RECEIPT_HANDLE if the lease has ended. Only Waybill has this call.
     pub(crate) async fn check_lease(&self, delivery: &Delivery) -> Result<(), CallError> {
         let body = v2::ChangeInvisibleDurationRequest {
             group: resource(self.group()),
-            topic: resource(self.topic()),
+            topic: resource(&delivery.topic),
             receipt_handle: delivery.receipt_handle.clone(),
             ..Default::default()
         };
@@ -148,7 +260,7 @@ impl PushConsumer {
     ) -> Result<(), CallError> {
         let body = NoteErrorRequest {
             group: resource(self.group()),
-            topic: resource(self.topic()),
+            topic: resource(&delivery.topic),
             receipt_handle: delivery.receipt_handle.clone(),
             error,
         };
@@ -169,7 +281,7 @@ struct Registration {
     client: Client,
     group: Option<v2::Resource>,
     settings: v2::Settings,
-    sender: watch::Sender<Option<RetrySchedule>>,
+    sender: watch::Sender<GroupRules>,
 }
 
 impl Registration {
@@ -191,9 +303,7 @@ impl Registration {
     }
 
     fn apply(&self, command: v2::TelemetryCommand) {
-        if let Some(retries) = retry_schedule(command) {
-            self.sender.send_replace(Some(retries));
-        }
+        self.sender.send_modify(|rules| rules.apply(command));
     }
 
     /// Sends heartbeats until the server is silent or no longer knows this client.
@@ -232,9 +342,8 @@ impl Registration {
     }
 }
 
-/// Returns the retry delays in a command, if it has any.
-fn retry_schedule(command: v2::TelemetryCommand) -> Option<RetrySchedule> {
-    let Command::Settings(settings) = command.command? else { return None };
+/// Returns the retry delays in the settings, if they have any.
+fn retry_schedule(settings: v2::Settings) -> Option<RetrySchedule> {
     let millis = |duration: prost_types::Duration| {
         duration.seconds.saturating_mul(1_000).saturating_add((duration.nanos / 1_000_000).into())
     };

@@ -8,6 +8,7 @@ pub(crate) mod context;
 mod deduplication;
 pub(crate) mod group;
 pub(crate) mod import;
+pub(crate) mod job;
 pub(crate) mod lease;
 pub(crate) mod message;
 pub(crate) mod retention;

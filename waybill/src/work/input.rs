@@ -1,17 +1,21 @@
-//! What a job's program gets of its message.
+//! What a job gets of its message.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
 use waybill_protocol::grpc::v2;
+use waybill_protocol::job::{CHECKPOINT, DELIVERY};
+
+use crate::client::{Delivery, PushConsumer};
 
 /// Limits a decompressed body, which a producer could make fill all memory.
 const BODY_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// Returns the body as its producer wrote it. Clients compress large bodies.
-pub(super) fn body(message: &v2::Message) -> io::Result<Bytes> {
+fn body(message: &v2::Message) -> io::Result<Bytes> {
     let encoding = message.system_properties.as_ref().map(|system| system.body_encoding());
     if encoding != Some(v2::Encoding::Gzip) {
         return Ok(message.body.clone());
@@ -24,34 +28,72 @@ pub(super) fn body(message: &v2::Message) -> io::Result<Bytes> {
     Ok(body.into())
 }
 
-/// Returns the variables that describe a message. Absent fields are empty, so none is inherited.
-pub(super) fn environment(
-    topic: &str,
-    group: &str,
-    message: &v2::Message,
-) -> Vec<(String, String)> {
-    let system = message.system_properties.clone().unwrap_or_default();
-    let properties: BTreeMap<_, _> = message.user_properties.iter().collect();
-    let fields = [
-        ("TOPIC", topic.to_owned()),
-        ("GROUP", group.to_owned()),
-        ("MESSAGE_ID", system.message_id.clone()),
-        ("ATTEMPT", system.delivery_attempt().to_string()),
-        ("TAG", system.tag().to_owned()),
-        ("KEYS", system.keys.join(" ")),
-        ("MESSAGE_GROUP", system.message_group().to_owned()),
-        ("PROPERTIES", serde_json::to_string(&properties).unwrap_or_default()),
-    ];
-    let fields = fields.into_iter().map(|(name, value)| (name.to_owned(), value));
-    let singly = properties.iter().map(|(name, value)| {
-        let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_").to_ascii_uppercase();
-        (format!("PROPERTY_{name}"), (*value).clone())
-    });
-    // The environment cannot carry a NUL.
-    let variable = |(name, value): (String, String)| {
-        (format!("WAYBILL_{name}"), value.replace('\0', "\u{fffd}"))
-    };
-    fields.chain(singly).map(variable).collect()
+/// A job, for a program or a handler.
+#[derive(Default)]
+pub(super) struct Input {
+    pub(super) topic: Arc<str>,
+    pub(super) group: Arc<str>,
+    /// Names the delivery in the job's own calls.
+    pub(super) token: String,
+    /// Empty if no earlier delivery has stored one.
+    pub(super) checkpoint: String,
+    pub(super) system: v2::SystemProperties,
+    /// Those of the producer.
+    pub(super) properties: BTreeMap<String, String>,
+    pub(super) body: Bytes,
+}
+
+impl Input {
+    /// Fails if the body cannot be decompressed.
+    pub(super) fn new(
+        consumer: &PushConsumer,
+        delivery: &Delivery,
+        message: v2::Message,
+    ) -> io::Result<Self> {
+        let body = body(&message)?;
+        let mut properties: BTreeMap<_, _> = message.user_properties.into_iter().collect();
+        properties.remove(DELIVERY);
+        Ok(Self {
+            topic: Arc::clone(&delivery.topic),
+            group: Arc::clone(consumer.group()),
+            token: consumer.token(delivery),
+            checkpoint: properties.remove(CHECKPOINT).unwrap_or_default(),
+            system: message.system_properties.unwrap_or_default(),
+            properties,
+            body,
+        })
+    }
+
+    pub(super) fn properties_json(&self) -> String {
+        serde_json::to_string(&self.properties).unwrap_or_default()
+    }
+
+    /// Returns the variables of a program. Absent fields are empty, so none is inherited.
+    pub(super) fn environment(&self) -> Vec<(String, String)> {
+        let Self { system, properties, .. } = self;
+        let fields = [
+            ("TOPIC", self.topic.to_string()),
+            ("GROUP", self.group.to_string()),
+            ("DELIVERY", self.token.clone()),
+            ("CHECKPOINT", self.checkpoint.clone()),
+            ("MESSAGE_ID", system.message_id.clone()),
+            ("ATTEMPT", system.delivery_attempt().to_string()),
+            ("TAG", system.tag().to_owned()),
+            ("KEYS", system.keys.join(" ")),
+            ("MESSAGE_GROUP", system.message_group().to_owned()),
+            ("PROPERTIES", self.properties_json()),
+        ];
+        let fields = fields.into_iter().map(|(name, value)| (name.to_owned(), value));
+        let singly = properties.iter().map(|(name, value)| {
+            let name = name.replace(|c: char| !c.is_ascii_alphanumeric(), "_").to_ascii_uppercase();
+            (format!("PROPERTY_{name}"), value.clone())
+        });
+        // The environment cannot carry a NUL.
+        let variable = |(name, value): (String, String)| {
+            (format!("WAYBILL_{name}"), value.replace('\0', "\u{fffd}"))
+        };
+        fields.chain(singly).map(variable).collect()
+    }
 }
 
 #[cfg(test)]
@@ -78,9 +120,9 @@ mod tests {
 
     #[test]
     fn any_property_fits_into_the_environment() {
-        let user_properties = [("a=ü-b".to_owned(), "x\0y".to_owned())].into();
-        let message = v2::Message { user_properties, ..Default::default() };
-        let variables: BTreeMap<_, _> = environment("t", "g", &message).into_iter().collect();
+        let properties = [("a=ü-b".to_owned(), "x\0y".to_owned())].into();
+        let input = Input { properties, ..Default::default() };
+        let variables: BTreeMap<_, _> = input.environment().into_iter().collect();
         assert_eq!(variables["WAYBILL_PROPERTY_A___B"], "x\u{fffd}y");
         assert_eq!(variables["WAYBILL_PROPERTIES"], r#"{"a=ü-b":"x\u0000y"}"#);
     }

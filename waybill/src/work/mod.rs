@@ -1,16 +1,21 @@
-//! `waybill work`: runs a program for each message.
+//! `waybill work`: runs a program, or calls a web server, for each message.
 //!
 //! - `worker`: receives while a job could start, and drains on a signal
-//! - `job`: one delivery, from its start to its ack
-//! - `input`: what the program gets of a message
-//! - `process`: the program and its process group
-//! - `output`: its standard output and error
+//! - `intake`: the topic and size of the next receive
+//! - `job`: one delivery, from its `input` to its `ending` and the `report` of that
+//! - `command`: a job as a program, with its `process` group and its `output`
+//! - `handler`: a job as a request to a web server
 //! - `signals`: the requests to stop
 
+mod command;
+mod ending;
+mod handler;
 mod input;
+mod intake;
 mod job;
 mod output;
 mod process;
+mod report;
 mod signals;
 mod worker;
 
@@ -20,8 +25,10 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use waybill_ops::logs::{self, LogFormat};
+use waybill_protocol::grpc::v2::Code;
 
-use self::job::JobContext;
+use self::handler::Handler;
+use self::job::{JobContext, Runner};
 use self::process::Program;
 use self::signals::Signals;
 use self::worker::Worker;
@@ -31,28 +38,40 @@ use crate::failure::{Failure, Protocol};
 use crate::output::Format;
 use crate::{names, quantity};
 
+/// Each topic has a long poll of its own.
+const TOPICS_MAX: usize = 64;
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The command runs once for each message, with the body on standard input. Exit code 0 acknowledges
 the message; anything else fails the attempt, and the group's retries and dead letters apply.
 
 Its environment has WAYBILL_TOPIC, WAYBILL_GROUP, WAYBILL_MESSAGE_ID, WAYBILL_ATTEMPT, WAYBILL_TAG,
-WAYBILL_KEYS, WAYBILL_MESSAGE_GROUP, WAYBILL_PROPERTIES (JSON) and WAYBILL_PROPERTY_<NAME>.
+WAYBILL_KEYS, WAYBILL_MESSAGE_GROUP, WAYBILL_PROPERTIES (JSON), WAYBILL_PROPERTY_<NAME>,
+WAYBILL_CHECKPOINT and WAYBILL_DELIVERY.
 
-A job that runs `waybill` itself connects as the worker does.
+A job that runs `waybill` itself connects as the worker does. With `waybill job`, it stores a
+checkpoint, reports its progress, or puts itself off.
+
+With --url, each job is one POST, with the body as it is and headers such as Waybill-Message-Id.
+A status of 2xx acknowledges the message. The request has no time limit but the group's limit on
+work, and no redirect is followed.
 
 After SIGTERM, Ctrl-C or SIGHUP, the worker finishes its jobs and takes no new one. A second SIGTERM
 or Ctrl-C, or the end of --drain-timeout, stops the jobs and releases their messages.
 
 Examples:
   waybill work --topic videos --group encoders -- ./encode.sh
-  waybill work --topic jobs --group runners --concurrency 4 -- python3 job.py --verbose")]
+  waybill work --topic jobs --group runners --concurrency 4 -- python3 job.py --verbose
+  waybill work --topic videos --group encoders --result --fail-on 65 -- ./encode.sh
+  waybill work --topic renders --group renderers --url http://127.0.0.1:8080/render")]
 pub(crate) struct Args {
     #[command(flatten)]
     endpoint: Endpoint,
-    /// The topic to receive from
-    #[arg(long, value_parser = names::topic)]
-    topic: String,
+    /// The topic to receive from; may be repeated, and the topics then take turns
+    #[arg(long = "topic", value_name = "TOPIC", required = true, value_parser = names::topic)]
+    #[arg(value_delimiter = ',')]
+    topics: Vec<String>,
     /// The consumer group
     #[arg(long, value_parser = names::group)]
     group: String,
@@ -60,46 +79,88 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
     concurrency: u16,
+    /// Exit codes, or with --url statuses, that make a dead letter at once, with no retry: 64,65
+    #[arg(long, value_name = "CODES", value_delimiter = ',')]
+    fail_on: Vec<u16>,
+    /// Store the standard output of a job that succeeds, or with --url the body of the answer, as
+    /// its result. The group needs --results on
+    #[arg(long)]
+    result: bool,
     /// Time for the jobs to finish after a signal. The rest is stopped and released, without
     /// counting the attempt. By default there is no limit
     #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
     drain_timeout: Option<Duration>,
     /// Time from SIGTERM to SIGKILL for a job that must stop, as when its lease is lost
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = quantity::duration)]
+    #[arg(conflicts_with = "url")]
     kill_after: Duration,
     /// Format of the log on standard error: text or json
     #[arg(long, value_name = "FORMAT", default_value_t)]
     log_format: LogFormat,
     /// The program and its arguments. No shell interprets them
-    #[arg(last = true, required = true, value_name = "COMMAND")]
+    #[arg(last = true, required_unless_present = "url", value_name = "COMMAND")]
     command: Vec<OsString>,
+    #[command(flatten)]
+    handler: handler::Options,
 }
 
 impl Args {
-    pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self, format: Format) -> Result<(), Failure> {
         if format == Format::Json {
             return Err(Failure::usage("--output json does not apply: the jobs write the output")
                 .hint("--log-format json"));
         }
         logs::init(self.log_format, "info");
         let signals = Signals::catch()?;
-        let program = Program::find(self.command)?;
+        self.topics.sort_unstable();
+        self.topics.dedup();
+        self.check()?;
+        let runner = match Handler::new(self.handler)? {
+            Some(handler) => Runner::Handler(Box::new(handler)),
+            None => Runner::Program(Program::find(self.command, self.result)?),
+        };
         let endpoint = &self.endpoint.endpoint;
         // Workers in containers share their process id, and may start in the same millisecond.
         let client = Client::connect(endpoint, WORK, rand::random::<u32>() as usize).await?;
-        let consumer = PushConsumer::open(client, &self.topic, &self.group, self.concurrency)
-            .await
-            .map_err(|error| Failure::from(error).expecting(endpoint, Protocol::Grpc))?;
-        let (topic, group, concurrency) = (&self.topic, &self.group, self.concurrency);
+        let consumer =
+            PushConsumer::open(client.clone(), &self.topics, &self.group, self.concurrency)
+                .await
+                .map_err(|error| Failure::from(error).expecting(endpoint, Protocol::Grpc))?;
+        // The first receive may yet create the group.
+        if self.result
+            && let Some(topic) = self.topics.first()
+            && let Err(error) = client.check_job_calls(topic, &self.group).await
+            && !error.is(Code::ConsumerGroupNotFound)
+        {
+            return Err(Failure::from(error).after("cannot use --result"));
+        }
+        let (topic, group, concurrency) = (self.topics.join(","), &self.group, self.concurrency);
         tracing::info!(topic, group, concurrency, "waiting for jobs");
         let context = JobContext {
             consumer,
-            program,
+            runner,
+            fail_on: self.fail_on,
+            keeps_result: self.result,
             kill_after: self.kill_after,
             abort: CancellationToken::new(),
             signalled: CancellationToken::new(),
             unchecked_warning: std::sync::Once::new(),
         };
         Worker::new(Arc::new(context), concurrency.into(), self.drain_timeout).run(signals).await
+    }
+
+    fn check(&self) -> Result<(), Failure> {
+        if self.topics.len() > TOPICS_MAX {
+            return Err(Failure::usage(format!("a worker reads at most {TOPICS_MAX} topics")));
+        }
+        let (allowed, kind) = if self.command.is_empty() {
+            (300..=599, "statuses from 300 to 599")
+        } else {
+            (1..=255, "exit codes from 1 to 255")
+        };
+        match self.fail_on.iter().find(|code| !allowed.contains(*code)) {
+            Some(code) => Err(Failure::usage(format!("--fail-on takes {kind}, not {code}"))),
+            None => Ok(()),
+        }
     }
 }

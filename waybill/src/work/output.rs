@@ -2,15 +2,18 @@
 //!
 //! The pipes block, so each has a thread.
 
+use std::collections::VecDeque;
 use std::io::{self, IsTerminal, Read, Write};
 use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
 
+use bytes::Bytes;
 use rustix::fs::{FileType, fstat};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use waybill_protocol::job::RESULT_BYTES_MAX;
 
 /// How much of the end of a stream is kept.
 const TAIL_BYTES: usize = 2_048;
@@ -21,7 +24,7 @@ const OPEN_WAIT: Duration = Duration::from_secs(1);
 /// The chunks that an ended job can have left: one in the relay, and one in the pipe.
 const CHUNKS_LEFT: usize = 2;
 
-/// The kind of the worker's standard output.
+/// The receiver of a job's standard output: the worker's own, unless it is the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Destination {
     /// A pipe or socket, whose closing would kill a job that writes to it.
@@ -30,6 +33,8 @@ pub(super) enum Destination {
     Terminal,
     /// A file or device, which stays open.
     File,
+    /// The result of the job.
+    Result,
 }
 
 impl Destination {
@@ -49,7 +54,7 @@ impl Destination {
     /// Returns the standard output for a new job.
     pub(super) fn for_job(self) -> Stdio {
         match self {
-            Self::Pipe => Stdio::piped(),
+            Self::Pipe | Self::Result => Stdio::piped(),
             Self::Terminal if self.is_hung_up() => Stdio::null(),
             Self::Terminal | Self::File => Stdio::inherit(),
         }
@@ -58,7 +63,7 @@ impl Destination {
 
 #[derive(Default)]
 struct Progress {
-    tail: Vec<u8>,
+    tail: VecDeque<u8>,
     is_writing: bool,
 }
 
@@ -71,7 +76,7 @@ impl Relay {
         from: impl Read + Send + 'static,
         closed: CancellationToken,
     ) -> io::Result<Self> {
-        Self::start(from, move |chunk| {
+        Self::start(from, TAIL_BYTES, move |chunk| {
             let mut out = io::stdout().lock();
             if out.write_all(chunk).and_then(|()| out.flush()).is_err() {
                 closed.cancel();
@@ -81,11 +86,17 @@ impl Relay {
 
     /// Copies to standard error. A closed log stops nothing.
     pub(super) fn stderr(from: impl Read + Send + 'static) -> io::Result<Self> {
-        Self::start(from, |chunk| drop(io::stderr().write_all(chunk)))
+        Self::start(from, TAIL_BYTES, |chunk| drop(io::stderr().write_all(chunk)))
+    }
+
+    /// Copies nothing, and keeps enough to tell that a result is too large.
+    pub(super) fn result(from: impl Read + Send + 'static) -> io::Result<Self> {
+        Self::start(from, RESULT_BYTES_MAX + 1, |_chunk| {})
     }
 
     fn start(
         mut from: impl Read + Send + 'static,
+        tail_bytes: usize,
         write: impl Fn(&[u8]) + Send + 'static,
     ) -> io::Result<Self> {
         let (sender, progress) = watch::channel(Progress::default());
@@ -98,8 +109,8 @@ impl Relay {
                     Ok(_) | Err(_) => return,
                 };
                 sender.send_modify(|Progress { tail, is_writing }| {
-                    tail.extend_from_slice(chunk);
-                    tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+                    tail.extend(chunk);
+                    tail.drain(..tail.len().saturating_sub(tail_bytes));
                     *is_writing = true;
                 });
                 write(chunk);
@@ -125,7 +136,12 @@ impl Relay {
     }
 
     /// Returns the end of what has been read.
+    pub(super) fn bytes(&self) -> Bytes {
+        Vec::from(self.0.borrow().tail.clone()).into()
+    }
+
+    /// Returns the same as text.
     pub(super) fn tail(&self) -> String {
-        String::from_utf8_lossy(&self.0.borrow().tail).trim().to_owned()
+        String::from_utf8_lossy(&self.bytes()).trim().to_owned()
     }
 }

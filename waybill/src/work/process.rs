@@ -39,13 +39,13 @@ pub(super) struct Program {
 
 impl Program {
     /// Checks that the program exists and is executable, before any message depends on it.
-    pub(super) fn find(command: Vec<OsString>) -> Result<Self, Failure> {
+    pub(super) fn find(command: Vec<OsString>, keeps_result: bool) -> Result<Self, Failure> {
         let mut words = command.into_iter();
         let program = Self {
             name: words.next().unwrap_or_default(),
             arguments: words.collect(),
             connection: profile::for_children()?,
-            destination: Destination::find(),
+            destination: if keeps_result { Destination::Result } else { Destination::find() },
             output_closed: CancellationToken::new(),
         };
         let is_executable = |path: &Path| path.is_file() && access(path, Access::EXEC_OK).is_ok();
@@ -65,7 +65,7 @@ impl Program {
         )
     }
 
-    /// Starts the program. Its output goes where the worker's goes.
+    /// Starts the program.
     pub(super) fn start(
         &self,
         variables: Vec<(String, String)>,
@@ -94,8 +94,11 @@ impl Program {
         let mut process =
             Process { group, exit, destination, stdout: None, stderr: None, has_ended: false };
         thread::Builder::new().spawn(move || reap(child, exited))?;
-        process.stdout =
-            stdout.map(|it| Relay::stdout(it, self.output_closed.clone())).transpose()?;
+        process.stdout = match stdout {
+            Some(stdout) if self.destination == Destination::Result => Some(Relay::result(stdout)?),
+            Some(stdout) => Some(Relay::stdout(stdout, self.output_closed.clone())?),
+            None => None,
+        };
         process.stderr = stderr.map(Relay::stderr).transpose()?;
         // A program need not read its input.
         thread::Builder::new().spawn(move || stdin.map(|mut stdin| stdin.write_all(&body)))?;
@@ -150,6 +153,12 @@ impl Process {
         if let Some(stdout) = &mut self.stdout {
             stdout.flushed().await;
         }
+    }
+
+    /// Returns the flushed standard output, if that is the result.
+    pub(super) fn result(&self) -> Option<Bytes> {
+        let is_result = self.destination == Some(Destination::Result);
+        self.stdout.as_ref().filter(|_| is_result).map(Relay::bytes)
     }
 
     /// Returns whether the program was writing to a terminal that has been closed.

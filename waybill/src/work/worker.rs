@@ -1,24 +1,38 @@
-//! Receives a message whenever a job could start, and drains on a signal.
+//! Receives messages whenever jobs could start, and drains on a signal.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
-use tokio::task::JoinSet;
+use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::sync::Semaphore;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
 use waybill_ops::logs::LogLimiter;
 use waybill_protocol::grpc::v2;
 
-use super::job::{JobContext, JobOutcome, is_lasting};
+use super::ending::Trouble;
+use super::intake::{Intake, Receive, ReceiveLimits};
+use super::job::{JobContext, JobResult, Runner};
+use super::report::is_lasting;
 use super::signals::{Signals, StopRequest};
 use crate::client::{CallError, Delivery};
 use crate::failure::Failure;
 
-/// The pause after a failed receive, and the first one after a job that lacks a command.
+/// The pause after a failed receive, and the first one after a job with [`Trouble`].
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The least pause after a job that did not reach the handler, even if a probe does.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
+/// Starting a program takes longer than a receive, and single messages spread best over workers.
+const PROGRAM_LIMITS: ReceiveLimits = ReceiveLimits { messages: 1, receives: 1 };
+const HANDLER_LIMITS: ReceiveLimits = ReceiveLimits { messages: 32, receives: 4 };
+/// A batch may have several messages of a message group, which must not run together.
+const ORDERED_LIMITS: ReceiveLimits = ReceiveLimits { messages: 1, receives: 16 };
 
-type Received = Result<Option<v2::Message>, CallError>;
+type Received = Result<Vec<(Delivery, v2::Message)>, CallError>;
 
 pub(super) struct Worker {
     context: Arc<JobContext>,
@@ -28,13 +42,21 @@ pub(super) struct Worker {
     /// The end of that time, while it runs.
     drain_deadline: Option<Instant>,
     /// A job counts until its lease has ended.
-    jobs: JoinSet<Result<JobOutcome, Failure>>,
+    jobs: JoinSet<JobResult>,
+    /// One permit for each job that may run.
+    permits: Arc<Semaphore>,
+    intake: Intake,
+    /// A drain lets these end. If one were cancelled with a message on its way, that message would
+    /// stay leased until the worker ends, and lose an attempt.
+    receives: FuturesUnordered<BoxFuture<'static, (Receive, Received)>>,
+    /// Ends when the handler accepts connections. No receive starts until then.
+    probe: Option<BoxFuture<'static, ()>>,
     /// No receive starts before this time.
     paused_until: Instant,
-    /// The pause after the next job that lacks a command.
+    /// The pause after the next job with [`Trouble`].
     next_pause: Duration,
-    /// A receive has succeeded, so names and credentials were right.
-    has_received: bool,
+    /// The topics of which a receive has succeeded, so names and credentials were right.
+    proven_topics: BTreeSet<usize>,
     /// One of the signals was SIGTERM or Ctrl-C.
     is_terminated: bool,
     /// The first reason to end with an error.
@@ -49,6 +71,10 @@ impl Worker {
         drain_timeout: Option<Duration>,
     ) -> Self {
         Self {
+            permits: Arc::new(Semaphore::new(concurrency)),
+            intake: Intake::new(context.consumer.topic_count(), rand::random()),
+            receives: FuturesUnordered::new(),
+            probe: Some(probe(Arc::clone(&context)).boxed()),
             context,
             concurrency,
             drain_timeout,
@@ -56,7 +82,7 @@ impl Worker {
             jobs: JoinSet::new(),
             paused_until: Instant::now(),
             next_pause: PAUSE,
-            has_received: false,
+            proven_topics: BTreeSet::new(),
             is_terminated: false,
             failure: None,
             receive_log: LogLimiter::default(),
@@ -65,18 +91,12 @@ impl Worker {
 
     /// Works until a signal or a failure, and then until the last job has ended.
     pub(super) async fn run(mut self, mut signals: Signals) -> Result<(), Failure> {
-        // A drain lets the receive end. If it were cancelled with a message on its way, that
-        // message would stay leased until the worker ends, and lose an attempt.
-        let mut receive: Option<BoxFuture<'static, Received>> = None;
-        let output_closed = self.context.program.output_closed.clone();
-        while !(self.is_draining() && self.jobs.is_empty() && receive.is_none()) {
-            let is_free =
-                receive.is_none() && !self.is_draining() && self.jobs.len() < self.concurrency;
-            let is_paused = Instant::now() < self.paused_until;
-            if is_free && !is_paused {
-                let context = Arc::clone(&self.context);
-                receive = Some(async move { context.consumer.receive().await }.boxed());
-            }
+        let output_closed = match &self.context.runner {
+            Runner::Program(program) => program.output_closed.clone(),
+            Runner::Handler(_) => CancellationToken::new(),
+        };
+        while !(self.is_draining() && self.jobs.is_empty() && self.receives.is_empty()) {
+            let next_try = OptionFuture::from(self.begin_receives().map(sleep_until));
             let drain_end = OptionFuture::from(self.drain_deadline.map(sleep_until));
             tokio::select! {
                 biased;
@@ -88,14 +108,19 @@ impl Worker {
                     self.failure = Some(Failure::failed("the reader of the jobs' output has gone"));
                 }
                 Some(ended) = self.jobs.join_next() => {
-                    let ended = ended.unwrap_or_else(|bug| Err(Failure::failed(bug.to_string())));
                     self.on_job_end(ended);
+                    // Jobs that were acknowledged together are replaced by one receive.
+                    tokio::task::yield_now().await;
+                    while let Some(ended) = self.jobs.try_join_next() {
+                        self.on_job_end(ended);
+                    }
                 }
-                Some(received) = OptionFuture::from(receive.as_mut()) => {
-                    receive = None;
-                    self.on_receive(received);
-                }
-                () = sleep_until(self.paused_until), if is_free && is_paused => {}
+                Some((receive, received)) = self.receives.next() => match received {
+                    Ok(messages) => self.on_messages(receive, messages),
+                    Err(error) => self.on_receive_error(receive, error),
+                },
+                Some(()) = OptionFuture::from(self.probe.as_mut()) => self.probe = None,
+                Some(()) = next_try => {}
             }
         }
         // Without this notice, the server finds out a few seconds later.
@@ -132,49 +157,71 @@ impl Worker {
         }
     }
 
-    fn on_receive(&mut self, received: Received) {
-        self.has_received |= received.is_ok();
-        let context = Arc::clone(&self.context);
-        match received {
-            Ok(None) => {}
-            Ok(Some(message)) if self.is_draining() => {
-                let delivery = Delivery::of(&message);
-                self.jobs.spawn(async move {
-                    context.report(&delivery, JobOutcome::Released, None).await
-                });
-            }
-            Ok(Some(message)) => {
-                self.jobs.spawn(async move { context.run(message).await });
-            }
-            Err(error) if error.is_paused() => {
-                self.paused_until = self.paused_until.max(Instant::now() + PAUSE);
-                if self.receive_log.record(Instant::now().into_std()).is_some() {
-                    tracing::info!("the group is paused, waiting");
-                }
-            }
-            Err(error) if !self.has_received && is_lasting(&error) => {
-                self.failure.get_or_insert(error.into());
-            }
-            Err(error) => {
-                self.paused_until = self.paused_until.max(Instant::now() + PAUSE);
-                if self.receive_log.record(Instant::now().into_std()).is_some() {
-                    let error = Failure::from(error);
-                    tracing::warn!(error = error.message(), "cannot receive, retrying");
-                }
+    /// Starts the receives that are possible now, and returns the time at which to try again.
+    fn begin_receives(&mut self) -> Option<Instant> {
+        let now = Instant::now();
+        if self.is_draining() || self.probe.is_some() {
+            return None;
+        }
+        if now < self.paused_until {
+            return Some(self.paused_until);
+        }
+        let limits = match self.context.runner {
+            Runner::Program(_) => PROGRAM_LIMITS,
+            Runner::Handler(_) if self.context.consumer.is_ordered() => ORDERED_LIMITS,
+            Runner::Handler(_) => HANDLER_LIMITS,
+        };
+        let free = self.concurrency.saturating_sub(self.jobs.len());
+        while let Some(receive) = self.intake.begin(now, free, limits) {
+            let context = Arc::clone(&self.context);
+            let Receive { topic, max, attempt_id } = receive;
+            self.receives.push(Box::pin(async move {
+                (receive, context.consumer.receive(topic, max, attempt_id).await)
+            }));
+        }
+        self.intake.next_change(now)
+    }
+
+    fn on_messages(&mut self, receive: Receive, messages: Vec<(Delivery, v2::Message)>) {
+        self.proven_topics.insert(receive.topic);
+        self.intake.end(receive, messages.len());
+        // A receive that began before a pause must not get around it.
+        let is_open = !self.is_draining() && Instant::now() >= self.paused_until;
+        // The group may have become ordered meanwhile.
+        let is_ordered = self.context.consumer.is_ordered();
+        for (index, (delivery, message)) in messages.into_iter().enumerate() {
+            let context = Arc::clone(&self.context);
+            if is_open
+                && (index == 0 || !is_ordered)
+                && let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned()
+            {
+                self.jobs.spawn(async move { context.run(&delivery, message, permit).await });
+            } else {
+                self.jobs.spawn(async move { context.release(&delivery).await });
             }
         }
     }
 
-    fn on_job_end(&mut self, ended: Result<JobOutcome, Failure>) {
-        match ended {
-            // Such jobs fail in milliseconds, and would use up the attempts of the whole backlog.
-            Ok(JobOutcome::MissingCommand) => {
-                let pause_s = self.next_pause.as_secs();
-                tracing::warn!(pause_s, "the job cannot find or execute a command, pausing");
-                self.paused_until = Instant::now() + self.next_pause;
-                self.next_pause = (self.next_pause * 2).min(PAUSE_MAX);
+    fn on_receive_error(&mut self, receive: Receive, error: CallError) {
+        let now = Instant::now();
+        self.intake.fail(receive, now + PAUSE);
+        if error.is_paused() {
+            if self.receive_log.record(now.into_std()).is_some() {
+                tracing::info!("the group is paused, waiting");
             }
-            Ok(_) => self.next_pause = PAUSE,
+        } else if !self.proven_topics.contains(&receive.topic) && is_lasting(&error) {
+            self.failure.get_or_insert(error.into());
+        } else if self.receive_log.record(now.into_std()).is_some() {
+            let error = Failure::from(error);
+            tracing::warn!(error = error.message(), "cannot receive, retrying");
+        }
+    }
+
+    fn on_job_end(&mut self, ended: Result<JobResult, JoinError>) {
+        match ended.unwrap_or_else(|bug| Err(Failure::failed(bug.to_string()))) {
+            Ok(Some(trouble)) => self.on_trouble(trouble),
+            Ok(None) if Instant::now() < self.paused_until => {}
+            Ok(None) => self.next_pause = PAUSE,
             Err(failure) => {
                 if !self.jobs.is_empty() {
                     tracing::error!(error = failure.message(), "draining after an error");
@@ -182,5 +229,35 @@ impl Worker {
                 self.failure.get_or_insert(failure);
             }
         }
+    }
+
+    /// Such jobs fail in milliseconds, and would use up the attempts of the whole backlog.
+    fn on_trouble(&mut self, trouble: Trouble) {
+        let now = Instant::now();
+        let (cause, requested) = match trouble {
+            Trouble::MissingCommand => ("the job cannot find or execute a command", None),
+            Trouble::WrongRequest => ("the handler rejects the URL or the credentials", None),
+            Trouble::Overload(requested) => ("the handler is overloaded", requested),
+            Trouble::NoConnection => {
+                self.paused_until = self.paused_until.max(now + RECONNECT_PAUSE);
+                self.probe.get_or_insert_with(|| probe(Arc::clone(&self.context)).boxed());
+                return;
+            }
+        };
+        // Jobs that fail together are one reason to pause.
+        if now < self.paused_until {
+            return;
+        }
+        let pause = requested.unwrap_or(self.next_pause).clamp(PAUSE, PAUSE_MAX);
+        tracing::warn!(pause_s = pause.as_secs(), "{cause}, pausing");
+        self.paused_until = now + pause;
+        self.next_pause = (self.next_pause * 2).min(PAUSE_MAX);
+    }
+}
+
+/// Returns when a job could be run.
+async fn probe(context: Arc<JobContext>) {
+    if let Runner::Handler(handler) = &context.runner {
+        handler.reachable().await;
     }
 }

@@ -1,8 +1,9 @@
-//! The `waybill message` commands that act as a gRPC client: send, recall, receive and ack.
+//! The `waybill message` commands that act as a client: send, status, recall, receive, ack.
 
 use super::recall::{RecallArgs, recall};
 use super::receive::{ReceiveArgs, receive};
 use super::send::{SendArgs, send};
+use super::status::{StatusArgs, status};
 use crate::address;
 use crate::client::{Client, receipt};
 use crate::failure::{Failure, Protocol};
@@ -30,9 +31,22 @@ Examples:
   echo hello | waybill message send --topic orders --tag paid --key 4711 --property region=eu
   waybill message send --topic orders --file order.json
   waybill message send --topic reminders --body 'wake up' --delay 1h30m
+  waybill message send --topic videos --body intro.mov --wait --group encoders
   seq 1000 | waybill message send --topic jobs --lines
   waybill message send --topic orders --json-lines --file orders.jsonl")]
     Send(SendArgs),
+    /// Show the state of a job, with its progress, error and result, or wait for its end
+    #[command(after_help = "\
+States: scheduled, waiting, running, retrying, succeeded, failed, cancelled, expired. In a group
+that keeps no results, a job that was acknowledged or skipped is finished.
+
+The exit code is 1 if there is no such job, and 69 if a broker that may have it does not answer.
+With --wait, it is 3 if the job has failed, was cancelled or has expired.
+
+Examples:
+  waybill message status --topic videos --group encoders --key intro
+  waybill message status --topic videos --group encoders --key intro --wait --raw > result.json")]
+    Status(StatusArgs),
     /// Cancel a delayed message before it is delivered
     #[command(after_help = "\
 --dry-run only reads the handle, so it cannot tell that the message was recalled before.
@@ -77,12 +91,14 @@ impl Command {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         let endpoint = match &self {
             Self::Send(args) => args.endpoint.endpoint.clone(),
+            Self::Status(args) => args.endpoint.endpoint.clone(),
             Self::Recall(args) => args.endpoint.endpoint.clone(),
             Self::Receive(args) => args.endpoint.endpoint.clone(),
             Self::Ack(args) => args.endpoint.endpoint.clone(),
         };
         let done = match self {
             Self::Send(args) => send(args, format).await,
+            Self::Status(args) => status(args, format).await,
             Self::Recall(args) => recall(args, format).await,
             Self::Receive(args) => receive(args, format).await,
             Self::Ack(args) => ack(args, format).await,

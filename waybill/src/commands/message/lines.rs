@@ -1,6 +1,6 @@
 //! Reads messages from lines of text or of JSON.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{BufRead, BufReader, Read};
 
 use base64::Engine;
@@ -12,6 +12,9 @@ use waybill_protocol::message::properties::SHARDING_KEY;
 
 /// Maximum size of a body or a line. The server's own limit defaults to 4 MiB.
 pub(super) const BODY_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The most lines in a chunk, and the most bytes of those after its first.
+const CHUNK_LINES: usize = 256;
+const CHUNK_BYTES: usize = 256 * 1024;
 /// Fields of printed messages that describe an earlier send, and that a copy does not keep.
 const IGNORED: [&str; 9] = [
     "messageId",
@@ -37,14 +40,15 @@ pub(super) struct Content {
     pub(super) lite_topic: Option<String>,
 }
 
-/// Yields each line that is not empty with its number. A thread reads, since a pipe may block.
-pub(super) fn read(
-    input: Box<dyn Read + Send>,
-    is_json: bool,
-) -> mpsc::Receiver<(u64, Result<Content, String>)> {
+/// Lines that were ready together, with their numbers.
+pub(super) type Chunk = VecDeque<(u64, Result<Content, String>)>;
+
+/// Yields the lines that are not empty. A thread reads, since a pipe may block.
+pub(super) fn read(input: Box<dyn Read + Send>, is_json: bool) -> mpsc::Receiver<Chunk> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
-        let mut input = BufReader::new(input);
+        let mut input = BufReader::with_capacity(CHUNK_BYTES, input);
+        let mut chunk = Chunk::new();
         for number in 1.. {
             let mut line = Vec::new();
             let content = match (&mut input).take(BODY_BYTES_MAX + 1).read_until(b'\n', &mut line) {
@@ -55,8 +59,12 @@ pub(super) fn read(
                 Ok(_) => parse(&line, number == 1, is_json),
                 Err(error) => Err(format!("cannot read the line: {error}")),
             };
-            if let Some(content) = content.transpose()
-                && sender.blocking_send((number, content)).is_err()
+            chunk.extend(content.transpose().map(|content| (number, content)));
+            // No line waits for input that has yet to come.
+            let is_complete = chunk.len() == CHUNK_LINES || !input.buffer().contains(&b'\n');
+            if is_complete
+                && !chunk.is_empty()
+                && sender.blocking_send(std::mem::take(&mut chunk)).is_err()
             {
                 return;
             }

@@ -14,6 +14,8 @@ mod receive;
 mod redrive;
 mod resend;
 mod send;
+mod send_lines;
+mod status;
 
 pub(crate) use self::send::SendArgs;
 use crate::failure::Failure;

@@ -2,22 +2,23 @@
 
 use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use waybill_ops::clock;
 use waybill_protocol::deduplication::REPEAT_STATUS;
 use waybill_protocol::grpc::v2;
+use waybill_protocol::job::JobName;
 use waybill_protocol::recall::RecallHandle;
 
 use super::client::Endpoint;
-use super::lines::{self, BODY_BYTES_MAX, Content};
+use super::lines::{BODY_BYTES_MAX, Content};
+use super::send_lines;
+use super::status::JobQuery;
 use crate::client::{Client, MessageIds, Session, resource};
 use crate::failure::Failure;
 use crate::output::{self, Format};
-use crate::{names, quantity, shutdown, timestamp};
-
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+use crate::{names, quantity, timestamp};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SendArgs {
@@ -25,7 +26,7 @@ pub(crate) struct SendArgs {
     pub(super) endpoint: Endpoint,
     /// The topic to send to
     #[arg(long, value_parser = names::topic)]
-    topic: String,
+    pub(super) topic: String,
     /// The body as text; without --body or --file, it is read from standard input
     #[arg(long, conflicts_with = "file")]
     body: Option<String>,
@@ -39,7 +40,16 @@ pub(crate) struct SendArgs {
     /// properties, messageGroup, priority and liteTopic. `waybill message tail --output json`
     /// writes such lines
     #[arg(long, conflicts_with_all = ["body", "lines"])]
-    json_lines: bool,
+    pub(super) json_lines: bool,
+    /// Wait until --group has ended the job, print its result, and exit with its outcome
+    #[arg(long, requires = "group", conflicts_with_all = ["lines", "json_lines"])]
+    wait: bool,
+    /// The consumer group to wait for
+    #[arg(long, requires = "wait", value_parser = names::group)]
+    group: Option<String>,
+    /// Stop waiting after this time, with exit code 75. The job goes on
+    #[arg(long, requires = "wait", value_name = "DURATION", value_parser = quantity::duration)]
+    timeout: Option<Duration>,
     /// A tag that consumers can filter by
     #[arg(long)]
     tag: Option<String>,
@@ -74,12 +84,16 @@ impl SendArgs {
 
 pub(super) async fn send(args: SendArgs, format: Format) -> Result<(), Failure> {
     if args.lines || args.json_lines {
-        return send_lines(&args, format).await;
+        return send_lines::run(&args, format).await;
     }
     let content = Content { body: body(&args)?, ..Content::default() };
     let client = Client::connect(&args.endpoint.endpoint, "send", 0).await?;
     let session = Session::producer(&client, &args.topic).await?;
     let id = MessageIds::new().next();
+    if let Some(group) = &args.group {
+        let checked = client.check_job_calls(&args.topic, group).await;
+        checked.map_err(|error| Failure::from(error).after("nothing was sent: cannot wait"))?;
+    }
     let message = message(&args, content, id.clone());
     let due_ms = message
         .system_properties
@@ -93,6 +107,12 @@ pub(super) async fn send(args: SendArgs, format: Format) -> Result<(), Failure> 
     };
     if is_repeat(&result, &id) {
         note_repeat("the message", &result, &args.topic);
+    }
+    if let Some(group) = &args.group {
+        let (id, topic) = (&result.message_id, &args.topic);
+        output::progress(format, &format!("sent {id} to {topic}, waiting for {group}"));
+        let query = JobQuery { client: &client, topic, group, name: JobName::Id(id) };
+        return query.print_result(args.timeout, format).await;
     }
     if !result.recall_handle.is_empty() {
         let v2::SendResultEntry { message_id, recall_handle, .. } = &result;
@@ -116,81 +136,20 @@ pub(super) async fn send(args: SendArgs, format: Format) -> Result<(), Failure> 
 }
 
 /// Returns whether the message with this id was not stored. An older server only changes the id.
-fn is_repeat(result: &v2::SendResultEntry, id: &str) -> bool {
+pub(super) fn is_repeat(result: &v2::SendResultEntry, id: &str) -> bool {
     let is_marked = result.status.as_ref().is_some_and(|status| status.message == REPEAT_STATUS);
     is_marked || (!result.message_id.is_empty() && result.message_id != id)
 }
 
 /// Reports a repeat on standard error, because scripts rely on its output being the first one's.
-fn note_repeat(subject: &str, result: &v2::SendResultEntry, topic: &str) {
+pub(super) fn note_repeat(subject: &str, result: &v2::SendResultEntry, topic: &str) {
     output::note(&format!(
         "{subject} was not stored: it is a repeat of {} within the deduplication window of {topic}",
         result.message_id
     ));
 }
 
-/// Sends one line after the other, so that a failure leaves a known number of them sent.
-async fn send_lines(args: &SendArgs, format: Format) -> Result<(), Failure> {
-    let mut lines = lines::read(input(args)?, args.json_lines);
-    let client = Client::connect(&args.endpoint.endpoint, "send", 0).await?;
-    let session = Session::producer(&client, &args.topic).await?;
-    let (ids, mut sent, mut reported) = (MessageIds::new(), 0_u64, Instant::now());
-    let count = |sent| output::counted(sent, "message", "messages");
-    let mut signal = std::pin::pin!(shutdown::deferred());
-    let mut last_line = 0;
-    let mut repeats = 0_u64;
-    let interrupted = loop {
-        // A signal never cuts a send short, so the count is exact.
-        let (number, content) = tokio::select! {
-            biased;
-            exit_code = &mut signal => break Some(exit_code),
-            line = lines.recv() => match line {
-                Some(line) => line,
-                None => break None,
-            },
-        };
-        last_line = number;
-        let id = ids.next();
-        let result = match content {
-            Ok(content) => {
-                client.send(vec![message(args, content, id.clone())]).await.map_err(Failure::from)
-            }
-            Err(reason) if sent == 0 => Err(Failure::failed(reason)),
-            Err(reason) => Err(Failure::failed(reason)
-                .hint(format!("correct the line, and send the rest with tail -n +{number}"))),
-        };
-        let results = result.map_err(|failure| {
-            failure.after(&format!("sent {}, then stopped at line {number}", count(sent)))
-        })?;
-        if let Some(repeat) = results.iter().find(|result| is_repeat(result, &id)) {
-            note_repeat(&format!("line {number}"), repeat, &args.topic);
-            repeats += 1;
-        }
-        sent += 1;
-        if reported.elapsed() >= PROGRESS_INTERVAL {
-            output::progress(format, &format!("sent {} …", count(sent)));
-            reported = Instant::now();
-        }
-    };
-    if let Some(exit_code) = interrupted {
-        let (count, next) = (count(sent), last_line + 1);
-        Failure::failed(format!("sent {count}, then a signal stopped the command"))
-            .hint(format!("send the rest with tail -n +{next}"))
-            .report(format);
-        std::process::exit(exit_code);
-    }
-    session.close().await?;
-    let printed = serde_json::json!({"sent": sent});
-    let dropped = match repeats {
-        0 => String::new(),
-        repeats => format!("; {repeats} of them repeated earlier ones, and were not stored"),
-    };
-    output::print(format, &printed, |_json| {
-        format!("sent {} to {}{dropped}", count(sent), args.topic)
-    })
-}
-
-fn input(args: &SendArgs) -> Result<Box<dyn Read + Send>, Failure> {
+pub(super) fn input(args: &SendArgs) -> Result<Box<dyn Read + Send>, Failure> {
     match &args.file {
         Some(path) if path.as_os_str() != "-" => match std::fs::File::open(path) {
             Ok(file) => Ok(Box::new(file)),
@@ -222,7 +181,7 @@ fn millis(timestamp: &prost_types::Timestamp) -> i64 {
 }
 
 /// Builds a message. The content's own values add to those of the options, or replace them.
-fn message(args: &SendArgs, content: Content, message_id: String) -> v2::Message {
+pub(super) fn message(args: &SendArgs, content: Content, message_id: String) -> v2::Message {
     let timestamp = |ms: i64| prost_types::Timestamp {
         seconds: ms / 1000,
         nanos: ((ms % 1000) * 1_000_000) as i32,

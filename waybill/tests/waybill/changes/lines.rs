@@ -77,3 +77,24 @@ fn an_interrupted_send_says_how_many_lines_are_stored() {
     assert!(said.contains(&format!("sent {} messages, then", stored())), "{said}");
     assert!(said.contains(&format!("tail -n +{}\n", stored() + 1)), "{said}");
 }
+
+#[test]
+fn many_lines_keep_their_order_and_stop_at_a_refused_one() {
+    let server = Server::start("--queues 1", "");
+    let body = |number: u32| if number == 900 { String::new() } else { number.to_string() };
+    let lines: Vec<_> = (1..=1_000).map(|it| json!({"body": body(it)}).to_string()).collect();
+    let said = "sent 899 messages, then stopped at line 900";
+    server.send("--json-lines", lines.join("\n")).fails(1, &[said]);
+    let stored = server.admin("message peek --topic t --raw --max 1000").ok().out;
+    assert!(stored.lines().eq((1..900).map(body)), "{stored}");
+}
+
+#[test]
+fn lines_in_flight_behind_a_refused_one_are_named() {
+    let server = Server::start("", "");
+    let line = |it| json!({"body": if it == 99 { "" } else { "x" }, "keys": it}).to_string();
+    let lines: Vec<_> = (1..=100).map(line).collect();
+    let said = "sent 99 messages, then stopped at line 99: the lines up to 100 are sent, except 99";
+    server.send("--json-lines", lines.join("\n")).fails(1, &[said]);
+    assert_eq!(server.stored().len(), 99);
+}

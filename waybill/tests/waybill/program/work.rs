@@ -1,6 +1,8 @@
 //! `waybill work`. Jobs are shell scripts that leave files, and wait for files from the test.
 
+mod life;
 mod unix;
+mod url;
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;

@@ -1,0 +1,232 @@
+//! `waybill job`: what a running job says about itself.
+
+use std::io::{IsTerminal, Read};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use waybill_protocol::grpc::v2::Code;
+use waybill_protocol::job::{
+    CHECKPOINT_BYTES_MAX, DELIVERY, DeliveryToken, JobOutcome, Progress, Report,
+};
+
+use super::message::client::Endpoint;
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+use crate::quantity;
+
+/// How long a report is repeated during an outage, so that a restart fails no job.
+const OUTAGE_MAX: Duration = Duration::from_secs(600);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Store a text that later attempts get in WAYBILL_CHECKPOINT
+    #[command(after_help = "\
+Exit code 0 means that the checkpoint is durable. If the job has lost its lease or is cancelled,
+the code is 1, and the job should stop.
+
+Example:
+  waybill job checkpoint \"$part\"")]
+    Checkpoint {
+        /// Up to 8 KiB, by default from standard input. An empty text removes the checkpoint
+        #[arg(allow_negative_numbers = true)]
+        text: Option<String>,
+        #[command(flatten)]
+        endpoint: Endpoint,
+    },
+    /// Show how far the job is, in its status and in the console
+    #[command(after_help = "\
+During an outage the command only warns, so that the job goes on.
+
+Example:
+  waybill job progress 3/8 'encoding the audio'")]
+    Progress {
+        /// The part that is done: 0.4, 40% or 2/5
+        #[arg(value_parser = fraction)]
+        fraction: f64,
+        /// One line of up to 256 bytes
+        text: Option<String>,
+        #[command(flatten)]
+        endpoint: Endpoint,
+    },
+    /// Fail this attempt, and choose the time until the next
+    #[command(after_help = "\
+The job should exit next. Its exit code no longer matters.
+
+Example:
+  exec waybill job retry-after 5m 'the API answered 429'")]
+    RetryAfter {
+        /// The time until the next attempt: 30s, 1h30m
+        #[arg(value_parser = quantity::duration)]
+        delay: Duration,
+        /// Why the attempt has failed
+        error: Option<String>,
+        #[command(flatten)]
+        endpoint: Endpoint,
+    },
+    /// Put the job off, without counting this attempt
+    #[command(after_help = "\
+The job should exit next. Its exit code no longer matters.
+
+Example:
+  [ -e \"$upload\" ] || exec waybill job snooze 30s")]
+    Snooze {
+        /// The time until the job is delivered again: 30s, 1h30m
+        #[arg(value_parser = quantity::duration)]
+        delay: Duration,
+        #[command(flatten)]
+        endpoint: Endpoint,
+    },
+    /// Fail the job for good: it becomes a dead letter at once
+    #[command(after_help = "\
+The job should exit next. Its exit code no longer matters.
+
+Example:
+  exec waybill job fail 'the file is no video'")]
+    Fail {
+        /// Why the job has failed
+        error: Option<String>,
+        #[command(flatten)]
+        endpoint: Endpoint,
+    },
+}
+
+impl Command {
+    /// Leaves standard output alone unless JSON is asked for, because it may be the job's result.
+    pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
+        let token = token()?;
+        let (endpoint, report) = self.into_report()?;
+        report.check().map_err(|error| Failure::usage(error.to_string()))?;
+        let is_reported = send_through_outage(&endpoint.endpoint, &token, &report).await?;
+        if format == Format::Json {
+            let printed = serde_json::json!({"reported": is_reported});
+            return output::print(format, &printed, |_json| String::new());
+        }
+        let delay = quantity::exact(report.outcome.duration_ms().unwrap_or_default());
+        let outcome = match report.outcome {
+            JobOutcome::Fail => "the job has failed for good".to_owned(),
+            JobOutcome::Retry { .. } => format!("the attempt has failed, with a delay of {delay}"),
+            JobOutcome::Snooze { .. } => format!("the job is put off for {delay}"),
+            _ => return Ok(()),
+        };
+        // The worker's log shows only how the program exits.
+        output::note(&format!("{outcome}, whatever its exit code"));
+        Ok(())
+    }
+
+    fn into_report(self) -> Result<(Endpoint, Report), Failure> {
+        let millis = |delay: Duration| Some(i64::try_from(delay.as_millis()).unwrap_or(i64::MAX));
+        Ok(match self {
+            Self::Checkpoint { text, endpoint } => {
+                let checkpoint = Some(text.map_or_else(read_checkpoint, Ok)?);
+                (endpoint, Report { checkpoint, ..Report::default() })
+            }
+            Self::Progress { fraction, text, endpoint } => {
+                let progress =
+                    Progress { fraction: Some(fraction), text: text.unwrap_or_default() };
+                (endpoint, Report { progress: Some(progress), ..Report::default() })
+            }
+            Self::RetryAfter { delay, error, endpoint } => {
+                let outcome = JobOutcome::Retry { delay_ms: millis(delay) };
+                (endpoint, Report { error, ..outcome.into() })
+            }
+            Self::Snooze { delay, endpoint } => {
+                (endpoint, JobOutcome::Snooze { delay_ms: millis(delay) }.into())
+            }
+            Self::Fail { error, endpoint } => {
+                (endpoint, Report { error, ..JobOutcome::Fail.into() })
+            }
+        })
+    }
+}
+
+fn token() -> Result<String, Failure> {
+    let token = std::env::var(DELIVERY).unwrap_or_default();
+    if token.is_empty() {
+        return Err(Failure::usage(format!("{DELIVERY} is not set, so this is no job"))
+            .hint("this command inside a job of `waybill work`"));
+    }
+    match token.parse::<DeliveryToken>() {
+        Ok(_) => Ok(token),
+        Err(error) => Err(Failure::usage(format!("{DELIVERY}: {error}"))),
+    }
+}
+
+fn read_checkpoint() -> Result<String, Failure> {
+    let mut bytes = Vec::new();
+    if !std::io::stdin().is_terminal() {
+        let read = std::io::stdin().take(CHECKPOINT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
+        read.map_err(|error| Failure::failed(format!("cannot read the checkpoint: {error}")))?;
+    }
+    // An unset variable, or a failed command before the pipe, must not remove the checkpoint.
+    if bytes.is_empty() {
+        return Err(Failure::usage("there is no checkpoint").hint("a text, or '' to remove it"));
+    }
+    if bytes.len() > CHECKPOINT_BYTES_MAX {
+        return Err(Failure::usage(format!("the checkpoint exceeds {CHECKPOINT_BYTES_MAX} bytes"))
+            .hint("store the data elsewhere, and name it"));
+    }
+    String::from_utf8(bytes)
+        .map_err(|_| Failure::usage("the checkpoint is not UTF-8").hint("base64"))
+}
+
+/// Returns false for a progress that an outage has dropped.
+async fn send_through_outage(
+    endpoint: &str,
+    token: &str,
+    report: &Report,
+) -> Result<bool, Failure> {
+    let began = Instant::now();
+    let mut has_warned = false;
+    loop {
+        let failure = match Client::connect(endpoint, "job", 0).await {
+            Err(unreachable) => unreachable,
+            Ok(client) => match client.report(token, report).await {
+                Ok(()) => return Ok(true),
+                Err(error) if error.is_outage() => error.into(),
+                Err(error) if error.is(Code::InvalidReceiptHandle) => {
+                    return Err(Failure::from(error).hint("stop the job: its delivery has ended"));
+                }
+                Err(error) => return Err(error.into()),
+            },
+        };
+        if report.progress.is_some() {
+            output::note(&format!("the progress is not reported: {}", failure.message()));
+            return Ok(false);
+        }
+        if began.elapsed() >= OUTAGE_MAX {
+            return Err(failure);
+        }
+        if !std::mem::replace(&mut has_warned, true) {
+            output::note(&format!("{}; retrying", failure.message()));
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+fn fraction(text: &str) -> Result<f64, String> {
+    let (part, whole) = match text.strip_suffix('%') {
+        Some(percent) => (percent, "100"),
+        None => text.split_once('/').unwrap_or((text, "1")),
+    };
+    match (part.parse::<f64>(), whole.parse::<f64>()) {
+        (Ok(part), Ok(whole)) if (0.0..=1.0).contains(&(part / whole)) => Ok(part / whole),
+        _ => Err("use a fraction from 0 to 1, such as 0.4, 40% or 2/5".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fraction_has_three_forms() {
+        for text in ["0.4", "40%", "2/5"] {
+            assert_eq!(fraction(text), Ok(0.4));
+        }
+        for text in ["40", "0/0", "1/0", "-1%", "NaN", ""] {
+            assert!(fraction(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! `waybill message status`, and the wait of `send --wait`.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use waybill_ops::text::printable;
+use waybill_protocol::job::{JobName, JobState, JobStatus, Progress, WAIT_MS_MAX};
+
+use super::client::Endpoint;
+use crate::client::{CallError, Client};
+use crate::failure::{Failure, FailureKind};
+use crate::output::{self, Format};
+use crate::{names, quantity, timestamp};
+
+const POLL_WAIT: Duration = Duration::from_millis(WAIT_MS_MAX.unsigned_abs());
+/// The least time from one call of a wait to the next.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("job").required(true))]
+pub(crate) struct StatusArgs {
+    #[command(flatten)]
+    pub(super) endpoint: Endpoint,
+    /// The topic of the job
+    #[arg(long, value_parser = names::topic)]
+    topic: String,
+    /// The consumer group that runs it
+    #[arg(long, value_parser = names::group)]
+    group: String,
+    /// Its message id
+    #[arg(long, group = "job", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    id: Option<String>,
+    /// One of its keys. Among several jobs, this is the newest unfinished one, or else the newest
+    #[arg(long, group = "job", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    key: Option<String>,
+    /// Wait until the job has ended, and exit with its outcome
+    #[arg(long)]
+    wait: bool,
+    /// Stop waiting after this time, with exit code 75. The job goes on
+    #[arg(long, requires = "wait", value_name = "DURATION", value_parser = quantity::duration)]
+    timeout: Option<Duration>,
+    /// Print only the result, byte for byte
+    #[arg(long, requires = "wait")]
+    raw: bool,
+}
+
+pub(super) async fn status(args: StatusArgs, format: Format) -> Result<(), Failure> {
+    if args.raw && format == Format::Json {
+        return Err(Failure::usage("--raw cannot be combined with --output json"));
+    }
+    let client = Client::connect(&args.endpoint.endpoint, "status", 0).await?;
+    let name = match &args.id {
+        Some(id) => JobName::Id(id),
+        None => JobName::Key(args.key.as_deref().unwrap_or_default()),
+    };
+    let query = JobQuery { client: &client, topic: &args.topic, group: &args.group, name };
+    if args.raw {
+        return query.print_result(args.timeout, format).await;
+    }
+    if !args.wait {
+        return print(&query.found(query.ask(Duration::ZERO).await)?, format);
+    }
+    let status = query.wait(args.timeout, format).await?;
+    print(&status, format)?;
+    query.outcome(&status)
+}
+
+/// A question about one job.
+#[derive(Clone, Copy)]
+pub(super) struct JobQuery<'a> {
+    pub(super) client: &'a Client,
+    pub(super) topic: &'a str,
+    pub(super) group: &'a str,
+    pub(super) name: JobName<'a>,
+}
+
+type Answer = Result<Option<JobStatus>, CallError>;
+
+impl JobQuery<'_> {
+    /// Waits for the end and prints the result, or as JSON the whole status.
+    pub(super) async fn print_result(
+        self,
+        limit: Option<Duration>,
+        format: Format,
+    ) -> Result<(), Failure> {
+        let status = self.wait(limit, format).await?;
+        if format == Format::Json {
+            print(&status, format)?;
+        } else if let Some(result) = &status.result {
+            output::write_body(result)?;
+        } else if status.state == JobState::Finished {
+            output::note(&format!(
+                "the job was acknowledged or skipped; a result needs waybill group update {} \
+                 --results on",
+                self.group
+            ));
+        }
+        self.outcome(&status)
+    }
+
+    async fn ask(self, wait: Duration) -> Answer {
+        self.client.job_status(self.topic, self.group, self.name, wait).await
+    }
+
+    /// Returns the status at the job's end, or at the limit. Outages do not end the wait.
+    async fn wait(self, limit: Option<Duration>, format: Format) -> Result<JobStatus, Failure> {
+        let began = Instant::now();
+        let left = || limit.unwrap_or(Duration::MAX).saturating_sub(began.elapsed());
+        // A later job with the same key must not take the place of the first one found.
+        let mut id: Option<String> = None;
+        let mut has_warned = false;
+        loop {
+            let query = JobQuery { name: id.as_deref().map_or(self.name, JobName::Id), ..self };
+            let pause = sleep(RETRY_PAUSE.min(left()));
+            match query.ask(POLL_WAIT.min(left())).await {
+                answer if left().is_zero() => return self.found(answer),
+                Ok(Some(status)) if !status.state.has_ended() => id = Some(status.message_id),
+                Err(error) if error.is_outage() => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        output::progress(format, &format!("{}; retrying", error.message()));
+                    }
+                }
+                answer => return self.found(answer),
+            }
+            pause.await;
+        }
+    }
+
+    fn found(self, answer: Answer) -> Result<JobStatus, Failure> {
+        let job = match self.name {
+            JobName::Id(id) => format!("job {id}"),
+            JobName::Key(key) => format!("job with the key {key}"),
+        };
+        match answer {
+            Ok(Some(status)) => Ok(status),
+            Ok(None) => Err(Failure::failed(format!(
+                "{} has no {job}: it was never sent, or retention has dropped it",
+                self.topic
+            ))),
+            Err(error) => {
+                Err(Failure::from(error).after(&format!("cannot tell the state of the {job}")))
+            }
+        }
+    }
+
+    fn outcome(self, status: &JobStatus) -> Result<(), Failure> {
+        let (Self { topic, group, .. }, id) = (self, &status.message_id);
+        let end = match (status.state, &status.error) {
+            (JobState::Succeeded | JobState::Finished, _) => return Ok(()),
+            (JobState::Failed, Some(error)) => format!("has failed: {error}"),
+            (JobState::Failed, None) => "has failed".to_owned(),
+            (JobState::Cancelled, _) => "was cancelled".to_owned(),
+            (JobState::Expired, _) => "has expired".to_owned(),
+            (state, _) => {
+                let message = format!("job {id} is still {}", state.word());
+                return Err(Failure::new(FailureKind::JobUnfinished, message).hint(format!(
+                    "waybill message status --topic {topic} --group {group} --id {id} --wait"
+                )));
+            }
+        };
+        Err(Failure::new(FailureKind::JobFailed, format!("job {id} {end}")))
+    }
+}
+
+/// The status as the call over HTTP has it.
+#[derive(serde::Serialize)]
+struct Printed<'a> {
+    #[serde(flatten)]
+    status: &'a JobStatus,
+    /// Present if the result is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    result: Option<&'a str>,
+}
+
+fn print(status: &JobStatus, format: Format) -> Result<(), Failure> {
+    let result = status.result.as_deref().and_then(|bytes| str::from_utf8(bytes).ok());
+    output::print(format, &Printed { status, result }, text)
+}
+
+fn text(Printed { status, result }: &Printed<'_>) -> String {
+    let binary = |bytes: &[u8]| format!("{} bytes; --wait --raw prints them", bytes.len());
+    let others = status.other_unfinished;
+    let fields = [
+        ("reason", status.reason.as_ref().map(ToString::to_string)),
+        ("keys", Some(status.keys.join(", "))),
+        ("others", (others > 0).then(|| format!("{others} more unfinished with this key"))),
+        ("attempts", Some(status.attempts.to_string())),
+        ("stored", Some(timestamp::text(status.stored_at))),
+        ("started", status.started_at.map(timestamp::text)),
+        ("due", status.next_at.map(timestamp::text)),
+        ("ended", status.ended_at.map(timestamp::text)),
+        ("worker", status.worker.clone()),
+        ("progress", status.progress.as_ref().map(progress_text)),
+        ("checkpoint", status.checkpoint.clone()),
+        ("error", status.error.clone()),
+        ("result", result.map(str::to_owned).or_else(|| status.result.as_deref().map(binary))),
+    ];
+    let mut out = format!("job {}: {}\n", printable(&status.message_id), status.state.word());
+    for (name, value) in fields {
+        for (index, line) in value.unwrap_or_default().lines().enumerate() {
+            out += &format!("  {:<10} {line}\n", if index == 0 { name } else { "" });
+        }
+    }
+    out
+}
+
+fn progress_text(Progress { fraction, text }: &Progress) -> String {
+    match fraction {
+        Some(fraction) => format!("{:.0}% {text}", fraction * 100.0).trim_end().to_owned(),
+        None => text.clone(),
+    }
+}

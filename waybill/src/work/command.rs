@@ -1,0 +1,107 @@
+//! Runs a job as a program, whose exit code is its outcome.
+
+use std::io;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use tokio::time::Instant;
+
+use super::ending::{self, Ending, Outcome, Trouble};
+use super::input::Input;
+use super::job::{JobContext, LEASE_ENDED, unusable};
+use super::process::{Process, Program};
+use crate::client::Delivery;
+use crate::failure::Failure;
+
+/// The time for the rest of a job's group to finish by itself, such as a filter on its output.
+const LINGER: Duration = Duration::from_secs(3);
+/// The exit codes of a shell that cannot execute, or cannot find, a command.
+const SHELL_CANNOT_START: [i32; 2] = [126, 127];
+
+/// Runs a job. An error means that the program cannot be started for any message.
+pub(super) async fn run(
+    context: &JobContext,
+    program: &Program,
+    delivery: &Delivery,
+    input: Input,
+) -> Result<Ending, Failure> {
+    match program.start(input.environment(), input.body) {
+        Ok(process) => Ok(supervise(context, process, delivery).await),
+        Err(error) if error.kind() == io::ErrorKind::ArgumentListTooLong => {
+            Ok(unusable(delivery, "the properties do not fit into the environment"))
+        }
+        Err(error) => Err(program.cannot_start(error)),
+    }
+}
+
+/// Waits until the program exits or must stop, and ends its process group.
+async fn supervise(context: &JobContext, mut process: Process, delivery: &Delivery) -> Ending {
+    let Delivery { message_id, attempt, .. } = delivery;
+    tracing::info!(message_id, attempt, "job started");
+    let began = Instant::now();
+    let exit = tokio::select! {
+        biased;
+        exit = process.exited() => Ok(exit),
+        outcome = context.must_stop(delivery) => Err(outcome),
+    };
+    let took_ms = began.elapsed().as_millis() as u64;
+    if exit.is_ok() && !process.group_exits(LINGER).await {
+        tracing::warn!(
+            message_id,
+            attempt,
+            "the job has left processes running, stopping them; make it wait for them"
+        );
+    }
+    let stderr = process.end(context.kill_after).await;
+    tokio::select! {
+        () = process.flushed() => {}
+        () = context.must_exit() => {
+            tracing::warn!(message_id, "the end of the job's output is not read, dropping it");
+        }
+    }
+    let (reason, code) = match exit {
+        Err(outcome) => {
+            tracing::warn!(message_id, attempt, took_ms, stderr, "job stopped");
+            return match outcome {
+                Outcome::Interrupted => Ending::new(outcome),
+                _ => Ending::with_error(outcome, &stderr, LEASE_ENDED),
+            };
+        }
+        Ok(Ok(status)) if status.success() => {
+            let result = process.result();
+            if let Some(reason) = result.as_deref().and_then(ending::oversize) {
+                tracing::warn!(message_id, attempt, took_ms, reason, "job failed for good");
+                return Ending::with_error(Outcome::FailedForGood, &stderr, &reason);
+            }
+            tracing::info!(message_id, attempt, took_ms, "job succeeded");
+            return Ending::success(result);
+        }
+        // systemd sends SIGTERM to all processes of a service.
+        Ok(Ok(status)) if is_terminated(status) && context.is_stopping().await => {
+            tracing::warn!(message_id, attempt, took_ms, stderr, "job stopped with its worker");
+            return Ending::new(Outcome::Interrupted);
+        }
+        Ok(Ok(status)) => (status.to_string(), status.code()),
+        Ok(Err(error)) => (error.to_string(), None),
+    };
+    let is_final = context.fail_on.iter().any(|listed| code == Some(i32::from(*listed)));
+    if is_final && !process.has_lost_terminal() {
+        tracing::warn!(message_id, attempt, took_ms, reason, stderr, "job failed for good");
+        return Ending::with_error(Outcome::FailedForGood, &stderr, &reason);
+    }
+    tracing::warn!(message_id, attempt, took_ms, reason, stderr, "job failed");
+    // A failed write may be all that was wrong.
+    if process.has_lost_terminal() {
+        return Ending::new(Outcome::Released);
+    }
+    let lacks_command = code.is_some_and(|code| SHELL_CANNOT_START.contains(&code));
+    let trouble = lacks_command.then_some(Trouble::MissingCommand);
+    Ending { trouble, ..Ending::with_error(Outcome::Failed(None), &stderr, &reason) }
+}
+
+fn is_terminated(status: ExitStatus) -> bool {
+    let term = Signal::TERM.as_raw();
+    status.signal() == Some(term) || status.code() == Some(128 + term)
+}

@@ -1,0 +1,204 @@
+//! The request that carries a job to the handler.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST, TRANSFER_ENCODING, USER_AGENT};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
+use http_body_util::Full;
+use serde_json::json;
+
+use crate::failure::Failure;
+use crate::work::input::Input;
+
+/// A value of `--header`.
+#[derive(Debug, Clone)]
+pub(super) enum HeaderSource {
+    Literal(HeaderName, HeaderValue),
+    File(PathBuf),
+}
+
+impl HeaderSource {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        match text.strip_prefix('@') {
+            Some(path) => Ok(Self::File(path.into())),
+            None => parse_header(text).map(|(name, value)| Self::Literal(name, value)),
+        }
+    }
+}
+
+/// The errors leave out the line, which may have a secret.
+fn parse_header(line: &str) -> Result<(HeaderName, HeaderValue), String> {
+    let invalid = || "a header has the form 'Name: value'".to_owned();
+    let (name, value) = line.split_once(':').ok_or_else(invalid)?;
+    let name: HeaderName = name.parse().map_err(|_| invalid())?;
+    if name == CONTENT_LENGTH || name == TRANSFER_ENCODING || name.as_str().starts_with("waybill-")
+    {
+        return Err(format!("the worker sets the header {name} itself"));
+    }
+    Ok((name, value.trim().parse().map_err(|_| invalid())?))
+}
+
+fn read_headers(path: &Path) -> Result<Vec<(HeaderName, HeaderValue)>, String> {
+    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
+    text.lines().filter(|line| !line.trim().is_empty()).map(parse_header).collect()
+}
+
+/// The parts that all requests share.
+pub(super) struct Template {
+    path: Uri,
+    host: HeaderValue,
+    sources: Vec<HeaderSource>,
+    is_envelope: bool,
+}
+
+impl Template {
+    pub(super) fn new(
+        url: &Uri,
+        sources: Vec<HeaderSource>,
+        is_envelope: bool,
+    ) -> Result<Self, Failure> {
+        let path = match url.query() {
+            Some(query) => format!("{}?{query}", url.path()),
+            None => url.path().to_owned(),
+        };
+        let path = path.parse().map_err(|error| Failure::usage(format!("--url: {error}")))?;
+        let host = value(url.authority().map(ToString::to_string).unwrap_or_default());
+        let template = Self { path, host, sources, is_envelope };
+        template.own_headers()?;
+        Ok(template)
+    }
+
+    /// Returns the user's headers. Files are read each time, because tokens are rotated.
+    fn own_headers(&self) -> Result<HeaderMap, Failure> {
+        let mut headers = HeaderMap::new();
+        for source in &self.sources {
+            match source {
+                HeaderSource::Literal(name, value) => {
+                    headers.append(name, value.clone());
+                }
+                HeaderSource::File(path) => {
+                    headers.extend(read_headers(path).map_err(|error| {
+                        Failure::failed(format!(
+                            "cannot read headers from {}: {error}",
+                            path.display()
+                        ))
+                    })?)
+                }
+            }
+        }
+        Ok(headers)
+    }
+
+    pub(super) fn request(&self, input: &Input) -> Result<Request<Full<Bytes>>, Failure> {
+        let mut headers = HeaderMap::with_capacity(24);
+        let mut set = |name: &'static str, text: &str| {
+            if !text.is_empty() {
+                headers.insert(HeaderName::from_static(name), value(percent_encoded(text)));
+            }
+        };
+        let system = &input.system;
+        set("waybill-topic", &input.topic);
+        set("waybill-group", &input.group);
+        set("waybill-message-id", &system.message_id);
+        set("waybill-attempt", &system.delivery_attempt().to_string());
+        set("waybill-delivery", &input.token);
+        // These make the request a CloudEvent.
+        set("ce-specversion", "1.0");
+        set("ce-type", "waybill.job");
+        set("ce-source", &input.topic);
+        set("ce-id", &system.message_id);
+        let (content_type, body) = if self.is_envelope {
+            ("application/json", envelope(input))
+        } else {
+            set("waybill-tag", system.tag());
+            set("waybill-keys", &system.keys.join(" "));
+            set("waybill-message-group", system.message_group());
+            set("waybill-checkpoint", &input.checkpoint);
+            headers.insert("waybill-properties", value(ascii_json(&input.properties_json())));
+            ("application/octet-stream", input.body.clone())
+        };
+        headers.insert(HOST, self.host.clone());
+        headers.insert(USER_AGENT, HeaderValue::from_static("waybill"));
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+        headers.insert(CONTENT_LENGTH, body.len().into());
+        headers.extend(self.own_headers()?);
+        let mut request = Request::new(Full::new(body));
+        *request.method_mut() = Method::POST;
+        *request.uri_mut() = self.path.clone();
+        *request.headers_mut() = headers;
+        Ok(request)
+    }
+}
+
+/// Returns the job in the form of a receive over HTTP.
+fn envelope(input: &Input) -> Bytes {
+    let system = &input.system;
+    let text = str::from_utf8(&input.body).ok();
+    let mut job = json!({
+        "messageId": system.message_id,
+        "topic": &*input.topic,
+        "tag": system.tag,
+        "keys": system.keys,
+        "messageGroup": system.message_group,
+        "priority": system.priority,
+        "properties": input.properties,
+        "body": text,
+        "bodyBase64": text.is_none().then(|| BASE64_STANDARD.encode(&input.body)),
+        "deliveryAttempt": system.delivery_attempt(),
+        "receiptHandle": input.token,
+        "checkpoint": (!input.checkpoint.is_empty()).then_some(&input.checkpoint),
+    });
+    if let Some(fields) = job.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
+    job.to_string().into()
+}
+
+/// Converts printable ASCII, which is always valid.
+fn value(ascii: String) -> HeaderValue {
+    HeaderValue::try_from(ascii).unwrap_or(HeaderValue::from_static(""))
+}
+
+/// Escapes `%`, and all that a header cannot carry. Servers trim spaces at either end.
+fn percent_encoded(text: &str) -> String {
+    let mut encoded = String::with_capacity(text.len());
+    for (index, byte) in text.bytes().enumerate() {
+        let is_inner_space = byte == b' ' && index > 0 && index + 1 < text.len();
+        if is_inner_space || (byte.is_ascii_graphic() && byte != b'%') {
+            encoded.push(byte.into());
+        } else {
+            let _infallible = write!(encoded, "%{byte:02X}");
+        }
+    }
+    encoded
+}
+
+/// Returns the same JSON in printable ASCII.
+fn ascii_json(json: &str) -> String {
+    let mut ascii = String::with_capacity(json.len());
+    for unit in json.encode_utf16() {
+        if let Ok(byte @ b' '..=b'~') = u8::try_from(unit) {
+            ascii.push(byte.into());
+        } else {
+            let _infallible = write!(ascii, "\\u{unit:04x}");
+        }
+    }
+    ascii
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_text_fits_into_a_header() {
+        assert_eq!(percent_encoded(" 5% é\r\nX: y "), "%205%25 %C3%A9%0D%0AX: y%20");
+        let properties = json!({"é": "🎬\n\u{7f}"});
+        let header = value(ascii_json(&properties.to_string()));
+        let read: serde_json::Value = header.to_str().expect("ASCII").parse().expect("JSON");
+        assert_eq!(read, properties);
+    }
+}

@@ -1,0 +1,217 @@
+//! `waybill work --url`, against a handler whose every byte the test writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::life::RESULTS;
+use super::{Shop, Worker};
+use crate::support::process::{reserve, until};
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+struct Handler {
+    url: String,
+    requests: Receiver<Request>,
+}
+
+struct Request {
+    line: String,
+    headers: BTreeMap<String, String>,
+    body: String,
+    socket: TcpStream,
+}
+
+impl Handler {
+    fn at(address: &str) -> Self {
+        let listener = TcpListener::bind(address).expect("a port");
+        let url = format!("http://{}/job?v=1", listener.local_addr().expect("bound"));
+        let (sender, requests) = channel();
+        std::thread::spawn(move || {
+            for socket in listener.incoming().map_while(Result::ok) {
+                let (sender, mut reader) = (sender.clone(), BufReader::new(socket));
+                std::thread::spawn(move || {
+                    while Request::read(&mut reader).is_some_and(|it| sender.send(it).is_ok()) {}
+                });
+            }
+        });
+        Self { url, requests }
+    }
+
+    fn next(&self) -> Request {
+        self.requests.recv_timeout(PATIENCE).expect("a request")
+    }
+}
+
+impl Request {
+    fn read(reader: &mut BufReader<TcpStream>) -> Option<Self> {
+        let mut lines = reader.by_ref().lines().map_while(Result::ok);
+        let line = lines.next()?;
+        let header = |line: String| line.split_once(": ").map(|(n, v)| (n.into(), v.into()));
+        let headers: BTreeMap<String, String> = lines.map_while(header).collect();
+        let length = headers.get("Content-Length")?.parse().ok()?;
+        let body = std::io::read_to_string(reader.by_ref().take(length)).ok()?;
+        Some(Self { line, headers, body, socket: reader.get_ref().try_clone().ok()? })
+    }
+
+    /// `head` is the status, and any headers.
+    fn answer(mut self, head: &str, body: &str) {
+        let answer = format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        self.socket.write_all(answer.as_bytes()).expect("open");
+    }
+
+    fn close_after(mut self, bytes: &str) {
+        self.socket.write_all(bytes.as_bytes()).expect("open");
+        self.socket.shutdown(Shutdown::Both).expect("open");
+    }
+}
+
+impl Shop {
+    fn handler(&self, options: &[&str]) -> (Handler, Worker) {
+        let handler = Handler::at("127.0.0.1:0");
+        let worker = self.worker(&[&["--url", &handler.url], options].concat());
+        (handler, worker)
+    }
+
+    fn send_lines(&self, topic: &str, lines: impl Iterator<Item = Value>) {
+        let lines: Vec<_> = lines.map(|line| line.to_string()).collect();
+        let file = self.dir.file("lines", &lines.join("\n")).display().to_string();
+        self.waybill
+            .client(&["message", "send", "--topic", topic, "--json-lines", "--file", &file])
+            .ok();
+    }
+}
+
+#[test]
+fn a_job_is_one_post_and_its_answer_the_result() {
+    let shop = Shop::open(&RESULTS);
+    shop.dir.file("secret", "Authorization: Bearer old\n");
+    let options = ["--result", "--header", "@secret", "--content-type", "text/plain"];
+    let (handler, worker) = shop.handler(&options);
+    worker.until_logged("waiting for jobs");
+    shop.dir.file("secret", "Authorization: Bearer new\n");
+    shop.submit("é", &["--tag", "paid", "--property", "city=Zürich"]).ok();
+    let request = handler.next();
+    assert_eq!((&*request.line, &*request.body), ("POST /job?v=1 HTTP/1.1", "é"));
+    for (name, value) in [
+        ("Authorization", "Bearer new"),
+        ("Content-Type", "text/plain"),
+        ("Waybill-Topic", "jobs"),
+        ("Waybill-Tag", "paid"),
+        ("Waybill-Keys", "%C3%A9"),
+        ("Waybill-Properties", r#"{"city":"Z\u00fcrich"}"#),
+    ] {
+        assert_eq!(request.headers[name], value);
+    }
+    request.answer("201 Created", "done");
+    assert_eq!(shop.until_state("é", "succeeded")["result"], "done");
+
+    shop.submit("endless", &[]).ok();
+    let mut socket = handler.next().socket;
+    socket.write_all(b"HTTP/1.1 200 OK\r\n\r\n").expect("open");
+    assert!((0..1_000).any(|_| socket.write_all(&[0; 65_536]).is_err()), "the worker hangs up");
+    shop.status("endless", &["--wait", "--timeout", "30s"]).fails(3, &["the result exceeds"]);
+}
+
+#[test]
+fn each_answer_has_its_outcome() {
+    let shop = Shop::open(&["--retry-delays", "2h"]);
+    let (handler, worker) = shop.handler(&["--fail-on", "422"]);
+    let cases = [
+        ("", "retrying", "ended the connection after"),
+        ("HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut", "retrying", "ended the connection"),
+        ("nonsense\r\n\r\n", "retrying", "not HTTP/1"),
+        ("HTTP/1.1 500 Oops\r\n\r\nno disk", "retrying", "no disk\n(HTTP 500"),
+        ("HTTP/1.1 302 Found\r\nLocation: /login\r\n\r\n", "retrying", "not followed"),
+        ("HTTP/1.1 422 No\r\n\r\nno video", "failed", "no video"),
+        ("HTTP/1.1 200 OK\r\nWaybill-Outcome: fail\r\n\r\nno codec", "failed", "no codec"),
+        ("HTTP/1.1 200 OK\r\nWaybill-Outcome: failed\r\n\r\n", "retrying", "fail or snooze"),
+        ("HTTP/1.1 404 No\r\n\r\n", "retrying", "HTTP 404"),
+    ];
+    for (index, (answer, state, error)) in cases.into_iter().enumerate() {
+        let key = index.to_string();
+        shop.submit(&key, &[]).ok();
+        handler.next().close_after(answer);
+        let status = shop.until_state(&key, state);
+        assert!(status["error"].as_str().is_some_and(|text| text.contains(error)), "{status}");
+    }
+    worker.until_logged("rejects the URL or the credentials, pausing");
+    shop.submit("later", &[]).ok();
+    handler.next().answer("200 OK\r\nWaybill-Outcome: snooze\r\nRetry-After: 0", "");
+    let again = handler.next();
+    assert_eq!((&*again.body, &*again.headers["Waybill-Attempt"]), ("later", "1"));
+    again.answer("429 Busy\r\nRetry-After: 3600", "");
+    shop.until_put_off("later");
+    worker.until_logged("overloaded, pausing pause_s=60");
+}
+
+#[test]
+fn a_handler_that_is_not_up_costs_no_attempt() {
+    let shop = Shop::open(&["--retry-max-times", "0"]);
+    let port = reserve("127.0.0.1:0");
+    let address = port.local_addr().expect("bound").to_string();
+    let worker = shop.worker(&["--envelope", "--url", &format!("http://{address}")]);
+    worker.until_logged("cannot connect to the handler");
+    let listener = TcpListener::bind(&address).expect("a port");
+    worker.until_logged("the handler accepts connections");
+    drop(listener);
+    shop.submit("a", &[]).ok();
+    worker.until_logged("job released");
+    let job: Value = Handler::at(&address).next().body.parse().expect("JSON");
+    assert_eq!(json!([job["body"], job["keys"], job["deliveryAttempt"]]), json!(["a", ["a"], 1]));
+    assert_eq!(worker.log().matches("job released").count(), 1);
+}
+
+#[test]
+fn a_cancel_closes_the_request_and_a_drain_waits_for_it() {
+    let shop = Shop::open(&[]);
+    let (handler, mut worker) = shop.handler(&[]);
+    shop.submit("a", &[]).ok();
+    shop.submit("b", &[]).ok();
+    let mut socket = handler.next().socket;
+    let cancel = ["message", "cancel", "--topic", "jobs", "--group", "workers", "--key", "a"];
+    shop.waybill.admin(&cancel).ok();
+    socket.set_read_timeout(Some(PATIENCE)).expect("an option");
+    assert_eq!(socket.read(&mut [0]).expect("the end"), 0);
+    let request = handler.next();
+    worker.terminate();
+    worker.until_logged("draining");
+    request.answer("200 OK", "");
+    assert_eq!(worker.exit_code(), Some(0));
+    shop.until_state("b", "finished");
+}
+
+#[test]
+fn a_backlog_fills_the_concurrency_and_each_job_runs_once() {
+    let shop = Shop::open(&[]);
+    shop.send_lines("jobs", (0..300).map(|number| json!({"body": number})));
+    let (handler, _worker) = shop.handler(&["--concurrency", "50"]);
+    let mut bodies = BTreeSet::new();
+    for _round in 0..6 {
+        let running: Vec<_> = (0..50).map(|_| handler.next()).collect();
+        assert_eq!(shop.leases().len(), 50);
+        for request in running {
+            assert!(bodies.insert(request.body.clone()));
+            request.answer("200 OK", "");
+        }
+    }
+    until("all are acknowledged", || shop.leases().is_empty());
+}
+
+#[test]
+fn the_jobs_of_a_message_group_stay_in_order() {
+    let shop = Shop::open(&["--orderly"]);
+    shop.waybill.admin(&["topic", "create", "steps", "--type", "fifo", "--queues", "1"]).ok();
+    shop.send_lines("steps", (0..90).map(|it| json!({"body": it / 3, "messageGroup": it % 3})));
+    let (handler, _worker) = shop.handler(&["--concurrency", "8", "--topic", "steps"]);
+    for step in 0..30 {
+        for request in [handler.next(), handler.next(), handler.next()] {
+            assert_eq!(request.body, step.to_string());
+            request.answer("200 OK", "");
+        }
+    }
+}
