@@ -1,0 +1,22 @@
+"""A Flask application as a worker. A job is {"name": "intro", "seconds": 90}.
+
+flask --app flask_app run --port 8080
+waybill work --topic renders --group renderers --result --fail-on 400,422 \
+    --content-type application/json --url http://127.0.0.1:8080/render
+"""
+
+import time
+
+from flask import Flask, request
+
+
+def render() -> tuple[str, int]:
+    job = request.get_json()
+    if "name" not in job:
+        return "the job has no name", 422
+    time.sleep(job.get("seconds", 0))  # The work. It may take hours.
+    return f"rendered {job['name']} in attempt {request.headers['Waybill-Attempt']}", 200
+
+
+app = Flask(__name__)
+app.add_url_rule("/render", view_func=render, methods=["POST"])
