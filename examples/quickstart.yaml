@@ -32,3 +32,6 @@ metadata:
 spec:
   brokerRef:
     name: main
+  limits:
+    # The threads of one worker, such as clients/worker.py. Further jobs wait for whoever is free.
+    slots: 4

@@ -12,6 +12,7 @@ import org.apache.rocketmq.client.apis.message.MessageView;
  * A worker for long jobs. It is a push consumer, so the sidecar renews each job's lease.
  * Needs org.apache.rocketmq:rocketmq-client-java.
  * Topic `orders` and group `billing` come from examples/quickstart.yaml.
+ * Without Kubernetes: waybill group create billing --update --slots 4
  * A job of 90 seconds: waybill message send --topic orders --body 90
  */
 public class Worker {

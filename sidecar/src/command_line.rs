@@ -63,6 +63,10 @@ pub(crate) struct CommandLine {
     /// Overrides adminServerHost and adminServerPort in the file.
     #[arg(long, value_name = "IP:PORT", value_parser = to_listen_on)]
     admin_listen: Option<SocketAddr>,
+    /// Jobs that each push or POP consumer runs at once, or 0 if that is unknown. Overrides
+    /// consumerConcurrency in the file.
+    #[arg(long, value_name = "N")]
+    consumer_concurrency: Option<u16>,
     /// Log format: text or json.
     #[arg(long, value_name = "FORMAT", default_value_t = LogFormat::Text)]
     pub(crate) log_format: LogFormat,
@@ -207,7 +211,11 @@ impl CommandLine {
         let (namesrv_addr, listen, admin) =
             (self.namesrv_addr.clone(), self.listen, self.admin_listen);
         let from_environment = env::var(NAMESRV_ADDR).unwrap_or_default();
+        let concurrency = self.consumer_concurrency;
         move |config| {
+            if let Some(number) = concurrency {
+                config.consumer_concurrency = number.into();
+            }
             if let Some(addresses) = &namesrv_addr {
                 config.namesrv_addr.clone_from(addresses);
             } else if config.namesrv_addr.is_empty() {

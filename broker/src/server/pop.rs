@@ -11,7 +11,7 @@ use waybill_protocol::remoting::pop_info::{
 use waybill_protocol::remoting::{
     CLIENT_LEASES, CLIENT_SLOTS, Command, Elsewhere, HELD_MAX, NAMED_BY_CLIENT,
     NotificationRequestHeader, NotificationResponseHeader, PopMessageRequestHeader,
-    PopMessageResponseHeader, QueueRequestHeader, SLOT_EPOCH, SUBSCRIBED_TOPICS,
+    PopMessageResponseHeader, QueueRequestHeader, SLOT_EPOCH, SLOT_OPENING, SUBSCRIBED_TOPICS,
 };
 
 use super::{HandlerResult, Peer, is_from_rocketmq, ok_with};
@@ -53,7 +53,12 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
     } else {
         broker.core().receive.pop(&pop, &peer.closed).await?
     };
-    Ok(found(&answer))
+    let mut response = found(&answer);
+    if pop.client_leases.is_some() && pop.slot_epoch.is_none() {
+        let registered = broker.clients().members(&pop.group).take(2).count();
+        response.ext.set(SLOT_OPENING, broker.core().receive.opening(&pop, registered).word());
+    }
+    Ok(response)
 }
 
 /// Pops for a remoting client, which chooses where its group starts and sees Apache's properties.

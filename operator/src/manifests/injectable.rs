@@ -20,6 +20,9 @@ const ADMIN_PORT: &str = "waybill.dev/sidecar-admin-port";
 /// The pod annotation that, set to `true`, keeps messages coming while the pod terminates.
 const DELIVER_WHILE_TERMINATING: &str = "waybill.dev/deliver-while-terminating";
 
+/// The pod annotation with the number of jobs that each of the pod's consumers runs at once.
+const CONCURRENCY: &str = "waybill.dev/concurrency";
+
 /// The ports of an injected sidecar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ports {
@@ -40,6 +43,15 @@ pub(crate) fn stops_deliveries(pod: &Value) -> Result<bool, String> {
         None | Some("false") => Ok(true),
         Some("true") => Ok(false),
         Some(text) => Err(format!("{DELIVER_WHILE_TERMINATING} is {text:.20}: use true or false")),
+    }
+}
+
+/// Returns the concurrency that the pod states for its consumers.
+pub(crate) fn stated_concurrency(pod: &Value) -> Result<Option<u16>, String> {
+    let Some(text) = pod["metadata"]["annotations"][CONCURRENCY].as_str() else { return Ok(None) };
+    match text.parse::<u16>() {
+        Ok(number @ 1..) => Ok(Some(number)),
+        _ => Err(format!("{CONCURRENCY} is {text:.20}: use a number from 1 to 65535")),
     }
 }
 

@@ -54,6 +54,13 @@ pub struct Sidecar {
 }
 
 impl Sidecar {
+    /// States the concurrency of the pod's consumers. The file is shared with other pods.
+    pub(crate) fn state_concurrency(&mut self, number: u16) {
+        if let Some(args) = self.container["args"].as_array_mut() {
+            args.push(json!(format!("--consumer-concurrency={number}")));
+        }
+    }
+
     /// Adds the hook that stops deliveries when the pod is deleted. The sidecar's own SIGTERM comes
     /// only after the application has exited.
     pub(crate) fn stop_deliveries_on_deletion(&mut self) {

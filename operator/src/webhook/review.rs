@@ -17,7 +17,8 @@ use super::quota;
 use super::resources::{ranged, resources};
 use crate::api::Proxy;
 use crate::manifests::injectable::{
-    NEED, check_pod, choose_ports, has, is_mirror, is_optional, stops_deliveries,
+    NEED, check_pod, choose_ports, has, is_mirror, is_optional, stated_concurrency,
+    stops_deliveries,
 };
 use crate::manifests::worker::worker;
 use crate::manifests::{self, INJECT, INJECT_NAMESPACE, Ports, SIDECAR, Sidecar};
@@ -107,6 +108,9 @@ async fn changes(request: &Value, context: &Context, scope: &Scope) -> Result<Ve
         sidecar.stop_deliveries_on_deletion();
     }
     sidecar.worker = worker(pod, &proxy, &sidecar, ports, &context.images)?;
+    if let Some(number) = stated_concurrency(pod)? {
+        sidecar.state_concurrency(number);
+    }
     // Any other pod gets its sidecar, and the quota rejects both.
     if is_optional(pod) && !has(&pod["spec"]["initContainers"], SIDECAR) {
         let quotas = list_or_empty(Api::namespaced(context.client.clone(), namespace)).await;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use futures::future::join_all;
 use waybill_protocol::blocked::{Backlog, Explanation, ONLY_UNFINISHED};
 use waybill_protocol::remoting::{
-    Command, JsonBody as _,
+    Command, FOR_SCALER, JsonBody as _,
     admin::{CountAnswer, TopicCounts},
     codes::{own, response},
 };
@@ -106,6 +106,7 @@ impl MessageService {
     async fn count_at(&self, broker: &str, group: &str) -> Result<BrokerCount, BackendError> {
         let mut request = Explanation::request(Command::request(own::COUNT_MESSAGES));
         request.ext.set("consumerGroup", group);
+        request.ext.set(FOR_SCALER, "true");
         let timeout = self.request_timeout().min(limits::COUNT_TIMEOUT);
         let answer = self.call(broker, "", request, timeout).await.map_err(|no_response| {
             BackendError::Unavailable(format!("{broker}: {}", no_response.error))

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use waybill_protocol::remoting::Opening;
 use waybill_protocol::{deduplication::Receipt, handle::ReceiptHandle, message::StoredMessage};
 
 use crate::receipts::Holder;
@@ -183,11 +184,13 @@ pub struct PopResult {
     pub rest: u64,
     /// The broker's limit on the client's total leases while it has these messages.
     pub leases_max: Option<usize>,
+    /// How far the client's slots may open under `auto`.
+    pub opening: Opening,
 }
 
 impl PopResult {
     pub(super) fn empty(status: PopStatus) -> Self {
-        Self { status, messages: Vec::new(), rest: 0, leases_max: None }
+        Self { status, messages: Vec::new(), rest: 0, leases_max: None, opening: Opening::Cautious }
     }
 }
 

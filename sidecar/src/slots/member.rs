@@ -5,8 +5,9 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Range;
 
-use waybill_protocol::remoting::Slots;
+use waybill_protocol::remoting::{Opening, SLOTS_RANGE, Slots};
 
+use super::serial::SerialPace;
 use super::window::{FinishedJob, LONG_MS, THREADS_MAX, Window};
 
 /// The time for which a full consumer is quiet before a recount. It doubles while none finds a
@@ -22,6 +23,10 @@ const FORGET_BUSY_MS: i64 = 3_600_000;
 const ATTEMPTS_MAX: usize = 64;
 /// A fast consumer's poll waits for this fraction of its recent acks, which keeps batches large.
 const BATCH_DIVISOR: usize = 8;
+/// The most jobs that are remembered after their leases have ended.
+const LINGERING_MAX: usize = 256;
+/// The time after which their acks are taken to have gone another way.
+const LINGERING_MS: i64 = 3_600_000;
 
 /// Identifies a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -43,6 +48,8 @@ pub struct Demand {
     pub source: u64,
     /// Hash of the attempt id. A repeated one means that the client missed that response.
     pub attempt: Option<u64>,
+    /// The consumer may run the messages of one pop one after the other.
+    pub is_serial: bool,
 }
 
 /// The permission to pop.
@@ -50,7 +57,7 @@ pub struct Demand {
 pub struct Grant {
     /// The most messages to pop; at least 1.
     pub messages: usize,
-    /// The consumer's leases.
+    /// The consumer's [load](Member::load).
     pub leases: usize,
     /// The consumer's slots.
     pub slots: usize,
@@ -92,6 +99,22 @@ struct Job {
     /// The expected end of a lease that this sidecar does not renew.
     deadline_ms: Option<i64>,
     base: usize,
+    role: JobRole,
+    /// It got the slot of a lingering job, so its end shows that a thread was free after all.
+    is_overbooked: bool,
+}
+
+/// The position of a job in its pop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum JobRole {
+    /// It does not depend on the others.
+    Parallel,
+    /// The first of a serial pop.
+    First,
+    /// It waits for the job before it, and so needs no thread.
+    Follower,
+    /// A follower whose predecessors have ended.
+    Successor,
 }
 
 /// One consumer in one group.
@@ -102,6 +125,14 @@ pub struct Member {
     /// The occupied slots, in the order of delivery.
     jobs: BTreeMap<u64, Job>,
     numbers: HashMap<LeaseKey, u64>,
+    /// The number of jobs that are a [`JobRole::Follower`].
+    followers: usize,
+    pace: SerialPace,
+    finished_ms: i64,
+    /// Jobs that were cancelled or have expired, and on which a thread probably still works.
+    lingering: VecDeque<LeaseKey>,
+    /// The time at which the latest of them was found.
+    lingering_ms: i64,
     /// The next number of a job, poll or arrival.
     next: u64,
     /// The jobs of recent receives, by attempt id.
@@ -132,6 +163,11 @@ impl Member {
             window: Window::new(threads),
             jobs: BTreeMap::new(),
             numbers: HashMap::new(),
+            followers: 0,
+            pace: SerialPace::default(),
+            finished_ms: now,
+            lingering: VecDeque::new(),
+            lingering_ms: now,
             next: 0,
             attempts: VecDeque::new(),
             polls: Vec::new(),
@@ -159,7 +195,7 @@ impl Member {
     pub fn slots(&self, now: i64) -> usize {
         match self.slots {
             Slots::Exact(slots) => slots,
-            Slots::Auto => self.window.size(now, self.jobs.len()),
+            Slots::Auto => self.window.size(now, self.runnable()) + self.followers,
             Slots::Unlimited => usize::MAX,
         }
     }
@@ -168,6 +204,33 @@ impl Member {
     #[must_use]
     pub fn leases(&self) -> usize {
         self.jobs.len()
+    }
+
+    /// Returns the number by which waiting members are ranked: the lowest is served first.
+    #[must_use]
+    pub fn load(&self) -> usize {
+        let behind_all = if self.is_overbooked() { *SLOTS_RANGE.end() } else { 0 };
+        self.runnable() + self.lingering.len() + behind_all
+    }
+
+    fn runnable(&self) -> usize {
+        self.jobs.len() - self.followers
+    }
+
+    /// Returns whether any further job would get the slot of a lingering one.
+    fn is_overbooked(&self) -> bool {
+        let busy = self.jobs.len() + self.lingering.len();
+        !self.lingering.is_empty() && matches!(self.slots, Slots::Exact(slots) if busy >= slots)
+    }
+
+    /// Records what the broker of a pop has said about the consumer's group.
+    pub fn set_opening(&mut self, opening: Opening) {
+        self.window.opening = opening;
+    }
+
+    /// Records the time that an ack took at its broker.
+    pub fn record_trip(&mut self, ms: i64) {
+        self.pace.record_trip(ms);
     }
 
     /// Returns the unexpired leases that nobody renews, each with its remaining time.
@@ -247,6 +310,9 @@ impl Member {
         if std::mem::replace(&mut self.slots, demand.slots) != demand.slots || was_absent {
             self.arrive();
         }
+        if now - self.lingering_ms >= LINGERING_MS {
+            self.lingering.clear();
+        }
         self.has_several_sources |=
             *self.first_source.get_or_insert(demand.source) != demand.source;
         let missed = self.attempts.iter().position(|(known, _)| Some(*known) == demand.attempt);
@@ -294,9 +360,26 @@ impl Member {
         let epoch = self.epoch.filter(|_| matches!(self.slots, Slots::Exact(_)));
         let mut line = self.polls.iter().filter(|poll| poll.state == PollState::InLine);
         line.find_map(|poll| {
-            let messages = self.share(now, poll, slots - leases).min(poll.demand.messages);
-            (messages > 0).then_some((poll.id, Grant { messages, leases, slots, epoch }))
+            let messages = self.share(now, poll, slots - leases).min(self.pop_size(now, poll));
+            (messages > 0).then(|| (poll.id, Grant { messages, leases: self.load(), slots, epoch }))
         })
+    }
+
+    /// Returns the most messages that one pop of a poll should have.
+    fn pop_size(&self, now: i64, poll: &Poll) -> usize {
+        let most = match self.slots {
+            _ if poll.is_repeated => usize::MAX,
+            Slots::Auto if poll.demand.is_serial => self.pace.auto(self.runnable()),
+            Slots::Exact(slots) if poll.demand.is_serial => {
+                self.pace.exact(slots, now - self.finished_ms)
+            }
+            // The slots of lingering jobs come last, in a pop that is ranked behind all others.
+            Slots::Exact(slots) if !self.is_overbooked() => {
+                slots.saturating_sub(self.jobs.len() + self.lingering.len())
+            }
+            _ => usize::MAX,
+        };
+        most.min(poll.demand.messages)
     }
 
     /// Returns the part of the `free` slots that a poll may use.
@@ -321,6 +404,7 @@ impl Member {
         if poll.is_repeated {
             return free;
         }
+        let free = free.min(self.window.step(now, self.runnable()));
         if free < poll.demand.messages.min(self.window.recent(now) / BATCH_DIVISOR) {
             return 0;
         }
@@ -330,11 +414,19 @@ impl Member {
     /// Occupies slots with the messages that a poll delivers.
     pub fn deliver(&mut self, now: i64, poll: u64, keys: &[LeaseKey], deadline_ms: Option<i64>) {
         let first = self.next;
-        for key in keys {
-            self.insert(now, *key, deadline_ms);
+        let open = self.polls.iter().find(|open| open.id == poll);
+        let attempt = open.and_then(|open| open.demand.attempt);
+        let is_serial = open.is_some_and(|open| open.demand.is_serial);
+        if let Some(PollState::Granted(grant)) = open.map(|open| open.state) {
+            self.window.deliver(now, keys.len() >= grant.messages);
         }
-        let attempt = self.polls.iter().find(|open| open.id == poll);
-        if let Some(attempt) = attempt.and_then(|poll| poll.demand.attempt) {
+        let mut role = if is_serial { JobRole::First } else { JobRole::Parallel };
+        for key in keys {
+            if self.insert(now, *key, deadline_ms, role) && is_serial {
+                role = JobRole::Follower;
+            }
+        }
+        if let Some(attempt) = attempt {
             self.attempts.truncate(ATTEMPTS_MAX - 1);
             self.attempts.push_front((attempt, first..self.next));
         }
@@ -344,14 +436,26 @@ impl Member {
 
     /// Frees the slot of a message that the consumer has acked or nacked.
     pub fn finish(&mut self, now: i64, key: LeaseKey) {
-        let Some(number) = self.numbers.get(&key).copied() else { return };
-        let open = self.jobs.len();
+        let Some(number) = self.numbers.get(&key).copied() else {
+            return self.lingering.retain(|lingering| *lingering != key);
+        };
+        let open = self.runnable();
         let Some(job) = self.remove(number) else { return };
-        self.active_ms = now;
+        (self.active_ms, self.finished_ms) = (now, now);
+        let took_ms = now - job.delivered_ms;
+        if job.is_overbooked {
+            self.lingering.pop_front();
+        }
+        match job.role {
+            JobRole::Parallel => {}
+            JobRole::First => self.pace.record_job(took_ms),
+            // Its time includes that of its predecessors, and says nothing about threads.
+            JobRole::Follower | JobRole::Successor => return self.window.count_end(now),
+        }
         if self.slots == Slots::Auto {
             let older = self.jobs.range(..number).take(THREADS_MAX);
-            let older = older.take_while(|(_, job)| now - job.delivered_ms >= LONG_MS).count();
-            let took_ms = now - job.delivered_ms;
+            let older = older.take_while(|(_, job)| now - job.delivered_ms >= LONG_MS);
+            let older = older.filter(|(_, job)| job.role != JobRole::Follower).count();
             self.window.finish(now, FinishedJob { took_ms, older, open, base: job.base });
         }
     }
@@ -373,7 +477,8 @@ impl Member {
     /// Returns the time at which a poll in line should try again, even without an event.
     #[must_use]
     pub fn next_wake(&self, now: i64) -> Option<i64> {
-        let growth = (self.slots == Slots::Auto).then(|| self.window.next_growth(now)).flatten();
+        let growth = self.window.next_growth(now, self.runnable());
+        let growth = growth.filter(|_| self.slots == Slots::Auto);
         growth.into_iter().chain(self.recount_due()).min()
     }
 
@@ -417,11 +522,22 @@ impl Member {
         }
         let mut has_changed = !ended.is_empty();
         for number in ended {
-            self.remove(number);
+            // A consumer that has been at another sidecar has probably sent its acks there, and one
+            // that times its own leases may drop a job without a word.
+            if let Some(job) = self.remove(number)
+                && recount.arrival.is_none()
+                && job.deadline_ms.is_none()
+            {
+                if self.lingering.len() >= LINGERING_MAX.min(self.slots(now)) {
+                    self.lingering.pop_front();
+                }
+                self.lingering.push_back(job.key);
+                self.lingering_ms = now;
+            }
             self.window.count_end(now);
         }
         for (key, deadline_ms) in live.iter().filter(|_| recount.arrival.is_some()) {
-            has_changed |= self.insert(now, *key, Some(*deadline_ms));
+            has_changed |= self.insert(now, *key, Some(*deadline_ms), JobRole::Parallel);
         }
         self.arrival.take_if(|arrival| Some(*arrival) == recount.arrival);
         self.is_recounting = false;
@@ -432,22 +548,34 @@ impl Member {
     }
 
     /// Occupies a slot. Returns `false` if the lease has one already.
-    fn insert(&mut self, now: i64, key: LeaseKey, deadline_ms: Option<i64>) -> bool {
+    fn insert(&mut self, now: i64, key: LeaseKey, deadline_ms: Option<i64>, role: JobRole) -> bool {
         if self.numbers.contains_key(&key) {
             return false;
         }
         if self.jobs.is_empty() {
             self.window.begin(now);
         }
-        let (number, base) = (self.number(), self.window.base(now, self.jobs.len()));
+        let (number, base) = (self.number(), self.window.base(now, self.runnable()));
+        let is_overbooked = self.is_overbooked();
+        self.followers += usize::from(role == JobRole::Follower);
         self.numbers.insert(key, number);
-        self.jobs.insert(number, Job { key, delivered_ms: now, deadline_ms, base });
+        self.jobs
+            .insert(number, Job { key, delivered_ms: now, deadline_ms, base, role, is_overbooked });
         true
     }
 
     fn remove(&mut self, number: u64) -> Option<Job> {
         let job = self.jobs.remove(&number)?;
         self.numbers.remove(&job.key);
+        if job.role == JobRole::Follower {
+            self.followers -= 1;
+        } else if self.followers > 0
+            && let Some((_, next)) = self.jobs.range_mut(number..).next()
+            && next.role == JobRole::Follower
+        {
+            next.role = JobRole::Successor;
+            self.followers -= 1;
+        }
         Some(job)
     }
 

@@ -5,10 +5,12 @@
 //!
 //! - `member`: the slots of one consumer (pure)
 //! - `window`: their number under `auto` (pure)
+//! - `serial`: the size of a pop whose jobs run one after the other (pure)
 //! - `stated`: the number that a consumer may state instead
 //! - `table`: all consumers, and the guards of polls and acks
 
 mod member;
+mod serial;
 pub mod stated;
 mod table;
 mod window;

@@ -1,7 +1,11 @@
 //! The number of jobs that a consumer says it runs at once, which `auto` then need not infer.
 //!
 //! The API has no field for it, so `waybill work` names it as its platform. Other servers ignore
-//! that.
+//! that. For any other client, its sidecar's `consumerConcurrency` can state it.
+
+use waybill_protocol::remoting::Slots;
+
+use crate::config::Config;
 
 const PREFIX: &str = "waybill-work/";
 
@@ -13,6 +17,20 @@ pub const INTERRUPTED_DELAY_MS: i64 = 1;
 #[must_use]
 pub fn platform(concurrency: u16) -> String {
     format!("{PREFIX}{concurrency}")
+}
+
+/// Returns the number that the sidecar states for all its consumers that buffer.
+pub(crate) fn configured(config: &Config) -> Option<u16> {
+    u16::try_from(config.consumer_concurrency).ok().filter(|number| *number > 0)
+}
+
+/// Returns the slots of a consumer: a stated number, with that of its `group` as the upper bound.
+pub(crate) fn slots(group: Slots, stated: Option<u16>) -> Slots {
+    match (group, stated) {
+        (_, None) => group,
+        (Slots::Exact(most), Some(stated)) => Slots::Exact(most.min(stated.into())),
+        (Slots::Auto | Slots::Unlimited, Some(stated)) => Slots::Exact(stated.into()),
+    }
 }
 
 /// Returns the number that a client's platform states; at least 1.

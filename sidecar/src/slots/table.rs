@@ -11,7 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 use waybill_protocol::handle::ReceiptHandle;
-use waybill_protocol::remoting::Slots;
+use waybill_protocol::remoting::{Opening, Slots};
 
 use super::member::{Demand, Grant, LeaseKey, Member, Recount};
 use super::window::DEFAULT_THREADS;
@@ -143,7 +143,8 @@ impl SlotTable {
         handle: &ReceiptHandle,
     ) -> Option<FinishGuard> {
         let member = self.find(holder.client, holder.group)?;
-        Some(FinishGuard { member, key: LeaseKey::of(holder.topic, handle) })
+        let began_ms = elapsed_ms(self.started);
+        Some(FinishGuard { member, key: LeaseKey::of(holder.topic, handle), began_ms })
     }
 
     /// Frees the slots of messages that did not reach the consumer.
@@ -203,11 +204,15 @@ impl Groups {
 pub(crate) struct FinishGuard {
     member: Arc<SharedMember>,
     key: LeaseKey,
+    began_ms: i64,
 }
 
 impl Drop for FinishGuard {
     fn drop(&mut self) {
-        self.member.with(|member, now| member.finish(now, self.key));
+        self.member.with(|member, now| {
+            member.record_trip(now - self.began_ms);
+            member.finish(now, self.key);
+        });
     }
 }
 
@@ -288,9 +293,14 @@ impl SlotPoll {
         self.member.state.lock().0.has_outdated_grant(self.id)
     }
 
-    /// Returns the consumer's number of leases.
+    /// Returns the consumer's [load](Member::load).
     pub(crate) fn leases(&self) -> usize {
-        self.member.state.lock().0.leases()
+        self.member.state.lock().0.load()
+    }
+
+    /// Records what the broker of a pop has said about the consumer's group.
+    pub(crate) fn set_opening(&self, opening: Opening) {
+        self.member.state.lock().0.set_opening(opening);
     }
 
     /// Returns whether the consumer has polled more than one topic or broker.

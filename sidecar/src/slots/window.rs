@@ -5,16 +5,32 @@
 //! open, and jobs that ended less than the shortest job time ago. The most jobs ever seen side by
 //! side is a lower bound on the threads. The window stays a little above it, so that the bound can
 //! rise, and adds the acks of the last second or two, so that short jobs never wait for a delivery.
+//!
+//! Beyond that bound it has to guess, and idle threads are worse than a buffer. The guess is as
+//! bold as the broker's [`Opening`] allows, and ends once jobs have visibly waited for a thread.
 
 use std::collections::VecDeque;
 
+use waybill_protocol::remoting::Opening;
+
 /// The threads of a published client with default settings.
 pub const DEFAULT_THREADS: usize = 20;
+/// The guesses for a large pool, and for the largest that is filled without any proof.
+const LARGE_POOL: usize = 64;
+const HUGE_POOL: usize = 200;
+/// The time without an ack after which one of several members is taken for a large pool.
+const LARGE_AFTER_MS: i64 = 2_000;
+/// The same for an only member and a huge pool. Workers that start together have arrived by then.
+const HUGE_AFTER_MS: i64 = 7_000;
+/// An only member may have this many times the jobs that it was seen to handle.
+const ALONE_FACTOR: usize = 4;
+/// The guessed slots that one pop may fill while another member may be free.
+const STEP: usize = 4;
 /// Jobs below this duration are too noisy to prove anything, and their rate covers them.
 pub(super) const LONG_MS: i64 = 1_000;
 /// Longer jobs do not count towards the rate: a bunch of their acks promises no further ones soon.
 const RATE_JOB_MS: i64 = 5_000;
-/// An idle consumer's window opens to these percentages of its assumed threads, one step for each
+/// A cautious window opens to these percentages of its assumed threads, one step for each
 /// second without an ack. That leaves others a share of a burst, and shorter jobs soon prove their
 /// threads themselves.
 const RAMP_PERCENT: [usize; 5] = [20, 30, 40, 60, 100];
@@ -39,14 +55,31 @@ pub(super) struct FinishedJob {
     pub(super) base: usize,
 }
 
+/// The observations since a consumer was last idle.
+#[derive(Debug, Default)]
+struct BusySpell {
+    /// The most jobs that were open when a long one ended.
+    peak: usize,
+    /// The longest wait for an ack, before the current one.
+    longest_gap_ms: i64,
+    first_end_ms: Option<i64>,
+}
+
 /// The slots of one consumer under `auto`.
 #[derive(Debug)]
 pub(super) struct Window {
+    pub(super) opening: Opening,
+    spell: BusySpell,
+    /// The time of the latest delivery, and whether it had all the messages that it could.
+    delivered_ms: i64,
+    was_filled: bool,
+    /// The highest [`Window::recent`] so far: the size of a burst of short jobs.
+    busiest: usize,
     /// The threads that are assumed until the consumer proves to have fewer or more.
     assumed: usize,
     /// The most jobs seen side by side.
     parallel: usize,
-    /// Long jobs that ended without raising `parallel`, although further jobs were at hand.
+    /// Long jobs that ended without raising `parallel`, after they had waited for a thread.
     confirmations: usize,
     /// The longest time without an ack since the consumer was last idle, before the current one.
     longest_pause_ms: i64,
@@ -63,6 +96,11 @@ pub(super) struct Window {
 impl Window {
     pub(super) fn new(assumed: usize) -> Self {
         Self {
+            opening: Opening::Cautious,
+            spell: BusySpell::default(),
+            delivered_ms: 0,
+            was_filled: false,
+            busiest: 0,
             assumed,
             parallel: 0,
             confirmations: 0,
@@ -82,14 +120,73 @@ impl Window {
 
     /// Returns the part of the slots that stands for threads.
     pub(super) fn base(&self, now: i64, open: usize) -> usize {
-        let spare = if self.is_settled() { self.parallel / 8 } else { self.parallel / 2 };
-        let pause_ms = self.longest_pause_ms.max(now - self.last_end_ms);
-        let seconds = if open == 0 { 0 } else { pause_ms / SECOND_MS };
+        let pause_ms = if open == 0 { 0 } else { now - self.last_end_ms };
+        let guess = match self.opening {
+            Opening::Cautious => self.cautious_guess(pause_ms, open),
+            _ if self.is_settled() => 0,
+            Opening::Shared if pause_ms >= self.patience_ms() => LARGE_POOL.max(self.assumed),
+            Opening::Shared => self.busiest.clamp(DEFAULT_THREADS, HUGE_POOL).max(self.assumed),
+            Opening::Alone if pause_ms >= self.patience_ms() => HUGE_POOL,
+            Opening::Alone => {
+                (ALONE_FACTOR * self.parallel.max(self.busiest)).clamp(LARGE_POOL, HUGE_POOL)
+            }
+        };
+        guess.max(self.proven_slots()) + usize::from(pause_ms >= STALLED_MS)
+    }
+
+    fn proven_slots(&self) -> usize {
+        // Twice as many jobs have shown no further thread, so others need the spare ones more.
+        let is_tested = self.opening == Opening::Shared && self.spell.peak > 2 * self.parallel;
+        let spare =
+            if self.is_settled() || is_tested { self.parallel / 8 } else { self.parallel / 2 };
+        self.parallel + spare + 1
+    }
+
+    fn cautious_guess(&self, pause_ms: i64, open: usize) -> usize {
+        let seconds = if open == 0 { 0 } else { self.longest_pause_ms.max(pause_ms) / SECOND_MS };
         let percent = RAMP_PERCENT.get(usize::try_from(seconds).unwrap_or(0)).unwrap_or(&100);
         let doubts = (self.confirmations + 1).saturating_sub(self.parallel.max(1));
-        let ramp = (self.assumed * percent).div_ceil(100).saturating_sub(doubts);
-        let is_stalled = open > 0 && now - self.last_end_ms >= STALLED_MS;
-        ramp.max(self.parallel + spare + 1) + usize::from(is_stalled)
+        (self.assumed * percent).div_ceil(100).saturating_sub(doubts)
+    }
+
+    /// Returns the time without an ack after which the guess rises.
+    fn patience_ms(&self) -> i64 {
+        let least_ms = if self.opening == Opening::Alone { HUGE_AFTER_MS } else { LARGE_AFTER_MS };
+        // More jobs have shown no more threads, so only an unusual pause is worth another try.
+        if self.is_surplus(self.spell.peak) {
+            least_ms.max(2 * self.spell.longest_gap_ms)
+        } else {
+            least_ms
+        }
+    }
+
+    /// Returns whether so many jobs are clearly more than were ever seen side by side.
+    fn is_surplus(&self, jobs: usize) -> bool {
+        jobs > self.parallel + self.parallel / 4 + 1
+    }
+
+    /// Returns the most free slots that may be filled now.
+    ///
+    /// Guessed slots fill in steps, the slower the more jobs the consumer has, so that a member
+    /// which is free gets there first. Each answer also says whether one has joined.
+    pub(super) fn step(&self, now: i64, open: usize) -> usize {
+        let has_backlog = self.was_filled && now - self.delivered_ms < SECOND_MS;
+        let proven = (self.proven_slots() + self.recent(now)).saturating_sub(open);
+        match self.opening {
+            Opening::Cautious => usize::MAX,
+            Opening::Alone if has_backlog => usize::MAX,
+            Opening::Shared if now < self.next_step_ms(open) => proven,
+            Opening::Alone | Opening::Shared => proven.max(STEP),
+        }
+    }
+
+    fn next_step_ms(&self, open: usize) -> i64 {
+        self.delivered_ms + i64::try_from(open.min(LARGE_POOL) / 2).unwrap_or(0)
+    }
+
+    /// Records a delivery, and whether it has used its whole grant.
+    pub(super) fn deliver(&mut self, now: i64, is_filled: bool) {
+        (self.delivered_ms, self.was_filled) = (now, is_filled);
     }
 
     /// Returns the number of short jobs that ended in the last one to two seconds.
@@ -103,7 +200,11 @@ impl Window {
     }
 
     /// Returns the next time at which the window grows without an ack.
-    pub(super) fn next_growth(&self, now: i64) -> Option<i64> {
+    pub(super) fn next_growth(&self, now: i64, open: usize) -> Option<i64> {
+        if self.opening != Opening::Cautious {
+            let rises = [self.patience_ms(), STALLED_MS].map(|ms| self.last_end_ms + ms);
+            return rises.into_iter().chain([self.next_step_ms(open)]).filter(|at| *at > now).min();
+        }
         let seconds = self.longest_pause_ms.max(now - self.last_end_ms) / SECOND_MS + 1;
         let is_ramping = usize::try_from(seconds).is_ok_and(|seconds| seconds < RAMP_PERCENT.len());
         let ramp = is_ramping.then_some(self.last_end_ms + seconds * SECOND_MS);
@@ -118,6 +219,10 @@ impl Window {
     /// Records that an idle consumer got a job.
     pub(super) fn begin(&mut self, now: i64) {
         (self.longest_pause_ms, self.last_end_ms, self.shortest_ms) = (0, now, i64::MAX);
+        self.spell = BusySpell::default();
+        if !self.is_settled() {
+            self.confirmations = 0;
+        }
         self.ends.clear();
     }
 
@@ -130,6 +235,7 @@ impl Window {
             _ => [1, 0],
         };
         (self.second, self.last_end_ms) = (now / SECOND_MS, now);
+        self.busiest = self.busiest.max(self.recent(now));
     }
 
     /// Learns from an ack or nack.
@@ -143,21 +249,34 @@ impl Window {
         let kept_ms = if job.older > 0 { self.longest_pause_ms } else { 0 };
         self.longest_pause_ms = self.longest_pause_ms.max(kept_ms + pause_ms);
         self.last_end_ms = now;
+        self.spell.longest_gap_ms = self.spell.longest_gap_ms.max(pause_ms);
+        self.spell.first_end_ms.get_or_insert(now);
+        if job.took_ms >= LONG_MS {
+            self.spell.peak = self.spell.peak.max(job.open);
+        }
         if job.took_ms < RATE_JOB_MS {
             self.count_end(now);
         }
         let parallel = (job.older + self.overlapping(now)).min(job.base).min(THREADS_MAX);
         if parallel > self.parallel {
             (self.parallel, self.confirmations) = (parallel, 0);
-        } else if job.took_ms >= LONG_MS
-            && job.open > self.parallel
-            && self.recent(now) <= 2 * self.parallel + 2
-        {
+        } else if self.has_waited(now, job) {
             self.confirmations += 1;
             if self.is_settled() {
                 self.assumed = 0;
             }
         }
+    }
+
+    /// Returns whether a job has visibly waited for a thread. A mere overlap does not show that.
+    fn has_waited(&self, now: i64, job: FinishedJob) -> bool {
+        // Jobs that grow longer look like a line too, unless they were delivered together. A
+        // cautious window delivers too few at once to insist on that.
+        let came_together = Some(now - job.took_ms) < self.spell.first_end_ms;
+        (came_together || self.opening == Opening::Cautious)
+            && job.took_ms >= LONG_MS.max(self.spell.longest_gap_ms / 2 * 3)
+            && self.is_surplus(job.open)
+            && self.recent(now) <= 2 * self.parallel + 2
     }
 
     /// Records an end, and returns the number of ended jobs that overlap it, including its own.

@@ -11,6 +11,7 @@ mod backend;
 mod batching;
 mod compatibility;
 mod grpc;
+mod load_shapes;
 mod messaging;
 mod receipts;
 mod slots;

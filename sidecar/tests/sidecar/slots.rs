@@ -1,4 +1,4 @@
-//! The pure core of slots: exactness under random events, and `auto` against thread pools.
+//! The pure core of slots: exactness under random events, and a cautious `auto` against pools.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -24,7 +24,7 @@ fn key(delivery: u64) -> LeaseKey {
 }
 
 fn demand(slots: Slots, source: u64) -> Demand {
-    Demand { slots, messages: 32, source, attempt: None }
+    Demand { slots, messages: 32, source, attempt: None, is_serial: false }
 }
 
 /// Opens a poll, and answers the recount of its arrival with `live`.

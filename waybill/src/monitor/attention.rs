@@ -86,6 +86,7 @@ pub(super) fn notices(
     busy_groups: &BTreeMap<String, Members>,
 ) -> Vec<Notice> {
     let mut notices: Vec<_> = busy_groups.iter().filter_map(check_hoarding).collect();
+    notices.extend(busy_groups.iter().filter_map(check_guessed_slots));
     let mut subscriptions: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let mut dead_letters: BTreeMap<_, u64> = BTreeMap::new();
     let (mut names, mut paused) = (HashMap::new(), BTreeSet::new());
@@ -143,6 +144,12 @@ pub(super) fn notices(
         notices.push(Notice { group: Some(group.clone()), remedy: Remedy::DeadLetters, ..notice });
     }
     notices
+}
+
+fn check_guessed_slots((group, members): (&String, &Members)) -> Option<Notice> {
+    let advice = members.slots_advice.clone().filter(|_| !members.by_id.is_empty())?;
+    let notice = Notice::new(Severity::Warning, format!("{group} guesses its slots"), advice);
+    Some(Notice { group: Some(group.clone()), remedy: Remedy::Group, ..notice })
 }
 
 fn check_hoarding((group, members): (&String, &Members)) -> Option<Notice> {

@@ -72,6 +72,8 @@ impl Member {
 #[derive(Debug, Default)]
 pub(crate) struct Members {
     pub(crate) slots: Slots,
+    /// Why the group needs a number of slots, if it does.
+    pub(crate) slots_advice: Option<String>,
     pub(crate) by_id: BTreeMap<String, Member>,
     /// The lowest limit on work that the members' sidecars report.
     pub(crate) sidecar_work_limit_ms: Option<i64>,
@@ -81,6 +83,13 @@ impl Members {
     /// Adds one broker's view.
     pub(crate) fn add(&mut self, detail: &GroupDetail) {
         self.slots = detail.slots.parse().unwrap_or(self.slots);
+        // A broker that no member has asked cannot know that they state their numbers.
+        let advice = detail.slots_advice.as_deref().map(printable);
+        if self.by_id.is_empty() {
+            self.slots_advice = advice;
+        } else if !detail.clients.is_empty() {
+            self.slots_advice = self.slots_advice.take().or(advice);
+        }
         for (id, seen) in &detail.clients {
             let member = self.by_id.entry(id.clone()).or_default();
             member.is_connected |= seen.member;

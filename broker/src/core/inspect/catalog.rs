@@ -120,7 +120,7 @@ impl Inspector {
             max_attempts,
             ordered,
             slots: Slots::of(&group.config.attributes).to_string(),
-            slots_advice: None,
+            slots_advice: self.receive.slots_advice(&group, &clients),
             attributes: group.config.attributes.clone(),
             clients,
             jobs: Vec::new(),

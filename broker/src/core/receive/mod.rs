@@ -7,9 +7,10 @@
 //! - `admission`, `limits`: the facts for the ledger's admission
 //! - `pick`, `lite`: one run of the ledger's picker, and its work source for lite topics
 //! - `load`, `explain`: the questions of sidecars and of views
-//! - `members`: the clients that poll
+//! - `members`, `buffers`: the clients that poll, and what their buffers would cost
 
 mod admission;
+mod buffers;
 pub(crate) mod explain;
 pub(crate) mod limits;
 pub(crate) mod lite;

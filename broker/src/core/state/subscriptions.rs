@@ -16,6 +16,8 @@ use super::member::{Member, MemberPoll};
 const FILTERS_MAX: usize = 8;
 /// Time for which a filter stays in use after its last poll; longer than a poll waits.
 pub(in crate::core) const REMEMBERED_MS: i64 = 60_000;
+/// Time for which a group counts as scaled after an autoscaler has asked about it.
+const SCALED_MS: i64 = 600_000;
 /// Clients tracked per filter. With two, the filter stays in use when one of them switches.
 const CLIENTS_MAX: usize = 2;
 /// Maximum number of members counted per group.
@@ -36,6 +38,8 @@ struct State {
     differ: bool,
     /// By client id. Used only in the group-wide instance.
     members: HashMap<String, Member>,
+    /// The time of an autoscaler's last question. Likewise group-wide.
+    scaled_ms: Option<i64>,
 }
 
 impl FilterUsage {
@@ -118,6 +122,26 @@ impl Subscriptions {
         if members.len() < MEMBERS_MAX {
             note(members.entry(client.to_owned()).or_default());
         }
+    }
+
+    /// Returns whether any member but `client` has polled recently.
+    pub(in crate::core) fn has_other_member(&self, now_ms: i64, client: &str) -> bool {
+        let client = truncate(client);
+        self.0
+            .lock()
+            .members
+            .iter()
+            .any(|(id, member)| id != client && is_fresh(member.seen_ms, now_ms))
+    }
+
+    /// Records an autoscaler's question.
+    pub(in crate::core) fn note_scaler(&self, now_ms: i64) {
+        self.0.lock().scaled_ms = Some(now_ms);
+    }
+
+    /// Returns whether an autoscaler has asked recently.
+    pub(in crate::core) fn is_scaled(&self, now_ms: i64) -> bool {
+        self.0.lock().scaled_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) < SCALED_MS)
     }
 
     /// Forgets these members, until they poll again.

@@ -7,7 +7,8 @@ use serde_json::json;
 use waybill_protocol::blocked::ONLY_UNFINISHED;
 use waybill_protocol::remoting::admin::{CountAnswer, GroupCounts};
 use waybill_protocol::remoting::{
-    Command, GetConsumeStatsRequestHeader, MessageQueue, TopicRequestHeader, queue_table,
+    Command, FOR_SCALER, GetConsumeStatsRequestHeader, MessageQueue, TopicRequestHeader,
+    queue_table,
 };
 
 use crate::Broker;
@@ -34,6 +35,9 @@ pub(crate) fn messages(broker: &Broker, command: &Command) -> HandlerResult {
         return Ok(unfinished_groups(broker));
     }
     let only = selector_field(command, "consumerGroup")?;
+    if let (Some(group), Some("true")) = (only, command.ext.get(FOR_SCALER)) {
+        broker.core().receive.note_scaler(group);
+    }
     let mut groups = broker.core().inspect.counts(only, selector_field(command, "topic")?)?;
     let (mut rows, all) = (0, groups.len());
     groups.retain(|group| {

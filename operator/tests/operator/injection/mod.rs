@@ -223,6 +223,22 @@ async fn deliveries_stop_when_a_pod_is_deleted_unless_it_asks_for_them() {
 }
 
 #[tokio::test]
+async fn a_pod_states_the_concurrency_of_its_consumers() {
+    let webhook = Webhook::new(json!({}));
+    let with = |value: &str| {
+        let mut pod = plain();
+        pod["metadata"]["annotations"] = json!({ "waybill.dev/concurrency": value });
+        pod
+    };
+    let (pod, _) = webhook.ask("default", &with("4")).await;
+    let args = pod["spec"]["initContainers"][0]["args"].as_array().expect("arguments");
+    assert!(args.contains(&json!("--consumer-concurrency=4")), "{args:?}");
+    for invalid in ["0", "65536", "auto", ""] {
+        webhook.assert_rejects("default", &with(invalid), "use a number from 1 to 65535").await;
+    }
+}
+
+#[tokio::test]
 async fn a_pods_own_settings_are_kept() {
     let webhook = Webhook::new(json!({ "injection": { "port": 9081, "adminPort": 9082 } }));
     let job = pod(

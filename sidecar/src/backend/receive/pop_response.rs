@@ -6,7 +6,7 @@ use waybill_protocol::{
     handle::{ReceiptHandle, TopicType},
     message::{StoredMessage, offset_msg_id, properties},
     remoting::{
-        Command, HELD_MAX, PopMessageResponseHeader,
+        Command, HELD_MAX, Opening, PopMessageResponseHeader,
         codes::response,
         pop_info::{PopInfoError, decode_msg_offsets, decode_order_counts, decode_start_offsets},
     },
@@ -78,6 +78,7 @@ fn read_messages(
     }
     let header: PopMessageResponseHeader = answer.header().map_err(unreadable)?;
     let mut deliveries = Deliveries::read(&header).map_err(unreadable)?;
+    let opening = Opening::of(&answer);
     let leases_max = answer.ext.get(HELD_MAX).and_then(|max| max.parse().ok());
     let stored = StoredMessage::decode_all(answer.body).map_err(unreadable)?;
     let queue_offsets = queue_offsets(&stored, &mut deliveries.starts);
@@ -104,6 +105,7 @@ fn read_messages(
         messages,
         rest: u64::try_from(header.rest_num).unwrap_or(0),
         leases_max,
+        opening,
     })
 }
 

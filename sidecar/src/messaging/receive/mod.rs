@@ -169,7 +169,7 @@ impl Messaging {
         });
 
         let _waiting = self.metrics.track_receive();
-        let demand = demand(&pop, terms.slots, receive.anywhere);
+        let demand = demand(&pop, profile, terms.slots, receive.anywhere);
         let mut poll = LongPoll::open(&self.messages, pop.holder(), demand, terms.limits, deadline);
         let mut source = RoutedSource::new(&self.messages, &pop, receive.anywhere);
         let needs = permissions::consuming(&pop.topic, &pop.group);
@@ -292,12 +292,15 @@ impl Messaging {
     }
 }
 
-fn demand(pop: &PopRequest, slots: Slots, anywhere: bool) -> Demand {
+fn demand(pop: &PopRequest, profile: &Profile, slots: Slots, anywhere: bool) -> Demand {
     let messages = usize::try_from(pop.max_messages).unwrap_or(1);
     if slots == Slots::Unlimited {
         // Only the slot table reads the hashes.
-        return Demand { slots, messages, source: 0, attempt: None };
+        return Demand { slots, messages, source: 0, attempt: None, is_serial: false };
     }
     let source = hash((&pop.topic, pop.broker_name.as_ref().filter(|_| !anywhere)));
-    Demand { slots, messages, source, attempt: pop.attempt_id.as_ref().map(hash) }
+    // Any other consumer has chosen the size of its batch.
+    let has_pool = profile.buffers || profile.concurrency.is_some();
+    let is_serial = has_pool && (pop.fifo || pop.is_lite);
+    Demand { slots, messages, source, attempt: pop.attempt_id.as_ref().map(hash), is_serial }
 }

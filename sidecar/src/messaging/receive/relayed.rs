@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 use waybill_protocol::remoting::codes::response;
-use waybill_protocol::remoting::{Command, Elsewhere, GroupLimits, LoadQuery, Slots};
+use waybill_protocol::remoting::{Command, Elsewhere, GroupLimits, LoadQuery, Opening, Slots};
 
 use super::delivery::LeaseTerms;
 use super::poll::{Deadline, LongPoll, PollStep, PopSource};
@@ -12,7 +12,7 @@ use crate::backend::BackendError;
 use crate::backend::receive::turns::PopPermit;
 use crate::messaging::Messaging;
 use crate::receipts::{Holder, Mode, Offer, RenewalRule};
-use crate::slots::{Demand, Grant, LeaseKey, PendingRecount, hash};
+use crate::slots::{Demand, Grant, LeaseKey, PendingRecount, hash, stated};
 
 /// The shortest interval between two watches, in case a broker keeps answering at once.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -77,15 +77,21 @@ impl Messaging {
         let deadline = Deadline::new(receive.wait, receive.request_timeout);
         let mode = self.config.get().enable_proxy_auto_renew.then_some(Mode::Renew);
         let group = self.messages.group_config(holder.group, Some(holder.topic)).await;
+        let is_serial = group.as_ref().is_ok_and(|group| group.consume_message_orderly);
+        let concurrency = stated::configured(&self.config.get());
         let (slots, limits) = match group {
             _ if receive.max_messages == 0 => (Slots::Unlimited, GroupLimits::default()),
-            Ok(group) => (Slots::of(&group.attributes), GroupLimits::of(&group.attributes)),
+            Ok(group) => {
+                let slots = stated::slots(Slots::of(&group.attributes), concurrency);
+                (slots, GroupLimits::of(&group.attributes))
+            }
             Err(_) => {
                 (self.messages.slots().setting(holder.client, holder.group), GroupLimits::default())
             }
         };
         let source = hash((holder.topic, broker, receive.queue_id));
-        let demand = Demand { slots, messages: receive.max_messages, source, attempt: None };
+        let demand =
+            Demand { slots, messages: receive.max_messages, source, attempt: None, is_serial };
         let mut poll = LongPoll::open(&self.messages, holder, demand, limits, deadline);
         let mut source = RelayedSource {
             core: self,
@@ -108,6 +114,9 @@ impl Messaging {
             let handles = messages.into_iter().map(|popped| popped.handle).collect();
             self.receipts.release_undelivered(holder, terms.rule, handles);
             return Err(stopping);
+        }
+        if let Some(slots) = &poll.slots {
+            slots.set_opening(Opening::of(&answer));
         }
         // Brokers do not know these holders, and so cannot isolate their suspects.
         let offer = Offer { broker, messages: messages.len(), leases_max: None };

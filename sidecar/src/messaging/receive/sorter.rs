@@ -48,6 +48,9 @@ impl MessageSorter<'_> {
             messages: messages.len(),
             leases_max: result.leases_max,
         };
+        if let Some(slots) = &slots {
+            slots.set_opening(result.opening);
+        }
         let holder = self.pop.holder();
         match self.context.register(holder, &messages, offer, self.lease, slots) {
             // The receipt manager is already releasing the messages.

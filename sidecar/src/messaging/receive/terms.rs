@@ -7,6 +7,7 @@ use crate::clients::Profile;
 use crate::config::Config;
 use crate::messaging::{Problem, rules};
 use crate::receipts::{self, LeaseSettings, RenewalRule};
+use crate::slots::stated;
 
 /// The party that chooses the invisible duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,11 +76,11 @@ impl ReceiveTerms {
     ) -> Self {
         let lease = source.terms(group, config);
         let buffers = profile.buffers && lease.mode.is_some();
-        let slots = match (slots, profile.concurrency) {
+        let configured = if profile.buffers { stated::configured(config) } else { None };
+        let slots = match stated::slots(slots, profile.concurrency.or(configured)) {
             // Such a consumer asks only for what it can begin.
-            (Slots::Auto, _) if !buffers => Slots::Unlimited,
-            (Slots::Auto, Some(stated)) => Slots::Exact(stated.into()),
-            _other => slots,
+            Slots::Auto if !buffers => Slots::Unlimited,
+            slots => slots,
         };
         Self { lease, slots, limits: GroupLimits::of(&group.attributes) }
     }

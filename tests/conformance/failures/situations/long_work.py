@@ -113,16 +113,16 @@ def late_success(folder: Path, kind: str, mode: str) -> Seen:
         return Seen()
 
 
-def share_backlog(folder: Path, kind: str, slots: str, most: int) -> Seen:
+def share_backlog(folder: Path, kind: str, slots: str, count: int, most: int) -> Seen:
     """One worker begins a backlog on two brokers, and three join it. None may do over `most`."""
     with House(folder) as house:
         house.add_brokers(1)
-        scene, jobs = Scene(house, kind, slots=slots), [str(n) for n in range(40)]
+        scene, jobs = Scene(house, kind, slots=slots), [str(n) for n in range(count)]
         for job in jobs:
             scene.send(job)
         names = ["c", "d", "e", "f"]
         for name in names:
-            scene.client.push(name, scene.group, scene.topic, threads=1, work_s=1)
+            scene.client.push(name, scene.group, scene.topic, threads=1, work_s=40 / count)
             scene.wait_for_runs(1)
         scene.wait_until_done()
         runs = [bodies(scene.client.events(name)) for name in names]
@@ -134,9 +134,10 @@ def share_backlog(folder: Path, kind: str, slots: str, most: int) -> Seen:
 
 @row("late workers share a backlog, one slot", seconds=25, modes=(ON,), soak=("java", "node"))
 def one_slot(folder: Path, kind: str, mode: str) -> Seen:
-    return share_backlog(folder, kind, "1", 20)
+    return share_backlog(folder, kind, "1", 40, 20)
 
 
 @row("late workers share a backlog, slots auto", seconds=30, modes=(ON,), soak=("java", "node"))
 def auto_slots(folder: Path, kind: str, mode: str) -> Seen:
-    return share_backlog(folder, kind, "auto", 25)
+    # While the first worker is alone, it is taken for a pool of 64 threads.
+    return share_backlog(folder, kind, "auto", 160, 100)

@@ -1,6 +1,7 @@
 //! `waybill group create`, `update`, `pause` and `resume`.
 
 use waybill_admin::groups;
+use waybill_ops::text::printable;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use super::{CreateArgs, Group, GroupArgs, NameArgs, missing, work_limit};
@@ -119,7 +120,13 @@ impl<'a> Change<'a> {
             _ => None,
         };
         let config = created.unwrap_or_else(|| self.wanted(model.as_ref()));
-        let (warnings, group) = (self.warnings(&config), Group::from(config));
+        let (mut warnings, group) = (self.warnings(&config), Group::from(config));
+        // The change is made, so a failure to get advice does not fail the command.
+        if let (Self::Create(_) | Self::Update(_), Some(broker)) = (self, brokers.first())
+            && let Ok(Some(detail)) = broker.detail(name).await
+        {
+            warnings.extend(detail.slots_advice.as_deref().map(printable));
+        }
         let brokers = if steps.is_empty() { brokers.len() } else { steps.len() };
         Ok(Report { group, result, brokers, warnings })
     }

@@ -9,16 +9,17 @@ use crate::failure::Failure;
 use crate::monitor::{Members, request};
 use crate::output;
 
-/// Formats the members as a table, with advice if one of them hoards work.
+/// Formats the members as a table, with advice if the group needs a number of slots.
 pub(super) fn text(group: &str, members: &Members) -> String {
+    let advice = members.hoarding(group).or_else(|| members.slots_advice.clone());
+    let advice = advice.map(|advice| format!("\n{}\n", printable(&advice)));
     if members.by_id.is_empty() {
-        return String::new();
+        return advice.unwrap_or_default();
     }
     let rows = members.by_id.iter().map(|(id, member)| {
         [printable(id), member.slots_text(), member.jobs.to_string(), member.oldest_text()]
     });
     let table = output::table(["MEMBER", "SLOTS", "JOBS", "OLDEST JOB"], rows);
-    let advice = members.hoarding(group).map(|advice| format!("\n{}\n", printable(&advice)));
     let jobs = Members::job_rows([members].into_iter());
     let unlisted =
         members.by_id.values().map(|it| it.jobs).sum::<u64>().saturating_sub(jobs.len() as u64);

@@ -1,5 +1,7 @@
 //! Slots, and the ack of a job that outlived the limit on work, over real brokers and sidecars.
 
+mod threads;
+
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
@@ -219,8 +221,9 @@ async fn a_number_limits_a_simple_consumer_until_its_lease_expires_and_auto_does
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn auto_opens_up_to_the_threads_of_a_default_client() {
+async fn a_cautious_auto_opens_up_to_the_threads_of_a_default_client() {
     let rig = BrokerRig::with_slots("a", "auto").await;
+    rig.set(waybill_protocol::group_settings::FAIRNESS_KEY.key, "tenant").await;
     let sidecar = rig.sidecar("s", "").await;
     let client = Client::new(&sidecar.endpoint, "c", "g").await;
     rig.fill("t", 50).await;

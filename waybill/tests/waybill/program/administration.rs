@@ -273,3 +273,21 @@ fn settings_that_could_not_take_effect_are_refused() {
     let created = waybill.admin(&[&["group", "create", "g"][..], &weights].concat());
     created.fails(1, &["two weights for \"a\""]);
 }
+
+#[test]
+fn a_group_that_a_buffer_would_harm_is_told_to_set_a_number_of_slots() {
+    let dir = Dir::new();
+    let waybill = Standalone::start(dir.path(), &[]);
+    waybill.admin(&["topic", "create", "urgent", "--type", "priority"]).ok();
+    for (group, option, why) in [
+        ("a", "--max-rate=2", "faster than the rate"),
+        ("b", "--topics=urgent", "more urgent"),
+        ("c", "--fairness-key=tenant", "other keys"),
+    ] {
+        assert!(waybill.admin(&["group", "create", group, option]).err.contains(why), "{option}");
+        assert!(waybill.admin(&["group", "describe", group]).out.contains(why), "{option}");
+        assert_eq!(waybill.admin(&["group", "update", group, "--slots=4"]).err, "");
+        assert!(!waybill.admin(&["group", "describe", group]).out.contains(why), "{option}");
+    }
+    assert_eq!(waybill.admin(&["group", "create", "plain"]).err, "");
+}

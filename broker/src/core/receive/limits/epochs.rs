@@ -34,6 +34,11 @@ impl SlotEpochs {
         std::mem::replace(highest, epoch.max(*highest))
     }
 
+    /// Returns whether a consumer has had a number of slots.
+    pub(in crate::core) fn knows(&self, group: &str, client: &str) -> bool {
+        self.epochs.lock().contains_key(&self.hasher.hash_one((group, client)))
+    }
+
     /// Checks that no other sidecar has counted the consumer's leases since this epoch.
     pub(in crate::core) fn check(
         &self,

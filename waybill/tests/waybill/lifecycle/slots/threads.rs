@@ -1,0 +1,113 @@
+//! Slots follow threads: stated or guessed ones, and those that ordered or cancelled jobs occupy.
+
+use waybill_protocol::group_settings::FAIRNESS_KEY;
+use waybill_protocol::grpc::keda::ScaledObjectRef;
+use waybill_protocol::grpc::keda::external_scaler_client::ExternalScalerClient;
+use waybill_protocol::remoting::codes::{own, request};
+use waybill_protocol::remoting::{Command, SendMessageRequestHeader};
+
+use super::{BrokerRig, Client, assert_waiting, poll, served};
+
+/// Checks that a consumer gets exactly `count` jobs before its poll has to wait.
+async fn assert_gets(client: &Client, count: usize) {
+    let mut jobs = 0;
+    while jobs < count {
+        jobs += served(poll(client, "t", "a")).await.len();
+    }
+    assert_eq!(jobs, count);
+    let full = poll(client, "t", "a");
+    assert_waiting(&[&full]).await;
+    full.abort();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sidecar_states_the_concurrency_and_the_groups_number_is_the_upper_bound() {
+    for (slots, expected) in [("auto", 3), ("unlimited", 3), ("5", 3), ("2", 2)] {
+        let rig = BrokerRig::with_slots("a", slots).await;
+        let sidecar = rig.sidecar("s", "consumerConcurrency: 3\n").await;
+        rig.fill("t", 9).await;
+        assert_gets(&Client::new(&sidecar.endpoint, "c", "g").await, expected).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn auto_opens_at_once_only_where_a_buffer_takes_nothing_from_others() {
+    for case in ["alone", "shared", "fair", "scaled"] {
+        let rig = BrokerRig::with_slots("a", "auto").await;
+        let (one, two) = (rig.sidecar("1", "").await, rig.sidecar("2", "").await);
+        let mut other = Client::new(&two.endpoint, "other", "g").await;
+        rig.fill("t", 70).await;
+        match case {
+            "shared" => drop(other.receive(1).await),
+            "fair" => rig.set(FAIRNESS_KEY.key, "tenant").await,
+            "scaled" => {
+                let mut keda = ExternalScalerClient::connect(two.endpoint.clone()).await.unwrap();
+                let scaler_metadata = [("group".into(), "g".into())].into();
+                let trigger = ScaledObjectRef { scaler_metadata, ..Default::default() };
+                keda.get_metric_spec(trigger).await.expect("a target");
+            }
+            _ => {}
+        }
+        let client = Client::new(&one.endpoint, "c", "g").await;
+        assert_eq!(served(poll(&client, "t", "a")).await.len(), 4, "{case}");
+        let second = served(poll(&client, "t", "a")).await.len();
+        if case == "alone" {
+            assert_eq!(second, 32);
+            assert_gets(&client, 64 - 36).await;
+        } else {
+            assert!(second <= 16, "{case}: {second}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_slot_of_an_ordered_group_gets_another_message_group() {
+    for slots in ["3", "auto"] {
+        let rig = BrokerRig::with_slots("a", slots).await;
+        rig.group("g", |group| group.consume_message_orderly = true).await;
+        for number in 0..15 {
+            let header = SendMessageRequestHeader {
+                producer_group: "p".into(),
+                default_topic: "TBW102".into(),
+                topic: "t".into(),
+                properties: format!("__SHARDINGKEY\u{1}{}\u{2}", number / 5).into(),
+                ..Default::default()
+            };
+            let send = Command::request(request::SEND_MESSAGE_V2).with_header(&header);
+            rig.ok(send.with_body(b"job".to_vec())).await;
+        }
+        let sidecar = rig.sidecar("s", "").await;
+        let client = Client::new(&sidecar.endpoint, "c", "g").await;
+        for offset in [0, 5, 10] {
+            let handles = served(poll(&client, "t", "a")).await;
+            let handle: super::ReceiptHandle = handles[0].parse().expect("a handle");
+            assert_eq!((handles.len(), handle.offset), (1, offset), "{slots}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_slot_of_a_cancelled_job_is_the_last_to_be_filled() {
+    let rig = BrokerRig::with_slots("a", "1").await;
+    let sidecar = rig.sidecar("s", "").await;
+    let busy = Client::new(&sidecar.endpoint, "busy", "g").await;
+    let idle = Client::new(&sidecar.endpoint, "idle", "g").await;
+    rig.fill("t", 1).await;
+    served(poll(&busy, "t", "a")).await;
+    let longest_waiting = poll(&busy, "t", "a");
+    assert_waiting(&[&longest_waiting]).await;
+    let mut cancel = Command::request(own::CANCEL_MESSAGE);
+    for (key, value) in [("consumerGroup", "g"), ("topic", "t"), ("queueId", "0"), ("offset", "0")]
+    {
+        cancel.ext.set(key, value);
+    }
+    rig.ok(cancel).await;
+    rig.until_polls(1).await;
+    let later = poll(&idle, "t", "a");
+    rig.until_polls(2).await;
+    assert_waiting(&[&later]).await;
+    for next in [later, longest_waiting] {
+        rig.fill("t", 1).await;
+        assert_eq!(served(next).await.len(), 1);
+    }
+}
