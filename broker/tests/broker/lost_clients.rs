@@ -2,6 +2,7 @@
 
 use crate::support::{Got, Rig, got};
 use waybill_broker::ExpiredClients;
+use waybill_protocol::remoting::admin::CountAnswer;
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
     CHANGED_BY, ChangeInvisibleTimeRequestHeader, Command, ConfirmedDeliveries, Handover,
@@ -303,4 +304,18 @@ async fn a_nacked_lease_cannot_be_renewed_even_after_a_late_confirmation() {
     }
     confirm(&rig, &got).await;
     assert_eq!(change_by(&rig, &got[0], "renewal").await, response::NO_MESSAGE);
+}
+
+#[tokio::test]
+async fn a_killed_client_is_no_member_although_its_leases_last() {
+    let rig = rig_with(2).await;
+    let members = async || {
+        let answer = rig.ok(Command::request(own::COUNT_MESSAGES)).await;
+        answer.json::<CountAnswer>().unwrap().groups[0].members
+    };
+    held_by(&rig, Some("killed"), 1).await;
+    vouch(&rig, "sidecar", &["killed"], &[]).await;
+    assert_eq!((pass(&rig, 1).await, members().await), (0, 1));
+    vouch(&rig, "sidecar", &[], &["killed"]).await;
+    assert_eq!((pass(&rig, 1).await, members().await), (0, 0));
 }

@@ -34,7 +34,7 @@ impl Ledger {
             if *id < survey.queues {
                 source.survey(self, survey, *id, unread(*id));
             } else {
-                let due = queue.expired() as u64 + queue.lanes.messages + unread(*id);
+                let due = queue.expired() as u64 + queue.lanes.jobs() + unread(*id);
                 survey.waiting.add(Blocked::NotReadable, due);
             }
         }

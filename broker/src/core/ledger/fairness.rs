@@ -99,11 +99,12 @@ impl Ledger {
             compared.extend(queue.lanes.longest().take(per_queue).chain(any).map(|id| id.key));
         }
         for key in compared {
+            let lane_id = LaneId { order_group: NO_GROUP, key };
             for id in shares.queues_of(key) {
                 if let Some(queue) = self.queues.get(id)
-                    && let Some(lane) = queue.lanes.get(LaneId { order_group: NO_GROUP, key })
+                    && let Some(lane) = queue.lanes.get(lane_id)
                 {
-                    count(key, (*id, lane.last), [0, lane.count, 0]);
+                    count(key, (*id, lane.last), [0, queue.lanes.jobs_in(lane_id), 0]);
                 }
             }
         }

@@ -410,7 +410,7 @@ impl Ledger {
         let mut counts = Counts::default();
         for (id, queue) in &mut self.queues {
             queue.advance(now);
-            let blocked = queue.blocked_rows();
+            let blocked = queue.blocked_rows().saturating_sub(queue.blocked_skipped());
             let waiting = match queue.census.current(now) {
                 Some(census) => census.all.waiting as usize,
                 None => queue
@@ -420,16 +420,16 @@ impl Ledger {
             };
             let (min, end) = bounds(*id);
             counts.blocked += blocked as u64;
-            let unleased = queue.expired() as u64 + queue.ordered_lane_messages();
+            let unleased = queue.expired() as u64 + queue.ordered_lane_jobs();
             counts.ready += unleased.saturating_sub(blocked as u64);
             counts.in_flight += (queue.in_flight() - waiting) as u64;
             counts.waiting += waiting as u64;
             let unread = end.saturating_sub(queue.progress.next.max(min));
-            counts.lag += queue.open_len() as u64 + queue.lanes.messages + unread;
+            counts.lag += queue.open_len() as u64 + queue.lanes.jobs() + unread;
             if queue.is_full(in_flight_max) {
                 let again =
                     if queue.in_flight() >= in_flight_max { queue.available_rows() } else { 0 };
-                counts.limited += unread + queue.unordered_lane_messages() + again as u64;
+                counts.limited += unread + queue.unordered_lane_jobs() + again as u64;
                 counts.ready -= again as u64;
             }
         }

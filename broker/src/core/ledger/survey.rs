@@ -135,18 +135,19 @@ impl Survey<'_> {
     ///
     /// Lanes are in the order of a hash, so the first are a fair sample of the others.
     pub(super) fn offer_lanes(&mut self, queue: &Queue, with_leases: impl Fn(u64) -> KeyLeases) {
-        let mut others = queue.lanes.messages;
+        let mut others = queue.lanes.jobs();
         let longest: BTreeSet<_> = queue.lanes.longest().take(LONG_LANES_MAX).collect();
         for id in &longest {
-            let count = queue.lanes.get(*id).map_or(0, |lane| lane.count);
+            let count = queue.lanes.jobs_in(*id).min(others);
             self.offer_of_key(queue, Candidate::Unread, Some(with_leases(id.key)), count);
             others -= count;
         }
         let before = std::mem::take(&mut self.waiting);
         let shorter = queue.lanes.iter().filter(|(id, _)| !longest.contains(id));
-        for (id, lane) in shorter.take(SAMPLE_LANES) {
-            self.offer_of_key(queue, Candidate::Unread, Some(with_leases(id.key)), lane.count);
-            others -= lane.count;
+        for (id, _) in shorter.take(SAMPLE_LANES) {
+            let count = queue.lanes.jobs_in(id).min(others);
+            self.offer_of_key(queue, Candidate::Unread, Some(with_leases(id.key)), count);
+            others -= count;
         }
         let sample = std::mem::replace(&mut self.waiting, before);
         self.waiting.merge(&sample);

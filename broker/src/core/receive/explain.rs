@@ -109,6 +109,7 @@ impl Receiver {
         topic: &TopicInfo,
         unread: &BTreeMap<u32, Range<u64>>,
     ) -> Counts {
+        self.state.find_skipped(ledger, group.id, topic.id);
         let bounds = |queue| unread.get(&queue).map_or((0, 0), |it| (it.start, it.end));
         ledger.counts(now_ms, queues(topic), self.facts(group, topic).in_flight_max, bounds)
     }

@@ -138,7 +138,8 @@ fn unfinished(
     spans: &[(u32, u64, u64)],
     is_pinned: impl Fn(u32, u64, &Lease) -> bool,
 ) -> Option<(u64, u64)> {
-    let ledger = group_topic.open_ledger()?;
+    let mut ledger = group_topic.open_ledger()?;
+    state.find_skipped(&mut ledger, group_topic.group, group_topic.topic);
     let fresh = spans.iter().map(|&(queue, low, end)| {
         let key = QueueKey { topic: group_topic.topic, queue };
         state.wanted_among(group_topic.group, key, ledger.next(queue).unwrap_or(0).max(low)..end)

@@ -274,6 +274,8 @@ impl Edit<'_> {
             self.end(delivery, cause, None);
             // The holder's thread works on, so idle members stay ahead of it.
             of.waiters.line.add_leases(lease.holder, isize::from(is_running));
+        } else {
+            settler.state.note_skipped(of, self.ledger, queue, offset);
         }
         self.has_ends = true;
         let attempts = lease.map_or(0, |lease| lease.attempts);

@@ -215,3 +215,18 @@ async fn a_groups_limit_on_leases_spans_its_lite_topics() {
     let (woken, ()) = tokio::join!(poll(&rig, "d"), ack(&rig, &first[..1]));
     assert_eq!(ids(&woken), "b0");
 }
+
+#[tokio::test]
+async fn the_oldest_message_is_the_oldest_that_the_group_has_yet_to_finish() {
+    let rig = rig(&[]).await;
+    subscribe(&rig, "hung", &["a"]).await;
+    subscribe(&rig, "busy", &["b"]).await;
+    send(&rig, "a0 x0").await;
+    assert_eq!(drain(&rig, "hung").await, "a0");
+    rig.clock.advance(5_000);
+    send(&rig, "a1 b0").await;
+    assert_eq!(drain(&rig, "busy").await, "b0");
+    rig.clock.advance(3_000);
+    let counts = rig.broker.core().inspect.counts(Some("g"), None).unwrap();
+    assert_eq!(counts[0].topics[0].oldest_ms, 3_000);
+}

@@ -477,3 +477,22 @@ async fn the_space_of_deleted_topics_comes_back() {
     let rig = rig.reopen();
     assert_eq!(dropped(&rig).await, 0);
 }
+
+#[tokio::test]
+async fn a_cancelled_job_is_no_loss() {
+    let rig = rig();
+    rig.topic("t", 1).await;
+    rig.topic("other", 1).await;
+    rig.group("g").await;
+    rig.send("t", "cancelled").await;
+    rig.send("t", "wanted").await;
+    let mut cancel = Command::request(waybill_protocol::remoting::codes::own::CANCEL_MESSAGE);
+    for (name, value) in [("consumerGroup", "g"), ("topic", "t"), ("messageId", "cancelled")] {
+        cancel.ext.set(name, value);
+    }
+    rig.ok(cancel).await;
+    fill(&rig, "other", 0, 45).await;
+    rig.clock.advance(73 * HOUR);
+    assert!(dropped(&rig).await >= 1);
+    assert_eq!(metric(&rig, "waybill_retention_unread_dropped_total{topic=\"t\""), 1);
+}

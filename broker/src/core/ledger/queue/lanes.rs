@@ -11,6 +11,7 @@ use waybill_protocol::message::properties::SHARDING_KEY;
 
 use super::Queue;
 use super::order::spare_number;
+use super::skipped::Skipped;
 use crate::core::ledger::Ledger;
 use crate::core::ledger::reader::{MessageReader, NextOfKey};
 use crate::core::ledger::types::{
@@ -51,6 +52,10 @@ impl KnownOffsets {
     }
 }
 
+/// A message cannot be read now.
+#[derive(Clone, Copy)]
+pub(super) struct UnknownKey;
+
 /// The lanes of one queue.
 #[derive(Clone, Debug, Default)]
 pub(in crate::core::ledger) struct Lanes {
@@ -62,6 +67,7 @@ pub(in crate::core::ledger) struct Lanes {
     /// The long lanes by [`size_class`], which seldom changes.
     by_size: BTreeSet<(u32, LaneId)>,
     pub(in crate::core::ledger) messages: u64,
+    pub(in crate::core::ledger) skipped: Skipped,
     /// The lanes that have changed, and whether they have a row.
     dirty: BTreeMap<LaneId, bool>,
 }
@@ -107,20 +113,41 @@ impl Lanes {
         offset: u64,
         reader: &mut dyn MessageReader,
     ) -> bool {
-        let Some(property) = &self.property else { return false };
-        if self.lowest().is_none_or(|(from, _)| offset < from) {
-            return false;
-        }
         // A message that cannot be read now must not pass for finished.
-        let Some(key) = reader.key(queue, offset, property.as_str()) else { return true };
-        let is_in = |order_group| {
-            let lane = self.get(LaneId { order_group, key });
-            lane.is_some_and(|lane| (lane.from..=lane.last).contains(&offset))
+        !matches!(self.find(queue, offset, reader), Ok(None))
+    }
+
+    /// Returns the lane of a message without an open row.
+    pub(super) fn find(
+        &self,
+        queue: u32,
+        offset: u64,
+        reader: &mut dyn MessageReader,
+    ) -> Result<Option<LaneId>, UnknownKey> {
+        let Some(property) = &self.property else { return Ok(None) };
+        if self.lowest().is_none_or(|(from, _)| offset < from) {
+            return Ok(None);
+        }
+        let key = reader.key(queue, offset, property.as_str()).ok_or(UnknownKey)?;
+        let lane_in = |order_group| {
+            let id = LaneId { order_group, key };
+            self.get(id).is_some_and(|lane| (lane.from..=lane.last).contains(&offset)).then_some(id)
         };
         if !self.are_by(SHARDING_KEY) {
-            return is_in(NO_GROUP);
+            return Ok(lane_in(NO_GROUP));
         }
-        is_in(reader.message_group(queue, offset).unwrap_or(NO_GROUP)) || is_in(spare_number(key))
+        let usual = reader.message_group(queue, offset).unwrap_or(NO_GROUP);
+        Ok(lane_in(usual).or_else(|| lane_in(spare_number(key))))
+    }
+
+    /// Returns the number of messages that are not skipped.
+    pub(in crate::core::ledger) fn jobs(&self) -> u64 {
+        self.messages.saturating_sub(self.skipped.messages)
+    }
+
+    /// Like [`Lanes::jobs`], in one lane.
+    pub(in crate::core::ledger) fn jobs_in(&self, id: LaneId) -> u64 {
+        self.get(id).map_or(0, |lane| lane.count.saturating_sub(self.skipped.in_lane(id)))
     }
 
     /// Reports the rows that have changed.
@@ -308,6 +335,7 @@ impl Queue {
         let [(old_from, old_count), (new_from, new_count)] =
             [old, new].map(|lane| lane.map_or((None, 0), |lane| (Some(lane.from), lane.count)));
         if old_from != new_from {
+            lanes.skipped.pass(id, new_from);
             old_from.inspect(|from| _ = lanes.by_offset.remove(&(*from, id)));
             lanes.by_offset.extend(new_from.map(|from| (from, id)));
         }
@@ -392,14 +420,15 @@ impl Ledger {
     /// Returns the number of a queue's messages that wait in lanes.
     #[must_use]
     pub fn in_lanes(&self, queue: u32) -> u64 {
-        self.queues.get(&queue).map_or(0, |queue| queue.lanes.messages)
+        self.queues.get(&queue).map_or(0, |queue| queue.lanes.jobs())
     }
 
     /// Estimates how many of them lie below `offset`. Scans every lane.
     #[must_use]
     pub fn in_lanes_below(&self, queue: u32, offset: u64) -> u64 {
-        let lanes = self.queues.get(&queue).into_iter().flat_map(|queue| queue.lanes.iter());
-        lanes.map(|(_, lane)| lane.count - share_from(lane, offset)).sum()
+        let Some(Queue { lanes, .. }) = self.queues.get(&queue) else { return 0 };
+        let all: u64 = lanes.iter().map(|(_, lane)| lane.count - share_from(lane, offset)).sum();
+        all.saturating_sub(lanes.skipped.below(offset)).min(lanes.jobs())
     }
 
     /// Returns whether a message without an open row waits in a lane, and so is not done.

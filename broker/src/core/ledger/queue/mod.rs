@@ -4,6 +4,7 @@ mod by_holder;
 pub(super) mod lanes;
 mod order;
 pub(super) mod pull_state;
+mod skipped;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};

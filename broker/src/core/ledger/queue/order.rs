@@ -104,6 +104,10 @@ impl Order {
         [spare_number(name), usual].into_iter().find(|it| self.groups.get(it).is_some_and(has_name))
     }
 
+    pub(super) fn has_live_row(&self, group: u32) -> bool {
+        self.groups.get(&group).is_some_and(|g| g.live > 0)
+    }
+
     /// Returns the number of a group's open rows.
     pub(in crate::core::ledger) fn rows(&self, group: u32) -> usize {
         self.groups.get(&group).map_or(0, |g| g.rows.len())

@@ -106,14 +106,14 @@ impl WorkView for KeySource {
         }
         if shares.settings.max_leases.is_none() || queue.is_claimed() {
             // Keys make no difference, so their number need not cost anything.
-            let count = queue.lanes.messages + unread;
+            let count = queue.lanes.jobs() + unread;
             return survey.offer(queue, Candidate::Unread, count);
         }
         let property = shares.settings.property.as_str();
         if queue.lanes.are_by(property) {
             survey.offer_lanes(queue, with_leases);
         } else {
-            survey.offer(queue, Candidate::Unread, queue.lanes.messages);
+            survey.offer(queue, Candidate::Unread, queue.lanes.jobs());
         }
         survey.offer_by_sample(id, queue, unread, property, |survey, _, key| {
             let key = with_leases(key);

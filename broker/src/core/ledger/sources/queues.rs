@@ -81,21 +81,26 @@ impl WorkView for QueueSource {
     fn survey(&self, ledger: &Ledger, survey: &mut Survey<'_>, id: u32, unread: u64) {
         let Some(queue) = ledger.queues.get(&id) else { return };
         // Lanes that are left from fair shares say nothing about message groups.
-        let unread = unread + queue.unordered_lane_messages();
+        let unread = unread + queue.unordered_lane_jobs();
         // Pulls know no message groups.
         let Some(order) = queue.order().filter(|_| !queue.is_claimed()) else {
             for (_, lease) in queue.due_rows() {
                 survey.offer(queue, Candidate::Row(lease), 1);
             }
-            let count = queue.ordered_lane_messages() + unread;
+            let count = queue.ordered_lane_jobs() + unread;
             return survey.offer(queue, Candidate::Unread, count);
         };
         // The messages of a group run one after the other, even if one pop delivers several.
-        let mut successors = queue.expired() as u64 + queue.ordered_lane_messages();
+        let mut successors = queue.expired() as u64 + queue.ordered_lane_jobs();
         let mut cursor = None;
         while let Some((since_ms, group)) = order.next_available(cursor) {
             cursor = Some((since_ms, group));
             let first = order.next_row(group, None).and_then(|offset| queue.get(offset));
+            if first.is_none()
+                && queue.lanes.of_group(group).is_some_and(|lane| queue.lanes.jobs_in(lane) == 0)
+            {
+                continue;
+            }
             survey.offer(queue, first.map_or(Candidate::Unread, Candidate::Row), 1);
             successors = successors.saturating_sub(1);
         }

@@ -51,6 +51,14 @@ impl JobSet {
         count
     }
 
+    pub(super) fn first(&self, queue: u32, offsets: Range<u64>) -> Option<u64> {
+        let words = self.0.range((queue, offsets.start / BITS)..=(queue, u64::MAX));
+        let mut members = words.flat_map(|(&(_, number), &word)| {
+            (0..BITS).filter(move |bit| (word >> bit) & 1 == 1).map(move |bit| number * BITS + bit)
+        });
+        members.find(|offset| *offset >= offsets.start).filter(|offset| *offset < offsets.end)
+    }
+
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = Job> {
         self.0.iter().flat_map(|(&(queue, number), &word)| {
             let bits = (0..BITS).filter(move |bit| (word >> bit) & 1 == 1);

@@ -20,6 +20,26 @@ use waybill_store::{Admit, Batch, Keyspace, QueueKey, StoreError};
 const PAGE: usize = 256;
 
 impl State {
+    /// Takes a job without a row out of the counts of its lane, if it is in one.
+    pub(in crate::core) fn note_skipped(
+        &self,
+        of: &GroupTopic,
+        ledger: &mut Ledger,
+        queue: u32,
+        offset: u64,
+    ) {
+        let mut reader = LogCandidates::of_topic(self, of.topic, &of.group_name, &Filter::All, 0);
+        ledger.note_skipped(queue, offset, &mut reader);
+    }
+
+    /// Does the same for jobs that were skipped before they entered a lane, or before the start.
+    pub(in crate::core) fn find_skipped(&self, ledger: &mut Ledger, group: u32, topic: u32) {
+        if let Some(notes) = self.notes.find(group, topic).filter(|notes| notes.is_used()) {
+            let mut reader = LogCandidates::of_topic(self, topic, "", &Filter::All, 0);
+            ledger.find_skipped(&mut reader, |queue, offsets| notes.first_skipped(queue, offsets));
+        }
+    }
+
     /// Reads all notes once, after the ledgers were restored.
     pub(in crate::core) fn restore_notes(&self) -> Result<(), StoreError> {
         let mut from = NOTES.to_vec();

@@ -159,6 +159,11 @@ impl JobNotes {
         self.is_used() && self.table.lock().skipped.has((queue, offset))
     }
 
+    /// Returns the first such job among `offsets`.
+    pub(in crate::core) fn first_skipped(&self, queue: u32, offsets: Range<u64>) -> Option<u64> {
+        self.table.lock().skipped.first(queue, offsets)
+    }
+
     /// Returns up to `max` of those jobs, from the ends of the queues.
     pub(in crate::core) fn last_skipped(&self, max: usize) -> Vec<Job> {
         self.table.lock().skipped.iter().rev().take(max).collect()

@@ -109,6 +109,18 @@ fn cancelled_jobs_have_no_age_and_are_no_lag() {
 }
 
 #[test]
+fn a_job_that_was_cancelled_before_its_key_was_known_is_no_lag() {
+    let rig = Rig::start("a");
+    rig.fill("g", "--fairness-key tenant --max-key-leases 2", "tenant\u{1}acme\u{2}");
+    assert_eq!(rig.call(own::CANCEL_MESSAGE, "g", "messageId=J1").code, response::SUCCESS);
+    for running in 1..=2 {
+        rig.pop("g", 1, "");
+        assert_eq!(rig.gauge("rocketmq_consumer_lag_messages", ""), JOBS - 1);
+        assert_eq!(rig.waiting("g").total(), JOBS - 1 - running);
+    }
+}
+
+#[test]
 fn each_attempt_has_one_outcome_and_each_job_one_wait() {
     let rig = Rig::start("a");
     rig.run("topic create g --queues 1");
