@@ -199,6 +199,15 @@ fn encode_objects(broker: &Broker, encoder: &mut DescriptorEncoder<'_>) -> Resul
         let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         ConstGauge::new(value).encode(metric)?;
     }
+    if let Some(table) = stats.table {
+        for (name, help, value) in [
+            ("waybill_objects_table_bytes", "Size of the table in PostgreSQL", table.table_bytes),
+            ("waybill_objects_live_bytes", "Size of the objects in that table", table.live_bytes),
+        ] {
+            let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            ConstGauge::new(value as f64).encode(metric)?;
+        }
+    }
     let (name, help) = ("waybill_objects_chunk_seconds", "Time spent storing the confirmed chunks");
     let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
     ConstCounter::new(stats.chunk_time.as_secs_f64()).encode(metric)

@@ -3,13 +3,14 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use waybill_store::{BucketCredentials, BucketOptions, ObjectFolder, open_objects};
+use waybill_ops::config::broker::PostgresUrl;
+use waybill_store::{BucketCredentials, BucketOptions, ObjectFolder, Replication, open_objects};
 
 use crate::failure::Failure;
 
 /// The forms of a bucket's URL, for hints.
-pub(crate) const URL_FORMS: &str =
-    "s3://bucket, gs://bucket, az://account/container, oss://bucket or cos://bucket-appid";
+pub(crate) const URL_FORMS: &str = "s3://bucket, gs://bucket, az://account/container, \
+    oss://bucket, cos://bucket-appid or postgres://user@host/database";
 
 /// The client names the broker's keys in its errors. Longer keys come first.
 const OPTIONS: [(&str, &str); 7] = [
@@ -26,7 +27,8 @@ const OPTIONS: [(&str, &str); 7] = [
 #[derive(Debug, clap::Args)]
 pub(crate) struct BucketArgs {
     /// Credentials of the bucket: a file like ~/.aws/credentials or Google's JSON key, or a
-    /// directory with a file for each variable, such as AWS_ACCESS_KEY_ID
+    /// directory with a file for each variable, such as AWS_ACCESS_KEY_ID. For PostgreSQL, a file
+    /// with the password
     #[arg(long, visible_alias = "s3-credentials", value_name = "PATH")]
     bucket_credentials: Option<PathBuf>,
     /// Ask the cloud for the identity of this pod or machine, instead of reading credentials
@@ -44,17 +46,26 @@ pub(crate) struct BucketArgs {
     /// PEM file with the authorities of the server's certificate; by default, the system's
     #[arg(long, visible_alias = "s3-ca", value_name = "FILE")]
     bucket_ca: Option<PathBuf>,
+    /// What protects a commit of PostgreSQL: a synchronous standby (the default), replicated
+    /// storage below it, or nothing
+    #[arg(long, value_name = "KIND", value_parser = ["standby", "storage", "none"])]
+    bucket_replication: Option<String>,
 }
 
 impl BucketArgs {
     /// Returns whether the options show that the user means a bucket.
     pub(crate) fn are_given(&self) -> bool {
-        self.credentials().is_some() || self.bucket_endpoint.is_some() || self.bucket_virtual_hosted
+        self.credentials().is_some()
+            || self.bucket_endpoint.is_some()
+            || self.bucket_virtual_hosted
+            || self.bucket_replication.is_some()
     }
 
     /// Checks the options, without sending a request.
     pub(crate) fn open(&self, url: &str) -> Result<Arc<dyn ObjectFolder>, Failure> {
-        let Some(credentials) = self.credentials() else {
+        let no_password =
+            PostgresUrl::has_scheme(url).then(|| BucketCredentials::Path(PathBuf::new()));
+        let Some(credentials) = self.credentials().or(no_password) else {
             let hint = with_options(url, "objectStoreCredentialsPath or objectStoreCredentials");
             return Err(Failure::usage(format!("{url} needs credentials")).hint(hint));
         };
@@ -65,6 +76,7 @@ impl BucketArgs {
             virtual_hosted: self.bucket_virtual_hosted,
             credentials,
             ca_path: self.bucket_ca.clone(),
+            replication: Replication::from_name(self.bucket_replication.as_deref().unwrap_or("")),
         };
         open_objects(&options).map_err(|invalid| {
             Failure::usage(with_options(url, &format!("{}: {}", invalid.key, invalid.reason)))
@@ -86,6 +98,8 @@ pub(crate) fn with_options(url: &str, message: &str) -> String {
 
 /// Rewords a message of the broker for a command whose options begin with `start`.
 pub(crate) fn reword(start: &str, message: &str) -> String {
+    // This option has no second name.
+    let message = message.replace("objectStoreReplication", "--bucket-replication");
     let message = message.replace("grant the broker", "grant these credentials");
     OPTIONS.iter().fold(message.replace("objectStoreUrl", "the URL"), |message, (key, option)| {
         message.replace(key, &format!("{start}-{option}"))

@@ -10,7 +10,8 @@ use super::HostError;
 use crate::config::BrokerConfig;
 use crate::core::store_options;
 use waybill_store::{
-    BucketCredentials, BucketOptions, ObjectOptions, Objects, Options, Store, open_objects,
+    BucketCredentials, BucketOptions, ObjectOptions, Objects, Options, Replication, Store,
+    open_objects,
 };
 
 /// The room that each log keeps in its bucket, for acks and deletions at a full quota.
@@ -35,6 +36,7 @@ pub(crate) fn bucket(config: &BrokerConfig) -> Result<ObjectSource, Invalid> {
             _ => BucketCredentials::Path(config.object_store_credentials_path.clone()),
         },
         ca_path: (!authorities.as_os_str().is_empty()).then_some(authorities),
+        replication: Replication::from_name(&config.object_store_replication),
     })?;
     Ok(Arc::new(move |log| bucket.folder(log)))
 }

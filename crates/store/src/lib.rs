@@ -73,8 +73,9 @@ pub use backup::export::{LogOutline, PART_BYTES, SegmentContents, SegmentOutline
 pub use backup::import::Import;
 pub use batch::Batch;
 pub use bucket::client::Bucket;
+pub use bucket::interface::{TableStats, Tuning};
 pub use bucket::open::{ObjectFolder, open_objects};
-pub use bucket::options::{BucketCredentials, BucketOptions};
+pub use bucket::options::{BucketCredentials, BucketOptions, Replication};
 pub use commit::{Commit, Committed};
 pub use damage::{
     Additions, Findings, Inspection, Problem, Repaired, Replayed, UnknownLoss, finish_repair,

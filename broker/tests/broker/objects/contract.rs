@@ -28,6 +28,11 @@ async fn keeps_the_contract(objects: Arc<dyn Objects>) {
     }
     assert_eq!((objects.read("a/1").await, listed("").await), (Ok(None), vec!["a/2 0".into()]));
     assert_eq!(objects.create("a/1", "new".into()).await, Ok(Creation::Created));
+    // Names sort by their bytes, not as in a dictionary.
+    for name in ["a/Z", "a/b"] {
+        objects.create(name, "".into()).await.unwrap();
+    }
+    assert_eq!(listed("a/Z").await, ["a/b 0"]);
     probe(objects.clone(), LIMIT).await.unwrap();
 }
 
@@ -47,8 +52,30 @@ async fn each_folder_of_a_bucket_keeps_the_contract() {
         virtual_hosted: false,
         credentials: BucketCredentials::Path(dir.path().into()),
         ca_path: None,
+        replication: Default::default(),
     });
     let bucket = bucket.unwrap();
     keeps_the_contract(bucket.folder("one")).await;
     keeps_the_contract(bucket.folder("one-more")).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; tests/conformance/postgres/run starts it"]
+async fn each_folder_of_a_database_keeps_the_contract() {
+    let password = std::env::var("WAYBILL_TEST_POSTGRES_PASSWORD_FILE").unwrap();
+    let database = open_objects(&BucketOptions {
+        url: std::env::var("WAYBILL_TEST_POSTGRES").unwrap(),
+        endpoint: String::new(),
+        region: String::new(),
+        virtual_hosted: false,
+        credentials: BucketCredentials::Path(password.into()),
+        ca_path: None,
+        replication: Default::default(),
+    });
+    let database = database.unwrap();
+    // Both find the table missing.
+    tokio::join!(
+        keeps_the_contract(database.folder("one")),
+        keeps_the_contract(database.folder("one-more"))
+    );
 }

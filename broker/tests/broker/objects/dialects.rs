@@ -66,6 +66,7 @@ impl Site {
             virtual_hosted: false,
             credentials: BucketCredentials::Path(dir),
             ca_path: None,
+            replication: Default::default(),
         }
     }
 

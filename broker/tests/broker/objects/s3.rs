@@ -23,6 +23,7 @@ fn setup() -> (S3Server, TempDir, BucketOptions) {
         virtual_hosted: false,
         credentials: BucketCredentials::Path(dir.path().into()),
         ca_path: None,
+        replication: Default::default(),
     };
     (server, dir, options)
 }

@@ -91,12 +91,16 @@ pub(super) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
+/// Returns the system's authorities as PEM, if it has any.
+pub(super) fn system_authorities() -> Option<String> {
+    SYSTEM_BUNDLES.iter().find_map(|path| read_text(FilePath::new(path)).ok())
+}
+
 fn transport(target: &Target, files: &MountedFiles) -> Result<Transport, Invalid> {
     let address = target.address.as_deref();
     let is_plain = address.is_some_and(|address| address.starts_with("http:"));
     // An identity may come over TLS even if the objects do not.
-    let bundles = if is_plain && files.secret.is_some() { &[][..] } else { &SYSTEM_BUNDLES };
-    let of_system = || bundles.iter().find_map(|path| read_text(FilePath::new(path)).ok());
+    let of_system = || if is_plain && files.secret.is_some() { None } else { system_authorities() };
     let authorities = files.authorities.clone().or_else(of_system);
     if authorities.is_none() && !is_plain {
         let reason = "must name a PEM file with the authority of the object store's certificate, \

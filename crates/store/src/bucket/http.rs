@@ -30,6 +30,17 @@ const SHORT_BODY_BYTES_MAX: usize = 16 * 1024;
 /// The names of OSS and COS for the header that the crate knows only as Amazon's.
 const VERSION_HEADERS: [&str; 2] = ["x-oss-version-id", "x-cos-version-id"];
 
+/// Reads the certificates in a PEM text.
+pub(super) fn parse_authorities(text: &str) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    let certificates = CertificateDer::pem_slice_iter(text.as_bytes());
+    let certificates = certificates.collect::<Result<Vec<_>, _>>().unwrap_or_default();
+    if roots.add_parsable_certificates(certificates).0 == 0 {
+        return Err("must name a file of certificates in PEM form".to_owned());
+    }
+    Ok(roots)
+}
+
 /// A pool of connections.
 #[derive(Debug, Clone)]
 pub(super) struct Transport(reqwest::Client);
@@ -37,14 +48,7 @@ pub(super) struct Transport(reqwest::Client);
 impl Transport {
     /// Creates a pool for a bucket at `address` that trusts only the authorities in this PEM text.
     pub(super) fn new(authorities: Option<&str>, address: Option<&str>) -> Result<Self, String> {
-        let mut roots = RootCertStore::empty();
-        if let Some(text) = authorities {
-            let certificates = CertificateDer::pem_slice_iter(text.as_bytes());
-            let certificates = certificates.collect::<Result<Vec<_>, _>>().unwrap_or_default();
-            if roots.add_parsable_certificates(certificates).0 == 0 {
-                return Err("must name a file of certificates in PEM form".to_owned());
-            }
-        }
+        let roots = authorities.map_or(Ok(RootCertStore::empty()), parse_authorities)?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

@@ -21,6 +21,16 @@ pub trait Objects: Debug + Send + Sync {
         "use an object store that creates objects atomically".to_owned()
     }
 
+    /// Returns the figures by which a log adapts to this store.
+    fn tuning(&self) -> Tuning {
+        Tuning { checkpoint_chunks: 500, removals: 8, removal_frees_space: true }
+    }
+
+    /// Measures the table, if the objects are in a database.
+    fn table_stats(&self) -> Option<ObjectFuture<'_, TableStats>> {
+        None
+    }
+
     /// Creates an object atomically, unless its name is in use.
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> ObjectFuture<'a, Creation>;
 
@@ -32,6 +42,28 @@ pub trait Objects: Debug + Send + Sync {
 
     /// Removes an object. A missing object is not an error.
     fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()>;
+}
+
+/// The figures by which a log adapts to its object store.
+#[derive(Debug, Clone, Copy)]
+pub struct Tuning {
+    /// The default of [`crate::ObjectOptions::checkpoint_chunks`].
+    pub checkpoint_chunks: u64,
+    /// The most objects that are removed at a time.
+    pub removals: usize,
+    /// Whether a removal makes room in a full store at once. If not, a reserve is of no use.
+    pub removal_frees_space: bool,
+}
+
+/// The state of the table that has the objects of all logs in a database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TableStats {
+    /// Its size on disk, with indexes, dead rows and free space.
+    pub table_bytes: u64,
+    /// The size of its objects.
+    pub live_bytes: u64,
+    /// The changes of the primary that this process has seen.
+    pub failovers: u64,
 }
 
 /// The outcome of [`Objects::create`].

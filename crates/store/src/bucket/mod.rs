@@ -21,3 +21,6 @@ mod azure;
 mod connection;
 mod google;
 mod s3;
+
+// The client for a database.
+mod postgres;

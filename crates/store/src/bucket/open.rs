@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use waybill_ops::config::Invalid;
+use waybill_ops::config::broker::PostgresUrl;
 
 use super::client::Bucket;
 use super::interface::Objects;
-use super::options::BucketOptions;
+use super::options::{BucketOptions, Replication};
+use super::postgres::Database;
 
 /// The objects below a URL, which may be divided among logs and backups.
 pub trait ObjectFolder: Objects {
@@ -27,6 +29,12 @@ pub trait ObjectFolder: Objects {
 /// # Errors
 /// Names the configuration key whose value or file is unusable.
 pub fn open_objects(options: &BucketOptions) -> Result<Arc<dyn ObjectFolder>, Invalid> {
+    if PostgresUrl::has_scheme(&options.url) {
+        return Ok(Arc::new(Database::new(options)?));
+    }
+    if options.replication != Replication::Standby {
+        return Err(Invalid::new("objectStoreReplication", "is only for postgres://; remove it"));
+    }
     Ok(Arc::new(Bucket::new(options)?))
 }
 

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use reqwest::Url;
 use waybill_ops::config::Invalid;
+use waybill_ops::config::broker::PostgresUrl;
 
 use super::credentials::{Secret, read_text};
 use super::dialect::Dialect;
@@ -18,22 +19,48 @@ pub(super) const CUSTOM_DOMAIN: &str = "cname+";
 const VIRTUAL_KEY: &str = "objectStoreVirtualHosted";
 const DEFAULT_REGION: &str = "us-east-1";
 const URL_FORMS: &str = "must be s3://bucket, gs://bucket, az://account/container, oss://bucket \
-                         or cos://bucket-appid, and may end with /prefix";
+                         or cos://bucket-appid, and may end with /prefix, or be \
+                         postgres://user@host/database";
 
 /// The source of the credentials that authorise requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BucketCredentials {
-    /// A mounted Secret or a single file, which is reloaded on change.
+    /// A mounted Secret or a single file, which is reloaded on change. Empty for a database that
+    /// needs no password.
     Path(PathBuf),
     /// The identity of the pod or machine. Nothing else contacts a metadata or token service.
     Instance,
+}
+
+/// The protection that the commits of a database have against the loss of its server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Replication {
+    /// A synchronous standby. A server without one is refused.
+    #[default]
+    Standby,
+    /// The user vouches that the disk below the server is replicated.
+    Storage,
+    /// None: one machine, without failover.
+    None,
+}
+
+impl Replication {
+    /// Reads a value of `objectStoreReplication`. Any other text gets the strictest meaning.
+    #[must_use]
+    pub fn from_name(name: &str) -> Self {
+        match name {
+            "storage" => Self::Storage,
+            "none" => Self::None,
+            _ => Self::Standby,
+        }
+    }
 }
 
 /// The location of a bucket and the means to access it.
 #[derive(Debug, Clone)]
 pub struct BucketOptions {
     /// `s3://bucket`, `gs://bucket`, `az://account/container`, `oss://bucket` or
-    /// `cos://bucket-appid`, with an optional `/prefix`.
+    /// `cos://bucket-appid`, with an optional `/prefix`; or `postgres://user@host/database`.
     pub url: String,
     /// `http(s)://host[:port]`, or empty for the public address of the URL's cloud.
     pub endpoint: String,
@@ -45,6 +72,8 @@ pub struct BucketOptions {
     pub credentials: BucketCredentials,
     /// A PEM file, which is reloaded on change. `None` uses the system's authorities, if any.
     pub ca_path: Option<PathBuf>,
+    /// Only a database takes another value than the default.
+    pub replication: Replication,
 }
 
 /// The checked location of a bucket.
@@ -76,6 +105,18 @@ impl BucketOptions {
     #[must_use]
     pub fn has_scheme(text: &str) -> bool {
         Dialect::ALL.iter().any(|dialect| text.starts_with(dialect.scheme()))
+            || PostgresUrl::has_scheme(text)
+    }
+
+    /// Returns a key that is set, and that only buckets have.
+    pub(super) fn key_of_buckets(&self) -> Option<&'static str> {
+        let keys = [
+            (ENDPOINT_KEY, !self.endpoint.is_empty()),
+            (REGION_KEY, !matches!(self.region.as_str(), "" | DEFAULT_REGION)),
+            (VIRTUAL_KEY, self.virtual_hosted),
+            ("objectStoreCredentials", self.credentials == BucketCredentials::Instance),
+        ];
+        keys.into_iter().find_map(|(key, is_set)| is_set.then_some(key))
     }
 
     pub(super) fn target(&self) -> Result<Target, Invalid> {
@@ -236,8 +277,16 @@ mod tests {
     fn target(url: &str, region: &str, endpoint: &str) -> Result<Target, Invalid> {
         let (url, region, endpoint) = (url.to_owned(), region.to_owned(), endpoint.to_owned());
         let credentials = BucketCredentials::Path(PathBuf::new());
-        BucketOptions { url, endpoint, region, virtual_hosted: false, credentials, ca_path: None }
-            .target()
+        BucketOptions {
+            url,
+            endpoint,
+            region,
+            virtual_hosted: false,
+            credentials,
+            ca_path: None,
+            replication: Replication::Standby,
+        }
+        .target()
     }
 
     #[test]

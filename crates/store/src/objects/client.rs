@@ -14,7 +14,7 @@ use tracing::warn;
 use super::format::{self, Chunk, Extent, Format, IndexObject};
 use super::names;
 use super::stats::ObjectStats;
-use crate::bucket::interface::{Creation, ObjectError, ObjectFuture, ObjectInfo, Objects};
+use crate::bucket::interface::{Creation, ObjectError, ObjectFuture, ObjectInfo, Objects, Tuning};
 use crate::error::StoreError;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
@@ -65,6 +65,10 @@ impl Client {
     /// Returns a client that retries until its task is stopped.
     pub(crate) fn without_deadline(&self) -> Self {
         Self { deadline: None, ..self.clone() }
+    }
+
+    pub(crate) fn tuning(&self) -> Tuning {
+        self.objects.tuning()
     }
 
     pub(crate) fn stats(&self) -> MutexGuard<'_, ObjectStats> {

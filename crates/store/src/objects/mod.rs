@@ -34,7 +34,7 @@ mod options;
 mod proof;
 pub(crate) mod session;
 mod stats;
-mod tasks;
+pub(crate) mod tasks;
 
 pub use crate::bucket::interface::{Creation, ObjectError, ObjectFuture, ObjectInfo, Objects};
 pub use crate::bucket::memory::MemoryObjects;

@@ -40,7 +40,7 @@ pub struct ObjectOptions {
     pub cache_bytes_max: u64,
     /// The room kept in the object store for acks and deletions at a full quota. Default: none.
     pub reserve_bytes: u64,
-    /// The number of chunks that triggers a checkpoint. Default: 500.
+    /// The number of chunks that triggers a checkpoint. Default: from [`Objects::tuning`].
     pub checkpoint_chunks: u64,
     /// `admit` fails after waiting this long for any chunk to be confirmed. Default: 3 s.
     pub stall_limit: Duration,
@@ -72,6 +72,7 @@ impl ObjectOptions {
     #[must_use]
     pub fn new(objects: Arc<dyn Objects>, cluster: &str) -> Self {
         Self {
+            checkpoint_chunks: objects.tuning().checkpoint_chunks,
             objects,
             cluster: cluster.to_owned(),
             owner: String::new(),
@@ -85,7 +86,6 @@ impl ObjectOptions {
             heartbeat: Duration::from_secs(1),
             cache_bytes_max: 1 << 30,
             reserve_bytes: 0,
-            checkpoint_chunks: 500,
             stall_limit: Duration::from_secs(3),
             request_timeout: Duration::from_secs(30),
             close_timeout: Duration::from_secs(10),

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::bucket::interface::TableStats;
+
 /// Counters since the log was acquired, and current sizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ObjectStats {
@@ -47,4 +49,6 @@ pub struct ObjectStats {
     pub damaged_objects: u64,
     /// True while new messages are rejected, because the object store has no room.
     pub is_full: bool,
+    /// The last measurement of the table, if the objects are in a database.
+    pub table: Option<TableStats>,
 }

@@ -20,6 +20,10 @@ static RUNTIME: LazyLock<Result<Runtime, StoreError>> = LazyLock::new(|| {
     builder.build().map_err(|error| StoreError::io("starting a thread", error))
 });
 
+pub(crate) fn shared_runtime() -> Result<Handle, StoreError> {
+    Ok(RUNTIME.as_ref().map_err(Clone::clone)?.handle().clone())
+}
+
 /// A set of tasks that stop together.
 #[derive(Debug, Clone)]
 pub(crate) struct Tasks {
@@ -31,7 +35,7 @@ pub(crate) struct Tasks {
 impl Tasks {
     pub(crate) fn new(drive: &Drive) -> Result<Self, StoreError> {
         let runtime = match drive {
-            Drive::Threads => RUNTIME.as_ref().map_err(Clone::clone)?.handle().clone(),
+            Drive::Threads => shared_runtime()?,
             Drive::Manual { .. } => Handle::try_current().map_err(|_| StoreError::Options {
                 name: "drive",
                 reason: "manual drive with an object store requires a runtime",

@@ -29,7 +29,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The repository: a directory, or a URL with s3://, gs://, az://, oss:// or cos://
+    /// The repository: a directory, or a URL with s3://, gs://, az://, oss://, cos:// or postgres://
     #[arg(long, value_name = "REPOSITORY")]
     to: String,
     /// Address of a broker's remoting port; repeat it to put several brokers into one backup

@@ -72,7 +72,7 @@ interrupted restore can be repeated.")]
 /// Options for reading backups.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Origin {
-    /// The repository: a directory, or a URL with s3://, gs://, az://, oss:// or cos://
+    /// The repository: a directory, or a URL with s3://, gs://, az://, oss://, cos:// or postgres://
     #[arg(long, value_name = "REPOSITORY")]
     from: String,
     #[command(flatten)]

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 use waybill_broker::config::BrokerConfig;
+use waybill_ops::config::broker::PostgresUrl;
 use waybill_store::{
     LARGE_PUT_BYTES, LISTING_DELAY_MAX, LISTING_PAUSE, ObjectError, ObjectFolder, ObjectFuture,
     Objects, PART_BYTES,
@@ -35,7 +36,7 @@ const ABSENT: &str = "test/absent";
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// s3://bucket, gs://bucket, az://account/container, oss://bucket or cos://bucket-appid, with
-    /// an optional /prefix
+    /// an optional /prefix; or postgres://user@host/database
     url: String,
     /// What the bucket must be able to hold for exit code 0
     #[arg(long = "for", value_name = "PURPOSE", value_enum, default_value_t = Purpose::Log)]
@@ -104,6 +105,9 @@ impl Report {
             self.is_untested = !lacks_right;
             if lacks_right {
                 self.examine_other_rights(bucket).await;
+            }
+            if self.is_unreachable {
+                self.remarks.extend(bucket.advice().into_iter().map(str::to_owned));
             }
             return;
         }
@@ -186,12 +190,16 @@ impl Report {
         let mut lines = vec![output::table(["CHECK", "RESULT"], self.checks.iter().map(row))];
         lines.push(format!("{} {}.", self.url, self.verdict()));
         if let (true, Some(put), Some(slowest)) = (self.log, self.put_ms, self.slowest_put_ms) {
-            let interval = BrokerConfig::default().object_put_interval;
             lines.push(format!(
                 "A lone send from this machine takes about one put: {put} ms, the slowest \
-                 {slowest} ms.\nUnder load, add half of objectPutInterval: {} ms by default.",
-                interval / 2
+                 {slowest} ms."
             ));
+            if !PostgresUrl::has_scheme(&self.url) {
+                let half = BrokerConfig::default().object_put_interval / 2;
+                lines.push(format!(
+                    "Under load, add half of objectPutInterval: {half} ms by default."
+                ));
+            }
         }
         lines.extend(self.remarks.iter().cloned());
         lines.join("\n")

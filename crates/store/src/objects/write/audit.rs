@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, warn};
 
 use crate::error::StoreError;
@@ -49,7 +49,9 @@ pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>) {
         sleep(READ_INTERVAL).await;
         let Some(checkpoint) = audit.link.journal.notes().checkpoint else { continue };
         let mut result = audit.read_claim().await.and(audit.read_seal(&checkpoint).await);
-        if Instant::now() >= next_listing {
+        // A failover that was not safe has lost the newest objects.
+        let has_failed_over = audit.measure_table().await;
+        if has_failed_over || Instant::now() >= next_listing {
             result = result.and(audit.list(checkpoint.parts.len()).await);
             let pages = u32::try_from(1 + checkpoint.parts.len() / PAGE).unwrap_or(u32::MAX);
             next_listing =
@@ -62,6 +64,15 @@ pub(crate) async fn run(shared: Arc<Shared>, link: Arc<Link>) {
 }
 
 impl Audit {
+    /// Returns whether the database has had a failover since the last measurement.
+    async fn measure_table(&self) -> bool {
+        let Some(measuring) = self.link.options.objects.table_stats() else { return false };
+        // Other requests report an outage.
+        let Ok(Ok(table)) = timeout(READ_INTERVAL, measuring).await else { return false };
+        let before = self.client.stats().table.replace(table);
+        before.is_some_and(|before| before.failovers != table.failovers)
+    }
+
     async fn read_claim(&self) -> Result<(), StoreError> {
         let (claim, name) = (&self.link.claim, names::claim(self.link.claim.epoch));
         let found = self.client.read(&name, 0).await?;

@@ -20,12 +20,10 @@ use crate::objects::tasks::concurrently;
 
 /// The most checkpoints whose removals wait.
 pub(crate) const BACKLOG: usize = 32;
-/// The most objects that are removed at a time.
-const REMOVALS: usize = 8;
 /// The least time between two searches for leftovers.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
-/// The chunks before a checkpoint that an interrupted removal may have left.
-const SWEEP_MARGIN: u64 = 5000;
+/// The checkpoints whose chunks an interrupted removal may have left.
+const SWEEP_CHECKPOINTS: u64 = 10;
 
 /// Cleans up after each shipped checkpoint.
 pub(crate) async fn run(link: Arc<Link>, mut shipped: mpsc::Receiver<(Removal, Arc<Checkpoint>)>) {
@@ -46,7 +44,8 @@ pub(crate) async fn run(link: Arc<Link>, mut shipped: mpsc::Receiver<(Removal, A
 }
 
 pub(super) async fn remove(client: &Client, names: &[String]) -> Result<(), StoreError> {
-    let removals = concurrently(REMOVALS, names.iter().map(|name| client.remove(name)));
+    let removals =
+        concurrently(client.tuning().removals, names.iter().map(|name| client.remove(name)));
     removals.try_collect().await
 }
 
@@ -55,7 +54,8 @@ async fn sweep(link: &Link, checkpoint: &Checkpoint, removal: &Removal) -> Resul
     let (client, count) = (&link.client, checkpoint.parts.len());
     let checkpoints = client.list(names::CHECKPOINTS).await?;
     let after = last_swept_chunk(client, &checkpoints).await?;
-    let mut listing = client.list_after(names::CHUNKS, &after, SWEEP_MARGIN as usize).await?;
+    let mut listing =
+        client.list_after(names::CHUNKS, &after, sweep_margin(client) as usize).await?;
     for prefix in [names::INDEX, names::PARTS] {
         listing.extend(client.list_after(prefix, "", count).await?);
     }
@@ -64,6 +64,10 @@ async fn sweep(link: &Link, checkpoint: &Checkpoint, removal: &Removal) -> Resul
     let planned = HashSet::<_>::from_iter(&removal.names);
     leftovers.retain(|name| !planned.contains(name));
     remove(client, &leftovers).await
+}
+
+fn sweep_margin(client: &Client) -> u64 {
+    SWEEP_CHECKPOINTS * client.tuning().checkpoint_chunks
 }
 
 /// Returns the name before which no chunk is left. With versioning, each has left a delete marker.
@@ -76,7 +80,7 @@ async fn last_swept_chunk(
     };
     match client.load::<Checkpoint>(oldest.name.clone(), oldest.size).await {
         Ok(oldest) => {
-            Ok(names::chunk(oldest.epoch, oldest.next_chunk.saturating_sub(SWEEP_MARGIN)))
+            Ok(names::chunk(oldest.epoch, oldest.next_chunk.saturating_sub(sweep_margin(client))))
         }
         Err(StoreError::BadObject { .. }) => {
             Ok(names::chunk(names::epoch_of(&oldest.name).unwrap_or(0), 0))

@@ -7,6 +7,7 @@ mod faults;
 mod identity;
 mod keys;
 mod pace;
+mod postgres;
 mod proof;
 mod repair;
 mod rig;

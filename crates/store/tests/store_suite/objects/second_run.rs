@@ -8,11 +8,38 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use waybill_store::{MemoryObjects, ObjectOptions};
+use waybill_store::{MemoryObjects, ObjectOptions, Objects};
+
+use super::postgres::{Rows, block_on};
+
+enum Backing {
+    Memory(MemoryObjects),
+    Database(Rows),
+}
+
+impl Backing {
+    fn new() -> Self {
+        Rows::empty().map_or_else(|| Self::Memory(MemoryObjects::default()), Self::Database)
+    }
+
+    fn objects(&self) -> Arc<dyn Objects> {
+        match self {
+            Self::Memory(bucket) => Arc::new(bucket.clone()),
+            Self::Database(rows) => rows.objects.clone(),
+        }
+    }
+
+    fn snapshot(&self) -> Self {
+        match self {
+            Self::Memory(bucket) => Self::Memory(bucket.snapshot()),
+            Self::Database(rows) => Self::Database(rows.snapshot()),
+        }
+    }
+}
 
 thread_local! {
     /// The objects behind each directory, while this thread runs a test on objects.
-    static BUCKETS: RefCell<Option<HashMap<PathBuf, MemoryObjects>>> = const { RefCell::new(None) };
+    static BUCKETS: RefCell<Option<HashMap<PathBuf, Backing>>> = const { RefCell::new(None) };
 }
 
 /// Returns true if this test runs on objects.
@@ -22,11 +49,16 @@ pub(crate) fn is_active() -> bool {
 
 /// Empties `dir` and returns the options for its objects, if this test runs on objects.
 pub(crate) fn object_options(dir: &Path) -> Option<ObjectOptions> {
-    let bucket = BUCKETS
-        .with_borrow_mut(|all| Some(all.as_mut()?.entry(dir.into()).or_default().clone()))?;
+    let bucket = BUCKETS.with_borrow_mut(|all| {
+        Some(all.as_mut()?.entry(dir.into()).or_insert_with(Backing::new).objects())
+    })?;
     // A test that removes the index wants it rebuilt from the log.
     if !dir.join("index").exists() {
-        bucket.names("index/").iter().for_each(|name| bucket.set(name, None));
+        block_on(async {
+            for object in bucket.list("index/", "").await.unwrap() {
+                bucket.remove(&object.name).await.unwrap();
+            }
+        });
     }
     std::fs::remove_dir_all(dir).unwrap();
     Some(ObjectOptions {
@@ -35,7 +67,7 @@ pub(crate) fn object_options(dir: &Path) -> Option<ObjectOptions> {
         request_timeout: Duration::from_secs(600),
         close_timeout: Duration::from_secs(600),
         disk_timeout: Duration::from_secs(600),
-        ..ObjectOptions::new(Arc::new(bucket), "test")
+        ..ObjectOptions::new(bucket, "test")
     })
 }
 

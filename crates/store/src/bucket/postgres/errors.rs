@@ -1,0 +1,60 @@
+//! Decides which failures a repeat can cure, and says what to do about the others.
+
+use std::error::Error as _;
+use std::io;
+
+use tokio_postgres::Error;
+use tokio_postgres::error::DbError;
+
+use crate::bucket::interface::ObjectError;
+
+const CHECK_LOGIN: &str =
+    "check the user, the password in objectStoreCredentialsPath, and the server's pg_hba.conf";
+
+pub(super) fn classify(error: Error) -> ObjectError {
+    if let Some(error) = error.as_db_error() {
+        return of_server(error);
+    }
+    let Some(cause) = error.source() else { return ObjectError::Unavailable(error.to_string()) };
+    let text = format!("{error}: {cause}");
+    let remedy = match cause.downcast_ref::<io::Error>() {
+        Some(io) if io.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()) => {
+            "use a host that the server's certificate names, and its authority in objectStoreCaPath"
+        }
+        Some(_) => return ObjectError::Unavailable(text),
+        // The driver tells its kinds of errors apart only by their texts.
+        None if text.contains("TLS") => {
+            "turn on ssl at the server, or add sslmode=disable to objectStoreUrl for plain text"
+        }
+        None => CHECK_LOGIN,
+    };
+    ObjectError::Rejected(format!("{text}; {remedy}"))
+}
+
+fn of_server(error: &DbError) -> ObjectError {
+    let code = error.code().code();
+    let text = format!("{} (SQLSTATE {code})", error.message());
+    let remedy = match code {
+        "28000" | "28P01" => CHECK_LOGIN,
+        "3D000" => "create the database, or correct objectStoreUrl",
+        "3F000" | "42501" => {
+            "grant the broker CREATE on its schema, or SELECT, INSERT and DELETE on an existing \
+             waybill_objects, and EXECUTE on pg_logical_emit_message"
+        }
+        "42P01" => "the table is gone, so check that this is the right database",
+        "53100" => "enlarge the database's disk, and set logBytesMax",
+        _ if code.starts_with("42") => {
+            "compare the server's version and waybill_objects with docs/postgres.md"
+        }
+        _ => return ObjectError::Unavailable(text),
+    };
+    ObjectError::Rejected(format!("{text}; {remedy}"))
+}
+
+pub(super) fn unavailable(text: &str) -> ObjectError {
+    ObjectError::Unavailable(text.to_owned())
+}
+
+pub(super) fn rejected(text: &str) -> ObjectError {
+    ObjectError::Rejected(text.to_owned())
+}

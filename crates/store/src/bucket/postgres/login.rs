@@ -1,0 +1,165 @@
+//! The settings of a connection. Each new connection reads the password and the authorities again.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio_postgres::config::{self, ChannelBinding, Config};
+use tokio_postgres_rustls::MakeRustlsConnect;
+use waybill_ops::config::Invalid;
+use waybill_ops::config::broker::{PostgresHost, PostgresUrl, SslMode};
+
+use super::tls;
+use crate::bucket::connection::system_authorities;
+use crate::bucket::credentials::read_text;
+use crate::bucket::options::{
+    BucketCredentials, BucketOptions, CA_KEY, CREDENTIALS_KEY, Replication, URL_KEY,
+};
+
+const CONNECT_TIMEOUT_SECONDS: u64 = 5;
+const KEEP_ALIVE: Duration = Duration::from_secs(3);
+/// A connection ends when the server's machine has acknowledged nothing for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+const SECRET_BYTES_MAX: u64 = 64 * 1024;
+/// The value of `sslrootcert` that names no file.
+const SYSTEM: &str = "system";
+
+pub(super) struct Login {
+    pub(super) url: PostgresUrl,
+    pub(super) replication: Replication,
+    credentials_path: Option<PathBuf>,
+    ca_path: Option<PathBuf>,
+}
+
+impl Login {
+    /// Checks the options and the files that they name.
+    pub(super) fn new(options: &BucketOptions) -> Result<Self, Invalid> {
+        let url = PostgresUrl::parse(&options.url).map_err(|why| Invalid::new(URL_KEY, why))?;
+        if let Some(key) = options.key_of_buckets() {
+            return Err(Invalid::new(key, "has no meaning for postgres://; remove it"));
+        }
+        let ca_path = match (url.root_certificate.as_str(), &options.ca_path) {
+            ("", path) => path.clone(),
+            (SYSTEM, None) => None,
+            (path, None) => Some(path.into()),
+            (_, Some(_)) => return Err(Invalid::new(CA_KEY, "repeats sslrootcert; remove one")),
+        };
+        let credentials_path = match &options.credentials {
+            BucketCredentials::Path(path) if !path.as_os_str().is_empty() => Some(path.clone()),
+            _ => None,
+        };
+        let login = Self { url, replication: options.replication, credentials_path, ca_path };
+        if login.has_authorities() && login.url.ssl_mode == Some(SslMode::Disable) {
+            return Err(Invalid::new(CA_KEY, "is not used with sslmode=disable; remove one"));
+        }
+        for host in &login.url.hosts {
+            login.settings(host)?;
+        }
+        Ok(login)
+    }
+
+    pub(super) fn location(&self) -> String {
+        let hosts = Vec::from_iter(self.url.hosts.iter().map(address));
+        format!("postgres://{}/{}", hosts.join(","), self.url.database)
+    }
+
+    pub(super) fn connect_timeout(&self) -> Duration {
+        Duration::from_secs(self.url.connect_timeout_seconds.unwrap_or(CONNECT_TIMEOUT_SECONDS))
+    }
+
+    pub(super) fn settings(
+        &self,
+        host: &PostgresHost,
+    ) -> Result<(Config, MakeRustlsConnect), Invalid> {
+        let (url, mode, mut config) = (&self.url, self.ssl_mode(host), Config::new());
+        config.host(&host.name).port(host.port);
+        config.keepalives_idle(KEEP_ALIVE).keepalives_interval(KEEP_ALIVE);
+        config.tcp_user_timeout(SILENCE_MAX);
+        config.application_name(given(&url.application_name).unwrap_or("waybill"));
+        if let Some(options) = given(&url.options) {
+            config.options(options);
+        }
+        config.ssl_mode(match mode {
+            SslMode::Disable => config::SslMode::Disable,
+            SslMode::Prefer => config::SslMode::Prefer,
+            _ => config::SslMode::Require,
+        });
+        config.channel_binding(match url.channel_binding.as_str() {
+            "disable" => ChannelBinding::Disable,
+            "require" => ChannelBinding::Require,
+            _ => ChannelBinding::Prefer,
+        });
+        self.add_credentials(&mut config)?;
+        Ok((config, self.connector(mode).map_err(|why| Invalid::new(CA_KEY, why))?))
+    }
+
+    fn has_authorities(&self) -> bool {
+        self.ca_path.is_some() || self.url.root_certificate == SYSTEM
+    }
+
+    /// Unlike libpq's, the default never sends plain text beyond this machine.
+    fn ssl_mode(&self, host: &PostgresHost) -> SslMode {
+        match self.url.ssl_mode {
+            _ if host.name.starts_with('/') => SslMode::Disable,
+            Some(mode) => mode,
+            None if host.is_local() && !self.has_authorities() => SslMode::Disable,
+            None => SslMode::VerifyFull,
+        }
+    }
+
+    fn connector(&self, mode: SslMode) -> Result<MakeRustlsConnect, String> {
+        // Anyone can get a certificate from the system's authorities, so the name must count.
+        let checks_name = mode == SslMode::VerifyFull || self.url.root_certificate == SYSTEM;
+        let missing = "must name a PEM file with the authority of the database's certificate";
+        let authorities = match &self.ca_path {
+            Some(path) => Some(read_text(path)?),
+            None if checks_name => Some(system_authorities().ok_or(missing)?),
+            None if mode == SslMode::VerifyCa => return Err(missing.to_owned()),
+            None => None,
+        };
+        tls::connector(authorities.as_deref(), checks_name)
+    }
+
+    fn add_credentials(&self, config: &mut Config) -> Result<(), Invalid> {
+        let Some(user) = self.or_from_secret(&self.url.user, "username")? else {
+            return Err(Invalid::new(URL_KEY, "names no user; use postgres://user@host/database"));
+        };
+        config.user(user);
+        if let Some(database) = self.or_from_secret(&self.url.database, "dbname")? {
+            config.dbname(database);
+        }
+        if let Some(path) = &self.credentials_path {
+            let file = if path.is_dir() { path.join("password") } else { path.clone() };
+            config.password(read_line(&file)?);
+        }
+        Ok(())
+    }
+
+    /// Returns a part of the URL, or else the entry of a mounted Secret.
+    fn or_from_secret(&self, in_url: &str, entry: &str) -> Result<Option<String>, Invalid> {
+        if !in_url.is_empty() {
+            return Ok(Some(in_url.to_owned()));
+        }
+        let file = self.credentials_path.as_ref().map(|dir| dir.join(entry));
+        file.filter(|file| file.exists()).as_deref().map(read_line).transpose()
+    }
+}
+
+pub(super) fn address(PostgresHost { name, port }: &PostgresHost) -> String {
+    if name.contains(':') { format!("[{name}]:{port}") } else { format!("{name}:{port}") }
+}
+
+fn given(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}
+
+/// Keeps spaces, which may be part of a password.
+fn read_line(path: &Path) -> Result<String, Invalid> {
+    let text = waybill_ops::config::read_text(path, SECRET_BYTES_MAX)
+        .map_err(|error| Invalid::new(CREDENTIALS_KEY, error.to_string()))?;
+    let line = text.trim_end_matches('\n');
+    if line.is_empty() || line.contains('\n') {
+        let reason = format!("{} must have one line, with the value alone", path.display());
+        return Err(Invalid::new(CREDENTIALS_KEY, reason));
+    }
+    Ok(line.to_owned())
+}

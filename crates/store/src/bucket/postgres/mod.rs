@@ -1,0 +1,202 @@
+//! Objects as the rows of one table in PostgreSQL.
+//!
+//! PostgreSQL commits locally, and then waits for its standby. If that wait is broken off, it shows
+//! and even confirms a commit that a failover will lose. A read can confirm a send, and a missing
+//! claim proves ownership, so three rules hold for every call:
+//!
+//! 1. It is a replicated commit, even if it changes nothing (`statements.rs`). The WAL is
+//!    replicated in order, so the standby then has all that the call saw.
+//! 2. A warning fails it, because nothing else reveals a cancelled wait (`session.rs`).
+//! 3. It keeps its connection until it ends, even if the caller has left (`pool.rs`). A backend
+//!    waits on without its client, so repeats would use up the server's connections.
+
+mod combine;
+mod errors;
+mod login;
+mod pool;
+mod primary;
+mod session;
+mod statements;
+mod tls;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio_postgres::Row;
+use waybill_ops::config::Invalid;
+
+use self::combine::Combiner;
+use self::login::Login;
+use self::pool::{Lane, Pool};
+use self::statements::{Call, column, first_column};
+use super::interface::{
+    Creation, ObjectError, ObjectFuture, ObjectInfo, Objects, TableStats, Tuning,
+};
+use super::open::ObjectFolder;
+use super::options::{BucketOptions, Replication};
+use crate::objects::names;
+
+/// Measuring reads every row's header, so the logs of a process share a result for this long.
+const SIZES_AGE_MAX: Duration = Duration::from_secs(25);
+
+/// The objects below a prefix. All folders of a URL share their connections.
+#[derive(Clone)]
+pub(super) struct Database {
+    pool: Arc<Pool>,
+    /// Empty, or ends with a slash.
+    prefix: String,
+    chunk_reads: Arc<Combiner>,
+    removals: Arc<Combiner>,
+    sizes: Arc<Mutex<Option<(Instant, TableStats)>>>,
+}
+
+impl Database {
+    pub(super) fn new(options: &BucketOptions) -> Result<Self, Invalid> {
+        let login = Login::new(options)?;
+        let prefix = &login.url.prefix;
+        Ok(Self {
+            prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
+            pool: Arc::new(Pool::new(login)?),
+            chunk_reads: Combiner::new(Lane::Queries, Call::Read),
+            removals: Combiner::new(Lane::Bulk, Call::Remove),
+            sizes: Arc::default(),
+        })
+    }
+
+    fn path(&self, name: &str) -> String {
+        format!("{}{name}", self.prefix)
+    }
+
+    /// Returns `None` for the one row of an empty listing.
+    fn entry(&self, row: &Row) -> Result<Option<ObjectInfo>, ObjectError> {
+        let path: Option<&str> = column(row, "name")?;
+        let Some(name) = path.and_then(|it| it.strip_prefix(&self.prefix)) else { return Ok(None) };
+        Ok(Some(ObjectInfo {
+            name: name.to_owned(),
+            size: column::<i64>(row, "size")?.unsigned_abs(),
+            modified_ms: column(row, "created_ms")?,
+        }))
+    }
+
+    async fn sizes(&self) -> Result<TableStats, ObjectError> {
+        let known = *self.sizes.lock();
+        if let Some((_, sizes)) = known.filter(|(at, _)| at.elapsed() < SIZES_AGE_MAX) {
+            return Ok(sizes);
+        }
+        let rows = self.pool.call(Lane::Queries, Call::Measure).await?;
+        let sizes = TableStats {
+            table_bytes: first_column::<i64>(&rows, "table_bytes")?.unsigned_abs(),
+            live_bytes: first_column::<i64>(&rows, "live_bytes")?.unsigned_abs(),
+            failovers: 0,
+        };
+        *self.sizes.lock() = Some((Instant::now(), sizes));
+        Ok(sizes)
+    }
+}
+
+fn lane_of(name: &str) -> Lane {
+    match name.split_inclusive('/').next() {
+        Some(names::CHUNKS) => Lane::Chunks,
+        Some(names::CLAIMS | names::CHECKPOINTS | names::PROBES) => Lane::Queries,
+        _ => Lane::Bulk,
+    }
+}
+
+impl Objects for Database {
+    fn location(&self) -> String {
+        let root = self.pool.primary.login.location();
+        match self.prefix.strip_suffix('/') {
+            Some(prefix) => format!("{root}?prefix={prefix}"),
+            None => root,
+        }
+    }
+
+    fn fence_remedy(&self) -> String {
+        "connect to one primary, and remove any rule or trigger from waybill_objects".to_owned()
+    }
+
+    fn tuning(&self) -> Tuning {
+        // Chunks are tiny and many here, so bytes or time usually bring the checkpoint first.
+        Tuning { checkpoint_chunks: 10_000, removals: 512, removal_frees_space: false }
+    }
+
+    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> ObjectFuture<'a, Creation> {
+        Box::pin(async move {
+            let call = Call::Create { path: self.path(name), bytes };
+            let rows = self.pool.call(lane_of(name), call).await?;
+            Ok(if first_column(&rows, "is_new")? { Creation::Created } else { Creation::Exists })
+        })
+    }
+
+    fn read<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, Option<Bytes>> {
+        Box::pin(async move {
+            if name.starts_with(names::CHUNKS) {
+                return self.chunk_reads.call(&self.pool, self.path(name)).await;
+            }
+            let rows = self.pool.call(lane_of(name), Call::Read(vec![self.path(name)])).await?;
+            Ok(first_column::<Option<&[u8]>>(&rows, "bytes")?.map(Bytes::copy_from_slice))
+        })
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, after: &'a str) -> ObjectFuture<'a, Vec<ObjectInfo>> {
+        Box::pin(async move {
+            let call = Call::list(self.path(prefix), self.path(after));
+            let rows = self.pool.call(Lane::Queries, call).await?;
+            rows.iter().filter_map(|row| self.entry(row).transpose()).collect()
+        })
+    }
+
+    fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
+        Box::pin(async move { self.removals.call(&self.pool, self.path(name)).await.map(drop) })
+    }
+
+    fn table_stats(&self) -> Option<ObjectFuture<'_, TableStats>> {
+        Some(Box::pin(async move {
+            let sizes = self.sizes().await?;
+            Ok(TableStats { failovers: self.pool.primary.failovers(), ..sizes })
+        }))
+    }
+}
+
+impl ObjectFolder for Database {
+    fn folder(&self, name: &str) -> Arc<dyn ObjectFolder> {
+        Arc::new(Self { prefix: format!("{}{name}/", self.prefix), ..self.clone() })
+    }
+
+    fn for_locked_writer(&self) -> Arc<dyn ObjectFolder> {
+        Arc::new(self.clone())
+    }
+
+    fn advice(&self) -> Vec<&'static str> {
+        let Some(facts) = self.pool.primary.facts() else { return Vec::new() };
+        let guarantee = if facts.lacks_standby() {
+            "The server waits for a synchronous standby, but none is connected: start one."
+        } else if facts.is_synchronous {
+            "Each commit waits for a synchronous standby. Confirmed messages survive the loss of \
+             the primary, if a failover promotes a standby that has every commit."
+        } else if self.pool.primary.login.replication == Replication::Storage {
+            "No commit waits for a standby. Confirmed messages are as safe as the storage below \
+             the server, which cannot be tested from here."
+        } else {
+            "No commit waits for a standby. Confirmed messages survive a restart of the server, \
+             but neither the loss of its disk nor a failover."
+        };
+        let mut advice = vec![guarantee];
+        if facts.is_synchronous && facts.standbys == 1 {
+            advice.push("Only one standby is connected, so the loss of either server stops sends.");
+        }
+        if !facts.has_autovacuum {
+            advice.push("autovacuum is off, so the table will grow without limit: turn it on.");
+        }
+        advice
+    }
+}
+
+impl fmt::Debug for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.location())
+    }
+}
