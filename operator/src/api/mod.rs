@@ -32,7 +32,7 @@ pub use consumer_group::{
     GroupExpiry, GroupLimits, GroupLite, GroupStatus, Leases, Retry, RetryExponential, Workload,
     WorkloadKind,
 };
-pub use object_store::{HostedLog, ObjectStore, StorageMode};
+pub use object_store::{HostedLog, ObjectStore, Replication, StorageMode};
 pub use pods::{ImagePullPolicy, PodOverrides, PodState, Resources};
 pub use proxy::{
     Autoscaling, Batch, InjectedStatus, Injection, Proxy, ProxyService, ProxySpec, ProxyStatus,

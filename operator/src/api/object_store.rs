@@ -4,18 +4,18 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A bucket that keeps the brokers' logs.
+/// A bucket or a PostgreSQL database that keeps the brokers' logs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("has(self.secretName) != self.instanceIdentity")
     .message("set either secretName or instanceIdentity"))]
 pub struct ObjectStore {
     /// `s3://bucket`, `gs://bucket`, `az://account/container`, `oss://bucket` or
-    /// `cos://bucket-appid`, with an optional `/prefix`.
+    /// `cos://bucket-appid`, with an optional `/prefix`; or `postgres://host/database`.
     /// Cannot be changed while logs are stored there.
     #[schemars(
         length(max = 512),
-        regex(pattern = r"^((s3|gs|oss|cos):/|az://[^/]+)/[^/]+(/[^/]+)*/?$")
+        regex(pattern = r"^((s3|gs|oss|cos):/|az://[^/]+)/[^/]+(/[^/]+)*/?$|^postgres(ql)?://.+$")
     )]
     pub url: String,
     /// The server, as `https://host:port` or `http://host:port`. If absent, the cloud's public one.
@@ -30,7 +30,8 @@ pub struct ObjectStore {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtual_hosted: Option<bool>,
     /// A Secret in this namespace with the cloud's credentials, such as `AWS_ACCESS_KEY_ID` and
-    /// `AWS_SECRET_ACCESS_KEY`; docs/stores.md lists the others.
+    /// `AWS_SECRET_ACCESS_KEY`; docs/stores.md lists the others. For PostgreSQL, `username` and
+    /// `password`, as in the Secret that CloudNativePG makes.
     /// New keys take effect without a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
@@ -38,11 +39,14 @@ pub struct ObjectStore {
     /// Ask the cloud for the identity of the pod or its node, instead of reading a Secret.
     #[serde(default)]
     pub instance_identity: bool,
-    /// A Secret in this namespace whose `ca.crt` has the server's CAs. HTTPS needs it, because
+    /// A Secret in this namespace whose `ca.crt` has the server's CAs. TLS needs it, because
     /// Waybill's images contain no CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub ca_secret_name: Option<String>,
+    /// What protects a commit of PostgreSQL. Defaults to Standby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
     /// Disk space on the node for the cached messages of each hosted log (cacheBytesMax).
     #[serde(default = "cache_size")]
     #[schemars(length(min = 1, max = 32), regex(pattern = r"^[0-9]+(Mi|Gi|Ti|M|G|T)$"))]
@@ -50,6 +54,17 @@ pub struct ObjectStore {
     /// Move the logs back to volumes. Remove `objects` once `status.storage` is `Volumes`.
     #[serde(default)]
     pub move_out: bool,
+}
+
+/// What protects a commit of PostgreSQL against the loss of its server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Replication {
+    /// A synchronous standby. Brokers refuse a server without one.
+    Standby,
+    /// The disk below the server is replicated.
+    Storage,
+    /// Nothing: it is one machine, without failover.
+    None,
 }
 
 /// Where the logs are kept.

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use kube::ResourceExt;
 use serde_json::{Value, json};
 use waybill_ops::config::Validate;
-use waybill_ops::config::broker::BrokerConfig;
+use waybill_ops::config::broker::{BrokerConfig, PostgresUrl, SslMode};
 
 use super::InvalidSpec;
-use crate::api::{Broker, ObjectStore, StorageMode};
+use crate::api::{Broker, ObjectStore, Replication, StorageMode};
 use crate::names::{CONFIGURATION_DIR, TAKEOVER_PORT, broker_name, remoting};
 use crate::quantity;
 
@@ -37,6 +37,11 @@ pub(super) fn add_keys(
         .and_then(|thousandths| u64::try_from(thousandths / 1_000).ok())
         .filter(|bytes| *bytes > 0)
         .ok_or_else(|| InvalidSpec::new(field_of("cacheBytesMax"), "is not a valid size"))?;
+    let replication = objects.replication.map(|replication| match replication {
+        Replication::Standby => "standby",
+        Replication::Storage => "storage",
+        Replication::None => "none",
+    });
     let keys = [
         ("objectStoreUrl", json!(objects.url)),
         ("objectStoreEndpoint", json!(objects.endpoint)),
@@ -51,6 +56,7 @@ pub(super) fn add_keys(
             "objectStoreCaPath",
             json!(objects.ca_secret_name.as_ref().map(|_| format!("{CA_DIR}/ca.crt"))),
         ),
+        ("objectStoreReplication", json!(replication)),
         ("cacheBytesMax", json!(cache)),
         ("takeoverPort", json!(TAKEOVER_PORT)),
         ("takeoverPeers", json!((0..peers).map(peer).collect::<Vec<_>>().join(";"))),
@@ -68,19 +74,32 @@ pub(super) fn add_keys(
 
 fn check_spec(broker: &Broker, objects: &ObjectStore) -> Result<(), InvalidSpec> {
     let spec = &broker.spec;
-    let is_https = objects.endpoint.as_ref().is_none_or(|url| url.contains("https://"));
     let reason = if spec.storage.ephemeral {
         "cannot be used with spec.storage.ephemeral, whose data would not survive the move"
     } else if spec.backup.as_ref().is_some_and(|it| it.objects.is_none()) && !objects.move_out {
         "leaves no volume for snapshots: set spec.backup.objects, or remove spec.backup"
     } else if objects.secret_name.is_some() == objects.instance_identity {
         "needs either secretName or instanceIdentity"
-    } else if is_https && objects.ca_secret_name.is_none() && spec.image.is_none() {
-        "needs caSecretName for HTTPS, because Waybill's image contains no CAs"
+    } else if needs_authorities(objects) && objects.ca_secret_name.is_none() && spec.image.is_none()
+    {
+        "needs caSecretName for TLS, because Waybill's image contains no CAs"
     } else {
         return Ok(());
     };
     Err(InvalidSpec::new("spec.storage.objects", reason))
+}
+
+fn needs_authorities(objects: &ObjectStore) -> bool {
+    if !PostgresUrl::has_scheme(&objects.url) {
+        return objects.endpoint.as_ref().is_none_or(|url| url.contains("https://"));
+    }
+    // The check of the keys explains an invalid URL.
+    let Ok(url) = PostgresUrl::parse(&objects.url) else { return false };
+    let is_verified = match url.ssl_mode {
+        Some(mode) => matches!(mode, SslMode::VerifyCa | SslMode::VerifyFull),
+        None => url.hosts.iter().any(|host| !host.is_local()),
+    };
+    is_verified && url.root_certificate.is_empty()
 }
 
 /// Returns the field of the resource that sets a broker's key.
@@ -89,6 +108,9 @@ fn field_of(key: &str) -> String {
         "objectStoreUrl" => "storage.objects.url",
         "objectStoreEndpoint" => "storage.objects.endpoint",
         "objectStoreRegion" => "storage.objects.region",
+        "objectStoreVirtualHosted" => "storage.objects.virtualHosted",
+        "objectStoreCredentials" => "storage.objects.instanceIdentity",
+        "objectStoreReplication" => "storage.objects.replication",
         "cacheBytesMax" => "storage.objects.cacheSize",
         "flushDiskType" => "flush",
         _ => return format!("spec.configuration.{key}"),

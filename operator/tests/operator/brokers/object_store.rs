@@ -104,6 +104,14 @@ async fn every_cloud_reaches_the_brokers_configuration() {
 }
 
 #[tokio::test]
+async fn a_database_reaches_the_brokers_configuration() {
+    let url = "postgres://log-rw/app?sslmode=require";
+    let objects = json!({ "url": url, "caSecretName": null, "replication": "Storage" });
+    let config = file(&settled(with_objects(objects)).await, "objects.yaml");
+    assert!(config.object_store_url == url && config.object_store_replication == "storage");
+}
+
+#[tokio::test]
 async fn tls_and_access_control_cover_the_peers() {
     let rig = settled(spec(json!({ "tls": { "mode": "Enforcing" }, "accessControl": {} }))).await;
     let config = json!(file(&rig, "objects.yaml"));
@@ -122,6 +130,9 @@ async fn an_invalid_spec_is_named_and_starts_no_pod() {
         (with_objects(json!({ "secretName": null })), "secretName"),
         (with_objects(json!({ "instanceIdentity": true })), "instanceIdentity"),
         (with_objects(json!({ "caSecretName": null })), "caSecretName"),
+        (with_objects(json!({ "url": "postgres://db/app", "caSecretName": null })), "caSecretName"),
+        (with_objects(json!({ "url": "postgres://app:hush@db/app" })), "has a password"),
+        (with_objects(json!({ "replication": "None" })), "objects.replication"),
         (spec(json!({ "flush": "Async" })), "spec.flush"),
         (spec(json!({ "backup": {} })), "spec.backup"),
         (spec(json!({ "storage": { "ephemeral": true } })), "ephemeral"),
