@@ -1,6 +1,6 @@
 // NATS JetStream as a peer of bench/run: its server, and a load like that of `waybill bench`.
 //
-//	nats serve -port 4222 -store DIR [-sync]
+//	nats serve -port 4222 -store DIR [-sync] [-route-port 6222 -routes URL,URL]
 //	nats send|receive|jobs -port 4222 -pid SERVER [-seconds 8] [-messages 100000]
 //
 // A load prints one JSON object, with the fields of `waybill bench` that bench/run reads.
@@ -44,6 +44,13 @@ var (
 	ctx      = context.Background()
 )
 
+// For a cluster.
+var (
+	routePort = flag.Int("route-port", 0, "serve: port for the other servers")
+	routes    = flag.String("routes", "", "serve: URLs of all those ports")
+	replicas  = flag.Int("replicas", 1, "copies of the stream")
+)
+
 func must[T any](value T, err error) T {
 	if err != nil {
 		log.Fatal(err)
@@ -61,9 +68,15 @@ func main() {
 }
 
 func serve() {
-	running := must(server.NewServer(&server.Options{
+	options := &server.Options{
 		Host: "127.0.0.1", Port: *port, JetStream: true, StoreDir: *store, SyncAlways: *synced,
-	}))
+	}
+	if *routePort != 0 {
+		options.ServerName = strconv.Itoa(*port)
+		options.Cluster = server.ClusterOpts{Name: name, Host: "127.0.0.1", Port: *routePort}
+		options.Routes = server.RoutesFromStr(*routes)
+	}
+	running := must(server.NewServer(options))
 	running.Start()
 	if !running.ReadyForConnections(time.Minute) {
 		log.Fatal("the server does not start")
@@ -80,7 +93,14 @@ func connect() []jetstream.JetStream {
 		clients = append(clients, must(jetstream.New(must(nats.Connect(address)))))
 	}
 	_ = clients[0].DeleteStream(ctx, name)
-	must(clients[0].CreateStream(ctx, jetstream.StreamConfig{Name: name, Subjects: []string{name}}))
+	config := jetstream.StreamConfig{Name: name, Subjects: []string{name}, Replicas: *replicas}
+	stream, err := clients[0].CreateStream(ctx, config)
+	// A new cluster must elect its leader first.
+	for tries := 0; err != nil && *replicas > 1 && tries < 10; tries++ {
+		time.Sleep(time.Second)
+		stream, err = clients[0].CreateStream(ctx, config)
+	}
+	must(stream, err)
 	return clients
 }
 

@@ -129,11 +129,11 @@ class Deployment(Processes):
         """Adds a broker without starting it. Topics and groups are created at the first one."""
         proxy = StoreProxy(self.store, LIKE_S3)
         self.stack.callback(proxy.close)
-        objects = {
-            "brokerName": name,
-            "objectStoreUrl": f"{self.store.url}/{self.folder.name}",
-            "objectStoreCredentialsPath": self.secret,
-        }
+        url = f"{self.store.url}/{self.folder.name}"
+        return self.add(name, proxy, {"objectStoreUrl": url} | settings)
+
+    def add(self, name: str, proxy: StoreProxy, settings: dict[str, object]) -> Broker:
+        objects = {"brokerName": name, "objectStoreCredentialsPath": self.secret}
         broker = Broker(self.folder / f"{name}-{next(self.names)}", proxy, objects | settings)
         self.stack.callback(self._end, broker)
         self.programs.append(broker)

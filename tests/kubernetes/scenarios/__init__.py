@@ -3,7 +3,7 @@ from . import quickstart, shop, examples, admission, configuration, access, else
 from .brokers import operations, broker_access  # noqa: F401
 from .applications import injection, starting, languages, scaling, web_workers  # noqa: F401
 from . import elastic, disruption, elastic_later  # noqa: F401
-from .brokers import draining, transfer, objects, backups  # noqa: F401
+from .brokers import draining, transfer, objects, backups, database  # noqa: F401
 from .applications import obstacles  # noqa: F401
 from .brokers import safeguards  # noqa: F401
 from . import measures, uninstall  # noqa: F401

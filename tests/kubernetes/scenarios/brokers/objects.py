@@ -35,21 +35,22 @@ def installation(cluster: Cluster, namespace: str) -> Iterator["Installation"]:
     ):
         keys = {"AWS_ACCESS_KEY_ID": bucket.access_key, "AWS_SECRET_ACCESS_KEY": bucket.secret_key}
         cluster.api.create("secrets", namespace, {"metadata": {"name": "keys"}, "stringData": keys})
-        yield Installation(cluster, namespace, bucket)
+        objects = {
+            "url": f"s3://{bucket.name}/{namespace}",
+            "endpoint": f"http://{bucket.address}",
+            "secretName": "keys",
+        }
+        yield Installation(cluster, namespace, objects)
         cluster.kubectl("delete", "namespace", namespace, "--wait=false")
 
 
 class Installation:
     """A Broker, Proxy, Topic and ConsumerGroup, all named `main`."""
 
-    def __init__(self, cluster: Cluster, namespace: str, bucket: minio.Bucket) -> None:
+    def __init__(self, cluster: Cluster, namespace: str, objects: dict[str, str]) -> None:
         self.cluster, self.namespace = cluster, namespace
         self.endpoint = f"main-proxy.{namespace}.svc:8081"
-        self.objects = {
-            "url": f"s3://{bucket.name}/{namespace}",
-            "endpoint": f"http://{bucket.address}",
-            "secretName": "keys",
-        }
+        self.objects = objects
 
     def declare(self, kind: str, name: str = "main", **spec: object) -> None:
         """Applies a resource."""
@@ -108,6 +109,23 @@ class Installation:
 
         return wait_for(lambda: f"{log} changes its host: {self.status()}", seconds, find, 1)[0]
 
+    @contextlib.contextmanager
+    def second_pod_lost(self) -> Iterator[None]:
+        """Deletes a pod with its disk. A peer serves its log until the block ends."""
+        cluster, victim = self.cluster, self.pods()[1]
+        container = victim["status"]["containerStatuses"][0]["containerID"].split("//")[1]
+        cluster.kubectl("cordon", "node1")  # keeps the pod away
+        try:
+            # A stopped process cannot hand its log over before it is killed.
+            tasks = [CLUSTER / "inside", "--all", "ctr", "-n", "k8s.io", "tasks"]
+            cluster.command(*tasks, "kill", "--signal", "SIGSTOP", container)
+            cluster.api.delete("pods", self.namespace, "main-broker-1", grace_s=1)
+            self.wait_served("main-broker-1", by_peer=True)
+            yield
+        finally:
+            cluster.kubectl("uncordon", "node1")
+        self.wait_served("main-broker-1", by_peer=False)
+
     def wait_event(self, reason: str) -> None:
         """Waits for an event in the namespace."""
 
@@ -127,22 +145,12 @@ def pod_lost(cluster: Cluster) -> str:
             "accessControl": {},
         }
         site.apply("Broker", replicas=2, **spec)
-        load, since, victim = site.start_load(), time.time(), site.pods()[1]
-        container = victim["status"]["containerStatuses"][0]["containerID"].split("//")[1]
-        cluster.kubectl("cordon", "node1")  # keeps the pod away
-        try:
-            # A stopped process cannot hand its log over before it is killed.
-            tasks = [CLUSTER / "inside", "--all", "ctr", "-n", "k8s.io", "tasks"]
-            cluster.command(*tasks, "kill", "--signal", "SIGSTOP", container)
-            cluster.api.delete("pods", site.namespace, "main-broker-1", grace_s=1)
-            site.wait_served("main-broker-1", by_peer=True)
+        load, since = site.start_load(), time.time()
+        with site.second_pod_lost():
             site.wait_event("Takeover")
             site.apply("Topic", "during-takeover")
             earlier = set(load.sent.ids("sent"))
             wait_for("the hosted log delivers", PATIENCE_S, lambda: not earlier & load.lost(), 1)
-        finally:
-            cluster.kubectl("uncordon", "node1")
-        site.wait_served("main-broker-1", by_peer=False)
         load.wait_flows(time.time())
         gap = load.expect_gap(since, GAP_S, "a pod was lost")
         cluster.kubectl("delete", "-n", site.namespace, "broker/main", "--cascade=foreground")
