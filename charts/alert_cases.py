@@ -65,6 +65,12 @@ def only(labels: Labels, *names: str) -> Labels:
     return {name: labels[name] for name in names}
 
 
+def table(size: Timeline) -> list[Series]:
+    """Returns the series of a table with a gigabyte of objects."""
+    live = Series("waybill_objects_live_bytes", BROKER, {0: 1e9})
+    return [Series("waybill_objects_table_bytes", BROKER, size), live]
+
+
 def gauge(
     name: str, labels: Labels, good: float | None, bad: float, minutes: int,
     by: tuple[str, ...] = (), value: str = "",
@@ -229,6 +235,11 @@ CASES: dict[str, list[Case]] = {
     "WaybillTransactionsGivenUp": counter("waybill_broker_transactions_given_up_total", BROKER),
     "WaybillBrokerConnectionsRefused": counter("waybill_broker_connections_refused_total", BROKER),
     "WaybillObjectStoreStalled": gauge("waybill_objects_stalled_seconds", BROKER, 10, 11, 1),
+    "WaybillTableBloated": [
+        Fires(900, SHOP, table(step(2e9, 3.1e9))),
+        Silent(table(step(2e9, 3e9))),
+        Silent(table(step(2e9, 3.1e9, 14))),
+    ],
     "WaybillLogNotAtItsBroker": gauge("waybill_broker_own_log_hosted", BROKER, 1, 0, 15),
     "WaybillTakeoverFails": [
         Fires(360, BROKER, one(TAKEOVER_FAILURES, BROKER, step(0, "+1"))),
