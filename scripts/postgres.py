@@ -104,7 +104,7 @@ class Cluster:
         self.url = f"postgres://{USER}@{self.hosts}/{USER}"
         variables = {"PGHOST": str(folder), "PGUSER": ADMIN, "PGPASSWORD": self.password}
         variables |= {"PATH": f"{programs()}{os.pathsep}{os.environ['PATH']}", "HOME": str(folder)}
-        self.context = unprivileged() | {"cwd": folder, "env": variables}
+        self.context: dict[str, Any] = unprivileged() | {"cwd": folder, "env": variables}
         os.chown(folder, self.context.get("user", -1), -1)
 
     def run(self, *command: object, text: str = "", limit_s: int = LIMIT_S) -> str:
