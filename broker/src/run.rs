@@ -104,6 +104,7 @@ impl Broker {
                 self.watch_outages(),
                 self.deliver_delayed(),
                 self.end_last_attempts(),
+                self.expire_jobs(),
                 self.run_retention(),
                 self.watch_retry_topics(),
                 self.index_older_messages(),
@@ -205,6 +206,22 @@ impl Broker {
                 () = self.stopping().cancelled() => return,
                 () = core.settle.wait_for_earlier_last_attempt(wait) => {}
             }
+        }
+    }
+
+    /// Ends expired jobs. Sweeps that find nothing get rarer as they get slower.
+    async fn expire_jobs(&self) {
+        let mut pause = HOUSEKEEPING;
+        while self.stopping().run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
+            let started = Instant::now();
+            pause = match self.core().settle.expire_jobs().await {
+                Ok(0) => (started.elapsed() * 50).clamp(HOUSEKEEPING, Duration::from_secs(60)),
+                Ok(_) => HOUSEKEEPING,
+                Err(error) => {
+                    warn!(%error, "cannot end expired jobs, retrying");
+                    RETRY_INTERVAL
+                }
+            };
         }
     }
 

@@ -17,5 +17,6 @@ pub(crate) mod offset;
 pub(crate) mod redriven;
 mod settings;
 pub mod topic;
+pub(crate) mod undue;
 
 pub use waybill_store::rows::{Entry, Keyspace, QueueKey, parked};

@@ -25,11 +25,22 @@ pub(super) async fn cancel(broker: &Broker, command: &Command) -> HandlerResult 
         }
     };
     let (group, topic) = names(command)?;
-    let jobs = match canonical(command.code) {
-        own::PREVIEW_CANCEL => broker.core().manage.preview_cancel(group, topic, selector).await?,
-        _ => broker.core().manage.cancel(group, topic, selector).await?,
-    };
+    let dry_run = canonical(command.code) == own::PREVIEW_CANCEL;
+    let jobs = broker.core().manage.cancel_job(group, topic, selector, dry_run).await?;
     Ok(ok().with_body(serde_json::json!({ "cancelled": jobs }).to_string()))
+}
+
+/// CANCEL_JOBS and RETRY_JOBS.
+pub(super) async fn change_selected(broker: &Broker, command: &Command) -> HandlerResult {
+    super::bounded_body(command)?;
+    let (group, topic) = names(command)?;
+    let (selection, core) = (command.json()?, broker.core());
+    let page = if canonical(command.code) == own::RETRY_JOBS {
+        core.manage.retry_jobs(group, topic, &selection).await?
+    } else {
+        core.manage.cancel_jobs(group, topic, &selection).await?
+    };
+    Ok(ok().with_json(&page))
 }
 
 fn names(command: &Command) -> Result<(&str, &str), BrokerError> {

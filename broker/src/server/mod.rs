@@ -151,6 +151,7 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         CHECK_CLIENT_CONFIG => pull::check_subscription(command),
         TAKE_TURN | END_TURN | QUERY_LOAD => group_limits::dispatch(broker, peer, command).await,
         LIST_LEASES => leases::list(broker, command),
+        CANCEL_JOBS | RETRY_JOBS => jobs::change_selected(broker, command).await,
         CANCEL_MESSAGE | PREVIEW_CANCEL => jobs::cancel(broker, command).await,
         NOTE_ERROR => job_life::note_error(broker, command).await,
         REPORT_JOBS => job_life::report(broker, command).await,

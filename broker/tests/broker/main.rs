@@ -18,6 +18,7 @@ mod durability;
 mod every_request;
 mod hostile;
 mod inspect;
+mod job_rules;
 mod jobs;
 mod kv_defects;
 mod ledger;

@@ -14,6 +14,7 @@ use waybill_protocol::remoting::{
     self, Command, SendMessageRequestHeader, SubscriptionGroupConfig,
 };
 
+use crate::job_rules;
 use crate::support::{Got, Rig, START_MS};
 
 const NONE: [&str; 0] = [];
@@ -142,6 +143,24 @@ async fn send_with(rig: &Rig, id: &str, sys_flag: i32, name: &str, value: &str) 
     properties::set(header.properties.as_mut().unwrap(), name, value);
     let command = Command::request(request::SEND_MESSAGE_V2).with_header(&header);
     rig.ok(command.with_body(plain.body)).await;
+}
+
+#[tokio::test]
+async fn a_transfer_neither_prolongs_a_deadline_nor_revives_a_cancelled_delayed_job() {
+    let pair = Pair::new().await;
+    pair.source.group_with(job_rules::group("g", &[("expire.after", "60000")])).await;
+    pair.source.send("t", "old").await;
+    for id in ["cancelled", "delayed"] {
+        job_rules::send(&pair.source, id, &[job_rules::DELAYED]).await;
+    }
+    pair.source.ok(job_rules::cancel("messageId", "cancelled")).await;
+    pair.target.clock.advance(59_000);
+    assert_eq!(pair.transfer().await, 2);
+    pair.target.clock.advance(1_000);
+    assert_eq!(pair.target.drain_ids("g", "t").await, NONE);
+    pair.target.clock.advance(HOUR_MS);
+    pair.target.broker.deliver_due().await.unwrap();
+    assert_eq!(pair.target.drain_ids("g", "t").await, ["delayed"]);
 }
 
 #[tokio::test]

@@ -1,16 +1,19 @@
 //! Priorities: on a topic of that type, each queue is a level, and the highest is the most urgent.
 
 use waybill_protocol::message::properties;
+use waybill_protocol::topic::default_priority;
 
 use super::Appender;
 use super::request::Send;
 use crate::core::state::queues::has_levels;
 use crate::error::BrokerError;
+use crate::rows::topic::TopicInfo;
 
-/// Returns the queue of a send to a topic with `levels`. A message without a priority has 0.
-pub(in crate::core) fn level(send: &Send, levels: u32) -> u32 {
+/// Returns the queue of a send to a topic with `levels`: its priority, the topic's default, or 0.
+pub(in crate::core) fn level(send: &Send, topic: &TopicInfo, levels: u32) -> u32 {
     let priority =
         send.messages.first().and_then(|message| text(&message.properties)?.parse().ok());
+    let priority = priority.or_else(|| default_priority(&topic.config.attributes));
     priority.unwrap_or(0).min(levels.saturating_sub(1))
 }
 

@@ -162,7 +162,9 @@ impl Appender {
         let write_queues = u32::try_from(topic.config.write_queue_nums).unwrap_or(0);
         let queues = self.state.topic_queues(topic.id);
         let queue = match u32::try_from(send.queue_id) {
-            _ if write_queues > 0 && has_levels(&topic) => priority::level(send, write_queues),
+            _ if write_queues > 0 && has_levels(&topic) => {
+                priority::level(send, &topic, write_queues)
+            }
             Err(_) if write_queues == 0 => {
                 let reason = format!("the topic[{}] has no write queues", send.topic);
                 return Err(BrokerError::NoPermission(reason));

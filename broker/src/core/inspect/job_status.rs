@@ -78,7 +78,7 @@ impl Inspector {
     }
 
     /// Like `State::is_unfinished`, also for a group that has never read the topic.
-    pub(super) fn is_open(&self, group: u32, topic: u32, (queue, offset): Job) -> bool {
+    pub(in crate::core) fn is_open(&self, group: u32, topic: u32, (queue, offset): Job) -> bool {
         let Some(of) = self.state.find_group_topic(group, topic) else {
             let notes = self.state.notes.find(group, topic);
             return notes.is_none_or(|notes| !notes.is_skipped(queue, offset));
@@ -211,6 +211,10 @@ impl Inspector {
         due_ms: u64,
     ) -> Option<JobStatus> {
         let message = StoredMessage::decode(&mut payload.clone()).ok()?;
+        if self.state.is_cancelled_while_delayed(row, group.id).unwrap_or(false) {
+            let stored = self.stored_status(&message, row.position);
+            return Some(JobStatus { state: JobState::Cancelled, ..stored });
+        }
         let at_ms = due_ms.cast_signed();
         is_job_of(&group.config.group_name, payload).then(|| JobStatus {
             state: JobState::Scheduled,

@@ -10,7 +10,7 @@
 //! - `pull`: pulls and committed offsets
 //! - `isolation`: messages whose holder died
 //! - `adoption`: leases that another sidecar may renew
-//! - `exhausted`: messages with no attempts left
+//! - `exhausted`, `expiry`: messages with no attempts or no time left
 //! - `transfer`: messages that move to another broker
 //! - `lite`: leases whose messages the positions of a lite group choose
 //! - `queue`: the open rows, lanes and message groups of one queue
@@ -32,6 +32,7 @@ mod admission;
 mod adoption;
 pub(in crate::core) mod census;
 mod exhausted;
+mod expiry;
 mod explain;
 mod fairness;
 mod isolation;
@@ -54,6 +55,7 @@ use std::ops::Range;
 
 pub(in crate::core) use admission::Candidate;
 pub use admission::{Allowance, Facts, GroupUsage, admit};
+pub(in crate::core) use expiry::SweepArgs;
 pub(in crate::core) use explain::WorkView;
 pub use lease::LeaseTerms;
 pub(in crate::core) use lite::LITE_QUEUE;

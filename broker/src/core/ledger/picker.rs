@@ -276,7 +276,7 @@ impl<'a> Picker<'a> {
                 self.lease(permit, id, queue, offset, &lease);
                 return Ok(());
             }
-            Verdict::Filtered | Verdict::Gone => {}
+            Verdict::Filtered | Verdict::Gone => self.reader.dropped(id, offset, &lease),
         }
         queue.remove(offset);
         self.changes.push(LedgerChange::Delete(id, offset));

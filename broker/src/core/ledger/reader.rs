@@ -10,7 +10,7 @@ use crate::rows::lease::Lease;
 pub enum Verdict {
     /// Deliver the message.
     Deliver,
-    /// The filter rejects the message, which is done without a delivery.
+    /// The message is filtered out, cancelled or expired, and so done without a delivery.
     Filtered,
     /// Retention has dropped the message, which is therefore done.
     Gone,
@@ -28,6 +28,8 @@ pub trait MessageReader {
     fn examine(&mut self, queue: u32, offset: u64) -> Verdict;
     /// Observes an unacknowledged delivery as its message is redelivered or dead-lettered.
     fn failed(&mut self, _now_ms: i64, _queue: u32, _offset: u64, _lease: &Lease) {}
+    /// Observes the row of a message that is done because of its verdict.
+    fn dropped(&mut self, _queue: u32, _offset: u64, _lease: &Lease) {}
     /// Returns the hash of the message group, if any. Called only for ordered consumption.
     fn message_group(&mut self, _queue: u32, _offset: u64) -> Option<u32> {
         None

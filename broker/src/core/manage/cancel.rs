@@ -3,9 +3,10 @@
 //! A note makes every later scan skip the message. A lease that it has ends at once.
 
 use serde::Serialize;
-use waybill_protocol::message::{peek_properties, properties};
 
 use super::Manager;
+use super::cancel_many::{DelayedJob, moving};
+use super::selection::message_id;
 use crate::core::append::transactions::GIVEN_UP_TOPIC;
 use crate::core::inspect::query::{MessageSelector, Query};
 use crate::core::ledger::Ledger;
@@ -36,12 +37,93 @@ pub(crate) enum JobSelector {
 pub(crate) struct CancelledJob {
     message_id: String,
     queue_id: u32,
+    /// The log position, if it is delayed.
     offset: u64,
+    /// The due time, if it is delayed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    due: Option<u64>,
     /// The client that was working on it.
     holder: Option<String>,
 }
 
 impl Manager {
+    /// Cancels the job that a selector names: an unfinished one in a queue, or else a delayed one.
+    pub(crate) async fn cancel_job(
+        &self,
+        group: &str,
+        topic: &str,
+        selector: JobSelector,
+        dry_run: bool,
+    ) -> Result<Vec<CancelledJob>, BrokerError> {
+        let (group_info, topic_info) = (self.state.group(group)?, self.state.topic(topic)?);
+        let delayed = self.find_delayed(&group_info, &topic_info, &selector).await?;
+        if delayed.is_empty() || self.has_queued(&group_info, &topic_info, &selector).await? {
+            if dry_run {
+                return self.preview_cancel(group, topic, selector).await;
+            }
+            return self.cancel(group, topic, selector).await;
+        }
+        self.check_reader(&group_info, &topic_info)?;
+        let job = |(row, payload): &DelayedJob| CancelledJob {
+            message_id: message_id(payload),
+            queue_id: row.queue.queue,
+            offset: row.position,
+            due: Some(row.time_ms),
+            holder: None,
+        };
+        let jobs: Vec<_> = delayed.iter().map(job).collect();
+        check_one(&jobs, group)?;
+        if !dry_run {
+            self.state.store.admit(Admit::State)?;
+            let of = self.state.open_group_topic(&group_info, &topic_info)?;
+            if self.cancel_delayed(&of, &delayed).await? < delayed.len() {
+                return Err(moving());
+            }
+            tracing::info!(group, topic, ?jobs, "a delayed job was cancelled");
+        }
+        Ok(jobs)
+    }
+
+    /// Returns the delayed jobs with an id or key, or else the newest that was cancelled before.
+    async fn find_delayed(
+        &self,
+        group: &GroupInfo,
+        topic: &TopicInfo,
+        selector: &JobSelector,
+    ) -> Result<Vec<DelayedJob>, BrokerError> {
+        let wanted = match selector {
+            JobSelector::Search(wanted) if self.append.delayed(topic) > 0 => wanted.clone(),
+            _ => return Ok(Vec::new()),
+        };
+        let topic = topic.config.topic_name.clone();
+        let query = Query { topic, wanted, since_ms: 0, until_ms: i64::MAX - 1, max: MATCHES_MAX };
+        let (mut open, mut cancelled) = (Vec::new(), None);
+        for parked in self.inspect.query(&query).await?.parked {
+            if self.state.is_cancelled_while_delayed(&parked.row, group.id)? {
+                cancelled.get_or_insert((parked.row, parked.payload));
+            } else if parked.due_ms.is_some() {
+                open.push((parked.row, parked.payload));
+            }
+        }
+        Ok(if open.is_empty() { Vec::from_iter(cancelled) } else { open })
+    }
+
+    /// Returns whether a selector names a job that waits in a queue, or runs.
+    async fn has_queued(
+        &self,
+        group: &GroupInfo,
+        topic: &TopicInfo,
+        selector: &JobSelector,
+    ) -> Result<bool, BrokerError> {
+        let found = match self.find_unfinished(group, topic, selector.clone()).await {
+            Err(BrokerError::NotFound(_)) => return Ok(false),
+            found => found?.0,
+        };
+        Ok(found
+            .iter()
+            .any(|job| self.inspect.is_open(group.id, topic.id, (job.queue_id, job.offset))))
+    }
+
     /// Durably finishes a job for a group, whether it waits or runs. A repetition succeeds.
     ///
     /// # Errors
@@ -149,7 +231,11 @@ impl Manager {
     }
 
     /// Keeps a topic from retaining all its messages for a group that was named by mistake.
-    fn check_reader(&self, group: &GroupInfo, topic: &TopicInfo) -> Result<(), BrokerError> {
+    pub(super) fn check_reader(
+        &self,
+        group: &GroupInfo,
+        topic: &TopicInfo,
+    ) -> Result<(), BrokerError> {
         if keeps_unfinished(&topic.config)
             && self.state.find_group_topic(group.id, topic.id).is_none()
         {
@@ -184,11 +270,12 @@ impl Manager {
         is_wanted: impl Fn(u32, u64) -> bool,
     ) -> Result<(Vec<CancelledJob>, bool), BrokerError> {
         let topic_id = self.state.topic(topic)?.id;
-        let job = |queue_id, offset, payload: &[u8]| {
-            let id =
-                properties::get(peek_properties(payload).unwrap_or_default(), properties::UNIQ_KEY);
-            let message_id = id.unwrap_or_default().to_owned();
-            CancelledJob { message_id, queue_id, offset, holder: None }
+        let job = |queue_id, offset, payload: &[u8]| CancelledJob {
+            message_id: message_id(payload),
+            queue_id,
+            offset,
+            due: None,
+            holder: None,
         };
         let (mut jobs, mut is_cut) = (Vec::new(), false);
         match selector {
@@ -217,8 +304,7 @@ impl Manager {
         }
         if jobs.is_empty() {
             return Err(BrokerError::NotFound(format!(
-                "no such message is in the queues of {topic} on this broker; a delayed one must be \
-                 recalled instead"
+                "no such message is in {topic} on this broker"
             )));
         }
         Ok((jobs, is_cut))

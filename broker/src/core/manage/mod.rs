@@ -9,12 +9,15 @@
 //! - `check`: judges a change without making it
 
 pub(crate) mod cancel;
+mod cancel_many;
 mod check;
 mod delete;
 mod dismiss;
 pub(crate) mod lite_reset;
 pub(crate) mod redrive;
 pub(crate) mod reset;
+mod retry;
+mod selection;
 mod shrink;
 mod stranded;
 pub(crate) mod transfer;

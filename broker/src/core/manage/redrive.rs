@@ -321,6 +321,7 @@ fn restore_message(mut message: StoredMessage, group: &str, origin: &str) -> Sto
         properties::DLQ_ORIGIN_TOPIC,
         properties::DLQ_ORIGIN_MESSAGE_ID,
         properties::HOLDER_DEATHS,
+        waybill_protocol::expiry::DEADLINE,
         properties::LAST_ERROR,
         waybill_protocol::job::CAUSE,
         properties::ORIGIN_MESSAGE_ID,

@@ -1,8 +1,10 @@
 //! Creates and updates topics and groups on request.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tracing::info;
+use waybill_protocol::expiry::Expiry;
 use waybill_protocol::lite::parent_of;
 use waybill_protocol::remoting::{GroupLimits, SubscriptionGroupConfig, TopicConfig};
 
@@ -161,6 +163,10 @@ impl Manager {
             }
         }
         let opened = self.state.open_topics_named_by(&info);
+        let expires = Expiry::of(&info.config.attributes).is_some();
+        for group_topic in self.state.group_topics_of(info.id) {
+            group_topic.expires.store(expires, Ordering::Relaxed);
+        }
         let ordered = info.config.consume_message_orderly;
         if old.as_ref().is_some_and(|old| old.config.consume_message_orderly != ordered) {
             self.reorder(info.id, ordered);

@@ -13,7 +13,9 @@ use crate::core::ledger::{
     Allowance, HolderLoad, LITE_QUEUE, LeaseTerms, LeasedBatch, Mode, PickRequest, Precedence,
 };
 use crate::core::settle::dead_letters::{PendingCommit, letters};
+use crate::core::settle::expiry::expired_letters;
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
+use crate::core::state::expired::ExpiredJobs;
 use crate::core::state::lite::is_bound;
 use crate::core::state::record::record_changes;
 use crate::error::BrokerError;
@@ -71,6 +73,7 @@ pub(in crate::core) struct Pick {
     pub(super) next_deadline_ms: Option<i64>,
     /// The ledger's time, which a first delivery has as its first pop time.
     pub(super) now_ms: i64,
+    has_expired: bool,
     commit: Option<PendingCommit>,
     /// The number of the last lite position in that commit.
     lite_writes: Option<u64>,
@@ -84,7 +87,7 @@ impl Pick {
     ) -> Result<(), BrokerError> {
         let Some(commit) = self.commit.take() else { return Ok(()) };
         let has_outcome = !self.batch.messages.is_empty() || !self.batch.dead.is_empty();
-        if has_outcome || self.lite_writes.is_some() {
+        if has_outcome || self.has_expired || self.lite_writes.is_some() {
             commit.done().await?;
         }
         if let Some(writes) = self.lite_writes {
@@ -115,6 +118,9 @@ impl Receiver {
         let mut reader = LogCandidates::new(state, resolved, demand.bytes_max)
             .expecting(demand.max)
             .by_key(fairness.is_some() || is_lite);
+        if group_topic.expires.load(Ordering::Relaxed) && demand.mode == Mode::Lease {
+            reader.expired = ExpiredJobs::new(state, group, topic);
+        }
         let holder_elsewhere = state.load_elsewhere(group_topic, demand.client);
         let mut ledger = resolved.open_ledger()?;
         // Checked under the ledger's lock, so that a count of leases sees this pop or stops it.
@@ -165,7 +171,13 @@ impl Receiver {
         if !changes.is_empty() || !rows.is_empty() {
             record_changes(&mut rows, group.id, topic.id, &changes);
             self.settle.note_last_attempts(group_topic, &changes);
-            let dead = letters(&mut reader, &pick.batch.dead);
+            let mut dead = letters(&mut reader, &pick.batch.dead);
+            if let Some(expired) = reader.expired.take().filter(|it| !it.jobs.is_empty()) {
+                dead.extend(expired_letters(group_topic, &ledger, *expired));
+                pick.has_expired = true;
+                // Their bytes may have ended the scan.
+                pick.batch.more = true;
+            }
             let name = &group.config.group_name;
             pick.commit = Some(self.settle.submit_with_dead_letters(name, dead, rows));
         }

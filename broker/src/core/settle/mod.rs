@@ -5,6 +5,7 @@
 //! - `outcome`, `apply`, `statements`: what can become of a lease, and the function that does it
 //! - `ack`, `reports`, `forward`, `send_back`, `release`, `last_attempts`: choose outcomes
 //! - `ends`, `dead_letters`, `results`, `origin`, `late_acks`: the other rows that an outcome writes
+//! - `expiry`: jobs that have not begun by their deadline
 //! - `grace`, `adoption`: keep leases alive through an outage, or a change of sidecar
 
 mod ack;
@@ -12,6 +13,7 @@ mod adoption;
 pub(crate) mod apply;
 pub(crate) mod dead_letters;
 pub(crate) mod ends;
+pub(crate) mod expiry;
 pub(crate) mod forward;
 pub(crate) mod grace;
 mod last_attempts;

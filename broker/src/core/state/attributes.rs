@@ -6,7 +6,8 @@ use waybill_protocol::deduplication::{self, Deduplication};
 use waybill_protocol::lite::{EXPIRATION, EXPIRATION_MINUTES_MAX, expiration_minutes};
 use waybill_protocol::remoting::TopicConfig;
 use waybill_protocol::topic::{
-    self, KEEP_UNFINISHED, MESSAGE_TYPE, MessageType, RESERVE_HOURS_MAX, RESERVE_TIME, UNSPECIFIED,
+    self, DEFAULT_PRIORITY, KEEP_UNFINISHED, MESSAGE_TYPE, MessageType, RESERVE_HOURS_MAX,
+    RESERVE_TIME, UNSPECIFIED,
 };
 
 use crate::error::BrokerError;
@@ -81,6 +82,19 @@ pub(in crate::core) fn check(attributes: &BTreeMap<String, String>) -> Result<()
             "{EXPIRATION} has no effect unless the topic has the type LITE"
         )));
     }
+    if deduplication::is_unique(attributes) && MessageType::of(attributes) == MessageType::Lite {
+        return Err(BrokerError::InvalidParameter(format!(
+            "{} is not available for the type LITE, whose lite topics may never have a reader",
+            deduplication::UNFINISHED
+        )));
+    }
+    if attributes.contains_key(DEFAULT_PRIORITY)
+        && MessageType::of(attributes) != MessageType::Priority
+    {
+        return Err(BrokerError::InvalidParameter(format!(
+            "{DEFAULT_PRIORITY} has no effect unless the topic has the type PRIORITY"
+        )));
+    }
     for (key, value) in attributes {
         let allowed: &[&str] = match key.as_str() {
             RESERVE_TIME if has_hours => continue,
@@ -93,7 +107,9 @@ pub(in crate::core) fn check(attributes: &BTreeMap<String, String>) -> Result<()
             }
             EXPIRATION => &["-1", "1 to 43200 (minutes)"],
             MESSAGE_TYPE => &types,
-            KEEP_UNFINISHED => &["true", "false"],
+            KEEP_UNFINISHED | deduplication::UNFINISHED => &["true", "false"],
+            DEFAULT_PRIORITY if topic::default_priority(attributes).is_some() => continue,
+            DEFAULT_PRIORITY => &["a number from 0"],
             // Apache's consumers see no difference: their clients unpack the batches.
             "queue.type" => &["SimpleCQ", "BatchCQ"],
             deduplication::WINDOW | deduplication::BY => continue,

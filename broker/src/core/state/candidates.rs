@@ -10,6 +10,7 @@ use tracing::error;
 use waybill_protocol::message::{java_hash, peek_properties, peek_sys_flag, properties, sys_flag};
 
 use super::State;
+use super::expired::{END_BYTES, ExpiredJobs};
 use super::filter::Filter;
 use super::floor::RetentionFloor;
 use super::group_topic::GroupTopic;
@@ -90,6 +91,8 @@ pub(in crate::core) struct LogCandidates<'a> {
     bytes_max: usize,
     /// The position of a body that the cache lacks. It ends the scan.
     away: Option<u64>,
+    /// If set, expired messages are passed, and collected here for the caller to end.
+    pub(in crate::core) expired: Option<Box<ExpiredJobs>>,
 }
 
 impl<'a> LogCandidates<'a> {
@@ -129,6 +132,7 @@ impl<'a> LogCandidates<'a> {
             bytes: 0,
             bytes_max,
             away: None,
+            expired: None,
         }
     }
 
@@ -283,6 +287,16 @@ impl<'a> LogCandidates<'a> {
             return Ok(Verdict::Filtered);
         }
         self.bytes += len;
+        if let Some(expired) = &mut self.expired
+            && expired.is_expired(&entry, &payload)
+        {
+            if !expired.has_space {
+                return Ok(Verdict::Stop);
+            }
+            self.bytes += END_BYTES;
+            expired.add(queue, entry, payload);
+            return Ok(Verdict::Filtered);
+        }
         self.found.push_back((queue, entry, payload));
         Ok(Verdict::Deliver)
     }
@@ -347,6 +361,12 @@ impl MessageReader for LogCandidates<'_> {
         }
         let at = (QueueKey { topic: self.topic, queue }, offset);
         self.state.journal.failures.lock().record(group.id, at, lease, end_ms, outcome);
+    }
+
+    fn dropped(&mut self, queue: u32, offset: u64, lease: &Lease) {
+        if let Some(job) = self.expired.as_mut().and_then(|all| all.find(queue, offset)) {
+            job.lease = *lease;
+        }
     }
 
     fn message_group(&mut self, queue: u32, offset: u64) -> Option<u32> {

@@ -1,9 +1,10 @@
 //! The state of one consumer group on one topic, which all features share.
 
-use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use waybill_protocol::expiry::Expiry;
 
 use super::job_stats::JobStats;
 use super::lite::group_state::LiteState;
@@ -28,6 +29,8 @@ pub(crate) struct GroupTopic {
     pub(in crate::core) group_name: String,
     /// The group's attempt limit.
     pub(in crate::core) max_attempts: AtomicU32,
+    /// Whether the group has expiry on, which spares the pops of others a look at the settings.
+    pub(in crate::core) expires: AtomicBool,
     pub(in crate::core) ledger: Mutex<LedgerSlot>,
     pub(crate) stats: JobStats,
     pub(in crate::core) notes: Arc<JobNotes>,
@@ -61,6 +64,7 @@ impl GroupTopic {
             topic,
             group_name: group.config.group_name.clone(),
             max_attempts: AtomicU32::new(max_attempts(group)),
+            expires: AtomicBool::new(Expiry::of(&group.config.attributes).is_some()),
             ledger: Mutex::new(slot),
             stats: JobStats::default(),
             waiters: Arc::default(),

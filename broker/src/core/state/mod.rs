@@ -16,6 +16,7 @@ pub(crate) mod attributes;
 pub(crate) mod candidates;
 pub mod catalog;
 pub(crate) mod create;
+pub(crate) mod expired;
 pub(crate) mod filter;
 pub(crate) mod floor;
 pub(crate) mod group_copies;
@@ -40,6 +41,7 @@ pub(crate) mod redrive_marks;
 pub(crate) mod subscriptions;
 pub(crate) mod suspects;
 mod tables;
+pub(crate) mod undue;
 pub(crate) mod validate;
 pub(crate) mod waiters;
 

@@ -176,6 +176,21 @@ impl Subscriptions {
         self.0.lock().seen.iter().filter(fresh).map(|seen| seen.filter.clone()).collect()
     }
 
+    /// Returns the filter of the last polls, however old. In doubt, it matches every message.
+    pub(in crate::core) fn latest(&self) -> Filter {
+        let state = self.0.lock();
+        let [FilterUsage { filter, .. }] = state.seen.as_slice() else { return Filter::All };
+        // It may be truncated, at the start of a character.
+        if filter.len() + 4 > TEXT_BYTES_MAX {
+            return Filter::All;
+        }
+        let parsed = match filter.strip_prefix("SQL92: ") {
+            Some(condition) => Filter::parse(Some("SQL92"), Some(condition)),
+            None => Filter::parse(None, Some(filter)),
+        };
+        parsed.unwrap_or(Filter::All)
+    }
+
     /// Returns the filters in use if there are several.
     pub(in crate::core) fn differing(&self, now_ms: i64) -> Vec<String> {
         let now = self.now(now_ms);

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use waybill_protocol::group_settings;
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig, parse_weight};
+use waybill_protocol::topic::{DEFAULT_PRIORITY, default_priority};
 
 use super::attributes;
 use crate::error::BrokerError;
@@ -24,6 +25,9 @@ pub(in crate::core) fn topic(config: &TopicConfig) -> Result<(), BrokerError> {
             "perm is {}, expected a sum of 8, 4 (read), 2 (write) and 1",
             config.perm
         )));
+    }
+    if let Some(level) = default_priority(&config.attributes) {
+        within(DEFAULT_PRIORITY, i64::from(level), 0, i64::from(config.read_queue_nums) - 1)?;
     }
     attributes::check(&config.attributes)
 }

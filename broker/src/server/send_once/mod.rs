@@ -37,6 +37,8 @@ struct FirstSendsQuery {
     topic: String,
     /// Digests, in hexadecimal.
     keys: Vec<String>,
+    /// The id of the message with each key.
+    ids: Vec<String>,
     /// The user who sends, if known.
     sender: Option<String>,
 }
@@ -92,7 +94,8 @@ pub(super) async fn send(
     let core = broker.core();
     core.append.check_messages(&send)?;
     let sender = command.ext.get(SENDER);
-    let (claim, mut receipts) = find_firsts(broker, &core, (topic, policy), &keys, sender).await?;
+    let (claim, mut receipts) =
+        find_firsts(broker, &core, (topic, policy), &send, &keys, sender).await?;
 
     // A batch may repeat itself. `firsts` has the index of the first message with each key.
     let (mut seen, mut firsts, mut ids) = (BTreeMap::new(), Vec::new(), Vec::new());
@@ -176,16 +179,23 @@ async fn find_firsts(
     broker: &Broker,
     core: &Core,
     (topic, policy): (&TopicInfo, Deduplication<'_>),
+    send: &Send,
     keys: &[Option<Digest>],
     sender: Option<&str>,
 ) -> Result<(Claim, Vec<Option<Receipt>>), BrokerError> {
     let name = &topic.config.topic_name;
+    let id = |at: usize| {
+        let raw = send.messages.get(at).map_or("", |message| message.properties.as_str());
+        properties::get(raw, properties::UNIQ_KEY).unwrap_or_default()
+    };
     for round in 0..ROUNDS {
         let claim = core.append.claim(topic, keys).await;
         let (mut receipts, mut unknown) = (Vec::with_capacity(keys.len()), Vec::new());
         for (at, key) in keys.iter().enumerate() {
             let first = match key {
-                Some(key) => core.append.first_send(topic, policy.window_ms, *key, sender).await?,
+                Some(key) => {
+                    core.append.first_send(topic, policy.window_ms, *key, id(at), sender).await?
+                }
                 None => None,
             };
             unknown.extend(key.filter(|_| first.is_none()).map(|key| (at, key)));
@@ -200,6 +210,7 @@ async fn find_firsts(
             from: broker.name().to_owned(),
             topic: name.clone(),
             keys,
+            ids: unknown.iter().map(|(at, _)| id(*at).to_owned()).collect(),
             sender: sender.map(str::to_owned),
         };
         let request = Command::request(own::FIND_FIRST_SENDS).with_json(&query);
@@ -243,7 +254,8 @@ pub(super) async fn first_sends(broker: &Broker, command: &Command) -> HandlerRe
         let key = Digest::from_str_radix(key, 16)
             .map_err(|_| BrokerError::InvalidParameter("a key is no digest".into()))?;
         let is_claimed = core.append.is_claimed(&topic, key);
-        match core.append.first_send(&topic, window_ms, key, query.sender.as_deref()).await? {
+        let id = query.ids.get(index).map_or("", String::as_str);
+        match core.append.first_send(&topic, window_ms, key, id, query.sender.as_deref()).await? {
             Some(receipt) => answer.found.push((index, receipt)),
             None => answer.pending |= is_claimed,
         }

@@ -263,6 +263,10 @@ async fn row(code: i32) -> bool {
                                   "topics": ["never-read", "t"]});
             assert_eq!(left, expected);
         }
+        own::CANCEL_JOBS | own::RETRY_JOBS => {
+            let ask = with(ask, &[("consumerGroup", "g"), ("topic", "t")]).with_body("{}");
+            assert_eq!(body(&rig.ok(ask).await)["jobs"] == 0, code == own::RETRY_JOBS);
+        }
         own::CANCEL_MESSAGE | own::PREVIEW_CANCEL | own::NOTE_ERROR => {
             let pop_time = got[0].handle.pop_time.to_string();
             let job = [("consumerGroup", "g"), ("topic", "t"), ("queueId", "0"), ("offset", "0")];

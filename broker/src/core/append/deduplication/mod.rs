@@ -5,12 +5,13 @@
 
 pub(in crate::core) mod claims;
 pub(in crate::core) mod copies;
+mod unique;
 
 use std::hash::Hasher;
 use std::sync::Arc;
 
 use siphasher::sip128::{Hasher128, SipHasher13};
-use waybill_protocol::deduplication::{DedupBy, Deduplication, Receipt};
+use waybill_protocol::deduplication::{DedupBy, Deduplication, Receipt, is_unique};
 use waybill_protocol::message::{StoredMessage, offset_msg_id, properties};
 
 use super::Appender;
@@ -108,7 +109,11 @@ impl Appender {
     ) -> Option<Claim> {
         let claimed = keys.iter().map(|key| Some((topic.id, (*key)?))).collect::<Option<_>>()?;
         let mut claim = self.claims.try_claim(claimed).ok()?;
-        let since_ms = self.state.date().saturating_sub(window_ms);
+        let since_ms = if is_unique(&topic.config.attributes) {
+            0
+        } else {
+            self.state.date().saturating_sub(window_ms)
+        };
         let is_new =
             |key| self.state.store.is_new_key(topic.id, DigestText::of(key).as_str(), since_ms);
         if !keys.iter().flatten().copied().all(is_new) {
@@ -144,20 +149,32 @@ impl Appender {
     /// One that was rolled back, recalled or dropped does not count: its repeat would be lost. Nor
     /// does one that a user other than `sender` can still withdraw: each of the two would decide
     /// the fate of the other's message.
+    ///
+    /// With unique keys, an older message counts too if its job is unfinished, or if it has this
+    /// `id`: a job may end before its producer retries the send.
     pub(crate) async fn first_send(
         &self,
         topic: &TopicInfo,
         window_ms: i64,
         digest: Digest,
+        id: &str,
         sender: Option<&str>,
     ) -> Result<Option<Receipt>, BrokerError> {
         let text = DigestText::of(digest);
-        let (key, since_ms) = (text.as_str(), self.state.date().saturating_sub(window_ms));
+        let (key, window_start_ms) = (text.as_str(), self.state.date().saturating_sub(window_ms));
+        let is_unique = is_unique(&topic.config.attributes);
+        let since_ms = if is_unique { 0 } else { window_start_ms };
         if self.state.store.is_new_key(topic.id, key, since_ms) {
             return Ok(None);
         }
+        let mut same_id = Vec::new();
+        if is_unique && !id.is_empty() {
+            same_id = self.state.store.find(Lookup::Id(id), 0..u64::MAX, CANDIDATES_MAX)?;
+        }
         let lookup = Lookup::Deduplicated { topic: topic.id, key, since_ms };
-        for position in self.state.store.find(lookup, 0..u64::MAX, CANDIDATES_MAX)? {
+        let same_key = self.state.store.find(lookup, 0..u64::MAX, CANDIDATES_MAX)?;
+        let mut finished = 0;
+        for position in same_id.into_iter().chain(same_key) {
             let Some(payload) = self.state.search_body(position, &mut 0).await? else { continue };
             let Ok(message) = StoredMessage::decode(&mut payload.clone()) else { continue };
             if properties::get(&message.properties, properties::DEDUP_KEY) != Some(key) {
@@ -166,13 +183,24 @@ impl Appender {
             if message.store_timestamp <= since_ms {
                 break;
             }
-            if copies::window_start_ms(&message).is_none_or(|start_ms| start_ms <= since_ms) {
+            let is_in_window = window_ms > 0
+                && copies::window_start_ms(&message).is_some_and(|ms| ms > window_start_ms);
+            if !is_in_window && !is_unique {
                 continue;
             }
             let location = self.state.store.locate(position)?;
             let Some(location) = location.filter(|it| it.queue().topic == topic.id) else {
                 continue;
             };
+            let has_id = !id.is_empty()
+                && properties::get(&message.properties, properties::UNIQ_KEY) == Some(id);
+            if !is_in_window && !has_id && !self.is_open_job(&message, location)? {
+                finished += 1;
+                if finished == unique::TWINS_MAX {
+                    break;
+                }
+                continue;
+            }
             let is_foreign = is_from_another(&message, sender);
             if is_foreign && matches!(location, Location::Parked(..)) {
                 continue;

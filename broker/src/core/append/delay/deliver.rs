@@ -18,6 +18,7 @@ use crate::config::BrokerConfig;
 use crate::core::append::Appender;
 use crate::core::append::request::OutgoingMessage;
 use crate::core::state::queues::{TopicQueues, current_queue, link};
+use crate::core::state::undue::Cancellation;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
@@ -47,6 +48,8 @@ struct DueRows {
     damaged: Vec<Bytes>,
     /// Rows whose payloads are gone.
     lost: Vec<ParkedMessage>,
+    /// By the position of the message.
+    cancellations: HashMap<u64, Vec<Cancellation>>,
 }
 
 /// A submitted batch of due messages.
@@ -141,6 +144,8 @@ impl Appender {
         if due.rows.is_empty() && due.damaged.is_empty() {
             return Ok(DeliveryStep::Moved(0));
         }
+        let cancellations = self.state.cancellations_of(&due.rows);
+        due.cancellations = cancellations.inspect_err(|_| self.delays.timer.lock().failed())?;
         due.lost = due.rows.extract_if(.., |row| self.state.store.has_lost(row.position)).collect();
         let PendingDelivery { commit, queues, moved } = self.link(&due);
         if let Err(error) = commit.await {
@@ -221,7 +226,7 @@ impl Appender {
             // The key starts with the due time, so this works even if the value is damaged.
             timer.set_next_due(next.first().and_then(|(key, _)| ParkedMessage::time_ms(key)));
         }
-        Ok(Ok(DueRows { rows, damaged, lost: Vec::new() }))
+        Ok(Ok(DueRows { rows, damaged, lost: Vec::new(), cancellations: HashMap::new() }))
     }
 
     /// Submits the batch that moves these messages.
@@ -252,6 +257,11 @@ impl Appender {
             for (row, queue) in due.rows.iter().zip(&plan) {
                 match queue.as_ref().and_then(|queue| Some((*queue, next.get_mut(queue)?))) {
                     Some((queue, next)) => {
+                        let cancellations = due.cancellations.get(&row.position);
+                        for group in cancellations.into_iter().flatten().flat_map(|it| &it.group) {
+                            let notes = self.state.notes.open(group.id, queue.topic);
+                            notes.mark_cancelled(queue.queue, **next, self.state.now(), &mut batch);
+                        }
                         link(&mut batch, row, queue, next, now);
                         batch.delete(
                             Keyspace::Timer,
@@ -265,6 +275,9 @@ impl Appender {
                     .entry(topic)
                     .or_insert_with(|| (self.state.catalog.topic_by_id(topic), 0))
                     .1 += 1;
+            }
+            for cancellation in due.cancellations.values().flatten() {
+                batch.delete(Keyspace::Meta, &cancellation.key);
             }
             for key in &due.damaged {
                 batch.delete(Keyspace::Timer, key);

@@ -18,6 +18,25 @@ struct PendingRecall {
     commit: Commit,
 }
 
+/// Rows that the timer and recalls leave alone until this is dropped.
+pub(in crate::core) struct BorrowedRows<'a> {
+    appender: &'a Appender,
+    rows: Vec<ParkedMessage>,
+}
+
+impl BorrowedRows<'_> {
+    pub(in crate::core) fn has(&self, row: &ParkedMessage) -> bool {
+        self.rows.iter().any(|own| own.position == row.position)
+    }
+}
+
+impl Drop for BorrowedRows<'_> {
+    fn drop(&mut self) {
+        let mut timer = self.appender.delays.timer.lock();
+        self.rows.iter().for_each(|row| timer.recalled(row.position, Some(row.time_ms)));
+    }
+}
+
 impl Appender {
     /// Durably recalls a delayed message, with any duplicates left by retried sends.
     ///
@@ -111,6 +130,11 @@ impl Appender {
         rows.iter().copied().filter(claim).collect()
     }
 
+    /// Like [`Appender::claim_delayed`], for rows that stay parked.
+    pub(in crate::core) fn borrow_delayed(&self, rows: &[ParkedMessage]) -> BorrowedRows<'_> {
+        BorrowedRows { appender: self, rows: self.claim_delayed(rows) }
+    }
+
     /// Durably removes claimed rows, or returns them to the timer.
     pub(in crate::core) async fn end_claim(
         &self,
@@ -132,6 +156,12 @@ impl Appender {
     fn remove(&self, rows: Vec<ParkedMessage>) -> PendingRecall {
         let mut batch = Batch::new();
         rows.iter().for_each(|row| batch.unpark(Keyspace::Timer, row));
+        // A row that stays behind is harmless, as no other message gets its position.
+        for cancellation in
+            self.state.cancellations_of(&rows).unwrap_or_default().values().flatten()
+        {
+            batch.delete(Keyspace::Meta, &cancellation.key);
+        }
         PendingRecall { rows, commit: self.state.store.submit(batch) }
     }
 

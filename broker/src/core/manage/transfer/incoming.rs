@@ -1,6 +1,7 @@
 //! Stores the messages that a draining broker transfers.
 
 use bytes::Bytes;
+use waybill_protocol::expiry::{DEADLINE, Expiry};
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 
 use super::{Destination, Shipment};
@@ -8,12 +9,21 @@ use crate::core::append::deduplication::copies::keep_window;
 use crate::core::append::lite::Quota;
 use crate::core::append::send::{EncodedMessage, check_queue, encode};
 use crate::core::manage::Manager;
+use crate::core::state::job_message::set_if_it_fits;
 use crate::core::state::queues::current_queue;
 use crate::core::state::record::record_changes;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Admit, Batch, Keyspace, QueueKey};
+
+/// Gives a copy the deadline of its original, or the group's time would begin anew.
+fn keep_deadline(message: &mut StoredMessage, expiry: Expiry) {
+    let raw = &mut message.properties;
+    let due_ms = properties::get(raw, properties::TIMER_OUT_MS).and_then(|ms| ms.parse().ok());
+    let deadline_ms = expiry.deadline_ms(message.store_timestamp.max(due_ms.unwrap_or(0)), raw);
+    set_if_it_fits(raw, DEADLINE, deadline_ms.map(|ms| ms.to_string()).as_deref());
+}
 
 impl Manager {
     /// Durably stores a shipment. An empty body only checks that this broker would accept one.
@@ -108,6 +118,9 @@ impl Manager {
         message.queue_id = queue.cast_signed();
         if let Some(GroupInfo { config, .. }) = group {
             properties::set(&mut message.properties, properties::ORIGIN_GROUP, &config.group_name);
+        }
+        if let Some(expiry) = group.and_then(|group| Expiry::of(&group.config.attributes)) {
+            keep_deadline(&mut message, expiry);
         }
         // This reads the original's time and flags.
         keep_window(&mut message);

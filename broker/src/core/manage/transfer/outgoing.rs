@@ -308,10 +308,20 @@ impl<'a> Transfer<'a> {
             payloads.insert(row.position, self.read(row.position).await?);
         }
         // From here on, neither the timer nor a recall touches these rows.
-        let rows = manager.append.claim_delayed(rows);
+        let mut rows = manager.append.claim_delayed(rows);
+        let cancelled = manager.state.cancellations_of(&rows);
+        let is_cancelled = |row: &ParkedMessage| {
+            cancelled.as_ref().map_or(true, |all| all.contains_key(&row.position))
+        };
+        // A copy would be for all groups. So if some still want it, it moves once it is due.
+        let staying = rows.extract_if(.., |row| {
+            is_cancelled(row) && !manager.state.is_cancelled_by_all(row).unwrap_or(false)
+        });
+        let staying: Vec<_> = staying.collect();
+        manager.append.end_claim(staying, false).await?;
         let message =
             |row: &ParkedMessage| Some((Some(row.time_ms), payloads.remove(&row.position)??));
-        let messages = rows.iter().filter_map(message).collect();
+        let messages = rows.iter().filter(|row| !is_cancelled(row)).filter_map(message).collect();
         let destination = Destination { topic: topic.config.clone(), queue, group: None };
         let has_arrived = self.ship(target, Shipment { destination, messages }).await;
         manager.append.end_claim(rows, has_arrived).await

@@ -4,6 +4,7 @@ pub(crate) mod offsets;
 pub(in crate::core) mod resume;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -17,7 +18,9 @@ use super::poll::{Attempt, Poll, PollOutcome, Scan};
 use super::waiter::Wakeup;
 use crate::config::BrokerConfig;
 use crate::core::ledger::{MessageReader, PullArgs, PullOutcome, browse};
+use crate::core::settle::ends::ForcedEnd;
 use crate::core::state::candidates::LogCandidates;
+use crate::core::state::expired::ExpiredJobs;
 use crate::core::state::filter::Filter;
 use crate::core::state::positions::Match;
 use crate::error::BrokerError;
@@ -105,6 +108,8 @@ pub(crate) struct PullAnswer {
     pub(crate) body: Bytes,
     /// The position of the message at `next`, if the cache lacks it.
     away: Option<u64>,
+    /// The expired jobs that it has passed, and their end, which must precede the response.
+    expired: Option<(Vec<(u32, u64)>, ForcedEnd)>,
 }
 
 impl PullAnswer {
@@ -137,6 +142,10 @@ impl Poll for PullPoll<'_> {
             None if pull.offset == 0 => PullAnswer::default(),
             None => PullAnswer { status: PullStatus::Moved, ..PullAnswer::default() },
         };
+        if let (Some((jobs, end)), Some(topic)) = (&answer.expired, &topic) {
+            let of = state.open_group_topic(&*state.group(&pull.group)?, topic)?;
+            Box::pin(receiver.settle.end_jobs(&of, jobs, *end)).await?;
+        }
         if answer.status != PullStatus::Nothing {
             return Ok(Attempt::Found(answer));
         }
@@ -228,8 +237,11 @@ impl Receiver {
             browse(&args, &mut source)
         } else {
             self.state.store.admit(Admit::State)?;
-            let group_topic =
-                self.state.open_group_topic(&*self.state.group(&pull.group)?, topic)?;
+            let group = self.state.group(&pull.group)?;
+            let group_topic = self.state.open_group_topic(&group, topic)?;
+            if group_topic.expires.load(Ordering::Relaxed) {
+                source.expired = ExpiredJobs::new(&self.state, &group, topic);
+            }
             let deleted = || BrokerError::TopicNotFound(pull.topic.clone());
             let mut ledger = group_topic.open_ledger().ok_or_else(deleted)?;
             let mut changes = Vec::new();
@@ -262,7 +274,12 @@ impl Receiver {
         for (entry, payload) in payloads {
             Match { queue, entry, payload }.append_delivered(&mut body)?;
         }
+        let expired = source.expired.take().filter(|it| !it.jobs.is_empty()).map(|expired| {
+            let jobs = expired.jobs.iter().map(|job| (queue, job.entry.offset)).collect();
+            (jobs, ForcedEnd::Expire { dead_letter: expired.expiry.dead_letters })
+        });
         Ok(PullAnswer {
+            expired,
             status,
             next,
             min,

@@ -1,0 +1,90 @@
+//! Ends the retry delays of selected jobs. Running jobs stay with their holders.
+
+use waybill_protocol::remoting::{JobSelection, SelectedJobs, SelectionCursor};
+use waybill_store::{Admit, QueueKey};
+
+use super::Manager;
+use super::selection::{Conditions, PAGE_MAX, count};
+use crate::core::ledger::{ChangedBy, DeliveryRef, Lease, LeaseChange};
+use crate::core::settle::outcome::Outcome;
+use crate::core::state::group_topic::GroupTopic;
+use crate::error::BrokerError;
+use crate::limits;
+
+fn awaits_retry(lease: &Lease, now_ms: i64) -> bool {
+    lease.is_released() && lease.is_live(now_ms)
+}
+
+impl Manager {
+    /// Durably makes one page of the selected jobs deliverable.
+    pub(crate) async fn retry_jobs(
+        &self,
+        group: &str,
+        topic: &str,
+        selection: &JobSelection,
+    ) -> Result<SelectedJobs, BrokerError> {
+        let (group, topic) = (self.state.group(group)?, self.state.topic(topic)?);
+        let conditions = Conditions::new(selection, &group)?;
+        let mut page = SelectedJobs::default();
+        let Some(of) = self.state.find_group_topic(group.id, topic.id) else { return Ok(page) };
+        let (mut chosen, mut bytes) = (Vec::new(), 0);
+        for (index, (queue, offset)) in self.awaiting_retry(&of, selection).into_iter().enumerate()
+        {
+            if index == PAGE_MAX || bytes >= limits::QUERY_BYTES_MAX {
+                page.next = Some(SelectionCursor { queue, offset, ..SelectionCursor::default() });
+                break;
+            }
+            let entry = self.state.entry(QueueKey { topic: topic.id, queue }, offset)?;
+            let Some(entry) = entry.filter(|entry| entry.offset == offset) else { continue };
+            if let Some(payload) =
+                self.read_selected(&conditions, entry.position, &mut bytes).await?
+            {
+                count(&mut page, &payload);
+                chosen.push((queue, offset));
+            }
+        }
+        if !selection.dry_run && !chosen.is_empty() {
+            page.jobs = self.end_retry_delays(&of, &chosen).await? as u64;
+            tracing::info!(group = of.group_name, jobs = page.jobs, "retry delays were ended");
+        }
+        Ok(page)
+    }
+
+    /// Returns queue and offset of a page of jobs, and of the next one.
+    fn awaiting_retry(&self, of: &GroupTopic, selection: &JobSelection) -> Vec<(u32, u64)> {
+        let Some(ledger) = of.open_ledger() else { return Vec::new() };
+        let now_ms = self.state.now();
+        let from = selection.from.as_ref().map_or((0, 0), |it| (it.queue, it.offset));
+        let waiting = ledger.iter().filter(|(_, _, lease)| awaits_retry(lease, now_ms));
+        let is_named = |job: &(u32, u64)| *job >= from && selection.at.is_none_or(|at| at == *job);
+        waiting
+            .map(|(queue, offset, _)| (queue, offset))
+            .filter(is_named)
+            .take(PAGE_MAX + 1)
+            .collect()
+    }
+
+    async fn end_retry_delays(
+        &self,
+        of: &GroupTopic,
+        jobs: &[(u32, u64)],
+    ) -> Result<usize, BrokerError> {
+        self.state.store.admit(Admit::State)?;
+        let mut settlement = {
+            let Some(ledger) = of.open_ledger() else { return Ok(0) };
+            let now_ms = self.state.now();
+            let mut changes = Vec::new();
+            for &(queue, offset) in jobs {
+                // The job may have begun since it was chosen.
+                let lease = ledger.get(queue, offset).filter(|lease| awaits_retry(lease, now_ms));
+                let Some(lease) = lease else { continue };
+                let delivery = DeliveryRef { queue, offset, pop_time_ms: lease.pop_time_ms };
+                let change = LeaseChange::new(delivery, 0, ChangedBy::Operator);
+                changes.push(LeaseChange { count: !lease.uncounted, ..change });
+            }
+            self.settle.apply(of, ledger, now_ms, changes.into_iter().map(Outcome::Retry))
+        };
+        self.settle.complete(of, &mut settlement).await?;
+        Ok(settlement.applied)
+    }
+}

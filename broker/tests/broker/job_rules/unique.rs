@@ -1,0 +1,63 @@
+//! One job for a key until it has ended.
+
+use waybill_protocol::remoting::codes::request;
+use waybill_protocol::remoting::{Command, CreateTopicRequestHeader};
+
+use super::{DELAYED, HOUR, cancel, group, nack, pop_one, send};
+use crate::support::Rig;
+
+const KEY: (&str, &str) = ("KEYS", "k");
+
+async fn unique(window_ms: i64) -> Rig {
+    let rig = Rig::new();
+    let attributes = Some(format!(
+        "+waybill.dedup.unfinished=true,+waybill.dedup.by=key,+waybill.dedup.window.ms={window_ms}"
+    ));
+    let header = CreateTopicRequestHeader { attributes, ..CreateTopicRequestHeader::new("t", 1) };
+    rig.ok(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header)).await;
+    rig
+}
+
+#[tokio::test]
+async fn a_key_is_taken_until_every_group_has_finished_its_job() {
+    let rig = unique(0).await;
+    assert!(send(&rig, "first", &[KEY]).await);
+    assert!(!send(&rig, "no group yet", &[KEY]).await);
+    rig.group_with(group("g", &[])).await;
+    rig.group_with(group("slow", &[])).await;
+    nack(&rig, &pop_one(&rig).await).await;
+    rig.clock.advance(40 * 24 * HOUR);
+    let rig = rig.reopen();
+    assert!(!send(&rig, "much later", &[KEY]).await);
+    assert_eq!(rig.drain_in_order("g", "t").await, ["first"]);
+    assert!(!send(&rig, "one group left", &[KEY]).await);
+    assert_eq!(rig.drain_in_order("slow", "t").await, ["first"]);
+    assert!(!send(&rig, "first", &[KEY]).await, "a retry of the same send");
+    let twins = ["x", "y", "z"].map(|id| send(&rig, id, &[KEY]));
+    assert_eq!(futures::future::join_all(twins).await.iter().filter(|it| **it).count(), 1);
+}
+
+#[tokio::test]
+async fn a_cancellation_or_a_dead_letter_frees_the_key() {
+    let rig = unique(0).await;
+    rig.group_with(group("g", &[("expire.after", "60000")])).await;
+    for (id, more) in [("delayed", &[KEY, DELAYED][..]), ("waiting", &[KEY])] {
+        assert!(send(&rig, id, more).await);
+        assert!(!send(&rig, "twin", &[KEY]).await);
+        rig.ok(cancel("key", "k")).await;
+    }
+    assert!(send(&rig, "expires", &[KEY]).await);
+    rig.clock.advance(HOUR);
+    rig.broker.core().settle.expire_jobs().await.unwrap();
+    assert!(send(&rig, "last", &[KEY]).await);
+}
+
+#[tokio::test]
+async fn a_window_outlasts_a_quick_job() {
+    let rig = unique(HOUR).await;
+    send(&rig, "quick", &[KEY]).await;
+    assert_eq!(rig.drain_in_order("g", "t").await, ["quick"]);
+    assert!(!send(&rig, "early", &[KEY]).await);
+    rig.clock.advance(HOUR);
+    assert!(send(&rig, "next", &[KEY]).await);
+}
