@@ -5,8 +5,8 @@ use waybill_protocol::deduplication;
 use waybill_protocol::lite::{EXPIRATION, expiration_minutes};
 use waybill_protocol::remoting::TopicConfig;
 use waybill_protocol::topic::{
-    KEEP_UNFINISHED, MESSAGE_TYPE, MessageType, RESERVE_TIME, declared_type, keeps_unfinished,
-    retention_hours,
+    DEFAULT_PRIORITY, KEEP_UNFINISHED, MESSAGE_TYPE, MessageType, RESERVE_TIME, declared_type,
+    keeps_unfinished, retention_hours,
 };
 
 use super::{AdminError, ApplyOutcome, Connection, DeleteOutcome};
@@ -28,6 +28,10 @@ pub struct TopicSettings {
     pub retention_hours: Option<i64>,
     /// The window of deduplication in milliseconds, and what it compares.
     pub deduplication: Option<(i64, String)>,
+    /// Whether a key stays taken while its job is unfinished.
+    pub is_unique: bool,
+    /// The priority of messages that have none.
+    pub default_priority: Option<i32>,
     /// Whether messages stay until all groups have finished them.
     pub keeps_unfinished: bool,
     /// Minutes after which an idle lite topic expires; `None` for never.
@@ -59,7 +63,7 @@ impl TopicSettings {
         } else if kept.attributes.contains_key(KEEP_UNFINISHED) {
             attributes.push_str(&format!(",-{KEEP_UNFINISHED}"));
         }
-        for (key, value) in self.deduplication_attributes() {
+        for (key, value) in self.optional_attributes() {
             match value {
                 Some(value) => attributes.push_str(&format!(",+{key}={value}")),
                 None if kept.attributes.contains_key(key) => {
@@ -86,9 +90,14 @@ impl TopicSettings {
         Ok(if existing.is_some() { ApplyOutcome::Changed } else { ApplyOutcome::Created })
     }
 
-    fn deduplication_attributes(&self) -> [(&'static str, Option<String>); 2] {
+    fn optional_attributes(&self) -> [(&'static str, Option<String>); 4] {
         let (window, by) = self.deduplication.clone().map(|(ms, by)| (ms.to_string(), by)).unzip();
-        [(deduplication::WINDOW, window), (deduplication::BY, by)]
+        [
+            (deduplication::WINDOW, window),
+            (deduplication::BY, by),
+            (deduplication::UNFINISHED, self.is_unique.then(|| "true".to_owned())),
+            (DEFAULT_PRIORITY, self.default_priority.map(|level| level.to_string())),
+        ]
     }
 
     fn matches(&self, config: &TopicConfig) -> bool {
@@ -98,7 +107,7 @@ impl TopicSettings {
             && config.read_queue_nums == self.read_queues
             && config.write_queue_nums == self.write_queues
             && config.perm == self.perm
-            && self.deduplication_attributes().iter().all(is_set)
+            && self.optional_attributes().iter().all(is_set)
             && expiration_minutes(&config.attributes) == self.lite_expiration_minutes
             && retention_hours(&config.attributes) == self.retention_hours
             && keeps_unfinished(&config.attributes) == self.keeps_unfinished

@@ -58,6 +58,11 @@ pub struct TopicSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1024))]
     pub write_queues: Option<i32>,
+    /// The priority of messages that have none, for the message type PRIORITY. With it, the topic
+    /// also accepts plain and delayed messages. It must be below the number of queues.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 1023))]
+    pub default_priority: Option<i32>,
     /// What clients may do with the topic.
     #[serde(default)]
     pub permission: Permission,
@@ -123,14 +128,21 @@ pub struct TopicRetention {
 }
 
 /// When a message counts as the repeat of an earlier one.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
+#[x_kube(validation = Rule::new("has(self.windowSeconds) || (has(self.unique) && self.unique)")
+    .message("set windowSeconds, unique or both"))]
 pub struct TopicDeduplication {
     /// Seconds after a message was stored during which its repeats get its answer and are not
     /// stored.
     #[schemars(range(min = 1, max = 2_592_000))]
-    pub window_seconds: i64,
-    /// What makes two messages the same: `id` (the default), `key` or `property:NAME`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub window_seconds: Option<i64>,
+    /// Whether a message is also a repeat for as long as a job with its key is unfinished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unique: Option<bool>,
+    /// What makes two messages the same: `id`, `key` or `property:NAME`. Defaults to `id`, or to
+    /// `key` with `unique`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^(id|key|property:[A-Za-z0-9_.-]{1,128})$"))]
     pub by: Option<String>,

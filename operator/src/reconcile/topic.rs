@@ -52,11 +52,15 @@ impl BrokerResource for Topic {
         let retention_hours = self.spec.retention.and_then(|retention| retention.hours);
         let keeps_unfinished =
             self.spec.retention.is_some_and(|it| it.keep_unfinished == Some(true));
+        let is_unique = self.spec.deduplication.as_ref().is_some_and(|it| it.unique == Some(true));
         let deduplication = self.spec.deduplication.as_ref().map(|it| {
-            (it.window_seconds.saturating_mul(1_000), it.by.as_deref().unwrap_or("id").to_owned())
+            let by = it.by.as_deref().unwrap_or(if is_unique { "key" } else { "id" });
+            (it.window_seconds.unwrap_or(0).saturating_mul(1_000), by.to_owned())
         });
         Ok(TopicSettings {
             deduplication,
+            is_unique,
+            default_priority: self.spec.default_priority,
             lite_expiration_minutes,
             name,
             message_type,

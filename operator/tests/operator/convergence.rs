@@ -167,6 +167,7 @@ async fn a_topic_has_the_deduplication_of_its_resource() {
     for (spec, expected) in [
         (json!({ "deduplication": { "windowSeconds": 60 } }), ["60000", "id"]),
         (json!({ "deduplication": { "windowSeconds": 1, "by": "key" } }), ["1000", "key"]),
+        (json!({ "deduplication": { "unique": true } }), ["0", "key"]),
         (json!({}), ["", ""]),
     ] {
         rig.api.put(&topic("orders", spec));
@@ -174,6 +175,19 @@ async fn a_topic_has_the_deduplication_of_its_resource() {
         let all = broker.topic("orders").expect("the object exists").attributes;
         let get = |name| all.get(&format!("waybill.dedup.{name}")).cloned().unwrap_or_default();
         assert_eq!(["window.ms", "by"].map(get), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_topic_has_the_default_priority_of_its_resource() {
+    let broker = TestBroker::start().await;
+    let rig = Rig::new([broker.address.as_str()]);
+    for level in [Some(2), None] {
+        let spec = json!({ "messageType": "PRIORITY", "defaultPriority": level });
+        rig.api.put(&topic("orders", spec));
+        rig.topic("orders").await;
+        let all = broker.topic("orders").expect("the object exists").attributes;
+        assert_eq!(waybill_protocol::topic::default_priority(&all), level);
     }
 }
 

@@ -11,7 +11,7 @@ use super::validate::duration_ms;
 use crate::messaging::{NewMessage, Problem};
 
 /// The digest is ignored, as in Apache's proxy: consumers get one computed from the stored body.
-/// The declared type matters only for transactions.
+/// The declared type matters only for transactions, and for a priority beside a delay.
 impl From<Message> for NewMessage {
     fn from(message: Message) -> Self {
         let topic = message.topic.map(|topic| topic.name).unwrap_or_default();
@@ -32,6 +32,7 @@ impl From<Message> for NewMessage {
             message_group: system.message_group.unwrap_or_default(),
             lite_topic: system.lite_topic.unwrap_or_default(),
             priority: system.priority,
+            may_ignore_priority: system.message_type != i32::from(MessageType::Priority),
             due_ms: system.delivery_timestamp.map(epoch_ms),
             recovery_ms: system.orphaned_transaction_recovery_duration.map(recovery_ms),
             delivery_attempt: system.delivery_attempt.unwrap_or_default(),

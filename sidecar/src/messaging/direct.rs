@@ -1,5 +1,6 @@
 //! A sidecar's rules for a message, for programs that send it straight to a broker.
 
+use waybill_protocol::group_settings::Attributes;
 use waybill_protocol::message::java_hash;
 use waybill_protocol::topic::MessageType;
 
@@ -10,19 +11,20 @@ use crate::config::Config;
 
 /// Validates a message as a sidecar with the default configuration does, and converts it.
 ///
-/// The longest delay is left to the broker. Without a `topic_type`, any type of message passes.
+/// The longest delay is left to the broker. Without the topic's `attributes`, any type passes.
 ///
 /// # Errors
 /// The reason that a sidecar would give for rejecting the message.
 pub fn outgoing(
     mut message: NewMessage,
-    topic_type: Option<MessageType>,
+    attributes: Option<&Attributes>,
 ) -> Result<OutgoingMessage, String> {
     let text = |problem: Problem| problem.to_string();
     let config = Config { max_delay_time_ms: 0, ..Config::default() };
     validate(std::slice::from_ref(&message), &config, 0).map_err(text)?;
-    if let Some(expected) = topic_type {
-        check_types_against(expected, [message.actual_type()]).map_err(text)?;
+    if let Some(attributes) = attributes {
+        check_types_against(attributes, [message.actual_type()]).map_err(text)?;
+        message.fit_priority(MessageType::of(attributes)).map_err(text)?;
     }
     message.take_outgoing(None).map_err(text)
 }

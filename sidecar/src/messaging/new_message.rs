@@ -4,8 +4,11 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 
 use bytes::Bytes;
+use waybill_protocol::expiry::{DEADLINE, parse_deadline};
+use waybill_protocol::group_settings::Attributes;
 use waybill_protocol::message::{properties, properties::PropertyError, sys_flag};
 use waybill_protocol::topic::MessageType as TopicType;
+use waybill_protocol::topic::default_priority;
 
 use super::problem::Problem;
 use super::rules::topic;
@@ -36,6 +39,8 @@ pub struct NewMessage {
     pub lite_topic: String,
     /// The priority, 0 or more.
     pub priority: Option<i32>,
+    /// Beside a delay, a topic without priorities ignores the priority, as Apache does.
+    pub may_ignore_priority: bool,
     /// The due time in milliseconds since the epoch.
     pub due_ms: Option<i64>,
     /// This is a half message, which a transaction commits later.
@@ -72,6 +77,23 @@ impl NewMessage {
         }
     }
 
+    pub(super) fn has_delay_and_priority(&self) -> bool {
+        self.due_ms.is_some() && self.priority.is_some()
+    }
+
+    /// Drops or rejects the priority of a delayed message, unless its topic has priorities.
+    pub(super) fn fit_priority(&mut self, expected: TopicType) -> Result<(), Problem> {
+        if !self.has_delay_and_priority() || expected == TopicType::Priority {
+            return Ok(());
+        }
+        if !self.may_ignore_priority {
+            let actual = TopicType::Priority.as_str();
+            return Err(Problem::TypeConflict { expected: expected.as_str(), actual });
+        }
+        self.priority = None;
+        Ok(())
+    }
+
     /// Returns the message group or the lite topic, either of which keeps messages in one queue.
     pub(super) fn order_key(&self) -> Option<&String> {
         [&self.message_group, &self.lite_topic].into_iter().find(|key| !key.is_empty())
@@ -102,7 +124,8 @@ impl NewMessage {
         let delivery_ms = text(self.due_ms);
         let attempt = text(Some(self.delivery_attempt).filter(|attempt| *attempt > 0));
         // Beside another type, a priority has no effect, as in Apache.
-        let priority = text(self.priority.filter(|_| self.actual_type() == TopicType::Priority));
+        let counts = |_: &i32| matches!(self.actual_type(), TopicType::Priority | TopicType::Delay);
+        let priority = text(self.priority.filter(counts));
         // These producers have no group, so the topic stands in for it, as in Apache's proxy.
         let group = if self.is_half { self.topic.as_str() } else { "" };
         let recovery_ms = self.recovery_ms.filter(|_| self.is_half);
@@ -140,15 +163,20 @@ fn text(number: Option<impl ToString>) -> String {
     number.map(|number| number.to_string()).unwrap_or_default()
 }
 
-/// Checks that a topic of the `expected` type takes messages of these types.
+/// Checks that a topic with these attributes takes messages of these types.
 pub(super) fn check_types_against(
-    expected: TopicType,
+    attributes: &Attributes,
     types: impl IntoIterator<Item = TopicType>,
 ) -> Result<(), Problem> {
+    let expected = TopicType::of(attributes);
     // The queues of a mixed topic are not levels, and it is no parent of lite topics.
     let is_mixable = |actual| !matches!(actual, TopicType::Priority | TopicType::Lite);
     let fits = |actual| actual == expected || (expected == TopicType::Mixed && is_mixable(actual));
-    match types.into_iter().find(|actual| !fits(*actual)) {
+    let has_level = |actual| {
+        matches!(actual, TopicType::Normal | TopicType::Delay)
+            && default_priority(attributes).is_some()
+    };
+    match types.into_iter().find(|actual| !fits(*actual) && !has_level(*actual)) {
         Some(actual) => {
             Err(Problem::TypeConflict { expected: expected.as_str(), actual: actual.as_str() })
         }
@@ -242,6 +270,9 @@ fn message_properties(message: &NewMessage, config: &Config) -> Result<(), Probl
         }
         if has_control(value) {
             return Err(Problem::PropertyValueControl);
+        }
+        if key == DEADLINE && parse_deadline(value).is_none() {
+            return Err(Problem::DeadlineInvalid);
         }
         bytes += key.len() + value.len();
     }

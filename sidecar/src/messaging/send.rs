@@ -67,6 +67,9 @@ impl Messaging {
 
         // Such a message selects its queue, or needs its own recall handle or transaction id.
         let one_by_one = messages.iter().any(|message| message.actual_type() != TopicType::Normal);
+        if one_by_one && messages.iter().any(NewMessage::has_delay_and_priority) {
+            Box::pin(self.fit_priorities(&mut messages)).await?;
+        }
         let requests =
             self.send_requests(caller, &mut messages, one_by_one && !are_alike, now_ms)?;
         let mut results = Vec::with_capacity(messages.len());
@@ -140,7 +143,13 @@ impl Messaging {
         }
         // A missing topic is reported as such. Apache reports a type conflict instead.
         let config = self.messages.topic_config(topic).await?;
-        check_types_against(TopicType::of(&config.attributes), types)
+        check_types_against(&config.attributes, types)
+    }
+
+    async fn fit_priorities(&self, messages: &mut [NewMessage]) -> Result<(), Problem> {
+        let Some(first) = messages.first() else { return Ok(()) };
+        let expected = TopicType::of(&self.messages.topic_config(&first.topic).await?.attributes);
+        messages.iter_mut().try_for_each(|message| message.fit_priority(expected))
     }
 
     /// Checks the messages of a send of which at least one names a lite topic.

@@ -123,7 +123,12 @@ fn remedy(code: v2::Code) -> Option<&'static str> {
             "receive the message again: its lease has expired, or it was redelivered"
         }
         v2::Code::MessagePropertyConflictWithType => {
-            "a topic of the message's type; --priority needs the type priority, which requires it"
+            "waybill topic update <TOPIC> --type with the message's type; --type priority \
+             --default-priority 0 takes plain, delayed and urgent messages"
+        }
+        v2::Code::IllegalDeliveryTime => {
+            "a shorter delay, or raise maxDelayTimeMills of the sidecar (--sidecar-config) and \
+             timerMaxDelaySec of the broker"
         }
         v2::Code::TooManyRequests => "again a little later: the server is overloaded",
         v2::Code::ProxyTimeout | v2::Code::MasterPersistenceTimeout => {

@@ -12,7 +12,8 @@ use waybill_protocol::lite;
 use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::TopicConfig;
 use waybill_protocol::topic::{
-    MessageType, declared_type, keeps_unfinished, perm, retention_hours,
+    DEFAULT_PRIORITY, MessageType, declared_type, default_priority, keeps_unfinished, perm,
+    retention_hours,
 };
 
 use self::change::Mode;
@@ -44,6 +45,7 @@ Examples:
   waybill topic create orders
   waybill topic create orders --type fifo --queues 16
   waybill topic create payments --dedup-window 10m --dedup-by key
+  waybill topic create reports --unique on --type priority --queues 3 --default-priority 1
   waybill topic create renders --unfinished keep")]
     Create(CreateArgs),
     /// Change the settings that the options name
@@ -111,6 +113,10 @@ pub(crate) struct TopicArgs {
     /// Number of queues that producers write to
     #[arg(long, conflicts_with = "queues", value_parser = clap::value_parser!(i32).range(1..=1024))]
     write_queues: Option<i32>,
+    /// Priority of messages that have none, for the type priority. With it, the topic also accepts
+    /// plain and delayed messages
+    #[arg(long, value_name = "N|none", value_parser = priority)]
+    default_priority: Option<DefaultPriority>,
     /// Access that clients have; read-write for a new topic
     #[arg(long, value_enum)]
     permission: Option<Permission>,
@@ -130,6 +136,17 @@ pub(crate) struct TopicArgs {
     lite_expiration: Option<i64>,
     #[command(flatten)]
     consent: Consent,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct DefaultPriority(Option<u32>);
+
+fn priority(text: &str) -> Result<DefaultPriority, &'static str> {
+    if text == "none" {
+        return Ok(DefaultPriority(None));
+    }
+    let level = text.parse().map_err(|_| "expected a number from 0, or none")?;
+    Ok(DefaultPriority(Some(level)))
 }
 
 fn lite_expiration(text: &str) -> Result<i64, String> {
@@ -164,6 +181,8 @@ pub(crate) struct Topic {
     retention_hours: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     lite_expiration_minutes: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) default_priority: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     deduplication: Option<deduplication::Settings>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -234,6 +253,10 @@ impl TopicArgs {
             None => {}
         }
         self.deduplication.set(&mut wanted.attributes);
+        if let Some(DefaultPriority(level)) = self.default_priority {
+            wanted.attributes.remove(DEFAULT_PRIORITY);
+            wanted.attributes.extend(level.map(|it| (DEFAULT_PRIORITY.to_owned(), it.to_string())));
+        }
         match self.lite_expiration {
             Some(0) => _ = wanted.attributes.remove(lite::EXPIRATION),
             Some(minutes) => {
@@ -350,6 +373,7 @@ impl From<TopicConfig> for Topic {
             name: config.topic_name,
             retention_hours: retention_hours(&config.attributes),
             deduplication: deduplication::Settings::of(&config.attributes),
+            default_priority: default_priority(&config.attributes),
             keeps_unfinished: keeps_unfinished(&config.attributes),
             lite_expiration_minutes: lite::expiration_minutes(&config.attributes),
             message_type: declared_type(&config.attributes).to_owned(),
@@ -383,7 +407,8 @@ impl Topic {
             format!(", lite topics expire after {}", output::counted(minutes, "minute", "minutes"))
         });
         let once = self.deduplication.as_ref().map(|it| format!(", {}", it.text()));
-        let kept = kept.into_iter().chain(once).collect::<String>();
+        let priority = self.default_priority.map(|level| format!(", default priority {level}"));
+        let kept = kept.into_iter().chain(once).chain(priority).collect::<String>();
         let unfinished = if self.keeps_unfinished { ", unfinished messages kept" } else { "" };
         format!("type {message_type}, {queues}, {permission}{kept}{unfinished}{idle}")
     }

@@ -51,6 +51,9 @@ fn accepted_types(config: &TopicConfig) -> Vec<i32> {
     use MessageType::{Delay, Fifo, Normal, Transaction};
     let types = match topic::MessageType::of(&config.attributes) {
         topic::MessageType::Mixed => vec![Normal, Fifo, Delay, Transaction],
+        topic::MessageType::Priority if topic::default_priority(&config.attributes).is_some() => {
+            vec![MessageType::Priority, Normal, Delay]
+        }
         one => vec![MessageType::from_str_name(one.as_str()).unwrap_or(Normal)],
     };
     types.into_iter().map(i32::from).collect()

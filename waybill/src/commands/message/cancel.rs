@@ -1,56 +1,42 @@
-//! `waybill message cancel`: finishes one job for one group, whether it waits or runs.
+//! `waybill message cancel`: finishes delayed, waiting or running jobs for one group.
 
-use clap::ArgGroup;
-use clap::builder::NonEmptyStringValueParser;
 use serde_json::Value;
 use waybill_admin::search::{self, Job, Term};
 use waybill_ops::text::printable;
 
-use crate::broker::{Address, Broker};
+use super::selection::{Selection, Tally};
+use crate::broker::Broker;
 use crate::commands::consent::Consent;
 use crate::failure::Failure;
-use crate::names;
 use crate::output::Format;
 
+/// A consumer keeps a job in its buffer or at work, whatever becomes of the lease.
+const MAY_RUN: &str = "waybill work stops a cancelled job, but RocketMQ's clients are not told";
+
 #[derive(Debug, clap::Args)]
-#[command(group = ArgGroup::new("which").args(["id", "key", "offset"]).required(true))]
 pub(crate) struct CancelArgs {
     #[command(flatten)]
-    address: Address,
-    /// The topic
-    #[arg(long, value_parser = names::topic)]
-    topic: String,
-    /// The consumer group. Other groups still receive the message
-    #[arg(long, value_parser = names::group)]
-    group: String,
-    /// The job with this message id
-    #[arg(long, value_name = "MESSAGE_ID", value_parser = NonEmptyStringValueParser::new())]
-    id: Option<String>,
-    /// The only unfinished job with this key
-    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
-    key: Option<String>,
-    /// The queue of --offset
-    #[arg(long, value_name = "QUEUE_ID", requires = "offset")]
-    queue: Option<u32>,
-    /// The job at this offset
-    #[arg(long, requires = "queue")]
-    offset: Option<u64>,
+    jobs: Selection,
     #[command(flatten)]
     consent: Consent,
 }
 
 pub(super) async fn run(args: CancelArgs, format: Format) -> Result<(), Failure> {
-    if args.queue.is_some() {
-        args.address.needs_one("--queue")?;
+    if !args.jobs.names_one() {
+        return args.cancel_many(format).await;
     }
-    if let Some(key) = &args.key {
+    if args.jobs.queue.is_some() {
+        args.jobs.address.needs_one("--queue")?;
+    }
+    if let Some(key) = &args.jobs.key {
         args.check_key(key).await?;
     }
     let dry_run = args.consent.dry_run;
     if args.consent.asks(format) {
         args.consent.ask(format, &format!("{}Cancel it?", args.preview().await?)).await?;
     }
-    let cancelled = args.address.each(async |broker| args.cancel(broker, dry_run).await).await?;
+    let cancelled =
+        args.jobs.address.each(async |broker| args.cancel(broker, dry_run).await).await?;
     cancelled.print(format, &[], |answer| args.text(answer, dry_run))
 }
 
@@ -60,13 +46,44 @@ impl CancelArgs {
         Ok(self.text(&self.cancel(broker, false).await?, false))
     }
 
+    async fn cancel_many(&self, format: Format) -> Result<(), Failure> {
+        let Self { jobs, consent } = self;
+        let walk = async |dry_run| {
+            let cancel = async |at: &Broker| jobs.walk(at, search::cancel_jobs, dry_run).await;
+            jobs.address.each(cancel).await
+        };
+        if consent.asks(format) {
+            let previews = walk(true).await?;
+            previews.outcome?;
+            let listed: String = previews.found.iter().map(|(_, it)| self.summary(it)).collect();
+            consent.ask(format, &format!("{listed}Cancel them?")).await?;
+        }
+        walk(consent.dry_run).await?.print(format, Tally::TOTALS, |tally| self.summary(tally))
+    }
+
+    fn summary(&self, tally: &Tally) -> String {
+        let Tally { jobs, running, delayed, .. } = *tally;
+        let done = if tally.dry_run { "would be cancelled" } else { "cancelled" };
+        let waiting = jobs.saturating_sub(running + delayed);
+        let mut text = format!(
+            "{} {done} for {}: {delayed} delayed, {waiting} waiting, {running} leased\n{}",
+            tally.count(),
+            self.jobs.group,
+            tally.ids()
+        );
+        if running > 0 {
+            text += &format!("their holders may still run the leased ones\n{MAY_RUN}\n");
+        }
+        text
+    }
+
     /// A broker rejects a key of several jobs, but knows only its own.
     async fn check_key(&self, key: &str) -> Result<(), Failure> {
-        if self.address.needs_one("--key").is_ok() {
+        if self.jobs.address.needs_one("--key").is_ok() {
             return Ok(());
         }
-        let request = || search::query(&self.topic, Term::Key(key), 0..=i64::MAX, 1);
-        let searched = self.address.each(async |broker| broker.ask(request()).await).await?;
+        let request = || search::query(&self.jobs.topic, Term::Key(key), 0..=i64::MAX, 1);
+        let searched = self.jobs.address.each(async |broker| broker.ask(request()).await).await?;
         searched.outcome?;
         let found = searched.found.iter().filter(|(_, found)| !found.messages.is_empty());
         match found.count() {
@@ -78,7 +95,7 @@ impl CancelArgs {
 
     /// Lists the jobs for the question. A broker that cannot list its own may still cancel them.
     async fn preview(&self) -> Result<String, Failure> {
-        let previews = self.address.each(async |broker| self.ask(broker, true).await).await?;
+        let previews = self.jobs.address.each(async |broker| self.ask(broker, true).await).await?;
         let listed = previews.found.iter().filter_map(|(_, answer)| answer.as_ref());
         let mut jobs: String = listed.map(|answer| self.text(answer, true)).collect();
         if previews.outcome.is_err() || previews.found.iter().any(|(_, it)| it.is_none()) {
@@ -89,9 +106,11 @@ impl CancelArgs {
 
     /// Returns `None` if the server does not know the request.
     async fn ask(&self, broker: &Broker, dry_run: bool) -> Result<Option<Value>, Failure> {
-        let (id, key) = (self.id.as_deref(), self.key.as_deref());
-        let job = Job { id, key, position: self.queue.zip(self.offset) };
-        broker.ask(search::cancel(&self.group, &self.topic, job, dry_run).if_supported()).await
+        let (id, key) = (self.jobs.id.as_deref(), self.jobs.key.as_deref());
+        let job = Job { id, key, position: self.jobs.queue.zip(self.jobs.offset) };
+        broker
+            .ask(search::cancel(&self.jobs.group, &self.jobs.topic, job, dry_run).if_supported())
+            .await
     }
 
     async fn cancel(&self, broker: &Broker, dry_run: bool) -> Result<Value, Failure> {
@@ -110,9 +129,11 @@ impl CancelArgs {
         let (done, was) = if dry_run { ("would be cancelled", "is") } else { ("cancelled", "was") };
         let line = |job: &Value| {
             let text = |name| job.get(name).and_then(Value::as_str).map(printable);
-            let running = text("holder").map(|holder| format!("; it {was} leased to {holder}"));
+            let running = text("holder").map(|holder| {
+                format!("; it {was} leased to {holder}, which may still run it\n{MAY_RUN}")
+            });
             let id = text("messageId").unwrap_or_default();
-            format!("job {id} {done} for {}{}\n", self.group, running.unwrap_or_default())
+            format!("job {id} {done} for {}{}\n", self.jobs.group, running.unwrap_or_default())
         };
         answer.get("cancelled").and_then(Value::as_array).into_iter().flatten().map(line).collect()
     }

@@ -13,6 +13,8 @@ mod recall;
 mod receive;
 mod redrive;
 mod resend;
+mod retry;
+mod selection;
 mod send;
 mod send_lines;
 mod status;
@@ -65,7 +67,7 @@ message that is in no queue yet is Timing (delayed) or Half (in an undecided tra
 Example:
   waybill message describe --topic orders --id 01AABBCCDDEEFF1234071A2B3C00000001")]
     Describe(describe::DescribeArgs),
-    /// Cancel a waiting or running job for one consumer group
+    /// Cancel delayed, waiting or running jobs for one consumer group
     #[command(after_help = "\
 The group is done with the message: it gets no further attempt and no dead letter. `waybill work`
 stops a running job within seconds; other consumers are not told. The command needs SUB on the topic
@@ -73,8 +75,18 @@ and the group.
 
 Examples:
   waybill message cancel --topic renders --group renderers --key scene-17 --dry-run
+  waybill message cancel --topic renders --group renderers --tenant acme --dry-run
   waybill message cancel --topic orders --group billing --id 01AABBCCDDEEFF1234071A2B3C00000001")]
     Cancel(cancel::CancelArgs),
+    /// Retry jobs now that wait for their retry delay
+    #[command(after_help = "\
+Running jobs are left alone, and no job gains or loses an attempt. For dead letters, use
+`waybill message redrive`. The command needs SUB on the topic and the group.
+
+Examples:
+  waybill message retry --topic renders --group renderers --key scene-17
+  waybill message retry --topic renders --group renderers --all --dry-run")]
+    Retry(retry::RetryArgs),
     /// List a group's dead letters with their origin and cause, oldest first
     #[command(after_help = "\
 Redriven and dismissed ones are left out. `waybill message query --topic %DLQ%GROUP --id ID` shows
@@ -123,6 +135,7 @@ impl Command {
             Self::Query(args) => query::run(args, format).await,
             Self::Describe(args) => describe::run(args, format).await,
             Self::Cancel(args) => cancel::run(args, format).await,
+            Self::Retry(args) => args.run(format).await,
             Self::Resend(args) => resend::run(args, format).await,
             Self::DeadLetters(args) => dead_letters::list(args, format).await,
             Self::Dismiss(args) => args.run(format).await,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use waybill_ops::clock;
 use waybill_protocol::deduplication::REPEAT_STATUS;
+use waybill_protocol::expiry::DEADLINE;
 use waybill_protocol::grpc::v2;
 use waybill_protocol::job::JobName;
 use waybill_protocol::recall::RecallHandle;
@@ -63,7 +64,7 @@ pub(crate) struct SendArgs {
     #[arg(long, value_name = "GROUP", conflicts_with = "delay")]
     message_group: Option<String>,
     /// Higher priorities are delivered first (topic type priority)
-    #[arg(long, value_name = "N", conflicts_with_all = ["delay", "message_group"])]
+    #[arg(long, value_name = "N", conflicts_with = "message_group")]
     #[arg(value_parser = clap::value_parser!(i32).range(0..))]
     priority: Option<i32>,
     /// The lite topic below --topic, such as the id of a job (topic type lite)
@@ -72,6 +73,12 @@ pub(crate) struct SendArgs {
     /// Delay the delivery and print the due time (topic type delay): 30s, 1h30m, 2d
     #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
     delay: Option<Duration>,
+    /// Begin no attempt later than this after the due time, in groups that have expiry on
+    #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
+    expire_after: Option<Duration>,
+    /// The message id, by which a topic with deduplication recognises a repeated command
+    #[arg(long, value_name = "MESSAGE_ID", conflicts_with_all = ["lines", "json_lines"])]
+    id: Option<String>,
 }
 
 impl SendArgs {
@@ -89,7 +96,7 @@ pub(super) async fn send(args: SendArgs, format: Format) -> Result<(), Failure> 
     let content = Content { body: body(&args)?, ..Content::default() };
     let client = Client::connect(&args.endpoint.endpoint, "send", 0).await?;
     let session = Session::producer(&client, &args.topic).await?;
-    let id = MessageIds::new().next();
+    let id = args.id.clone().unwrap_or_else(|| MessageIds::new().next());
     if let Some(group) = &args.group {
         let checked = client.check_job_calls(&args.topic, group).await;
         checked.map_err(|error| Failure::from(error).after("nothing was sent: cannot wait"))?;
@@ -193,14 +200,20 @@ pub(super) fn message(args: &SendArgs, content: Content, message_id: String) -> 
     let lite_topic = content.lite_topic.or_else(|| args.lite_topic.clone());
     let message_type = match (&message_group, delay_ms) {
         (Some(_), _) => v2::MessageType::Fifo,
+        (None, _) if priority.is_some() => v2::MessageType::Priority,
         (None, Some(_)) => v2::MessageType::Delay,
-        (None, None) if priority.is_some() => v2::MessageType::Priority,
         (None, None) if lite_topic.is_some() => v2::MessageType::Lite,
         (None, None) => v2::MessageType::Normal,
     };
+    let deadline = args.expire_after.map(|after| {
+        let after_ms = i64::try_from(after.as_millis()).unwrap_or(i64::MAX);
+        let due_ms = now_ms.saturating_add(delay_ms.unwrap_or(0));
+        (DEADLINE.to_owned(), due_ms.saturating_add(after_ms).to_string())
+    });
+    let properties = args.properties.iter().cloned().chain(deadline);
     v2::Message {
         topic: resource(&args.topic),
-        user_properties: args.properties.iter().cloned().chain(content.properties).collect(),
+        user_properties: properties.chain(content.properties).collect(),
         system_properties: Some(v2::SystemProperties {
             tag: content.tag.or_else(|| args.tag.clone()),
             keys: [args.keys.clone(), content.keys].concat(),

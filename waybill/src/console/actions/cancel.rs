@@ -11,7 +11,6 @@ use crate::console::visit::{Visit, link};
 
 pub(super) async fn plan(visit: &Visit) -> Result<Plan, Problem> {
     let (group, topic): (String, String) = (visit.required("group")?, visit.required("topic")?);
-    let (queue, offset): (u32, u64) = (visit.required("queue")?, visit.required("offset")?);
     let mut plan = Plan {
         title: "Cancel 1 job".to_owned(),
         destructive: true,
@@ -21,15 +20,24 @@ pub(super) async fn plan(visit: &Visit) -> Result<Plan, Problem> {
     plan.require(visit, Right::Group(group.clone()))?;
     plan.require(visit, Right::Consume(topic.clone()))?;
     let broker = visit.broker(visit.get("broker"))?;
+    let arguments =
+        CommandLine::new("message cancel").option("topic", &topic).option("group", &group);
+    // A delayed job has no offset yet.
+    let id = visit.get("id");
+    if !id.is_empty() && visit.get("offset").is_empty() {
+        plan.effects.push(format!(
+            "{group} will not receive the message {} of {topic}. Other groups still receive it.",
+            printable(id)
+        ));
+        plan.steps.push(arguments.option("id", id).for_broker(visit, &broker)?);
+        return Ok(plan);
+    }
+    let (queue, offset): (u32, u64) = (visit.required("queue")?, visit.required("offset")?);
     plan.effects.push(format!(
         "{group} will not receive the message at offset {offset} of {topic}, queue {queue}, \
          again. It becomes no dead letter, and other groups still receive it."
     ));
-    let arguments = CommandLine::new("message cancel")
-        .option("topic", &topic)
-        .option("group", &group)
-        .option("queue", queue)
-        .option("offset", offset);
+    let arguments = arguments.option("queue", queue).option("offset", offset);
     let message = (queue, offset);
     let change = Change::Cancel { group: group.clone(), topic: topic.clone(), message };
     let message = Some(message);

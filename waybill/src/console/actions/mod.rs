@@ -8,6 +8,7 @@ mod dead_letters;
 mod groups;
 mod leases;
 mod messages;
+mod retry;
 mod send;
 mod step;
 mod topics;
@@ -140,6 +141,7 @@ pub(super) async fn confirm(visit: &Visit) -> Result<Page, Problem> {
     let plan = match visit.get("action") {
         action @ ("release" | "extend") => leases::change(visit, action).await?,
         "cancel" => cancel::plan(visit).await?,
+        "retry" => retry::plan(visit).await?,
         "reset" => messages::reset(visit).await?,
         "settings" | "slots" => groups::change(visit).await?,
         action @ ("pause" | "resume") => groups::pause_or_resume(visit, action).await?,

@@ -10,7 +10,7 @@ use waybill_ops::clock;
 use waybill_protocol::deduplication::Deduplication;
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::inspect::{Change, TopicDetail};
-use waybill_protocol::topic::{MessageType, perm};
+use waybill_protocol::topic::perm;
 use waybill_sidecar::messaging::direct;
 
 use super::Plan;
@@ -41,8 +41,8 @@ pub(super) async fn plan(visit: &Visit) -> Result<Plan, Problem> {
     let Operation::Message(Command::Client(client::Command::Send(args))) = &step.operation else {
         return Err(Problem::invalid("There is no such action."));
     };
-    let kind = MessageType::of(&detail.config.attributes);
-    let message = direct::outgoing(args.single().into(), Some(kind)).map_err(Problem::invalid)?;
+    let attributes = Some(&detail.config.attributes);
+    let message = direct::outgoing(args.single().into(), attributes).map_err(Problem::invalid)?;
     let when = match visit.get("delay") {
         "" => "at once".to_owned(),
         delay => format!("after {delay}"),

@@ -147,6 +147,7 @@ impl Step {
                 Ok(format!("{} reset", counted(queues as u64, "queue")))
             }
             Operation::Message(message::Command::Cancel(args)) => args.apply(broker).await,
+            Operation::Message(message::Command::Retry(args)) => args.apply(broker).await,
             Operation::Message(message::Command::Redrive(args)) => args.apply(broker).await,
             Operation::Message(message::Command::Resend(args)) => {
                 Ok(format!("sent again as {}", args.apply(broker).await?))

@@ -17,8 +17,17 @@ use crate::console::visit::{Visit, link};
 use crate::monitor::counted;
 
 /// The fields of the form, which are named after the command's options.
-const FIELDS: [&str; 7] =
-    ["type", "queues", "read-queues", "write-queues", "permission", "retention", "unfinished"];
+const FIELDS: [&str; 9] = [
+    "type",
+    "queues",
+    "read-queues",
+    "write-queues",
+    "permission",
+    "retention",
+    "unfinished",
+    "unique",
+    "default-priority",
+];
 
 fn begin(visit: &Visit, verb: &str) -> Result<(Plan, String), Problem> {
     let name: String = visit.required("topic")?;

@@ -1,7 +1,7 @@
 //! The form that sends a message.
 
 use maud::{Markup, html};
-use waybill_protocol::topic::MessageType;
+use waybill_protocol::topic::{MessageType, default_priority};
 
 use crate::console::access::Right;
 use crate::console::layout::Page;
@@ -31,6 +31,7 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
             "A topic of the type {kind} needs a client library."
         )));
     }
+    let default = parts.first().and_then(|(_, it)| default_priority(&it.config.attributes));
     let content = html! {
         form.card.dialog action="/confirm" {
             (hidden("action", "send")) (hidden("topic", &topic))
@@ -50,11 +51,12 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
             @if matches!(kind, MessageType::Fifo | MessageType::Mixed) {
                 (field("Message group", "message-group", "", "such as customer-17"))
             }
-            @if matches!(kind, MessageType::Delay | MessageType::Mixed) {
+            @if matches!(kind, MessageType::Delay | MessageType::Mixed) || default.is_some() {
                 (field("Delay", "delay", "", "such as 30s or 1h30m"))
             }
             @if kind == MessageType::Priority {
-                (field("Priority; higher ones come first", "priority", "0", ""))
+                @let priority = default.unwrap_or(0).to_string();
+                (field("Priority; higher ones come first", "priority", &priority, ""))
             }
             div.buttons {
                 button.primary { "Preview" } (button("Cancel", "/topic", &[("topic", &topic)]))

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
 use waybill_ops::clock;
+use waybill_protocol::deduplication::is_unique;
 use waybill_protocol::remoting::TopicConfig;
 use waybill_protocol::remoting::inspect::{TopicDetail, TopicQuery};
 use waybill_protocol::topic::{self, MessageType};
@@ -163,6 +164,8 @@ pub(in crate::console) async fn edit(visit: &Visit) -> Result<Page, Problem> {
     let kept = topic::retention_hours(&config.attributes).map(retention::text);
     let unfinished = if topic::keeps_unfinished(&config.attributes) { "keep" } else { "drop" };
     let topic = Topic::from(config.clone());
+    let unique = if is_unique(&config.attributes) { "on" } else { "off" };
+    let priority = topic.default_priority.map_or_else(|| "none".to_owned(), |it| it.to_string());
     let select = |label, name, current: &str, values: &[&str]| {
         let mut options: Vec<_> = values.iter().map(|value| (*value, *value)).collect();
         // Other tools can set values that the command cannot.
@@ -190,6 +193,8 @@ pub(in crate::console) async fn edit(visit: &Visit) -> Result<Page, Problem> {
             @let kept = kept.as_deref().unwrap_or("default");
             (field("Retention, such as 12h or 3d", "retention", kept, ""))
             (select("Unfinished messages after that", "unfinished", unfinished, &["drop", "keep"]))
+            (select("Only one unfinished job for each key", "unique", unique, &["off", "on"]))
+            (field("Default priority, for the type priority", "default-priority", &priority, ""))
             div.buttons { button.primary { "Preview" } (button("Cancel", "/topics", &[])) }
         }
     };

@@ -2,6 +2,7 @@
 
 mod dead_letters;
 mod groups;
+mod job_rules;
 mod lines;
 mod rig;
 mod topics;

@@ -64,12 +64,15 @@ const CLIENT_REQUESTS: &[(&[i32], &str)] = &[
     ),
     (&[QUERY_MESSAGE, VIEW_MESSAGE_BY_ID], NEEDS_SUB),
     (&[own::CANCEL_MESSAGE, own::PREVIEW_CANCEL, own::REPORT_JOBS, own::JOB_STATUS], NEEDS_BOTH),
+    (&[own::CANCEL_JOBS, own::RETRY_JOBS], NEEDS_BOTH),
 ];
 const BROKER_ONLY: &[i32] = &[
     own::CANCEL_MESSAGE,
     own::PREVIEW_CANCEL,
     own::REPORT_JOBS,
     own::JOB_STATUS,
+    own::CANCEL_JOBS,
+    own::RETRY_JOBS,
     own::DESCRIBE_CLUSTER,
 ];
 
@@ -139,6 +142,7 @@ const ACTIONS: &[(&str, &str, &str)] = &[
     ("release", "group=g&topic=t", NEEDS_BOTH),
     ("extend", "group=g&topic=t&by=1m", NEEDS_BOTH),
     ("cancel", "MESSAGE&group=g&queue=0&offset=1", NEEDS_BOTH),
+    ("retry", "MESSAGE&group=g&queue=0&offset=1", NEEDS_BOTH),
     ("reset", "group=g&topic=t&to=latest", NEEDS_BOTH),
     ("redrive", "group=g", "no-topic no-sub no-group no-letters"),
     ("redrive-one", "LETTER", "no-topic no-sub no-group no-letters"),

@@ -1,0 +1,49 @@
+//! `waybill message retry`: ends the retry delay of waiting jobs.
+
+use waybill_admin::search::retry_jobs;
+
+use super::selection::{Selection, Tally};
+use crate::broker::Broker;
+use crate::failure::Failure;
+use crate::output::Format;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RetryArgs {
+    #[command(flatten)]
+    jobs: Selection,
+    /// Say which jobs would be retried, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl RetryArgs {
+    pub(super) async fn run(self, format: Format) -> Result<(), Failure> {
+        if self.jobs.queue.is_some() {
+            self.jobs.address.needs_one("--queue")?;
+        }
+        let retried = self.jobs.address.each(async |broker| self.retry(broker).await).await?;
+        retried.print(format, Tally::TOTALS, |tally| self.text(tally))
+    }
+
+    /// Retries the jobs without printing, and returns the report.
+    pub(crate) async fn apply(&self, broker: &Broker) -> Result<String, Failure> {
+        Ok(self.text(&self.retry(broker).await?))
+    }
+
+    async fn retry(&self, broker: &Broker) -> Result<Tally, Failure> {
+        let tally = self.jobs.walk(broker, retry_jobs, self.dry_run).await?;
+        if tally.jobs == 0 && self.jobs.names_one() {
+            let reason = format!("no such job waits for a retry in {}", self.jobs.group);
+            return Err(Failure::failed(reason).absent().hint(
+                "waybill message status shows its state; waybill message redrive retries a dead \
+                 letter",
+            ));
+        }
+        Ok(tally)
+    }
+
+    fn text(&self, tally: &Tally) -> String {
+        let will = if self.dry_run { "would" } else { "will" };
+        format!("{} of {} {will} be retried now\n{}", tally.count(), self.jobs.group, tally.ids())
+    }
+}
