@@ -3,6 +3,7 @@ import re
 
 from house import ROOT, check, expect, wait_for
 
+from .schedule import check_schedule
 from .shop import make_namespace
 from .applications.sidecars import with_sidecars
 
@@ -27,7 +28,7 @@ def files():
 
 @check("examples", needs=["install"])
 def examples(cluster):
-    """Every file of examples/ is taken and answered; what quickstart.yaml makes is Ready, applied again nothing changes, the Job completes, the Deployment is up"""
+    """Every file of examples/ is taken and answered; what quickstart.yaml makes is Ready, applied again nothing changes, the Job completes, the Deployment is up, the CronJob sends once a tick"""
     make_namespace(cluster, EXAMPLES)
     applied = files()
     for path in applied:
@@ -49,6 +50,7 @@ def examples(cluster):
     cluster.kubectl("wait", "-n", EXAMPLES, "--for=condition=Complete", "job", "--all", "--timeout=60s")
     with_sidecars(cluster, EXAMPLES, "app=shop", 2, (EXAMPLES, "main"))
     cluster.kubectl("wait", "-n", EXAMPLES, "--for=condition=Available", "deployment/shop", "--timeout=60s")
+    check_schedule(cluster, EXAMPLES)
     expect(applied, "there are no examples")
     cluster.kubectl("delete", "namespace", EXAMPLES, "--wait=false")  # it takes a while: the applications are given their time to end
     return f"{len(applied)} files"
