@@ -1,15 +1,18 @@
 """Checks what only a browser can: script, forms and layout. Start it with `run --quick`."""
 
 import contextlib
+import json
 import re
 import shutil
 import subprocess
 import tempfile
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import servers
-from browser import FLAGS, PATIENCE_MS, confirm, press, shows
+from browser import FLAGS, PATIENCE_MS, PICTURES, confirm, photograph, press, shows
 from playwright.sync_api import Page, expect, sync_playwright
 
 MARKUP = "<img src=x onerror='window.ran = true'>"
@@ -101,6 +104,62 @@ def check_messages(page: Page, server: dict[str, str]) -> None:
     assert page.evaluate("window.ran") is None and page.locator("main img").count() == 0
 
 
+def post(server: dict[str, str], path: str, **fields: object) -> dict[str, Any]:
+    address = f"http://{server['endpoint']}/v1/{path}"
+    with urllib.request.urlopen(address, json.dumps(fields).encode(), timeout=30) as answer:
+        return dict(json.load(answer))
+
+
+def leave_a_job_in_each_state(server: dict[str, str]) -> None:
+    for command in ("topic create films --type mixed", "group create cutters --results on"):
+        waybill(*command.split(), "--broker", server["broker"])
+    reports: dict[str, tuple[str, dict[str, object]]] = {
+        "intro": ("ack", {"result": f"intro.mp4 {MARKUP}"}),
+        "teaser": ("nack", {"retry": False, "error": "not a video"}),
+        "credits": ("nack", {"delayMs": 3_600_000, "error": "status 429", "checkpoint": "part 2"}),
+        "feature": ("extend", {"progress": {"fraction": 0.375, "text": "part 3 of 8"}}),
+    }
+    for key, (call, fields) in reports.items():
+        post(server, "topics/films/messages", body=f"{key}.mov", keys=[key])
+        taken = post(server, "topics/films/groups/cutters/receive", invisibleMs=600_000)
+        post(server, f"leases/{taken['messages'][0]['receiptHandle']}/{call}", **fields)
+    post(server, "topics/films/messages", body="sequel.mov", keys=["sequel"], delayMs=3_600_000)
+    waybill("group", "pause", "cutters", "--broker", server["broker"])
+
+
+def check_jobs(page: Page, server: dict[str, str]) -> None:
+    def open_tab(state: str, key: str, text: str) -> None:
+        page.goto("/group?group=cutters")
+        press(page, state)
+        expect(page.locator("a.job")).to_have_text([key])
+        expect(page.locator("tr:has(a.job)")).to_contain_text(text)
+
+    leave_a_job_in_each_state(server)
+    PICTURES.mkdir(parents=True, exist_ok=True)
+    open_tab("Running", "feature", "38 % part 3 of 8")
+    photograph(page, "jobs")
+    open_tab("Failed", "teaser", "not a video")
+    open_tab("Succeeded", "intro", "films")
+    press(page, "intro")
+    expect(page.locator(".facts")).to_contain_text(MARKUP)
+    open_tab("Retrying", "credits", "status 429")
+    press(page, "credits")
+    expect(page.locator(".facts")).to_contain_text("part 2")
+    photograph(page, "job")
+    press(page, "Retry now")
+    confirm(page, "Done")
+    open_tab("Waiting", "credits", "paused")
+    open_tab("Scheduled", "sequel", "films")
+    page.get_by_role("link", name="Cancel", exact=True).click()
+    confirm(page, "cancelled")
+    open_tab("Cancelled", "sequel", "films")
+    page.goto("/messages?topic=films")
+    states = page.locator("td[data-label=State]")
+    expect(states).to_have_text(["Running", "Waiting", "Failed", "Finished"])
+    page.goto("/messages?key=feature")
+    expect(states).to_have_text(["Running"])
+
+
 def check_plots(page: Page, _server: dict[str, str]) -> None:
     page.goto("/group?group=archive")
     tile = page.locator(".tile.ready")
@@ -115,7 +174,7 @@ def check_plots(page: Page, _server: dict[str, str]) -> None:
 
 def main() -> None:
     expect.set_options(timeout=PATIENCE_MS)
-    checks = (check_leases, check_dead_letters, check_messages, check_plots)
+    checks = (check_leases, check_dead_letters, check_messages, check_jobs, check_plots)
     with studio() as server, sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
         page = browser.new_page(base_url=server["console"])

@@ -58,7 +58,7 @@ pub(super) fn render(
         let message = &row.description;
         if message.offset.is_some()
             && message.groups.is_empty()
-            && !message.topic.contains('%')
+            && !message.topic.contains(DLQ_PREFIX)
             && explanation.of_message(message.position, None).is_none()
         {
             timeline.add_wait(html! { "Waiting" }, &Blocked::NoGroup);

@@ -41,6 +41,7 @@ fn users_see_and_do_only_what_their_permissions_allow() {
     let hidden = shop.client("message send --topic hidden-topic --body hidden-body");
     shop.client("message receive --topic hidden-topic --group billing --invisible 1h");
     shop.client("message receive --topic orders --group hidden-group --invisible 1h");
+    shop.client("message send --topic hidden-topic --key twin --body hidden-body");
     let file = shop.dir.file("users.yaml", USERS);
     let (_console, anonymous) =
         Console::start(&["--broker", &shop.waybill.broker, "--users-file", file.to_str().unwrap()]);
@@ -59,6 +60,8 @@ fn users_see_and_do_only_what_their_permissions_allow() {
         "/messages",
         "/topic?topic=orders",
         "/group?group=billing",
+        "/group?group=billing&jobs=waiting",
+        "/messages?key=twin",
         &message,
         &by_id,
     ] {
