@@ -87,7 +87,8 @@ fn a_result_waits_until_the_group_keeps_results() {
 
 #[test]
 fn a_job_puts_itself_off_whatever_its_exit_code() {
-    let shop = Shop::open(&[]);
+    // Such a job holds no limit, or the next could not start.
+    let shop = Shop::open(&["--max-leases", "1"]);
     let script = r#"name=$(cat); echo "$name $WAYBILL_ATTEMPT" >>started
 [ -z "$WAYBILL_CHECKPOINT" ] || exit 0
 printf seen | waybill job checkpoint
