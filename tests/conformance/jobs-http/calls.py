@@ -63,7 +63,7 @@ def check_rules(cluster: Cluster) -> None:
     queue.finish(1)
     assert queue.send(keys=["k"]) != name
 
-    queue = Queue(cluster, "later", "--type priority")
+    queue = Queue(cluster, "later", "--type priority --default-priority 0")
     name = queue.send(priority=3, delayMs=600_000)
     assert queue.sidecar.call(f"{queue.group}/jobs/{name}/cancel", b"")["state"] == "scheduled"
     assert queue.status(name)["state"] == "cancelled"

@@ -119,7 +119,7 @@ Examples:
     /// Send a copy of a stored message, which every group receives
     #[command(after_help = "\
 The copy has a new id and the same body, tag, keys, message group, priority, lite topic and user
-properties. It is neither delayed nor part of a transaction.
+properties. It is neither delayed nor part of a transaction, and has no deadline of its own.
 
 Example:
   waybill message resend --topic orders --position 52480")]

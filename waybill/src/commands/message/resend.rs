@@ -57,6 +57,8 @@ impl ResendArgs {
                 properties::add(&mut copied, name, value);
             }
         }
+        // The copy of an expired job would expire at once.
+        properties::remove(&mut copied, waybill_protocol::expiry::DEADLINE);
         properties::add(&mut copied, properties::UNIQ_KEY, &id);
         // A message group is ordered only within one queue.
         let is_ordered = properties::get(&copied, properties::SHARDING_KEY).is_some();
