@@ -120,6 +120,7 @@ impl Broker {
             if self.core().settle.watch_outage(&mut watch) {
                 self.offer_leases_again();
             }
+            self.core().receive.save_limits();
             tokio::select! {
                 () = self.stopping().cancelled() => return,
                 () = tokio::time::sleep(WATCH_INTERVAL) => {}

@@ -10,7 +10,8 @@
 //! | `kv/`, namespace, NUL, key | a key-value setting of RocketMQ's tools, as text |
 //! | `user/`, access key | a `UserRecord` as JSON. Versions that do not know it reject that user. |
 //!
-//! [`super::clients`], [`super::undue`] and [`super::note`] have further rows of this keyspace.
+//! [`super::clients`], [`super::limits`], [`super::undue`] and [`super::note`] have further rows of
+//! this keyspace.
 
 use std::collections::BTreeMap;
 

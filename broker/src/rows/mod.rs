@@ -10,6 +10,7 @@ pub mod group;
 pub(crate) mod holder;
 pub mod lane;
 pub mod lease;
+pub(crate) mod limits;
 pub(crate) mod lite;
 pub(crate) mod meta;
 pub(crate) mod note;

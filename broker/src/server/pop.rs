@@ -9,9 +9,10 @@ use waybill_protocol::remoting::pop_info::{
     MsgOffsets, StartOffset, encode_msg_offsets, encode_start_offsets,
 };
 use waybill_protocol::remoting::{
-    CLIENT_LEASES, CLIENT_SLOTS, Command, Elsewhere, HELD_MAX, NAMED_BY_CLIENT,
+    CLIENT_LEASES, CLIENT_SLOTS, Command, Elsewhere, HELD_MAX, JsonBody, NAMED_BY_CLIENT,
     NotificationRequestHeader, NotificationResponseHeader, PopMessageRequestHeader,
     PopMessageResponseHeader, QueueRequestHeader, SLOT_EPOCH, SLOT_OPENING, SUBSCRIBED_TOPICS,
+    USAGE_AFTER_POP,
 };
 
 use super::{HandlerResult, Peer, is_from_rocketmq, ok_with};
@@ -57,6 +58,11 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
     if pop.client_leases.is_some() && pop.slot_epoch.is_none() {
         let registered = broker.clients().members(&pop.group).take(2).count();
         response.ext.set(SLOT_OPENING, broker.core().receive.opening(&pop, registered).word());
+    }
+    if pop.elsewhere.as_ref().is_some_and(|elsewhere| elsewhere.counted_ms.is_some())
+        && let Some(usage) = broker.core().receive.usage_after_pop(&pop.group)
+    {
+        response.ext.set(USAGE_AFTER_POP, String::from_utf8_lossy(&usage.to_json()));
     }
     Ok(response)
 }

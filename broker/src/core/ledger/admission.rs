@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::blocked::Blocked;
-use waybill_protocol::remoting::GroupLimits;
+use waybill_protocol::remoting::{GroupLimits, Seniority};
 
+use super::paces::{PaceView, burst};
 use super::queue::Queue;
 use super::types::{HolderLoad, Lease};
 
@@ -52,6 +53,10 @@ pub trait GroupUsage {
     fn rate_credit(&mut self, per_s: u32) -> u32;
     /// Returns the leases of each fairness key outside the ledger of this attempt.
     fn key_leases(&mut self) -> BTreeMap<u64, u32>;
+    /// Returns the use of the group's slow rate, and of its keys' rate.
+    fn paces(&mut self) -> PaceView {
+        PaceView::default()
+    }
 }
 
 /// Applies the rules about the whole group. A new limit of a group is one more rule here.
@@ -65,6 +70,14 @@ pub fn admit(facts: Facts, usage: &mut dyn GroupUsage) -> Allowance {
     if let Some(per_s) = limits.max_rate {
         let used = per_s.saturating_sub(usage.rate_credit(per_s));
         allowance.add(GroupRule { max: per_s, used, reason: Blocked::GroupRate { per_s } });
+    }
+    if let Some(rate) = limits.slow_rate {
+        let max = burst(rate);
+        let used = max.saturating_sub(usage.paces().credit(None, rate)).saturating_add(claimed);
+        allowance.add(GroupRule { max, used, reason: Blocked::slow_rate(rate) });
+    }
+    if limits.key_rate.is_some() {
+        allowance.paces = Some(usage.paces());
     }
     if limits.is_fair {
         allowance.key_leases = usage.key_leases();
@@ -97,12 +110,26 @@ pub struct Allowance {
     pub(super) messages: usize,
     /// See [`GroupUsage::key_leases`].
     pub(super) key_leases: BTreeMap<u64, u32>,
+    /// Present if the rate of keys applies.
+    pub(in crate::core) paces: Option<PaceView>,
+    /// The keys of the deliveries that are left to other topics.
+    reserved_keys: Vec<u64>,
+    /// The next job of each key on other brokers, which younger ones must not overtake.
+    pub(in crate::core) oldest_elsewhere: BTreeMap<u64, Seniority>,
 }
 
 impl From<Facts> for Allowance {
     /// Leaves out the rules about the whole group, for a caller that applies them or is exempt.
     fn from(facts: Facts) -> Self {
-        Self { facts, rules: Vec::new(), messages: usize::MAX, key_leases: BTreeMap::new() }
+        Self {
+            facts,
+            rules: Vec::new(),
+            messages: usize::MAX,
+            key_leases: BTreeMap::new(),
+            paces: None,
+            reserved_keys: Vec::new(),
+            oldest_elsewhere: BTreeMap::new(),
+        }
     }
 }
 
@@ -192,6 +219,41 @@ impl Allowance {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Returns the deliveries that the rate of a fairness key allows now.
+    pub(super) fn key_credit(&self, key: u64) -> u32 {
+        let (Some(paces), Some(rate)) = (&self.paces, self.facts.limits.key_rate) else {
+            return u32::MAX;
+        };
+        let reserved = self.reserved_keys.iter().filter(|it| **it == key).count() as u32;
+        paces.credit(Some(key), rate).saturating_sub(reserved.saturating_add(self.facts.claimed))
+    }
+
+    /// Like [`Self::leases_of_key`], but `None` if a limit allows the key no further lease.
+    pub(in crate::core) fn leases_of_permitted_key(&self, key: u64, here: u32) -> Option<u32> {
+        let leases = self.leases_of_key(key, here);
+        (self.permits_key(leases).is_ok() && self.key_credit(key) > 0).then_some(leases)
+    }
+
+    /// Returns whether `wanted` deliveries could use up a limit that still allows some.
+    pub(in crate::core) fn is_scarce(&self, wanted: usize) -> bool {
+        self.messages > 0 && (self.messages <= wanted || self.limits_keys())
+    }
+
+    pub(super) fn limits_keys(&self) -> bool {
+        self.facts.limits.max_key_leases.is_some() || self.paces.is_some()
+    }
+
+    /// Leaves one delivery of a key to another topic.
+    pub(in crate::core) fn reserve(&mut self, key: u64) {
+        for rule in &mut self.rules {
+            rule.used = rule.used.saturating_add(1);
+            self.messages = self.messages.min(rule.messages());
+        }
+        let leases = self.key_leases.entry(key).or_default();
+        *leases = leases.saturating_add(1);
+        self.reserved_keys.push(key);
     }
 
     /// Returns the leases of a fairness key in the whole group, given those in this ledger.

@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use waybill_protocol::remoting::{KeyLoad, WaitingKey};
 
 use super::Ledger;
-use super::reader::MessageReader;
+use super::admission::Allowance;
+use super::reader::{Arrival, MessageReader};
 use super::shares::Shares;
+use super::sources::oldest::of_retry;
 use super::types::{Fairness, LaneId, NO_GROUP};
 
 /// The keys that a ledger offers for the comparison with other brokers.
@@ -30,7 +32,7 @@ impl Ledger {
     }
 
     /// Applies the changes of all queues to the shares.
-    pub(super) fn follow_shares(&mut self, reader: &mut dyn MessageReader) {
+    pub(in crate::core) fn follow_shares(&mut self, reader: &mut dyn MessageReader) {
         let Some(shares) = &mut self.shares else { return };
         for (id, queue) in &mut self.queues {
             shares.follow(*id, queue, Some(&mut *reader));
@@ -51,15 +53,38 @@ impl Ledger {
         }
     }
 
-    /// Returns the keys that are next at a level, as the latest pick has left them.
-    #[must_use]
-    pub fn waiting_keys(&self, level: u32) -> Vec<WaitingKey> {
-        let Some(shares) = &self.shares else { return Vec::new() };
-        let keys = shares.ready(level).take(OFFERED_KEYS_MAX).filter_map(|(_, key)| {
+    /// Returns whether the key of every row is known, which it is not after a restart.
+    pub(in crate::core) fn knows_keys(&self) -> bool {
+        let is_followed =
+            |queue: &super::Queue| queue.changed.as_ref().is_some_and(|it| it.rows.is_empty());
+        self.shares.is_some() && self.queues.values().all(is_followed)
+    }
+
+    /// Returns the keys that are next at a level and within their rate, as of the latest pick.
+    pub(in crate::core) fn waiting_keys(
+        &mut self,
+        level: u32,
+        allowance: &Allowance,
+        reader: &mut dyn MessageReader,
+    ) -> Vec<WaitingKey> {
+        let Some(shares) = &mut self.shares else { return Vec::new() };
+        let permitted = shares.ready(level).filter(|(_, key)| allowance.key_credit(*key) > 0);
+        let keys = permitted.take(OFFERED_KEYS_MAX).filter_map(|(_, key)| {
             let share = shares.get(key)?;
             Some(WaitingKey { key, weight: share.weight, is_new: share.is_new, oldest: None })
         });
-        keys.collect()
+        let mut keys: Vec<_> = keys.collect();
+        let date_ms = reader.date_ms();
+        for WaitingKey { key, oldest, .. } in &mut keys {
+            *oldest = if let Some(row) = shares.next_row(*key, level, None) {
+                Some(of_retry(row.deadline_ms, row.offset, date_ms.saturating_sub(self.clock_ms)))
+            } else {
+                let lanes = shares.lanes_at(*key, level).into_iter();
+                let arrivals = lanes.map(|id| shares.lane_arrival(&self.queues, id, *key, reader));
+                arrivals.map(|arrival| arrival.as_of(date_ms)).min().map(Arrival::seniority)
+            };
+        }
+        keys
     }
 
     /// Returns the number of fairness keys, and the `max` busiest, each with one of its messages.

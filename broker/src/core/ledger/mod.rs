@@ -7,6 +7,7 @@
 //! - `sources` → `admission` → `pick`, `picker` → `lease`: from a waiting message to its delivery
 //! - `explain`, `survey`: the reasons for which messages wait, from the same admission
 //! - `shares`, `fairness`: the ranking of fairness keys
+//! - `paces`: slow rates, and the rates of keys
 //! - `pull`: pulls and committed offsets
 //! - `isolation`: messages whose holder died
 //! - `adoption`: leases that another sidecar may renew
@@ -24,9 +25,8 @@
 //!   nothing; the message simply becomes available again.
 //! - Queue, offset and pop time identify a delivery. Each delivery of a message has a later pop
 //!   time than the previous one.
-//! - Three of four pops try expired leases first, and the fourth tries new messages first. Both
-//!   scans rotate their first queue. This keeps new messages, redeliveries and busy queues from
-//!   starving one another. Within a queue, the oldest deadline comes first.
+//! - Due rows go first, by deadline, and then unread messages, by arrival, over all queues. After
+//!   three pops that began with a row, one tries unread messages first, so that neither starves.
 
 mod admission;
 mod adoption;
@@ -38,6 +38,7 @@ mod fairness;
 mod isolation;
 mod lease;
 mod lite;
+pub(in crate::core) mod paces;
 mod pick;
 mod picker;
 mod pull;
@@ -59,11 +60,12 @@ pub(in crate::core) use expiry::SweepArgs;
 pub(in crate::core) use explain::WorkView;
 pub use lease::LeaseTerms;
 pub(in crate::core) use lite::LITE_QUEUE;
+pub use paces::PaceView;
 pub(in crate::core) use pick::WorkSource;
 pub use picker::{Mode, PickRequest, Precedence};
 pub(in crate::core) use picker::{Picker, Refusal};
 pub use pull::{CLAIM_MS, PullArgs, PullOutcome, browse};
-pub use reader::{MessageReader, NextOfKey, Verdict};
+pub use reader::{Arrival, MessageReader, NextOfKey, Verdict};
 pub(in crate::core) use survey::{Projection, Survey};
 pub(in crate::core) use transfer::TransferArgs;
 pub use types::*;
@@ -81,8 +83,10 @@ pub struct Ledger {
     queues: BTreeMap<u32, Queue>,
     pops: u64,
     is_popped: bool,
-    /// The first queue of the next pass, by scan kind and by index of the pass within a pop.
-    cursors: [[u32; 3]; 2],
+    /// The pops in a row that have begun with a due row. Empty pops do not count.
+    retry_streak: u32,
+    /// Whether a queue of the pick in progress had an expired row at its start.
+    has_expired: bool,
     /// Rows leased while consumption was unordered. The next pop looks up their message groups.
     groupless: Vec<(u32, u64)>,
     reserved_holder: Option<ReservedHolder>,
@@ -102,7 +106,8 @@ impl Ledger {
             queues,
             pops: 0,
             is_popped: false,
-            cursors: [[0; 3]; 2],
+            retry_streak: 0,
+            has_expired: false,
             groupless,
             reserved_holder: None,
             completions: Completions::default(),

@@ -242,6 +242,7 @@ impl Ledger {
     ) -> Vec<u32> {
         let ordered = self.ordered;
         let mut added = Vec::new();
+        self.has_expired = false;
         for id in queues {
             let (min, end) = reader.bounds(id);
             let queue = self.queues.entry(id).or_insert_with(|| {
@@ -253,6 +254,7 @@ impl Ledger {
             });
             queue.end = end;
             queue.advance(now_ms);
+            self.has_expired |= queue.expired() > 0;
             if queue.progress.next < min {
                 queue.progress.next = min;
                 queue.dirty = true;

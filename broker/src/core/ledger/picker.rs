@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use waybill_protocol::blocked::Blocked;
+use waybill_protocol::remoting::Seniority;
 
 use super::admission::{Allowance, Candidate, Load, Successor, permits_order};
 use super::lease::LeaseTerms;
@@ -52,6 +53,8 @@ pub struct Precedence {
     pub rival_share: Option<u64>,
     /// Whether to deliver although messages have yet to be assigned to their keys.
     pub is_hurried: bool,
+    /// Whether unread messages go before due rows, if a sidecar decides that for all brokers.
+    pub new_first: Option<bool>,
 }
 
 /// Proof that admission has passed a candidate. No lease is made without one.
@@ -130,6 +133,33 @@ impl<'a> Picker<'a> {
 
     pub(in crate::core) fn stop(&mut self) {
         self.wanted = 0;
+    }
+
+    /// Returns the next job of a key on the other brokers, at the level that is being served.
+    #[inline(always)]
+    pub(super) fn oldest_elsewhere(&self, key: u64) -> Option<Seniority> {
+        let oldest = &self.allowance.oldest_elsewhere;
+        if oldest.is_empty() || self.request.precedence.rival_level != self.level {
+            return None;
+        }
+        oldest.get(&key).copied()
+    }
+
+    /// Applies the rate of a fairness key to one more lease.
+    pub(super) fn permits_key_rate(&self, key: u64) -> Result<(), Blocked> {
+        let granted = self.batch.keys.iter().filter(|it| **it == key).count();
+        if granted < self.allowance.key_credit(key) as usize {
+            Ok(())
+        } else {
+            Err(Blocked::KeyRate)
+        }
+    }
+
+    /// Counts a new lease against the rate of its key.
+    pub(super) fn charge_key(&mut self, key: u64) {
+        if self.allowance.facts.limits.key_rate.is_some() {
+            self.batch.keys.push(key);
+        }
     }
 
     /// Asks for another pick even if this one finds nothing.

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use waybill_protocol::remoting::Seniority;
+
 use crate::rows::lane::Lane;
 use crate::rows::lease::Lease;
 
@@ -16,6 +18,27 @@ pub enum Verdict {
     Gone,
     /// End the pop before this message: the response is full, or the store is unreadable.
     Stop,
+}
+
+/// The moment at which a message entered its queue. The older is less.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Arrival {
+    /// The wall time.
+    pub stored_ms: i64,
+    /// The position in the log.
+    pub position: u64,
+}
+
+impl Arrival {
+    /// A message from the future was stored before the clock was set back, and so is the oldest.
+    #[inline(always)]
+    pub(super) fn as_of(self, date_ms: i64) -> Self {
+        if self.stored_ms > date_ms { Self { stored_ms: 0, ..self } } else { self }
+    }
+
+    pub(super) fn seniority(self) -> Seniority {
+        Seniority { is_retry: false, since_ms: self.stored_ms, position: self.position }
+    }
 }
 
 /// Reads the messages of one topic.
@@ -49,6 +72,14 @@ pub trait MessageReader {
     /// Returns the bytes of a message without reading it, or `None` if it is cancelled or gone.
     fn size(&mut self, _queue: u32, _offset: u64) -> Option<usize> {
         Some(0)
+    }
+    /// Returns a message's arrival without reading it. One that is gone may count as the oldest.
+    fn arrival(&mut self, _queue: u32, offset: u64) -> Arrival {
+        Arrival { stored_ms: 0, position: offset }
+    }
+    /// Returns the wall time.
+    fn date_ms(&self) -> i64 {
+        0
     }
     /// Has the queue's new messages indexed by a property as they arrive.
     fn index(&mut self, _queue: u32, _property: &str) {}

@@ -13,23 +13,23 @@ use smallvec::SmallVec;
 use waybill_protocol::remoting::share_of;
 
 use super::queue::{Queue, QueueChanges};
-use super::reader::MessageReader;
+use super::reader::{Arrival, MessageReader};
 use super::types::{Fairness, LaneId, NO_GROUP};
 
 /// The virtual time that a delivery costs a key of weight 1.
 const STEP: u64 = 1 << 24;
+const LANE_ARRIVALS_MAX: usize = 16_384;
 
-/// Something that a key could deliver. Redeliveries come first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Work {
-    /// An open row, by offset and queue.
-    Row(u64, u32),
-    /// The key's lane in this queue.
-    Lane(u32),
+/// An open row that is due. The oldest is the least.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct DueRow {
+    pub(super) deadline_ms: i64,
+    pub(super) offset: u64,
+    pub(super) queue: u32,
 }
 
-/// Key, level, offset and queue of the open rows that are due.
-type DueRows = BTreeSet<(u64, u32, u64, u32)>;
+/// The due rows by key and level.
+type DueRows = BTreeSet<(u64, u32, DueRow)>;
 /// Share, turn and arrival: the lowest goes first.
 type Rank = (u64, u64, u64);
 type Levels = SmallVec<[u32; 4]>;
@@ -39,7 +39,9 @@ enum RowState {
     Leased,
     /// Waits for its retry delay.
     Resting,
-    Due,
+    Due {
+        deadline_ms: i64,
+    },
 }
 
 /// One value of the fairness key.
@@ -49,8 +51,6 @@ pub(super) struct Share {
     pub(super) leases: u32,
     /// Whether the key has had no delivery since it appeared.
     pub(super) is_new: bool,
-    /// The queue after the lane that was served last.
-    pub(super) next_queue: u32,
     rows: u32,
     turn: u64,
     /// The number of keys that appeared before.
@@ -70,9 +70,9 @@ impl Share {
             true => self.lanes.clone(),
             false => self.lanes.first().map(|_| 0).into_iter().collect(),
         };
-        let (mut from, end) = (0, (key, u32::MAX, u64::MAX, u32::MAX));
+        let (mut from, end) = (0, (key, u32::MAX, DueRow::default()));
         while self.rows > self.leases
-            && let Some(&(_, level, ..)) = due.range((key, from, 0, 0)..=end).next()
+            && let Some(&(_, level, ..)) = due.range((key, from, DueRow::default())..=end).next()
         {
             levels.push(level);
             from = level + 1;
@@ -95,6 +95,8 @@ pub(super) struct Shares {
     lanes: usize,
     /// The keys that have work and are below their limit, by level and rank.
     ready: BTreeMap<(u32, Rank), u64>,
+    /// A cache, by queue and offset.
+    lane_arrivals: HashMap<(u32, u64), Arrival>,
     arrivals: u64,
     virtual_time: u64,
 }
@@ -109,6 +111,7 @@ impl Shares {
             due: BTreeSet::new(),
             lanes: 0,
             ready: BTreeMap::new(),
+            lane_arrivals: HashMap::new(),
             arrivals: 0,
             virtual_time: 0,
         }
@@ -164,25 +167,41 @@ impl Shares {
         self.rows.iter().map(|((queue, offset), (key, _))| (*key, *queue, *offset))
     }
 
-    /// Returns a key's work at a level that follows `after`.
-    pub(super) fn next_work(&self, key: u64, level: u32, after: Option<Work>) -> Option<Work> {
+    /// Returns a key's due row at a level that follows `after`.
+    pub(super) fn next_row(&self, key: u64, level: u32, after: Option<DueRow>) -> Option<DueRow> {
         let from = match after {
-            None => Some(Bound::Included((key, level, 0, 0))),
-            Some(Work::Row(offset, queue)) => Some(Bound::Excluded((key, level, offset, queue))),
-            Some(Work::Lane(_)) => None,
+            None => Bound::Included((key, level, DueRow::default())),
+            Some(row) => Bound::Excluded((key, level, row)),
         };
-        let end = Bound::Included((key, level, u64::MAX, u32::MAX));
-        if let Some(&(.., offset, queue)) = from.and_then(|at| self.due.range((at, end)).next()) {
-            return Some(Work::Row(offset, queue));
-        }
-        let (lanes, has_levels) = (&self.keys.get(&key)?.lanes, self.settings.has_levels);
-        let is_passed = |id: &u32| Some(Work::Lane(*id)) <= after || (has_levels && *id < level);
-        let id = *lanes.get(lanes.partition_point(is_passed))?;
-        (!has_levels || id == level).then_some(Work::Lane(id))
+        let &(of_key, of_level, row) = self.due.range((from, Bound::Unbounded)).next()?;
+        ((of_key, of_level) == (key, level)).then_some(row)
     }
 
-    /// Records that a key has had its turn, with a message of `queue`.
-    pub(super) fn record_delivery(&mut self, key: u64, queue: u32) {
+    /// Returns the queues in which a key has a lane at a level.
+    pub(super) fn lanes_at(&self, key: u64, level: u32) -> SmallVec<[u32; 8]> {
+        let lanes = self.keys.get(&key).into_iter().flat_map(|share| &share.lanes);
+        lanes.copied().filter(|id| !self.settings.has_levels || *id == level).collect()
+    }
+
+    /// Returns the arrival of the first message in a key's lane.
+    pub(super) fn lane_arrival(
+        &mut self,
+        queues: &BTreeMap<u32, Queue>,
+        id: u32,
+        key: u64,
+        reader: &mut dyn MessageReader,
+    ) -> Arrival {
+        let lane =
+            queues.get(&id).and_then(|it| it.lanes.get(LaneId { order_group: NO_GROUP, key }));
+        let Some(lane) = lane else { return Arrival::default() };
+        if self.lane_arrivals.len() >= (2 * self.lanes).min(LANE_ARRIVALS_MAX) {
+            self.lane_arrivals.clear();
+        }
+        *self.lane_arrivals.entry((id, lane.from)).or_insert_with(|| reader.arrival(id, lane.from))
+    }
+
+    /// Records that a key has had its turn.
+    pub(super) fn record_delivery(&mut self, key: u64) {
         let Some(&Share { turn, weight, .. }) = self.keys.get(&key) else { return };
         let (start, cost) = (turn.max(self.virtual_time), STEP / u64::from(weight.max(1)));
         // Without this creep, a stream of new keys would keep all others waiting.
@@ -190,7 +209,7 @@ impl Shares {
         self.virtual_time = start.saturating_add(creep);
         self.update(key, |share, _| {
             share.turn = start.saturating_add(cost);
-            (share.is_new, share.next_queue) = (false, queue.saturating_add(1));
+            share.is_new = false;
         });
     }
 
@@ -215,7 +234,7 @@ impl Shares {
         changed.rows.retain(|&offset| {
             let now_ms = queue.clock_ms();
             let new = queue.get(offset).map(|lease| match lease.is_live(now_ms) {
-                false => RowState::Due,
+                false => RowState::Due { deadline_ms: lease.deadline_ms().max(0) },
                 true if lease.is_released() => RowState::Resting,
                 true => RowState::Leased,
             });
@@ -264,10 +283,12 @@ impl Shares {
         self.update(key, |share, due| {
             share.rows = share.rows + u32::from(new.is_some()) - u32::from(old.is_some());
             share.leases = share.leases + leased(new) - leased(old);
-            match new == Some(RowState::Due) {
-                true => due.insert((key, level, offset, queue)),
-                false => due.remove(&(key, level, offset, queue)),
-            };
+            if let Some(RowState::Due { deadline_ms }) = old {
+                due.remove(&(key, level, DueRow { deadline_ms, offset, queue }));
+            }
+            if let Some(RowState::Due { deadline_ms }) = new {
+                due.insert((key, level, DueRow { deadline_ms, offset, queue }));
+            }
         });
     }
 
@@ -281,7 +302,6 @@ impl Shares {
                     weight: self.settings.weights.get(&key).copied().unwrap_or(1),
                     leases: 0,
                     is_new: true,
-                    next_queue: 0,
                     rows: 0,
                     turn: self.virtual_time,
                     arrival: self.arrivals,

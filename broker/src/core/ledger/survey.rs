@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use waybill_protocol::blocked::{Blocked, LimitShare, SharedLimit, Waiting};
 
 use super::admission::{Allowance, Candidate, Load};
+use super::paces::per_second;
 use super::queue::Queue;
 use super::reader::MessageReader;
 use super::types::HolderLoad;
@@ -55,6 +56,19 @@ impl Projection {
             let reason = Blocked::KeyLeases { max };
             limits.push(SharedLimit { reason, max: max.into(), shares, unlisted });
         }
+        if let Some(rate) = allowance.facts.limits.key_rate {
+            let listed = self.by_key.iter().take(SHARED_KEYS_MAX);
+            let share = |waiting: u32| LimitShare { used: 0, waiting: waiting.into() };
+            let shares: BTreeMap<_, _> = listed.map(|(key, jobs)| (*key, share(*jobs))).collect();
+            let listed: u64 = shares.values().map(|share| share.waiting).sum();
+            let unlisted = (self.granted as u64).saturating_sub(listed);
+            limits.push(SharedLimit {
+                reason: Blocked::KeyRate,
+                max: per_second(rate),
+                shares,
+                unlisted,
+            });
+        }
         limits
     }
 }
@@ -96,13 +110,18 @@ impl Survey<'_> {
         count: u64,
     ) {
         let key_leases = key.map(|key| self.leases_of(key));
+        let credit = key.map_or(u64::MAX, |key| self.credit_of(key.key));
         let permits_after = |others: u64| {
             let load = Load {
                 granted: self.projection.granted.saturating_add(others as usize),
                 holder: self.holder,
                 key: key_leases.map(|leases| leases.saturating_add(saturate(others))),
             };
-            self.allowance.permits(queue, candidate, &load)
+            match self.allowance.permits(queue, candidate, &load) {
+                Ok(()) if others >= credit => Err(Blocked::KeyRate),
+                Err(why) if others >= credit => Err(why.min(Blocked::KeyRate)),
+                verdict => verdict,
+            }
         };
         // More leases never lift a limit, so bisection finds the first message that must wait.
         let mut permitted = 0;
@@ -167,6 +186,17 @@ impl Survey<'_> {
     pub(super) fn leases_of(&self, KeyLeases { key, here }: KeyLeases) -> u32 {
         let projected = self.projection.by_key.get(&key).copied().unwrap_or(0);
         self.allowance.leases_of_key(key, here).saturating_add(projected)
+    }
+
+    /// Returns the deliveries that a key's rate allows beyond the imagined ones.
+    pub(super) fn credit_of(&self, key: u64) -> u64 {
+        let projected = self.projection.by_key.get(&key).copied().unwrap_or(0);
+        match self.allowance.facts.limits.key_rate {
+            None => u64::MAX,
+            Some(_) if self.allowance.key_credit(key) == 0 => 0,
+            // While the consumers leave credit unused, more of them would get a second's worth.
+            Some(rate) => per_second(rate).saturating_sub(projected.into()),
+        }
     }
 
     /// Counts messages whose retry delay ends at `until_ms` of lease time, or later.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::blocked::Blocked;
+use waybill_protocol::remoting::Seniority;
 
 pub use crate::rows::lane::{Lane, LaneId, LaneRow, PropertyName};
 pub use crate::rows::lease::{Lease, MAX_COUNT, MAX_MS, Progress};
@@ -194,6 +195,10 @@ pub struct LeasedBatch {
     pub blocked: Option<Blocked>,
     /// For a question, the level at which a pop would find a message.
     pub available_level: Option<u32>,
+    /// For a question in a group without fair shares, the age of that message.
+    pub oldest: Option<Seniority>,
+    /// The fairness key of each new lease, if keys have a rate.
+    pub keys: Vec<u64>,
     /// Limit on the holder's total leases while it has these messages.
     pub leases_max: Option<usize>,
 }

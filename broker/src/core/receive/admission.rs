@@ -14,8 +14,10 @@ use waybill_store::{Admit, KeyHash};
 
 use super::Receiver;
 use super::limits::Limiter;
-use super::limits::bucket::Bucket;
-use crate::core::ledger::{Facts, Fairness, GroupUsage, LeasedBatch, PropertyName};
+use super::limits::memory::LimitMemory;
+use super::pick::Pick;
+use crate::core::ledger::{Allowance, Facts, Fairness, GroupUsage, PaceView, PropertyName};
+use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
 use crate::core::state::lite::is_bound;
 use crate::core::state::queues::{has_levels, queues};
@@ -24,6 +26,8 @@ use crate::rows::topic::TopicInfo;
 
 /// The interval at which one poll at a limit looks for leases that ended without a request.
 const RECHECK_MS: i64 = 250;
+/// The same while keys have a rate. It is within their burst, so no credit is lost.
+const KEY_RATE_RECHECK_MS: i64 = 80;
 
 /// The setting that forbids reading. Pops and pulls each have their own text for it.
 #[derive(Clone, Copy)]
@@ -107,7 +111,8 @@ pub(super) fn fairness(group: &GroupInfo, topic: &TopicInfo) -> Option<Fairness>
 /// No ledger may be locked during a question.
 pub(super) struct LockedUsage<'a> {
     receiver: &'a Receiver,
-    group_topic: &'a Arc<GroupTopic>,
+    resolved: &'a ResolvedPop,
+    limits: GroupLimits,
     elsewhere: Option<&'a Elsewhere>,
     /// Outlives this struct, so that the lock can borrow from it.
     limiter: &'a OnceCell<Arc<Limiter>>,
@@ -116,7 +121,7 @@ pub(super) struct LockedUsage<'a> {
 
 struct LimitLock<'a> {
     limiter: &'a Limiter,
-    bucket: MutexGuard<'a, Bucket>,
+    memory: MutexGuard<'a, LimitMemory>,
     topics: Arc<[Arc<GroupTopic>]>,
     had_waiters: bool,
     /// The rate whose credit was asked for.
@@ -126,40 +131,82 @@ struct LimitLock<'a> {
 impl<'a> LockedUsage<'a> {
     pub(super) fn new(
         receiver: &'a Receiver,
-        group_topic: &'a Arc<GroupTopic>,
+        resolved: &'a ResolvedPop,
+        limits: GroupLimits,
         elsewhere: Option<&'a Elsewhere>,
         limiter: &'a OnceCell<Arc<Limiter>>,
     ) -> Self {
-        Self { receiver, group_topic, elsewhere, limiter, lock: None }
+        Self { receiver, resolved, limits, elsewhere, limiter, lock: None }
     }
 
     fn lock(&mut self) -> &mut LimitLock<'a> {
         self.lock.get_or_insert_with(|| {
-            let group = self.group_topic.group;
+            let group = self.resolved.group.id;
             let limiter = self.limiter.get_or_init(|| self.receiver.limiter(group));
-            let bucket = limiter.bucket.lock();
+            let mut memory = limiter.memory.lock();
+            if let Some(elsewhere) = self.elsewhere {
+                memory.learn_paces(self.receiver.state.now(), &elsewhere.paces, &self.limits);
+            }
             // Set before the count, so that a lease that ends right after it wakes the poll.
             let had_waiters = limiter.waiters.has_waiters.swap(true, Ordering::SeqCst);
-            let topics = self.receiver.topics_of(limiter, group, Some(self.group_topic));
-            LimitLock { limiter, bucket, topics, had_waiters, rate: None }
+            let topics = self.receiver.topics_of(limiter, group, Some(&self.resolved.group_topic));
+            LimitLock { limiter, memory, topics, had_waiters, rate: None }
         })
     }
 
-    /// Charges a batch to the limits. If one keeps messages back, returns the time to try again.
-    pub(super) fn charge(self, batch: &LeasedBatch) -> Option<i64> {
+    /// Keeps a pop of `max` messages from taking what older jobs elsewhere are owed.
+    pub(super) fn give_way(&mut self, allowance: &mut Allowance, max: usize) {
+        let mut rivals = 0;
+        if let Some(elsewhere) = self.elsewhere {
+            allowance.oldest_elsewhere.extend(elsewhere.oldest.iter().copied());
+            rivals = elsewhere.rivals.len();
+        }
+        let Some(LimitLock { memory, topics, .. }) = &mut self.lock else { return };
+        rivals += topics.len().saturating_sub(1);
+        if rivals > 0 && allowance.is_scarce(max + rivals) {
+            self.receiver.reserve_for_rivals(
+                self.resolved,
+                topics,
+                memory,
+                self.elsewhere,
+                allowance,
+            );
+        }
+    }
+
+    /// Charges a pick to the limits. If one keeps messages back, returns the time to try again.
+    pub(super) fn charge(self, pick: &mut Pick) -> Option<i64> {
+        let batch = &pick.batch;
         let state = &self.receiver.state;
         let mut credit_ms = None;
         if let Some(mut lock) = self.lock {
             if let Some(rate) = lock.rate {
-                lock.bucket.take(u32::try_from(batch.messages.len()).unwrap_or(u32::MAX));
-                credit_ms = Some(lock.bucket.next_ms(rate)).filter(|at| *at > state.now());
+                lock.memory.bucket.take(u32::try_from(batch.messages.len()).unwrap_or(u32::MAX));
+                credit_ms = Some(lock.memory.bucket.next_ms(rate)).filter(|at| *at > state.now());
+            }
+            if self.limits.is_paced() {
+                let rows =
+                    lock.memory.charge(state.now(), self.resolved.group.id, &self.limits, batch);
+                pick.paces_commit = state.submit_if_changed(rows);
+                let slow_ms = lock.memory.paces.group_credit_ms();
+                if slow_ms > state.now() {
+                    credit_ms = Some(slow_ms);
+                }
+            }
+            let topic = &self.resolved.topic.config.topic_name;
+            if !batch.messages.is_empty() {
+                lock.memory.contest.record_delivery(topic);
+            } else if batch.available_level.is_some() || batch.is_group_limited {
+                lock.memory.contest.record_demand(state.now(), topic);
             }
             let waits_for_leases = batch.is_group_limited && credit_ms.is_none();
             if !waits_for_leases && !lock.had_waiters {
                 lock.limiter.waiters.has_waiters.store(false, Ordering::SeqCst);
             }
         }
-        batch.is_group_limited.then(|| credit_ms.unwrap_or(state.now() + RECHECK_MS))
+        let recheck_ms =
+            if self.limits.key_rate.is_some() { KEY_RATE_RECHECK_MS } else { RECHECK_MS };
+        batch.is_group_limited.then(|| credit_ms.unwrap_or(state.now() + recheck_ms))
     }
 }
 
@@ -173,11 +220,16 @@ impl GroupUsage for LockedUsage<'_> {
         let state = &self.receiver.state;
         let lock = self.lock();
         lock.rate = Some(per_s);
-        lock.bucket.available(state.now(), per_s)
+        lock.memory.bucket.available(state.now(), per_s)
+    }
+
+    fn paces(&mut self) -> PaceView {
+        let state = &self.receiver.state;
+        self.lock().memory.paces.view(state.now())
     }
 
     fn key_leases(&mut self) -> BTreeMap<u64, u32> {
-        let own = self.group_topic.topic;
+        let own = self.resolved.topic.id;
         let mut sums = self.receiver.key_leases_of(&self.lock().topics, Some(own));
         for (key, leases) in self.elsewhere.iter().flat_map(|elsewhere| &elsewhere.key_leases) {
             let sum = sums.entry(*key).or_default();

@@ -3,13 +3,17 @@
 use std::sync::Arc;
 
 use waybill_protocol::group_settings as settings;
-use waybill_protocol::remoting::{FairnessKeys, GroupLimits, GroupLoad, KeyLoad, LoadQuery, Slots};
+use waybill_protocol::remoting::{
+    BrokerLeases, FairnessKeys, GroupLimits, GroupLoad, KeyLoad, LoadQuery, Slots,
+};
 
 use super::Receiver;
 use super::admission::fairness;
+use super::limits::REPORTED_KEYS_MAX;
+use super::limits::memory::LimitMemory;
 use super::pick::Demand;
 use super::pop::request::attempt_hash;
-use crate::core::ledger::{MessageReader, MessageRef};
+use crate::core::ledger::{Allowance, MessageReader, MessageRef};
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
@@ -22,8 +26,9 @@ use waybill_store::{Admit, Batch};
 
 /// The time that a request may spend assigning a backlog to its keys.
 const SORT_MS: i64 = 300;
-/// The keys whose leases count on other brokers, and those that the console can list.
-const REPORTED_KEYS_MAX: usize = 4_096;
+/// The most paces that one pop changes: for each message, that of its key and the group's.
+const POP_PACES_MAX: usize = 2 * crate::limits::POP_MAX_MESSAGES;
+/// The keys that the console can list.
 const LISTED_KEYS_MAX: usize = 100;
 /// The characters of a key that are listed.
 const KEY_CHARS_MAX: usize = 256;
@@ -48,24 +53,70 @@ impl Receiver {
             let group_topic = self.state.open_group_topic(&group, &topic)?;
             let resolved = ResolvedPop::unfiltered(&group, &topic, &group_topic);
             self.catch_up(&resolved).await?;
-            load = self.next_messages(&resolved, query)?;
-            own = Some(group_topic);
+            own = Some(resolved);
+        }
+        let limits = GroupLimits::of(&group.config.attributes);
+        if !limits.has_limit() && !limits.is_fair {
+            return own.map_or(Ok(load), |own| self.next_messages(&own, query, None));
         }
         let limiter = self.limiter(group.id);
-        limiter.turns.learn(self.state.now(), &query.known);
-        let topics = self.topics_of(&limiter, group.id, own.as_ref());
-        load.key_leases = self.key_leases_of(&topics, None).into_iter().collect();
-        load.key_leases.sort_by_key(|(_, leases)| std::cmp::Reverse(*leases));
-        load.key_leases.truncate(REPORTED_KEYS_MAX);
-        load.leases = self.leases_of(&topics);
-        Ok(load)
+        let mut memory = limiter.memory.lock();
+        let topics = self.topics_of(&limiter, group.id, own.as_ref().map(|it| &it.group_topic));
+        if let Some(own) = &own {
+            load = self.next_messages(own, query, Some(&memory))?;
+        }
+        if limits.has_limit() {
+            let own = own.map(|own| own.topic.id);
+            load.rivals = self.rival_offers(&group, own, &topics, &memory, &query.waiting_topics);
+            load.counted_ms = Some(self.state.steady_ms());
+            memory.witness(self.state.now(), query, &limits, &mut load);
+        }
+        let BrokerLeases { leases, key_leases, version, .. } =
+            self.count_leases(&topics, &mut memory, limits.is_fair);
+        Ok(GroupLoad { leases, key_leases, version, ..load })
+    }
+
+    /// Returns what a group uses of its limits after a pop, for the other brokers to remember.
+    pub(crate) fn usage_after_pop(&self, group: &str) -> Option<BrokerLeases> {
+        let group = self.state.catalog.group(group)?;
+        let limits = GroupLimits::of(&group.config.attributes);
+        let limiter = limits.has_limit().then(|| self.limiter(group.id))?;
+        let mut memory = limiter.memory.lock();
+        let topics = Arc::clone(&limiter.waiters.topics.lock());
+        let paces = memory.paces.latest(self.state.now(), POP_PACES_MAX);
+        Some(BrokerLeases {
+            paces,
+            ..self.count_leases(&topics, &mut memory, limits.max_key_leases.is_some())
+        })
+    }
+
+    fn count_leases(
+        &self,
+        topics: &[Arc<GroupTopic>],
+        memory: &mut LimitMemory,
+        by_key: bool,
+    ) -> BrokerLeases {
+        let mut key_leases = Vec::new();
+        if by_key {
+            key_leases.extend(self.key_leases_of(topics, None));
+            key_leases.sort_by_key(|(_, leases)| std::cmp::Reverse(*leases));
+            key_leases.truncate(REPORTED_KEYS_MAX);
+        }
+        let version = memory.next_version(self.state.now());
+        BrokerLeases {
+            leases: self.leases_of(topics),
+            key_leases,
+            version,
+            ..BrokerLeases::default()
+        }
     }
 
     /// Asks the picker for the best level and its keys. The sidecar applies the group's limits.
-    fn next_messages(
+    pub(super) fn next_messages(
         &self,
         resolved: &ResolvedPop,
         query: &LoadQuery,
+        memory: Option<&LimitMemory>,
     ) -> Result<GroupLoad, BrokerError> {
         let ResolvedPop { group, topic, .. } = resolved;
         let client = query.client_id.as_deref();
@@ -74,15 +125,22 @@ impl Receiver {
         if is_bound(group, &query.topic) {
             demand.client = client;
         }
-        let pick = self.pick(resolved, &demand, &self.facts(group, topic).into())?;
+        demand.precedence.new_first = query.new_first;
+        let mut allowance = Allowance::from(self.facts(group, topic));
+        allowance.paces = memory.map(|memory| memory.paces.view(self.state.now()));
+        let pick = self.pick(resolved, &demand, &allowance)?;
         let may_find_more = pick.batch.more || pick.away.is_some();
         let level = pick.batch.available_level.or(may_find_more.then_some(0));
         let holder = self.state.holders.find(client);
         let attempt = attempt_hash(query.attempt_id.as_deref());
-        let ledger = resolved.open_ledger()?;
+        let mut reader = LogCandidates::new(&self.state, resolved, 0);
+        let mut ledger = resolved.open_ledger()?;
         Ok(GroupLoad {
             level,
-            waiting: level.map(|level| ledger.waiting_keys(level)).unwrap_or_default(),
+            oldest: pick.batch.oldest,
+            waiting: level
+                .map(|level| ledger.waiting_keys(level, &allowance, &mut reader))
+                .unwrap_or_default(),
             is_repeated: holder != 0 && ledger.has_attempt(self.state.now(), holder, attempt),
             ..GroupLoad::default()
         })
@@ -166,7 +224,7 @@ impl Receiver {
     }
 
     /// Returns whether more remains to be sorted.
-    fn catch_up_once(&self, resolved: &ResolvedPop) -> Result<bool, BrokerError> {
+    pub(super) fn catch_up_once(&self, resolved: &ResolvedPop) -> Result<bool, BrokerError> {
         let ResolvedPop { group, topic, group_topic, .. } = resolved;
         self.state.store.admit(Admit::State)?;
         let mut reader = LogCandidates::new(&self.state, resolved, 0);

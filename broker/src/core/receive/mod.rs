@@ -4,7 +4,7 @@
 //!
 //! - `poll`, `waiter`: the loop in which a receive waits, and its signals
 //! - `pop`, `pull`: the attempts of that loop
-//! - `admission`, `limits`: the facts for the ledger's admission
+//! - `admission`, `limits`, `rivals`: the facts for the ledger's admission
 //! - `pick`, `lite`: one run of the ledger's picker, and its work source for lite topics
 //! - `load`, `explain`: the questions of sidecars and of views
 //! - `members`, `buffers`: the clients that poll, and what their buffers would cost
@@ -20,6 +20,7 @@ pub(crate) mod pick;
 mod poll;
 pub(crate) mod pop;
 pub(crate) mod pull;
+mod rivals;
 mod waiter;
 
 use std::sync::Arc;
@@ -46,14 +47,16 @@ pub struct Receiver {
 
 impl Receiver {
     pub(super) fn new(state: &Arc<State>, settle: &Arc<Settler>) -> Result<Self, BrokerError> {
-        Ok(Self {
+        let receiver = Self {
             state: Arc::clone(state),
             settle: Arc::clone(settle),
             limits: Limits::default(),
             polls: Arc::default(),
             has_legacy_offsets: !state.store.range(Keyspace::Offset, &[], &[], 1)?.is_empty(),
             stop: CancellationToken::new(),
-        })
+        };
+        receiver.restore_limits()?;
+        Ok(receiver)
     }
 
     /// Ends all waiting polls and makes later ones return immediately.

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tracing::warn;
-use waybill_store::{Admit, Batch, Entry};
+use waybill_store::{Admit, Batch, Commit, Entry};
 
 use super::Receiver;
 use super::admission::fairness;
@@ -77,6 +77,8 @@ pub(in crate::core) struct Pick {
     commit: Option<PendingCommit>,
     /// The number of the last lite position in that commit.
     lite_writes: Option<u64>,
+    /// The commit of what the leases take of a slow rate.
+    pub(super) paces_commit: Option<Commit>,
 }
 
 impl Pick {
@@ -89,6 +91,9 @@ impl Pick {
         let has_outcome = !self.batch.messages.is_empty() || !self.batch.dead.is_empty();
         if has_outcome || self.has_expired || self.lite_writes.is_some() {
             commit.done().await?;
+        }
+        if let Some(commit) = self.paces_commit.take() {
+            commit.await?;
         }
         if let Some(writes) = self.lite_writes {
             resolved.group_topic.lite_state().settle(writes);

@@ -19,7 +19,7 @@ use super::job_stats::Ending;
 use super::journal::EndCause;
 use super::notes::JobNotes;
 use super::queues::queues;
-use crate::core::ledger::{Lane, Lease, Ledger, MessageReader, NextOfKey, Verdict};
+use crate::core::ledger::{Arrival, Lane, Lease, Ledger, MessageReader, NextOfKey, Verdict};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::metrics::Metrics;
@@ -409,6 +409,24 @@ impl MessageReader for LogCandidates<'_> {
         }
         let (entry, _) = self.entry(queue, offset).ok()??;
         Some(entry.len as usize)
+    }
+
+    /// Leaves the chunk alone, which belongs to the queue that is being read.
+    fn arrival(&mut self, queue: u32, offset: u64) -> Arrival {
+        let entry = match find(&self.chunk.1, offset) {
+            Some((entry, _)) if self.chunk.0 == queue => Some(entry),
+            _ => {
+                let entries = self.store.entries(QueueKey { topic: self.topic, queue }, offset, 1);
+                entries.unwrap_or_default().pop()
+            }
+        };
+        entry
+            .map(|it| Arrival { stored_ms: it.store_time_ms, position: it.position })
+            .unwrap_or_default()
+    }
+
+    fn date_ms(&self) -> i64 {
+        self.state.date()
     }
 
     fn index(&mut self, queue: u32, property: &str) {

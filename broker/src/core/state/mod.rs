@@ -171,6 +171,11 @@ impl State {
         self.lease_clock.now()
     }
 
+    /// Returns a time that, unlike lease time, goes on while the process is frozen.
+    pub(in crate::core) fn steady_ms(&self) -> i64 {
+        self.clock.steady_ms()
+    }
+
     /// Returns the wall time in milliseconds since 1970, used for store times and due times.
     pub(crate) fn date(&self) -> i64 {
         self.clock.wall_ms()

@@ -374,19 +374,13 @@ fn neither_kind_nor_queue_starves() {
 }
 
 #[test]
-fn pops_of_a_single_queue_do_not_disturb_the_rotation() {
-    for singles in 1..4 {
-        let mut w = World::new(Topic::with(&[200, 200]), false);
-        let mut seen = [0_i32; 2];
-        for _ in 0..48 {
-            w.args.queues = 0..2;
-            seen[w.pop_max(1).messages[0].queue as usize] += 1;
-            w.args.queues = 0..1;
-            for _ in 0..singles {
-                w.pop_max(1);
-            }
-        }
-        assert!((seen[0] - seen[1]).abs() <= 2, "{singles}: {seen:?}");
+fn pops_of_all_queues_serve_the_one_that_pops_of_another_leave_behind() {
+    let mut w = World::new(Topic::with(&[200, 200]), false);
+    for _ in 0..48 {
+        w.args.queues = 0..1;
+        w.pop_max(2);
+        w.args.queues = 0..2;
+        assert_eq!(w.pop_max(1).messages[0].queue, 1);
     }
 }
 

@@ -156,6 +156,7 @@ fn each_reason_has_one_label_in_commands_console_and_metrics() {
         ("message_group", "--orderly", "__SHARDINGKEY\u{1}one\u{2}", 1),
         ("in_flight", "", "", IN_FLIGHT_MAX),
         ("key_leases", "--fairness-key tenant --max-key-leases 1", "tenant\u{1}acme\u{2}", 1),
+        ("key_rate", "--fairness-key tenant --max-key-rate 1/h", "tenant\u{1}acme\u{2}", 1),
         ("group_leases", "--max-leases 1", "", 1),
         ("group_rate", "--max-rate 1", "", 1),
     ] {
@@ -232,6 +233,7 @@ fn slots_and_limits_count_the_jobs_of_all_brokers() {
     };
     for (label, options, fields) in [
         ("slots", "--slots 2", "clientSlots=2"),
+        ("key_rate", "--fairness-key tenant --max-key-rate 1/h", "tenant\u{1}acme\u{2}", 1),
         ("group_leases", "--max-leases 2", ""),
         ("key_leases", "--fairness-key tenant --max-key-leases 2", ""),
     ] {

@@ -14,7 +14,7 @@ use self::lanes::Lanes;
 use self::order::Order;
 use self::pull_state::PullState;
 use super::census::CachedCensus;
-use super::reader::MessageReader;
+use super::reader::{Arrival, MessageReader};
 use super::types::{Lease, Progress};
 
 /// Deferred rows do not count towards the in-flight limit, but have this multiple of it.
@@ -44,6 +44,8 @@ pub(in crate::core) struct Queue {
     pub(super) dirty: bool,
     /// One past the largest readable offset, as the latest pop saw it.
     pub(super) end: u64,
+    /// The offset and arrival that were looked up last.
+    pub(super) known_arrival: Option<(u64, Arrival)>,
     /// Whether a pop hit the in-flight limit since the last ack.
     pub(super) limited: bool,
     /// The latest pop time in this queue.
@@ -84,6 +86,7 @@ impl Queue {
             progress,
             dirty: false,
             end: progress.next,
+            known_arrival: None,
             limited: false,
             last_pop_ms: 0,
             pull: PullState::default(),
@@ -199,6 +202,7 @@ impl Queue {
         self.open.len() - self.expired
     }
 
+    #[inline(always)]
     pub(in crate::core) fn expired(&self) -> usize {
         self.expired
     }

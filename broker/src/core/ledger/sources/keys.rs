@@ -1,10 +1,14 @@
-//! Offers messages key by key, in the order of their fair shares. A key's retries come first.
+//! Offers messages key by key, in the order of their fair shares.
+//!
+//! Within a key, retries come first, and the oldest of each kind.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use waybill_protocol::blocked::Blocked;
 use waybill_protocol::remoting::share_of;
 
+use super::oldest::of_retry;
 use super::sorting::has_unsorted;
 use crate::core::ledger::Ledger;
 use crate::core::ledger::admission::Candidate;
@@ -12,7 +16,7 @@ use crate::core::ledger::explain::WorkView;
 use crate::core::ledger::pick::WorkSource;
 use crate::core::ledger::picker::{Mode, Picker, Refusal};
 use crate::core::ledger::queue::Queue;
-use crate::core::ledger::shares::{Shares, Work};
+use crate::core::ledger::shares::Shares;
 use crate::core::ledger::survey::{KeyLeases, Survey};
 use crate::core::ledger::types::{LaneId, MessageRef, NO_GROUP};
 
@@ -66,7 +70,15 @@ impl WorkSource for KeySource {
         let queue = ledger.queues.get_mut(&row.queue).ok_or(Refusal::Queue)?;
         let key = shares.key_of(row.queue, row.offset).ok_or(Refusal::Message)?;
         picker.load.key = Some(picker.allowance.leases_of_key(key, shares.leases(key)));
+        if let Err(reason) = picker.permits_key_rate(key) {
+            picker.batch.note(reason);
+            return Err(Refusal::Message);
+        }
+        let granted = picker.granted();
         picker.offer_row(row.queue, queue, row.offset)?;
+        if picker.granted() > granted {
+            picker.charge_key(key);
+        }
         shares.follow(row.queue, queue, Some(&mut *picker.reader));
         Ok(())
     }
@@ -104,7 +116,7 @@ impl WorkView for KeySource {
             let key = shares.key_of(id, offset).map(with_leases);
             survey.offer_of_key(queue, Candidate::Row(lease), key, 1);
         }
-        if shares.settings.max_leases.is_none() || queue.is_claimed() {
+        if !survey.allowance.limits_keys() || queue.is_claimed() {
             // Keys make no difference, so their number need not cost anything.
             let count = queue.lanes.jobs() + unread;
             return survey.offer(queue, Candidate::Unread, count);
@@ -120,6 +132,9 @@ impl WorkView for KeySource {
             let is_closed = survey.allowance.facts.closed.is_some();
             if !is_closed {
                 survey.allowance.permits_key(survey.leases_of(key))?;
+                if survey.credit_of(key.key) == 0 {
+                    return Err(Blocked::KeyRate);
+                }
             }
             survey.offer_of_key(queue, Candidate::Unread, Some(key), 1);
             Ok(())
@@ -150,7 +165,8 @@ fn next_key(shares: &Shares, picker: &mut Picker<'_>, passed: &BTreeSet<u64>) ->
         let Some(here) = shares.get(key).filter(|_| !passed.contains(&key)) else { continue };
         let leases = picker.allowance.leases_of_key(key, here.leases);
         let share = share_of(leases, here.weight);
-        if let Err(reason) = picker.allowance.permits_key(leases) {
+        if let Err(reason) = picker.allowance.permits_key(leases).and(picker.permits_key_rate(key))
+        {
             refusal = Some(reason);
         } else if best.is_none_or(|best| share < best.share) {
             best = Some(NextKey { key, share });
@@ -171,36 +187,62 @@ fn offer_key(
 ) -> bool {
     let Some(share) = shares.get(key) else { return false };
     picker.load.key = Some(picker.allowance.leases_of_key(key, share.leases));
-    // The key's lanes rotate, so that it reads its queues evenly.
-    let next_queue = share.next_queue;
+    let rival = picker.oldest_elsewhere(key);
+    let date_ms = picker.reader.date_ms();
     let mut cursor = None;
-    let mut has_wrapped = false;
-    while picker.wants_more() {
-        cursor = shares.next_work(key, picker.level, cursor);
-        let (id, row) = match cursor {
-            Some(Work::Row(offset, id)) if !has_wrapped => (id, Some(offset)),
-            Some(Work::Lane(id)) if (id < next_queue) == has_wrapped => (id, None),
-            Some(_) => continue,
-            None if has_wrapped => return false,
-            None => {
-                has_wrapped = true;
-                continue;
+    while picker.wants_more()
+        && let Some(row) = shares.next_row(key, picker.level, cursor)
+    {
+        cursor = Some(row);
+        let own = of_retry(row.deadline_ms, row.offset, date_ms.saturating_sub(picker.now_ms));
+        if rival.is_some_and(|rival| own.must_follow(rival, false)) {
+            return false;
+        }
+        if offer_one(queues, shares, picker, key, row.queue, Some(row.offset)) {
+            return true;
+        }
+    }
+    let mut lanes = shares.lanes_at(key, picker.level);
+    lanes.sort_by_cached_key(|id| {
+        shares.lane_arrival(queues, *id, key, picker.reader).as_of(date_ms)
+    });
+    for id in lanes {
+        if let Some(rival) = rival {
+            let own = shares.lane_arrival(queues, id, key, picker.reader).as_of(date_ms);
+            if own.seniority().must_follow(rival, false) {
+                return false;
             }
-        };
-        let is_read = picker.request.queues.contains(&id);
-        let Some(queue) = queues.get_mut(&id).filter(|_| is_read) else { continue };
-        let granted = picker.load.granted;
-        let offered = match row {
-            Some(offset) => picker.offer_row(id, queue, offset),
-            None => picker.offer_lane(id, queue, LaneId { order_group: NO_GROUP, key }),
-        };
-        if offered.is_ok() {
-            if picker.load.granted > granted {
-                shares.record_delivery(key, id);
-            }
-            shares.follow(id, queue, Some(&mut *picker.reader));
+        }
+        if offer_one(queues, shares, picker, key, id, None) {
             return true;
         }
     }
     false
+}
+
+/// Delivers or ends a key's row, or else the head of its lane. Returns `false` after a refusal.
+fn offer_one(
+    queues: &mut BTreeMap<u32, Queue>,
+    shares: &mut Shares,
+    picker: &mut Picker<'_>,
+    key: u64,
+    id: u32,
+    row: Option<u64>,
+) -> bool {
+    let is_read = picker.request.queues.contains(&id);
+    let Some(queue) = queues.get_mut(&id).filter(|_| is_read) else { return false };
+    let granted = picker.load.granted;
+    let offered = match row {
+        Some(offset) => picker.offer_row(id, queue, offset),
+        None => picker.offer_lane(id, queue, LaneId { order_group: NO_GROUP, key }),
+    };
+    if offered.is_err() {
+        return false;
+    }
+    if picker.load.granted > granted {
+        shares.record_delivery(key);
+        picker.charge_key(key);
+    }
+    shares.follow(id, queue, Some(&mut *picker.reader));
+    true
 }

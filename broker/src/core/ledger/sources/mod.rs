@@ -1,10 +1,12 @@
 //! The work sources that a ledger has by itself. `receive/` adds one for lite topics.
 //!
 //! - `queues`: by queue, and in an ordered group by message group
+//! - `oldest`: merges those queues by age
 //! - `keys`: by fairness key
 //! - `sorting`: assigns unread messages to their keys
 
 mod keys;
+pub(super) mod oldest;
 mod queues;
 mod sorting;
 

@@ -6,11 +6,12 @@ use std::ops::Range;
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::message::properties::SHARDING_KEY;
 
+use super::oldest::{offer_due, offer_new};
 use crate::core::ledger::Ledger;
 use crate::core::ledger::admission::{Candidate, Successor};
 use crate::core::ledger::explain::WorkView;
 use crate::core::ledger::pick::WorkSource;
-use crate::core::ledger::picker::{Mode, Permit, Picker, Refusal};
+use crate::core::ledger::picker::{Permit, Picker, Refusal};
 use crate::core::ledger::queue::Queue;
 use crate::core::ledger::queue::lanes::LANES_MAX;
 use crate::core::ledger::reader::Verdict;
@@ -19,20 +20,13 @@ use crate::core::ledger::types::{
     Lane, LaneId, Lease, LedgerChange, MessageRef, NO_GROUP, PropertyName,
 };
 
-/// One in this many pops tries new messages before expired leases.
-const NEW_FIRST_EVERY: u64 = 4;
+/// After this many pops that began with a due row, one tries unread messages first.
+const RETRY_STREAK_MAX: u32 = 3;
 /// Beyond this many open rows, the blocked messages of a message group wait in a lane.
 const GROUP_ROWS_MAX: usize = 64;
 
 /// The source of a group without fair shares.
 pub(super) struct QueueSource;
-
-/// The messages that one pass over the queues offers.
-#[derive(Clone, Copy)]
-enum PassKind {
-    Due = 0,
-    Unread = 1,
-}
 
 impl WorkSource for QueueSource {
     fn offer_suspect(
@@ -46,26 +40,27 @@ impl WorkSource for QueueSource {
     }
 
     fn offer(&mut self, ledger: &mut Ledger, picker: &mut Picker<'_>, queues: Range<u32>) {
-        let has_levels = picker.request.precedence.priority_factor.is_some();
-        // Unread messages always come last: dead letters may have lifted the in-flight limit.
-        let passes: &[PassKind] = if picker.number.is_multiple_of(NEW_FIRST_EVERY) && !has_levels {
-            &[PassKind::Unread, PassKind::Due, PassKind::Unread]
-        } else {
-            &[PassKind::Due, PassKind::Unread]
-        };
-        for (index, kind) in passes.iter().enumerate() {
-            let first = first_queue(ledger, picker.request.mode, *kind, index, &queues);
-            for id in (first..queues.end).chain(queues.start..first) {
-                if !picker.wants_more() {
-                    break;
-                }
-                let Some(queue) = ledger.queues.get_mut(&id) else { continue };
-                match kind {
-                    PassKind::Unread => offer_unread(picker, id, queue),
-                    PassKind::Due if queue.order().is_some() => offer_groups(picker, id, queue),
-                    PassKind::Due => offer_expired(picker, id, queue),
-                }
+        if queues.is_empty() {
+            return;
+        }
+        let precedence = &picker.request.precedence;
+        let new_first = precedence.priority_factor.is_none()
+            && precedence.new_first.unwrap_or(ledger.retry_streak >= RETRY_STREAK_MAX);
+        let mut streak = 0;
+        if ledger.has_expired || ledger.ordered {
+            if new_first {
+                offer_new(ledger, picker, queues.clone(), new_first);
             }
+            let is_first = picker.granted() == 0;
+            offer_due(ledger, picker, queues.clone(), new_first);
+            if is_first && picker.granted() > 0 {
+                streak = (ledger.retry_streak + 1) % (RETRY_STREAK_MAX + 1);
+            }
+        }
+        // Unread messages always come last: dead letters may have lifted the in-flight limit.
+        offer_new(ledger, picker, queues.clone(), new_first);
+        if picker.granted() > 0 {
+            ledger.retry_streak = streak;
         }
         if ledger.ordered
             && picker.load.granted == 0
@@ -150,54 +145,8 @@ fn has_predecessor(survey: &mut Survey<'_>, queue: &Queue, message: MessageRef) 
     order.rows(order_group) > 0 || lane.is_some_and(|lane| lane.from < offset)
 }
 
-/// Returns the queue at which a pass begins. Each pass of a pop rotates by itself.
-fn first_queue(
-    ledger: &mut Ledger,
-    mode: Mode,
-    kind: PassKind,
-    index: usize,
-    queues: &Range<u32>,
-) -> u32 {
-    let count = queues.end.saturating_sub(queues.start);
-    let cursor = ledger.cursors.get_mut(kind as usize).and_then(|cursors| cursors.get_mut(index));
-    match (cursor, mode) {
-        (Some(cursor), Mode::Lease) if count > 1 => {
-            let skipped = *cursor % count;
-            *cursor = skipped + 1;
-            queues.start + skipped
-        }
-        _ => queues.start,
-    }
-}
-
-/// Offers expired leases, oldest deadline first.
-fn offer_expired(picker: &mut Picker<'_>, id: u32, queue: &mut Queue) {
-    let mut cursor = None;
-    while queue.expired() > 0
-        && let Some((deadline_ms, offset)) = queue.next_expired(cursor)
-    {
-        cursor = Some((deadline_ms, offset));
-        if picker.offer_row(id, queue, offset) == Err(Refusal::Queue) {
-            return;
-        }
-    }
-}
-
-/// Offers the available message groups, longest-waiting first.
-fn offer_groups(picker: &mut Picker<'_>, id: u32, queue: &mut Queue) {
-    let mut cursor = None;
-    while picker.wants_more()
-        && let Some((since_ms, group)) = queue.order().and_then(|it| it.next_available(cursor))
-    {
-        cursor = Some((since_ms, group));
-        if offer_group(picker, id, queue, group) == Err(Refusal::Queue) {
-            return;
-        }
-    }
-}
-
 /// Offers the rows of a message group from the first on, and then its lanes.
-fn offer_group(
+pub(super) fn offer_group(
     picker: &mut Picker<'_>,
     id: u32,
     queue: &mut Queue,
@@ -221,24 +170,29 @@ fn offer_group(
     Ok(())
 }
 
-fn offer_unread(picker: &mut Picker<'_>, id: u32, queue: &mut Queue) {
+/// Offers up to `count` unread messages of one queue.
+pub(super) fn offer_unread(
+    picker: &mut Picker<'_>,
+    id: u32,
+    queue: &mut Queue,
+    count: u64,
+) -> Result<(), Refusal> {
     if queue.unordered_lane_messages() > 0 {
-        drain_lanes(picker, id, queue);
-        if queue.lanes.messages > 0 {
-            return;
-        }
+        return drain_lane(picker, id, queue);
     }
-    while queue.progress.next < queue.end {
-        let Ok(permit) = picker.admit(queue, Candidate::Unread) else { return };
+    let end = queue.end.min(queue.progress.next.saturating_add(count));
+    while queue.progress.next < end {
+        let Ok(permit) = picker.admit(queue, Candidate::Unread) else { return Err(Refusal::Queue) };
         let offset = queue.progress.next;
         match picker.examine(id, offset) {
-            Verdict::Stop => return,
+            Verdict::Stop => return Err(Refusal::Queue),
             Verdict::Filtered | Verdict::Gone => {}
             Verdict::Deliver => lease_or_defer(picker, permit, id, queue, offset),
         }
         queue.progress.next += 1;
         queue.dirty = true;
     }
+    Ok(())
 }
 
 fn lease_or_defer(
@@ -284,18 +238,19 @@ fn add_to_lane(
     true
 }
 
-/// Empties lanes that no longer serve a purpose, oldest message first.
+/// Offers the oldest message of lanes that no longer serve a purpose.
 #[cold]
-fn drain_lanes(picker: &mut Picker<'_>, id: u32, queue: &mut Queue) {
-    while queue.lanes.messages > 0 && picker.admit(queue, Candidate::Unread).is_ok() {
-        let Some(offset) = queue.defer_from_lanes(id, picker.reader, picker.changes) else {
-            picker.scan_on();
-            return picker.stop();
-        };
-        let group = queue.get(offset).and_then(|lease| lease.order_group);
-        let is_next = queue.order().zip(group).is_none_or(|(it, group)| it.is_next(group, offset));
-        if !is_next || picker.offer_row(id, queue, offset) == Err(Refusal::Message) {
-            picker.spend_step();
-        }
+fn drain_lane(picker: &mut Picker<'_>, id: u32, queue: &mut Queue) -> Result<(), Refusal> {
+    picker.admit(queue, Candidate::Unread)?;
+    let Some(offset) = queue.defer_from_lanes(id, picker.reader, picker.changes) else {
+        picker.scan_on();
+        picker.stop();
+        return Err(Refusal::Queue);
+    };
+    let group = queue.get(offset).and_then(|lease| lease.order_group);
+    let is_next = queue.order().zip(group).is_none_or(|(it, group)| it.is_next(group, offset));
+    if !is_next || picker.offer_row(id, queue, offset) == Err(Refusal::Message) {
+        picker.spend_step();
     }
+    Ok(())
 }

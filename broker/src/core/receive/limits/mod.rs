@@ -2,10 +2,16 @@
 //!
 //! - `bucket`: the rate (pure)
 //! - `turnstile`, `turns`: the order of pops on different brokers
+//! - `peers`: the leases and turns on other brokers (pure)
+//! - `contest`: the order of pops on different topics (pure)
+//! - `memory`: all of one group under one lock, and its rows
 //! - `epochs`: slots across sidecars
 
-pub(super) mod bucket;
+mod bucket;
+pub(super) mod contest;
 mod epochs;
+pub(super) mod memory;
+mod peers;
 mod turns;
 mod turnstile;
 
@@ -16,11 +22,17 @@ use parking_lot::Mutex;
 use waybill_protocol::remoting::GroupLimits;
 
 use super::Receiver;
+use super::admission::fairness;
+use crate::core::ledger::{Ledger, PaceView};
+use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::limit_waiters::LimitedGroup;
-use bucket::Bucket;
 use epochs::SlotEpochs;
+use memory::LimitMemory;
 use turns::PopQueue;
+
+/// The keys whose leases count on other brokers.
+pub(super) const REPORTED_KEYS_MAX: usize = 4_096;
 
 /// The groups that have limits or fair shares.
 #[derive(Debug, Default)]
@@ -32,9 +44,15 @@ pub(crate) struct Limits {
 #[derive(Debug)]
 pub(super) struct Limiter {
     /// Locked from the count of the leases until the new ones exist.
-    pub(super) bucket: Mutex<Bucket>,
+    pub(super) memory: Mutex<LimitMemory>,
     pub(super) waiters: Arc<LimitedGroup>,
     pub(super) turns: PopQueue,
+}
+
+impl Limits {
+    fn all(&self) -> Vec<(u32, Arc<Limiter>)> {
+        self.groups.lock().iter().map(|(group, it)| (*group, Arc::clone(it))).collect()
+    }
 }
 
 impl Receiver {
@@ -54,16 +72,33 @@ impl Receiver {
         let mut sums = BTreeMap::new();
         for group_topic in topics.iter().filter(|group_topic| Some(group_topic.topic) != except) {
             if let Some(mut ledger) = group_topic.open_ledger() {
+                if !ledger.knows_keys() {
+                    self.find_keys(group_topic, &mut ledger);
+                }
                 ledger.add_key_leases(self.state.now(), &mut sums);
             }
         }
         sums
     }
 
+    /// Reads the keys of a ledger's rows, which count even if no pop has come since a restart.
+    fn find_keys(&self, group_topic: &Arc<GroupTopic>, ledger: &mut Ledger) {
+        let Some(group) = self.state.catalog.group(&group_topic.group_name) else { return };
+        let Some(topic) = self.state.catalog.topic_by_id(group_topic.topic) else { return };
+        ledger.set_fairness(fairness(&group, &topic).as_ref());
+        let resolved = ResolvedPop::unfiltered(&group, &topic, group_topic);
+        ledger.follow_shares(&mut LogCandidates::new(&self.state, &resolved, 0));
+    }
+
+    pub(super) fn pace_view(&self, group: u32) -> PaceView {
+        let limiter = self.limits.groups.lock().get(&group).cloned();
+        limiter.map(|it| it.memory.lock().paces.view(self.state.now())).unwrap_or_default()
+    }
+
     /// Returns whether a group's rate allows a delivery now, here and in the turns given here.
     pub(super) fn has_rate_credit(&self, group: u32, per_s: u32) -> bool {
         let Some(limiter) = self.limits.groups.lock().get(&group).cloned() else { return true };
-        let credit_ms = limiter.bucket.lock().next_ms(per_s);
+        let credit_ms = limiter.memory.lock().bucket.next_ms(per_s);
         credit_ms.max(limiter.turns.credit_ms(per_s)) <= self.state.now()
     }
 
@@ -85,7 +120,7 @@ impl Receiver {
         let mut groups = self.limits.groups.lock();
         Arc::clone(groups.entry(group).or_insert_with(|| {
             Arc::new(Limiter {
-                bucket: Mutex::new(Bucket::new(self.state.now())),
+                memory: Mutex::new(LimitMemory::new(self.state.now())),
                 waiters: self.state.limit_waiters.add(group),
                 turns: PopQueue::new(self.state.now()),
             })
@@ -94,6 +129,13 @@ impl Receiver {
 
     /// Lets waiting polls see a group's new settings. A deleted group has the default ones.
     pub(in crate::core) fn limits_changed(&self, group: u32, limits: GroupLimits) {
+        let limiter = self.limits.groups.lock().get(&group).cloned();
+        if let Some(limiter) = limiter {
+            limiter.memory.lock().trim(self.state.now(), limits);
+            if !limits.has_limit() {
+                self.delete_limit_rows(group);
+            }
+        }
         if !limits.has_limit() && !limits.is_fair {
             let mut groups = self.limits.groups.lock();
             groups.remove(&group);

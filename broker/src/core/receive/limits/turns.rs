@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use waybill_protocol::remoting::{BrokerLeases, GroupLimits, TurnEnd, TurnGrant, TurnRequest};
+use waybill_protocol::remoting::{GroupLimits, TurnEnd, TurnGrant, TurnRequest};
 
 use super::turnstile::Turnstile;
 use crate::core::receive::Receiver;
@@ -34,10 +34,6 @@ impl PopQueue {
     pub(super) fn credit_ms(&self, per_s: u32) -> i64 {
         self.turnstile.lock().bucket.next_ms(per_s)
     }
-
-    pub(in crate::core::receive) fn learn(&self, now_ms: i64, known: &[BrokerLeases]) {
-        self.turnstile.lock().learn(now_ms, known);
-    }
 }
 
 impl Receiver {
@@ -54,14 +50,23 @@ impl Receiver {
         let _waiting = self.count_waiting_request()?;
         let wanted = request.messages.min(limits::POP_MAX_MESSAGES as u32);
         let wait = millis(request.wait_ms.min(WAIT_MS_MAX));
+        let _in_line = limiter.turns.turnstile.lock().join(self.state.now(), &request.topic);
         let entering = async {
             let _first = limiter.turns.line.lock().await;
             loop {
                 let limits = GroupLimits::of(&self.state.group(&request.group)?.config.attributes);
                 let now = self.state.now();
-                let entered = limiter.turns.turnstile.lock().enter(now, wanted, &limits);
+                let credit_ms = limiter.memory.lock().paces.group_credit_ms();
+                let entered = if credit_ms > now {
+                    Err(credit_ms)
+                } else {
+                    limiter.turns.turnstile.lock().enter(now, wanted, &limits)
+                };
                 match entered {
-                    Ok(grant) => return Ok(grant),
+                    Ok(grant) => {
+                        let known = limiter.memory.lock().peers.recent(now);
+                        return Ok(TurnGrant { known, ..grant });
+                    }
                     Err(at_ms) => {
                         _ = timeout(millis(at_ms - now), limiter.turns.ended.notified()).await
                     }
@@ -77,12 +82,17 @@ impl Receiver {
         }
     }
 
-    /// Ends a turn.
+    /// Ends a turn, which any broker may have given.
     ///
     /// # Errors
     /// [`BrokerError::GroupNotFound`].
     pub(crate) fn end_turn(&self, end: &TurnEnd) -> Result<(), BrokerError> {
-        let limiter = self.limiter(self.state.group(&end.group)?.id);
+        let group = self.state.group(&end.group)?;
+        let limiter = self.limiter(group.id);
+        let mut memory = limiter.memory.lock();
+        memory.learn(self.state.now(), &end.known, &GroupLimits::of(&group.config.attributes));
+        memory.peers.close(end.claim);
+        drop(memory);
         limiter.turns.turnstile.lock().leave(self.state.now(), end);
         limiter.turns.ended.notify_one();
         Ok(())

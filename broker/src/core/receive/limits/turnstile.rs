@@ -5,19 +5,33 @@
 //! a limit, turns come singly and ever more slowly, however many sidecars wait.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use waybill_protocol::remoting::{BrokerLeases, GroupLimits, TurnEnd, TurnGrant};
+use waybill_protocol::remoting::{GroupLimits, TurnEnd, TurnGrant};
 
 use super::bucket::Bucket;
 
 /// The time after which the sidecar of an open turn is taken for dead.
-const TURN_MS: i64 = 4_000;
+pub(super) const TURN_MS: i64 = 4_000;
 const OPEN_MAX: usize = 64;
 /// The longest pause between two turns at a limit. A lease that ends is noticed this late.
 const PAUSE_MS_MAX: i64 = 128;
-/// The time for which the leases of a silent broker count.
-const KNOWN_MS: i64 = 60_000;
-const KNOWN_BROKERS_MAX: usize = 256;
+/// The time within which a receive that a limit has left nothing asks again.
+const RETURN_MS: i64 = 750;
+const TOPICS_MAX: usize = 256;
+
+/// The receives of one topic that want a turn.
+#[derive(Debug, Default)]
+struct TopicWaiters {
+    in_line: Arc<()>,
+    until_ms: i64,
+}
+
+impl TopicWaiters {
+    fn is_waiting(&self, now_ms: i64) -> bool {
+        Arc::strong_count(&self.in_line) > 1 || self.until_ms > now_ms
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Turnstile {
@@ -29,8 +43,8 @@ pub(super) struct Turnstile {
     pause_ms: i64,
     paused_until_ms: i64,
     pub(super) bucket: Bucket,
-    /// Leases and the time of their count, by broker.
-    known: BTreeMap<String, (u32, i64)>,
+    epoch: u64,
+    topics: BTreeMap<String, TopicWaiters>,
 }
 
 impl Turnstile {
@@ -43,7 +57,8 @@ impl Turnstile {
             pause_ms: 0,
             paused_until_ms: 0,
             bucket: Bucket::new(now_ms),
-            known: BTreeMap::new(),
+            epoch: now_ms.unsigned_abs(),
+            topics: BTreeMap::new(),
         }
     }
 
@@ -55,8 +70,10 @@ impl Turnstile {
         limits: &GroupLimits,
     ) -> Result<TurnGrant, i64> {
         self.open.retain(|_, (_, deadline_ms)| *deadline_ms > now_ms);
+        // Each pop must begin from the paces that the one before has left.
+        let width = if limits.is_paced() { 1 } else { self.width };
         if let Some((_, deadline_ms)) =
-            self.open.values().next().filter(|_| self.open.len() >= self.width)
+            self.open.values().next().filter(|_| self.open.len() >= width)
         {
             return Err(*deadline_ms);
         }
@@ -74,25 +91,24 @@ impl Turnstile {
         let claimed = self.open.values().map(|(messages, _)| messages).sum();
         self.last_turn += 1;
         self.open.insert(self.last_turn, (messages, now_ms + TURN_MS));
-        self.known.retain(|_, (_, at_ms)| now_ms - *at_ms < KNOWN_MS);
-        let known = self.known.iter().map(|(broker, (leases, at_ms))| BrokerLeases {
-            broker: broker.clone(),
-            leases: *leases,
-            age_ms: now_ms - at_ms,
-            ..BrokerLeases::default()
-        });
+        let waiting = self.topics.iter().filter(|(_, it)| it.is_waiting(now_ms));
         Ok(TurnGrant {
             turn: self.last_turn,
             messages,
             claimed,
-            known: known.collect(),
-            ..TurnGrant::default()
+            known: Vec::new(),
+            epoch: self.epoch,
+            waiting_topics: waiting.map(|(topic, _)| topic.clone()).collect(),
         })
     }
 
     pub(super) fn leave(&mut self, now_ms: i64, end: &TurnEnd) {
-        self.learn(now_ms, &end.known);
         let Some((messages, _)) = self.open.remove(&end.turn) else { return };
+        if end.is_limited && end.delivered == 0 {
+            self.join(now_ms, &end.topic);
+        } else if let Some(waiters) = self.topics.get_mut(&end.topic) {
+            waiters.until_ms = 0;
+        }
         self.bucket.refund(messages.saturating_sub(end.delivered));
         self.width = if end.is_limited { 1 } else { (self.width + 1).min(OPEN_MAX) };
         self.pause_ms = match end.is_limited && end.delivered == 0 {
@@ -102,15 +118,15 @@ impl Turnstile {
         self.paused_until_ms = now_ms + self.pause_ms;
     }
 
-    /// Keeps the newer count of each broker.
-    pub(super) fn learn(&mut self, now_ms: i64, known: &[BrokerLeases]) {
-        for BrokerLeases { broker, leases, age_ms, .. } in known {
-            let at_ms = now_ms - (*age_ms).clamp(0, KNOWN_MS);
-            let has_room = self.known.len() < KNOWN_BROKERS_MAX && broker.len() <= 255;
-            if self.known.get(broker).map_or(has_room, |(_, old_ms)| *old_ms <= at_ms) {
-                self.known.insert(broker.clone(), (*leases, at_ms));
-            }
+    /// Notes a receive on a topic, which waits for as long as it keeps the result.
+    pub(super) fn join(&mut self, now_ms: i64, topic: &str) -> Arc<()> {
+        self.topics.retain(|_, it| it.is_waiting(now_ms));
+        if self.topics.len() >= TOPICS_MAX || !(1..=255).contains(&topic.len()) {
+            return Arc::default();
         }
+        let waiters = self.topics.entry(topic.to_owned()).or_default();
+        waiters.until_ms = now_ms + RETURN_MS;
+        Arc::clone(&waiters.in_line)
     }
 }
 
@@ -151,20 +167,5 @@ mod tests {
         let grant = turns.enter(now, 32, &limits).expect("a turn");
         turns.leave(now, &end(&grant, 1, false));
         assert_eq!(turns.enter(now, 1, &limits), Err(now + 900));
-    }
-
-    #[test]
-    fn the_leases_of_a_silent_broker_count_for_a_minute() {
-        let count = |leases, age_ms| BrokerLeases {
-            broker: "b".into(),
-            leases,
-            age_ms,
-            ..BrokerLeases::default()
-        };
-        let mut turns = Turnstile::new(0);
-        turns.learn(1_000, &[count(3, 0), count(9, 500)]);
-        let mut known = |now| turns.enter(now, 1, &GroupLimits::default()).map(|it| it.known);
-        assert_eq!(known(2_000), Ok(vec![count(3, 1_000)]));
-        assert_eq!(known(1_000 + KNOWN_MS), Ok(Vec::new()));
     }
 }

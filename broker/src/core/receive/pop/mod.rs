@@ -27,6 +27,8 @@ use crate::limits;
 
 /// The head start of a lite topic's reader with the fewest leases.
 const YIELD_MS: i64 = 50;
+/// The time after the count of a turn beyond which the turn may have expired.
+const COUNT_VALID_MS: i64 = 2_000;
 
 /// The result of a notification request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -199,6 +201,11 @@ impl<'a> PopPoll<'a> {
     ) -> Result<(Pick, Option<i64>), BrokerError> {
         let Self { receiver, pop, mode, .. } = *self;
         let elsewhere = pop.elsewhere.as_deref();
+        if let Some(counted_ms) = elsewhere.and_then(|elsewhere| elsewhere.counted_ms)
+            && receiver.state.steady_ms().saturating_sub(counted_ms) > COUNT_VALID_MS
+        {
+            return Err(BrokerError::PollingTimeout);
+        }
         let claimed = elsewhere.map_or(0, |elsewhere| elsewhere.claimed);
         let facts = Facts { claimed, ..receiver.facts(&resolved.group, &resolved.topic) };
         let priority_factor = match elsewhere.and_then(|elsewhere| elsewhere.by_priority) {
@@ -217,6 +224,7 @@ impl<'a> PopPoll<'a> {
                 rival_level: elsewhere.map_or(0, |elsewhere| elsewhere.level),
                 rival_share: elsewhere.and_then(|elsewhere| elsewhere.share),
                 is_hurried: scan.is_hurried,
+                new_first: elsewhere.and_then(|elsewhere| elsewhere.new_first),
             },
             slot_epoch: pop.slot_epoch,
             reads_all_lite: false,
@@ -224,10 +232,15 @@ impl<'a> PopPoll<'a> {
             arms_timer: !self.is_observer() && pop.single_queue().is_none(),
         };
         let limiter = OnceCell::new();
-        let mut usage = LockedUsage::new(receiver, &resolved.group_topic, elsewhere, &limiter);
-        let allowance = admit(facts, &mut usage);
-        let pick = receiver.pick(resolved, &demand, &allowance)?;
-        let limit_ms = usage.charge(&pick.batch);
+        let mut usage = LockedUsage::new(receiver, resolved, facts.limits, elsewhere, &limiter);
+        let mut allowance = admit(facts, &mut usage);
+        if mode == Mode::Lease {
+            usage.give_way(&mut allowance, pop.max);
+        }
+        let mut pick = receiver.pick(resolved, &demand, &allowance)?;
+        // Its view of the paces would make the charge copy them.
+        drop(allowance);
+        let limit_ms = usage.charge(&mut pick);
         Ok((pick, limit_ms))
     }
 

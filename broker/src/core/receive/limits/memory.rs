@@ -1,0 +1,215 @@
+//! The state of one group's limits, and the part of it that outlasts a restart.
+
+use std::collections::{BTreeSet, HashMap};
+
+use waybill_protocol::remoting::{BrokerLeases, GroupLimits, GroupLoad, LoadQuery, Pace};
+use waybill_store::{Admit, Batch, Keyspace, StoreError};
+
+use super::bucket::Bucket;
+use super::contest::Contest;
+use super::peers::Peers;
+use crate::core::ledger::LeasedBatch;
+use crate::core::ledger::paces::{PaceRow, Paces, RECENT_PACES_MAX, rate_of};
+use crate::core::receive::Receiver;
+use crate::rows::limits::{LIMITS, LimitKey, group_prefix};
+
+/// A restart takes longer than the interval of a faster rate, whose paces need no rows.
+const STORED_INTERVAL_US: i64 = 1_000_000;
+const TRIM_EVERY_MS: i64 = 10_000;
+
+#[derive(Debug)]
+pub(in crate::core::receive) struct LimitMemory {
+    pub(in crate::core::receive) bucket: Bucket,
+    pub(in crate::core::receive) paces: Paces,
+    pub(in crate::core::receive) contest: Contest,
+    pub(super) peers: Peers,
+    /// The settings under which the paces have last changed.
+    limits: GroupLimits,
+    version: i64,
+    unsaved: BTreeSet<LimitKey>,
+    trimmed_ms: i64,
+}
+
+fn is_stored(limits: &GroupLimits, key: Option<u64>) -> bool {
+    rate_of(limits, key).is_some_and(|rate| rate.interval_us() > STORED_INTERVAL_US)
+}
+
+impl LimitMemory {
+    pub(super) fn new(now_ms: i64) -> Self {
+        Self {
+            bucket: Bucket::new(now_ms),
+            paces: Paces::default(),
+            contest: Contest::default(),
+            peers: Peers::default(),
+            limits: GroupLimits::default(),
+            version: 0,
+            unsaved: BTreeSet::new(),
+            trimmed_ms: now_ms,
+        }
+    }
+
+    /// Numbers a count of this broker's leases.
+    pub(in crate::core::receive) fn next_version(&mut self, now_ms: i64) -> i64 {
+        self.version = self.version.saturating_add(1).max(now_ms.saturating_mul(1_000));
+        self.version
+    }
+
+    /// Counts deliveries against the paces. Returns the rows that must be durable with them.
+    pub(in crate::core::receive) fn charge(
+        &mut self,
+        now_ms: i64,
+        group: u32,
+        limits: &GroupLimits,
+        leased: &LeasedBatch,
+    ) -> Batch {
+        self.limits = *limits;
+        let mut rows = Batch::new();
+        let of_group = leased.messages.iter().map(|_| None);
+        for key in leased.keys.iter().copied().map(Some).chain(of_group) {
+            let Some(rate) = rate_of(limits, key) else { continue };
+            self.paces.charge(now_ms, key, rate);
+            if is_stored(limits, key) {
+                self.write(group, &LimitKey::Pace(key), 0, &mut rows);
+            }
+        }
+        rows
+    }
+
+    pub(in crate::core::receive) fn learn_paces(
+        &mut self,
+        now_ms: i64,
+        paces: &[Pace],
+        limits: &GroupLimits,
+    ) {
+        self.limits = *limits;
+        for pace in paces {
+            if self.paces.learn(now_ms, *pace, limits) && is_stored(limits, pace.key) {
+                self.unsaved.insert(LimitKey::Pace(pace.key));
+            }
+        }
+    }
+
+    pub(super) fn learn(&mut self, now_ms: i64, known: &[BrokerLeases], limits: &GroupLimits) {
+        let limits_leases = limits.max_leases.is_some() || limits.max_key_leases.is_some();
+        for count in known {
+            self.learn_paces(now_ms, &count.paces, limits);
+            if self.peers.learn(now_ms, count) && limits_leases {
+                self.unsaved.insert(LimitKey::Peer(count.broker.clone()));
+            }
+        }
+    }
+
+    /// Records the turn of a query, and adds to the load what the turn could miss.
+    pub(in crate::core::receive) fn witness(
+        &mut self,
+        now_ms: i64,
+        query: &LoadQuery,
+        limits: &GroupLimits,
+        load: &mut GroupLoad,
+    ) {
+        // An older sidecar passes counts on only in its queries.
+        let Some(claim) = query.claim else { return self.learn(now_ms, &query.known, limits) };
+        load.claimed = self.peers.open(now_ms, claim);
+        load.paces = self.paces.latest(now_ms, RECENT_PACES_MAX);
+        let had_leases = self.peers.with_leases();
+        load.known = self.peers.silent(now_ms, &query.asked);
+        if self.peers.with_leases() < had_leases {
+            self.unsaved.extend(load.known.iter().map(|it| LimitKey::Peer(it.broker.clone())));
+        }
+    }
+
+    /// Applies new settings to the paces, and forgets those that have ended.
+    pub(super) fn trim(&mut self, now_ms: i64, limits: GroupLimits) {
+        for key in self.paces.trim(now_ms, &limits) {
+            if is_stored(&self.limits, key) {
+                self.unsaved.insert(LimitKey::Pace(key));
+            }
+        }
+        self.limits = limits;
+        self.trimmed_ms = now_ms;
+    }
+
+    fn write(&self, group: u32, key: &LimitKey, keys_max: usize, rows: &mut Batch) {
+        let value = match key {
+            LimitKey::Pace(key) => self.paces.get(*key).map(|row| serde_json::to_vec(&row)),
+            LimitKey::Peer(broker) => self.peers.row(broker).cloned().map(|mut row| {
+                row.key_leases.truncate(keys_max);
+                serde_json::to_vec(&row)
+            }),
+        };
+        match value {
+            Some(Ok(value)) => rows.put(Keyspace::Meta, &key.encode(group), &value),
+            _ => rows.delete(Keyspace::Meta, &key.encode(group)),
+        }
+    }
+}
+
+impl Receiver {
+    /// Reads the rows of all limits, and deletes those that no setting needs.
+    pub(in crate::core::receive) fn restore_limits(&self) -> Result<(), StoreError> {
+        let groups = self.state.catalog.groups();
+        let settings: HashMap<_, _> =
+            groups.iter().map(|it| (it.id, GroupLimits::of(&it.config.attributes))).collect();
+        let mut paces = Vec::new();
+        let mut obsolete = Vec::new();
+        for (raw, value) in self.state.store.scan(Keyspace::Meta, LIMITS)? {
+            let Some((group, key)) = LimitKey::decode(&raw) else { continue };
+            let limits = settings.get(&group).copied().unwrap_or_default();
+            match key {
+                LimitKey::Pace(key) if is_stored(&limits, key) => {
+                    let row = serde_json::from_slice::<PaceRow>(&value);
+                    paces.extend(row.map(|row| (group, key, row)));
+                }
+                LimitKey::Peer(broker) if limits.has_limit() => {
+                    if let Ok(row) = serde_json::from_slice(&value) {
+                        self.limiter(group).memory.lock().peers.restore(broker, row);
+                    }
+                }
+                _ => obsolete.push(raw),
+            }
+        }
+        paces.sort_by_key(|(.., row)| row.version);
+        for (group, key, row) in paces {
+            self.limiter(group).memory.lock().paces.set(key, row);
+        }
+        for (group, limiter) in self.limits.all() {
+            let limits = settings.get(&group).copied().unwrap_or_default();
+            let mut memory = limiter.memory.lock();
+            memory.limits = limits;
+            memory.trim(self.state.now(), limits);
+        }
+        if !obsolete.is_empty() {
+            self.state.store.clean_up(Keyspace::Meta, obsolete);
+        }
+        Ok(())
+    }
+
+    /// Stores what was learnt of other brokers. Nothing waits for it, as the others know it too.
+    pub fn save_limits(&self) {
+        let state = &self.state;
+        for (group, limiter) in self.limits.all() {
+            let mut memory = limiter.memory.lock();
+            if state.now() - memory.trimmed_ms >= TRIM_EVERY_MS {
+                let limits = memory.limits;
+                memory.trim(state.now(), limits);
+            }
+            if memory.unsaved.is_empty() || state.store.admit(Admit::State).is_err() {
+                continue;
+            }
+            let mut rows = Batch::new();
+            for _ in 0..state.rows_at_once() {
+                let Some(key) = memory.unsaved.pop_first() else { break };
+                memory.write(group, &key, state.rows_at_once(), &mut rows);
+            }
+            drop(state.submit_if_changed(rows));
+        }
+    }
+
+    /// Deletes the rows of a group that has no limits any more. A start deletes what this misses.
+    pub(super) fn delete_limit_rows(&self, group: u32) {
+        let rows = self.state.store.scan(Keyspace::Meta, &group_prefix(group)).unwrap_or_default();
+        if !rows.is_empty() {
+            self.state.store.clean_up(Keyspace::Meta, rows.into_iter().map(|(key, _)| key));
+        }
+    }
+}
