@@ -186,11 +186,20 @@ pub struct PopResult {
     pub leases_max: Option<usize>,
     /// How far the client's slots may open under `auto`.
     pub opening: Opening,
+    /// What the group uses of its limits on this broker now, if the pop had a turn.
+    pub usage: Option<Box<waybill_protocol::remoting::BrokerLeases>>,
 }
 
 impl PopResult {
     pub(super) fn empty(status: PopStatus) -> Self {
-        Self { status, messages: Vec::new(), rest: 0, leases_max: None, opening: Opening::Cautious }
+        Self {
+            status,
+            messages: Vec::new(),
+            rest: 0,
+            leases_max: None,
+            opening: Opening::Cautious,
+            usage: None,
+        }
     }
 }
 

@@ -1,8 +1,9 @@
 //! Adds up a group's leases over all brokers. Pure.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use waybill_protocol::remoting::{BrokerLeases, Elsewhere, GroupLimits, GroupLoad};
+use waybill_protocol::remoting::{BrokerLeases, Elsewhere, GroupLimits, GroupLoad, Pace};
 
 /// A group's state on all brokers, as one pop sees it.
 #[derive(Debug, Default)]
@@ -13,31 +14,72 @@ pub(crate) struct Loads {
     pub(crate) known: Vec<BrokerLeases>,
     /// The leases that other turns may still add.
     pub(crate) claimed: u32,
+    /// The topics on which receives wait for a turn.
+    pub(crate) waiting_topics: Vec<String>,
+    /// Whether the pop takes new messages before retries, unless its broker decides.
+    pub(crate) new_first: Option<bool>,
 }
 
 impl Loads {
-    /// Returns the leases of each broker.
-    pub(crate) fn leases(&self) -> impl Iterator<Item = BrokerLeases> {
+    /// Adds what the answers say of silent brokers and of other turns.
+    pub(crate) fn complete(&mut self) {
+        let unknown_turns = self.answers.values().map(|load| load.claimed).max().unwrap_or(0);
+        self.claimed = self.claimed.saturating_add(unknown_turns);
+        let mut known: Vec<_> =
+            self.answers.values_mut().flat_map(|load| std::mem::take(&mut load.known)).collect();
+        // The counts of the grant lack the keys, and so come last among equals.
+        known.append(&mut self.known);
+        known.sort_by_cached_key(|it| (it.broker.clone(), Reverse(it.version), Reverse(it.leases)));
+        known.dedup_by(|later, first| later.broker == first.broker);
+        self.known = known;
+    }
+
+    /// Returns the leases of each broker but one, in all and by key.
+    fn counts(&self, except: Option<&str>) -> impl Iterator<Item = (u32, &[(u64, u32)])> {
         let silent = self.known.iter().filter(|it| !self.answers.contains_key(&it.broker));
-        let answered = self.answers.iter().map(|(broker, load)| BrokerLeases {
-            broker: broker.clone(),
-            leases: load.leases,
-            ..BrokerLeases::default()
-        });
-        answered.chain(silent.cloned())
+        let silent = silent.map(|it| (&it.broker, it.leases, &it.key_leases));
+        let answered = self.answers.iter().map(|(broker, it)| (broker, it.leases, &it.key_leases));
+        let others = answered.chain(silent).filter(move |(name, ..)| Some(name.as_str()) != except);
+        others.map(|(_, leases, by_key)| (leases, by_key.as_slice()))
+    }
+
+    fn leases(&self, except: Option<&str>) -> u32 {
+        self.counts(except).fold(0, |sum, (leases, _)| sum.saturating_add(leases))
+    }
+
+    /// Returns the paces that other brokers know better than `own`.
+    fn newer_paces(&self, own: Option<&GroupLoad>) -> Vec<Pace> {
+        let mut newest = BTreeMap::<_, Pace>::new();
+        for pace in self.answers.values().flat_map(|load| &load.paces) {
+            if newest.get(&pace.key).is_none_or(|known| known.version < pace.version) {
+                newest.insert(pace.key, *pace);
+            }
+        }
+        for pace in own.iter().flat_map(|load| &load.paces) {
+            if newest.get(&pace.key).is_some_and(|known| known.version == pace.version) {
+                newest.remove(&pace.key);
+            }
+        }
+        newest.into_values().collect()
     }
 
     /// Returns the number of further leases that the group may have.
     pub(crate) fn free(&self, limits: &GroupLimits) -> u32 {
-        let used = self.leases().fold(self.claimed, |sum, it| sum.saturating_add(it.leases));
+        let used = self.leases(None).saturating_add(self.claimed);
         limits.max_leases.map_or(u32::MAX, |max| max.saturating_sub(used))
     }
 
     /// Returns what `broker` cannot see.
     pub(crate) fn elsewhere(&self, broker: &str) -> Elsewhere {
-        let others = self.leases().filter(|it| it.broker != broker);
+        let own = self.answers.get(broker);
+        let others = self.answers.iter().filter(|(name, _)| *name != broker);
         Elsewhere {
-            leases: others.fold(0, |sum: u32, it| sum.saturating_add(it.leases)),
+            leases: self.leases(Some(broker)),
+            new_first: self.new_first,
+            rivals: others.flat_map(|(_, load)| &load.rivals).cloned().collect(),
+            waiting_topics: self.waiting_topics.clone(),
+            paces: self.newer_paces(own),
+            counted_ms: own.and_then(|load| load.counted_ms),
             claimed: self.claimed,
             key_leases: self.key_leases(Some(broker)).into_iter().collect(),
             ..Elsewhere::default()
@@ -47,8 +89,7 @@ impl Loads {
     /// Returns the leases of each fairness key.
     pub(crate) fn key_leases(&self, except: Option<&str>) -> BTreeMap<u64, u32> {
         let mut sums = BTreeMap::<u64, u32>::new();
-        let loads = self.answers.iter().filter(|(broker, _)| Some(broker.as_str()) != except);
-        for (key, leases) in loads.flat_map(|(_, load)| &load.key_leases) {
+        for (key, leases) in self.counts(except).flat_map(|(_, by_key)| by_key) {
             let sum = sums.entry(*key).or_default();
             *sum = sum.saturating_add(*leases);
         }

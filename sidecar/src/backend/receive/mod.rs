@@ -4,5 +4,6 @@ pub(crate) mod loads;
 mod pop;
 pub(crate) mod pop_response;
 mod recount;
+mod silence;
 pub(crate) mod turns;
 pub(crate) mod watch;

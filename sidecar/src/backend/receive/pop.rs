@@ -68,11 +68,17 @@ impl MessageService {
         request: &Arc<PopRequest>,
         elsewhere: Option<Elsewhere>,
     ) -> PopAnswer {
-        let (service, broker, asked) = (self.clone(), broker.to_owned(), Arc::clone(request));
+        if self.is_silent(broker) {
+            return Err(BackendError::Unavailable(format!("broker {broker} does not respond")));
+        }
+        let (service, name, asked) = (self.clone(), broker.to_owned(), Arc::clone(request));
         let popping = self.detached(request, async move {
-            service.pop_from(&broker, &asked, elsewhere.as_ref()).await?
+            service.pop_from(&name, &asked, elsewhere.as_ref()).await?
         });
-        timeout(self.request_timeout(), popping).await.unwrap_or(Err(BackendError::Timeout))
+        timeout(self.request_timeout(), popping).await.unwrap_or_else(|_elapsed| {
+            self.note_silence(broker);
+            Err(BackendError::Timeout)
+        })
     }
 
     /// Runs a pop in its own task, which releases the messages if the caller stops waiting.

@@ -6,7 +6,8 @@ use waybill_protocol::{
     handle::{ReceiptHandle, TopicType},
     message::{StoredMessage, offset_msg_id, properties},
     remoting::{
-        Command, HELD_MAX, Opening, PopMessageResponseHeader,
+        BrokerLeases, Command, HELD_MAX, JsonBody, Opening, PopMessageResponseHeader,
+        USAGE_AFTER_POP,
         codes::response,
         pop_info::{PopInfoError, decode_msg_offsets, decode_order_counts, decode_start_offsets},
     },
@@ -80,6 +81,7 @@ fn read_messages(
     let mut deliveries = Deliveries::read(&header).map_err(unreadable)?;
     let opening = Opening::of(&answer);
     let leases_max = answer.ext.get(HELD_MAX).and_then(|max| max.parse().ok());
+    let usage = usage_after_pop(&answer);
     let stored = StoredMessage::decode_all(answer.body).map_err(unreadable)?;
     let queue_offsets = queue_offsets(&stored, &mut deliveries.starts);
     let mut messages = Vec::with_capacity(stored.len());
@@ -106,7 +108,13 @@ fn read_messages(
         rest: u64::try_from(header.rest_num).unwrap_or(0),
         leases_max,
         opening,
+        usage,
     })
+}
+
+/// Reads what a broker says of the group's limits after a pop in a turn.
+pub(crate) fn usage_after_pop(answer: &Command) -> Option<Box<BrokerLeases>> {
+    BrokerLeases::from_json(answer.ext.get(USAGE_AFTER_POP)?.as_bytes()).ok().map(Box::new)
 }
 
 fn queue_of(message: &StoredMessage) -> Queue {

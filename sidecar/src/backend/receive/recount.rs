@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use tokio::time::timeout;
 use waybill_protocol::remoting::admin::{LeaseList, LeaseView};
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{CLIENT_SLOTS, ChangedBy, Command, SLOT_EPOCH};
 
+use super::silence::ANSWER_TIMEOUT;
 use crate::backend::service::MessageService;
 use crate::backend::types::PopRequest;
 use crate::slots::{LeaseKey, PendingRecount, SlotTable, hash};
@@ -53,8 +53,7 @@ impl MessageService {
 
     /// Returns the leases, and the highest epoch that the broker knew.
     async fn list_leases(&self, broker: &str, command: Command) -> Option<(LeaseList, u64)> {
-        let calling = self.call(broker, "", command, RECOUNT_TIMEOUT);
-        let answer = timeout(RECOUNT_TIMEOUT, calling).await.ok()?.ok()?;
+        let answer = self.ask(broker, command, RECOUNT_TIMEOUT - ANSWER_TIMEOUT).await.ok()?;
         let epoch = answer.ext.get(SLOT_EPOCH).and_then(|epoch| epoch.parse().ok()).unwrap_or(0);
         match answer.code {
             response::SUCCESS => Some((answer.json().ok()?, epoch)),

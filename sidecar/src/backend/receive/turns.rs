@@ -1,29 +1,34 @@
 //! Takes a group's turn to pop, and asks all brokers for their load.
 //!
-//! The first broker by name that answers gives the turns. They are not durable, and brokers pass
-//! their counts on through the queries, so the next one can take over at once.
+//! The first broker by name that answers gives the turns. Every broker hears of the start and the
+//! end of each, so the next one can take over at once, and any can stand in for a silent one.
 
+use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::{Instant, sleep_until, timeout};
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{
-    Command, GroupLimits, GroupLoad, LoadQuery, TurnEnd, TurnGrant, TurnRequest,
+    BrokerLeases, Command, GroupLimits, GroupLoad, LoadQuery, TurnClaim, TurnEnd, TurnGrant,
+    TurnRequest,
 };
 use waybill_protocol::topic::MessageType;
 
 use super::loads::Loads;
-use crate::backend::error::BackendError;
+use super::silence::ANSWER_TIMEOUT;
 use crate::backend::service::MessageService;
 use crate::limits::VOUCH_LOOKUP;
+use crate::slots::hash;
 
-/// The time that a broker has for a request that does not wait.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The keys of all brokers that fit into the end of a turn.
+const REPORTED_KEYS_MAX: usize = 24_576;
+/// The percentage of pops that take new messages before retries.
+const NEW_FIRST_PERCENT: usize = 25;
+/// Coprime to 100, so that the pops of a percentage are spread evenly.
+const SPREAD: usize = 61;
 /// The least and the most time for which one request waits for a turn.
 const TURN_WAIT: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
-/// The times for which a broker is not asked after it has failed at once, and after a timeout.
-const SKIP: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
 /// The pause at a limit if no broker gives turns, which would otherwise set the pace.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -31,6 +36,16 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct PopPermit {
     service: MessageService,
     group: String,
+    topic: String,
+    /// Counts the sidecar's turns, for rotation.
+    pub(crate) number: usize,
+    /// Present if the group has a limit.
+    claim: Option<TurnClaim>,
+    /// The brokers that have been told of the claim.
+    witnesses: Vec<String>,
+    limits_keys: bool,
+    /// The report of the broker that has delivered.
+    pub(crate) usage: Option<Box<BrokerLeases>>,
     /// The broker that has given the turn, and its number. A group without limits needs none.
     ticket: Option<(String, u64)>,
     /// The most messages to pop.
@@ -45,6 +60,29 @@ impl PopPermit {
     /// Records the messages that a broker has leased. Call it before a pop too, with the most.
     pub(crate) fn record(&mut self, broker: &str, messages: u32) {
         self.delivered = (broker.to_owned(), messages);
+    }
+
+    /// Returns `true` for this percentage of all turns.
+    pub(crate) fn is_among(&self, percent: usize) -> bool {
+        self.number.wrapping_mul(SPREAD) % 100 < percent
+    }
+
+    /// Returns the leases of the brokers that have answered, after the pop.
+    fn counts_after_pop(&mut self) -> Vec<BrokerLeases> {
+        let answers = std::mem::take(&mut self.loads.answers);
+        let keys_max = if self.limits_keys { REPORTED_KEYS_MAX / answers.len().max(1) } else { 0 };
+        let (popped, delivered) = &self.delivered;
+        let mut counts = Vec::new();
+        for (broker, GroupLoad { leases, key_leases, version, .. }) in answers {
+            let mut count = BrokerLeases { leases, key_leases, version, ..BrokerLeases::default() };
+            if broker == *popped {
+                count.leases = leases.saturating_add(*delivered);
+                count = self.usage.take().map_or(count, |usage| *usage);
+            }
+            count.key_leases.truncate(keys_max);
+            counts.push(BrokerLeases { broker, ..count });
+        }
+        counts
     }
 
     /// Returns whether the group may have no further lease.
@@ -64,21 +102,26 @@ impl PopPermit {
 
 impl Drop for PopPermit {
     fn drop(&mut self) {
-        let Some((giver, turn)) = self.ticket.take() else { return };
-        let (broker, delivered) = std::mem::take(&mut self.delivered);
-        let mut known: Vec<_> = self.loads.leases().collect();
-        known.retain(|it| self.loads.answers.contains_key(&it.broker));
-        for of_broker in known.iter_mut().filter(|it| it.broker == broker) {
-            of_broker.leases = of_broker.leases.saturating_add(delivered);
-        }
-        let (group, is_limited) = (std::mem::take(&mut self.group), self.is_limited);
-        let end = TurnEnd { group, turn, delivered, is_limited, known, ..TurnEnd::default() };
-        let (service, request) =
-            (self.service.clone(), Command::request(own::END_TURN).with_json(&end));
+        let Some(claim) = self.claim else { return };
         // A turn that is not ended expires.
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let mut end = TurnEnd {
+            group: std::mem::take(&mut self.group),
+            topic: std::mem::take(&mut self.topic),
+            turn: 0,
+            claim: claim.id,
+            delivered: self.delivered.1,
+            is_limited: self.is_limited,
+            known: self.counts_after_pop(),
+        };
+        let ticket = self.ticket.take();
+        self.witnesses.retain(|broker| ticket.as_ref().is_none_or(|(giver, _)| giver != broker));
+        for (broker, turn) in self.witnesses.drain(..).map(|broker| (broker, 0)).chain(ticket) {
+            end.turn = turn;
+            let request = Command::request(own::END_TURN).with_json(&end);
+            let service = self.service.clone();
             runtime.spawn(
-                async move { drop(service.call(&giver, "", request, ANSWER_TIMEOUT).await) },
+                async move { drop(service.call(&broker, "", request, ANSWER_TIMEOUT).await) },
             );
         }
     }
@@ -86,16 +129,24 @@ impl Drop for PopPermit {
 
 impl MessageService {
     /// Returns whether a pop on this topic, for a group with these limits, concerns other brokers.
-    pub(crate) async fn needs_turns(&self, limits: &GroupLimits, topic: &str) -> bool {
+    ///
+    /// `by_age` asks for the oldest job of all brokers, even if no setting needs a look at them.
+    pub(crate) async fn needs_turns(
+        &self,
+        limits: &GroupLimits,
+        topic: &str,
+        by_age: bool,
+    ) -> bool {
         let Ok(route) = self.route(topic).await else { return false };
-        let has_levels = route.readable_brokers().len() > 1
-            && self
-                .topic_config(topic)
-                .await
-                .is_ok_and(|config| MessageType::of(&config.attributes) == MessageType::Priority);
+        let chooses =
+            route.readable_brokers().len() > 1 && (by_age || self.has_levels(topic).await);
         let is_shared = limits.has_limit() || limits.is_fair;
-        if !has_levels && !is_shared {
+        if !chooses && !is_shared {
             return false;
+        }
+        // A broker that is down may have leases, even if this sidecar has never seen it.
+        if route.is_partial && limits.has_limit() {
+            return true;
         }
         // The group may have leases on brokers that lack this topic.
         if self.own_brokers().len() < 2 {
@@ -104,9 +155,9 @@ impl MessageService {
         self.own_brokers().len() > 1
     }
 
-    /// Numbers the pops that take turns, for rotation.
-    pub(crate) fn next_turn_number(&self) -> usize {
-        self.inner.turns.next_pop()
+    async fn has_levels(&self, topic: &str) -> bool {
+        let config = self.topic_config(topic).await;
+        config.is_ok_and(|config| MessageType::of(&config.attributes) == MessageType::Priority)
     }
 
     /// Returns the brokers that are not known to be Apache's, by name.
@@ -129,23 +180,56 @@ impl MessageService {
         let mut turn = PopPermit {
             service: self.clone(),
             group: query.group.clone(),
+            topic: query.topic.clone(),
+            number: self.inner.turns.next_pop(),
+            claim: None,
+            witnesses: Vec::new(),
+            limits_keys: limits.max_key_leases.is_some(),
+            usage: None,
             ticket: None,
             messages: wanted,
             loads: Loads::default(),
             is_limited: false,
             delivered: Default::default(),
         };
+        // A pop that names its broker competes with the jobs of no other.
+        if query.client_id.is_some() {
+            let new_first = turn.is_among(NEW_FIRST_PERCENT)
+                && !limits.is_fair
+                && !self.has_levels(&query.topic).await;
+            turn.loads.new_first = Some(new_first);
+        }
         if limits.has_limit() {
             // In a task of its own, so that the turn of a cancelled receive is ended.
             turn = tokio::spawn(wait_for_ticket(turn, end)).await.ok()??;
         }
+        let began = Instant::now();
         query.known.clone_from(&turn.loads.known);
-        let request = Command::request(own::QUERY_LOAD).with_json(&query);
-        let brokers = self.inner.routes.known_brokers();
-        let answers = brokers.iter().map(|broker| self.query_load(broker, request.clone()));
-        let answers = join_all(answers).await;
-        let answers = brokers.into_iter().zip(answers);
-        turn.loads.answers = answers.filter_map(|(broker, load)| Some((broker, load?))).collect();
+        query.waiting_topics.clone_from(&turn.loads.waiting_topics);
+        query.new_first = turn.loads.new_first;
+        query.claim = turn.claim;
+        query.asked = self.inner.routes.known_brokers();
+        query.asked.retain(|broker| !self.is_silent(broker));
+        turn.witnesses.clone_from(&query.asked);
+        turn.witnesses.retain(|broker| !self.inner.features.is_apache(broker));
+        // If a broker fails, the others are asked what they remember of it.
+        loop {
+            let request = Command::request(own::QUERY_LOAD).with_json(&query);
+            let answers = query.asked.iter().map(|broker| self.query_load(broker, request.clone()));
+            let answers = join_all(answers).await;
+            let answers = query.asked.iter().cloned().zip(answers);
+            turn.loads.answers =
+                answers.filter_map(|(broker, load)| Some((broker, load?))).collect();
+            if turn.claim.is_none() || turn.loads.answers.len() == query.asked.len() {
+                break;
+            }
+            query.asked = turn.loads.answers.keys().cloned().collect();
+        }
+        // The turn could expire before its pop.
+        if turn.claim.is_some() && began.elapsed() > 2 * ANSWER_TIMEOUT {
+            return None;
+        }
+        turn.loads.complete();
         turn.is_limited = turn.loads.free(limits) < turn.messages;
         Some(turn)
     }
@@ -163,29 +247,6 @@ impl MessageService {
             _ => None,
         }
     }
-
-    /// Calls a broker unless it has just failed: one that hangs must not slow every pop.
-    async fn ask(
-        &self,
-        broker: &str,
-        request: Command,
-        wait: Duration,
-    ) -> Result<Command, BackendError> {
-        let (skipped, began) = (&self.inner.turns.skipped, Instant::now());
-        if skipped.lock().get(broker).is_some_and(|until| *until > began) {
-            return Err(BackendError::Timeout);
-        }
-        let limit = wait + ANSWER_TIMEOUT;
-        let answer = match timeout(limit, self.call(broker, "", request, limit)).await {
-            Ok(answer) => answer.map_err(BackendError::from),
-            Err(_) => Err(BackendError::Timeout),
-        };
-        if let Err(error) = &answer {
-            let pause = if matches!(error, BackendError::Timeout) { SKIP.1 } else { SKIP.0 };
-            skipped.lock().insert(broker.to_owned(), Instant::now() + pause);
-        }
-        answer
-    }
 }
 
 /// Returns the turn with a ticket, without one if no broker gives turns, or `None` after waiting.
@@ -195,13 +256,18 @@ async fn wait_for_ticket(mut turn: PopPermit, end: Instant) -> Option<PopPermit>
         group: turn.group.clone(),
         messages: turn.messages,
         wait_ms: i64::try_from(wait.as_millis()).unwrap_or(0),
-        ..TurnRequest::default()
+        topic: turn.topic.clone(),
     });
     let service = turn.service.clone();
+    let id = RandomState::new().hash_one(turn.number);
+    // Without a ticket, a turn knows of no other.
+    let mut giver = id;
     for broker in service.own_brokers() {
         let Ok(answer) = service.ask(&broker, request.clone(), wait).await else { continue };
         match (answer.code, answer.json::<TurnGrant>()) {
             (response::SUCCESS, Ok(grant)) => {
+                giver = hash((&broker, grant.epoch));
+                turn.loads.waiting_topics = grant.waiting_topics;
                 (turn.ticket, turn.messages) = (Some((broker, grant.turn)), grant.messages);
                 (turn.loads.known, turn.loads.claimed) = (grant.known, grant.claimed);
                 break;
@@ -214,5 +280,6 @@ async fn wait_for_ticket(mut turn: PopPermit, end: Instant) -> Option<PopPermit>
             _ => {}
         }
     }
+    turn.claim = Some(TurnClaim { id, giver, messages: turn.messages });
     Some(turn)
 }

@@ -363,14 +363,15 @@ impl Routes {
     }
 
     async fn call(&self, source: &str, request: &Command) -> Result<Command, TransportError> {
-        if self.is_down(source) {
+        if self.is_down(source) || self.inner.hangs(source) {
             return Err(TransportError::Unreachable(format!("{source} does not respond")));
         }
+        let began = tokio::time::Instant::now();
         let answer = self.inner.transport.call(source, request.clone(), LOOKUP).await;
         let outcome = answer.as_ref().map_or(Outcome::NoAnswer, |answer| Outcome::of(answer.code));
         self.inner.metrics.count(request.code, outcome);
         if answer.is_err() {
-            self.inner.sources.silent(&self.inner, source);
+            self.inner.sources.silent(&self.inner, source, began.elapsed());
         }
         if answer.as_ref().is_ok_and(|answer| answer.ext.get(LOG_EPOCHS).is_some()) {
             moving_logs::follow(&self.inner, source);

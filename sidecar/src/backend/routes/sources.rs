@@ -4,7 +4,7 @@
 //! then all routes are refreshed on their next use.
 
 use std::{
-    collections::HashSet,
+    collections::HashMap,
     sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
@@ -19,22 +19,33 @@ use crate::{backend::metrics::Outcome, config::addresses};
 /// The interval between probes of an unresponsive source.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A source that takes this long to fail is left to its probes.
+const HANG: Duration = Duration::from_secs(1);
+
 /// The sources being probed. The full list is in the reloadable configuration.
 #[derive(Default)]
 pub(super) struct Sources {
-    watched: Mutex<HashSet<String>>,
+    /// Whether each has kept a lookup waiting.
+    watched: Mutex<HashMap<String, bool>>,
 }
 
 impl Sources {
     /// Starts probing an unresponsive source, with one task that ends when the routes are dropped.
-    pub(super) fn silent(&self, routes: &Arc<Inner>, source: &str) {
-        if self.watched.lock().insert(source.to_owned()) {
+    pub(super) fn silent(&self, routes: &Arc<Inner>, source: &str, waited: Duration) {
+        if self.watched.lock().insert(source.to_owned(), waited >= HANG).is_none() {
             tokio::spawn(watch(Arc::downgrade(routes), source.to_owned()));
         }
     }
 }
 
 impl Inner {
+    /// Returns whether a source would only delay a lookup that another one answers.
+    pub(super) fn hangs(&self, source: &str) -> bool {
+        let watched = self.sources.watched.lock();
+        watched.get(source) == Some(&true)
+            && self.all_sources().iter().any(|other| !watched.contains_key(other))
+    }
+
     /// Returns the currently configured sources.
     pub(super) fn all_sources(&self) -> Vec<String> {
         addresses(&self.config.get().namesrv_addr)

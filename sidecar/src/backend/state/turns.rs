@@ -1,16 +1,15 @@
 //! What a sidecar remembers from one turn to pop to the next.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 /// The state that all turns of a sidecar share.
 #[derive(Default)]
 pub(crate) struct PopPermitState {
-    /// The brokers that have failed, and the time until which they are not asked.
-    pub(crate) skipped: Mutex<HashMap<String, Instant>>,
+    /// The brokers that have failed, and are being probed.
+    pub(crate) silent: Mutex<HashSet<String>>,
     pops: AtomicUsize,
 }
 

@@ -1,10 +1,21 @@
 //! Decides from the brokers' loads where a group's next messages come from. Pure.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
-use waybill_protocol::remoting::{Elsewhere, GroupLimits, share_of};
+use waybill_protocol::remoting::{Elsewhere, GroupLimits, GroupLoad, Seniority, share_of};
 
 use crate::backend::receive::loads::Loads;
+
+/// The claim of a broker to a pop. The least goes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_fresh: bool,
+    level: Reverse<u32>,
+    share: u64,
+    is_served: bool,
+    age: Option<(bool, i64)>,
+}
 
 /// Returns the pops to try until one delivers. Among equal `brokers`, the earlier goes first.
 pub(super) fn plan<'a>(
@@ -13,36 +24,79 @@ pub(super) fn plan<'a>(
     limits: &GroupLimits,
     by_priority: bool,
 ) -> Vec<(&'a String, Elsewhere)> {
-    let (key_leases, is_full) = (loads.key_leases(None), loads.free(limits) == 0);
-    let rank = |broker: &'a String| {
-        let load = loads.answers.get(broker)?;
-        let level = load.level.filter(|_| !is_full).or(load.is_repeated.then_some(0))?;
+    let key_leases = loads.key_leases(None);
+    let is_full = loads.free(limits) == 0;
+    let new_first = loads.new_first == Some(true);
+    let mut offers: Vec<_> = brokers.filter_map(|it| Some((it, loads.answers.get(it)?))).collect();
+    offers.retain(|(_, load)| load.is_repeated || (load.level.is_some() && !is_full));
+    // Ages say nothing about the other levels, and a broker that names none needs the rotation.
+    let by_age = offers.iter().all(|(_, load)| {
+        (by_priority || load.level == Some(0)) && next_jobs(load).next().is_some()
+    });
+    let mut ranked = Vec::new();
+    for &(broker, load) in &offers {
+        let peers = offers.iter().map(|(_, it)| *it).filter(|it| by_age && it.level == load.level);
+        let oldest = oldest_jobs(peers, new_first);
         let shares = load.waiting.iter().filter_map(|it| {
             let leases = key_leases.get(&it.key).copied().unwrap_or(0);
             let is_allowed = limits.max_key_leases.is_none_or(|max| leases < max);
-            is_allowed.then(|| (share_of(leases, it.weight), !it.is_new))
+            let ages = it.oldest.zip(oldest.get(&it.key));
+            let overtakes = ages.is_some_and(|(own, first)| own.must_follow(*first, new_first));
+            (is_allowed && !overtakes).then(|| (share_of(leases, it.weight), !it.is_new))
         });
-        let share = shares.min().unwrap_or((u64::MAX, true));
-        Some(((!load.is_repeated, Reverse(if by_priority { level } else { 0 }), share), broker))
-    };
-    let mut ranked: Vec<_> = brokers.filter_map(rank).collect();
-    ranked.sort_by_key(|(rank, _)| *rank);
+        let (share, is_served) = shares.min().unwrap_or((u64::MAX, true));
+        let level = Reverse(load.level.filter(|_| by_priority).unwrap_or(0));
+        let age = load.oldest.filter(|_| by_age).map(|it| it.rank(new_first));
+        ranked.push((
+            Rank { is_fresh: !load.is_repeated, level, share, is_served, age },
+            broker,
+            load,
+        ));
+    }
+    ranked.sort_by_key(|(rank, ..)| *rank);
     let (mut pops, mut again) = (Vec::new(), Vec::new());
-    for (index, (_, broker)) in ranked.iter().enumerate() {
+    for (index, (_, broker, _)) in ranked.iter().enumerate() {
         let alone = Elsewhere { by_priority: Some(by_priority), ..loads.elsewhere(broker) };
-        let rival = ranked.get(index + 1).map(|((_, level, share), _)| (level.0, share.0));
-        let (level, share) = rival.map_or((0, None), |(level, share)| (level, Some(share)));
-        // An offer can be empty, as with a filter. It must not hide another's lower levels.
-        again.extend((level > 0).then(|| (*broker, alone.clone())));
-        pops.push((*broker, Elsewhere { level, share, ..alone }));
+        let rival = ranked.get(index + 1).map(|(rank, ..)| rank);
+        let level = rival.map_or(0, |rank| rank.level.0);
+        let later = ranked.iter().skip(index + 1).map(|(.., load)| *load);
+        let oldest = oldest_jobs(later.filter(|it| by_age && it.level == Some(level)), new_first);
+        // An offer can be empty, as with a filter. It must not hide lower levels or younger jobs.
+        if level > 0 || !oldest.is_empty() {
+            again.push((*broker, alone.clone()));
+        }
+        let share = rival.map(|rank| rank.share);
+        pops.push((
+            *broker,
+            Elsewhere { level, share, oldest: oldest.into_iter().collect(), ..alone },
+        ));
     }
     pops.extend(again);
     pops
 }
 
+/// Returns the next job of each key that a broker offers. Without fair shares, the key is 0.
+fn next_jobs(load: &GroupLoad) -> impl Iterator<Item = (u64, Seniority)> {
+    let by_key = load.waiting.iter().filter_map(|it| Some((it.key, it.oldest?)));
+    by_key.chain(load.oldest.map(|job| (0, job)))
+}
+
+fn oldest_jobs<'a>(
+    loads: impl Iterator<Item = &'a GroupLoad>,
+    new_first: bool,
+) -> BTreeMap<u64, Seniority> {
+    let mut oldest = BTreeMap::<u64, Seniority>::new();
+    for (key, job) in loads.flat_map(next_jobs) {
+        if oldest.get(&key).is_none_or(|known| job.rank(new_first) < known.rank(new_first)) {
+            oldest.insert(key, job);
+        }
+    }
+    oldest
+}
+
 #[cfg(test)]
 mod tests {
-    use waybill_protocol::remoting::{BrokerLeases, GroupLoad, WaitingKey};
+    use waybill_protocol::remoting::{BrokerLeases, WaitingKey};
 
     use super::*;
 

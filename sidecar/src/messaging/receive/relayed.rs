@@ -9,6 +9,7 @@ use waybill_protocol::remoting::{Command, Elsewhere, GroupLimits, LoadQuery, Ope
 use super::delivery::LeaseTerms;
 use super::poll::{Deadline, LongPoll, PollStep, PopSource};
 use crate::backend::BackendError;
+use crate::backend::receive::pop_response::usage_after_pop;
 use crate::backend::receive::turns::PopPermit;
 use crate::messaging::Messaging;
 use crate::receipts::{Holder, Mode, Offer, RenewalRule};
@@ -154,7 +155,7 @@ impl<R: PopRelay> PopSource for RelayedSource<'_, R> {
     async fn needs_turns(&self, poll: &LongPoll<'_>) -> bool {
         // The pop names its broker, so priorities cannot lead it to another one.
         (poll.limits.has_limit() || poll.limits.is_fair)
-            && self.core.messages.needs_turns(&poll.limits, self.holder.topic).await
+            && self.core.messages.needs_turns(&poll.limits, self.holder.topic, false).await
     }
 
     fn load_query(&self) -> LoadQuery {
@@ -212,6 +213,7 @@ impl<R: PopRelay> PopSource for RelayedSource<'_, R> {
             let leased =
                 self.core.messages.relayed_messages(answer.clone(), self.broker, self.holder.topic);
             permit.record(self.broker, u32::try_from(leased.len()).unwrap_or(u32::MAX));
+            permit.usage = usage_after_pop(&answer);
             // The claims of other turns count against every key. Unless turns then go one by one,
             // each keeps the others empty.
             permit.is_limited |= leased.is_empty() && permit.loads.claimed > 0;

@@ -17,8 +17,6 @@ use crate::backend::routes::TopicRoute;
 use crate::backend::{BackendError, MessageService, PopRequest, PopResult, PopStatus, Receiver};
 use crate::slots::{Grant, PendingRecount, SlotPoll};
 
-/// Coprime to 100, so that the pops that leave the order of levels are spread evenly.
-const SPREAD: usize = 61;
 /// The pause after a failed pop. The next turn may choose the same broker, which fails at once.
 const FAILURE_PAUSE: Duration = Duration::from_millis(20);
 /// The head start, for each lease and for ten at most, that a consumer leaves to those with fewer.
@@ -74,7 +72,9 @@ impl PopSource for RoutedSource<'_> {
     }
 
     async fn needs_turns(&self, poll: &LongPoll<'_>) -> bool {
-        self.service.needs_turns(&poll.limits, &self.request.topic).await
+        // A consumer with a buffer reads all brokers side by side, and lite topics take turns.
+        let by_age = poll.is_contended() && !self.request.is_lite;
+        self.service.needs_turns(&poll.limits, &self.request.topic, by_age).await
     }
 
     fn load_query(&self) -> LoadQuery {
@@ -237,9 +237,9 @@ impl BrokerSearch {
     ) -> Result<Option<PopResult>, BackendError> {
         let route = Arc::clone(&self.route);
         let brokers = route.readable_brokers();
-        let number = self.service.next_turn_number();
+        let number = permit.number;
         let factor = poll.limits.priority_factor.unwrap_or(100) as usize;
-        let by_priority = number.wrapping_mul(SPREAD) % 100 < factor;
+        let by_priority = permit.is_among(factor);
         let rotated = brokers.iter().cycle().skip(number % brokers.len().max(1));
         let pops = plan(&permit.loads, rotated.take(brokers.len()), &poll.limits, by_priority);
         let has_offers = !pops.is_empty();
@@ -249,7 +249,8 @@ impl BrokerSearch {
             let answer = self.service.pop_at_once(broker, request, Some(elsewhere)).await;
             self.record_answer(broker, request, &answer);
             match answer {
-                Ok(popped) if popped.status == PopStatus::Found => {
+                Ok(mut popped) if popped.status == PopStatus::Found => {
+                    permit.usage = popped.usage.take();
                     permit.record(broker, u32::try_from(popped.messages.len()).unwrap_or(u32::MAX));
                     return Ok(Some(popped));
                 }
