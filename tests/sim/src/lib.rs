@@ -13,6 +13,7 @@ pub mod faults;
 mod job_life;
 pub mod known_bugs;
 mod lite;
+pub mod mixes;
 pub mod net;
 mod objects;
 pub mod plan;

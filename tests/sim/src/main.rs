@@ -13,10 +13,13 @@ use parking_lot::Mutex;
 use waybill_sim::known_bugs::Bug;
 
 use coverage::Coverage;
-use waybill_sim::run::run;
+use waybill_sim::mixes::{History, Mix, judge};
+use waybill_sim::run::{Family, run};
 
 /// A run of this many seeds must cover every event.
 const FULL_COVERAGE_SEEDS: u64 = 1_000;
+/// The time by which a real worker's note may follow the event.
+const REAL_SLACK_MS: i64 = 700;
 
 /// Runs the real broker and the real sidecar under simulated time, network and disk.
 #[derive(Parser)]
@@ -30,6 +33,15 @@ struct Args {
     /// Run two brokers that share one log in an object store.
     #[arg(long)]
     objects: bool,
+    /// Run a mix of a group's settings, workers and jobs.
+    #[arg(long, conflicts_with = "objects")]
+    mixes: bool,
+    /// Only print the mix of the seed, for a run with real programs.
+    #[arg(long, requires_all = ["mixes", "seed"])]
+    print: bool,
+    /// Only check the history of such a run.
+    #[arg(long, requires_all = ["mixes", "seed"], value_name = "FILE")]
+    judge: Option<PathBuf>,
     /// A known bug to inject.
     #[arg(long)]
     bug: Option<Bug>,
@@ -47,6 +59,18 @@ struct Args {
     quiet: bool,
 }
 
+impl Args {
+    fn family(&self) -> Family {
+        if self.mixes {
+            Family::Mixes
+        } else if self.objects {
+            Family::Objects
+        } else {
+            Family::Volumes
+        }
+    }
+}
+
 fn range(text: &str) -> Result<std::ops::Range<u64>, String> {
     let (from, to) = text.split_once("..").ok_or("expected A..B")?;
     let number = |text: &str| text.parse::<u64>().map_err(|error| error.to_string());
@@ -56,9 +80,25 @@ fn range(text: &str) -> Result<std::ops::Range<u64>, String> {
 fn main() -> ExitCode {
     let args = Args::parse();
     match (args.seed, args.seeds.clone()) {
-        (Some(seed), _) => run_seed(seed, &args),
+        (Some(seed), _) if args.print => {
+            print!("{}", Mix::of(seed));
+            ExitCode::SUCCESS
+        }
+        (Some(seed), _) => match &args.judge {
+            Some(file) => judge_file(seed, file),
+            None => run_seed(seed, &args),
+        },
         (None, seeds) => run_seeds(seeds.unwrap_or(0..100), &args),
     }
+}
+
+fn judge_file(seed: u64, file: &Path) -> ExitCode {
+    let history = History::read(&std::fs::read_to_string(file).expect("a history"));
+    let violations = judge(&Mix::of(seed), &history, REAL_SLACK_MS);
+    for violation in &violations {
+        println!("BROKEN {violation}");
+    }
+    if violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Runs one seed in this process.
@@ -70,7 +110,7 @@ fn run_seed(seed: u64, args: &Args) -> ExitCode {
     let base = if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() };
     // Not named by the process id: a killed run leaves its stores behind, and ids are reused.
     let dir = tempfile::TempDir::with_prefix_in("waybill-sim-", base).expect("a directory");
-    let report = run(seed, args.objects, args.bug, dir.path());
+    let report = run(seed, args.family(), args.bug, dir.path());
     let mut out = std::io::stdout().lock();
     let mut text = if args.quiet { String::new() } else { report.trace };
     for violation in &report.violations {
@@ -118,7 +158,7 @@ fn run_seeds(seeds: std::ops::Range<u64>, args: &Args) -> ExitCode {
     );
     let coverage = coverage.into_inner();
     println!("seeds that saw: {}", coverage.summary());
-    let missed = if args.bug.is_none() && ran >= FULL_COVERAGE_SEEDS {
+    let missed = if args.bug.is_none() && !args.mixes && ran >= FULL_COVERAGE_SEEDS {
         coverage.missed(args.objects)
     } else {
         Vec::new()
@@ -135,6 +175,7 @@ fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>)
     let mut command = Command::new(program);
     command.args(["--seed", &seed.to_string()]).stdin(Stdio::null());
     command.args(args.objects.then_some("--objects"));
+    command.args(args.mixes.then_some("--mixes"));
     if let Some(name) = args.bug.and_then(|bug| bug.to_possible_value()) {
         command.args(["--bug", name.get_name()]);
     }
@@ -146,7 +187,11 @@ fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>)
         return true;
     }
     std::fs::create_dir_all(&args.traces).expect("a directory for traces");
-    let family = if args.objects { "objects-" } else { "" };
+    let family = match args.family() {
+        Family::Volumes => "",
+        Family::Objects => "objects-",
+        Family::Mixes => "mixes-",
+    };
     let file = args.traces.join(format!("{family}seed-{seed}.trace"));
     std::fs::write(&file, [output.stdout.as_slice(), output.stderr.as_slice()].concat())
         .expect("a trace");

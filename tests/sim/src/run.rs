@@ -26,12 +26,23 @@ use crate::rng::Rng;
 use crate::sidecar::SidecarNode;
 use crate::sim::Sim;
 
+/// The kinds of runs. Each has seeds of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Family {
+    /// Brokers on volumes, under all faults.
+    Volumes,
+    /// Two brokers on one log.
+    Objects,
+    /// Mixes of a group's settings.
+    Mixes,
+}
+
 /// Runs a seed on a new thread. `dir` stores the disks and is removed afterwards.
 ///
 /// # Panics
 /// If the run cannot be set up.
 #[must_use]
-pub fn run(seed: u64, on_objects: bool, bug: Option<Bug>, dir: &Path) -> Report {
+pub fn run(seed: u64, family: Family, bug: Option<Bug>, dir: &Path) -> Report {
     let dir = dir.to_owned();
     let thread = std::thread::spawn(move || {
         crate::entropy::seed(seed);
@@ -40,9 +51,10 @@ pub fn run(seed: u64, on_objects: bool, bug: Option<Bug>, dir: &Path) -> Report 
             .start_paused(true)
             .build()
             .expect("a runtime");
-        let report = match on_objects {
-            true => runtime.block_on(crate::objects::live(seed, bug, &dir)),
-            false => runtime.block_on(live(seed, bug, &dir)),
+        let report = match family {
+            Family::Objects => runtime.block_on(crate::objects::live(seed, bug, &dir)),
+            Family::Mixes => runtime.block_on(crate::mixes::live(seed, bug, &dir)),
+            Family::Volumes => runtime.block_on(live(seed, bug, &dir)),
         };
         drop(runtime);
         // The directory is in memory, so leftovers disappear at the next reboot.

@@ -4,6 +4,7 @@ mod consumer;
 mod producer;
 mod wire;
 mod work;
+pub(crate) mod worker;
 
 pub use consumer::{ConsumerKind, consume};
 pub use producer::produce;

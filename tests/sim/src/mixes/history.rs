@@ -1,0 +1,80 @@
+//! What the producer and the workers of a mix have seen. Times are in milliseconds.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// One attempt of a job.
+#[derive(Debug)]
+pub(super) struct Run {
+    pub(super) job: usize,
+    pub(super) worker: usize,
+    pub(super) time: Range<i64>,
+    pub(super) is_first: bool,
+    pub(super) is_done: bool,
+}
+
+/// The events of one run of a mix.
+#[derive(Debug, Default)]
+pub struct History {
+    pub(super) sent_ms: BTreeMap<usize, i64>,
+    /// The broker of each job, if the producer has chosen it.
+    pub(super) brokers: BTreeMap<usize, usize>,
+    /// In the order in which they began.
+    pub(super) runs: Vec<Run>,
+    pub(super) fault: Option<Range<i64>>,
+}
+
+impl History {
+    /// Reads lines `TIME EVENT JOB WORKER`, in any order.
+    ///
+    /// # Panics
+    /// If a line has another form.
+    #[must_use]
+    pub fn read(text: &str) -> Self {
+        let number = |word: &str| word.parse::<usize>().expect("a number");
+        let mut lines: Vec<Vec<_>> = text.lines().map(|line| line.split(' ').collect()).collect();
+        lines.sort_by_key(|words| number(words[0]));
+        let mut history = Self::default();
+        for words in lines {
+            history.note(number(words[0]) as i64, words[1], number(words[2]), number(words[3]));
+        }
+        history
+    }
+
+    pub(crate) fn note(&mut self, at_ms: i64, event: &str, job: usize, worker: usize) {
+        match event {
+            "sent" => _ = self.sent_ms.insert(job, at_ms),
+            "fault" => self.fault = Some(at_ms..at_ms),
+            "healed" => self.fault.as_mut().expect("a fault").end = at_ms,
+            "begin" => {
+                let is_first = self.runs_of(job).next().is_none();
+                self.runs.push(Run {
+                    job,
+                    worker,
+                    time: at_ms..i64::MAX / 2,
+                    is_first,
+                    is_done: false,
+                });
+            }
+            "done" | "failed" => {
+                let run = self.runs.iter_mut().rfind(|run| (run.job, run.worker) == (job, worker));
+                let run = run.expect("a job that has begun");
+                run.time.end = at_ms;
+                run.is_done = event == "done";
+            }
+            _ => panic!("unknown event {event}"),
+        }
+    }
+
+    pub(super) fn runs_of(&self, job: usize) -> impl Iterator<Item = &Run> {
+        self.runs.iter().filter(move |run| run.job == job)
+    }
+
+    pub(super) fn running(&self, at_ms: i64) -> impl Iterator<Item = &Run> {
+        self.runs.iter().filter(move |run| run.time.contains(&at_ms))
+    }
+
+    pub(super) fn is_done(&self, job: usize, at_ms: i64) -> bool {
+        self.runs_of(job).any(|run| run.is_done && run.time.end <= at_ms)
+    }
+}
