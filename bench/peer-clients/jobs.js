@@ -85,6 +85,7 @@ const workers = {
 const actions = {
   async send() {
     const send = await senders[system]();
+    await send(); // Connects, and loads what the library has put off.
     const began = performance.now();
     let left = count;
     await inLanes(async () => { while ((left -= batch) >= 0) await send(); });

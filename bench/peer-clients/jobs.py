@@ -29,6 +29,7 @@ def job(_body: object) -> None:
 
 
 def send_all(send: Callable[[], object], per_call: int = 1) -> None:
+    send()  # Connects, and loads what the library has put off.
     began = time.monotonic()
     for number in range(LOAD.count // per_call):
         if LOAD.rate:
