@@ -110,7 +110,7 @@ DASHBOARDS = {
             ('sum by (request_code, response_code) (rate(waybill_rpc_calls_total{$pods,response_code!~"OK|MESSAGE_NOT_FOUND|MULTIPLE_RESULTS"}[$__rate_interval]))',
              "{{request_code}} → {{response_code}}")]),
         ("Time to answer a send, p99", "ms", [
-            ('histogram_quantile(0.99, sum by (le, pod) (rate(rocketmq_rpc_latency_bucket{$pods,request_code="SendMessage"}[$__rate_interval])))', "{{pod}}")]),
+            ('histogram_quantile(0.99, sum by (le, pod) (rate(rocketmq_rpc_latency_bucket{$pods,request_code=~"SendMessage|send.*"}[$__rate_interval])))', "{{pod}}")]),
         ("Messages in and out", "cps", [
             ("sum(rate(waybill_sidecar_messages_in_total{$pods}[$__rate_interval]))", "in"),
             ("sum(rate(waybill_sidecar_messages_out_total{$pods}[$__rate_interval]))", "out"),
