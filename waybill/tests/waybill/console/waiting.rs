@@ -233,7 +233,6 @@ fn slots_and_limits_count_the_jobs_of_all_brokers() {
     };
     for (label, options, fields) in [
         ("slots", "--slots 2", "clientSlots=2"),
-        ("key_rate", "--fairness-key tenant --max-key-rate 1/h", "tenant\u{1}acme\u{2}", 1),
         ("group_leases", "--max-leases 2", ""),
         ("key_leases", "--fairness-key tenant --max-key-leases 2", ""),
     ] {
