@@ -526,7 +526,7 @@ spec:
                       nullable: true
                       properties:
                         caSecretName:
-                          description: "A Secret in this namespace whose `ca.crt` has the server's CAs. HTTPS needs it, because\nWaybill's images contain no CAs."
+                          description: "A Secret in this namespace whose `ca.crt` has the server's CAs. TLS needs it, because\nWaybill's images contain no CAs."
                           maxLength: 253
                           minLength: 1
                           nullable: true
@@ -562,16 +562,24 @@ spec:
                           minLength: 1
                           nullable: true
                           type: string
+                        replication:
+                          description: What protects a commit of PostgreSQL against the loss of its server.
+                          enum:
+                            - Standby
+                            - Storage
+                            - None
+                          nullable: true
+                          type: string
                         secretName:
-                          description: "A Secret in this namespace with the cloud's credentials, such as `AWS_ACCESS_KEY_ID` and\n`AWS_SECRET_ACCESS_KEY`; docs/stores.md lists the others.\nNew keys take effect without a restart."
+                          description: "A Secret in this namespace with the cloud's credentials, such as `AWS_ACCESS_KEY_ID` and\n`AWS_SECRET_ACCESS_KEY`; docs/stores.md lists the others. For PostgreSQL, `username` and\n`password`, as in the Secret that CloudNativePG makes.\nNew keys take effect without a restart."
                           maxLength: 253
                           minLength: 1
                           nullable: true
                           type: string
                         url:
-                          description: "`s3://bucket`, `gs://bucket`, `az://account/container`, `oss://bucket` or\n`cos://bucket-appid`, with an optional `/prefix`.\nCannot be changed while logs are stored there."
+                          description: "`s3://bucket`, `gs://bucket`, `az://account/container`, `oss://bucket` or\n`cos://bucket-appid`, with an optional `/prefix`; or `postgres://host/database`.\nCannot be changed while logs are stored there."
                           maxLength: 512
-                          pattern: "^((s3|gs|oss|cos):/|az://[^/]+)/[^/]+(/[^/]+)*/?$"
+                          pattern: "^((s3|gs|oss|cos):/|az://[^/]+)/[^/]+(/[^/]+)*/?$|^postgres(ql)?://.+$"
                           type: string
                         virtualHosted:
                           description: "Put the bucket's name before the host of `endpoint`, as some S3 servers demand."

@@ -91,6 +91,27 @@ spec:
                     - Retain
                     - Delete
                   type: string
+                deliveryToken:
+                  description: "Whether deliveries have the property `WAYBILL_DELIVERY`, with which a worker on any client\ncan report over HTTP."
+                  nullable: true
+                  type: boolean
+                expiry:
+                  description: Keeps jobs from beginning after their deadline. Off by default.
+                  nullable: true
+                  properties:
+                    action:
+                      description: "What becomes of an expired job: `dead-letter`, the default, or `drop`."
+                      nullable: true
+                      pattern: ^(dead-letter|drop)$
+                      type: string
+                    afterMs:
+                      description: Milliseconds in the queue after which no attempt of a job begins.
+                      format: int64
+                      maximum: 31536000000.0
+                      minimum: 1000.0
+                      nullable: true
+                      type: integer
+                  type: object
                 fairness:
                   description: Shares the group's slots fairly between the values of a user property.
                   nullable: true
@@ -108,6 +129,13 @@ spec:
                       minimum: 1.0
                       nullable: true
                       type: integer
+                    maxRate:
+                      description: "Deliveries of one value at most: a number per second, or a rate such as `30/m` or `100/h`."
+                      maximum: 1000000.0
+                      minimum: 1.0
+                      nullable: true
+                      pattern: "^([1-9][0-9]{0,5}|1000000)(/[smh])?$"
+                      x-kubernetes-int-or-string: true
                     weights:
                       description: "Items `value:weight`, with a weight from 1 to 1000. Other values have 1."
                       items:
@@ -169,12 +197,12 @@ spec:
                       nullable: true
                       type: integer
                     maxRate:
-                      description: "Deliveries per second at most, including retries, over all brokers."
-                      format: int64
+                      description: "Deliveries at most, including retries, over all brokers: a number per second, or a rate\nsuch as `30/m` or `100/h`."
                       maximum: 1000000.0
                       minimum: 1.0
                       nullable: true
-                      type: integer
+                      pattern: "^([1-9][0-9]{0,5}|1000000)(/[smh])?$"
+                      x-kubernetes-int-or-string: true
                     slots:
                       description: "Messages that one consumer may have at once: 1 to 100000, `auto` (as many as a push\nconsumer can begin soon) or `unlimited`. If absent, a new group has `auto` and an existing\none keeps its value."
                       nullable: true
@@ -239,6 +267,10 @@ spec:
                   minimum: 0.0
                   nullable: true
                   type: integer
+                results:
+                  description: "Whether each end of a job, with its result, becomes a message in the topic `%RESULT%GROUP`."
+                  nullable: true
+                  type: boolean
                 retry:
                   default:
                     maxTimes: 16

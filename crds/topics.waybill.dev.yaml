@@ -68,10 +68,16 @@ spec:
                   nullable: true
                   properties:
                     by:
-                      description: "What makes two messages the same: `id` (the default), `key` or `property:NAME`."
+                      description: "What makes two messages the same: `id`, `key` or `property:NAME`. Defaults to `id`, or to\n`key` with `unique`."
                       nullable: true
                       pattern: "^(id|key|property:[A-Za-z0-9_.-]{1,128})$"
                       type: string
+                    unique:
+                      description: >-
+                        Whether a message is also a repeat for as long as a job with its key is
+                        unfinished.
+                      nullable: true
+                      type: boolean
                     windowSeconds:
                       description: |-
                         Seconds after a message was stored during which its repeats get its answer and are not
@@ -79,10 +85,19 @@ spec:
                       format: int64
                       maximum: 2592000.0
                       minimum: 1.0
+                      nullable: true
                       type: integer
-                  required:
-                    - windowSeconds
                   type: object
+                  x-kubernetes-validations:
+                    - message: "set windowSeconds, unique or both"
+                      rule: has(self.windowSeconds) || (has(self.unique) && self.unique)
+                defaultPriority:
+                  description: "The priority of messages that have none, for the message type PRIORITY. With it, the topic\nalso accepts plain and delayed messages. It must be below the number of queues."
+                  format: int32
+                  maximum: 1023.0
+                  minimum: 0.0
+                  nullable: true
+                  type: integer
                 deletionPolicy:
                   default: Retain
                   description: What happens to the topic on the brokers when this resource is deleted.

@@ -786,6 +786,15 @@ spec:
         summary: Broker {{ $labels.pod }} cannot write to its object store
         description: Sends, receives and acknowledgements fail until it can. No confirmed data is lost.
         runbook_url: https://git.example/waybill/docs/alerts.md#waybillobjectstorestalled
+    - alert: WaybillTableBloated
+      expr: max by (namespace) (waybill_objects_table_bytes - 2 * waybill_objects_live_bytes) > 2 ^ 30
+      for: 15m
+      labels:
+        severity: warning
+      annotations:
+        summary: The brokers' table in PostgreSQL is mostly dead or free space, in {{ $labels.namespace }}
+        description: If vacuum is held back, the table grows until the database's disk is full.
+        runbook_url: https://git.example/waybill/docs/alerts.md#waybilltablebloated
     - alert: WaybillLogNotAtItsBroker
       expr: waybill_broker_own_log_hosted == 0
       for: 15m
