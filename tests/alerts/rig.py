@@ -48,7 +48,7 @@ class Waybill:
         self.folder.mkdir()
         addresses = [f"127.0.0.1:{port}" for port in free_ports(4)]
         broker, endpoint, self.broker_admin, self.sidecar_admin = addresses
-        self.environment = os.environ | {"WAYBILL_BROKER": broker, "WAYBILL_ENDPOINT": endpoint}
+        self.environment = os.environ | {"WAYBILL_CLUSTER": broker, "WAYBILL_ENDPOINT": endpoint}
         file = configuration(self.folder / "broker.yaml", {"diskMaxUsedSpaceRatio": 100} | settings)
         self.broker = self.serve(
             "waybill-broker", self.broker_admin, "--config", file, "--listen", broker,

@@ -117,7 +117,6 @@ fn document(snapshot: &Snapshot) -> Value {
             if metric == Metric::Waiting {
                 // Scripts rely on this key to leave out the ready messages.
                 let ready = snapshot.value(&subject, Metric::Ready);
-                figures.insert(Metric::Ready.key().to_owned(), json!(ready.map(|it| it as u64)));
                 value = value.zip(ready).map(|(all, ready)| all - ready);
             }
             let value = if metric.is_rate() {

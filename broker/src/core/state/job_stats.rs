@@ -83,9 +83,9 @@ impl Durations {
         self.sum_ms.fetch_add(duration_ms, Ordering::Relaxed);
     }
 
-    /// Returns each bucket's bound in seconds and its own count. The last bound is `f64::MAX`.
+    /// Returns each bucket's bound in seconds and its own count. The last bound is infinite.
     pub(crate) fn buckets(&self) -> Vec<(f64, u64)> {
-        let bounds = BOUNDS_MS.iter().map(|ms| *ms as f64 / 1_000.0).chain([f64::MAX]);
+        let bounds = BOUNDS_MS.iter().map(|ms| *ms as f64 / 1_000.0).chain([f64::INFINITY]);
         bounds.zip(self.buckets.iter().map(|count| count.load(Ordering::Relaxed))).collect()
     }
 
