@@ -7,20 +7,19 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 use waybill_protocol::blocked::Blocked;
-use waybill_protocol::group_settings as settings;
-use waybill_protocol::remoting::{Elsewhere, GroupLimits, parse_weight};
+use waybill_protocol::remoting::{Elsewhere, GroupLimits};
 use waybill_protocol::topic::perm;
-use waybill_store::{Admit, KeyHash};
+use waybill_store::Admit;
 
 use super::Receiver;
 use super::limits::Limiter;
 use super::limits::memory::LimitMemory;
 use super::pick::Pick;
-use crate::core::ledger::{Allowance, Facts, Fairness, GroupUsage, PaceView, PropertyName};
+use crate::core::ledger::{Allowance, Facts, GroupUsage, PaceView};
 use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
 use crate::core::state::lite::is_bound;
-use crate::core::state::queues::{has_levels, queues};
+use crate::core::state::queues::queues;
 use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
 
@@ -88,22 +87,6 @@ impl Receiver {
             limit => limit,
         }
     }
-}
-
-/// Returns a group's fair shares on a topic, if it has a fairness key and reads the queues.
-pub(super) fn fairness(group: &GroupInfo, topic: &TopicInfo) -> Option<Fairness> {
-    let attributes = &group.config.attributes;
-    let property = PropertyName::new(settings::FAIRNESS_KEY.text(attributes)?)?;
-    if is_bound(group, &topic.config.topic_name) {
-        return None;
-    }
-    let weights = settings::FAIRNESS_WEIGHTS.list(attributes).into_iter().filter_map(parse_weight);
-    Some(Fairness {
-        property,
-        weights: weights.map(|(value, weight)| (KeyHash::of(value).0, weight)).collect(),
-        max_leases: GroupLimits::of(attributes).max_key_leases,
-        has_levels: has_levels(topic),
-    })
 }
 
 /// A group's usage for one attempt. The first question locks the group's limits until the end.

@@ -11,7 +11,8 @@ use waybill_protocol::blocked::{Blocked, SharedLimit, Waiting};
 use waybill_store::{Admit, QueueKey};
 
 use super::Receiver;
-use super::admission::{ReadBan, fairness};
+use super::admission::ReadBan;
+use super::fairness::fairness;
 use super::lite::survey::LiteView;
 use crate::core::ledger::{
     Allowance, Counts, Facts, GroupUsage, HolderLoad, Ledger, MessageRef, PaceView, Projection,

@@ -8,7 +8,7 @@ use waybill_protocol::remoting::{
 };
 
 use super::Receiver;
-use super::admission::fairness;
+use super::fairness::fairness;
 use super::limits::REPORTED_KEYS_MAX;
 use super::limits::memory::LimitMemory;
 use super::pick::Demand;

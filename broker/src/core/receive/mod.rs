@@ -4,7 +4,7 @@
 //!
 //! - `poll`, `waiter`: the loop in which a receive waits, and its signals
 //! - `pop`, `pull`: the attempts of that loop
-//! - `admission`, `limits`, `rivals`: the facts for the ledger's admission
+//! - `admission`, `fairness`, `limits`, `rivals`: the facts for the ledger's admission
 //! - `pick`, `lite`: one run of the ledger's picker, and its work source for lite topics
 //! - `load`, `explain`: the questions of sidecars and of views
 //! - `members`, `buffers`: the clients that poll, and what their buffers would cost
@@ -12,6 +12,7 @@
 mod admission;
 mod buffers;
 pub(crate) mod explain;
+mod fairness;
 pub(crate) mod limits;
 pub(crate) mod lite;
 pub(crate) mod load;

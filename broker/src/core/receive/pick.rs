@@ -7,7 +7,7 @@ use tracing::warn;
 use waybill_store::{Admit, Batch, Commit, Entry};
 
 use super::Receiver;
-use super::admission::fairness;
+use super::fairness::fairness;
 use super::lite::source::LiteSource;
 use crate::core::ledger::{
     Allowance, HolderLoad, LITE_QUEUE, LeaseTerms, LeasedBatch, Mode, PickRequest, Precedence,

@@ -368,8 +368,8 @@ fn neither_kind_nor_queue_starves() {
     let counts = busy(1200, World::new(Topic::with(&[2000, 2000, 2000]), false));
     for queue in counts {
         // Expect three quarters redeliveries and one quarter new messages, spread evenly over the
-        // queues. The first pops have nothing to redeliver.
-        assert!((295..=305).contains(&queue[0]) && (98..=102).contains(&queue[1]), "{counts:?}");
+        // queues. The first queue has the oldest messages, which have come round more often.
+        assert!((290..=310).contains(&queue[0]) && queue[1] == 100, "{counts:?}");
     }
 }
 

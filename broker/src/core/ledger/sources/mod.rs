@@ -1,12 +1,13 @@
 //! The work sources that a ledger has by itself. `receive/` adds one for lite topics.
 //!
 //! - `queues`: by queue, and in an ordered group by message group
-//! - `oldest`: merges those queues by age
+//! - `oldest`, `one_queue`: merge those queues by age, and read each
 //! - `keys`: by fairness key
 //! - `sorting`: assigns unread messages to their keys
 
 mod keys;
 pub(super) mod oldest;
+mod one_queue;
 mod queues;
 mod sorting;
 

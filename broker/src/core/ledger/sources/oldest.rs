@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use waybill_protocol::remoting::{OVERTAKING_MS, Seniority};
 
-use super::queues::{offer_group, offer_unread};
+use super::one_queue::{offer_group, offer_unread};
 use crate::core::ledger::Ledger;
 use crate::core::ledger::admission::Candidate;
 use crate::core::ledger::picker::{Mode, Picker, Refusal};

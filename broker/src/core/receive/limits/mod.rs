@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use waybill_protocol::remoting::GroupLimits;
 
 use super::Receiver;
-use super::admission::fairness;
+use super::fairness::fairness;
 use crate::core::ledger::{Ledger, PaceView};
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::group_topic::GroupTopic;
