@@ -144,7 +144,7 @@ pub(super) fn text_or_base64(
     }
 }
 
-/// Converts a time or a duration. One that does not fit exceeds every limit anyway.
-pub(super) fn signed(ms: u64) -> i64 {
-    i64::try_from(ms).unwrap_or(i64::MAX)
+/// Converts the duration in the field `name`.
+pub(super) fn signed(name: &str, ms: Option<u64>) -> Result<Option<i64>, Failure> {
+    ms.map(i64::try_from).transpose().map_err(|_| Failure::invalid(format!("{name} is too large")))
 }

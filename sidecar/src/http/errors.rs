@@ -131,7 +131,6 @@ fn status_of(problem: &Problem) -> StatusCode {
         Problem::TooManyProperties(_)
         | Problem::UserPropertiesTooLarge(_)
         | Problem::PropertiesTooLarge
-        | Problem::TooManyEntries
         | Problem::Report(
             ReportError::CheckpointTooLarge(_) | ReportError::ResultTooLarge { .. },
         ) => StatusCode::PAYLOAD_TOO_LARGE,

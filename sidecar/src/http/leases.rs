@@ -32,7 +32,7 @@ impl LeaseRequest for Ack {
 
 impl LeaseRequest for Nack {
     fn split(self) -> Result<(Option<String>, Report), Failure> {
-        let delay_ms = self.delay_ms.map(signed);
+        let delay_ms = signed("delayMs", self.delay_ms)?;
         let outcome = match (self.retry.unwrap_or(true), self.count.unwrap_or(true)) {
             (true, true) => JobOutcome::Retry { delay_ms },
             (true, false) => JobOutcome::Snooze { delay_ms },
@@ -49,8 +49,8 @@ impl LeaseRequest for Nack {
 impl LeaseRequest for Extend {
     fn split(self) -> Result<(Option<String>, Report), Failure> {
         let Self { receipt_handle, invisible_ms, checkpoint, progress } = self;
-        let outcome = match invisible_ms {
-            Some(ms) => JobOutcome::Extend { invisible_ms: signed(ms) },
+        let outcome = match signed("invisibleMs", invisible_ms)? {
+            Some(invisible_ms) => JobOutcome::Extend { invisible_ms },
             None if checkpoint.is_some() || progress.is_some() => JobOutcome::Continue,
             None => return Err(Failure::invalid("give invisibleMs, checkpoint or progress")),
         };

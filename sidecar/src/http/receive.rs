@@ -45,14 +45,14 @@ pub(super) async fn answer(call: &Call<'_>) -> Reply {
         (None, Some(sql)) => rules::filter(FilterKind::Sql92, sql)?,
         (Some(_), Some(_)) => return Err(Failure::both("filter", "sql")),
     };
-    let invisible_ms = match request.invisible_ms {
-        Some(ms) => signed(ms),
+    let invisible_ms = match signed("invisibleMs", request.invisible_ms)? {
+        Some(ms) => ms,
         None => core.group_lease_ms(subscription).await?,
     };
-    let wait_ms = request.wait_ms.unwrap_or(u64::MAX);
+    let wait_ms = signed("waitMs", request.wait_ms)?.unwrap_or(i64::MAX);
     let receive = Receive {
         max_messages: request.max.unwrap_or(1).try_into().unwrap_or(i32::MAX),
-        wait_ms: signed(wait_ms),
+        wait_ms,
         filter,
         attempt_id: request.attempt_id,
         ..Receive::new(Profile::consumer(&group), LeaseSource::Client(invisible_ms))
@@ -63,7 +63,7 @@ pub(super) async fn answer(call: &Call<'_>) -> Reply {
             return Ok(json(&ReceiveAnswer::default()));
         }
         Err(problem) if problem.is_pause() => {
-            core.delay_paused(Duration::from_millis(wait_ms)).await;
+            core.delay_paused(Duration::from_millis(wait_ms.unsigned_abs())).await;
             return Ok(json(&ReceiveAnswer { messages: Vec::new(), paused: Some(true) }));
         }
         Err(problem) => return Err(problem.into()),

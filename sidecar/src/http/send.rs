@@ -94,8 +94,8 @@ fn time(
     (after_name, after): (&str, Option<u64>),
     (at_name, at): (&str, Option<u64>),
 ) -> Result<Option<i64>, Failure> {
-    match (after, at) {
-        (after, None) => Ok(after.map(|ms| start_ms.saturating_add(signed(ms)))),
+    match (signed(after_name, after)?, at) {
+        (after, None) => Ok(after.map(|ms| start_ms.saturating_add(ms))),
         (Some(_), Some(_)) => Err(Failure::both(after_name, at_name)),
         (None, Some(at)) => match parse_deadline(&at.to_string()) {
             Some(at) => Ok(Some(at)),

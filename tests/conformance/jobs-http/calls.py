@@ -1,6 +1,10 @@
 """What the calls do."""
 
+import gzip
+import json
+import struct
 import time
+import zlib
 
 from rig import Cluster, Queue, codes, fetch, until
 
@@ -125,6 +129,20 @@ def check_grpc(cluster: Cluster) -> None:
     assert (job["bodyBase64"], job["keys"]) == ("/wA=", ["1", "2"])
 
 
+def check_compression(cluster: Cluster) -> None:
+    """The compressed body of a remoting producer is restored, or marked."""
+    queue = Queue(cluster, "packed")
+    # SEND_MESSAGE_V2, whose field f has the flag for compression.
+    fields = dict(zip("abcdefgh", "p packed TBW102 1 0 1 1 0".split(), strict=True))
+    head = json.dumps({"code": 310, "opaque": 1, "flag": 0, "extFields": fields}).encode()
+    for body in (zlib.compress(b"plain"), gzip.compress(b"plain"), b"plain"):
+        with cluster.brokers[0].begin("") as broker:
+            broker.sendall(struct.pack(">II", 4 + len(head + body), len(head)) + head + body)
+            assert b"msgId" in broker.recv(999)
+        (job,) = queue.receive()
+        assert (job["body"], "bodyError" in job) == ("plain", body == b"plain"), job
+
+
 def check_three_brokers(shared: Cluster) -> None:
     """A receive without a wait finds a message on any broker."""
     queue = Queue(Cluster(shared.stack, brokers=3), "spread", "--queues 1")
@@ -143,8 +161,9 @@ def check_kills(shared: Cluster) -> None:
     cluster = Cluster(shared.stack)
     queue = Queue(cluster, "kills", group="--results on --retry-delays 1s")
     name = queue.send()
+    assert queue.receive(attemptId="once")
     (job,) = queue.receive(attemptId="once")
-    assert queue.receive(attemptId="once")[0]["deliveryAttempt"] == 1
+    assert job["deliveryAttempt"] == 1
     queue.sidecar.kill()
     queue.sidecar = cluster.add_sidecar()
     queue.report("extend", job, invisibleMs=100, checkpoint="first")

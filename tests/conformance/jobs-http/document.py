@@ -55,7 +55,8 @@ def check_schemathesis(cluster: Cluster) -> None:
     handle = queue.receive()[0]["receiptHandle"]
     known = {"topic": "drawn", "group": "drawn", "id": name, "key": "k", "handle": handle}
     lines = (f'"path.{key}" = "{value}"\n' for key, value in known.items())
-    (folder / "schemathesis.toml").write_text("[parameters]\n" + "".join(lines))
+    settings = '[parameters]\n"header.x-mq-namespace" = ""\n' + "".join(lines)
+    (folder / "schemathesis.toml").write_text(settings)
     sidecar = cluster.add_sidecar(
         grpcClientConsumerMinLongPollingTimeoutMillis=0,
         grpcClientConsumerMaxLongPollingTimeoutMillis=0,

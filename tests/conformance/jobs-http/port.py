@@ -41,7 +41,8 @@ def check_refusals(cluster: Cluster) -> None:
         (send, {"body": "x", "delayMS": 1}, 400, "did you mean `delayMs`"),
         (send, {"body": {"a": 1}}, 400, "as a string"),
         (send, {"body": "x", "deliverAt": 1_800_000_000}, 400, "milliseconds"),
-        (send, {"body": "x", "delayMs": 2**64 - 1}, 400, "delay"),
+        (send, {"body": "x", "delayMs": 2**63 - 1}, 400, "delay"),
+        (send, {"body": "x", "expireAfterMs": 2**63}, 400, "too large"),
         (send, {"body": "x", "keys": ["a b"]}, 400, "space"),
         (send, {"body": "x", "properties": {"a": "x" * 40_000}}, 413, "too large"),
         (send, b"body=x", 400, "JSON object"),
@@ -52,7 +53,7 @@ def check_refusals(cluster: Cluster) -> None:
         (f"{send}?delayMs=1", {"body": "x"}, 400, "no query"),
         (f"{send}/raw?key=1", b"x", 400, "keys"),
         (f"{send}/batch", {"messages": [{"body": "x"}, {"bodyBase64": "?"}]}, 400, "messages[1]"),
-        (f"{send}/batch", {"messages": [{"body": "x"}] * 4097}, 413, "4096"),
+        (f"{send}/batch", {"messages": [{"body": "x"}] * 4097}, 400, "4096"),
         (f"{send}/batch", {"messages": [{}] * 100_000}, 413, "values"),
         ("topics/%DLQ%g/messages", b"", 400, "%25"),
         ("topics/missing/messages", {"body": "x"}, 404, "missing"),
@@ -96,6 +97,21 @@ def check_slow_callers(cluster: Cluster) -> None:
         assert silent.recv(999).startswith(b"HTTP/1.1 408")
         idle.sendall(request.encode())
         assert idle.recv(999).startswith(b"HTTP/1.1 404")
+
+
+def check_memory(cluster: Cluster) -> None:
+    """Unfinished bodies are refused beyond the bytes in flight, and free them as they end."""
+    queue = Queue(cluster, "memory")
+    sidecar = queue.sidecar = cluster.add_sidecar()
+    queue.send()
+    request = head(queue.messages, 16 << 20) + " " * (15 << 20)
+    with contextlib.ExitStack() as stack:
+        connections = [stack.enter_context(sidecar.begin(request)) for _ in range(18)]
+        refused = select.select(connections, [], [], 60)[0]
+        assert any(connection.recv(999).startswith(b"HTTP/1.1 429") for connection in refused)
+        queue.finish(1)
+    until("they end", lambda: sidecar.metric("waybill_sidecar_connections ") == 0)
+    sidecar.call(queue.messages, b'{"body": "x"}' + b" " * (15 << 20))
 
 
 def check_hang_ups(cluster: Cluster) -> None:

@@ -62,7 +62,8 @@ class Part:
 
     def kill(self) -> None:
         self.server.process.kill()
-        self.server.process.communicate()
+        self.server.process.wait()
+        self.server.process.stdout.close()
 
     def restart(self) -> None:
         self.server.start()
