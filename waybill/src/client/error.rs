@@ -124,7 +124,7 @@ fn remedy(code: v2::Code) -> Option<&'static str> {
         }
         v2::Code::MessagePropertyConflictWithType => {
             "waybill topic update <TOPIC> --type with the message's type; --type priority \
-             --default-priority 0 takes plain, delayed and urgent messages"
+             --default-priority 0 takes plain messages, --delay and --priority"
         }
         v2::Code::IllegalDeliveryTime => {
             "a shorter delay, or raise maxDelayTimeMills of the sidecar (--sidecar-config) and \

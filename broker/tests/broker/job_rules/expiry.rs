@@ -92,7 +92,7 @@ async fn a_pull_skips_an_expired_job_and_ends_it_once() {
     send(&rig, "late", &[(DEADLINE, &START_MS.to_string())]).await;
     send(&rig, "z", &[]).await;
     for _ in 0..2 {
-        let pulled = messages(&rig.ok(pull(0, &[])).await);
+        let pulled = messages(&rig.ok(pull(0, &[("sysFlag", "4"), ("subscription", "*")])).await);
         assert_eq!(Vec::from_iter(pulled.iter().map(|it| it.queue_offset)), [0, 2]);
     }
     assert_eq!(read(&rig, "%DLQ%g", "UNIQ_KEY").await, ["late"]);

@@ -40,6 +40,7 @@ async fn a_delayed_job_is_cancelled_for_one_group() {
     assert_eq!(lag(&rig), 1);
     let rig = rig.reopen();
     assert_eq!(rig.drain_ids("g", "t").await, ["c"]);
+    rig.group("other").await;
     assert_eq!(rig.drain_ids("other", "t").await, ["a", "b", "c"]);
     assert_eq!(read(&rig, "%RESULT%g", "TAGS").await, ["cancelled", "cancelled"]);
     assert!(rig.broker.core().state.store().scan(Keyspace::Meta, b"undue/").unwrap().is_empty());

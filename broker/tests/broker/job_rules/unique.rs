@@ -55,6 +55,7 @@ async fn a_cancellation_or_a_dead_letter_frees_the_key() {
 #[tokio::test]
 async fn a_window_outlasts_a_quick_job() {
     let rig = unique(HOUR).await;
+    rig.group("g").await;
     send(&rig, "quick", &[KEY]).await;
     assert_eq!(rig.drain_in_order("g", "t").await, ["quick"]);
     assert!(!send(&rig, "early", &[KEY]).await);
