@@ -129,15 +129,17 @@ async fn respond(state: Arc<State>, peer: IpAddr, head: Parts) -> Response {
     })
 }
 
+fn redirect(target: &str) -> Response {
+    let mut redirect = response(StatusCode::SEE_OTHER, HTML, "");
+    redirect.headers_mut().extend(HeaderValue::try_from(target).map(|target| (LOCATION, target)));
+    redirect
+}
+
 async fn route(method: &Method, visit: &Visit) -> Result<Response, Problem> {
     let _permit = visit.state.renders.acquire().await;
     if (method, visit.path.as_str()) == (&Method::POST, "/action") {
         actions::start(visit).await?;
-        let mut redirect = response(StatusCode::SEE_OTHER, HTML, "");
-        redirect
-            .headers_mut()
-            .extend(HeaderValue::try_from(visit.link_with(&[])).map(|target| (LOCATION, target)));
-        return Ok(redirect);
+        return Ok(redirect(&visit.link_with(&[])));
     }
     if method != Method::GET && method != Method::HEAD {
         return Err(Problem::new(StatusCode::METHOD_NOT_ALLOWED, "This address can only be read."));
@@ -149,6 +151,10 @@ async fn route(method: &Method, visit: &Visit) -> Result<Response, Problem> {
         "/topic/edit" => pages::topic::edit(visit).await?,
         "/groups" => pages::lists::groups(visit).await?,
         "/group" => pages::group::show(visit).await?,
+        "/job" => match pages::job::locate(visit).await? {
+            pages::job::Location::Message(address) => return Ok(redirect(&address)),
+            pages::job::Location::Alone(page) => page,
+        },
         "/leases" => pages::leases::show(visit).await?,
         "/messages" => pages::search::show(visit).await?,
         "/message" => pages::message::show(visit).await?,

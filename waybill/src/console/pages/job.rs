@@ -9,15 +9,46 @@ use waybill_protocol::remoting::admin::MessageDescription;
 
 use crate::broker::{Broker, body};
 use crate::commands::lease::table::printable;
+use crate::console::access::Right;
+use crate::console::layout::Page;
 use crate::console::problem::Problem;
 use crate::console::visit::{Visit, link};
-use crate::console::widgets::{button, card, client_link, time};
+use crate::console::widgets::{button, card, client_link, message_address, time, topic_link};
 use crate::monitor::counted;
 
 /// Groups that get a card. The history shows all.
 const GROUPS_MAX: usize = 8;
 /// The start of a result that is shown.
 const RESULT_CHARS_MAX: usize = 2_000;
+
+/// Where a job is shown.
+pub(in crate::console) enum Location {
+    /// The address of its message's page.
+    Message(String),
+    /// A result or dead letter can outlive the message.
+    Alone(Page),
+}
+
+/// Finds a job by its id.
+pub(in crate::console) async fn locate(visit: &Visit) -> Result<Location, Problem> {
+    let (group, topic): (String, String) = (visit.required("group")?, visit.required("topic")?);
+    let id: String = visit.required("id")?;
+    visit.viewer.require(&Right::Group(group.clone()))?;
+    visit.viewer.require(&Right::Consume(topic.clone()))?;
+    let broker = visit.broker(visit.get("broker"))?;
+    let request = jobs::status(&group, &topic, JobName::Id(&id), 0).command();
+    let answer = visit.call(&broker, request).await?;
+    let job: JobStatus = body(&answer.ok_or_else(|| visit.missing("job", &printable(&id)))?)?;
+    if let Some(position) = job.position.filter(|_| job.offset.is_some()) {
+        return Ok(Location::Message(message_address(&broker.address, &topic, position)));
+    }
+    Ok(Location::Alone(Page {
+        title: "Job".to_owned(),
+        subtitle: html! { span.mono { (printable(&id)) } " in " (topic_link(&topic)) },
+        content: card_of(&broker.address, &group, &job),
+        ..Page::default()
+    }))
+}
 
 /// Renders a card for each group that reads the message's topic.
 pub(super) async fn cards(

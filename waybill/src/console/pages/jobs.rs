@@ -84,7 +84,7 @@ fn others(group: &str, state: JobState, mut rows: Vec<Row<'_>>) -> Markup {
     let rows = html! {
         @for Row { broker, job } in rows.iter().take(ROWS) {
             tr {
-                td.name { (job_link(broker, job)) }
+                td.name { (job_link(broker, group, job)) }
                 td data-label="Topic" { (topic_link(&job.topic)) }
                 td data-label="Attempts" { (job.attempts) }
                 td.wide data-label=(when) { (time(time_of(job))) }
@@ -103,11 +103,14 @@ fn others(group: &str, state: JobState, mut rows: Vec<Row<'_>>) -> Markup {
     table(&["Job", "Topic", "Attempts", when, "Reason", ""], &[], rows, &empty)
 }
 
-fn job_link(broker: &str, job: &JobStatus) -> Markup {
+fn job_link(broker: &str, group: &str, job: &JobStatus) -> Markup {
     let name = if job.keys.is_empty() { job.message_id.clone() } else { job.keys.join(" ") };
     let address = match job.position {
-        Some(position) => message_address(broker, &job.topic, position),
-        None => link("/messages", &[("topic", &job.topic), ("id", &job.message_id)]),
+        Some(position) if !job.state.has_ended() => message_address(broker, &job.topic, position),
+        _ => link(
+            "/job",
+            &[("broker", broker), ("group", group), ("topic", &job.topic), ("id", &job.message_id)],
+        ),
     };
     html! { a.mono.clip.job href=(address) { (printable(&name)) } }
 }

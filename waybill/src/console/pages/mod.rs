@@ -6,7 +6,7 @@ mod dead_letters;
 mod fairness;
 pub(super) mod group;
 pub(super) mod group_settings;
-mod job;
+pub(super) mod job;
 mod jobs;
 pub(super) mod leases;
 pub(super) mod lists;

@@ -79,6 +79,8 @@ fn users_see_and_do_only_what_their_permissions_allow() {
         &recall,
         "/topic?topic=hidden-topic",
         "/group?group=hidden-group",
+        "/job?group=hidden-group&topic=orders&id=1",
+        "/job?group=billing&topic=hidden-topic&id=1",
         "/messages?topic=hidden-topic",
         "/confirm?action=delete&topic=orders",
         "/confirm?action=release&group=billing",
