@@ -139,7 +139,7 @@ pub(super) fn notices(
         let notice = Notice::new(
             Severity::Warning,
             title,
-            "Every attempt failed. Fix the cause, then redrive.",
+            "Jobs have failed or expired. Fix the cause, then redrive.",
         );
         notices.push(Notice { group: Some(group.clone()), remedy: Remedy::DeadLetters, ..notice });
     }
