@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use super::settings::{CLUSTER, ENDPOINT, Settings, TLS, TLS_CA};
-use super::{CONTEXT, Choice, NO_CONTEXT, file};
+use super::{CONTEXT, Choice, NO_CONTEXT, WORKER_ENDPOINT, file};
 use crate::credentials::{ACCESS_KEY, SECRET_KEY};
 use crate::failure::Failure;
 
@@ -20,7 +20,9 @@ pub(crate) fn for_children() -> Result<Variables, Failure> {
         // Otherwise a later `waybill context use` would redirect the children.
         None => ((!settings.has_address()).then_some(NO_CONTEXT), Settings::default()),
     };
-    let mut variables = vec![(CONTEXT, name.map(OsString::from))];
+    let endpoint = settings.endpoint.as_deref().unwrap_or(super::endpoint());
+    let mut variables =
+        vec![(CONTEXT, name.map(OsString::from)), (WORKER_ENDPOINT, Some(endpoint.into()))];
     for (effective, saved) in parts(settings).into_iter().zip(parts(&saved)) {
         let is_saved = effective == saved;
         variables.extend(effective.map(|(name, value)| (name, value.filter(|_| !is_saved))));

@@ -24,6 +24,8 @@ const HEADING: &str = "Options of commands that connect";
 const CONTEXT: &str = "WAYBILL_CONTEXT";
 /// The value of [`CONTEXT`] that turns the current context off. No context can have this name.
 const NO_CONTEXT: &str = "-";
+/// Spares `waybill job` the search for an endpoint, which would fail during an outage.
+const WORKER_ENDPOINT: &str = "WAYBILL_WORKER_ENDPOINT";
 const DEFAULT_BROKER: &str = "127.0.0.1:10911";
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:8081";
 /// The options that name one server.
@@ -85,6 +87,9 @@ pub(crate) async fn select(matches: &ArgMatches) -> Result<(), Failure> {
     }
     let tls = has("tls").then(|| TlsOptions::from_arg_matches(command).ok()).flatten();
     let value = |id| command.try_get_one::<String>(id).ok().flatten().cloned();
+    let follows_worker = matches.subcommand_name() == Some("job")
+        && options.cluster.is_none()
+        && options.context.is_none();
     let given = Settings {
         cluster: options.cluster,
         endpoint: value("endpoint").filter(|_| is_given("endpoint")),
@@ -92,7 +97,12 @@ pub(crate) async fn select(matches: &ArgMatches) -> Result<(), Failure> {
     };
     let choice = choose(given, options.context, address_option.is_some())?;
     let Choice { context, settings } = CHOICE.get_or_init(|| choice);
-    if address_option.is_none() {
+    if follows_worker
+        && settings.endpoint.is_none()
+        && let Some(endpoint) = settings::variable(WORKER_ENDPOINT)
+    {
+        SERVERS.get_or_init(|| Servers { endpoint: Some(endpoint), ..Servers::default() });
+    } else if address_option.is_none() {
         let found = find(settings, !has("endpoint"), has("broker")).await;
         let servers = found.map_err(|failure| match context {
             Some(name) => failure.after(&format!("context {name}")),

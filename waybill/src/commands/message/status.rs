@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use waybill_ops::text::printable;
+use waybill_protocol::grpc::v2::Code;
 use waybill_protocol::job::{JobName, JobState, JobStatus, Progress, WAIT_MS_MAX};
 
 use super::client::Endpoint;
@@ -115,7 +116,8 @@ impl JobQuery<'_> {
             match query.ask(POLL_WAIT.min(left())).await {
                 answer if left().is_zero() => return self.found(answer),
                 Ok(Some(status)) if !status.state.has_ended() => id = Some(status.message_id),
-                Err(error) if error.is_outage() => {
+                // The first worker may yet create the group.
+                Err(error) if error.is_outage() || error.is(Code::ConsumerGroupNotFound) => {
                     if !std::mem::replace(&mut has_warned, true) {
                         output::progress(format, &format!("{}; retrying", error.message()));
                     }

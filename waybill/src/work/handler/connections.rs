@@ -22,7 +22,9 @@ use crate::failure::Failure;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Servers close a connection that is idle for a few seconds, and a request that meets the close
 /// looks like a crash. So only jobs in close succession share one.
-const IDLE_MAX: Duration = Duration::from_millis(250);
+const IDLE_MAX: Duration = Duration::from_secs(1);
+/// The interval of the search for such connections, and the wait for one to become ready.
+const IDLE_CHECK: Duration = Duration::from_millis(250);
 /// Probes find a handler's host that has vanished, and keep a silent connection in NAT tables.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
@@ -79,7 +81,7 @@ impl Connections {
             let Some(mut connection) = self.idle.lock().pop() else { break };
             // It is not ready if the handler has answered without reading all of the request.
             if !connection.is_stale()
-                && matches!(timeout(IDLE_MAX, connection.sender.ready()).await, Ok(Ok(())))
+                && matches!(timeout(IDLE_CHECK, connection.sender.ready()).await, Ok(Ok(())))
             {
                 return Ok(connection);
             }
@@ -124,7 +126,7 @@ fn connector(authorities: Option<PathBuf>) -> Result<Connector, Failure> {
 /// An idle connection occupies a thread of some servers, and delays the shutdown of others.
 async fn close_stale(idle: Weak<Mutex<Vec<Connection>>>) {
     loop {
-        sleep(IDLE_MAX).await;
+        sleep(IDLE_CHECK).await;
         let Some(idle) = idle.upgrade() else { return };
         idle.lock().retain(|connection| !connection.is_stale());
     }

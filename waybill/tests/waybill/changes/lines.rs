@@ -95,6 +95,6 @@ fn lines_in_flight_behind_a_refused_one_are_named() {
     let line = |it| json!({"body": if it == 99 { "" } else { "x" }, "keys": it}).to_string();
     let lines: Vec<_> = (1..=100).map(line).collect();
     let said = "sent 99 messages, then stopped at line 99: the lines up to 100 are sent, except 99";
-    server.send("--json-lines", lines.join("\n")).fails(1, &[said]);
+    server.send("--json-lines", lines.join("\n") + "\n").fails(1, &[said]);
     assert_eq!(server.stored().len(), 99);
 }

@@ -104,7 +104,10 @@ esac"#;
     shop.until_put_off("early");
     assert_eq!(shop.until_put_off("limited")["error"], "too many requests");
     shop.status("early", &["--wait", "--timeout", "100ms"]).fails(75, &["still retrying"]);
-    shop.waybill.admin(&["lease", "release", "--all"]).ok();
+    for key in ["early", "limited"] {
+        let retry = ["message", "retry", "--topic", "jobs", "--group", "workers", "--key", key];
+        shop.waybill.admin(&retry).ok();
+    }
     shop.until_started(&["early 1", "early 1", "last 1", "limited 1", "limited 2"]);
 }
 
@@ -154,7 +157,9 @@ fn a_checkpoint_and_a_wait_outlast_an_outage() {
     let shop = Shop::open(&RESULTS);
     let script =
         format!("set -e; {GATED}\nwaybill job progress 1; waybill job checkpoint x; echo ok");
-    let worker = shop.job(&["--result"], &script);
+    // As under a worker that knows only the cluster, which names no endpoint during the outage.
+    let cluster = format!("unset WAYBILL_ENDPOINT; export WAYBILL_CLUSTER={}", shop.waybill.broker);
+    let worker = shop.job(&["--result"], &format!("{cluster}; {script}"));
     let line = "message send --topic jobs --body a --wait --group workers --timeout 60s --endpoint";
     let mut caller = program();
     caller.args(line.split(' ')).arg(&shop.waybill.endpoint);
@@ -168,6 +173,14 @@ fn a_checkpoint_and_a_wait_outlast_an_outage() {
     });
     assert_eq!(caller.join().expect("it ends").stdout, b"ok\n");
     assert_eq!(worker.log().matches("job started").count(), 1);
+}
+
+#[test]
+fn a_caller_waits_for_a_group_that_its_first_worker_creates() {
+    let shop = Shop::open(&[]);
+    shop.waybill.admin(&["group", "delete", "workers"]).ok();
+    let waited = shop.submit("a", &["--wait", "--group", "workers", "--timeout", "2s"]);
+    waited.fails(1, &["does not exist; retrying", "waybill group create"]);
 }
 
 #[test]
