@@ -10,7 +10,7 @@ use super::selection::message_id;
 use crate::core::append::transactions::GIVEN_UP_TOPIC;
 use crate::core::inspect::query::{MessageSelector, Query};
 use crate::core::ledger::Ledger;
-use crate::core::settle::ends::ForcedEnd;
+use crate::core::settle::outcome::ForcedEnd;
 use crate::core::state::attributes::keeps_unfinished;
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;

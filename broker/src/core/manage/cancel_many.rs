@@ -9,7 +9,7 @@ use waybill_store::{Admit, Batch, Entry, Keyspace, ParkedMessage, QueueKey};
 use super::Manager;
 use super::selection::{Conditions, PAGE_MAX, count};
 use crate::core::append::delay::deliver::readable;
-use crate::core::settle::ends::ForcedEnd;
+use crate::core::settle::outcome::ForcedEnd;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::job_stats::Ending;
 use crate::core::state::lite::check_plain;

@@ -12,7 +12,6 @@ use waybill_protocol::message::{StoredMessage, offset_msg_id, properties, sys_fl
 use waybill_protocol::names::{RETRY_PREFIX, dlq_topic};
 
 use super::Settler;
-use super::ends::Ends;
 use crate::core::append::deduplication::copies::leave_window;
 use crate::core::append::send::{EncodedMessage, encode};
 use crate::core::ledger::LeasedMessage;
@@ -21,7 +20,7 @@ use crate::core::state::job_message::set_if_it_fits;
 use crate::core::state::queues::TopicQueues;
 use crate::limits;
 use crate::rows::note::{JobKey, JobNote};
-use waybill_store::{Batch, Commit, StoreError};
+use waybill_store::{Commit, StoreError};
 
 /// A message to copy to the dead-letter topic.
 #[derive(Default)]
@@ -117,21 +116,6 @@ impl PendingCommit {
 }
 
 impl Settler {
-    /// Adds dead letters and their results to `batch`, and submits the batch.
-    ///
-    /// If the batch changes a ledger, the caller must hold that ledger's lock.
-    pub(in crate::core) fn submit_with_dead_letters(
-        &self,
-        group: &str,
-        dead: Vec<DeadLetter>,
-        batch: Batch,
-    ) -> PendingCommit {
-        if dead.is_empty() {
-            return PendingCommit { commit: self.state.store.submit(batch), topics: None };
-        }
-        self.submit_ends(group, Ends { rows: batch, dead, results: Vec::new() })
-    }
-
     pub(super) fn dead_letter(
         &self,
         group: &str,

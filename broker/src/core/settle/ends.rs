@@ -9,18 +9,15 @@ use waybill_protocol::job::{JobState, results};
 use waybill_protocol::names::dlq_topic;
 
 use super::Settler;
-use super::apply::Edit;
 use super::dead_letters::{DeadLetter, LetterCause, PendingCommit};
-use super::outcome::{Effect, Outcome};
+use super::outcome::{Effect, ForcedEnd, Outcome};
 use super::results::{JobResult, keeps_results};
 use crate::core::append::send::EncodedMessage;
-use crate::core::ledger::DeliveryRef;
 use crate::core::state::catalog::Writer;
 use crate::core::state::create::topic_config;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::job_message::is_job_of;
 use crate::core::state::job_stats::Ending;
-use crate::core::state::journal::EndCause;
 use crate::core::state::notes::{Job, JobNotes, NOTE_BYTES_MAX};
 use crate::core::state::positions::Match;
 use crate::error::BrokerError;
@@ -29,15 +26,6 @@ use waybill_store::{Admit, Batch, QueueKey};
 
 /// The most bytes of messages, notes and results under one lock of a ledger.
 const WRITE_BYTES_MAX: usize = 48 * 1024 * 1024;
-
-/// The end of a job that no worker has asked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::core) enum ForcedEnd {
-    /// Whether it waits or runs.
-    Cancel,
-    /// Unless it runs.
-    Expire { dead_letter: bool },
-}
 
 /// The rows and messages that accompany the changes of a ledger.
 #[derive(Default)]
@@ -117,6 +105,21 @@ impl Settler {
             self.state.metrics.acked(settlement.applied as u64, 0);
         }
         Ok(settlement.effects.iter().filter(|effect| **effect == Effect::Ended).count())
+    }
+
+    /// Adds dead letters and their results to `batch`, and submits the batch.
+    ///
+    /// If the batch changes a ledger, the caller must hold that ledger's lock.
+    pub(in crate::core) fn submit_with_dead_letters(
+        &self,
+        group: &str,
+        dead: Vec<DeadLetter>,
+        batch: Batch,
+    ) -> PendingCommit {
+        if dead.is_empty() {
+            return PendingCommit { commit: self.state.store.submit(batch), topics: None };
+        }
+        self.submit_ends(group, Ends { rows: batch, dead, results: Vec::new() })
     }
 
     /// Submits `rows` with the result of a cancelled message that is in no queue yet.
@@ -254,64 +257,4 @@ pub(super) fn bytes_of_end(of: &GroupTopic, message: Option<&Match>) -> usize {
     let len = message.map_or(0, |message| message.payload.len());
     // The job may get a note before the ledger is locked.
     len + NOTE_BYTES_MAX + of.notes.result_bytes(len)
-}
-
-impl Edit<'_> {
-    /// Adds the note that makes scans skip a job, and ends its lease if it has one.
-    pub(super) fn force(&mut self, job: Job, message: Option<&Match>, end: ForcedEnd) -> Effect {
-        let Self { settler, group_topic: of, now_ms, .. } = *self;
-        let (queue, offset) = job;
-        let lease = self.ledger.get(queue, offset).copied();
-        let is_running = lease.is_some_and(|lease| lease.is_leased(now_ms));
-        if !settler.state.is_unfinished(of, self.ledger, queue, offset)
-            || (is_running && end != ForcedEnd::Cancel)
-        {
-            return Effect::AlreadyDone;
-        }
-        if let Some(lease) = lease {
-            let delivery = DeliveryRef { queue, offset, pop_time_ms: lease.pop_time_ms };
-            let cause = (end == ForcedEnd::Cancel).then_some(EndCause::Acked);
-            self.end(delivery, cause, None);
-            // The holder's thread works on, so idle members stay ahead of it.
-            of.waiters.line.add_leases(lease.holder, isize::from(is_running));
-        } else {
-            settler.state.note_skipped(of, self.ledger, queue, offset);
-        }
-        self.has_ends = true;
-        let attempts = lease.map_or(0, |lease| lease.attempts);
-        let note = of.notes.get(&settler.state.store, job);
-        let payload = message.map(|it| it.payload.clone()).unwrap_or_default();
-        let position = message.map_or(0, |it| it.entry.position);
-        let ends = self.ends();
-        if let ForcedEnd::Expire { dead_letter } = end {
-            of.notes.put(job, JobNote { cancelled_ms: Some(now_ms), ..note }, &mut ends.rows);
-            let cause =
-                if dead_letter { LetterCause::Expired } else { LetterCause::ExpiredAndDropped };
-            let job = Some(of.job(queue, offset));
-            ends.dead.push(DeadLetter {
-                payload,
-                position,
-                attempts,
-                job,
-                cause,
-                ..DeadLetter::default()
-            });
-            return Effect::Ended;
-        }
-        of.notes.mark_cancelled(queue, offset, now_ms, &mut ends.rows);
-        of.notes.announce_end(job);
-        of.stats.count(Ending::Cancelled, 1);
-        if message.is_some() {
-            let (state, error) = (JobState::Cancelled, note.error);
-            ends.results.push(JobResult {
-                state,
-                payload,
-                position,
-                attempts,
-                error,
-                ..JobResult::default()
-            });
-        }
-        Effect::Ended
-    }
 }

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use waybill_protocol::job::Report;
 
-use super::ends::ForcedEnd;
 use crate::core::ledger::{AckOutcome, ChangeOutcome, ChangedBy, DeliveryRef, LeaseChange};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::notes::Job;
@@ -28,6 +27,15 @@ pub(in crate::core) enum Outcome<'a, 'log> {
     Transferred(DeliveryRef),
     /// Messages whose last attempt has expired become dead letters. The ledger finds them.
     Exhausted(&'a mut LogCandidates<'log>),
+}
+
+/// The end of a job that no worker has asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::core) enum ForcedEnd {
+    /// Whether it waits or runs.
+    Cancel,
+    /// Unless it runs.
+    Expire { dead_letter: bool },
 }
 
 /// A report that has been checked.

@@ -7,11 +7,14 @@ use waybill_protocol::job::{JobOutcome, JobState, Report};
 
 use super::apply::Edit;
 use super::dead_letters::{DeadLetter, LetterCause};
-use super::outcome::{Effect, Statement};
+use super::outcome::{Effect, ForcedEnd, Statement};
 use super::results::JobResult;
 use crate::core::ledger::{ChangedBy, DeliveryRef, LeaseChange};
 use crate::core::state::job_stats::Ending;
 use crate::core::state::journal::EndCause;
+use crate::core::state::notes::Job;
+use crate::core::state::positions::Match;
+use crate::rows::note::JobNote;
 
 /// The most bytes of an error. Its end is kept.
 const ERROR_BYTES_MAX: usize = 2_560;
@@ -85,6 +88,64 @@ impl Edit<'_> {
             self.ends().dead.push(DeadLetter { attempts, job, pop_time_ms, ..letter });
         }
         effect
+    }
+
+    /// Adds the note that makes scans skip a job, and ends its lease if it has one.
+    pub(super) fn force(&mut self, job: Job, message: Option<&Match>, end: ForcedEnd) -> Effect {
+        let Self { settler, group_topic: of, now_ms, .. } = *self;
+        let (queue, offset) = job;
+        let lease = self.ledger.get(queue, offset).copied();
+        let is_running = lease.is_some_and(|lease| lease.is_leased(now_ms));
+        if !settler.state.is_unfinished(of, self.ledger, queue, offset)
+            || (is_running && end != ForcedEnd::Cancel)
+        {
+            return Effect::AlreadyDone;
+        }
+        if let Some(lease) = lease {
+            let delivery = DeliveryRef { queue, offset, pop_time_ms: lease.pop_time_ms };
+            let cause = (end == ForcedEnd::Cancel).then_some(EndCause::Acked);
+            self.end(delivery, cause, None);
+            // The holder's thread works on, so idle members stay ahead of it.
+            of.waiters.line.add_leases(lease.holder, isize::from(is_running));
+        } else {
+            settler.state.note_skipped(of, self.ledger, queue, offset);
+        }
+        self.has_ends = true;
+        let attempts = lease.map_or(0, |lease| lease.attempts);
+        let note = of.notes.get(&settler.state.store, job);
+        let payload = message.map(|it| it.payload.clone()).unwrap_or_default();
+        let position = message.map_or(0, |it| it.entry.position);
+        let ends = self.ends();
+        if let ForcedEnd::Expire { dead_letter } = end {
+            of.notes.put(job, JobNote { cancelled_ms: Some(now_ms), ..note }, &mut ends.rows);
+            let cause =
+                if dead_letter { LetterCause::Expired } else { LetterCause::ExpiredAndDropped };
+            let job = Some(of.job(queue, offset));
+            ends.dead.push(DeadLetter {
+                payload,
+                position,
+                attempts,
+                job,
+                cause,
+                ..DeadLetter::default()
+            });
+            return Effect::Ended;
+        }
+        of.notes.mark_cancelled(queue, offset, now_ms, &mut ends.rows);
+        of.notes.announce_end(job);
+        of.stats.count(Ending::Cancelled, 1);
+        if message.is_some() {
+            let (state, error) = (JobState::Cancelled, note.error);
+            ends.results.push(JobResult {
+                state,
+                payload,
+                position,
+                attempts,
+                error,
+                ..JobResult::default()
+            });
+        }
+        Effect::Ended
     }
 
     /// Removes the note of a job that has ended.

@@ -13,6 +13,7 @@ use super::subscriptions::Subscriptions;
 use super::waiters::Waiters;
 use crate::core::ledger::Ledger;
 use crate::rows::group::GroupInfo;
+use crate::rows::note::JobKey;
 
 /// A ledger, which is closed to writes once its topic or group is deleted.
 #[derive(Debug)]
@@ -76,6 +77,10 @@ impl GroupTopic {
             topics,
             notes,
         }
+    }
+
+    pub(in crate::core) fn job(&self, queue: u32, offset: u64) -> JobKey {
+        self.notes.key((queue, offset))
     }
 
     /// Locks the ledger. Returns `None` if its topic or group was deleted.

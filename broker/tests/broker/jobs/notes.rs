@@ -29,6 +29,7 @@ async fn the_last_checkpoint_follows_its_job_and_a_stale_worker_cannot_replace_i
     let second = next(&rig).await;
     assert_eq!(property(&second, CHECKPOINT), Some("frame 2\né"));
     assert_eq!(try_report(&rig, &first, checkpoint("stale")).await.code, response::NO_MESSAGE);
+    rig.group("other").await;
     assert_eq!(property(&rig.pop("other", "t", 1, MINUTE).await[0], CHECKPOINT), None);
     report(&rig, &second, Report { outcome: JobOutcome::Fail, ..checkpoint("frame 3") }).await;
     assert_eq!(rows(&rig).await, 0);

@@ -18,7 +18,7 @@ use super::poll::{Attempt, Poll, PollOutcome, Scan};
 use super::waiter::Wakeup;
 use crate::config::BrokerConfig;
 use crate::core::ledger::{MessageReader, PullArgs, PullOutcome, browse};
-use crate::core::settle::ends::ForcedEnd;
+use crate::core::settle::outcome::ForcedEnd;
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::expired::ExpiredJobs;
 use crate::core::state::filter::Filter;

@@ -21,7 +21,6 @@ use waybill_protocol::group_settings::{DELIVERY_TOKEN, RESULTS};
 use waybill_protocol::job::Progress;
 
 use self::job_set::JobSet;
-use super::group_topic::GroupTopic;
 use crate::core::ledger::DeliveryRef;
 use crate::limits::PROPERTIES_BYTES_MAX;
 use crate::rows::group::GroupInfo;
@@ -150,7 +149,7 @@ impl JobNotes {
         table
     }
 
-    fn key(&self, (queue, offset): Job) -> JobKey {
+    pub(in crate::core) fn key(&self, (queue, offset): Job) -> JobKey {
         JobKey { group: self.group, queue: QueueKey { topic: self.topic, queue }, offset }
     }
 
@@ -276,11 +275,5 @@ impl JobNotes {
         if let Some(signal) = table.watchers.remove(&job) {
             signal.notify_waiters();
         }
-    }
-}
-
-impl GroupTopic {
-    pub(in crate::core) fn job(&self, queue: u32, offset: u64) -> JobKey {
-        self.notes.key((queue, offset))
     }
 }
