@@ -64,7 +64,7 @@ class Server:
         """Starts the server, and waits until it answers."""
         command = [f"{programs()}/postgres", "-D", str(self.data), "-p", str(self.port)]
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen(command, stderr=log, **self.cluster.context)
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, **self.cluster.context)
         wait_until("PostgreSQL starts", lambda: self.sql("SELECT 1", database=ADMIN))
 
     def crash(self) -> None:

@@ -17,6 +17,8 @@ from steps import Scene, bodies, waybill
 from workload import Workload
 
 OUTAGE_S = 90
+# Shortly before the first checkpoint by time, a successor has the most to list and read.
+TAIL_S = 20
 
 
 def expect_one_owner(site: Site) -> None:
@@ -113,9 +115,11 @@ def fast_owner(site: Site) -> str:
     site.announced = old.address
     load = ["--endpoint", site.sidecar("sidecar").endpoint, "--duration", f"{LIMIT_S}s"]
     site.process([BIN / "waybill", "bench", "send", "--in-flight", 4, "--size", 64, *load])
-    chunks = "waybill_objects_chunks_total"
-    wait_for("a long tail", LIMIT_S, lambda: old.metrics()[chunks] > 3000, every=0.5)
+    time.sleep(TAIL_S)
+    chunks = old.metrics()["waybill_objects_chunks_total"]
+    expect(chunks > 5 * TAIL_S, f"only {chunks} chunks: the load is not running")
     new.start()
     wait_for("the fence is noticed", LIMIT_S, lambda: not old.hosted())
     expect(new.wait_until_host()["epoch"] == 2, "the first attempt to seal has failed")
-    return f"acquired in {new.metrics()['waybill_objects_acquire_seconds']:.1f} s"
+    seconds = new.metrics()["waybill_objects_acquire_seconds"]
+    return f"acquired in {seconds:.1f} s, after {chunks:.0f} chunks"
