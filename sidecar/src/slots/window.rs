@@ -22,6 +22,9 @@ const HUGE_POOL: usize = 200;
 const LARGE_AFTER_MS: i64 = 2_000;
 /// The same for an only member and a huge pool. Workers that start together have arrived by then.
 const HUGE_AFTER_MS: i64 = 7_000;
+/// The head start of members whose threads become free, before another one takes spare jobs. At
+/// the end of a backlog, these would cost it a whole round.
+const YIELD_MS: i64 = 3_000;
 /// An only member may have this many times the jobs that it was seen to handle.
 const ALONE_FACTOR: usize = 4;
 /// The guessed slots that one pop may fill while another member may be free.
@@ -63,6 +66,8 @@ struct BusySpell {
     /// The longest wait for an ack, before the current one.
     longest_gap_ms: i64,
     first_end_ms: Option<i64>,
+    /// The time until which a round of long jobs that has ended leaves spare jobs to others.
+    yields_until_ms: i64,
 }
 
 /// The slots of one consumer under `auto`.
@@ -131,12 +136,15 @@ impl Window {
                 (ALONE_FACTOR * self.parallel.max(self.busiest)).clamp(LARGE_POOL, HUGE_POOL)
             }
         };
-        guess.max(self.proven_slots()) + usize::from(pause_ms >= STALLED_MS)
+        guess.max(self.proven_slots(now)) + usize::from(pause_ms >= STALLED_MS)
     }
 
-    fn proven_slots(&self) -> usize {
+    fn proven_slots(&self, now: i64) -> usize {
         // Twice as many jobs have shown no further thread, so others need the spare ones more.
         let is_tested = self.opening == Opening::Shared && self.spell.peak > 2 * self.parallel;
+        if is_tested && now < self.spell.yields_until_ms {
+            return self.parallel.max(2);
+        }
         let spare =
             if self.is_settled() || is_tested { self.parallel / 8 } else { self.parallel / 2 };
         self.parallel + spare + 1
@@ -171,7 +179,7 @@ impl Window {
     /// which is free gets there first. Each answer also says whether one has joined.
     pub(super) fn step(&self, now: i64, open: usize) -> usize {
         let has_backlog = self.was_filled && now - self.delivered_ms < SECOND_MS;
-        let proven = (self.proven_slots() + self.recent(now)).saturating_sub(open);
+        let proven = (self.proven_slots(now) + self.recent(now)).saturating_sub(open);
         match self.opening {
             Opening::Cautious => usize::MAX,
             Opening::Alone if has_backlog => usize::MAX,
@@ -203,7 +211,8 @@ impl Window {
     pub(super) fn next_growth(&self, now: i64, open: usize) -> Option<i64> {
         if self.opening != Opening::Cautious {
             let rises = [self.patience_ms(), STALLED_MS].map(|ms| self.last_end_ms + ms);
-            return rises.into_iter().chain([self.next_step_ms(open)]).filter(|at| *at > now).min();
+            let steps = [self.next_step_ms(open), self.spell.yields_until_ms];
+            return rises.into_iter().chain(steps).filter(|at| *at > now).min();
         }
         let seconds = self.longest_pause_ms.max(now - self.last_end_ms) / SECOND_MS + 1;
         let is_ramping = usize::try_from(seconds).is_ok_and(|seconds| seconds < RAMP_PERCENT.len());
@@ -250,6 +259,9 @@ impl Window {
         self.longest_pause_ms = self.longest_pause_ms.max(kept_ms + pause_ms);
         self.last_end_ms = now;
         self.spell.longest_gap_ms = self.spell.longest_gap_ms.max(pause_ms);
+        if pause_ms >= RATE_JOB_MS {
+            self.spell.yields_until_ms = now + YIELD_MS;
+        }
         self.spell.first_end_ms.get_or_insert(now);
         if job.took_ms >= LONG_MS {
             self.spell.peak = self.spell.peak.max(job.open);

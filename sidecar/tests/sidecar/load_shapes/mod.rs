@@ -162,12 +162,10 @@ fn busy_message_groups_leave_slots_to_others() {
 
 #[test]
 fn default_clients_that_join_within_seconds_share_a_backlog() {
-    // Out of step, a spare job can cost one worker another round.
-    for (joins, most_ms) in [([0, 5_000, 5_000, 5_000], 62_000), ([0, 5_100, 5_400, 5_900], 66_000)]
-    {
+    for joins in [[0, 5_000, 5_000, 5_000], [0, 5_100, 5_400, 5_900], [0, 6_000, 6_600, 7_500]] {
         let ends = run(&plain(400, 0, 10_000), Slots::Auto, 20, &joins);
         let took = ends.into_iter().max().unwrap();
-        assert!(took <= most_ms, "{joins:?}: {took}");
+        assert!(took <= 62_000, "{joins:?}: {took}");
     }
 }
 
