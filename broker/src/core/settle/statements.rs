@@ -157,11 +157,16 @@ impl Edit<'_> {
 
     /// Returns the answer to a change that comes after the outcome of its delivery.
     #[cold]
-    pub(super) fn after_outcome(&self, change: &LeaseChange) -> Option<Effect> {
+    pub(super) fn after_outcome(&mut self, change: &LeaseChange) -> Option<Effect> {
         let DeliveryRef { queue, offset, pop_time_ms } = change.lease;
-        let lease = self.ledger.get(queue, offset);
+        let lease = self.ledger.get(queue, offset).copied();
         let notes = &self.group_topic.notes;
         let is_late = match change.by {
+            // An administrator may move the delay, but a snooze stays uncounted.
+            ChangedBy::Operator if self.is_put_off(change.lease) => {
+                let count = change.count && lease.is_none_or(|lease| !lease.uncounted);
+                return Some(self.release(LeaseChange { count, ..*change }));
+            }
             ChangedBy::Operator | ChangedBy::Broker => false,
             ChangedBy::Renewal => return self.is_put_off(change.lease).then_some(Effect::Expired),
             // A job that has ended leaves no note, so the group's setting has to decide.
