@@ -19,6 +19,7 @@ use super::state::{State, StoredLeases};
 use crate::config::{BrokerConfig, EffectiveConfig, FlushDiskType};
 use crate::error::BrokerError;
 use crate::metrics::Metrics;
+use crate::rows::guard;
 use crate::rows::lane::read_lane;
 use crate::rows::lease::{lease_key, progress_key, read_lease, read_progress};
 use waybill_store::{Flush, Keyspace, Options, Store};
@@ -49,6 +50,9 @@ impl Core {
         let store = Store::open(options)?;
         let mut rows: HashMap<(u32, u32), LedgerRows> = HashMap::new();
         for (key, value) in store.scan(Keyspace::Progress, &[])? {
+            if key == guard::KEY && value == guard::VALUE {
+                continue;
+            }
             let row = read_progress(&key, &value)
                 .map_err(|error| BrokerError::Internal(error.to_string()))?;
             let of_ledger = rows.entry((row.group, row.topic)).or_default();

@@ -7,6 +7,7 @@ pub mod aftermath;
 pub(crate) mod clients;
 pub mod decision;
 pub mod group;
+pub(crate) mod guard;
 pub(crate) mod holder;
 pub mod lane;
 pub mod lease;

@@ -5,7 +5,7 @@
 //! Value: JobNote as JSON [· 0 · checkpoint as UTF-8]
 //! ```
 //!
-//! Versions without checkpoints pass over a row that has one. A cancellation never has one.
+//! A row with a checkpoint comes with that of `guard`.
 
 use serde::{Deserialize, Serialize};
 use waybill_store::QueueKey;

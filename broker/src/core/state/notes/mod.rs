@@ -24,6 +24,7 @@ use self::job_set::JobSet;
 use crate::core::ledger::DeliveryRef;
 use crate::limits::PROPERTIES_BYTES_MAX;
 use crate::rows::group::GroupInfo;
+use crate::rows::guard;
 use crate::rows::note::{JobKey, JobNote};
 use waybill_store::{Batch, Keyspace, QueueKey, Store, StoreError};
 
@@ -216,6 +217,9 @@ impl JobNotes {
             return self.remove(job, batch);
         }
         batch.put(Keyspace::Meta, &self.key(job).encode(), &note.encode());
+        if note.checkpoint.is_some() {
+            guard::add_to(batch);
+        }
         let table = &mut *self.lock_for_use();
         table.index(job, &note);
         table.writes += 1;
