@@ -15,7 +15,7 @@ super::row::reasons! {
     RetryDelay { until_ms: i64 } => {
         label: "retry_delay",
         sentence: "the delay before a retry has not ended",
-        remedy: "Wait, or shorten later delays: `waybill group update GROUP --retry-delays LIST`.",
+        remedy: "Wait, run `waybill message retry`, or shorten the group's `--retry-delays`.",
         needs_worker: false,
         until: until_ms,
     }
