@@ -186,6 +186,8 @@ pub struct PopResult {
     pub leases_max: Option<usize>,
     /// How far the client's slots may open under `auto`.
     pub opening: Opening,
+    /// Whether a limit of the whole group has left the pop empty.
+    pub is_at_limit: bool,
     /// What the group uses of its limits on this broker now, if the pop had a turn.
     pub usage: Option<Box<waybill_protocol::remoting::BrokerLeases>>,
 }
@@ -198,6 +200,7 @@ impl PopResult {
             rest: 0,
             leases_max: None,
             opening: Opening::Cautious,
+            is_at_limit: false,
             usage: None,
         }
     }

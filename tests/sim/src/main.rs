@@ -81,7 +81,8 @@ fn main() -> ExitCode {
     let args = Args::parse();
     match (args.seed, args.seeds.clone()) {
         (Some(seed), _) if args.print => {
-            print!("{}", Mix::of(seed));
+            // A closed pipe is not an error.
+            let _ = write!(std::io::stdout(), "{}", Mix::of(seed));
             ExitCode::SUCCESS
         }
         (Some(seed), _) => match &args.judge {

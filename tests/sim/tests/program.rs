@@ -159,13 +159,6 @@ fn every_known_bug_on_objects_is_caught_within_100_seeds() {
 
 #[test]
 fn the_judge_of_mixes_sees_brokers_that_decide_alone() {
-    for (invariant, first) in [("Limits", 0), ("Oldest", 0)] {
-        let is_caught = |seed: u64| {
-            let seed = seed.to_string();
-            let (out, _) =
-                sim(&["--mixes", "--quiet", "--bug", "brokers-decide-alone", "--seed", &seed]);
-            out.contains(&format!("BROKEN {invariant}"))
-        };
-        assert!((first..40).any(is_caught), "{invariant}");
-    }
+    let (out, _) = sim(&["--mixes", "--quiet", "--bug", "brokers-decide-alone", "--seed", "2"]);
+    assert!(out.contains("BROKEN Limits") && out.contains("BROKEN Oldest"), "{out}");
 }

@@ -109,7 +109,7 @@ pub struct Allowance {
     /// The most new leases that all of them allow.
     pub(super) messages: usize,
     /// See [`GroupUsage::key_leases`].
-    pub(super) key_leases: BTreeMap<u64, u32>,
+    pub(in crate::core) key_leases: BTreeMap<u64, u32>,
     /// Present if the rate of keys applies.
     pub(in crate::core) paces: Option<PaceView>,
     /// The keys of the deliveries that are left to other topics.
@@ -217,6 +217,8 @@ impl Allowance {
             Some(max) if leases.saturating_add(self.facts.claimed) >= max => {
                 Err(Blocked::KeyLeases { max })
             }
+            // A sidecar closes a key for its whole turn in this way.
+            None if leases == u32::MAX => Err(Blocked::KeyRate),
             _ => Ok(()),
         }
     }

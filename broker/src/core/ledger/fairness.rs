@@ -60,7 +60,7 @@ impl Ledger {
         self.shares.is_some() && self.queues.values().all(is_followed)
     }
 
-    /// Returns the keys that are next at a level and within their rate, as of the latest pick.
+    /// Returns the keys that are next at a level and within their limits, as of the latest pick.
     pub(in crate::core) fn waiting_keys(
         &mut self,
         level: u32,
@@ -68,7 +68,9 @@ impl Ledger {
         reader: &mut dyn MessageReader,
     ) -> Vec<WaitingKey> {
         let Some(shares) = &mut self.shares else { return Vec::new() };
-        let permitted = shares.ready(level).filter(|(_, key)| allowance.key_credit(*key) > 0);
+        let permitted = shares
+            .ready(level)
+            .filter(|(_, key)| allowance.leases_of_permitted_key(*key, 0).is_some());
         let keys = permitted.take(OFFERED_KEYS_MAX).filter_map(|(_, key)| {
             let share = shares.get(key)?;
             Some(WaitingKey { key, weight: share.weight, is_new: share.is_new, oldest: None })

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use waybill_protocol::group_settings as settings;
 use waybill_protocol::remoting::{
-    BrokerLeases, FairnessKeys, GroupLimits, GroupLoad, KeyLoad, LoadQuery, Slots,
+    BrokerLeases, Elsewhere, FairnessKeys, GroupLimits, GroupLoad, KeyLoad, LoadQuery, Slots,
 };
 
 use super::Receiver;
@@ -45,7 +45,11 @@ impl Receiver {
     ///
     /// # Errors
     /// The store rejects writes.
-    pub(crate) async fn group_load(&self, query: &LoadQuery) -> Result<GroupLoad, BrokerError> {
+    pub(crate) async fn group_load(
+        &self,
+        query: &LoadQuery,
+        elsewhere: Option<Elsewhere>,
+    ) -> Result<GroupLoad, BrokerError> {
         let mut load = GroupLoad::default();
         let Ok(group) = self.state.group_for_pop(&query.group).await else { return Ok(load) };
         let mut own = None;
@@ -56,14 +60,16 @@ impl Receiver {
             own = Some(resolved);
         }
         let limits = GroupLimits::of(&group.config.attributes);
-        if !limits.has_limit() && !limits.is_fair {
-            return own.map_or(Ok(load), |own| self.next_messages(&own, query, None));
+        // Such a turn only compares ages, and a limiter would cost each ack a lock.
+        if !limits.has_limit() && !limits.is_fair && !query.asked.is_empty() {
+            return own.map_or(Ok(load), |own| self.next_messages(&own, query, None, &[]));
         }
         let limiter = self.limiter(group.id);
         let mut memory = limiter.memory.lock();
         let topics = self.topics_of(&limiter, group.id, own.as_ref().map(|it| &it.group_topic));
         if let Some(own) = &own {
-            load = self.next_messages(own, query, Some(&memory))?;
+            let key_leases = elsewhere.unwrap_or_default().key_leases;
+            load = self.next_messages(own, query, Some(&memory), &key_leases)?;
         }
         if limits.has_limit() {
             let own = own.map(|own| own.topic.id);
@@ -117,6 +123,7 @@ impl Receiver {
         resolved: &ResolvedPop,
         query: &LoadQuery,
         memory: Option<&LimitMemory>,
+        key_leases: &[(u64, u32)],
     ) -> Result<GroupLoad, BrokerError> {
         let ResolvedPop { group, topic, .. } = resolved;
         let client = query.client_id.as_deref();
@@ -127,6 +134,7 @@ impl Receiver {
         }
         demand.precedence.new_first = query.new_first;
         let mut allowance = Allowance::from(self.facts(group, topic));
+        allowance.key_leases.extend(key_leases.iter().copied());
         allowance.paces = memory.map(|memory| memory.paces.view(self.state.now()));
         let pick = self.pick(resolved, &demand, &allowance)?;
         let may_find_more = pick.batch.more || pick.away.is_some();

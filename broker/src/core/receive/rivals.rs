@@ -51,7 +51,7 @@ impl Receiver {
         if is_popped {
             self.catch_up_once(resolved).ok()?;
         }
-        let load = self.next_messages(resolved, &LoadQuery::default(), Some(memory)).ok()?;
+        let load = self.next_messages(resolved, &LoadQuery::default(), Some(memory), &[]).ok()?;
         let mut keys = load.waiting;
         if keys.is_empty() {
             keys.push(WaitingKey { key: 0, weight: 1, is_new: false, oldest: load.oldest });

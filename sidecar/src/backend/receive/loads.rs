@@ -1,9 +1,12 @@
 //! Adds up a group's leases over all brokers. Pure.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use waybill_protocol::remoting::{BrokerLeases, Elsewhere, GroupLimits, GroupLoad, Pace};
+
+/// Brokers let deliveries run this far ahead of their rate.
+const BURST_US: i64 = 100_000;
 
 /// A group's state on all brokers, as one pop sees it.
 #[derive(Debug, Default)]
@@ -14,6 +17,9 @@ pub(crate) struct Loads {
     pub(crate) known: Vec<BrokerLeases>,
     /// The leases that other turns may still add.
     pub(crate) claimed: u32,
+    /// The keys that were at a limit when the turn began. One that gets free during the turn
+    /// would be served by the broker that happens to be asked next, whatever its job.
+    pub(crate) closed_keys: BTreeSet<u64>,
     /// The topics on which receives wait for a turn.
     pub(crate) waiting_topics: Vec<String>,
     /// Whether the pop takes new messages before retries, unless its broker decides.
@@ -32,6 +38,28 @@ impl Loads {
         known.sort_by_cached_key(|it| (it.broker.clone(), Reverse(it.version), Reverse(it.leases)));
         known.dedup_by(|later, first| later.broker == first.broker);
         self.known = known;
+    }
+
+    /// Finds the keys that are at a limit. Returns the brokers that have offered only such keys.
+    pub(crate) fn close_keys(&mut self, limits: &GroupLimits) -> Vec<String> {
+        if let Some(max) = limits.max_key_leases {
+            let full = self
+                .key_leases(None)
+                .into_iter()
+                .filter(|(_, leases)| leases.saturating_add(self.claimed) >= max);
+            self.closed_keys = full.map(|(key, _)| key).collect();
+        }
+        let paces = self.answers.values().flat_map(|load| &load.paces);
+        self.closed_keys.extend(paces.filter(|it| it.wait_us > BURST_US).filter_map(|it| it.key));
+        let is_void = |load: &GroupLoad| {
+            !load.waiting.is_empty()
+                && load.waiting.iter().all(|it| self.closed_keys.contains(&it.key))
+        };
+        self.answers
+            .iter()
+            .filter(|(_, load)| is_void(load))
+            .map(|(name, _)| name.clone())
+            .collect()
     }
 
     /// Returns the leases of each broker but one, in all and by key.
@@ -86,13 +114,14 @@ impl Loads {
         }
     }
 
-    /// Returns the leases of each fairness key.
+    /// Returns the leases of each fairness key, and `u32::MAX` for a closed one.
     pub(crate) fn key_leases(&self, except: Option<&str>) -> BTreeMap<u64, u32> {
         let mut sums = BTreeMap::<u64, u32>::new();
         for (key, leases) in self.counts(except).flat_map(|(_, by_key)| by_key) {
             let sum = sums.entry(*key).or_default();
             *sum = sum.saturating_add(*leases);
         }
+        sums.extend(self.closed_keys.iter().map(|key| (*key, u32::MAX)));
         sums
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::{
+    blocked::Blocked,
     handle::{ReceiptHandle, TopicType},
     message::{StoredMessage, offset_msg_id, properties},
     remoting::{
@@ -57,12 +58,13 @@ pub(crate) fn read_answer(
     topic: &str,
     metrics: &BackendMetrics,
 ) -> Option<Result<PopResult, BackendError>> {
-    let nothing = |status| Some(Ok(PopResult::empty(status)));
     match answer.code {
         response::SUCCESS => Some(read_messages(answer, broker, topic, metrics)),
-        response::POLLING_FULL => nothing(PopStatus::PollingFull),
+        response::POLLING_FULL => Some(Ok(PopResult::empty(PopStatus::PollingFull))),
         response::POLLING_TIMEOUT | response::PULL_NOT_FOUND | response::PULL_RETRY_IMMEDIATELY => {
-            nothing(PopStatus::NoNewMessage)
+            let is_at_limit = Blocked::of(&answer)
+                .is_some_and(|why| matches!(why.label(), "group_leases" | "group_rate"));
+            Some(Ok(PopResult { is_at_limit, ..PopResult::empty(PopStatus::NoNewMessage) }))
         }
         _ => None,
     }
@@ -108,6 +110,7 @@ fn read_messages(
         rest: u64::try_from(header.rest_num).unwrap_or(0),
         leases_max,
         opening,
+        is_at_limit: false,
         usage,
     })
 }

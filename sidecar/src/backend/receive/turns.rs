@@ -230,8 +230,29 @@ impl MessageService {
             return None;
         }
         turn.loads.complete();
+        let void = turn.loads.close_keys(limits);
         turn.is_limited = turn.loads.free(limits) < turn.messages;
+        if !turn.is_full(limits) && !void.is_empty() {
+            self.ask_for_other_keys(&mut turn.loads, &query, &void).await;
+            turn.is_limited |= turn.loads.answers.values().all(|load| load.level.is_none());
+        }
         Some(turn)
+    }
+
+    /// Replaces offers of closed keys, which may hide other keys and lower levels.
+    async fn ask_for_other_keys(&self, loads: &mut Loads, query: &LoadQuery, brokers: &[String]) {
+        let offers = brokers.iter().map(|broker| {
+            let mut request = Command::request(own::QUERY_LOAD).with_json(query);
+            loads.elsewhere(broker).add_to(&mut request);
+            self.query_load(broker, request)
+        });
+        let offers = join_all(offers).await;
+        for (broker, offer) in brokers.iter().zip(offers) {
+            if let Some(load) = loads.answers.get_mut(broker) {
+                GroupLoad { level: load.level, waiting: load.waiting, .. } =
+                    offer.unwrap_or_default();
+            }
+        }
     }
 
     async fn query_load(&self, broker: &str, request: Command) -> Option<GroupLoad> {

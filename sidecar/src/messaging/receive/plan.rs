@@ -39,7 +39,7 @@ pub(super) fn plan<'a>(
         let oldest = oldest_jobs(peers, new_first);
         let shares = load.waiting.iter().filter_map(|it| {
             let leases = key_leases.get(&it.key).copied().unwrap_or(0);
-            let is_allowed = limits.max_key_leases.is_none_or(|max| leases < max);
+            let is_allowed = leases < limits.max_key_leases.unwrap_or(u32::MAX);
             let ages = it.oldest.zip(oldest.get(&it.key));
             let overtakes = ages.is_some_and(|(own, first)| own.must_follow(*first, new_first));
             (is_allowed && !overtakes).then(|| (share_of(leases, it.weight), !it.is_new))

@@ -125,6 +125,13 @@ impl<'a> LongPoll<'a> {
         self.takes_turns || matches!(self.demand.slots, Slots::Exact(_))
     }
 
+    /// Returns whether the receive waits to its end while brokers fail. Turns that a number of
+    /// slots takes, only to choose a broker, report failures as any receive does.
+    pub(super) fn is_patient(&self) -> bool {
+        let is_shared = self.limits.has_limit() || self.limits.is_fair;
+        self.takes_turns && (is_shared || !matches!(self.demand.slots, Slots::Exact(_)))
+    }
+
     /// Returns the last answer of a broker, or `None` if the wait has ended without one. Its
     /// messages keep the reservation in `slots`.
     pub(super) async fn run<S: PopSource>(
@@ -134,7 +141,7 @@ impl<'a> LongPoll<'a> {
         match timeout_at(self.deadline.limit, self.wait_and_pop(source)).await {
             Ok(result) => result,
             // A turn has several requests, so no single broker is at fault.
-            Err(_elapsed) if self.takes_turns => Ok(None),
+            Err(_elapsed) if self.is_patient() => Ok(None),
             Err(_elapsed) => Err(BackendError::Timeout),
         }
     }

@@ -254,6 +254,11 @@ impl BrokerSearch {
                     permit.record(broker, u32::try_from(popped.messages.len()).unwrap_or(u32::MAX));
                     return Ok(Some(popped));
                 }
+                // If the limit lifted just now, the next broker would deliver a worse job.
+                Ok(popped) if popped.is_at_limit => {
+                    permit.record(broker, 0);
+                    break;
+                }
                 Ok(_) => {}
                 // The pop may have leased messages, and so has used the turn.
                 Err(failure) if failure.is_retryable() => {
@@ -324,7 +329,7 @@ impl BrokerSearch {
         }
         // If all brokers have failed, the client soon hears of it. In a turn, a slow answer already
         // counts as a failure, so that receive waits to its end.
-        let failure = self.receiver.failure(brokers).filter(|_| !poll.takes_turns);
+        let failure = self.receiver.failure(brokers).filter(|_| !poll.is_patient());
         let end = poll.deadline.end;
         let until = if failure.is_some() { end.min(Instant::now() + RETRY) } else { end };
         tokio::select! {

@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-use waybill_protocol::remoting::SLOT_EPOCH;
 use waybill_protocol::remoting::admin::LeaseList;
 use waybill_protocol::remoting::codes::{own, request};
+use waybill_protocol::remoting::{GroupLoad, SLOT_EPOCH};
 use waybill_sidecar::backend::BackendError;
 use waybill_sidecar::config::Config;
 use waybill_sidecar::messaging::Problem;
@@ -28,6 +28,9 @@ fn brokers(epochs: &Epochs, near: &'static str) -> Arc<Scripted> {
         let answer = async move {
             if let Some(answer) = lookup(&command, &["a", "b"], "2") {
                 return answer;
+            }
+            if command.code == own::QUERY_LOAD {
+                return Ok(ok().with_json(&GroupLoad { level: Some(0), ..GroupLoad::default() }));
             }
             if command.code != own::LIST_LEASES {
                 return std::future::pending().await;
