@@ -41,7 +41,7 @@ fn of_server(error: &DbError) -> ObjectError {
             "grant the broker CREATE on its schema, or SELECT, INSERT and DELETE on an existing \
              waybill_objects, and EXECUTE on pg_logical_emit_message"
         }
-        "42P01" => "the table is gone, so check that this is the right database",
+        "42P01" => "the table is gone, so check that this is the right database and search_path",
         "53100" => "enlarge the database's disk, and set logBytesMax",
         _ if code.starts_with("42") => {
             "compare the server's version and waybill_objects with docs/postgres.md"

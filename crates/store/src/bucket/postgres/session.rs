@@ -13,7 +13,7 @@ use waybill_ops::config::broker::PostgresHost;
 
 use super::errors::{classify, rejected, unavailable};
 use super::login::Login;
-use super::statements::{CREATE_TABLE, Call, FACTS, HISTORY, first_column};
+use super::statements::{CREATE_TABLE, Call, FACTS, HIDDEN_TABLE, HISTORY, first_column};
 use crate::bucket::interface::ObjectError;
 use crate::bucket::options::Replication;
 
@@ -101,6 +101,17 @@ impl Session {
 
     /// Needs no fence, because that of the next call covers it.
     pub(super) async fn create_table(&mut self) -> Result<(), ObjectError> {
+        // A second table would begin an empty log, and could not fence the owner of the first.
+        let hidden = self.wire.drive(self.client.query_typed(HIDDEN_TABLE, &[])).await?;
+        let hidden = hidden.map_err(classify)?;
+        if !hidden.is_empty() {
+            let name: &str = first_column(&hidden, "name")?;
+            return Err(ObjectError::Rejected(format!(
+                "the table {name} exists, but the role's search_path does not reach it; restore \
+                 that path and USAGE on the schema, or choose a schema with \
+                 options=-csearch_path%3DSCHEMA in objectStoreUrl"
+            )));
+        }
         match self.wire.drive(self.client.batch_execute(CREATE_TABLE)).await? {
             Err(error) if error.code() != Some(&SqlState::DUPLICATE_TABLE) => Err(classify(error)),
             _ => Ok(()),

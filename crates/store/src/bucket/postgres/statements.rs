@@ -22,6 +22,15 @@ CREATE TABLE waybill_objects (
 );
 ALTER TABLE waybill_objects ALTER bytes SET STORAGE EXTERNAL, ALTER bytes SET STATISTICS 0"#;
 
+/// Finds a table that the role may have used before its `search_path` changed. A path that comes
+/// from the URL is deliberate.
+pub(super) const HIDDEN_TABLE: &str = "
+SELECT oid::regclass::text AS name FROM pg_class
+WHERE relname = 'waybill_objects' AND NOT pg_table_is_visible(oid)
+  AND has_table_privilege(oid, 'INSERT')
+  AND (SELECT source FROM pg_settings WHERE name = 'search_path') <> 'client'
+LIMIT 1";
+
 /// Commits nothing, so it is answered without a standby too.
 pub(super) const FACTS: &str = "
 SELECT current_setting('transaction_read_only')::bool AS is_read_only,
