@@ -155,9 +155,11 @@ impl Inspector {
             let mut letters =
                 found.matches.iter().filter_map(|it| self.letter_status(query.group, it));
             end = match (end, letters.find(is_it)) {
-                (Some(end), Some(letter)) => {
-                    Some(JobStatus { checkpoint: letter.checkpoint, ..end })
-                }
+                (Some(end), Some(letter)) => Some(JobStatus {
+                    checkpoint: letter.checkpoint,
+                    error: end.error.or(letter.error),
+                    ..end
+                }),
                 (end, letter) => end.or(letter),
             };
         }
@@ -297,14 +299,18 @@ impl Inspector {
 
     pub(super) fn letter_status(&self, group: &str, found: &Match) -> Option<JobStatus> {
         let message = StoredMessage::decode(&mut found.payload.clone()).ok()?;
-        let has_expired =
-            properties::get(&message.properties, CAUSE) == Some(JobState::Expired.word());
+        let cause = properties::get(&message.properties, CAUSE);
+        let has_expired = cause == Some(JobState::Expired.word());
+        let mut error = property(&message, properties::LAST_ERROR);
+        if error.is_none() && cause.is_none() {
+            error = Some(unreported_failure(property(&message, properties::HOLDER_DEATHS)));
+        }
         Some(JobStatus {
             state: if has_expired { JobState::Expired } else { JobState::Failed },
             topic: origin::of_dead_letter(&message.properties, group)?,
             attempts: message.reconsume_times.unsigned_abs(),
             ended_at: Some(message.store_timestamp),
-            error: property(&message, properties::LAST_ERROR),
+            error,
             ..self.stored_status(&message, found.entry.position)
         })
     }
@@ -330,6 +336,14 @@ impl Inspector {
             });
             job.reason = self.reason_of(group, members, &job.topic, MessageRef { queue, offset });
         }
+    }
+}
+
+/// Explains a job that has used up its attempts without an error from any worker.
+fn unreported_failure(deaths: Option<u32>) -> String {
+    match deaths {
+        Some(deaths) => format!("no attempt is left; workers that died with the job: {deaths}"),
+        None => "no attempt is left; each timed out, or failed without a reason".to_owned(),
     }
 }
 

@@ -57,6 +57,20 @@ async fn a_wait_ends_with_the_job_also_if_that_came_first_and_an_unknown_id_does
 }
 
 #[tokio::test]
+async fn a_job_whose_workers_said_nothing_still_has_a_cause() {
+    for switches in [&[RESULTS][..], &[]] {
+        let rig = rig(switches, &["job"]).await;
+        for _ in 0..2 {
+            report(&rig, &next(&rig).await, RETRY_NOW.into()).await;
+        }
+        assert!(rig.pop("g", "t", 1, MINUTE).await.is_empty());
+        let job = status(&rig, "job").await;
+        assert_eq!(job.state, JobState::Failed);
+        assert!(job.error.unwrap().starts_with("no attempt is left"));
+    }
+}
+
+#[tokio::test]
 async fn a_key_names_its_unfinished_job_behind_many_finished_ones() {
     let rig = rig(&[], &[]).await;
     for id in 0..32 {
