@@ -11,7 +11,7 @@ use crate::failure::{EXIT_CODES, Failure};
 use crate::output::{self, Format};
 use crate::{bench, commands, console, profile, shutdown, standalone, top, work};
 
-/// Run, administer, try out and benchmark RocketMQ 5 messaging
+/// Run, use and administer a queue for long jobs that speaks RocketMQ
 #[derive(Debug, clap::Parser)]
 #[command(name = "waybill", version, after_help = EXIT_CODES, arg_required_else_help = true)]
 pub(crate) struct Cli {
@@ -60,7 +60,7 @@ enum Command {
     /// Back up running brokers to a directory or a bucket, and restore them
     #[command(subcommand, arg_required_else_help = true)]
     Backup(commands::backup::Command),
-    /// Check stored data for damage, repair it, or test a bucket
+    /// Check stored data for damage, repair it, or test a bucket or a database
     #[command(subcommand, arg_required_else_help = true)]
     Store(commands::store::Command),
     /// Check configuration files without starting a server

@@ -18,6 +18,8 @@ use crate::quantity;
 /// How long a report is repeated during an outage, so that a restart fails no job.
 const OUTAGE_MAX: Duration = Duration::from_secs(600);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Ends the line on standard error that confirms an outcome. The worker reads it for its log.
+pub(crate) const OWN_OUTCOME: &str = ", whatever its exit code";
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -110,8 +112,7 @@ impl Command {
             JobOutcome::Snooze { .. } => format!("the job is put off for {delay}"),
             _ => return Ok(()),
         };
-        // The worker's log shows only how the program exits.
-        output::note(&format!("{outcome}, whatever its exit code"));
+        output::note(&format!("{outcome}{OWN_OUTCOME}"));
         Ok(())
     }
 

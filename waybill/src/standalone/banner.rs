@@ -21,6 +21,9 @@ pub(super) struct Banner {
     /// The console's URL, unless it is off.
     console: Option<String>,
     data_dir: PathBuf,
+    /// The URL of the bucket or database that has the log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    object_store: Option<String>,
     flush: &'static str,
     /// Whether both topics and groups are created automatically.
     auto_create: bool,
@@ -44,6 +47,7 @@ impl Banner {
             admin: reachable(addresses.admin),
             console: None,
             data_dir: std::path::absolute(data_dir).unwrap_or_else(|_error| data_dir.to_owned()),
+            object_store: None,
             flush: if flush_sync { "sync" } else { "async" },
             auto_create: topics && groups,
             auto_create_topics: topics,
@@ -58,6 +62,10 @@ impl Banner {
 
     pub(super) fn with_name_server(self, address: Option<SocketAddr>) -> Self {
         Self { name_server: address.map_or(self.broker, reachable), ..self }
+    }
+
+    pub(super) fn with_object_store(self, url: String) -> Self {
+        Self { object_store: (!url.is_empty()).then_some(url), ..self }
     }
 
     /// The JSON form is one line, which scripts can wait for as a sign of readiness.
@@ -78,6 +86,11 @@ impl Banner {
             "sync" => "a send is answered when the message is on disk",
             _async => "a send is answered when the operating system has the message",
         };
+        let dir = self.data_dir.display();
+        let place = match &self.object_store {
+            Some(url) => format!("{url}  (with a cache in {dir})"),
+            None => format!("{dir}  ({flush})"),
+        };
         let names = match (self.auto_create_topics, self.auto_create_groups) {
             (true, true) => {
                 "The first message creates its topic, the first receive its consumer group."
@@ -96,12 +109,12 @@ impl Banner {
             "\
 Waybill is running; Ctrl-C stops it.
 
-  clients connect to  {endpoint}  (gRPC, plain text or TLS)
+  clients connect to  {endpoint}  (gRPC and HTTP, plain text or TLS)
   name server         {name_server}  (4.x clients, mqadmin, dashboard)
   broker              {broker}  (admin commands)
   console             {console}
   health, metrics     http://{admin}/readyz, /metrics, /config
-  messages are in     {dir}  ({flush})
+  messages are in     {place}
 
 {names} To connect, in
 
@@ -120,7 +133,6 @@ By hand, in another terminal:
   waybill message receive --endpoint {endpoint} --topic hello --group readers --ack
 ",
             console = self.console.as_deref().unwrap_or("off"),
-            dir = self.data_dir.display(),
         )
     }
 }
@@ -140,6 +152,13 @@ mod tests {
         assert!(running("0.0.0.0:8081").text().contains("setEndpoints(\"127.0.0.1:8081\")"));
         assert!(running("[::]:8081").text().contains("setEndpoints(\"127.0.0.1:8081\")"));
         assert!(running("10.1.2.3:8081").text().contains("setEndpoints(\"10.1.2.3:8081\")"));
+    }
+
+    #[test]
+    fn names_the_place_that_has_the_messages() {
+        let text = |url: &str| running("127.0.0.1:1").with_object_store(url.to_owned()).text();
+        assert!(text("postgres://db/log").contains("messages are in     postgres://db/log  (with"));
+        assert!(text("").contains("/data  (a send is answered when the message is on disk)"));
     }
 
     #[test]

@@ -77,7 +77,7 @@ pub(crate) struct Args {
     /// Directory for messages; created if missing
     #[arg(long, value_name = "DIRECTORY", default_value = "waybill-data")]
     data_dir: PathBuf,
-    /// Address for clients (gRPC, plain text and TLS); port 0 picks a free port
+    /// Address for clients (gRPC and HTTP, plain text and TLS); port 0 picks a free port
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8081")]
     #[arg(value_parser = to_listen_on)]
     listen: SocketAddr,
@@ -171,6 +171,7 @@ impl Args {
         broker.wait_for_reconnects(&|client| !crate::client::is_worker(client));
         let broker_ports = BrokerPorts::with_aliases(ports.broker, &broker_config.get());
         let name_server = broker_ports.name_server();
+        let object_store = broker_config.get().object_store_url.clone();
         tokio::spawn(embedded::follow(
             broker.clone(),
             broker_config.clone(),
@@ -209,6 +210,7 @@ impl Args {
             self.creates_groups(),
         )
         .with_console(console_url)
+        .with_object_store(object_store)
         .with_name_server(name_server);
         let started = async {
             ready(&admin, format).await;

@@ -13,13 +13,13 @@ use super::input::Input;
 use super::job::{JobContext, LEASE_ENDED, unusable};
 use super::process::{Process, Program};
 use crate::client::Delivery;
+use crate::commands::job::OWN_OUTCOME;
 use crate::failure::Failure;
 
 /// The time for the rest of a job's group to finish by itself, such as a filter on its output.
 const LINGER: Duration = Duration::from_secs(3);
 /// The exit codes of a shell that cannot execute, or cannot find, a command.
 const SHELL_CANNOT_START: [i32; 2] = [126, 127];
-
 /// Runs a job. An error means that the program cannot be started for any message.
 pub(super) async fn run(
     context: &JobContext,
@@ -61,6 +61,8 @@ async fn supervise(context: &JobContext, mut process: Process, delivery: &Delive
             tracing::warn!(message_id, "the end of the job's output is not read, dropping it");
         }
     }
+    // Only for the log: the exit is reported in any case, and the broker keeps the first outcome.
+    let own_outcome = stderr.lines().find_map(|line| line.strip_suffix(OWN_OUTCOME));
     let (reason, code) = match exit {
         Err(outcome) => {
             tracing::warn!(message_id, attempt, took_ms, stderr, "job stopped");
@@ -75,7 +77,11 @@ async fn supervise(context: &JobContext, mut process: Process, delivery: &Delive
                 tracing::warn!(message_id, attempt, took_ms, reason, "job failed for good");
                 return Ending::with_error(Outcome::FailedForGood, &stderr, &reason);
             }
-            tracing::info!(message_id, attempt, took_ms, "job succeeded");
+            if let Some(outcome) = own_outcome {
+                tracing::info!(message_id, attempt, took_ms, outcome, "job reported its outcome");
+            } else {
+                tracing::info!(message_id, attempt, took_ms, "job succeeded");
+            }
             return Ending::success(result);
         }
         // systemd sends SIGTERM to all processes of a service.

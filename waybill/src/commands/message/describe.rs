@@ -178,10 +178,12 @@ fn text(ExplainedMessage { message, waiting, waiting_in }: &ExplainedMessage) ->
             .clone()
             .filter(|holder| !holder.is_empty())
             .unwrap_or_else(|| "-".to_owned());
+        // The broker forgets the count when a message is finished.
+        let is_unknown = group.attempts == 0 && matches!(group.state.as_str(), "Commit" | "DLQ");
         [
             group.group.clone(),
             format!("{}{letter}{blocked}", group.state),
-            group.attempts.to_string(),
+            if is_unknown { "-".to_owned() } else { group.attempts.to_string() },
             holder,
             until,
         ]

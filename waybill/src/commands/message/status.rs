@@ -154,7 +154,13 @@ impl JobQuery<'_> {
             (JobState::Cancelled, _) => "was cancelled".to_owned(),
             (JobState::Expired, _) => "has expired".to_owned(),
             (state, _) => {
-                let message = format!("job {id} is still {}", state.word());
+                let mut message = format!("job {id} is still {}", state.word());
+                if let Some(reason) = &status.reason {
+                    message += &format!(": {reason}");
+                }
+                if let Some(error) = &status.error {
+                    message += &format!("; its last error: {error}");
+                }
                 return Err(Failure::new(FailureKind::JobUnfinished, message).hint(format!(
                     "waybill message status --topic {topic} --group {group} --id {id} --wait"
                 )));
@@ -184,6 +190,7 @@ fn text(Printed { status, result }: &Printed<'_>) -> String {
     let others = status.other_unfinished;
     let fields = [
         ("reason", status.reason.as_ref().map(ToString::to_string)),
+        ("remedy", status.reason.as_ref().map(|reason| reason.remedy().to_owned())),
         ("keys", Some(status.keys.join(", "))),
         ("others", (others > 0).then(|| format!("{others} more unfinished with this key"))),
         ("attempts", Some(status.attempts.to_string())),

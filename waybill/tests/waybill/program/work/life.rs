@@ -75,6 +75,30 @@ esac"#;
 }
 
 #[test]
+fn a_job_that_fails_itself_is_shown_neither_as_a_success_nor_as_undelivered() {
+    let shop = Shop::open(&RESULTS);
+    let worker = shop.job(&[], "waybill job fail 'no codec'");
+    shop.call("a").fails(3, &["no codec"]);
+    worker.until_logged("job reported its outcome");
+    assert!(!worker.log().contains("job succeeded"));
+    let describe = ["message", "describe", "--topic", "jobs", "--key", "a"];
+    let shown = shop.waybill.admin(&describe).ok().out;
+    assert!(shown.contains("DLQ at offset 0  -"), "{shown}");
+}
+
+#[test]
+fn a_caller_learns_why_its_job_has_not_ended() {
+    let shop = Shop::open(&[]);
+    let briefly = ["--wait", "--timeout", "100ms"];
+    shop.submit("a", &[]).ok();
+    shop.status("a", &briefly).fails(75, &["still waiting: no consumer is connected"]);
+    assert!(shop.status("a", &[]).ok().out.contains("remedy     Start a worker"));
+    let _worker = shop.job(&[], "waybill job retry-after 1h 'no luck'");
+    shop.until_put_off("a");
+    shop.status("a", &briefly).fails(75, &["its last error: no luck"]);
+}
+
+#[test]
 fn a_result_waits_until_the_group_keeps_results() {
     let shop = Shop::open(&[]);
     shop.submit("a", &[]).ok();
