@@ -35,8 +35,29 @@ pub(in crate::core::receive) struct Contest {
 struct TopicState {
     last_delivery: u64,
     expected_until_ms: i64,
-    /// The position of the job that others wait for, and the start of that.
-    awaited: Option<(u64, i64)>,
+    awaited: Option<AwaitedJob>,
+}
+
+/// A job that the other topics wait for.
+#[derive(Clone, Copy, Debug)]
+struct AwaitedJob {
+    position: u64,
+    since_ms: i64,
+    is_overtaken: bool,
+}
+
+impl TopicState {
+    /// A period begins with a contest. On a fixed grid, the ends of long jobs would miss its start.
+    fn is_awaited(&mut self, now_ms: i64, position: u64) -> bool {
+        self.awaited.take_if(|job| {
+            let has_period_ended = job.is_overtaken && now_ms - job.since_ms >= PATIENCE_PERIOD_MS;
+            job.position != position || has_period_ended
+        });
+        let new = AwaitedJob { position, since_ms: now_ms, is_overtaken: false };
+        let job = self.awaited.get_or_insert(new);
+        job.is_overtaken = now_ms - job.since_ms >= PATIENCE_MS;
+        !job.is_overtaken
+    }
 }
 
 impl Contest {
@@ -89,12 +110,20 @@ impl Contest {
         });
         rivals.sort_by_key(|rival| (rival.topic, rival.share, age(rival)));
         rivals.dedup_by_key(|rival| rival.topic);
-        rivals.retain(|rival| {
-            let awaited = &mut self.topic(rival.topic).awaited;
-            awaited.take_if(|(position, _)| *position != rival.seniority.position);
-            let (_, since_ms) = *awaited.get_or_insert((rival.seniority.position, now_ms));
-            (now_ms - since_ms) % PATIENCE_PERIOD_MS < PATIENCE_MS
-        });
+        rivals.retain(|rival| self.topic(rival.topic).is_awaited(now_ms, rival.seniority.position));
         rivals
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_that_missed_its_chance_gets_another_and_blocks_nobody_for_good() {
+        let mut topic = TopicState::default();
+        let times = [0, 999, 1_000, 9_999, 65_000, 65_999, 125_000, 185_000];
+        let awaited = times.map(|now_ms| topic.is_awaited(now_ms, 7));
+        assert_eq!(awaited, [true, true, false, false, true, true, false, true]);
     }
 }
