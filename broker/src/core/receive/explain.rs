@@ -23,6 +23,7 @@ use crate::core::state::group_topic::{GroupTopic, max_attempts};
 use crate::core::state::lite::is_bound;
 use crate::core::state::queues::queues;
 use crate::rows::group::GroupInfo;
+use crate::rows::limits::PeerRow;
 use crate::rows::topic::TopicInfo;
 
 /// The waiting messages of a group.
@@ -52,6 +53,8 @@ struct GroupView<'a> {
     group_topics: &'a [Arc<GroupTopic>],
     /// The topic that admission is asked about.
     topic: Option<u32>,
+    /// The leases of brokers that cannot report their own.
+    silent: Vec<PeerRow>,
     holder: HolderLoad,
     projection: Projection,
 }
@@ -70,6 +73,8 @@ impl Receiver {
         let topics: Vec<_> = group_topics.iter().filter_map(|it| view.explain_topic(it)).collect();
         let Some(first) = topics.first() else { return GroupWaiting::default() };
         view.topic = None;
+        // The sum over the brokers would count them once for each.
+        view.silent.clear();
         let allowance = admit(self.facts(group, &first.topic), &mut view);
         let waiting = topics.iter().map(|topic| topic.waiting.total()).sum();
         GroupWaiting { limits: view.projection.shared_limits(&allowance, waiting), topics }
@@ -155,7 +160,8 @@ impl<'a> GroupView<'a> {
             holder = free_clients.iter().map(load_of).min_by_key(burden).unwrap_or(holder);
         }
         let projection = Projection::default();
-        Self { receiver, group, group_topics, topic: None, holder, projection }
+        let silent = receiver.silent_leases(group.id);
+        Self { receiver, group, group_topics, topic: None, silent, holder, projection }
     }
 
     fn explain_topic(&mut self, group_topic: &Arc<GroupTopic>) -> Option<TopicWaiting> {
@@ -234,7 +240,8 @@ impl<'a> GroupView<'a> {
 
 impl GroupUsage for GroupView<'_> {
     fn leases(&mut self) -> u32 {
-        self.receiver.leases_of(self.group_topics)
+        let here = self.receiver.leases_of(self.group_topics);
+        self.silent.iter().fold(here, |sum, peer| sum.saturating_add(peer.leases))
     }
 
     /// While the consumers leave credit unused, more of them would get a second's worth.
@@ -247,6 +254,11 @@ impl GroupUsage for GroupView<'_> {
     }
 
     fn key_leases(&mut self) -> BTreeMap<u64, u32> {
-        self.receiver.key_leases_of(self.group_topics, self.topic)
+        let mut sums = self.receiver.key_leases_of(self.group_topics, self.topic);
+        for (key, leases) in self.silent.iter().flat_map(|peer| &peer.key_leases) {
+            let sum = sums.entry(*key).or_default();
+            *sum = sum.saturating_add(*leases);
+        }
+        sums
     }
 }

@@ -1,6 +1,6 @@
 //! Slow rates, the rates of keys, and what limits remember through a restart.
 
-use waybill_protocol::blocked::Blocked;
+use waybill_protocol::blocked::{Blocked, Explanation};
 use waybill_protocol::group_settings::{
     FAIRNESS_KEY, MAX_KEY_LEASES, MAX_KEY_RATE, MAX_LEASES, MAX_RATE,
 };
@@ -105,4 +105,26 @@ async fn turns_of_different_givers_see_each_other_and_a_late_pop_gets_nothing() 
         Command::request(request::POP_MESSAGE).with_header(&rig.pop_command("g", "t", 1, 1));
     Elsewhere { counted_ms, ..Elsewhere::default() }.add_to(&mut pop);
     assert_eq!(rig.call(pop).await.code, response::POLLING_TIMEOUT);
+}
+
+#[tokio::test]
+async fn a_job_that_waits_for_the_leases_of_a_silent_broker_has_the_limit_as_its_reason() {
+    let rig = start(&[(MAX_LEASES, "2")]).await;
+    for id in ["a", "b"] {
+        send(&rig, "t", 0, id).await;
+    }
+    assert_eq!(next(&rig, "t", 1).await, ["a"]);
+    let count = BrokerLeases { broker: "b".into(), leases: 1, ..BrokerLeases::default() };
+    end_turn(&rig, 0, vec![count]).await;
+    let at_limit = async || {
+        let mut counts = Command::request(own::COUNT_MESSAGES);
+        counts.ext.set("consumerGroup", "g");
+        let explanation = Explanation::of(&rig.ok(Explanation::request(counts)).await).unwrap();
+        explanation.groups["g"].waiting().count("group_leases")
+    };
+    assert_eq!(at_limit().await, 0);
+    load(&rig, 1, 1).await;
+    assert_eq!(at_limit().await, 1);
+    rig.clock.advance(60_000);
+    assert_eq!(at_limit().await, 0);
 }

@@ -27,6 +27,7 @@ use crate::core::ledger::{Ledger, PaceView};
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::limit_waiters::LimitedGroup;
+use crate::rows::limits::PeerRow;
 use epochs::SlotEpochs;
 use memory::LimitMemory;
 use turns::PopQueue;
@@ -93,6 +94,12 @@ impl Receiver {
     pub(super) fn pace_view(&self, group: u32) -> PaceView {
         let limiter = self.limits.groups.lock().get(&group).cloned();
         limiter.map(|it| it.memory.lock().paces.view(self.state.now())).unwrap_or_default()
+    }
+
+    /// Returns a group's leases on the brokers that do not answer, while they count.
+    pub(super) fn silent_leases(&self, group: u32) -> Vec<PeerRow> {
+        let limiter = self.limits.groups.lock().get(&group).cloned();
+        limiter.map(|it| it.memory.lock().peers.silent_rows(self.state.now())).unwrap_or_default()
     }
 
     /// Returns whether a group's rate allows a delivery now, here and in the turns given here.

@@ -80,6 +80,12 @@ impl Peers {
         counts
     }
 
+    /// Returns the rows that turns count for silent brokers now.
+    pub(super) fn silent_rows(&self, now_ms: i64) -> Vec<PeerRow> {
+        let counts = |peer: &&Peer| peer.silent_since_ms.is_some_and(|ms| now_ms - ms < SILENT_MS);
+        self.brokers.values().filter(counts).map(|peer| peer.row.clone()).collect()
+    }
+
     /// Returns the recent counts, for sidecars and brokers that know nothing of [`Self::silent`].
     pub(super) fn recent(&self, now_ms: i64) -> Vec<BrokerLeases> {
         let counts = self.brokers.iter().map(|(broker, peer)| count_of(now_ms, broker, &peer.row));
