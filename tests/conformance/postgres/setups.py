@@ -68,6 +68,21 @@ def unsafe(site: Site) -> str:
     return ""
 
 
+def homemade_certificates(site: Site) -> None:
+    """A certificate that calls itself an authority counts if it is listed and has not expired."""
+    cluster = site.cluster
+    (cluster.folder / "marks").write_text("basicConstraints=critical,CA:TRUE\n")
+    for days, code, words in ((2, 0, "can hold a log"), (-1, 1, "xpired")):
+        own = cluster.folder / f"homemade{days}.crt"
+        command = f"openssl x509 -new -key server.key -subj /CN=db -extfile marks -days {days}"
+        cluster.run(*command.split(), "-out", own)
+        cluster.primary.set("ssl_cert_file", str(own))
+        url = f"{site.store.url}&sslmode=verify-ca&sslrootcert="
+        site.command(code, words, "store", "probe", f"{url}{own}")
+        site.command(1, "invalid peer certificate", "store", "probe", f"{url}{cluster.certificate}")
+    cluster.primary.set("ssl_cert_file", str(cluster.certificate))
+
+
 def logins(site: Site) -> str:
     """Certificates count as `sslmode` says, the least rights suffice, and a password may change."""
     broker, cluster, url = site.broker(**SMALL), site.cluster, site.store.url
@@ -81,6 +96,7 @@ def logins(site: Site) -> str:
     broker.expect_rejection(64, "not valid for", objectStoreUrl=f"{misnamed}&sslmode=verify-full")
     for accepted in (f"{misnamed}&sslmode=verify-ca", f"{url}&sslmode=require"):
         site.command(0, "can hold a log", "store", "probe", accepted)
+    homemade_certificates(site)
     site.sql(f"""ALTER DATABASE {postgres.USER} OWNER TO {postgres.ADMIN};
         ALTER TABLE waybill_objects OWNER TO {postgres.ADMIN}""")
     broker.expect_rejection(64, "SELECT, INSERT and DELETE")

@@ -6,6 +6,7 @@ use std::io;
 use tokio_postgres::Error;
 use tokio_postgres::error::DbError;
 
+use super::tls;
 use crate::bucket::interface::ObjectError;
 
 const CHECK_LOGIN: &str =
@@ -18,10 +19,10 @@ pub(super) fn classify(error: Error) -> ObjectError {
     let Some(cause) = error.source() else { return ObjectError::Unavailable(error.to_string()) };
     let text = format!("{error}: {cause}");
     let remedy = match cause.downcast_ref::<io::Error>() {
-        Some(io) if io.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()) => {
-            "use a host that the server's certificate names, and its authority in objectStoreCaPath"
-        }
-        Some(_) => return ObjectError::Unavailable(text),
+        Some(io) => match io.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(handshake) => tls::remedy(handshake),
+            None => return ObjectError::Unavailable(text),
+        },
         // The driver tells its kinds of errors apart only by their texts.
         None if text.contains("TLS") => {
             "turn on ssl at the server, or add sslmode=disable to objectStoreUrl for plain text"

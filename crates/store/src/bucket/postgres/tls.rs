@@ -5,9 +5,12 @@ use std::sync::Arc;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::bucket::http::parse_authorities;
@@ -18,7 +21,9 @@ pub(super) fn connector(
     checks_name: bool,
 ) -> Result<MakeRustlsConnect, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let listed = CertificateDer::pem_slice_iter(authorities.unwrap_or_default().as_bytes());
     let verifier = Verifier {
+        listed: listed.flatten().collect(),
         roots: authorities.map(parse_authorities).transpose()?,
         checks_name,
         algorithms: provider.signature_verification_algorithms,
@@ -32,8 +37,32 @@ pub(super) fn connector(
     Ok(MakeRustlsConnect::new(config))
 }
 
+/// Says what to do about a failed handshake.
+pub(super) fn remedy(error: &Error) -> &'static str {
+    if has_cause(error, "UnsupportedCertVersion") {
+        "the server's certificate is of X.509 version 1, so issue it again with a subjectAltName"
+    } else if is_authority(error) {
+        "put the server's self-signed certificate itself in objectStoreCaPath"
+    } else {
+        "use a host that the server's certificate names as a subjectAltName, and its authority in \
+         objectStoreCaPath"
+    }
+}
+
+fn is_authority(error: &Error) -> bool {
+    has_cause(error, "CaUsedAsEndEntity")
+}
+
+/// rustls does not export the type of these causes.
+fn has_cause(error: &Error, name: &str) -> bool {
+    let Error::InvalidCertificate(CertificateError::Other(cause)) = error else { return false };
+    format!("{:?}", cause.0) == name
+}
+
 #[derive(Debug)]
 struct Verifier {
+    /// The certificates of `roots`.
+    listed: Vec<CertificateDer<'static>>,
     roots: Option<RootCertStore>,
     checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
@@ -50,7 +79,13 @@ impl ServerCertVerifier for Verifier {
     ) -> Result<ServerCertVerified, Error> {
         let (parsed, algorithms) = (ParsedCertificate::try_from(certificate)?, self.algorithms.all);
         if let Some(roots) = &self.roots {
-            verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, algorithms)?;
+            match verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, algorithms)
+            {
+                // OpenSSL marks a self-signed certificate as an authority. Its dates have passed
+                // their check, which comes before that of the mark.
+                Err(error) if is_authority(&error) && self.listed.contains(certificate) => {}
+                result => result?,
+            }
         }
         if self.checks_name {
             verify_server_name(&parsed, name)?;
