@@ -63,11 +63,14 @@ impl BucketArgs {
 
     /// Checks the options, without sending a request.
     pub(crate) fn open(&self, url: &str) -> Result<Arc<dyn ObjectFolder>, Failure> {
+        if !BucketOptions::has_scheme(url) {
+            return Err(unknown_url(url).hint(URL_FORMS));
+        }
         let no_password =
             PostgresUrl::has_scheme(url).then(|| BucketCredentials::Path(PathBuf::new()));
         let Some(credentials) = self.credentials().or(no_password) else {
             let hint = with_options(url, "objectStoreCredentialsPath or objectStoreCredentials");
-            return Err(Failure::usage(format!("{url} needs credentials")).hint(hint));
+            return Err(Failure::usage(format!("{} needs credentials", shown(url))).hint(hint));
         };
         let options = BucketOptions {
             url: url.to_owned(),
@@ -88,6 +91,19 @@ impl BucketArgs {
             Some(path) => Some(BucketCredentials::Path(path.clone())),
             None => self.bucket_instance_identity.then_some(BucketCredentials::Instance),
         }
+    }
+}
+
+/// Refuses a location without a known scheme.
+pub(crate) fn unknown_url(text: &str) -> Failure {
+    Failure::usage(format!("\"{}\" is not the URL of a bucket or a database", shown(text)))
+}
+
+/// Cuts an unchecked location before anything that could be a password.
+fn shown(text: &str) -> String {
+    match text.split_once([':', '=', '@']) {
+        Some((start, _)) if text.contains(['=', '@']) => format!("{start}…"),
+        _ => text.to_owned(),
     }
 }
 

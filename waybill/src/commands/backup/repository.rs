@@ -14,7 +14,7 @@ use waybill_store::{
     ObjectFuture, ObjectInfo,
 };
 
-use crate::bucket::{BucketArgs, URL_FORMS, with_options};
+use crate::bucket::{BucketArgs, URL_FORMS, unknown_url, with_options};
 use crate::failure::Failure;
 use crate::quantity;
 
@@ -58,7 +58,7 @@ impl Repository {
             Storage::Directory(location.into())
         } else {
             // A mistyped URL must not become a directory on this machine.
-            let failure = Failure::usage(format!("\"{location}\" is not the URL of a bucket"));
+            let failure = unknown_url(location);
             return Err(failure.hint(format!("{URL_FORMS}; a directory takes no bucket options")));
         };
         let location = location.trim_end_matches('/').to_owned();
@@ -257,5 +257,6 @@ fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 pub(super) fn is_directory_name(text: &str) -> bool {
     let starts = ["s3:", "s3//", "gs:", "az:", "oss:", "cos:", "~"];
     let is_mistaken = starts.iter().any(|start| text.starts_with(start));
-    !text.is_empty() && !text.contains(":/") && !is_mistaken
+    let is_login = text.to_ascii_lowercase().contains("password=");
+    !text.is_empty() && !text.contains(":/") && !is_mistaken && !is_login
 }

@@ -324,3 +324,18 @@ async fn an_old_backup_stays_while_its_replacement_is_damaged() {
     site.create(&main.address, &["--keep", "1"]).fails(1, &["cannot be removed", "is damaged"]);
     site.verify("good").ok();
 }
+
+#[test]
+fn a_login_in_the_form_of_another_driver_is_refused_without_its_password() {
+    for text in [
+        "jdbc:postgresql://127.0.0.1/app?user=app&password=hunter2",
+        "postgresql+psycopg://app:hunter2@127.0.0.1/app",
+        " postgres://app:hunter2@127.0.0.1/app",
+        "host=127.0.0.1 user=app password=hunter2",
+    ] {
+        for refused in [run(&["store", "probe", text]), run(&["backup", "list", "--from", text])] {
+            assert!(!refused.err.contains("hunter2"), "{}", refused.err);
+            refused.fails(2, &["postgres://user@host/database"]);
+        }
+    }
+}
