@@ -14,6 +14,7 @@ use http::{HeaderValue, Request, Response, Uri};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use tokio::time::{Instant, sleep, timeout};
+use waybill_ops::clock;
 use waybill_ops::logs::LogLimiter;
 use waybill_protocol::job::RESULT_BYTES_MAX;
 
@@ -173,8 +174,9 @@ impl Handler {
         connection: Connection,
     ) -> hyper::Result<Ending> {
         let (head, mut body) = response.into_parts();
+        let now = SystemTime::UNIX_EPOCH + Duration::from_millis(clock::now_ms().unsigned_abs());
         let Verdict { outcome, trouble, remark } =
-            answer::judge(head.status, &head.headers, &context.fail_on, SystemTime::now());
+            answer::judge(head.status, &head.headers, &context.fail_on, now);
         let mut bytes = Vec::new();
         if outcome != Outcome::Succeeded {
             // The outcome stands, whatever becomes of its explanation.
