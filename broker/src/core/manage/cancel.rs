@@ -3,6 +3,7 @@
 //! A note makes every later scan skip the message. A lease that it has ends at once.
 
 use serde::Serialize;
+use waybill_protocol::deduplication::is_unique;
 
 use super::Manager;
 use super::cancel_many::{DelayedJob, moving};
@@ -230,13 +231,16 @@ impl Manager {
         check_one(jobs, group)
     }
 
-    /// Keeps a topic from retaining all its messages for a group that was named by mistake.
+    /// Keeps a topic from retaining all messages or unique keys for a group that was named by mistake.
     pub(super) fn check_reader(
         &self,
         group: &GroupInfo,
         topic: &TopicInfo,
     ) -> Result<(), BrokerError> {
-        if keeps_unfinished(&topic.config)
+        // Before a topic's first worker, its jobs can still be cancelled.
+        let would_hold_keys = is_unique(&topic.config.attributes)
+            && !self.state.topic_queues(topic.id).group_topics().is_empty();
+        if (would_hold_keys || keeps_unfinished(&topic.config))
             && self.state.find_group_topic(group.id, topic.id).is_none()
         {
             return Err(BrokerError::IllegalOperation(format!(

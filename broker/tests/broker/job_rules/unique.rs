@@ -1,6 +1,6 @@
 //! One job for a key until it has ended.
 
-use waybill_protocol::remoting::codes::request;
+use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{Command, CreateTopicRequestHeader};
 
 use super::{DELAYED, HOUR, cancel, group, nack, pop_one, send};
@@ -61,4 +61,16 @@ async fn a_window_outlasts_a_quick_job() {
     assert!(!send(&rig, "early", &[KEY]).await);
     rig.clock.advance(HOUR);
     assert!(send(&rig, "next", &[KEY]).await);
+}
+
+#[tokio::test]
+async fn a_cancellation_for_the_wrong_group_blocks_no_key() {
+    let rig = unique(0).await;
+    rig.group_with(group("reader", &[])).await;
+    rig.group("g").await;
+    for id in ["first", "second", "third"] {
+        assert!(send(&rig, id, &[KEY]).await);
+        assert_eq!(rig.call(cancel("key", "k")).await.code, response::ILLEGAL_OPERATION);
+        assert_eq!(rig.drain_in_order("reader", "t").await, [id]);
+    }
 }
