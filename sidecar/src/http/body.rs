@@ -7,6 +7,7 @@ use hyper::body::{Body as _, Incoming};
 use hyper::header::CONTENT_ENCODING;
 use hyper::{HeaderMap, StatusCode};
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 use waybill_protocol::job::RESULT_BYTES_MAX;
 
@@ -90,7 +91,30 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
             "a request has at most {max} entries and {VALUES_MAX} values; send less in one call"
         )));
     }
-    serde_json::from_slice(text).map_err(|error| explain(&error))
+    let parsed = match serde_json::from_slice(text) {
+        Err(error) if error.to_string().starts_with("invalid type: floating point") => {
+            serde_json::from_slice(text).and_then(|mut value| {
+                make_whole(&mut value);
+                serde_json::from_value(value)
+            })
+        }
+        parsed => parsed,
+    };
+    parsed.map_err(|error| explain(&error))
+}
+
+/// Turns `1000.0` into `1000`. JSON Schema calls both integers, and Python writes the first.
+fn make_whole(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(make_whole),
+        Value::Object(fields) => fields.values_mut().for_each(make_whole),
+        Value::Number(number) if number.is_f64() => {
+            if let Some(whole) = number.as_f64().and_then(|it| it.to_string().parse::<u64>().ok()) {
+                *value = whole.into();
+            }
+        }
+        _ => {}
+    }
 }
 
 fn has_too_many_values(text: &[u8]) -> bool {
@@ -137,11 +161,19 @@ pub(super) fn text_or_base64(
     match (text, base64) {
         (text, None) => Ok(text.map(Bytes::from)),
         (Some(_), Some(_)) => Err(Failure::both(name, &format!("{name}Base64"))),
-        (None, Some(base64)) => match BASE64_STANDARD.decode(base64) {
+        (None, Some(base64)) => match BASE64_STANDARD.decode(unwrapped(base64)) {
             Ok(bytes) => Ok(Some(bytes.into())),
             Err(error) => Err(Failure::invalid(format!("{name}Base64 is not Base64: {error}"))),
         },
     }
+}
+
+/// Removes the line breaks that the `base64` command and Ruby write.
+fn unwrapped(mut base64: String) -> String {
+    if base64.contains('\n') {
+        base64.retain(|letter| !matches!(letter, '\r' | '\n'));
+    }
+    base64
 }
 
 /// Converts the duration in the field `name`.

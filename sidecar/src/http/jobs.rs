@@ -66,6 +66,7 @@ pub(super) async fn cancel(call: &Call<'_>) -> Reply {
 
 fn answer(call: &Call<'_>, status: JobStatus) -> Reply {
     let result = status.result.as_deref();
+    let is_hidden = !call.core.shows_details(&call.caller(), &call.group()?);
     Ok(json(&Job {
         state: status.state,
         message_id: status.message_id,
@@ -90,5 +91,6 @@ fn answer(call: &Call<'_>, status: JobStatus) -> Reply {
         result: result.and_then(|bytes| str::from_utf8(bytes).ok()).map(str::to_owned),
         result_base64: result.map(|bytes| BASE64_STANDARD.encode(bytes)),
         other_unfinished: status.other_unfinished,
+        details_hidden: is_hidden.then_some(true),
     }))
 }

@@ -47,13 +47,18 @@ impl Messaging {
                 return Err(refusal.into());
             }
         };
-        let results = results::topic(query.group);
-        let mut either = permissions::consuming(&results, query.group).into_iter();
-        if either.any(|need| self.access.allows(&caller.identity, need)) {
+        if self.shows_details(caller, query.group) {
             Ok(status)
         } else {
             Ok(status.without_details())
         }
+    }
+
+    /// Returns whether a caller may read what the workers of a group have written.
+    pub(crate) fn shows_details(&self, caller: &Caller, group: &str) -> bool {
+        let results = results::topic(group);
+        let mut either = permissions::consuming(&results, group).into_iter();
+        either.any(|need| self.access.allows(&caller.identity, need))
     }
 
     /// Durably cancels a job, and returns its status before. A repetition succeeds.
@@ -88,11 +93,22 @@ impl Messaging {
         Ok(status)
     }
 
+    async fn find_job(&self, query: JobQuery<'_>) -> Result<JobStatus, BackendError> {
+        choose(&self.messages.find_jobs(query).await?, query)
+    }
+
     async fn await_end(&self, query: JobQuery<'_>, wait: Duration) -> Result<JobStatus, Problem> {
         let began = Instant::now();
+        let mut awaited: Option<String> = None;
         loop {
             // Even after an end, all are asked: the job may only have moved to another broker.
-            let status = self.messages.find_jobs(query).await.and_then(|it| choose(&it, query));
+            let mut status = self.find_job(query).await;
+            // A later job with the same key must not take the place of the first one found.
+            if let (JobName::Key(_), Some(id)) = (query.name, &awaited)
+                && !status.as_ref().is_ok_and(|status| status.message_id == *id)
+            {
+                status = self.find_job(JobQuery { name: JobName::Id(id), ..query }).await;
+            }
             let rest = wait.saturating_sub(began.elapsed()).min(BROKER_WAIT);
             let may_change = match &status {
                 Ok(status) => !status.state.has_ended(),
@@ -101,6 +117,11 @@ impl Messaging {
             if !may_change || rest.is_zero() {
                 return Ok(status?);
             }
+            if let (JobName::Key(_), Ok(status)) = (query.name, &status) {
+                awaited = Some(status.message_id.clone());
+            }
+            let name = awaited.as_deref().map_or(query.name, JobName::Id);
+            let query = JobQuery { name, ..query };
             let pause_end = Instant::now() + RETRY_PAUSE.min(rest);
             let change = async {
                 if let Ok(status) = &status

@@ -70,6 +70,14 @@ def check_refusals(cluster: Cluster) -> None:
     assert not queue.receive(waitMs=0)
 
 
+def check_spellings(cluster: Cluster) -> None:
+    """Numbers and Base64 are read as Python and Ruby write them."""
+    queue = Queue(cluster, "spellings")
+    queue.send_list([{"bodyBase64": "aGVs\r\nbG8=\n", "expireAfterMs": 6e4}])
+    assert queue.receive(max=1.0, invisibleMs=6e4)[0]["body"] == "hello"
+    queue.sidecar.call(f"{queue.group}/receive", {"max": 1.5}, 400)
+
+
 def check_web_pages(cluster: Cluster) -> None:
     """The headers of a form, an image and a name that points at loopback are refused."""
     queue, sidecar = Queue(cluster, "pages"), cluster.add_sidecar(httpAllowedHosts="queue.example")
@@ -136,3 +144,17 @@ def check_hang_ups(cluster: Cluster) -> None:
             assert b"chunked" in connection.recv(999)
     (job,) = queue.receive()
     assert (job["deliveryAttempt"], len(job["body"])) == (1, 2_000_000)
+
+
+def check_wait_by_key(cluster: Cluster) -> None:
+    """A wait stays with its job when a later one gets the same key."""
+    queue = Queue(cluster, "awaited")
+    first = queue.send(keys=["k"])
+    (job,) = queue.receive()
+    path = f"/v1/{queue.group}/keys/k?waitMs=20000"
+    with queue.sidecar.begin(f"GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n") as waiting:
+        assert not select.select([waiting], [], [], 2)[0], "the job still runs"
+        queue.send(keys=["k"])
+        queue.report("ack", job)
+        answer = waiting.makefile().read()
+    assert first in answer and '"finished"' in answer, answer

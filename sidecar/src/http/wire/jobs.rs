@@ -66,4 +66,7 @@ pub struct Job {
     pub result_base64: Option<String>,
     /// The number of further unfinished jobs with the same key.
     pub other_unfinished: u32,
+    /// True if the caller may not read worker, error, checkpoint and result.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub details_hidden: Option<bool>,
 }
