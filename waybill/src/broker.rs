@@ -230,12 +230,23 @@ impl Broker {
             response::REQUEST_CODE_NOT_SUPPORTED => {
                 failure.hint("a newer broker: this one does not support the request")
             }
+            response::INVALID_PARAMETER if lacks_setting(failure.message()) => {
+                failure.hint("a newer broker: this one does not know the setting")
+            }
             _other => match credentials::advice(failure.message()) {
                 Some(advice) => failure.hint(advice),
                 None => failure,
             },
         }
     }
+}
+
+/// Recognises the remarks with which released brokers refuse a later setting.
+fn lacks_setting(remark: &str) -> bool {
+    let is_unknown = remark.contains("is not known") || remark.contains("is unknown");
+    // `--unique on` comes with a window of 0, which they look at first.
+    (is_unknown && remark.contains(r#"attribute "waybill."#))
+        || remark.contains(r#"waybill.dedup.window.ms is "0""#)
 }
 
 /// Decodes the JSON body of a response.

@@ -110,3 +110,17 @@ async fn failures_name_the_error_and_the_broker() {
             .is_err_and(|failure| format!("{failure:?}").contains("cannot be read"))
     );
 }
+
+#[test]
+fn a_setting_that_an_older_broker_refuses_asks_for_a_newer_one() {
+    let (broker, _) = scripted(|_| Err(TransportError::Timeout));
+    for (remark, is_old) in [
+        (r#"attribute "waybill.priority.default" is not known"#, true),
+        (r#"attribute "waybill.results" is unknown; use one of waybill.slots"#, true),
+        (r#"waybill.dedup.window.ms is "0", expected 1000 to 2592000000"#, true),
+        (r#"waybill.dedup.window.ms is "5", expected 1000 to 2592000000"#, false),
+    ] {
+        let failure = broker.refused(&Command::response(response::INVALID_PARAMETER, remark));
+        assert_eq!(format!("{failure:?}").contains("a newer broker"), is_old, "{remark}");
+    }
+}

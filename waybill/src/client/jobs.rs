@@ -12,6 +12,16 @@ use waybill_protocol::job::{JobName, JobOutcome, JobStatus, Report};
 
 use super::{CALL_TIMEOUT, CallError, Client};
 
+/// A job's status, as far as the user may see it.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct SeenJob {
+    #[serde(flatten)]
+    pub(crate) status: JobStatus,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) details_hidden: bool,
+}
+
 impl Client {
     /// Says something about the delivery that `token` names.
     pub(crate) async fn report(&self, token: &str, report: &Report) -> Result<(), CallError> {
@@ -44,7 +54,7 @@ impl Client {
         group: &str,
         name: JobName<'_>,
         wait: Duration,
-    ) -> Result<Option<JobStatus>, CallError> {
+    ) -> Result<Option<SeenJob>, CallError> {
         let job = match name {
             JobName::Id(id) => format!("jobs/{}", segment(id)),
             JobName::Key(key) => format!("keys/{}", segment(key)),

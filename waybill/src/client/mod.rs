@@ -19,6 +19,7 @@ use waybill_protocol::grpc::v2;
 
 pub(crate) use error::CallError;
 pub(crate) use identity::{MessageIds, WORK, is_worker};
+pub(crate) use jobs::SeenJob;
 pub(crate) use push::{Delivery, PushConsumer};
 pub(crate) use session::Session;
 

@@ -3,6 +3,7 @@
 use serde_json::Value;
 use waybill_admin::search::{self, Job, Term};
 use waybill_ops::text::printable;
+use waybill_protocol::job::{JobName, JobStatus};
 
 use super::selection::{Selection, Tally};
 use crate::broker::Broker;
@@ -21,15 +22,17 @@ pub(crate) struct CancelArgs {
     consent: Consent,
 }
 
-pub(super) async fn run(args: CancelArgs, format: Format) -> Result<(), Failure> {
+pub(super) async fn run(mut args: CancelArgs, format: Format) -> Result<(), Failure> {
     if !args.jobs.names_one() {
         return args.cancel_many(format).await;
     }
     if args.jobs.queue.is_some() {
         args.jobs.address.needs_one("--queue")?;
     }
-    if let Some(key) = &args.jobs.key {
-        args.check_key(key).await?;
+    if let Some(key) = &args.jobs.key
+        && let Some(id) = args.resolve_key(key).await?
+    {
+        (args.jobs.id, args.jobs.key) = (Some(id), None);
     }
     let dry_run = args.consent.dry_run;
     if args.consent.asks(format) {
@@ -77,20 +80,33 @@ impl CancelArgs {
         text
     }
 
-    /// A broker rejects a key of several jobs, but knows only its own.
-    async fn check_key(&self, key: &str) -> Result<(), Failure> {
+    /// Returns the job's id if several brokers have the key, since each knows only its own jobs.
+    async fn resolve_key(&self, key: &str) -> Result<Option<String>, Failure> {
         if self.jobs.address.needs_one("--key").is_ok() {
-            return Ok(());
+            return Ok(None);
         }
         let request = || search::query(&self.jobs.topic, Term::Key(key), 0..=i64::MAX, 1);
         let searched = self.jobs.address.each(async |broker| broker.ask(request()).await).await?;
         searched.outcome?;
         let found = searched.found.iter().filter(|(_, found)| !found.messages.is_empty());
-        match found.count() {
-            0 | 1 => Ok(()),
-            count => Err(Failure::failed(format!("{count} brokers have messages with this key"))
+        let count = found.count();
+        if count <= 1 {
+            return Ok(None);
+        }
+        match self.job_with_key(key).await {
+            Some(job) if job.other_unfinished == 0 => Ok(Some(job.message_id)),
+            _ => Err(Failure::failed(format!("{count} brokers have messages with this key"))
                 .hint("--id; `waybill message query --key` lists the ids")),
         }
+    }
+
+    /// Returns the job that a key names, unless a broker cannot tell.
+    async fn job_with_key(&self, key: &str) -> Option<JobStatus> {
+        let Selection { address, group, topic, .. } = &self.jobs;
+        let request = || waybill_admin::jobs::status(group, topic, JobName::Key(key), 0);
+        let asked = address.each(async |broker| broker.ask(request()).await).await.ok()?;
+        asked.outcome.ok()?;
+        JobStatus::choose(asked.found.into_iter().filter_map(|(_, job)| job))
     }
 
     /// Lists the jobs for the question. A broker that cannot list its own may still cancel them.

@@ -8,7 +8,7 @@ use waybill_protocol::grpc::v2::Code;
 use waybill_protocol::job::{JobName, JobState, JobStatus, Progress, WAIT_MS_MAX};
 
 use super::client::Endpoint;
-use crate::client::{CallError, Client};
+use crate::client::{CallError, Client, SeenJob};
 use crate::failure::{Failure, FailureKind};
 use crate::output::{self, Format};
 use crate::{names, quantity, timestamp};
@@ -16,6 +16,7 @@ use crate::{names, quantity, timestamp};
 const POLL_WAIT: Duration = Duration::from_millis(WAIT_MS_MAX.unsigned_abs());
 /// The least time from one call of a wait to the next.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const HIDDEN: &str = "result and error are hidden: they need the group, or SUB on its result topic";
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("job").required(true))]
@@ -61,9 +62,9 @@ pub(super) async fn status(args: StatusArgs, format: Format) -> Result<(), Failu
     if !args.wait {
         return print(&query.found(query.ask(Duration::ZERO).await)?, format);
     }
-    let status = query.wait(args.timeout, format).await?;
-    print(&status, format)?;
-    query.outcome(&status)
+    let job = query.wait(args.timeout, format).await?;
+    print(&job, format)?;
+    query.outcome(&job.status)
 }
 
 /// A question about one job.
@@ -75,7 +76,7 @@ pub(super) struct JobQuery<'a> {
     pub(super) name: JobName<'a>,
 }
 
-type Answer = Result<Option<JobStatus>, CallError>;
+type Answer = Result<Option<SeenJob>, CallError>;
 
 impl JobQuery<'_> {
     /// Waits for the end and prints the result, or as JSON the whole status.
@@ -84,9 +85,12 @@ impl JobQuery<'_> {
         limit: Option<Duration>,
         format: Format,
     ) -> Result<(), Failure> {
-        let status = self.wait(limit, format).await?;
+        let job = self.wait(limit, format).await?;
+        let status = &job.status;
         if format == Format::Json {
-            print(&status, format)?;
+            print(&job, format)?;
+        } else if job.details_hidden {
+            output::note(HIDDEN);
         } else if let Some(result) = &status.result {
             output::write_body(result)?;
         } else if status.state == JobState::Finished {
@@ -96,7 +100,7 @@ impl JobQuery<'_> {
                 self.group
             ));
         }
-        self.outcome(&status)
+        self.outcome(status)
     }
 
     async fn ask(self, wait: Duration) -> Answer {
@@ -104,7 +108,7 @@ impl JobQuery<'_> {
     }
 
     /// Returns the status at the job's end, or at the limit. Outages do not end the wait.
-    async fn wait(self, limit: Option<Duration>, format: Format) -> Result<JobStatus, Failure> {
+    async fn wait(self, limit: Option<Duration>, format: Format) -> Result<SeenJob, Failure> {
         let began = Instant::now();
         let left = || limit.unwrap_or(Duration::MAX).saturating_sub(began.elapsed());
         // A later job with the same key must not take the place of the first one found.
@@ -115,7 +119,7 @@ impl JobQuery<'_> {
             let pause = sleep(RETRY_PAUSE.min(left()));
             match query.ask(POLL_WAIT.min(left())).await {
                 answer if left().is_zero() => return self.found(answer),
-                Ok(Some(status)) if !status.state.has_ended() => id = Some(status.message_id),
+                Ok(Some(job)) if !job.status.state.has_ended() => id = Some(job.status.message_id),
                 // The first worker may yet create the group.
                 Err(error) if error.is_outage() || error.is(Code::ConsumerGroupNotFound) => {
                     if !std::mem::replace(&mut has_warned, true) {
@@ -128,7 +132,7 @@ impl JobQuery<'_> {
         }
     }
 
-    fn found(self, answer: Answer) -> Result<JobStatus, Failure> {
+    fn found(self, answer: Answer) -> Result<SeenJob, Failure> {
         let job = match self.name {
             JobName::Id(id) => format!("job {id}"),
             JobName::Key(key) => format!("job with the key {key}"),
@@ -174,18 +178,19 @@ impl JobQuery<'_> {
 #[derive(serde::Serialize)]
 struct Printed<'a> {
     #[serde(flatten)]
-    status: &'a JobStatus,
+    job: &'a SeenJob,
     /// Present if the result is UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     result: Option<&'a str>,
 }
 
-fn print(status: &JobStatus, format: Format) -> Result<(), Failure> {
-    let result = status.result.as_deref().and_then(|bytes| str::from_utf8(bytes).ok());
-    output::print(format, &Printed { status, result }, text)
+fn print(job: &SeenJob, format: Format) -> Result<(), Failure> {
+    let result = job.status.result.as_deref().and_then(|bytes| str::from_utf8(bytes).ok());
+    output::print(format, &Printed { job, result }, text)
 }
 
-fn text(Printed { status, result }: &Printed<'_>) -> String {
+fn text(Printed { job, result }: &Printed<'_>) -> String {
+    let status = &job.status;
     let binary = |bytes: &[u8]| format!("{} bytes; --wait --raw prints them", bytes.len());
     let others = status.other_unfinished;
     let fields = [
@@ -203,6 +208,7 @@ fn text(Printed { status, result }: &Printed<'_>) -> String {
         ("checkpoint", status.checkpoint.clone()),
         ("error", status.error.clone()),
         ("result", result.map(str::to_owned).or_else(|| status.result.as_deref().map(binary))),
+        ("note", job.details_hidden.then(|| HIDDEN.to_owned())),
     ];
     let mut out = format!("job {}: {}\n", printable(&status.message_id), status.state.word());
     for (name, value) in fields {

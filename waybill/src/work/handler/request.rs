@@ -43,7 +43,18 @@ fn parse_header(line: &str) -> Result<(HeaderName, HeaderValue), String> {
 
 fn read_headers(path: &Path) -> Result<Vec<(HeaderName, HeaderValue)>, String> {
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
-    text.lines().filter(|line| !line.trim().is_empty()).map(parse_header).collect()
+    parse_headers(&text)
+}
+
+fn parse_headers(text: &str) -> Result<Vec<(HeaderName, HeaderValue)>, String> {
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let mut headers = Vec::new();
+    for (number, line) in (1..).zip(text.split(['\r', '\n']).map(str::trim)) {
+        if !line.is_empty() {
+            headers.push(parse_header(line).map_err(|error| format!("line {number}: {error}"))?);
+        }
+    }
+    Ok(headers)
 }
 
 /// The parts that all requests share.
@@ -192,6 +203,16 @@ fn ascii_json(json: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_of_headers_may_come_from_any_editor() {
+        let plain = parse_headers("A: 1\nB: 2").expect("headers");
+        for text in ["\u{feff}A: 1\r\nB: 2\r\n", "A: 1\rB: 2\r", "\n  A: 1 \n\nB: 2"] {
+            assert_eq!(parse_headers(text).as_ref(), Ok(&plain), "{text:?}");
+        }
+        let error = parse_headers("A: 1\r\nsecret").expect_err("no header");
+        assert_eq!(error, "line 2: a header has the form 'Name: value'");
+    }
 
     #[test]
     fn any_text_fits_into_a_header() {

@@ -78,6 +78,9 @@ fn messages_and_leases_are_found_on_any_broker() {
     shell.run("message cancel --topic t --group g --key k").fails(1, &["2 brokers", "--id"]);
     shell.run(&format!("message cancel --topic t --group g --id {id}")).ok();
     assert_eq!(column(&shell.json("lease list")["leases"], "broker"), json!(["a"]));
+    // Only one job with the key is unfinished now.
+    shell.run("message cancel --topic t --group g --key k").ok();
+    assert_eq!(shell.json("lease list")["leases"], json!([]));
 }
 
 #[test]

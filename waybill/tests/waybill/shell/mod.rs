@@ -2,6 +2,7 @@
 
 mod cluster;
 mod contexts;
+mod hidden_result;
 mod manners;
 mod named_server;
 
