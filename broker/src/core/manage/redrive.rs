@@ -16,6 +16,7 @@ use waybill_protocol::topic::perm;
 
 use super::Manager;
 use crate::core::append::deduplication::copies::leave_window;
+use crate::core::append::deduplication::retake_key;
 use crate::core::append::lite::Quota;
 use crate::core::append::send::{EncodedMessage, check_queue, encode};
 use crate::core::settle::origin;
@@ -204,7 +205,7 @@ impl Manager {
                 Err(letter.refuse(format!("topic {origin} is not writable")))
             }
             Some(topic) => Ok(RedriveCandidate {
-                message: restore_message(message, group, &origin),
+                message: restore_message(message, group, &topic),
                 letter,
                 topic,
             }),
@@ -314,7 +315,8 @@ impl Redrive {
 }
 
 /// Turns a dead letter back into the original message, restricted to `group`.
-fn restore_message(mut message: StoredMessage, group: &str, origin: &str) -> StoredMessage {
+fn restore_message(mut message: StoredMessage, group: &str, topic: &TopicInfo) -> StoredMessage {
+    let origin = topic.config.topic_name.as_str();
     origin.clone_into(&mut message.topic);
     for name in [
         properties::REAL_TOPIC,
@@ -335,6 +337,7 @@ fn restore_message(mut message: StoredMessage, group: &str, origin: &str) -> Sto
         properties::remove(&mut message.properties, properties::RETRY_TOPIC);
     }
     properties::set(&mut message.properties, properties::ORIGIN_GROUP, group);
+    retake_key(topic, &mut message.properties);
     message.sys_flag |= sys_flag::FOR_ONE_GROUP;
     message.reconsume_times = 0;
     message

@@ -1,5 +1,6 @@
 //! One job for a key until it has ended.
 
+use waybill_broker::core::Redrive;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{Command, CreateTopicRequestHeader};
 
@@ -50,6 +51,20 @@ async fn a_cancellation_or_a_dead_letter_frees_the_key() {
     rig.clock.advance(HOUR);
     rig.broker.core().settle.expire_jobs().await.unwrap();
     assert!(send(&rig, "last", &[KEY]).await);
+}
+
+#[tokio::test]
+async fn a_redriven_job_holds_its_key_but_opens_no_window() {
+    let rig = unique(HOUR).await;
+    rig.group_with(group("g", &[("expire.after", "60000")])).await;
+    assert!(send(&rig, "first", &[KEY]).await);
+    rig.clock.advance(2 * HOUR);
+    rig.broker.core().settle.expire_jobs().await.unwrap();
+    let redrive = Redrive { group: "g".into(), max: 9, ..Redrive::default() };
+    rig.broker.core().manage.redrive(&redrive).await.unwrap();
+    assert!(!send(&rig, "twin", &[KEY]).await);
+    assert_eq!(rig.drain_in_order("g", "t").await, ["first"]);
+    assert!(send(&rig, "next", &[KEY]).await);
 }
 
 #[tokio::test]

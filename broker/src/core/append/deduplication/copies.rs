@@ -40,7 +40,7 @@ pub(in crate::core) fn keep_window(message: &mut StoredMessage) {
 
 /// Returns the time at which the window of a message with a digest began.
 ///
-/// Returns `None` for a copy that an older version made: it kept the digest, but not the time.
+/// Returns `None` for a redriven copy, or one of an older version: it has the digest, but no time.
 pub(super) fn window_start_ms(message: &StoredMessage) -> Option<i64> {
     match properties::get(&message.properties, properties::DEDUP_SINCE) {
         Some(text) => text.parse().ok(),

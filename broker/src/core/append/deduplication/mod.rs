@@ -17,6 +17,7 @@ use waybill_protocol::message::{StoredMessage, offset_msg_id, properties};
 use super::Appender;
 use super::request::{OutgoingMessage, Send, SendOutcome};
 use crate::error::BrokerError;
+use crate::limits;
 use crate::rows::topic::TopicInfo;
 use claims::Claim;
 use waybill_store::{Keyspace, Location, Lookup};
@@ -63,7 +64,21 @@ fn is_from_another(message: &StoredMessage, sender: Option<&str>) -> bool {
 
 /// Adds the digest of its key to a message, and returns it. A message may have no key.
 pub(crate) fn stamp(by: DedupBy<'_>, message: &mut OutgoingMessage) -> Option<Digest> {
-    let raw = &mut message.properties;
+    stamp_properties(by, &mut message.properties)
+}
+
+/// Lets a redriven job hold its key again, if the topic's keys are unique. It opens no window.
+pub(in crate::core) fn retake_key(topic: &TopicInfo, raw: &mut String) {
+    let attributes = &topic.config.attributes;
+    if let Some(rule) = Deduplication::of(attributes).filter(|_| is_unique(attributes)) {
+        stamp_properties(rule.by, raw);
+        if raw.len() > limits::PROPERTIES_BYTES_MAX {
+            copies::leave_window(raw);
+        }
+    }
+}
+
+fn stamp_properties(by: DedupBy<'_>, raw: &mut String) -> Option<Digest> {
     // A consumer may pass on a message with all its properties.
     copies::leave_window(raw);
     let kind = match by {

@@ -7,7 +7,7 @@ use crate::core::append::Appender;
 use crate::error::BrokerError;
 
 /// The newest stored messages with a key that may be unfinished. Each was stored only after those
-/// before it had ended, except for the copies of a transfer.
+/// before it had ended, except for the copies of a transfer or a redrive.
 pub(super) const TWINS_MAX: usize = 8;
 
 impl Appender {
