@@ -90,7 +90,8 @@ impl PostgresUrl {
         };
         // This comes first, because a password may contain any other separator.
         let (user, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
-        if user.contains(':') || text.contains("password=") {
+        let lower = text.to_ascii_lowercase();
+        if user.contains(':') || lower.contains("password=") || lower.contains("pwd=") {
             return Err(HAS_PASSWORD.to_owned());
         }
         if user.contains(['/', '?']) {

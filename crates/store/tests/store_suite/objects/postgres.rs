@@ -85,6 +85,8 @@ fn a_bad_url_is_explained_without_its_password() {
         ("u:hush@localhost/d", "has a password"),
         ("u:a/b?hush@c@localhost/d", "has a password"),
         ("u@localhost/d?password=hush", "has a password"),
+        ("u@localhost/d;Password=hush", "has a password"),
+        ("u@localhost/d;PWD=hush", "has a password"),
         ("u:hush/d", "invalid port"),
         ("u@/d", "invalid host"),
         ("localhost/d", "names no user"),
