@@ -165,6 +165,7 @@ def check_plots(page: Page, _server: dict[str, str]) -> None:
     tile = page.locator(".tile.ready")
     expect(tile.locator("strong")).to_have_text(re.compile("^[56]$"))
     expect(tile.locator(".axis.y span")).to_have_text([re.compile("^(5|10)$"), "0"])
+    page.evaluate("document.querySelector('.ready .plot').scrollIntoView({block: 'center'})")
     box = page.evaluate("document.querySelector('.ready .plot').getBoundingClientRect().toJSON()")
     page.mouse.move(box["right"] - 1, box["bottom"] - 5)
     expect(page.locator("#readout")).to_have_text(re.compile(r"^[56] at \d\d:\d\d:\d\d$"))
