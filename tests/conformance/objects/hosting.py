@@ -8,9 +8,9 @@ from typing import cast
 import servers
 from situations.adoption import begin_work
 from deployment import LIMIT_S, SMALL, Deployment
-from house import BRISK, PATIENT, House, address, configuration, expect, wait_for
+from house import BRISK, PATIENT, Failed, House, address, configuration, expect, wait_for
 from rows import ON, switch
-from steps import Scene, bodies
+from steps import Scene, bodies, waybill
 from store_proxy import LIKE_S3, Faults
 
 LEASE_S = 20
@@ -20,10 +20,13 @@ GRACE_S = 30
 def is_writable(site: Deployment) -> bool:
     """Whether a broker serves the log, and reaches its store."""
     host = site.log_address()
-    create = [str(servers.BIN / "waybill"), "topic", "create", f"probe-{time.monotonic_ns()}"]
-    return bool(host) and not subprocess.call(
-        [*create, f"--broker={host}"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-    )
+    if not host:
+        return False
+    try:
+        waybill(host, "topic", "create", f"probe-{time.monotonic_ns()}")
+    except (Failed, subprocess.TimeoutExpired):
+        return False
+    return True
 
 
 def long_work(site: Deployment, kill: bool) -> str:
@@ -53,7 +56,7 @@ def long_work(site: Deployment, kill: bool) -> str:
 def standalone(site: Deployment) -> str:
     """A message outlives `waybill standalone` and its directory."""
     settings = site.broker().settings
-    file, waybill = site.folder / "standalone.yaml", str(servers.BIN / "waybill")
+    file, program = site.folder / "standalone.yaml", str(servers.BIN / "waybill")
     objects = {key: str(value) for key, value in settings.items() if key.startswith("object")}
     file.write_text(json.dumps(objects | SMALL))
     patient = configuration(site.folder / "sidecar.yaml", PATIENT)
@@ -62,9 +65,9 @@ def standalone(site: Deployment) -> str:
         ports = ["--listen", endpoint, "--broker-listen", address(), "--admin-listen", address()]
         files = ["--broker-config", str(file), "--data-dir", str(site.folder / words[0])]
         files += ["--sidecar-config", str(patient)]
-        server = site.process([waybill, "standalone", "--no-console", *ports, *files])
+        server = site.process([program, "standalone", "--no-console", *ports, *files])
         expect(server.stdout.readline(), "standalone did not start")
-        command = [waybill, "message", *words, "--topic", "t", "--endpoint", endpoint]
+        command = [program, "message", *words, "--topic", "t", "--endpoint", endpoint]
         done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S)
         expect(done.returncode == 0, done.stderr)
         server.terminate()
