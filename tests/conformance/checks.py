@@ -137,11 +137,15 @@ class Test:
         """
         settled = time.monotonic() + SETTLE_S
         while True:
+            deadline = time.monotonic() + self.agent.client.await_s
             try:
                 messages = self.call("receive", name=consumer, max=max, invisible_s=invisible_s)["messages"]
                 break
             except OperationError as e:
                 if e.code is None and any(t in e.text for t in ("DEADLINE_EXCEEDED", "Deadline", "Timeout expired", "timed out")):
+                    return []
+                # Apache's proxy resets the stream at the deadline, which races with the client's own time-out.
+                if e.code is None and "stream no longer needed" in e.text and time.monotonic() >= deadline:
                     return []
                 early = e.code == 40015 or e.code == 50001 and '"settings" is null' in e.text
                 if not early or time.monotonic() > settled:

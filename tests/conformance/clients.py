@@ -108,7 +108,9 @@ CLIENTS = {c.name: c for c in [
            lambda logs: ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", f"-Duser.home={logs}",
                     "-cp", f"{HERE}/java/.cache/classes:{HERE}/java/.cache/lib/*", "Agent"]),
     Client("rust", "rocketmq 5.0.0", {"transaction"}, install_rust, lambda logs: [HERE / "rust/target/debug/conformance-rust"],
-           await_s=10),  # its long-polling time-out is also its deadline, and a server wants more than 5 s of that
+           # Its long-polling time-out is also its deadline, and a server wants more than 5 s of that. Apache's proxy polls until
+           # that very deadline, so with 10 s the shortest lease would expire into a poll that the client is giving up.
+           await_s=8),
     # Go: not to be had from the module proxy here. Its place: a folder go/ with an agent that speaks the same lines,
     # an install function beside the others, and an entry in this table.
 ]}

@@ -84,7 +84,7 @@ class Prober:
         reason = on_purpose(question, answer, self.target)
         if reason:
             return self.say(question, "pass", f"different on purpose: {shown[:120]} ({reason})", began)
-        return self.say(question, "fail", f"different: got {shown[:220]} | Apache {wanted[:160]}", began)
+        return self.say(question, "fail", f"different: got {shown[:1000]} | Apache {wanted[:1000]}", began)
 
     def try_case(self, case):
         """A case returns a note, or raises with what went wrong."""
