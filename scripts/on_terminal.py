@@ -42,10 +42,14 @@ def main() -> int:
     if "WAYBILL_UNDER_TEST" not in os.environ:
         print(__doc__)
         return 0 if sys.argv[1:] == ["--help"] else 2
+    arguments = sys.argv[1:]
+    # On a terminal, every release redraws the overview until somebody presses a key.
+    if arguments[:1] == ["top"] and "--once" not in arguments:
+        arguments.append("--once")
     (screen, output), (log, errors) = open_terminal(), open_terminal()
     os.write(screen, END_OF_INPUT)
     script = subprocess.Popen(
-        ["sh", "-c", SCRIPT, os.environ["WAYBILL_UNDER_TEST"], *sys.argv[1:]],
+        ["sh", "-c", SCRIPT, os.environ["WAYBILL_UNDER_TEST"], *arguments],
         stdin=output,
         stdout=output,
         stderr=errors,
