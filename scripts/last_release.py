@@ -103,9 +103,9 @@ def read_results(suite: Suite, lines: list[str]) -> dict[str, bool]:
 
 def read_differences(name: str) -> set[str]:
     """Returns the checks of a suite that are known to fail."""
-    name = "commands" if name == "terminal" else name
+    names = {name, "commands"} if name == "terminal" else {name}
     rows = [line.split("\t") for line in DIFFERENCES.read_text().splitlines()[1:]]
-    return {check for suite, check, reason in rows if suite == name and reason}
+    return {check for suite, check, reason in rows if suite in names and reason}
 
 
 def judge(results: dict[str, bool], listed: set[str], exit_code: int) -> list[str]:
