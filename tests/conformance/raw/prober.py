@@ -51,7 +51,7 @@ class Prober:
     def say(self, question, status, note, began):
         with self.lock:
             self.asked.add(question)
-            print(json.dumps({"check": question, "status": status, "note": note[:400], "seconds": time.monotonic() - began}), flush=True)
+            print(json.dumps({"check": question, "status": status, "note": note[:2100], "seconds": time.monotonic() - began}), flush=True)
 
     def ask(self, question, work, lost_tries=LOST_TRIES):
         began = time.monotonic()

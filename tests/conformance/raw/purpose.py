@@ -54,7 +54,8 @@ APACHE_PROXY = [
     (r"cid\.(missing_group|after_ack)", r"50001", REFUSED),
     (r"recall\.ok", r"20000", "recall is on; Apache's broker has it off unless told otherwise (recallMessageEnable)"),
     (r"receive\.batch_0", r"50001", "Waybill's broker refuses a receive of no messages; its sidecar does not pass one on"),
-    (r"dlq\.message\.json", r'(?=.*"delivery_attempt": 2\b)(?=.*"message_type": "NORMAL").*', "a dead letter keeps its message type"),
+    (r"dlq\.message\.json", r'(?=.*"delivery_attempt": 1\b)(?=.*"message_type": "DELAY")(?=.*"dead_letter_queue": \{"topic": "raw-dlq").*',
+     "a dead letter says where it comes from (dead_letter_queue), and its attempt"),
 ]
 
 # Waybill's sidecar before Apache's broker, which recalls nothing unless it is told to.
