@@ -16,9 +16,9 @@ checks.KNOWN["apache"] |= {
     # Its broker takes 1 from the count of earlier redeliveries, but not below 0, and later adds 1.
     (None, "lite-suspend"): ("as attempt 2", "Apache counts a suspended first delivery"),
     # The client adds each letter of a name. Only its next complete set has the name itself, and
-    # such a set evicts nobody.
+    # such a set evicts nobody. The two subscribers then share the messages by chance.
     ("python", "lite-exclusive"): (
-        "saw [], expected a1 a2",
+        "expected a1 a2",
         "the client splits the name, so Apache keeps the former subscriber",
     ),
 }
