@@ -106,7 +106,9 @@ impl Page {
         }
         let links = elsewhere.iter().filter_map(|(first, args)| {
             let (anchor, short) = (first.replace(' ', "-"), first.trim_start_matches("waybill "));
-            Some(format!("- As for [{short}](#{anchor}): {}\n", names(args)?))
+            let is_update = name.ends_with(" update") && first.ends_with(" create");
+            let options = if is_update { "all settings".to_owned() } else { names(args)? };
+            Some(format!("- As for [{short}](#{anchor}): {options}\n"))
         });
         list.extend(links.chain(names(&common).map(|names| format!("- Also {names}\n"))));
         let usage = command.clone().render_usage().to_string().replace(" [OPTIONS]", "");
@@ -132,11 +134,14 @@ fn help(arg: &Arg) -> String {
     arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default()
 }
 
-/// The usage line says as much as a help such as "The topic".
+/// The usage line says as much as a help such as "The topic" or "The topic to send to".
 fn is_self_evident(arg: &Arg) -> bool {
+    let help = help(arg);
+    let is_phrase = help.starts_with("The ") && !help.contains([';', '.']);
+    let only_names = is_phrase && matches!(arg.get_long(), Some("topic" | "group"));
     arg.is_required_set()
         && arg.get_possible_values().is_empty()
-        && help(arg).split(' ').count() <= 3
+        && (only_names || help.split(' ').count() <= 3)
 }
 
 fn is_particular(arg: &Arg) -> bool {
@@ -144,10 +149,14 @@ fn is_particular(arg: &Arg) -> bool {
 }
 
 fn names(args: &[&Arg]) -> Option<String> {
-    let name = |arg: &&Arg| {
-        arg.get_long().map_or_else(|| format!("`{arg}`"), |long| format!("`--{long}`"))
+    let name = |arg: &&Arg| match arg.get_long() {
+        Some(long) if long.starts_with("bucket-") => "`--bucket-*`".to_owned(),
+        Some(long) => format!("`--{long}`"),
+        None => format!("`{arg}`"),
     };
-    (!args.is_empty()).then(|| args.iter().map(name).collect::<Vec<_>>().join(", "))
+    let mut names: Vec<String> = args.iter().map(name).collect();
+    names.dedup();
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 /// Renders an argument as an item of a list.
