@@ -38,6 +38,9 @@ def unsafe(site: Site) -> str:
     """Each set-up that would lose messages is refused by name, and the probe says what holds."""
     broker, primary = site.broker(**SMALL), site.cluster.primary
     probe = ("store", "probe", site.store.url)
+    site.command(1, "no finished backup", "store", "version", site.store.url)
+    tables = site.sql("SELECT tablename FROM pg_tables")
+    expect("waybill_objects" not in tables, "a command that only reads has created the table")
     site.command(0, "Each commit waits for a synchronous standby", *probe)
     expect(not site.bucket.sizes(""), "the probe has left objects")
     site.sql("ALTER TABLE waybill_objects SET UNLOGGED")

@@ -138,8 +138,14 @@ impl Pool {
             None => Box::pin(self.primary.connect()).await?,
         };
         let history = session.facts.history;
+        let lacks_table = !session.facts.has_table && !self.has_seen_table.load(Ordering::Relaxed);
+        let finds_nothing = lacks_table && matches!(call, Call::Read(_) | Call::List { .. });
         let work = async {
-            if !session.facts.has_table && !self.has_seen_table.load(Ordering::Relaxed) {
+            if lacks_table {
+                session.refuse_hidden_table().await?;
+                if finds_nothing {
+                    return session.call(&Call::Barrier).await;
+                }
                 session.create_table().await?;
             }
             session.call(call).await
@@ -149,8 +155,11 @@ impl Pool {
             rows = work => rows?,
             error = self.primary.wait_until_futile(history) => return Err(error),
         };
-        self.has_seen_table.store(true, Ordering::Relaxed);
-        reservation.connections.idle.lock().push(session);
+        // Only a new connection would notice that another process has created the table.
+        if !finds_nothing {
+            self.has_seen_table.store(true, Ordering::Relaxed);
+            reservation.connections.idle.lock().push(session);
+        }
         Ok(rows)
     }
 

@@ -99,8 +99,8 @@ impl Session {
         !self.wire.has_ended
     }
 
-    /// Needs no fence, because that of the next call covers it.
-    pub(super) async fn create_table(&mut self) -> Result<(), ObjectError> {
+    /// Fails if the table only seems to be missing.
+    pub(super) async fn refuse_hidden_table(&mut self) -> Result<(), ObjectError> {
         // A second table would begin an empty log, and could not fence the owner of the first.
         let hidden = self.wire.drive(self.client.query_typed(HIDDEN_TABLE, &[])).await?;
         let hidden = hidden.map_err(classify)?;
@@ -112,6 +112,11 @@ impl Session {
                  options=-csearch_path%3DSCHEMA in objectStoreUrl"
             )));
         }
+        Ok(())
+    }
+
+    /// Needs no fence, because that of the next call covers it.
+    pub(super) async fn create_table(&mut self) -> Result<(), ObjectError> {
         match self.wire.drive(self.client.batch_execute(CREATE_TABLE)).await? {
             Err(error) if error.code() != Some(&SqlState::DUPLICATE_TABLE) => Err(classify(error)),
             _ => Ok(()),

@@ -117,7 +117,11 @@ impl Call {
                    (SELECT coalesce(sum(octet_length(bytes)), 0) FROM waybill_objects) AS live_bytes
                  FROM fence"
             ),
-            Self::Barrier => fenced!("SELECT is_synchronous, has_fsync FROM fence"),
+            // Its row is also that of a read or a listing that finds nothing.
+            Self::Barrier => fenced!(
+                "SELECT is_synchronous, has_fsync, NULL::text AS name, NULL::bytea AS bytes
+                 FROM fence"
+            ),
         }
     }
 
