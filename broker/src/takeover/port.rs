@@ -34,8 +34,10 @@ pub(super) struct Port {
 
 impl Handler for Port {
     async fn handle(&self, peer: &Peer, request: Command) -> Option<Command> {
-        let fails_silently =
-            Treatment::of(request.code).fails_silently && is_from_rocketmq(&request);
+        // A sidecar that asks all brokers would wait for the silent one.
+        let fails_silently = Treatment::of(request.code).fails_silently
+            && is_from_rocketmq(&request)
+            && request.ext.get(THIS_BROKER_ONLY).is_none();
         let answer = self.respond(peer, request, self.host.gate.access.is_enabled()).await?;
         let is_passing =
             matches!(answer.code, response::SERVICE_NOT_AVAILABLE | response::SYSTEM_BUSY);

@@ -65,9 +65,13 @@ impl Handler for Relay {
     async fn handle(&self, peer: &Peer, request: Command) -> Option<Command> {
         let answer = match self.respond_as_member(peer, &request).await {
             Ok(answer) => answer,
-            Err(_) if Treatment::of(request.code).fails_silently => return None,
             Err(error) => Command::response(response::SERVICE_NOT_AVAILABLE, error.to_string()),
         };
+        if matches!(answer.code, response::SERVICE_NOT_AVAILABLE | response::SYSTEM_BUSY)
+            && Treatment::of(request.code).fails_silently
+        {
+            return None;
+        }
         Some(answer.reply_to(&request))
     }
 

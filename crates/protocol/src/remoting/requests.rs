@@ -233,7 +233,8 @@ requests! {
     RETRY_JOBS = 200997:              Consume,      Never,       Put,     [];
     QUERY_ASSIGNMENT:                 Assignment,   AllBrokers,  Read,    [merged_for_tools];
     CHECK_CLIENT_CONFIG:              Subscription, AllBrokers,  Exempt,  [];
-    GET_CONSUMER_LIST_BY_GROUP:       Group,        AllBrokers,  Exempt,  [];
+    // Go's client reads any error as an empty list, and gives up its queues.
+    GET_CONSUMER_LIST_BY_GROUP:       Group,        AllBrokers,  Exempt,  [fails_silently];
     GET_CONSUMER_CONNECTION_LIST:     Group,        AllBrokers,  Read,    [throttled];
 
     // All clients

@@ -1,5 +1,7 @@
 //! The effect of `shutdownPolicy` on leases.
 
+use std::time::Duration;
+
 use waybill_protocol::grpc::v2::Code;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{Command, PopMessageRequestHeader};
@@ -8,7 +10,7 @@ use waybill_sidecar::backend::{RemoteTransport, Transport, remote_options};
 use waybill_sidecar::config::Config;
 
 use super::client::{Client, receive};
-use super::rig::{BrokerRig, Sidecar, until};
+use super::rig::{BrokerRig, Sidecar, remoting_config, until};
 use crate::support::PATIENCE;
 
 /// Stops the sidecar with three messages leased and a fourth waiting, and acknowledges one during
@@ -133,4 +135,25 @@ async fn the_waiting_pop_of_a_terminating_remoting_consumer_leaves_its_message_t
     assert!(answer.code != response::SUCCESS && answer.body.is_empty(), "{answer:?}");
     let released = tokio::time::timeout(PATIENCE / 3, other.receive(1)).await;
     assert!(released.is_ok(), "the message does not wait for its lease to expire");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_broker_a_request_for_members_gets_no_error_that_looks_like_an_empty_list() {
+    let rig = BrokerRig::start().await;
+    let sidecar = rig.sidecar("own", &remoting_config(false)).await;
+    let address = sidecar.remoting.expect("a remoting port").to_string();
+    let transport = RemoteTransport::new(remote_options(&Config::default()));
+    let call = |code, limit| {
+        let ext = [("consumerGroup", "g"), ("clientID", "c")].into_iter().collect();
+        transport.call(&address, Command { ext, ..Command::request(code) }, limit)
+    };
+    call(request::GET_CONSUMER_LIST_BY_GROUP, PATIENCE).await.expect("an answer");
+    drop(rig);
+    until("the broker is gone", async || {
+        let answer = call(request::UNREGISTER_CLIENT, PATIENCE).await.expect("an answer");
+        answer.code == response::SERVICE_NOT_AVAILABLE
+    })
+    .await;
+    let answer = call(request::GET_CONSUMER_LIST_BY_GROUP, Duration::from_millis(500)).await;
+    assert!(answer.is_err(), "{answer:?}");
 }
