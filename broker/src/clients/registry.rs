@@ -80,7 +80,8 @@ impl Client {
 
     fn row(&self, consumer: &ConsumerData) -> MemberRow {
         let user = self.user().map(str::to_owned);
-        MemberRow { id: self.id.clone(), user, consumer: consumer.clone() }
+        let language = Some(self.language.number());
+        MemberRow { id: self.id.clone(), user, language, consumer: consumer.clone() }
     }
 
     /// Returns whether both are consumers with the same user, groups and topics.
@@ -269,6 +270,11 @@ impl Clients {
         }
     }
 
+    /// Returns whether the group has an absent member that may be written in this language.
+    pub(crate) fn awaits_member(&self, group: &str, language: Language) -> bool {
+        self.absent.of_group(group).any(|row| row.language.is_none_or(|it| it == language.number()))
+    }
+
     /// Returns the settings of the consumer that pulls or commits on this connection.
     ///
     /// Without a heartbeat on the connection, any member stands in, and absent ones count as alive.
@@ -284,7 +290,8 @@ impl Clients {
         self.member(group, connection).or_else(|| self.all_settings(group).next())
     }
 
-    fn show_life(&mut self, now_ms: i64, group: &str, connection: u64) {
+    /// Records that an absent member of the group is at work on this connection.
+    pub(crate) fn show_life(&mut self, now_ms: i64, group: &str, connection: u64) {
         self.absent.show_life(now_ms, group, connection, self.consumers.contains_key(group));
     }
 

@@ -26,6 +26,8 @@ pub(crate) struct MemberRow {
     pub(crate) id: String,
     /// `None` without access control.
     pub(crate) user: Option<String>,
+    /// The number of the client's language. Older versions stored none.
+    pub(crate) language: Option<u8>,
     pub(crate) consumer: ConsumerData,
 }
 

@@ -7,13 +7,13 @@ use waybill_protocol::names::retry_topic_of_group;
 use waybill_protocol::remoting::inspect::WORK_LIMIT;
 use waybill_protocol::remoting::{
     Command, ConfirmedDeliveries, ConsumerList, GetConsumerListByGroupRequestHeader, Handover,
-    HeartbeatData, JsonBody, SILENT, UnregisterClientRequestHeader, VouchAnswer, VouchRequest,
-    WrongKeyReport,
+    HeartbeatData, JsonBody, Language, SILENT, UnregisterClientRequestHeader, VouchAnswer,
+    VouchRequest, WrongKeyReport,
 };
 
-use super::{HandlerResult, Peer, bounded_body, ok, ok_json};
+use super::{HandlerResult, Peer, bounded_body, is_from_rocketmq, ok, ok_json};
 use crate::Broker;
-use crate::clients::registry::{Client, is_broadcasting};
+use crate::clients::registry::{Client, Clients, is_broadcasting};
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -80,9 +80,27 @@ pub(super) fn unregister(broker: &Broker, peer: &Peer, command: &Command) -> Han
     Ok(ok())
 }
 
-pub(super) fn consumers(broker: &Broker, command: &Command) -> HandlerResult {
+/// Returns whether a request that expects a response may be that of an absent member.
+///
+/// It names no client, so its language decides. RocketMQ's tools are written in Java, whose
+/// consumers show themselves by one-way commits.
+pub(super) fn may_be_absent_member(clients: &Clients, group: &str, command: &Command) -> bool {
+    command.language != Language::Java
+        && is_from_rocketmq(command)
+        && clients.awaits_member(group, command.language)
+}
+
+pub(super) fn consumers(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
     let header: GetConsumerListByGroupRequestHeader = command.header()?;
-    let ids = broker.clients().sharers(&header.consumer_group);
+    let (mut clients, group) = (broker.clients(), &header.consumer_group);
+    // After a kill of its sidecar, this may be the first request of Go's client.
+    if clients.member(group, peer.connection).is_none()
+        && may_be_absent_member(&clients, group, command)
+    {
+        clients.show_life(broker.now(), group, peer.connection);
+    }
+    let ids = clients.sharers(group);
+    drop(clients);
     if ids.is_empty() {
         return Err(BrokerError::NoConsumer(header.consumer_group));
     }

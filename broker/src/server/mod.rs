@@ -169,7 +169,7 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         ADD_WRITE_PERM_OF_BROKER => route::set_writable(broker, command, true),
         HEART_BEAT => clients::heartbeat(broker, peer, command).await,
         UNREGISTER_CLIENT => clients::unregister(broker, peer, command),
-        GET_CONSUMER_LIST_BY_GROUP => clients::consumers(broker, command),
+        GET_CONSUMER_LIST_BY_GROUP => clients::consumers(broker, peer, command),
         VOUCH_FOR_CLIENTS => clients::vouch(broker, peer, command),
         CONFIRM_DELIVERIES => clients::confirm_deliveries(broker, command).await,
         REPORT_WRONG_KEYS => clients::report_wrong_keys(broker, peer, command),

@@ -5,6 +5,7 @@ use waybill_protocol::remoting::{
     SearchOffsetRequestHeader, UpdateConsumerOffsetRequestHeader,
 };
 
+use super::clients::may_be_absent_member;
 use super::pull::mode_of;
 use super::{HandlerResult, Peer, is_from_rocketmq, ok, ok_with, queue_number};
 use crate::Broker;
@@ -76,7 +77,8 @@ pub(super) fn query(broker: &Broker, peer: &Peer, command: &Command) -> HandlerR
 ///
 /// Consumers repeat their commits one-way on a timer, so theirs may be stale. A tool waits for the
 /// response and means its offset, whichever way that moves the group. So does Java code beside a
-/// push consumer, which shares its connection. Other languages do not all mark one-way requests.
+/// push consumer, which shares its connection. Other languages do not all mark one-way requests,
+/// so until an absent member's next heartbeat, a commit in its language counts as its own.
 pub(super) async fn update(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
     let header: UpdateConsumerOffsetRequestHeader = command.header()?;
     let (group, topic, queue) =
@@ -95,12 +97,11 @@ pub(super) async fn update(broker: &Broker, peer: &Peer, command: &Command) -> H
     let core = broker.core();
     let consumer = {
         let mut clients = broker.clients();
-        let is_consumer = command.is_oneway() || clients.member(&group, peer.connection).is_some();
-        // After a kill, Go's client waits out its pulls, so only its commits show that it lives.
-        let shows_life = is_consumer || command.language == Language::Go;
-        shows_life
+        let is_consumer = command.is_oneway()
+            || clients.member(&group, peer.connection).is_some()
+            || may_be_absent_member(&clients, &group, command);
+        is_consumer
             .then(|| mode_of(clients.working_member(core.state.now(), &group, peer.connection)))
-            .filter(|_| is_consumer)
     };
     let may_seek = consumer == Some(PullMode::Seek);
     let is_meant = command.language == Language::Java && !command.is_oneway();

@@ -27,6 +27,7 @@ use crate::support::{LIMIT, Rig};
 struct Client {
     broker: Arc<Broker>,
     peer: Peer,
+    language: Language,
     inbox: Mutex<mpsc::Receiver<Command>>,
 }
 
@@ -93,7 +94,12 @@ impl Client {
         let (sender, inbox) = mpsc::channel(64);
         let channel = Channel::new(move |request| sender.try_send(request).is_ok());
         let peer = Peer { connection, ..Peer::local_with(channel) };
-        Self { broker: Arc::clone(&rig.broker), peer, inbox: Mutex::new(inbox) }
+        Self {
+            broker: Arc::clone(&rig.broker),
+            peer,
+            language: Language::Java,
+            inbox: Mutex::new(inbox),
+        }
     }
 
     async fn heartbeat(&self, id: &str, kind: &str, model: &str, tags: &str) {
@@ -118,7 +124,7 @@ impl Client {
 
     async fn call(&self, request: Command) -> Command {
         let call =
-            self.broker.handle_boxed(&self.peer, Command { language: Language::Java, ..request });
+            self.broker.handle_boxed(&self.peer, Command { language: self.language, ..request });
         tokio::time::timeout(LIMIT, call).await.expect("a response in time").unwrap()
     }
 

@@ -2,11 +2,11 @@
 
 use serde_json::json;
 use waybill_net::remoting::server::Handler;
+use waybill_protocol::remoting::Language;
 use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::codes::response::{
     PULL_NOT_FOUND, PULL_OFFSET_MOVED, SUBSCRIPTION_NOT_EXIST, SUCCESS,
 };
-use waybill_protocol::remoting::{Command, Language};
 
 use super::{Client, command, pull, rig_with, with_json};
 use crate::support::Rig;
@@ -78,16 +78,42 @@ async fn the_queue_of_a_consumer_that_does_not_return_is_soon_free() {
 }
 
 #[tokio::test]
-async fn a_commit_of_gos_client_keeps_it_listed_although_it_is_not_one_way() {
-    for (language, listed) in [(Language::Go, vec!["c1"]), (Language::Java, vec![])] {
-        let rig = rig_with(1).await;
-        Client::join(&rig, 1).await.pull(0).await;
+async fn an_unmarked_commit_in_an_absent_members_language_keeps_it_listed_and_is_no_reset() {
+    use Language::{Cpp, Go, Java};
+    for (member, committer, listed, position) in [
+        (Go, Go, vec!["c1"], 2),
+        (Cpp, Cpp, vec!["c1"], 2),
+        (Go, Java, vec![], 1),
+        (Java, Go, vec![], 1),
+        (Java, Java, vec![], 1),
+    ] {
+        let rig = rig_with(3).await;
+        let client = Client { language: member, ..Client::connect(&rig, 1) };
+        client.heartbeat("c1", PUSH, "CLUSTERING", "*").await;
+        client.pull(0).await;
+        client.commit("2").await;
+        drop(client);
         let rig = rig.reopen();
-        let commit = command(request::UPDATE_CONSUMER_OFFSET, &[("commitOffset", "0")]);
-        let client = Client::connect(&rig, 2);
-        rig.broker.handle_boxed(&client.peer, Command { language, ..commit }).await;
-        assert_eq!(members_after(&rig, 20_000).await, listed);
+        let client = Client { language: committer, ..Client::connect(&rig, 2) };
+        client.commit("1").await;
+        assert_eq!(client.position().await, position, "{member:?}, {committer:?}");
+        assert_eq!(members_after(&rig, 20_000).await, listed, "{member:?}, {committer:?}");
+        members_after(&rig, 100_000).await;
+        client.commit("0").await;
+        assert_eq!(client.position().await, 0, "the member is forgotten, so this is a tool");
     }
+}
+
+#[tokio::test]
+async fn a_go_consumer_that_first_asks_for_the_members_finds_itself() {
+    let rig = rig_with(0).await;
+    let connect =
+        |connection| Client { language: Language::Go, ..Client::connect(&rig, connection) };
+    let list = || command(request::GET_CONSUMER_LIST_BY_GROUP, &[]);
+    connect(1).heartbeat("c1", PUSH, "CLUSTERING", "*").await;
+    disconnect(&connect(1));
+    assert_ne!(Client::connect(&rig, 2).call(list()).await.code, SUCCESS, "a tool revives nobody");
+    assert_eq!(connect(3).json(list()).await["consumerIdList"], json!(["c1"]));
 }
 
 #[tokio::test]
