@@ -102,7 +102,7 @@ impl Tail {
 
     /// Adds an intact chunk.
     fn add(&mut self, chunk: &Chunk, sink: Sink<'_>) -> Result<(), StoreError> {
-        let follows = self.log.follow(chunk).is_ok();
+        let follows = self.log.follow(chunk, &[]).is_ok();
         if chunk.records.is_empty() {
             return Ok(());
         }

@@ -173,7 +173,7 @@ impl<'a> Reader<'a> {
         self.check_ends(&tails).await?;
         let (mut log, (mut chunks, _)) = (LogEnd::at(checkpoint), self.chunks(&tails));
         while let Some(chunk) = chunks.try_next().await? {
-            log.follow(&chunk)?;
+            log.follow(&chunk, &tails)?;
         }
         let index = checkpoint.index.iter().map(|file| self.check_index_file(file));
         match concurrently(INDEX_READS, index).try_collect::<()>().await {
@@ -227,25 +227,27 @@ pub(crate) struct LogEnd {
     pub(crate) segments: Vec<SegmentId>,
     pub(crate) position: u64,
     pub(crate) time_ms: i64,
+    /// The epoch of the last records.
+    epoch: u64,
 }
 
 impl LogEnd {
     pub(crate) fn at(checkpoint: &Checkpoint) -> Self {
-        let Checkpoint { position, time_ms, .. } = *checkpoint;
-        Self { segments: checkpoint.segments.clone(), position, time_ms }
+        let Checkpoint { position, time_ms, epoch, .. } = *checkpoint;
+        Self { segments: checkpoint.segments.clone(), position, time_ms, epoch }
     }
 
-    /// Adds a chunk, unless records are missing before it.
-    pub(crate) fn follow(&mut self, chunk: &Chunk) -> Result<(), StoreError> {
+    /// Adds a chunk, unless records are missing before it. `tails` help to name their object.
+    pub(crate) fn follow(&mut self, chunk: &Chunk, tails: &[EpochTail]) -> Result<(), StoreError> {
         if !chunk.records.is_empty() {
             let last = self.segments.last().copied().unwrap_or_default();
             let header = Header::decode(&chunk.records, chunk.segment.seed);
             if header.and_then(|first| first.previous_end()) != Some(self.position)
                 || (last != chunk.segment && last.end() != chunk.segment.base)
             {
-                let name = names::chunk(chunk.epoch, chunk.number);
-                return Err(StoreError::bad_object(&name, "follows a missing one"));
+                return Err(self.gap_before(chunk, tails));
             }
+            self.epoch = chunk.epoch;
             self.segments.extend((last != chunk.segment).then_some(chunk.segment));
             self.position = chunk.position + chunk.records.len() as u64;
         }
@@ -253,5 +255,15 @@ impl LogEnd {
             self.time_ms = chunk.time_ms;
         }
         Ok(())
+    }
+
+    /// Any epoch that has ended since the last records may have lost its last chunk.
+    fn gap_before(&self, chunk: &Chunk, tails: &[EpochTail]) -> StoreError {
+        let ended = tails.iter().filter(|tail| (self.epoch..chunk.epoch).contains(&tail.epoch));
+        let lost: Vec<_> = ended.map(|tail| names::chunk(tail.epoch, tail.end())).collect();
+        let lost =
+            if lost.is_empty() { String::new() } else { format!(" ({})", lost.join(" or ")) };
+        let name = names::chunk(chunk.epoch, chunk.number);
+        StoreError::bad_object(&name, &format!("follows a missing one{lost}"))
     }
 }

@@ -101,7 +101,7 @@ async fn restore_tail(
         blocking(|| {
             for chunk in chunks {
                 let chunk = chunk?;
-                log.follow(&chunk)?;
+                log.follow(&chunk, tails)?;
                 let note = Note::of(&chunk);
                 link.journal.record(note);
                 if let Some(extent) = note.extent() {

@@ -183,6 +183,16 @@ proptest! {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_lost_last_chunk_of_an_earlier_owner_is_named() {
+    let (bucket, mut owner) = new_log(1).await;
+    owner.send(1).await;
+    let lost = bucket.names("log/").pop().unwrap();
+    owner.kill().open().await.send(1).await;
+    bucket.set(&lost, None);
+    open_without_cache(&bucket, &lost, 3).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_refused_start_leaves_the_cache_as_it_was() {
     let (bucket, mut owner) = new_log(1).await;
     for _ in 0..3 {
