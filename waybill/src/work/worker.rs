@@ -25,6 +25,8 @@ use crate::failure::Failure;
 /// The pause after a failed receive, and the first one after a job with [`Trouble`].
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Signals this close count as one: `timeout` sends its own to the process and then to the group.
+const SIGNAL_ECHO: Duration = Duration::from_millis(200);
 /// The least pause after a job that did not reach the handler, even if a probe does.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// Starting a program takes longer than a receive, and single messages spread best over workers.
@@ -59,8 +61,8 @@ pub(super) struct Worker {
     next_pause: Duration,
     /// The topics of which a receive has succeeded, so names and credentials were right.
     proven_topics: BTreeSet<usize>,
-    /// One of the signals was SIGTERM or Ctrl-C.
-    is_terminated: bool,
+    /// When the first SIGTERM or Ctrl-C arrived.
+    terminated_at: Option<Instant>,
     /// The first reason to end with an error.
     failure: Option<Failure>,
     receive_log: LogLimiter,
@@ -87,7 +89,7 @@ impl Worker {
             paused_until: Instant::now(),
             next_pause: PAUSE,
             proven_topics: BTreeSet::new(),
-            is_terminated: false,
+            terminated_at: None,
             failure: None,
             receive_log: LogLimiter::default(),
         }
@@ -157,7 +159,9 @@ impl Worker {
             }
             tracing::info!(jobs = self.jobs.len(), "draining; a second signal stops the jobs");
         }
-        if request == StopRequest::Terminate && std::mem::replace(&mut self.is_terminated, true) {
+        if request == StopRequest::Terminate
+            && self.terminated_at.get_or_insert_with(Instant::now).elapsed() >= SIGNAL_ECHO
+        {
             self.context.abort.cancel();
             if !self.jobs.is_empty() {
                 self.failure.get_or_insert(Failure::failed("a second signal stopped the jobs"));
