@@ -31,6 +31,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use waybill_ops::logs::{self, LogFormat};
 use waybill_protocol::grpc::v2::Code;
+use waybill_protocol::job::results;
 
 use self::handler::Handler;
 use self::job::{JobContext, Runner};
@@ -42,7 +43,7 @@ use crate::client::{Client, PushConsumer, WORK};
 use crate::commands::message::client::Endpoint;
 use crate::failure::{Failure, Protocol};
 use crate::output::Format;
-use crate::{names, quantity};
+use crate::{names, profile, quantity};
 
 /// Each topic has a long poll of its own.
 const TOPICS_MAX: usize = 64;
@@ -155,6 +156,9 @@ impl Args {
         {
             return Err(Failure::from(error).after("cannot use --result"));
         }
+        if self.result {
+            warn_without_results(&client, &self.group).await;
+        }
         let (topic, group, concurrency) = (self.topics.join(","), &self.group, self.concurrency);
         tracing::info!(topic, group, concurrency, "waiting for jobs");
         let context = JobContext {
@@ -193,5 +197,18 @@ impl Args {
             Some(code) => Err(Failure::usage(format!("--fail-on takes {kind}, not {code}"))),
             None => Ok(()),
         }
+    }
+}
+
+/// Warns before the first job, since the broker rejects a result only when the work is done.
+async fn warn_without_results(client: &Client, group: &str) {
+    // A worker needs no right on the result topic, and must not count as a rejected caller.
+    if profile::keys().is_some() {
+        return;
+    }
+    let route = client.query_route(&results::topic(group)).await;
+    if route.is_err_and(|error| error.is(Code::TopicNotFound)) {
+        let remedy = format!("waybill group create {group} --update --results on");
+        tracing::warn!(remedy, "--result needs a group that keeps results");
     }
 }

@@ -101,12 +101,21 @@ fn a_caller_learns_why_its_job_has_not_ended() {
 #[test]
 fn a_result_waits_until_the_group_keeps_results() {
     let shop = Shop::open(&[]);
-    shop.submit("a", &[]).ok();
     let worker = shop.job(&["--result"], "echo >>runs; echo 42");
-    worker.until_logged("--results on");
+    worker.until_logged("--result needs a group that keeps results");
+    shop.submit("a", &[]).ok();
+    worker.until_logged("group update workers --results on");
     shop.waybill.admin(&["group", "update", "workers", "--results", "on"]).ok();
     assert_eq!(shop.until_state("a", "succeeded")["result"], "42\n");
     assert_eq!(shop.read("runs"), "\n");
+}
+
+#[test]
+fn a_group_that_keeps_results_causes_no_warning() {
+    let shop = Shop::open(&RESULTS);
+    let worker = shop.job(&["--result"], "true");
+    worker.until_logged("waiting for jobs");
+    assert!(!worker.log().contains("--result needs"));
 }
 
 #[test]
