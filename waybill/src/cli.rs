@@ -42,7 +42,7 @@ enum Command {
     /// Import the topics, consumer groups, users and backlog of a RocketMQ cluster
     #[command(arg_required_else_help = true)]
     Import(commands::import::Args),
-    /// Send, receive, look at and find messages, and redrive dead letters
+    /// Send, receive and find messages; get a job's status, cancel or redrive it
     #[command(subcommand, arg_required_else_help = true)]
     Message(commands::message::Command),
     /// Run a program, or call a web server, for each message of a topic

@@ -116,7 +116,7 @@ Waybill is running; Ctrl-C stops it.
   health, metrics     http://{admin}/readyz, /metrics, /config
   messages are in     {place}
 
-{names} To connect, in
+{names} With RocketMQ's clients:
 
   Java    ClientConfiguration.newBuilder().setEndpoints(\"{endpoint}\").enableSsl(false).build()
   Python  ClientConfiguration(\"{endpoint}\", Credentials())
@@ -131,6 +131,11 @@ By hand, in another terminal:
 
   waybill message send --endpoint {endpoint} --topic hello --body 'hello, world'
   waybill message receive --endpoint {endpoint} --topic hello --group readers --ack
+
+Or send a job over HTTP, and run any program for it:
+
+  curl http://{endpoint}/v1/topics/jobs/messages -d '{{\"body\": \"hello, world\"}}'
+  waybill work --endpoint {endpoint} --topic jobs --group workers -- wc -w
 ",
             console = self.console.as_deref().unwrap_or("off"),
         )
@@ -152,6 +157,13 @@ mod tests {
         assert!(running("0.0.0.0:8081").text().contains("setEndpoints(\"127.0.0.1:8081\")"));
         assert!(running("[::]:8081").text().contains("setEndpoints(\"127.0.0.1:8081\")"));
         assert!(running("10.1.2.3:8081").text().contains("setEndpoints(\"10.1.2.3:8081\")"));
+    }
+
+    #[test]
+    fn shows_a_job_without_a_client_library() {
+        let text = running("10.1.2.3:8081").text();
+        assert!(text.contains(r#"10.1.2.3:8081/v1/topics/jobs/messages -d '{"body": "#), "{text}");
+        assert!(text.contains("waybill work --endpoint 10.1.2.3:8081 --topic jobs"), "{text}");
     }
 
     #[test]

@@ -76,7 +76,8 @@ fn groups(leases: &LeaseList) -> String {
             millis(group.renew_max_time?)
         ))
     });
-    format!("\n{}{}", output::table(heading, rows), limits.collect::<String>())
+    let note = "the consume timeout does not limit a lease that is renewed\n";
+    format!("\n{}{note}{}", output::table(heading, rows), limits.collect::<String>())
 }
 
 /// Returns the reason for the lease's current deadline.
@@ -136,6 +137,7 @@ mod tests {
         assert!(lines[3].ends_with(&["narrow", "the", "list"]));
         assert_eq!(lines[6], ["g", "off", "sidecar's", "sidecar's", "15m"]);
         assert_eq!(lines[7], ["h", "sidecar's", "30s", "7", "5m"]);
+        assert!(text.ends_with("does not limit a lease that is renewed\n"), "{text}");
     }
 
     #[test]
