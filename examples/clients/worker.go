@@ -1,7 +1,8 @@
 // A worker for long jobs. It is a push consumer, so the sidecar renews each job's lease.
 //
-//	go mod init example && go get github.com/apache/rocketmq-clients/golang/v5 && go run worker.go
+//	go mod init example && go get github.com/apache/rocketmq-clients/golang/v5
 //	waybill group create billing --update --slots 4
+//	go run worker.go &
 //	waybill message send --topic orders --body 90    # a job of 90 seconds
 //
 // Topic `orders` and group `billing` come from examples/quickstart.yaml.

@@ -1,7 +1,8 @@
 // A worker for long jobs. It is a push consumer, so the sidecar renews each job's lease.
 //
-//     npm install rocketmq-client-nodejs && node worker.js
+//     npm install rocketmq-client-nodejs
 //     waybill group create billing --update --slots 4
+//     node worker.js &
 //     waybill message send --topic orders --body 90    # a job of 90 seconds
 //
 // Topic `orders` and group `billing` come from examples/quickstart.yaml. This client starts every

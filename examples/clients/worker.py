@@ -1,7 +1,8 @@
 """A worker for long jobs. It is a push consumer, so the sidecar renews each job's lease.
 
-    pip install rocketmq-python-client && python worker.py
+    pip install rocketmq-python-client
     waybill group create billing --update --slots 4
+    python worker.py &
     waybill message send --topic orders --body 90    # a job of 90 seconds
 
 Topic `orders` and group `billing` come from examples/quickstart.yaml.
