@@ -1,6 +1,7 @@
 //! Errors of gRPC calls, named by their API codes.
 
 use waybill_protocol::grpc::v2;
+use waybill_protocol::job::results;
 
 use crate::failure::Failure;
 
@@ -92,6 +93,9 @@ impl From<CallError> for Failure {
         match &error {
             CallError::Refused { code, message } => {
                 let failure = Self::failed(format!("{label}: {message}"));
+                if error.is(v2::Code::TopicNotFound) && message.contains(results::PREFIX) {
+                    return failure.hint("waybill group update <GROUP> --results on");
+                }
                 match v2::Code::try_from(*code).ok().and_then(remedy) {
                     Some(remedy) => failure.hint(remedy),
                     None => failure,
@@ -173,6 +177,14 @@ mod tests {
             failure,
             Failure::failed("TOPIC_NOT_FOUND: said").hint("waybill topic create <TOPIC>")
         );
+    }
+
+    #[test]
+    fn a_missing_result_topic_comes_with_its_group() {
+        let message = "topic %RESULT%g does not exist".to_owned();
+        let wanted = Failure::failed(format!("TOPIC_NOT_FOUND: {message}"))
+            .hint("waybill group update <GROUP> --results on");
+        assert_eq!(Failure::from(CallError::Refused { code: 40402, message }), wanted);
     }
 
     #[test]
