@@ -128,7 +128,8 @@ fn remedy(code: v2::Code) -> Option<&'static str> {
         }
         v2::Code::MessagePropertyConflictWithType => {
             "waybill topic update <TOPIC> --type with the message's type; --type priority \
-             --default-priority 0 takes plain messages, --delay and --priority"
+             --default-priority 0 takes plain messages, --delay and --priority, behind a \
+             sidecar of 0.3.0 or newer"
         }
         v2::Code::IllegalDeliveryTime => {
             "a shorter delay, or raise maxDelayTimeMills of the sidecar (--sidecar-config) and \

@@ -10,7 +10,7 @@ use waybill_protocol::job::{
 };
 
 use super::message::client::Endpoint;
-use crate::client::Client;
+use crate::client::{CallError, Client};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::quantity;
@@ -183,7 +183,7 @@ async fn send_through_outage(
     loop {
         let failure = match Client::connect(endpoint, "job", 0).await {
             Err(unreachable) => unreachable,
-            Ok(client) => match client.report(token, report).await {
+            Ok(client) => match send(&client, token, report).await {
                 Ok(()) => return Ok(true),
                 Err(error) if error.is_outage() => error.into(),
                 Err(error) if error.is(Code::InvalidReceiptHandle) => {
@@ -204,6 +204,20 @@ async fn send_through_outage(
         }
         sleep(RETRY_PAUSE).await;
     }
+}
+
+/// Puts no job off at an older broker, where the worker's ack of exit code 0 would then finish it.
+async fn send(client: &Client, token: &str, report: &Report) -> Result<(), CallError> {
+    if matches!(report.outcome, JobOutcome::Retry { .. } | JobOutcome::Snooze { .. }) {
+        // Only a broker that keeps the first outcome takes a progress.
+        let probe = Report { progress: Some(Progress::default()), ..Report::default() };
+        if let Err(error) = client.report(token, &probe).await
+            && (error.is(Code::NotImplemented) || error.is_outage())
+        {
+            return Err(error);
+        }
+    }
+    client.report(token, report).await
 }
 
 fn fraction(text: &str) -> Result<f64, String> {
