@@ -113,6 +113,19 @@ impl Options {
         self.log_dir().is_dir()
     }
 
+    /// Returns true if any part of a store is there. A folder `log` may be another program's.
+    pub(crate) fn has_store_files(&self) -> bool {
+        if self.dir.join(crate::log::confirmed::FILE).exists() || crate::index::exists(&self.dir) {
+            return true;
+        }
+        match crate::log::segment::list(&self.log_dir()) {
+            // A cache or a salvaged log may have nothing but its lock.
+            Ok(segments) => !segments.is_empty() || self.dir.join("lock").exists(),
+            // The caller reports why the log cannot be read.
+            Err(_) => self.store_exists(),
+        }
+    }
+
     /// Returns true if damage to the index was found, so that the next opening rebuilds it.
     pub fn index_is_damaged(&self) -> bool {
         super::index::is_marked_as_damaged(&self.dir)

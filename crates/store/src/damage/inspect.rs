@@ -94,7 +94,7 @@ impl Inspection {
         let options = Options::new(dir);
         import::reject_unfinished(&options)?;
         repair::reject_unfinished(dir)?;
-        if !options.store_exists() && !dir.join(confirmed::FILE).exists() && !index::exists(dir) {
+        if !options.has_store_files() {
             let reason = format!("{} has no store; name the storePathRootDir", dir.display());
             return Err(StoreError::Unusable(reason.into()));
         }

@@ -26,7 +26,10 @@ impl FormatVersion {
     /// [`StoreError::Io`].
     pub fn of_volume(dir: &Path) -> Result<Self, StoreError> {
         let options = Options::new(dir);
-        if !options.store_exists() || marker::reject_cache(&options).is_err() {
+        if !options.store_exists()
+            || !options.has_store_files()
+            || marker::reject_cache(&options).is_err()
+        {
             let reason = format!(
                 "{} has no store; name the storePathRootDir, or for a log in an object store, \
                  --config with the broker's configuration file",

@@ -198,7 +198,7 @@ impl Manifest {
         }
         newest.ok_or_else(|| {
             Failure::failed(format!("{} has no finished backup", repository.location))
-                .hint("--from with the value that backup create had in --to")
+                .hint("the value that backup create had in --to")
         })
     }
 }

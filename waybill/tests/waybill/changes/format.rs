@@ -5,7 +5,7 @@ use std::io::{Seek, SeekFrom, Write};
 use serde_json::Value;
 
 use super::rig::Server;
-use crate::support::process::{options, run};
+use crate::support::process::{Dir, options, run};
 
 fn format_of(server: &Server, folder: &str) -> Value {
     let target = server.dir.path().join(folder).display().to_string();
@@ -69,4 +69,16 @@ fn damage_that_may_hide_a_newer_format_is_an_error() {
     assert_fails("is damaged");
     std::fs::remove_file(first).unwrap();
     assert_fails("is missing");
+}
+
+#[test]
+fn another_programs_log_folder_is_no_store() {
+    let dir = Dir::new();
+    std::fs::create_dir(dir.path().join("log")).unwrap();
+    std::fs::write(dir.path().join("log/app.log"), "started").unwrap();
+    for verb in ["version", "check", "repair"] {
+        let ran = run(&["store", verb, dir.path().to_str().unwrap()]);
+        assert!(ran.err.contains("has no store"), "{verb}: {}{}", ran.out, ran.err);
+    }
+    assert!(!dir.path().join("lock").exists());
 }
