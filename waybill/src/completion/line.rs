@@ -33,7 +33,10 @@ impl<'a> Line<'a> {
         while let Some(word) = words.next() {
             let Some(option) = word.strip_prefix("--") else {
                 command = command.find_subcommand(word).unwrap_or(command);
-                path.push(word);
+                // A short option, such as `-y`, is no argument.
+                if !word.starts_with('-') {
+                    path.push(word);
+                }
                 continue;
             };
             let (name, mut value) = match option.split_once('=') {

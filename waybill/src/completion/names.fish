@@ -1,7 +1,7 @@
 
 function __fish_waybill_wants_name
     set -l words (commandline -opc)
-    set -l current (commandline -ct)
+    set -l current (commandline -ct | string replace -ra '["\'\\\\]' '')
     command -q $words[1]; or return
     set -g __fish_waybill_names (command $words[1] __complete $words[2..] "$current" 2>/dev/null)
 end

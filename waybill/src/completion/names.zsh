@@ -1,6 +1,6 @@
 _waybill() {
-    local names
-    if names=$(${~words[1]} __complete "${(@Q)words[2,CURRENT]}" 2>/dev/null); then
+    local names typed=("${(@Q)words[2,CURRENT-1]}" "${(Q)PREFIX}")
+    if names=$(${~words[1]} __complete "${typed[@]}" 2>/dev/null); then
         compset -P '--*='
         compadd -- ${(f)names}
     else

@@ -36,6 +36,8 @@ fn names_come_from_the_server_that_the_line_names() {
         ("top --context p", "prod"),
         ("--context prod topic describe j", r"jam\|jar jobs"),
         (r"--context prod topic describe jam\|", r"jam\|jar"),
+        ("--context prod topic describe 'ja", "jam|jar"),
+        ("--context prod topic delete -y jo", "jobs"),
         ("group pause --context=prod j", "judges"),
         ("group update judges --context prod --topics a,jo", "a,jobs"),
         (&format!("message peek --broker {} --topic=jo", server.broker), "jobs"),
