@@ -1,12 +1,16 @@
 //! Signal handling for commands that have nothing to drain.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures::future::{FutureExt, pending, select};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// By shell convention, a program ended by a signal exits with this plus the signal's number.
 const SIGNAL_EXIT_BASE: i32 = 128;
+
+/// A signal that is repeated so soon counts once: `timeout` signals its child, and then the group.
+pub(crate) const SIGNAL_ECHO: Duration = Duration::from_millis(50);
 
 /// Whether the command has taken the first signal over.
 static IS_DEFERRED: AtomicBool = AtomicBool::new(false);
@@ -19,8 +23,11 @@ pub(crate) fn exit_on_signal() {
     let first = signalled();
     tokio::spawn(async {
         let code = first.await;
-        let is_deferred = IS_DEFERRED.load(Ordering::SeqCst);
-        std::process::exit(if is_deferred { signalled().await } else { code })
+        if !IS_DEFERRED.load(Ordering::SeqCst) {
+            std::process::exit(code);
+        }
+        tokio::time::sleep(SIGNAL_ECHO).await;
+        std::process::exit(signalled().await)
     });
 }
 

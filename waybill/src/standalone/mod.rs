@@ -227,6 +227,7 @@ impl Args {
                 return Ok(ended.map_err(|error| Failure::failed(error.to_string()))??);
             }
         }
+        tokio::time::sleep(crate::shutdown::SIGNAL_ECHO).await;
         output::progress(format, "stopping: finishing current requests …");
         let drained = async {
             sidecar_stop.cancel();

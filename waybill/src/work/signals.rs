@@ -1,9 +1,10 @@
 //! The signals that end a worker.
 
-use futures::future::OptionFuture;
+use futures::future::{FutureExt as _, OptionFuture};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::failure::Failure;
+use crate::shutdown::SIGNAL_ECHO;
 
 /// The meaning of a signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,6 +20,7 @@ pub(super) struct Signals {
     interrupt: Signal,
     /// `None` under `nohup`.
     hangup: Option<Signal>,
+    last: Option<SignalKind>,
 }
 
 impl Signals {
@@ -31,16 +33,29 @@ impl Signals {
             terminate: catch(SignalKind::terminate())?,
             interrupt: catch(SignalKind::interrupt())?,
             hangup: hangup.map(catch).transpose()?,
+            last: None,
         })
     }
 
     pub(super) async fn next(&mut self) -> StopRequest {
         let hangup = OptionFuture::from(self.hangup.as_mut().map(Signal::recv));
-        tokio::select! {
-            _ = self.terminate.recv() => StopRequest::Terminate,
-            _ = self.interrupt.recv() => StopRequest::Terminate,
-            Some(_) = hangup => StopRequest::HangUp,
-        }
+        self.last = tokio::select! {
+            _ = self.terminate.recv() => Some(SignalKind::terminate()),
+            _ = self.interrupt.recv() => Some(SignalKind::interrupt()),
+            Some(_) = hangup => return StopRequest::HangUp,
+        };
+        StopRequest::Terminate
+    }
+
+    /// Waits a moment, and discards a repetition of the last SIGTERM or Ctrl-C.
+    pub(super) async fn skip_echo(&mut self) {
+        let signal = match self.last {
+            Some(kind) if kind == SignalKind::terminate() => &mut self.terminate,
+            Some(_) => &mut self.interrupt,
+            None => return,
+        };
+        tokio::time::sleep(SIGNAL_ECHO).await;
+        signal.recv().now_or_never();
     }
 }
 
@@ -50,4 +65,30 @@ fn is_ignored(kind: SignalKind) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     mask.is_some_and(|mask| mask & (1 << (kind.as_raw_value() - 1)) != 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Signals this process, and returns when the signal has arrived.
+    async fn raise(kind: SignalKind) {
+        let mut witness = signal(kind).expect("a handler");
+        let words = [format!("-{}", kind.as_raw_value()), std::process::id().to_string()];
+        assert!(std::process::Command::new("kill").args(words).status().expect("kill").success());
+        witness.recv().await;
+    }
+
+    #[tokio::test]
+    async fn only_the_same_signal_is_an_echo() {
+        let (terminate, interrupt) = (SignalKind::terminate(), SignalKind::interrupt());
+        for pair in [[terminate, terminate], [interrupt, interrupt], [terminate, interrupt]] {
+            let mut signals = Signals::catch().expect("handlers");
+            raise(pair[0]).await;
+            assert_eq!(signals.next().await, StopRequest::Terminate);
+            raise(pair[1]).await;
+            signals.skip_echo().await;
+            assert_eq!(signals.next().now_or_never().is_some(), pair[0] != pair[1], "{pair:?}");
+        }
+    }
 }

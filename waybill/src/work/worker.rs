@@ -25,8 +25,6 @@ use crate::failure::Failure;
 /// The pause after a failed receive, and the first one after a job with [`Trouble`].
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Signals this close count as one: `timeout` sends its own to the process and then to the group.
-const SIGNAL_ECHO: Duration = Duration::from_millis(200);
 /// The least pause after a job that did not reach the handler, even if a probe does.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
 /// Starting a program takes longer than a receive, and single messages spread best over workers.
@@ -61,8 +59,8 @@ pub(super) struct Worker {
     next_pause: Duration,
     /// The topics of which a receive has succeeded, so names and credentials were right.
     proven_topics: BTreeSet<usize>,
-    /// When the first SIGTERM or Ctrl-C arrived.
-    terminated_at: Option<Instant>,
+    /// One of the signals was SIGTERM or Ctrl-C.
+    is_terminated: bool,
     /// The first reason to end with an error.
     failure: Option<Failure>,
     receive_log: LogLimiter,
@@ -89,7 +87,7 @@ impl Worker {
             paused_until: Instant::now(),
             next_pause: PAUSE,
             proven_topics: BTreeSet::new(),
-            terminated_at: None,
+            is_terminated: false,
             failure: None,
             receive_log: LogLimiter::default(),
         }
@@ -117,7 +115,7 @@ impl Worker {
             let gives_up_at = self.quota.gives_up_at().filter(|_| is_waiting);
             tokio::select! {
                 biased;
-                request = signals.next() => self.on_signal(request),
+                request = signals.next() => self.on_signal(request, &mut signals).await,
                 Some(()) = drain_end => self.on_drain_timeout(),
                 // Further jobs would be acknowledged although their output is lost.
                 () = output_closed.cancelled(), if !self.is_draining() => {
@@ -150,18 +148,17 @@ impl Worker {
         self.context.signalled.is_cancelled() || self.failure.is_some()
     }
 
-    fn on_signal(&mut self, request: StopRequest) {
+    async fn on_signal(&mut self, request: StopRequest, signals: &mut Signals) {
         if !self.context.signalled.is_cancelled() {
             self.context.signalled.cancel();
             self.drain_deadline = self.drain_timeout.and_then(|it| Instant::now().checked_add(it));
             if let Some(deadline) = self.drain_deadline {
                 self.context.drain_deadline.get_or_init(|| deadline);
             }
+            signals.skip_echo().await;
             tracing::info!(jobs = self.jobs.len(), "draining; a second signal stops the jobs");
         }
-        if request == StopRequest::Terminate
-            && self.terminated_at.get_or_insert_with(Instant::now).elapsed() >= SIGNAL_ECHO
-        {
+        if request == StopRequest::Terminate && std::mem::replace(&mut self.is_terminated, true) {
             self.context.abort.cancel();
             if !self.jobs.is_empty() {
                 self.failure.get_or_insert(Failure::failed("a second signal stopped the jobs"));

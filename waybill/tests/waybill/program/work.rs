@@ -226,8 +226,6 @@ fn a_draining_worker_releases_new_messages_and_a_second_signal_stops_its_jobs() 
     shop.send(&["b"]);
     let next = shop.receive("jobs");
     assert_eq!((&next["body"], &next["deliveryAttempt"]), (&json!("b"), &json!(1)));
-    // Closer signals count as one.
-    std::thread::sleep(std::time::Duration::from_millis(200));
     worker.terminate();
     assert_eq!(worker.exit_code(), Some(1));
     assert_eq!(shop.read("started"), "a 1\n");

@@ -75,22 +75,6 @@ fn a_closed_terminal_drains_the_worker_and_costs_no_attempt() {
 }
 
 #[test]
-fn two_signals_at_once_only_drain_the_worker() {
-    let shop = Shop::open(&[]);
-    shop.send(&["a"]);
-    let mut worker = shop.script(&[], GATED);
-    shop.until_started(&["a 1"]);
-    // A stopped process gets both when it continues. The kernel would merge two of one kind.
-    for name in ["-STOP", "-TERM", "-INT", "-CONT"] {
-        worker.signal(name);
-    }
-    worker.until_logged("draining");
-    shop.dir.file("a", "");
-    assert_eq!(worker.exit_code(), Some(0));
-    assert!(worker.log().contains("job succeeded"));
-}
-
-#[test]
 fn a_worker_under_nohup_goes_on_after_a_hangup() {
     let shop = Shop::open(&[]);
     shop.send(&["a", "b"]);
