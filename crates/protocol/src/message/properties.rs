@@ -182,8 +182,19 @@ pub enum PropertyError {
 
 /// Returns the value of a property, or the last value if the name is repeated.
 pub fn get<'a>(raw: &'a str, name: &str) -> Option<&'a str> {
-    raw.rsplit(PROPERTY_SEPARATOR)
-        .find_map(|property| property.strip_prefix(name)?.strip_prefix(NAME_VALUE_SEPARATOR))
+    // Every send and delivery makes several lookups, and `rsplit` costs more.
+    let mut end = raw.len();
+    loop {
+        let separator = memchr::memrchr(PROPERTY_SEPARATOR as u8, raw.as_bytes().get(..end)?);
+        let start = separator.map_or(0, |at| at + 1);
+        let property = raw.as_bytes().get(start..end)?;
+        if property.get(name.len()) == Some(&(NAME_VALUE_SEPARATOR as u8))
+            && property.starts_with(name.as_bytes())
+        {
+            return raw.get(start + name.len() + 1..end);
+        }
+        end = separator?;
+    }
 }
 
 /// Iterates over the properties in order, skipping entries without a name or separator.

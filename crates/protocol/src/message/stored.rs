@@ -142,7 +142,8 @@ impl StoredMessage {
         let topic =
             std::str::from_utf8(topic).map_err(|_| MessageError::NotUtf8("topic"))?.to_owned();
         let properties = buf.get(layout.properties.0..layout.properties.1).unwrap_or_default();
-        let properties = String::from_utf8_lossy(properties).into_owned();
+        let properties = String::from_utf8(properties.to_vec())
+            .unwrap_or_else(|_| String::from_utf8_lossy(properties).into_owned());
         buf.advance(layout.total);
         let message = Self {
             topic,
