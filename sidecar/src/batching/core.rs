@@ -170,7 +170,9 @@ impl<T> BatchQueue<T> {
         lane.waiting += taken.len();
         self.waiting += taken.len();
         if !taken.is_empty() {
-            lane.put(target, |waiting| waiting.extend(taken));
+            lane.put(target, |waiting| {
+                if waiting.is_empty() { *waiting = taken.into() } else { waiting.extend(taken) }
+            });
         } else if lane.is_idle() {
             self.lanes.remove(broker);
         }
@@ -317,5 +319,6 @@ fn take_batch<T>(
         }
         count += 1;
     }
-    items.drain(..count).collect()
+    // A burst that waited for nothing passes through without a copy.
+    if count == items.len() { std::mem::take(items).into() } else { items.drain(..count).collect() }
 }

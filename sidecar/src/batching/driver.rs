@@ -10,6 +10,9 @@ use super::{
     types::{Plan, Target},
 };
 
+/// The most entries for which room is kept between bursts.
+const BURST_ENTRIES: usize = 128;
+
 /// The reason an entry was not sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotSent {
@@ -108,7 +111,9 @@ fn queue_arrived<C: BatchSender>(sender: &C) -> BTreeSet<Arc<str>> {
     let (batcher, mut brokers) = (sender.batcher(), BTreeSet::new());
     // The lock keeps the next burst from overtaking this one.
     let mut arrived = batcher.arrived.lock();
-    for LeaseRun { broker, target, items } in sender.runs(std::mem::take(&mut *arrived)) {
+    // The next burst is likely to be as large, and growing would copy it repeatedly.
+    let next = Vec::with_capacity(arrived.len().next_power_of_two().min(BURST_ENTRIES));
+    for LeaseRun { broker, target, items } in sender.runs(std::mem::replace(&mut *arrived, next)) {
         let full = batcher.core.lock().push(&broker, &target, items);
         for item in full {
             sender.not_sent(item.value, NotSent::Full);

@@ -118,7 +118,7 @@ impl Messaging {
         now_ms: i64,
     ) -> Result<Vec<SendRequest>, Problem> {
         let peer = caller.link.peer.map(|address| address.ip());
-        let mut requests: Vec<SendRequest> = Vec::new();
+        let mut requests: Vec<SendRequest> = Vec::with_capacity(1);
         for message in messages {
             let sys_flag = message.sys_flag();
             let outgoing = message.take_outgoing(peer)?;

@@ -134,7 +134,7 @@ impl Messaging {
         }
         // Each has its own delay, and two changes of one lease wait for each other.
         match handles {
-            [handle] => Ok(vec![call.settle_alone(handle).await]),
+            [handle] => Ok(vec![Box::pin(call.settle_alone(handle)).await]),
             _ => Ok(join_all(handles.iter().map(|handle| call.settle_alone(handle))).await),
         }
     }
@@ -310,7 +310,7 @@ impl<'a> SettleCall<'a> {
         Ok(results.pop().unwrap_or(Err(BackendError::Timeout))?)
     }
 
-    /// Rare steps are boxed, here and below, so that the future of an ack stays small.
+    /// Rare steps are boxed, here and elsewhere, so that the future of an ack stays small.
     async fn decide(&self, handle: &ReceiptHandle) -> Result<LeaseUpdate<'a>, Problem> {
         Ok(match self.outcome {
             Outcome::Done => LeaseUpdate::Ack,

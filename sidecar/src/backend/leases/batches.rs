@@ -69,7 +69,7 @@ impl BatchSender for MessageService {
         }
         for item in items {
             let result = self.send_one(&item.value).await;
-            self.complete(item.value, result);
+            self.complete(&item.value, result);
         }
         Vec::new()
     }
@@ -125,16 +125,17 @@ impl MessageService {
     /// Updates each item to its newest handle and fails those that are no longer valid.
     ///
     /// Another change of the same lease may have completed while the item was queued.
-    fn sendable(&self, items: Vec<QueuedLease<PendingLease>>) -> Vec<QueuedLease<PendingLease>> {
-        let mut sendable = Vec::with_capacity(items.len());
-        for mut item in items {
+    fn sendable(
+        &self,
+        mut items: Vec<QueuedLease<PendingLease>>,
+    ) -> Vec<QueuedLease<PendingLease>> {
+        items.retain_mut(|item| {
             self.inner.replaced_handles.refresh(&mut item.value.lease);
-            match self.reject_invalid(&item.value.lease) {
-                Ok(()) => sendable.push(item),
-                Err(error) => self.complete(item.value, Err(error)),
-            }
-        }
-        sendable
+            let Err(error) = self.reject_invalid(&item.value.lease) else { return true };
+            self.complete(&item.value, Err(error));
+            false
+        });
+        items
     }
 
     async fn send_one(&self, entry: &PendingLease) -> LeaseResult {
@@ -166,14 +167,14 @@ impl MessageService {
                 let results = results
                     .into_iter()
                     .chain(std::iter::repeat_with(|| Err(BackendError::unanswered_entry())));
-                for (item, result) in items.into_iter().zip(results) {
-                    self.complete(item.value, result);
+                for (item, result) in items.iter().zip(results) {
+                    self.complete(&item.value, result);
                 }
                 Vec::new()
             }
             BatchAnswer::All(error) => {
                 for item in items {
-                    self.complete(item.value, Err(error.clone()));
+                    self.complete(&item.value, Err(error.clone()));
                 }
                 Vec::new()
             }
@@ -225,7 +226,7 @@ impl MessageService {
     }
 
     /// Records the result and passes it to the caller.
-    fn complete(&self, entry: PendingLease, result: LeaseResult) {
+    fn complete(&self, entry: &PendingLease, result: LeaseResult) {
         let outcome = if result.is_ok() { LeaseOutcome::Ok } else { LeaseOutcome::Failed };
         self.inner.metrics.lease(entry.kind(), entry.caller(), outcome);
         match (&result, entry.request) {

@@ -141,6 +141,8 @@ impl MessageService {
         let start_by = self.inner.batcher.now().saturating_add(timeout);
         let mut runs: Vec<LeaseRun<PendingLease>> = Vec::new();
         let mut group_max = usize::MAX;
+        // Most bursts are a single run.
+        let mut room = entries.len();
         for mut entry in entries {
             self.inner.replaced_handles.refresh(&mut entry.lease);
             if let Err(error) = self.reject_invalid(&entry.lease) {
@@ -152,7 +154,8 @@ impl MessageService {
             if !last.is_some_and(|last| last.value.has_same_target(&entry)) {
                 group_max = self.batch_max_of_group(&entry.lease.group);
                 let broker = entry.lease.handle.broker_name.as_str().into();
-                runs.push(LeaseRun { broker, target: entry.target(), items: Vec::new() });
+                let items = Vec::with_capacity(std::mem::take(&mut room));
+                runs.push(LeaseRun { broker, target: entry.target(), items });
             }
             let Some(run) = runs.last_mut() else { continue };
             run.items.push(QueuedLease {

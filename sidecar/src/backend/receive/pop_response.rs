@@ -92,7 +92,7 @@ fn read_messages(
     let leases_max = answer.ext.get(HELD_MAX).and_then(|max| max.parse().ok());
     let usage = usage_after_pop(&answer);
     let mut encoded = answer.body;
-    let mut stored = Vec::new();
+    let mut stored = Vec::with_capacity(deliveries.offsets.values().map(Vec::len).sum());
     while !encoded.is_empty() {
         stored.push(StoredMessage::decode_with_crc(&mut encoded).map_err(unreadable)?);
     }

@@ -73,8 +73,8 @@ impl PendingLease {
         }
     }
 
-    /// Stores the result for the caller.
-    pub(crate) fn respond(self, result: LeaseResult) {
+    /// Stores the result, which the caller gets once all its entries are dropped.
+    pub(crate) fn respond(&self, result: LeaseResult) {
         if let Some(slot) = self.answers.results.lock().get_mut(self.index) {
             *slot = Some(result);
         }
