@@ -61,17 +61,17 @@ fn respond(request: Request<Incoming>, _link: &Arc<Link>) -> ResponseFuture {
     let (head, body) = request.into_parts();
     let requests = Requests::new(&head.headers, body, usize::MAX).expect("no compression");
     match head.uri.path().rsplit('/').next() {
-        Some("SendMessage") => call::respond(confirm(requests)),
-        Some("ReceiveMessage") => call::respond(deliver(requests)),
-        Some("AckMessage") => call::respond(acknowledge(requests)),
+        Some("SendMessage") => call::respond(|| confirm(requests)),
+        Some("ReceiveMessage") => call::respond(|| deliver(requests)),
+        Some("AckMessage") => call::respond(|| acknowledge(requests)),
         Some("Telemetry") => {
             let echo = stream::try_unfold(requests, async |mut requests| {
                 Ok(requests.message::<v2::TelemetryCommand>().await?.map(|sent| (sent, requests)))
             });
-            call::respond(async { Ok(call::streaming(echo)) })
+            call::respond(|| async { Ok(call::streaming(echo)) })
         }
         // Routes, heartbeats and goodbyes: every response has its status in the same field.
-        _ => call::respond(async {
+        _ => call::respond(|| async {
             requests.single::<()>().await?;
             call::unary(&v2::HeartbeatResponse { status: ok() })
         }),

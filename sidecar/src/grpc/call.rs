@@ -5,9 +5,8 @@
 
 use std::convert::Infallible;
 
-use bytes::Bytes;
 use futures::{FutureExt as _, Stream, StreamExt as _, stream};
-use http_body_util::{BodyExt as _, StreamBody};
+use http_body_util::BodyExt as _;
 use hyper::{
     HeaderMap, Response,
     body::{Frame, Incoming},
@@ -18,13 +17,13 @@ use tonic::{Status, body::Body, codec::Codec as _, codec::EncodeBody, metadata::
 use waybill_protocol::grpc::Codec;
 
 use super::framing::{self, Decoder};
-use crate::serve::ResponseFuture;
+use crate::serve::{Chunk, ResponseBody, ResponseFuture, whole};
 
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 
 /// A response, or the gRPC error that replaces it.
-pub type Reply = Result<Response<Body>, Status>;
+pub type Reply = Result<Response<ResponseBody>, Status>;
 
 /// The messages that a client sends in one call.
 #[derive(Debug)]
@@ -86,38 +85,46 @@ impl Requests {
 /// # Errors
 /// The message has 4 GiB or more.
 pub fn unary(message: &impl Message) -> Reply {
-    let frames = [Frame::data(framing::encode(message)?), success()];
-    Ok(response(Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Status>))))))
+    Ok(framed(stream::iter([whole(framing::encode(message)?)])))
 }
 
 /// Builds a response whose headers go at once and whose messages follow as they come.
 pub fn streaming<A: Message + Send + 'static>(
     messages: impl Stream<Item = Result<A, Status>> + Send + 'static,
-) -> Response<Body> {
+) -> Response<ResponseBody> {
     let encoder = Codec::<A, ()>::default().encoder();
     // The size of a pop already bounds responses, so no further limit is needed.
     let limit = Some(usize::MAX);
-    response(Body::new(EncodeBody::new_server(encoder, messages, None, Default::default(), limit)))
+    let body = EncodeBody::new_server(encoder, messages, None, Default::default(), limit);
+    response(ResponseBody::Plain(Body::new(body)))
 }
 
 /// Like [`streaming`], for messages that are already framed.
-pub fn framed(chunks: impl Stream<Item = Bytes> + Send + 'static) -> Response<Body> {
+pub fn framed(chunks: impl Stream<Item = Chunk> + Send + 'static) -> Response<ResponseBody> {
     let frames = chunks.map(Frame::data).chain(stream::once(async { success() }));
-    response(Body::new(StreamBody::new(frames.map(Ok::<_, Status>))))
+    response(ResponseBody::Chunks(frames.boxed()))
 }
 
 /// Turns the work of a call into what [`Http2Server`](crate::serve::Http2Server) runs.
-pub fn respond(reply: impl Future<Output = Reply> + Send + 'static) -> ResponseFuture {
-    Box::pin(reply.map(|reply| Ok::<_, Infallible>(reply.unwrap_or_else(Status::into_http))))
+///
+/// The future has kilobytes that most calls never touch. Creating it after its box spares copies.
+#[inline(always)]
+pub fn respond<F>(work: impl FnOnce() -> F) -> ResponseFuture
+where
+    F: Future<Output = Reply> + Send + 'static,
+{
+    let to_response = |reply: Reply| Ok::<_, Infallible>(reply.unwrap_or_else(Status::into_http));
+    let future: Box<_> = Box::write(Box::new_uninit(), work().map(to_response));
+    Box::into_pin(future)
 }
 
-fn success() -> Frame<Bytes> {
+fn success() -> Frame<Chunk> {
     let mut trailers = HeaderMap::with_capacity(1);
     trailers.insert(STATUS, HeaderValue::from_static("0"));
     Frame::trailers(trailers)
 }
 
-fn response(body: Body) -> Response<Body> {
+fn response(body: ResponseBody) -> Response<ResponseBody> {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response

@@ -90,7 +90,8 @@ mod tests {
 
     fn incoming(popped: PoppedMessage, body_max: usize) -> Message {
         let (topic, mut out) = (Resource { name: "t".into(), ..Resource::default() }, Vec::new());
-        MessageWriter::new(topic, BodyDigest::Md5, body_max).response(&mut out, &popped);
+        let body = MessageWriter::new(topic, BodyDigest::Md5, body_max).response(&mut out, &popped);
+        out.extend(body);
         match ReceiveMessageResponse::decode(&out[..]).expect("a response").content {
             Some(Content::Message(message)) => message,
             other => panic!("no message: {other:?}"),

@@ -20,13 +20,16 @@ pub fn encode(message: &impl Message) -> Result<Bytes, Status> {
     Ok(frame.into())
 }
 
-/// Appends the frame of a message that `write` appends, which must be smaller than 4 GiB.
-pub fn append(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+/// Appends the frame of a message that is smaller than 4 GiB.
+///
+/// `write` appends the start of the message and returns the rest, which the caller must send next.
+pub fn append(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> Bytes) -> Bytes {
     out.extend_from_slice(&[0; PREFIX_BYTES]);
     let start = out.len();
-    write(out);
-    let length = u32::try_from(out.len() - start).unwrap_or(u32::MAX).to_be_bytes();
+    let rest = write(out);
+    let length = u32::try_from(out.len() - start + rest.len()).unwrap_or(u32::MAX).to_be_bytes();
     out[start - length.len()..start].copy_from_slice(&length);
+    rest
 }
 
 /// Finds the messages in the chunks of a body. Between messages it holds no memory.

@@ -69,10 +69,15 @@ impl<'a> Headers<'a> {
                 _ => continue,
             };
             // Skipping a garbled namespace would let the call out of it.
-            slot.get_or_insert_with(|| String::from_utf8_lossy(value.as_bytes()));
+            slot.get_or_insert_with(|| text_of(value.as_bytes()));
         }
         headers
     }
+}
+
+/// The strict check is several times as fast as the lossy conversion.
+fn text_of(bytes: &[u8]) -> Cow<'_, str> {
+    str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Cow::Borrowed)
 }
 
 impl GrpcCaller {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::TryFutureExt as _;
 use tonic::{codegen::Service as _, service::Routes};
 use tonic_health::server::HealthReporter;
 use waybill_protocol::grpc::{FILE_DESCRIPTOR_SET, keda};
@@ -9,7 +10,7 @@ use waybill_protocol::grpc::{FILE_DESCRIPTOR_SET, keda};
 use super::{scaler, service::MessagingService};
 use crate::config::Config;
 use crate::messaging::Messaging;
-use crate::serve::{Http2Server, ResponseFuture};
+use crate::serve::{Http2Server, ResponseBody, ResponseFuture};
 
 /// The name of the messaging service in health checks.
 pub const SERVICE: &str = "apache.rocketmq.v2.MessagingService";
@@ -46,7 +47,7 @@ pub async fn router(
         } else if path.starts_with(scaler::SERVICE) {
             scaler::respond(Arc::clone(&messaging), request)
         } else {
-            Box::pin(others.clone().call(request))
+            Box::pin(others.clone().call(request).map_ok(|it| it.map(ResponseBody::Plain)))
         }
     });
     Ok(GrpcServices { router, health })

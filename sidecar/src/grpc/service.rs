@@ -51,13 +51,13 @@ impl MessagingService {
         let (head, body) = request.into_parts();
         let requests = match Requests::new(&head.headers, body, max_bytes) {
             Ok(requests) => requests,
-            Err(status) => return call::respond(async { Err(status) }),
+            Err(status) => return call::respond(|| async { Err(status) }),
         };
         let call = Call { headers: head.headers, link: Arc::clone(link), requests };
         // A generic function could not promise that the future of `$answer` is `Send`.
         macro_rules! unary {
             ($method:literal, $family:ident, $answer:path) => {
-                call::respond(async move {
+                call::respond(|| async move {
                     let (caller, mut request) = self.read(call).await?;
                     let began = Instant::now();
                     let result = match self.enter(caller, Family::$family, &mut request) {
@@ -69,11 +69,11 @@ impl MessagingService {
             };
             // The core admits these calls itself.
             ($method:literal, $answer:path) => {
-                call::respond(async move {
+                call::respond(|| async move {
                     let (caller, mut request) = self.read(call).await?;
                     let began = Instant::now();
                     let result = match resolve(caller, &mut request) {
-                        Ok(caller) => $answer(&self.context, &caller, request).await,
+                        Ok(ref caller) => $answer(&self.context, caller, request).await,
                         Err(problem) => Err(problem),
                     };
                     self.finish($method, began, result)
@@ -83,9 +83,9 @@ impl MessagingService {
         match method(&head.uri) {
             "SendMessage" => unary!("SendMessage", send_message::answer),
             "AckMessage" => unary!("AckMessage", ack_message::answer),
-            "ReceiveMessage" => call::respond(self.receive(call)),
-            "ChangeInvisibleDuration" => call::respond(self.change(call)),
-            "Telemetry" => call::respond(async move {
+            "ReceiveMessage" => call::respond(|| self.receive(call)),
+            "ChangeInvisibleDuration" => call::respond(|| self.change(call)),
+            "Telemetry" => call::respond(|| async move {
                 let caller = GrpcCaller::admit(&call.headers, call.link, &self.context)
                     .map_err(|problem| problem.stream_error())?;
                 Ok(call::streaming(telemetry::answer(&self.context, caller, call.requests)))
@@ -106,11 +106,11 @@ impl MessagingService {
             }
             "WaybillCheckLease" => unary!("WaybillCheckLease", Consumer, check_lease::answer),
             "WaybillNoteError" => unary!("WaybillNoteError", Consumer, note_error::answer),
-            "PullMessage" => call::respond(self.unimplemented("PullMessage", call)),
-            "UpdateOffset" => call::respond(self.unimplemented("UpdateOffset", call)),
-            "GetOffset" => call::respond(self.unimplemented("GetOffset", call)),
-            "QueryOffset" => call::respond(self.unimplemented("QueryOffset", call)),
-            _ => call::respond(async {
+            "PullMessage" => call::respond(|| self.unimplemented("PullMessage", call)),
+            "UpdateOffset" => call::respond(|| self.unimplemented("UpdateOffset", call)),
+            "GetOffset" => call::respond(|| self.unimplemented("GetOffset", call)),
+            "QueryOffset" => call::respond(|| self.unimplemented("QueryOffset", call)),
+            _ => call::respond(|| async {
                 Err(tonic::Status::unimplemented(format!("{SERVICE} has no such method")))
             }),
         }

@@ -32,7 +32,7 @@ use self::routes::{Operation, Target};
 use self::wire::{Ack, Extend, Nack};
 use crate::link::Link;
 use crate::messaging::Messaging;
-use crate::serve::{Handler, ResponseFuture};
+use crate::serve::{Handler, ResponseBody, ResponseFuture};
 
 /// The `protocol_type` in metrics.
 const PROTOCOL: &str = "http";
@@ -49,7 +49,7 @@ pub fn handler(core: Arc<Messaging>) -> Handler {
     let adapter = Arc::new(Adapter { core, sign_ins: Throttle::default(), ids: MessageIds::new() });
     Arc::new(move |request, link| -> ResponseFuture {
         let (adapter, link) = (Arc::clone(&adapter), Arc::clone(link));
-        Box::pin(async move { Ok(adapter.respond(request, &link).await) })
+        Box::pin(async move { Ok(adapter.respond(request, &link).await.map(ResponseBody::Plain)) })
     })
 }
 

@@ -10,9 +10,8 @@ use futures::{Stream, StreamExt as _, future::BoxFuture};
 use hyper::{Request, Response, body::Incoming, server::conn::http2::Builder, service::Service};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use tonic::body::Body;
 
-use super::{http1, io::ClientIo};
+use super::{ResponseBody, http1, io::ClientIo};
 use crate::link::Link;
 use crate::{config::Config, limits};
 
@@ -20,7 +19,7 @@ use crate::{config::Config, limits};
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The response to one call.
-pub type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+pub type ResponseFuture = BoxFuture<'static, Result<Response<ResponseBody>, Infallible>>;
 
 /// Handles the requests of a connection.
 pub type Handler = Arc<dyn Fn(Request<Incoming>, &Arc<Link>) -> ResponseFuture + Send + Sync>;
@@ -118,7 +117,7 @@ struct ConnectionService {
 }
 
 impl Service<Request<Incoming>> for ConnectionService {
-    type Response = Response<Body>;
+    type Response = Response<ResponseBody>;
     type Error = Infallible;
     type Future = ResponseFuture;
 

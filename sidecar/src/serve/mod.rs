@@ -4,6 +4,7 @@
 //! after it has sent the HTTP/2 preface or begun an HTTP/1 request.
 
 mod accept;
+mod body;
 mod http1;
 mod http2;
 mod io;
@@ -13,6 +14,7 @@ mod tls;
 
 pub use self::{
     accept::{Limits, ServeMetrics, incoming},
+    body::{Chunk, ResponseBody, whole},
     http2::{Handler, Http2Server, ResponseFuture, after_others},
     io::ClientIo,
     tls::Tls,

@@ -90,14 +90,14 @@ impl MessageWriter {
         Self { topic, digest, body_max, store_host: None }
     }
 
-    /// Appends a `ReceiveMessageResponse` with a leased message.
-    pub(in crate::grpc) fn response(&mut self, out: &mut Vec<u8>, popped: &PoppedMessage) {
+    /// Appends a `ReceiveMessageResponse` with a leased message, and returns the body that ends it.
+    pub(in crate::grpc) fn response(&mut self, out: &mut Vec<u8>, popped: &PoppedMessage) -> Bytes {
         let mut parts = self.parts(&popped.message, &popped.message_id, Some(&popped.handle));
         if popped.message.sys_flag & sys_flag::COMPRESSED == 0 {
             parts.body_crc = Some(popped.body_crc);
         }
         nested_before(out, RESPONSE_MESSAGE, parts.body.len(), |out| self.head(out, &parts));
-        out.extend_from_slice(&parts.body);
+        parts.body
     }
 
     /// Returns a message without a receipt handle.
@@ -326,7 +326,9 @@ mod tests {
             popped.body_crc = crc32fast::hash(&popped.message.body);
             let topic = Resource { resource_namespace: "space".into(), name: "t".into() };
             let mut out = Vec::new();
-            MessageWriter::new(topic.clone(), BodyDigest::Crc32, 0).response(&mut out, &popped);
+            let mut writer = MessageWriter::new(topic.clone(), BodyDigest::Crc32, 0);
+            let body = writer.response(&mut out, &popped);
+            out.extend(body);
 
             let system = SystemProperties {
                 tag: Some(tag),

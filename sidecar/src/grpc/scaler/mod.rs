@@ -37,7 +37,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts a call.
 pub(super) fn respond(context: Arc<Messaging>, request: Request<Incoming>) -> ResponseFuture {
-    call::respond(answer(context, request))
+    call::respond(|| answer(context, request))
 }
 
 async fn answer(context: Arc<Messaging>, request: Request<Incoming>) -> Reply {

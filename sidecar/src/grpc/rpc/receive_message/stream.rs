@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use futures::{Stream, future::BoxFuture};
 use prost::Message as _;
 use waybill_protocol::grpc::v2::{
@@ -15,6 +15,7 @@ use waybill_protocol::grpc::v2::{
 use crate::grpc::convert::{self, MessageWriter};
 use crate::grpc::{PROTOCOL, errors, framing};
 use crate::messaging::{Delivery, Messaging, PoppedMessage, Problem};
+use crate::serve::{Chunk, whole};
 
 /// A larger response may exceed the client's flow control window or its size limit.
 const LARGE_BYTES: usize = 64 * 1024;
@@ -61,21 +62,24 @@ impl ReceiveStream {
     }
 
     /// Encodes the next part of the response. A small response has only one.
-    fn chunk(&mut self, status: Option<Status>, mut delivery: Option<Delivery>) -> Bytes {
+    fn chunk(&mut self, status: Option<Status>, mut delivery: Option<Delivery>) -> Chunk {
         let (count, bytes) = next_part(delivery.as_ref().map_or(&[], Delivery::unwritten));
         let mut out = Vec::with_capacity(bytes + FIELDS_BYTES);
         if let Some(status) = status {
             append(&mut out, Content::Status(status));
         }
+        let mut last_body = Bytes::new();
         for message in std::iter::from_fn(|| delivery.as_mut()?.next_message()).take(count) {
-            framing::append(&mut out, |out| self.writer.response(out, &message));
+            out.extend_from_slice(&last_body);
+            last_body = framing::append(&mut out, |out| self.writer.response(out, &message));
         }
         let is_large = delivery.as_ref().is_some_and(|it| it.written_bytes() > LARGE_BYTES);
         let has_more = |it: &mut Delivery| !it.unwritten().is_empty() || (is_large && count > 0);
         if let Some(delivery) = delivery.take_if(has_more) {
             self.state = State::Messages(delivery);
-            return out.into();
+            return Bytes::from(out).chain(last_body);
         }
+        out.extend_from_slice(&last_body);
         let now = convert::timestamp(self.context.clock.now_ms());
         append(&mut out, Content::DeliveryTimestamp(now));
         match delivery {
@@ -83,18 +87,18 @@ impl ReceiveStream {
             Some(delivery) => delivery.confirm(),
             None => {}
         }
-        out.into()
+        whole(out.into())
     }
 }
 
-/// Returns the number of messages that are encoded together, and an estimate of their size.
+/// Returns the number of messages that are encoded together, and about the bytes to copy.
 fn next_part(messages: &[PoppedMessage]) -> (usize, usize) {
     let (mut count, mut bytes) = (0, 0);
     for PoppedMessage { message, .. } in messages {
         count += 1;
         bytes += message.body.len() + message.properties.len() + message.topic.len() + FIELDS_BYTES;
         if bytes > LARGE_BYTES {
-            break;
+            return (count, bytes - message.body.len());
         }
     }
     (count, bytes)
@@ -102,15 +106,18 @@ fn next_part(messages: &[PoppedMessage]) -> (usize, usize) {
 
 fn append(out: &mut Vec<u8>, content: Content) {
     let response = ReceiveMessageResponse { content: Some(content) };
-    // A vector always has room.
-    framing::append(out, |out| _ = response.encode(out));
+    framing::append(out, |out| {
+        // A vector always has room.
+        _ = response.encode(out);
+        Bytes::new()
+    });
 }
 
 impl Stream for ReceiveStream {
     /// Framed `ReceiveMessageResponse`s.
-    type Item = Bytes;
+    type Item = Chunk;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Chunk>> {
         let this = &mut *self;
         if let State::Polling(poll) = &mut this.state {
             let outcome = ready!(poll.as_mut().poll(context));
