@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::rig::*;
+use crate::support::log_files;
 
 const STOPS: [Stop; 3] = [Stop::Closed, Stop::Killed, Stop::KilledAsync];
 
@@ -74,6 +75,17 @@ fn a_store_serves_everything_or_says_what_it_lacks() {
         *outcomes.borrow_mut().entry(outcome).or_insert(0) += 1;
     });
     assert_eq!(outcomes.borrow().len(), 3, "every outcome occurs: {outcomes:?}");
+}
+
+#[test]
+fn damage_that_only_a_rebuild_of_the_index_meets_refuses_the_second_start() {
+    let specimen = Specimen::new(Stop::Closed, 4, 20_000, true);
+    let dir = specimen.copy();
+    let segments = log_files(dir.path());
+    Harm::Remove.apply(&segments.last().unwrap().1);
+    Harm::Flip { at: 32, bit: 0 }.apply(&dir.path().join("log/00000000000000065536.log"));
+    Harm::Flip { at: 0, bit: 0 }.apply(&dir.path().join("index/tables/2"));
+    assert_eq!(judge(&specimen, dir.path()).0, Outcome::Refuses);
 }
 
 #[test]

@@ -196,11 +196,13 @@ pub(super) fn judge(specimen: &Specimen, dir: &Path) -> (Outcome, Findings) {
 
 /// Opens the store as a broker does. Also returns the positions of the unreadable messages.
 fn start(specimen: &Specimen, dir: &Path) -> (Outcome, BTreeSet<u64>) {
-    let before = log_contents_if_any(dir);
+    let mut before = log_contents_if_any(dir);
     let mut opened = try_open(dir);
     if opened.as_ref().is_ok_and(|store| read_index(store, &specimen.model).is_err()) {
         assert!(options(dir).index_is_damaged());
         drop(opened);
+        // That start succeeded, so it may have prepared the next segment.
+        before = log_contents_if_any(dir);
         opened = try_open(dir);
     }
     let store = match opened {
