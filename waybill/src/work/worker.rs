@@ -115,7 +115,7 @@ impl Worker {
             let gives_up_at = self.quota.gives_up_at().filter(|_| is_waiting);
             tokio::select! {
                 biased;
-                request = signals.next() => self.on_signal(request),
+                request = signals.next() => self.on_signal(request, &mut signals).await,
                 Some(()) = drain_end => self.on_drain_timeout(),
                 // Further jobs would be acknowledged although their output is lost.
                 () = output_closed.cancelled(), if !self.is_draining() => {
@@ -148,13 +148,14 @@ impl Worker {
         self.context.signalled.is_cancelled() || self.failure.is_some()
     }
 
-    fn on_signal(&mut self, request: StopRequest) {
+    async fn on_signal(&mut self, request: StopRequest, signals: &mut Signals) {
         if !self.context.signalled.is_cancelled() {
             self.context.signalled.cancel();
             self.drain_deadline = self.drain_timeout.and_then(|it| Instant::now().checked_add(it));
             if let Some(deadline) = self.drain_deadline {
                 self.context.drain_deadline.get_or_init(|| deadline);
             }
+            signals.skip_echo().await;
             tracing::info!(jobs = self.jobs.len(), "draining; a second signal stops the jobs");
         }
         if request == StopRequest::Terminate && std::mem::replace(&mut self.is_terminated, true) {
