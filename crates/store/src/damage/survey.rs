@@ -150,8 +150,10 @@ impl Survey {
         }
         let bytes = load(&segment)?;
         if file.segment.is_none() {
-            // Such a header is intact, but of another position or a newer version.
-            if bytes.get(..28).map(crc32c::crc32c) == u32_at(&bytes, 28) {
+            // Such a header is intact, but of another position or a newer version. One that has
+            // lost only zeros looks intact too, since `bytes` are padded.
+            let is_whole = file_len(&file.path).is_none_or(|len| len >= SEGMENT_HEADER);
+            if is_whole && bytes.get(..28).map(crc32c::crc32c) == u32_at(&bytes, 28) {
                 return Err(foreign(&file.path));
             }
             segment.seed = layout::recover_seed(segment.base, &bytes);

@@ -89,6 +89,21 @@ fn damage_that_only_a_rebuild_of_the_index_meets_refuses_the_second_start() {
 }
 
 #[test]
+fn a_header_that_has_lost_only_a_zero_is_not_foreign() {
+    let specimen = Specimen::new(Stop::Closed, 3, 20_000, false);
+    let dir = specimen.copy();
+    let blank = log_files(dir.path()).pop().unwrap().1;
+    let start = &fs::read(&blank).unwrap()[..24];
+    let mut headers = (1..u32::MAX).map(|seed| {
+        let covered = [start, &seed.to_le_bytes()].concat();
+        [&covered[..], &crc32c::crc32c(&covered).to_le_bytes()].concat()
+    });
+    fs::write(&blank, &headers.find(|header| header[31] == 0).unwrap()[..31]).unwrap();
+    let (_, findings) = judge(&specimen, dir.path());
+    assert!(findings.lost_offsets.is_empty(), "{findings:?}");
+}
+
+#[test]
 #[ignore = "takes minutes; make soak runs it"]
 fn every_byte_of_a_small_store() {
     for stop in STOPS {
