@@ -48,6 +48,8 @@ impl BrokerRig {
             broker_host: address.ip().to_string(),
             admin_listen: None,
             flush_disk_type: FlushDiskType::Async,
+            // Other files on the machine's disk must cause neither notices nor early retention.
+            disk_max_used_space_ratio: 100,
             auto_create_topic_enable: true,
             auto_create_subscription_group: true,
             ..BrokerConfig::default()

@@ -56,7 +56,8 @@ fn a_misspelt_topic_is_noticed_from_both_sides() {
     let rig = Rig::start("a");
     rig.run("group create g");
     rig.send("thumbnails", "J0", "KEYS\u{1}photo\u{2}");
-    assert!(rig.run("top").out.contains("Nothing needs attention"));
+    let top = rig.run("top").out;
+    assert!(top.contains("Nothing needs attention"), "{top}");
     rig.pop("g", 1, "topic=thumbnail");
     rig.clock.advance(31_000);
     let top = rig.run("top").out;
