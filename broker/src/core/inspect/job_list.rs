@@ -9,6 +9,7 @@ use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::admin::DescribeAnswer;
 
 use super::Inspector;
+use super::lease_page::oldest_running;
 use super::waiting::ClientDirectory;
 use crate::core::settle::results::keeps_results;
 use crate::core::state::filter::tag_hash;
@@ -76,6 +77,7 @@ impl Inspector {
                 return Err(BrokerError::InvalidParameter(reason.into()));
             }
             JobState::Scheduled => listing.add_scheduled(&read).await?,
+            JobState::Running => listing.add_running(&read).await?,
             JobState::Failed => listing.add_ends(EndTopic::DeadLetters).await?,
             JobState::Succeeded => listing.add_ends(EndTopic::Results).await?,
             JobState::Cancelled | JobState::Expired if has_results => {
@@ -155,8 +157,20 @@ impl Listing<'_> {
         Ok(())
     }
 
+    async fn add_running(&mut self, read: &[Arc<GroupTopic>]) -> Result<(), BrokerError> {
+        // One more than can be read, so that the list knows whether it is complete.
+        let max = BYTES_MAX / READ_BYTES_MIN + 1;
+        let (cursors, truncated) = oldest_running(read, self.inspector.state.now(), max);
+        self.list.truncated = truncated;
+        let mut candidates = Vec::with_capacity(cursors.len());
+        for [rank, _, _, topic, queue, offset] in cursors {
+            let job = (queue as u32, offset.cast_unsigned());
+            candidates.push(Candidate { rank, topic: topic as u32, job });
+        }
+        self.add_by_rank(candidates).await
+    }
+
     async fn add_queued(&mut self, read: &[Arc<GroupTopic>]) -> Result<(), BrokerError> {
-        let inspector = self.inspector;
         let mut candidates = Vec::new();
         for of in read {
             if self.query.state.has_ended() {
@@ -174,6 +188,11 @@ impl Listing<'_> {
                 self.find_unread(of, &mut candidates).await?;
             }
         }
+        self.add_by_rank(candidates).await
+    }
+
+    async fn add_by_rank(&mut self, candidates: Vec<Candidate>) -> Result<(), BrokerError> {
+        let inspector = self.inspector;
         let mut candidates: BinaryHeap<_> = candidates.into_iter().map(Reverse).collect();
         while let Some(Reverse(Candidate { topic, job: (queue, offset), .. })) = candidates.pop() {
             if self.stops() {
@@ -197,7 +216,6 @@ impl Listing<'_> {
         let mut leases = ledger.iter();
         for (queue, offset, lease) in leases.by_ref().take(LEASES_MAX) {
             let is_wanted = match self.query.state {
-                JobState::Running => lease.is_leased(now),
                 JobState::Retrying => lease.is_live(now) && lease.is_released(),
                 _ => !lease.is_live(now),
             };

@@ -39,6 +39,7 @@ struct LeaseSearch<'a> {
     now: i64,
     order: LeaseOrder,
     holder: Option<u32>,
+    max: usize,
     budget: RecountBudget,
     tally: Tally,
     blocks: BinaryHeap<Reverse<BlockRef>>,
@@ -46,7 +47,25 @@ struct LeaseSearch<'a> {
     found: BinaryHeap<LeaseCursor>,
 }
 
-impl LeaseSearch<'_> {
+impl<'a> LeaseSearch<'a> {
+    fn new(query: &'a LeasesQuery, now: i64, holder: Option<u32>, max: usize) -> Self {
+        Self {
+            query,
+            now,
+            order: match query.order.as_str() {
+                "age" => LeaseOrder::Age,
+                "attempts" => LeaseOrder::Attempts,
+                _ => LeaseOrder::Deadline,
+            },
+            holder,
+            max,
+            budget: RecountBudget::PAGE,
+            tally: Tally::default(),
+            blocks: BinaryHeap::new(),
+            found: BinaryHeap::new(),
+        }
+    }
+
     fn cursor(&self, of: &GroupTopic, queue: u32, (rank, offset): (i64, u64)) -> LeaseCursor {
         let [source, group, topic, queue] =
             [self.query.source, of.group, of.topic, queue].map(i64::from);
@@ -60,7 +79,7 @@ impl LeaseSearch<'_> {
     }
 
     fn is_full(&self) -> bool {
-        self.found.len() >= self.query.max.min(PAGE_MAX)
+        self.found.len() >= self.max
     }
 
     fn fits(&self, cursor: LeaseCursor) -> bool {
@@ -124,7 +143,10 @@ impl LeaseSearch<'_> {
     }
 
     /// Reads blocks until no other can improve the page. Returns `false` at the scan limit.
-    fn read_blocks(&mut self, ledgers: &[Arc<GroupTopic>]) -> bool {
+    fn run(&mut self, ledgers: &[Arc<GroupTopic>]) -> bool {
+        for (index, group_topic) in ledgers.iter().enumerate() {
+            self.add_ledger(index, group_topic);
+        }
         let mut rows = 0;
         while let Some(Reverse(BlockRef { first, ledger, queue, offsets })) = self.blocks.pop()
             && self.fits(first)
@@ -145,6 +167,22 @@ impl LeaseSearch<'_> {
     }
 }
 
+fn running_by_age() -> LeasesQuery {
+    LeasesQuery { order: "age".to_owned(), running: true, ..LeasesQuery::default() }
+}
+
+/// Returns the `max` oldest running jobs, unsorted, and whether the scan limit cut the search.
+pub(super) fn oldest_running(
+    ledgers: &[Arc<GroupTopic>],
+    now: i64,
+    max: usize,
+) -> (Vec<LeaseCursor>, bool) {
+    let query = running_by_age();
+    let mut search = LeaseSearch::new(&query, now, None, max);
+    let truncated = !search.run(ledgers);
+    (search.found.into_vec(), truncated)
+}
+
 impl Inspector {
     pub(crate) fn lease_page(&self, query: &LeasesQuery) -> Result<LeasePage, BrokerError> {
         let (ledgers, now) = (self.selected_ledgers(query)?, self.state.now());
@@ -152,24 +190,8 @@ impl Inspector {
         if holder.is_none() && !query.client.is_empty() {
             return Ok(LeasePage { now, ..LeasePage::default() });
         }
-        let mut search = LeaseSearch {
-            query,
-            now,
-            order: match query.order.as_str() {
-                "age" => LeaseOrder::Age,
-                "attempts" => LeaseOrder::Attempts,
-                _ => LeaseOrder::Deadline,
-            },
-            holder,
-            budget: RecountBudget::PAGE,
-            tally: Tally::default(),
-            blocks: BinaryHeap::new(),
-            found: BinaryHeap::new(),
-        };
-        for (index, group_topic) in ledgers.iter().enumerate() {
-            search.add_ledger(index, group_topic);
-        }
-        let truncated = !search.read_blocks(&ledgers);
+        let mut search = LeaseSearch::new(query, now, holder, query.max.min(PAGE_MAX));
+        let truncated = !search.run(&ledgers);
         let row = |cursor: LeaseCursor| {
             let [_, _, group, topic, queue, offset] = cursor;
             let key = QueueKey { topic: topic as u32, queue: queue as u32 };
@@ -185,8 +207,7 @@ impl Inspector {
 
     /// Returns a group's running jobs that were delivered first.
     pub(crate) fn oldest_jobs(&self, group: &str, max: usize) -> Vec<LeaseRow> {
-        let (group, order) = (group.to_owned(), "age".to_owned());
-        let query = LeasesQuery { group, order, running: true, max, ..LeasesQuery::default() };
+        let query = LeasesQuery { group: group.to_owned(), max, ..running_by_age() };
         self.lease_page(&query).map(|page| page.leases).unwrap_or_default()
     }
 

@@ -142,7 +142,7 @@ impl CachedCensus {
     }
 
     /// Returns the census if it is exact at this time.
-    pub(super) fn current(&self, now_ms: i64) -> Option<&Census> {
+    fn current(&self, now_ms: i64) -> Option<&Census> {
         self.latest
             .as_deref()
             .filter(|census| (census.at_ms..self.valid_until_ms).contains(&now_ms))

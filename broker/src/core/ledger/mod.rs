@@ -405,7 +405,7 @@ impl Ledger {
     /// Counts messages by state, in every queue ever read and in the first `queues`.
     ///
     /// A queue that was never read counts from its start. `bounds` is as in
-    /// [`MessageReader::bounds`]. Scans every open row.
+    /// [`MessageReader::bounds`]. Scans the open rows of an ordered group.
     pub fn counts(
         &mut self,
         now_ms: i64,
@@ -418,19 +418,12 @@ impl Ledger {
         for (id, queue) in &mut self.queues {
             queue.advance(now);
             let blocked = queue.blocked_rows().saturating_sub(queue.blocked_skipped());
-            let waiting = match queue.census.current(now) {
-                Some(census) => census.all.waiting as usize,
-                None => queue
-                    .iter()
-                    .filter(|(_, lease)| lease.is_live(now) && lease.is_released())
-                    .count(),
-            };
             let (min, end) = bounds(*id);
             counts.blocked += blocked as u64;
             let unleased = queue.expired() as u64 + queue.ordered_lane_jobs();
             counts.ready += unleased.saturating_sub(blocked as u64);
-            counts.in_flight += (queue.in_flight() - waiting) as u64;
-            counts.waiting += waiting as u64;
+            counts.in_flight += queue.leased() as u64;
+            counts.waiting += (queue.in_flight() - queue.leased()) as u64;
             let unread = end.saturating_sub(queue.progress.next.max(min));
             counts.lag += queue.open_len() as u64 + queue.lanes.jobs() + unread;
             if queue.is_full(in_flight_max) {
