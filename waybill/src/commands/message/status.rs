@@ -194,12 +194,14 @@ fn text(Printed { job, result }: &Printed<'_>, group: &str) -> String {
     let status = &job.status;
     let binary = |bytes: &[u8]| format!("{} bytes; --wait --raw prints them", bytes.len());
     let others = status.other_unfinished;
+    // Without a result or a dead letter, the count has ended with the lease.
+    let has_count = status.attempts > 0 || !status.state.has_ended();
     let fields = [
         ("reason", status.reason.as_ref().map(ToString::to_string)),
         ("remedy", status.reason.as_ref().map(|reason| remedy_text(reason, Some(group)))),
         ("keys", Some(status.keys.join(", "))),
         ("others", (others > 0).then(|| format!("{others} more unfinished with this key"))),
-        ("attempts", Some(status.attempts.to_string())),
+        ("attempts", has_count.then(|| status.attempts.to_string())),
         ("stored", Some(timestamp::text(status.stored_at))),
         ("started", status.started_at.map(timestamp::text)),
         ("due", status.next_at.map(timestamp::text)),

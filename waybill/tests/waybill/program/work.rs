@@ -285,6 +285,12 @@ fn a_cancelled_job_is_stopped_or_never_started() {
     assert!(cancel("job-a").out.contains("cancelled for workers; it was leased to"));
     shop.until_started(&["a 1", "c 1"]);
     worker.until_logged("job stopped");
+    let status = ["message", "status", "--topic", "jobs", "--group", "workers", "--key"];
+    for (key, state, has_count) in [("job-a", "cancelled", false), ("job-c", "running", true)] {
+        let shown = shop.waybill.client(&[&status[..], &[key]].concat()).out;
+        assert!(shown.contains(state), "{shown}");
+        assert_eq!(shown.contains("attempts"), has_count, "{shown}");
+    }
 }
 
 #[test]
