@@ -46,14 +46,14 @@ class Canvas:
         self.y += LINE
         self.text(MARGIN, words, kind)
 
-    def bar(self, label: str, share: float, value: str, kind: str = "ours") -> None:
-        """Draws a bar with a share of the longest."""
+    def bar(self, label: str, share: float, value: str, kind: str, level: float = 0) -> None:
+        """Draws a bar with a share of the longest. Its value keeps clear of a line at `level`."""
         self.y += LINE
         length = LONGEST * share
         self.text(LABELS, label, "end")
         size = f'width="{length:.0f}" height="14" rx="2"'
         self.parts.append(f'<rect x="{LEFT}" y="{self.y - 12}" {size} class="{kind}"/>')
-        self.text(LEFT + length + 6, value)
+        self.text(LEFT + LONGEST * max(share, level) + 6, value)
 
 
 def labelled(figures: Figures, stages: list[str]) -> list[Row]:
@@ -81,7 +81,8 @@ def throughput(canvas: Canvas, figures: Figures, most: float) -> None:
         canvas.y += 6
         canvas.text(MARGIN, name, below=LINE)
         for label, ratio in bars:
-            canvas.bar(label, ratio / most, f"{ratio:.{1 if ratio >= 2 else 2}f} ×")
+            value = f"{ratio:.{1 if ratio >= 2 else 2}f} ×"
+            canvas.bar(label, ratio / most, value, "ours", level=1 / most)
     x = LEFT + LONGEST / most
     canvas.parts.append(f'<line x1="{x:.0f}" x2="{x:.0f}" y1="{top}" y2="{canvas.y + 8}"/>')
     canvas.y += LINE - 2
