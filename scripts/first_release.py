@@ -5,7 +5,6 @@ import subprocess
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 COMMIT = "c0b3f8b"
-TREE = ROOT / ".cache" / f"waybill-{COMMIT}"
 
 
 def extract(commit: str) -> pathlib.Path:

@@ -1,4 +1,4 @@
-"""Waybill against its first release or other earlier programs, both with async flush."""
+"""Waybill against its last release or other earlier programs, both with async flush."""
 
 import pathlib
 
@@ -9,22 +9,25 @@ from rig.effort import Effort
 from rig.rows import Bar, Row
 
 import first_release
+import last_release
 
-PROGRAMS = first_release.TREE / "target" / "release"
+PROGRAMS = last_release.OWN_PROGRAMS.with_name("release")
 
 
 def build() -> None:
-    """Builds the broker and the sidecar of the first release."""
-    first_release.build("--release", "-p", "waybill-broker", "-p", "waybill-sidecar")
+    """Builds the broker and the sidecar of the last release."""
+    packages = ("-p", "waybill-broker", "-p", "waybill-sidecar")
+    first_release.build("--release", *packages, commit=last_release.COMMIT)
 
 
 def before(effort: Effort) -> Stage:
-    """Measures the latency at a low rate. The first release had no batches by default."""
+    """Measures the latency at a low rate, and the loads of `nats`."""
     programs = pathlib.Path(effort.earlier) if effort.earlier else PROGRAMS
-    settings, other = (peers.PROXY, "an earlier build") if effort.earlier else ({}, "0.1.0")
-    with peers.waybill("async") as new, peers.waybill("async", settings, programs) as old:
+    other = "an earlier build" if effort.earlier else "the last release"
+    with peers.waybill("async") as new, peers.waybill("async", programs=programs) as old:
         both = [limit.prepared(new, "Waybill"), limit.prepared(old, "earlier")]
         timed: Reports = against.at_low_rate(effort, both)
+        loads = {"send": limit.sends(effort, both), "receive and ack": limit.receives(effort, both)}
 
     def latency(which: str, bar: Bar | None = None) -> Row:
         ours, theirs = ([against.delay(one, which) for one in timed[peer.name]] for peer in both)
@@ -32,4 +35,8 @@ def before(effort: Effort) -> Stage:
         row: Row = Row(name, "ms", ours, theirs, bar).without("ours")
         return row
 
-    return [latency("p50"), latency("p99", Bar(1.2, of_ratio=True))], timed
+    rows = [latency("p50"), latency("p99", Bar(1.2, of_ratio=True))]
+    for what, reports in loads.items():
+        name = f"before: {what}, against {other}"
+        rows.append(limit.rate(name, reports["Waybill"], reports["earlier"], 0.9).without("ours"))
+    return rows, {"latency": timed, **loads}

@@ -54,12 +54,12 @@ SUBJECTS: dict[str, dict[str, str]] = {
     },
     "Latency and synced flush": {
         "latency": "`latency` compares calls through the sidecar with calls at the broker.",
-        "before": "`before` alternates with earlier programs.",
+        "before": "`before` alternates with earlier servers, under the same load generator.",
         "sync": "`sync` has Waybill's default flush.",
     },
     "Keys, fairness and lite topics": {
         "keys": "`keys` calls a broker directly.",
-        "fairness": "So does `fairness`, with one message group or fairness key a batch.",
+        "fairness": "`fairness` calls a broker directly, with one message group or key a batch.",
         "lite": "",
         "lite-speed": """`lite-speed` uses gRPC and a wildcard group. Apache has RocksDB, and
             a `maxClientEventCount` that holds the whole backlog.""",
