@@ -191,11 +191,29 @@ impl RecountBudget {
         if cached.current(now_ms).is_some_and(|census| census.max_attempts == max_attempts) {
             return false;
         }
-        if let Some(old) = cached.latest.as_ref().filter(|_| rows > self.rows) {
+        // Without a block, a search would find none of the rows that were added since.
+        let usable = cached.latest.as_ref().filter(|old| !old.blocks.is_empty());
+        if let Some(old) = usable.filter(|_| rows > self.rows) {
             self.outdated_ms = Some(old.at_ms.min(self.outdated_ms.unwrap_or(i64::MAX)));
             return false;
         }
         self.rows = self.rows.saturating_sub(rows);
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_census_of_only_deferred_rows_is_replaced_beyond_the_budget() {
+        let delivered = Lease { attempts: 1, ..Lease::DEFERRED };
+        for (row, is_replaced) in [(Lease::DEFERRED, true), (delivered, false)] {
+            let mut cached = CachedCensus::count(std::iter::once((0, &row)), 0, 3);
+            cached.valid_until_ms = 0;
+            let mut budget = RecountBudget::PAGE;
+            assert_eq!(budget.spend(&cached, usize::MAX, 1, 3), is_replaced);
+        }
     }
 }
