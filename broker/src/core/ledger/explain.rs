@@ -27,7 +27,7 @@ impl Ledger {
         let added = self.refresh_for(now_ms, survey);
         // The highest level goes first, as in a pop.
         for (id, queue) in self.queues.iter().rev() {
-            let resting = queue.in_flight() - queue.leased();
+            let resting = queue.resting();
             if let Some(until_ms) = queue.first_retry_ms() {
                 survey.add_retry_delay(until_ms, resting as u64);
             }

@@ -423,7 +423,7 @@ impl Ledger {
             let unleased = queue.expired() as u64 + queue.ordered_lane_jobs();
             counts.ready += unleased.saturating_sub(blocked as u64);
             counts.in_flight += queue.leased() as u64;
-            counts.waiting += (queue.in_flight() - queue.leased()) as u64;
+            counts.waiting += queue.resting() as u64;
             let unread = end.saturating_sub(queue.progress.next.max(min));
             counts.lag += queue.open_len() as u64 + queue.lanes.jobs() + unread;
             if queue.is_full(in_flight_max) {

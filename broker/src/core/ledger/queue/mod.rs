@@ -171,6 +171,11 @@ impl Queue {
         self.in_flight() - self.resting
     }
 
+    /// Returns the number of messages that were released and wait for their retry.
+    pub(super) fn resting(&self) -> usize {
+        self.resting
+    }
+
     /// Returns whether a blocked message should rather wait in a lane than in a row.
     pub(super) fn has_many_deferred(&self, in_flight_max: usize) -> bool {
         self.deferred >= DEFERRED_ROWS_MAX.min(in_flight_max.saturating_mul(DEFERRED_FACTOR / 2))
