@@ -15,7 +15,6 @@ use crate::support::process::{CommandResult, Dir, run};
 pub(super) fn small(config: &mut BrokerConfig) {
     config.mapped_file_size_commit_log = 1 << 20;
     config.max_message_size = 256 << 10;
-    config.disk_max_used_space_ratio = 100;
 }
 
 pub(super) async fn broker(name: &str, messages: usize) -> BrokerRig {
