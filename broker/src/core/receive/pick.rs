@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tracing::warn;
-use waybill_store::{Admit, Batch, Commit, Entry};
+use waybill_store::{Admit, Batch, Commit, Entry, StoreError};
 
 use super::Receiver;
 use super::fairness::fairness;
@@ -60,12 +60,17 @@ impl Demand<'_> {
     }
 }
 
+/// The checkpoint of each leased message. Empty if the group uses no notes.
+pub(super) type Checkpoints = Vec<Result<Option<String>, StoreError>>;
+
 /// The outcome of one pick. Its leases count once it is [durable](Pick::wait_durable).
 #[derive(Default)]
 pub(in crate::core) struct Pick {
     pub(in crate::core) batch: LeasedBatch,
     /// Entry and payload of each leased message.
     pub(in crate::core) payloads: Vec<(Entry, Bytes)>,
+    /// Read with the lease, since a job that ends during the commit loses its note.
+    pub(super) checkpoints: Checkpoints,
     /// In a lite group, the offset of each in its lite topic.
     pub(super) lite_offsets: Vec<u64>,
     /// The position of a body to fetch before the next pick.
@@ -170,6 +175,11 @@ impl Receiver {
         }
         if pick.batch.messages.is_empty() {
             pick.next_deadline_ms = ledger.next_deadline(request.now_ms, request.queues);
+        } else if group_topic.notes.is_used() {
+            for message in &pick.batch.messages {
+                let note = group_topic.notes.read(&state.store, (message.queue, message.offset));
+                pick.checkpoints.push(note.map(|note| note.checkpoint));
+            }
         }
         self.report(resolved, demand, request.terms.holder, &pick);
         // The number of a new holder must be stored even if nothing was delivered.

@@ -7,7 +7,6 @@ use waybill_protocol::message::{
 };
 
 use super::State;
-use super::group_topic::GroupTopic;
 use super::notes::Job;
 use super::positions::Match;
 use crate::limits;
@@ -35,27 +34,22 @@ impl State {
             None => offset_msg_id(self.store_host(), position.cast_signed()),
         }
     }
+}
 
-    /// Adds a job's checkpoint and a delivery's token to a message that leaves the broker.
-    pub(in crate::core) fn with_facts(
-        &self,
-        of: &GroupTopic,
-        job: Job,
-        payload: Bytes,
-        token: Option<&str>,
-    ) -> Result<Bytes, StoreError> {
-        let checkpoint = of.notes.read(&self.store, job)?.checkpoint;
-        if checkpoint.is_none() && token.is_none() {
-            return Ok(payload);
-        }
-        let Ok(mut message) = StoredMessage::decode(&mut payload.clone()) else {
-            return Ok(payload);
-        };
-        set_if_it_fits(&mut message.properties, CHECKPOINT, checkpoint.as_deref());
-        set_if_it_fits(&mut message.properties, DELIVERY, token);
-        let mut copy = BytesMut::new();
-        Ok(if message.encode(&mut copy).is_ok() { copy.freeze() } else { payload })
+/// Adds a job's checkpoint and a delivery's token to a message that leaves the broker.
+pub(in crate::core) fn with_facts(
+    payload: Bytes,
+    checkpoint: Option<&str>,
+    token: Option<&str>,
+) -> Bytes {
+    if checkpoint.is_none() && token.is_none() {
+        return payload;
     }
+    let Ok(mut message) = StoredMessage::decode(&mut payload.clone()) else { return payload };
+    set_if_it_fits(&mut message.properties, CHECKPOINT, checkpoint);
+    set_if_it_fits(&mut message.properties, DELIVERY, token);
+    let mut copy = BytesMut::new();
+    if message.encode(&mut copy).is_ok() { copy.freeze() } else { payload }
 }
 
 /// Replaces a property if there is a value. An empty one, or one without space, only removes it.

@@ -9,6 +9,7 @@ use crate::core::ledger::{DeliveryRef, LITE_QUEUE, LeaseTerms, Mode};
 use crate::core::manage::Manager;
 use crate::core::receive::pick::Demand;
 use crate::core::state::candidates::ResolvedPop;
+use crate::core::state::job_message::with_facts;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::group::GroupInfo;
@@ -56,8 +57,8 @@ impl Manager {
         let mut share = LiteShare { scans_on, ..LiteShare::default() };
         for (entry, payload) in pick.payloads {
             share.leases.push(DeliveryRef { queue: LITE_QUEUE, offset: entry.offset, pop_time_ms });
-            let job = (LITE_QUEUE, entry.offset);
-            share.payloads.push(self.state.with_facts(&group_topic, job, payload, None)?);
+            let note = group_topic.notes.read(&self.state.store, (LITE_QUEUE, entry.offset))?;
+            share.payloads.push(with_facts(payload, note.checkpoint.as_deref(), None));
         }
         Ok(share)
     }

@@ -22,6 +22,7 @@ use crate::core::settle::outcome::Outcome;
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
+use crate::core::state::job_message::with_facts;
 use crate::core::state::lite::is_bound;
 use crate::core::state::queues;
 use crate::core::state::record::record_changes;
@@ -212,8 +213,8 @@ impl<'a> Transfer<'a> {
             let (_, payload) = source.take(queue, offset).ok_or_else(|| {
                 BrokerError::Internal("a message was leased for a transfer without its body".into())
             })?;
-            let payload = manager.state.with_facts(group_topic, (queue, offset), payload, None)?;
-            messages.push((None, payload));
+            let note = group_topic.notes.read(&manager.state.store, (queue, offset))?;
+            messages.push((None, with_facts(payload, note.checkpoint.as_deref(), None)));
         }
         let destination =
             Destination { topic: topic.config.clone(), queue, group: Some(group.config.clone()) };

@@ -9,8 +9,9 @@ use waybill_store::Entry;
 
 use crate::core::ledger::LeasedBatch;
 use crate::core::receive::Receiver;
-use crate::core::receive::pick::Pick;
+use crate::core::receive::pick::{Checkpoints, Pick};
 use crate::core::state::candidates::ResolvedPop;
+use crate::core::state::job_message::with_facts;
 use crate::error::BrokerError;
 
 /// The location of a delivered message.
@@ -55,8 +56,8 @@ impl Receiver {
         if let Ok(_open) = resolved.open_ledger() {
             self.state.metrics.messages_out(topic, &resolved.group.config.group_name, &payloads);
         }
-        if resolved.group_topic.notes.is_used() {
-            self.add_facts(resolved, &pick.batch, &mut payloads)?;
+        if !pick.checkpoints.is_empty() {
+            self.add_facts(resolved, &pick.batch, pick.checkpoints, &mut payloads)?;
         }
         let date_ms = self.state.date();
         for (message, (entry, _)) in pick.batch.messages.iter().zip(&payloads) {
@@ -73,10 +74,13 @@ impl Receiver {
         &self,
         resolved: &ResolvedPop,
         batch: &LeasedBatch,
+        checkpoints: Checkpoints,
         payloads: &mut [(Entry, Bytes)],
     ) -> Result<(), BrokerError> {
         let of = &resolved.group_topic;
-        for (leased, (entry, payload)) in batch.messages.iter().zip(payloads) {
+        for ((leased, checkpoint), (entry, payload)) in
+            batch.messages.iter().zip(checkpoints).zip(payloads)
+        {
             let token = of.notes.has_tokens().then(|| {
                 let handle = ReceiptHandle {
                     start_offset: leased.offset.cast_signed(),
@@ -92,8 +96,7 @@ impl Receiver {
                 let topic = resolved.topic.config.topic_name.clone();
                 DeliveryToken { group: of.group_name.clone(), topic, handle }.to_string()
             });
-            let job = (leased.queue, leased.offset);
-            *payload = self.state.with_facts(of, job, payload.clone(), token.as_deref())?;
+            *payload = with_facts(payload.clone(), checkpoint?.as_deref(), token.as_deref());
         }
         Ok(())
     }
