@@ -28,6 +28,23 @@ fn a_seed_gives_the_same_trace_byte_for_byte() {
     assert_eq!(different.len(), 20, "and another seed another one");
 }
 
+fn assert_seeds_pass(seeds: &[&str]) {
+    for seed in seeds {
+        let (trace, passed) = sim(&["--seed", seed]);
+        assert!(passed, "{trace}");
+    }
+}
+
+#[test]
+fn a_job_that_ends_during_its_redelivery_still_has_its_checkpoint() {
+    assert_seeds_pass(&["142", "199", "754"]);
+}
+
+#[test]
+fn a_consumer_that_joins_a_watch_counts_as_a_member() {
+    assert_seeds_pass(&["693", "783"]);
+}
+
 /// Each known bug, the number of seeds from 0 within which the auditor must detect it, and the seed
 /// to try first. That seed only saves time; the test prints the one that caught the bug.
 const CAUGHT_WITHIN: [(&str, u64, u64); 20] = [

@@ -238,7 +238,13 @@ impl BrokerSearch {
         };
         let in_order = brokers.get(self.first.wrapping_add(self.attempts) % brokers.len().max(1));
         let next = in_order.filter(must_ask).or_else(|| self.receiver.next(brokers, self.first));
-        let Some(broker) = next else { return Ok(PollStep::Watch) };
+        // A watch names no client, so only a pop makes a new one a member of its group.
+        let to_join = in_order.filter(|broker| {
+            self.attempts == 0
+                && !self.receiver.has_failed(broker)
+                && self.receiver.introduce(&request.client_id)
+        });
+        let Some(broker) = next.or(to_join) else { return Ok(PollStep::Watch) };
         self.chosen.clone_from(broker);
         self.attempts += 1;
         Ok(PollStep::PopAtOnce)
