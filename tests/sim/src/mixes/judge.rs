@@ -91,6 +91,16 @@ impl Judge<'_> {
         rates.filter_map(|(interval_ms, is_keyed)| Some((interval_ms?, starts(is_keyed)))).collect()
     }
 
+    /// Returns whether a job that began at this time had waited in its worker. Rates count
+    /// deliveries, and a new sidecar cannot count the slots that an absent broker has filled.
+    fn was_buffered(&self, start_ms: i64) -> bool {
+        let runs = &self.history.runs;
+        let follows_at_once =
+            |run: &Run| runs.iter().any(|it| it.worker == run.worker && it.time.end == start_ms);
+        !self.is_calm(start_ms..start_ms)
+            && runs.iter().any(|run| run.time.start == start_ms && follows_at_once(run))
+    }
+
     fn haste(&self, run: &Run) -> Option<String> {
         let at_ms = run.time.start;
         for (interval_ms, starts) in self.rates(run.job, at_ms) {
@@ -98,6 +108,7 @@ impl Judge<'_> {
                 // A broker that starts, or begins to give turns, allows a fast rate one delivery.
                 let is_strict = interval_ms > 1_000 || self.is_calm(from_ms..at_ms);
                 let spare = if is_strict { 0 } else { self.mix.brokers as i64 };
+                let spare = spare.max(i64::from(self.was_buffered(from_ms)));
                 if (count - spare) * interval_ms > at_ms - from_ms + BURST_MS + self.slack_ms {
                     return Some(format!("{} jobs began from {from_ms} to {at_ms}", count + 1));
                 }
