@@ -173,7 +173,8 @@ impl Sessions {
             // The message may have waited until the client finished another, from any broker.
             lease.age_ms = lease.age_ms.saturating_add(waited_ms).min(busy_ms.unwrap_or(0));
             lease.left_ms = lease.left_ms.saturating_sub(waited_ms);
-            busy_ms.is_some()
+            // Its new leases are its next sidecar's, and a shutdown here must not release them.
+            busy_ms.is_some() && !table.is_leaving(&lease.client)
         });
         drop(table);
         self.inner.receipts.adopt_leases(&leases);

@@ -477,6 +477,12 @@ impl<S> ClientTable<S> {
         }
     }
 
+    /// Returns whether a client has closed its stream, and does not go on without one.
+    pub(super) fn is_leaving(&self, client_id: &str) -> bool {
+        let client = self.clients.get(client_id);
+        client.is_some_and(|it| it.stream.is_none() && !it.streamless && it.calls == 0)
+    }
+
     /// Returns for how long a member of `group` has certainly finished no message, or `None` if the
     /// client was not authorized for that group here.
     pub(super) fn busy_ms(&self, now_ms: i64, client_id: &str, group: &str) -> Option<i64> {

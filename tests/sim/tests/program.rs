@@ -45,6 +45,11 @@ fn a_consumer_that_joins_a_watch_counts_as_a_member() {
     assert_seeds_pass(&["693", "783"]);
 }
 
+#[test]
+fn a_sidecar_that_a_client_has_left_does_not_release_its_new_leases() {
+    assert_seeds_pass(&["29"]);
+}
+
 /// Each known bug, the number of seeds from 0 within which the auditor must detect it, and the seed
 /// to try first. That seed only saves time; the test prints the one that caught the bug.
 const CAUGHT_WITHIN: [(&str, u64, u64); 20] = [
