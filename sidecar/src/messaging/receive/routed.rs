@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
+use waybill_protocol::remoting::Slots;
 use waybill_protocol::remoting::turns::LoadQuery;
 
 use super::by_age::AgeOrder;
@@ -238,16 +239,19 @@ impl BrokerSearch {
         };
         let in_order = brokers.get(self.first.wrapping_add(self.attempts) % brokers.len().max(1));
         let next = in_order.filter(must_ask).or_else(|| self.receiver.next(brokers, self.first));
-        // A watch names no client, so only a pop makes a new one a member of its group.
         let to_join = in_order.filter(|broker| {
-            self.attempts == 0
-                && !self.receiver.has_failed(broker)
-                && self.receiver.introduce(&request.client_id)
+            self.attempts == 0 && !poll.takes_turns && self.joins_at(broker, request)
         });
         let Some(broker) = next.or(to_join) else { return Ok(PollStep::Watch) };
         self.chosen.clone_from(broker);
         self.attempts += 1;
         Ok(PollStep::PopAtOnce)
+    }
+
+    /// Returns true once for each client. Only a pop makes it a member of its group, so it has to
+    /// make one even if no broker has messages.
+    fn joins_at(&self, broker: &str, request: &PopRequest) -> bool {
+        !self.receiver.has_failed(broker) && self.receiver.introduce(&request.client_id)
     }
 
     async fn pop_chosen(
@@ -291,8 +295,17 @@ impl BrokerSearch {
         let factor = poll.limits.priority_factor.unwrap_or(100) as usize;
         let by_priority = permit.is_among(factor);
         let rotated = brokers.iter().cycle().skip(number % brokers.len().max(1));
-        let pops = plan(&permit.loads, rotated.take(brokers.len()), &poll.limits, by_priority);
+        let mut pops = plan(&permit.loads, rotated.take(brokers.len()), &poll.limits, by_priority);
         let has_offers = !pops.is_empty();
+        // A consumer with a number of slots has joined by the count of its leases.
+        if !has_offers
+            && !matches!(poll.demand.slots, Slots::Exact(_))
+            && !permit.is_full(&poll.limits)
+            && let Some(broker) = brokers.iter().find(|it| permit.loads.answers.contains_key(*it))
+            && self.joins_at(broker, request)
+        {
+            pops.push((broker, permit.loads.elsewhere(broker)));
+        }
         let mut refusal = None;
         for (broker, elsewhere) in pops {
             permit.record(broker, permit.messages);
@@ -324,7 +337,7 @@ impl BrokerSearch {
             }
             permit.record(broker, 0);
         }
-        if let Some(refusal) = refusal {
+        if let Some(refusal) = refusal.filter(|_| has_offers) {
             self.reroute(&request.topic, refusal).await?;
         }
         permit.is_limited |= has_offers;

@@ -14,6 +14,7 @@ use waybill_protocol::group_settings::{
 };
 use waybill_protocol::grpc::v2::{self, Code};
 use waybill_protocol::message::properties;
+use waybill_protocol::remoting::admin::CountAnswer;
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::turns::{GroupLoad, LoadQuery};
 use waybill_protocol::remoting::{
@@ -150,6 +151,19 @@ async fn ack(client: &mut Client, message: &v2::SystemProperties) {
 async fn assert_waiting(poll: &Poll) {
     sleep(WATCH).await;
     assert!(!poll.is_finished(), "a poll at a limit has returned");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_consumer_of_a_limited_group_is_a_member() {
+    let cluster = Cluster::start(2, "NORMAL", &[(MAX_LEASES.key, "3")]).await;
+    let sidecar = cluster.sidecar("1").await;
+    let client = Client::new(&sidecar.endpoint, "idle", "g").await;
+    let _waiting = poll(&client, "a", 1);
+    until("it is a member", async || {
+        let answer = call(&cluster.0[0], Command::request(own::COUNT_MESSAGES)).await;
+        answer.json::<CountAnswer>().expect("counts").groups.iter().any(|it| it.members == 1)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
