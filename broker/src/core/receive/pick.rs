@@ -70,7 +70,7 @@ pub(in crate::core) struct Pick {
     /// Entry and payload of each leased message.
     pub(in crate::core) payloads: Vec<(Entry, Bytes)>,
     /// Read with the lease, since a job that ends during the commit loses its note.
-    pub(super) checkpoints: Checkpoints,
+    pub(in crate::core) checkpoints: Checkpoints,
     /// In a lite group, the offset of each in its lite topic.
     pub(super) lite_offsets: Vec<u64>,
     /// The position of a body to fetch before the next pick.

@@ -55,10 +55,11 @@ impl Manager {
         let pop_time_ms = pick.batch.pop_time_ms;
         let scans_on = pick.batch.more || pick.away.is_some();
         let mut share = LiteShare { scans_on, ..LiteShare::default() };
+        let mut checkpoints = pick.checkpoints.into_iter();
         for (entry, payload) in pick.payloads {
             share.leases.push(DeliveryRef { queue: LITE_QUEUE, offset: entry.offset, pop_time_ms });
-            let note = group_topic.notes.read(&self.state.store, (LITE_QUEUE, entry.offset))?;
-            share.payloads.push(with_facts(payload, note.checkpoint.as_deref(), None));
+            let checkpoint = checkpoints.next().transpose()?.flatten();
+            share.payloads.push(with_facts(payload, checkpoint.as_deref(), None));
         }
         Ok(share)
     }

@@ -183,7 +183,7 @@ impl<'a> Transfer<'a> {
         }
         let (all, bytes_max) = (Filter::All, manager.shipment_bytes_max());
         let mut source = LogCandidates::of_topic(&manager.state, topic.id, name, &all, bytes_max);
-        let (leases, commit) = {
+        let (leases, notes, commit) = {
             let Some(mut ledger) = group_topic.open_ledger() else { return Ok(false) };
             let (mut changes, mut batch) = (Vec::new(), Batch::new());
             let args = TransferArgs {
@@ -197,7 +197,10 @@ impl<'a> Transfer<'a> {
             };
             let leases = ledger.lease_for_transfer(args, &mut source, &mut changes);
             record_changes(&mut batch, group.id, topic.id, &changes);
-            (leases, (!batch.is_empty()).then(|| manager.state.store.submit(batch)))
+            // A job that ends during the commit loses its note.
+            let read = |offset| group_topic.notes.read(&manager.state.store, (queue, offset));
+            let notes: Vec<_> = leases.iter().map(|lease| read(lease.offset)).collect();
+            (leases, notes, (!batch.is_empty()).then(|| manager.state.store.submit(batch)))
         };
         let has_changed = commit.is_some();
         if let Some(commit) = commit {
@@ -209,12 +212,11 @@ impl<'a> Transfer<'a> {
             return Ok(true);
         }
         let mut messages = Vec::with_capacity(leases.len());
-        for &DeliveryRef { offset, .. } in &leases {
+        for (&DeliveryRef { offset, .. }, note) in leases.iter().zip(notes) {
             let (_, payload) = source.take(queue, offset).ok_or_else(|| {
                 BrokerError::Internal("a message was leased for a transfer without its body".into())
             })?;
-            let note = group_topic.notes.read(&manager.state.store, (queue, offset))?;
-            messages.push((None, with_facts(payload, note.checkpoint.as_deref(), None)));
+            messages.push((None, with_facts(payload, note?.checkpoint.as_deref(), None)));
         }
         let destination =
             Destination { topic: topic.config.clone(), queue, group: Some(group.config.clone()) };
