@@ -13,7 +13,7 @@ mod leases;
 mod listener;
 mod lite;
 mod offsets;
-pub(crate) mod ownership;
+mod ownership;
 mod pop;
 mod ports;
 mod pull;

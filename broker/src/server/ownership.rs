@@ -2,10 +2,11 @@
 //!
 //! A commit proves ownership by itself. Responses that settle something from memory alone wait for
 //! a put: see [`Proof`]. Acks and extensions get theirs in the core, which sees the outcome
-//! of each entry. All other responses pass [`Arrival`] in `takeover`, which a volume never reaches.
+//! of each entry. All other responses pass [`Broker::respond_as_owner`], except on a volume.
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::requests::Proof;
 use waybill_protocol::remoting::{Command, Treatment};
@@ -33,16 +34,32 @@ fn is_final(answer: &Command) -> bool {
     !matches!(answer.code, response::SERVICE_NOT_AVAILABLE | response::SYSTEM_BUSY)
 }
 
+impl Broker {
+    /// Returns the response of `handle`, or an error if a successor was serving the log before.
+    pub async fn respond_as_owner<'a>(
+        &self,
+        request: Command,
+        handle: impl FnOnce(Command) -> BoxFuture<'a, Option<Command>>,
+    ) -> Option<Command> {
+        let arrival = Arrival::of(self, &request);
+        let mut answer = handle(request).await?;
+        if let Some(arrival) = arrival.filter(|it| it.lacks_proof(self, &answer)) {
+            Box::pin(arrival.prove(self, &mut answer)).await;
+        }
+        Some(answer)
+    }
+}
+
 /// The arrival of a request, whose response needs a proof that no successor was serving by then.
 #[derive(Clone, Copy)]
-pub(crate) struct Arrival {
+struct Arrival {
     moment: Moment,
     survives_outage: bool,
 }
 
 impl Arrival {
     /// Returns `None` for a request that reads nothing of the log.
-    pub(crate) fn of(broker: &Broker, command: &Command) -> Option<Self> {
+    fn of(broker: &Broker, command: &Command) -> Option<Self> {
         let survives_outage = match Treatment::of(command.code).proof {
             Proof::Exempt => return None,
             proof => proof == Proof::Lenient,
@@ -51,12 +68,12 @@ impl Arrival {
     }
 
     /// Returns whether `answer` must wait for [`Arrival::prove`].
-    pub(crate) fn lacks_proof(self, broker: &Broker, answer: &Command) -> bool {
+    fn lacks_proof(self, broker: &Broker, answer: &Command) -> bool {
         is_final(answer) && !broker.core().state.store().is_proven(self.moment)
     }
 
     /// Waits for the proof. If it fails, `answer` becomes an error on which the client retries.
-    pub(crate) async fn prove(self, broker: &Broker, answer: &mut Command) {
+    async fn prove(self, broker: &Broker, answer: &mut Command) {
         let patience = if self.survives_outage { SHORT_PATIENCE } else { PATIENCE };
         match broker.core().state.store().prove(self.moment, patience).await {
             Ok(()) => {}

@@ -19,7 +19,6 @@ use waybill_protocol::remoting::{
 
 use super::state::{NEEDS_SPACE, Reason, SEALED_EPOCH, STALL, stats};
 use super::{HOSTED_BY, Host, HostError, STALLED};
-use crate::server::ownership::Arrival;
 use crate::server::{self, Listener, Ports, is_from_rocketmq};
 
 /// The longest wait of LIST_LOGS for a change.
@@ -101,14 +100,11 @@ impl Port {
                         .or_insert_with(|| peer.closed.clone());
                 }
                 let is_inspection = canonical(request.code) == own::INSPECT;
-                let arrival = Arrival::of(&broker, &request);
-                let mut answer = match guarded {
-                    true => Box::pin(server::handle_guarded(&broker, peer, request)).await,
-                    false => broker.handle_boxed(peer, request).await,
-                }?;
-                if let Some(arrival) = arrival.filter(|it| it.lacks_proof(&broker, &answer)) {
-                    Box::pin(arrival.prove(&broker, &mut answer)).await;
-                }
+                let handle = |request| match guarded {
+                    true => server::handle_guarded(&broker, peer, request).boxed(),
+                    false => broker.handle_boxed(peer, request),
+                };
+                let mut answer = broker.respond_as_owner(request, handle).await?;
                 if is_inspection && self.log != self.host.name {
                     answer.ext.set(HOSTED_BY, &self.host.name);
                 }

@@ -351,7 +351,8 @@ impl Host {
             && !command.ext.get("topic").is_some_and(|topic| topic.starts_with('%'));
         let asked = is_audited.then(|| sim.audit().asked(LOG, broker.core().state.now(), &command));
         let peer = Peer { connection, ..Peer::local() };
-        let Some(mut answer) = broker.handle_boxed(&peer, command).await else { return };
+        let handle = |command| broker.handle_boxed(&peer, command);
+        let Some(mut answer) = broker.respond_as_owner(command, handle).await else { return };
         if connection != 0 {
             sim.log(
                 self.name,
