@@ -80,6 +80,7 @@ impl Worker {
         let job = self.mix.jobs[number];
         let system = message.system_properties.unwrap_or_default();
         let fails = job.fails_once && system.delivery_attempt() == 1;
+        note("received");
         let thread = threads.acquire().await;
         note("begin");
         sim.sleep(job.work_ms).await;

@@ -8,6 +8,8 @@ use std::ops::Range;
 pub(super) struct Run {
     pub(super) job: usize,
     pub(super) worker: usize,
+    /// Before its beginning, if it has waited for a thread.
+    pub(super) received_ms: i64,
     pub(super) time: Range<i64>,
     pub(super) is_first: bool,
     pub(super) is_done: bool,
@@ -19,6 +21,8 @@ pub struct History {
     pub(super) sent_ms: BTreeMap<usize, i64>,
     /// The broker of each job, if the producer has chosen it.
     pub(super) brokers: BTreeMap<usize, usize>,
+    /// Jobs that wait in a worker's buffer. Published clients do not show theirs.
+    buffered_ms: BTreeMap<usize, i64>,
     /// In the order in which they began.
     pub(super) runs: Vec<Run>,
     pub(super) fault: Option<Range<i64>>,
@@ -46,11 +50,13 @@ impl History {
             "sent" => _ = self.sent_ms.insert(job, at_ms),
             "fault" => self.fault = Some(at_ms..at_ms),
             "healed" => self.fault.as_mut().expect("a fault").end = at_ms,
+            "received" => _ = self.buffered_ms.insert(job, at_ms),
             "begin" => {
                 let is_first = self.runs_of(job).next().is_none();
                 self.runs.push(Run {
                     job,
                     worker,
+                    received_ms: self.buffered_ms.remove(&job).unwrap_or(at_ms),
                     time: at_ms..i64::MAX / 2,
                     is_first,
                     is_done: false,

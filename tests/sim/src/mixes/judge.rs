@@ -1,5 +1,6 @@
 //! The four invariants of a mix. Times are in milliseconds.
 
+use std::cmp::Reverse;
 use std::ops::Range;
 
 use waybill_protocol::remoting::OVERTAKING_MS;
@@ -77,40 +78,33 @@ impl Judge<'_> {
         is_wrong.then(|| format!("job {} is one too many at {at_ms}", run.job))
     }
 
-    /// Returns the interval of each rate of a job, and the starts that count for it, latest first.
+    /// Returns the interval of each rate of a job, and the deliveries under it, latest first.
     fn rates(&self, job: usize, before_ms: i64) -> Vec<(i64, Vec<i64>)> {
         let per_s = self.limits.max_rate.map(|per_s| 1_000 / i64::from(per_s));
         let of_group = per_s.or(self.limits.slow_rate.map(|rate| rate.interval_us() / 1_000));
         let of_key = self.limits.key_rate.map(|rate| rate.interval_us() / 1_000);
-        let starts = |is_keyed: bool| {
-            let runs = self.history.runs.iter().rev().filter(|run| run.time.start <= before_ms);
+        let deliveries = |is_keyed: bool| {
+            let runs = self.history.runs.iter().filter(|run| run.received_ms <= before_ms);
             let runs = runs.filter(|run| !is_keyed || self.share_tenant(run.job, job));
-            runs.map(|run| run.time.start).collect()
+            let mut times: Vec<_> = runs.map(|run| run.received_ms).collect();
+            times.sort_by_key(|at_ms| Reverse(*at_ms));
+            times
         };
         let rates = [(of_group, false), (of_key, true)].into_iter();
-        rates.filter_map(|(interval_ms, is_keyed)| Some((interval_ms?, starts(is_keyed)))).collect()
-    }
-
-    /// Returns whether a job that began at this time had waited in its worker. Rates count
-    /// deliveries, and a new sidecar cannot count the slots that an absent broker has filled.
-    fn was_buffered(&self, start_ms: i64) -> bool {
-        let runs = &self.history.runs;
-        let follows_at_once =
-            |run: &Run| runs.iter().any(|it| it.worker == run.worker && it.time.end == start_ms);
-        !self.is_calm(start_ms..start_ms)
-            && runs.iter().any(|run| run.time.start == start_ms && follows_at_once(run))
+        rates
+            .filter_map(|(interval_ms, is_keyed)| Some((interval_ms?, deliveries(is_keyed))))
+            .collect()
     }
 
     fn haste(&self, run: &Run) -> Option<String> {
-        let at_ms = run.time.start;
-        for (interval_ms, starts) in self.rates(run.job, at_ms) {
-            for (count, from_ms) in (0..).zip(starts) {
+        let at_ms = run.received_ms;
+        for (interval_ms, deliveries) in self.rates(run.job, at_ms) {
+            for (count, from_ms) in (0..).zip(deliveries) {
                 // A broker that starts, or begins to give turns, allows a fast rate one delivery.
                 let is_strict = interval_ms > 1_000 || self.is_calm(from_ms..at_ms);
                 let spare = if is_strict { 0 } else { self.mix.brokers as i64 };
-                let spare = spare.max(i64::from(self.was_buffered(from_ms)));
                 if (count - spare) * interval_ms > at_ms - from_ms + BURST_MS + self.slack_ms {
-                    return Some(format!("{} jobs began from {from_ms} to {at_ms}", count + 1));
+                    return Some(format!("{} jobs arrived from {from_ms} to {at_ms}", count + 1));
                 }
             }
         }
@@ -129,8 +123,8 @@ impl Judge<'_> {
     fn may_run(&self, at_ms: i64, job: usize, worker: usize) -> bool {
         let is_away =
             |run: &Run| run.time.start <= at_ms && (run.is_done || at_ms < run.time.end + RETRY_MS);
-        let has_credit = |(interval_ms, starts): &(i64, Vec<i64>)| {
-            starts.first().is_none_or(|last_ms| at_ms >= last_ms + interval_ms)
+        let has_credit = |(interval_ms, deliveries): &(i64, Vec<i64>)| {
+            deliveries.first().is_none_or(|last_ms| at_ms >= last_ms + interval_ms)
         };
         self.mix.jobs[job].topic == self.mix.topic_of(worker)
             && self.history.sent_ms.get(&job).is_some_and(|sent_ms| *sent_ms <= at_ms)
