@@ -248,14 +248,16 @@ impl Ledger {
             self.completions.record(lease.holder, now);
         }
         lease.invisible_ms = now + args.invisible_ms.clamp(0, MAX_MS) - lease.pop_time_ms;
-        lease.changes = (lease.changes + 1).min(MAX_COUNT);
         match args.died_with {
+            // A crash may have swallowed the delivery, so this message is no suspect.
+            Some(_) if lease.uncounted && lease.changes == 0 && !lease.is_adoptable() => {}
             Some(leased) if !lease.is_released() => lease.record_death(leased),
             // This is a retry after a lost response; the death is already recorded.
             Some(_) => {}
             None if args.has_stopped => lease.uncounted = queue.spares_stop(offset, &lease),
             None => lease.uncounted = !args.count,
         }
+        lease.changes = (lease.changes + 1).min(MAX_COUNT);
         lease.changed_by = args.by;
         lease.client_chose_duration = args.client_chose_duration.unwrap_or(match args.by {
             ChangedBy::Extension => true,

@@ -57,6 +57,11 @@ impl LeaseClock {
         let is_same_boot =
             row.as_ref().is_some_and(|row| !row.boot.is_empty() && row.boot == clock.boot());
         let latest_ms = latest_ms.max(inherited_ms.filter(|_| !is_same_boot).unwrap_or(0));
+        // A date that has gone back hides the outage, so the step stands in for its length.
+        let served_ms = match row.as_ref().filter(|_| !is_same_boot) {
+            Some(row) => served_ms.min(clock.wall_ms().saturating_add(row.ahead_ms)),
+            None => served_ms,
+        };
         let anchor_ms = anchor(&*clock, row.as_ref(), latest_ms, idle);
         let stops_ms = AtomicI64::new(i64::MAX);
         Ok(Self { clock, anchor_ms, stops_ms, served_ms, saved_ms, written: Mutex::new(row) })

@@ -106,6 +106,33 @@ async fn a_delivery_that_a_crash_may_have_swallowed_costs_no_attempt() {
 }
 
 #[tokio::test]
+async fn a_swallowed_delivery_is_not_blamed_for_the_loss_of_its_client() {
+    let rig = with_jobs(Rig::new(), &["swallowed"]).await;
+    rig.clock.advance(1_000);
+    assert_eq!(rig.pop("g", "t", 1, MINUTE).await.len(), 1);
+    let rig = restart(rig, false, 1_000);
+    for _ in 0..31 {
+        rig.clock.advance(1_000);
+        rig.broker.release_lost_clients().await.unwrap();
+    }
+    let again = rig.pop("g", "t", 32, MINUTE).await;
+    assert_eq!(again.iter().map(Got::attempt).collect::<Vec<_>>(), [1]);
+}
+
+#[tokio::test]
+async fn a_reboot_that_sets_the_date_back_leaves_the_grace_period() {
+    let rig = with_jobs(Rig::new(), &["job"]).await;
+    let running = begin(&rig, 10_000).await;
+    rig.broker.close();
+    rig.clock.step(-HOUR);
+    let clock = Arc::new(MachineClock(Arc::clone(&rig.clock)));
+    let broker = Broker::open_with_clock(rig.broker.config().clone(), clock).unwrap();
+    let rig = Rig { broker, ..rig };
+    rig.clock.advance(29_000);
+    assert!(can_renew(&rig, &running).await);
+}
+
+#[tokio::test]
 async fn clients_whose_sidecar_was_away_too_get_the_time_to_reconnect() {
     for (is_slow, expected_s) in [(true, 85), (false, 30)] {
         let rig = with_jobs(Rig::new(), &["job"]).await;
