@@ -2,11 +2,12 @@
 
 use crate::support::{Got, Rig, got};
 use waybill_broker::ExpiredClients;
+use waybill_protocol::blocked::Explanation;
 use waybill_protocol::remoting::admin::CountAnswer;
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
     CHANGED_BY, ChangeInvisibleTimeRequestHeader, Command, ConfirmedDeliveries, Handover,
-    PopMessageRequestHeader, VouchAnswer, VouchBody,
+    PopMessageRequestHeader, SubscriptionGroupConfig, VouchAnswer, VouchBody,
 };
 
 const LEASE_MS: i64 = 900_000;
@@ -48,6 +49,25 @@ async fn pass(rig: &Rig, seconds: i64) -> u64 {
         released += rig.broker.release_lost_clients().await.unwrap();
     }
     released
+}
+
+#[tokio::test]
+async fn a_member_that_hangs_does_not_hide_why_a_suspect_waits() {
+    let rig = rig_with(2).await;
+    rig.group_with(SubscriptionGroupConfig {
+        group_name: "g".into(),
+        retry_max_times: 1,
+        ..Default::default()
+    })
+    .await;
+    assert_eq!(held_by(&rig, Some("dead"), 2).await.len(), 2);
+    assert_eq!(pass(&rig, 25).await, 0);
+    assert!(rig.pop("g", "t", 2, LEASE_MS).await.is_empty(), "this member never asks again");
+    assert_eq!(pass(&rig, 10).await, 2);
+    assert_eq!(held_by(&rig, Some("works"), 2).await.len(), 1, "each must run alone");
+    let answer = rig.ok(Explanation::request(Command::request(own::COUNT_MESSAGES))).await;
+    let waiting = Explanation::of(&answer).unwrap().groups["g"].waiting();
+    assert_eq!((waiting.deliverable, waiting.count("suspect")), (0, 1));
 }
 
 #[tokio::test]

@@ -43,18 +43,22 @@ pub(super) struct Members {
     loads: BTreeMap<Arc<str>, MemberLoad>,
     interests: BTreeMap<u64, MemberInterest>,
     missing_topics: BTreeSet<String>,
+    /// The time since the last poll of each member that has polled.
+    silent_ms: BTreeMap<Arc<str>, i64>,
 }
 
 impl Members {
+    /// Returns the free members that have polled of late, or else the last of them to do so.
+    ///
+    /// One that hangs would have room for every job, and hide that suspects keep the others from it.
     fn with_free_slot(&self) -> Vec<Arc<str>> {
         let is_free = |member: &MemberLoad| {
             member.is_connected && member.slots.is_none_or(|slots| member.leases < slots.into())
         };
-        self.loads
-            .iter()
-            .filter(|(_, member)| is_free(member))
-            .map(|(id, _)| Arc::clone(id))
-            .collect()
+        let free = || self.loads.iter().filter(|(_, member)| is_free(member)).map(|(id, _)| id);
+        let least_ms = free().filter_map(|id| self.silent_ms.get(id)).min();
+        let most_ms = least_ms.max(Some(&RECEIVING_MS));
+        free().filter(|id| self.silent_ms.get(*id) <= most_ms).cloned().collect()
     }
 
     fn empty_backlog(&self) -> Backlog {
@@ -225,6 +229,7 @@ impl Inspector {
         let mut members = BTreeMap::new();
         let mut interests = BTreeMap::new();
         let mut missing_topics = BTreeSet::new();
+        let mut silent_ms = BTreeMap::new();
         // Remoting consumers pop without their ids, so they count together, as one member.
         let mut unnamed = MemberLoad::default();
         for (holder, leases) in self.leases_by_holder(group, group_topics) {
@@ -246,7 +251,9 @@ impl Inspector {
                 let polled = known.polled_since(self.state.now() - REMEMBERED_MS);
                 let missing = polled.filter(|name| self.state.catalog.topic(name).is_none());
                 missing_topics.extend(missing.map(str::to_owned));
-                let member = members.entry(id.into()).or_default();
+                let id: Arc<str> = id.into();
+                silent_ms.insert(Arc::clone(&id), self.state.now() - known.seen_ms);
+                let member = members.entry(id).or_default();
                 member.is_connected = true;
                 member.slots = known.slots.and_then(|slots| u32::try_from(slots).ok());
             }
@@ -267,7 +274,7 @@ impl Inspector {
         if unnamed != MemberLoad::default() {
             members.insert("".into(), unnamed);
         }
-        Members { loads: members, interests, missing_topics }
+        Members { loads: members, interests, missing_topics, silent_ms }
     }
 
     fn interest(&self, group: &GroupInfo, member: &Member) -> MemberInterest {
