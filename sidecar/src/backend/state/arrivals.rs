@@ -48,6 +48,14 @@ impl Arrivals {
     fn has_failed(&self, broker: &str) -> bool {
         self.brokers.lock().get(broker).is_some_and(|state| state.failure.is_some())
     }
+
+    fn record_response(&self, state: &mut BrokerState, failure: Option<BackendError>) {
+        // A broker that restarts forgets its members.
+        if failure.is_none() && state.failure.is_some() {
+            self.introduced.lock().clear();
+        }
+        state.failure = failure;
+    }
 }
 
 #[derive(Default)]
@@ -176,7 +184,7 @@ impl Receiver {
         let pause = {
             let mut known = self.0.arrivals.brokers.lock();
             let state = known.entry(broker.to_owned()).or_default();
-            state.failure = None;
+            self.0.arrivals.record_response(state, None);
             pause(state.false_alarms)
         };
         self.listen(broker, pause)
@@ -234,12 +242,8 @@ impl Listener {
 
     /// Records the result of a request to the broker.
     pub(crate) fn record_response(&self, failure: Option<BackendError>) {
-        // A broker that restarts forgets its members.
-        if failure.is_none() && self.share.arrivals.has_failed(&self.broker) {
-            self.share.arrivals.introduced.lock().clear();
-        }
         if let Some(state) = self.share.arrivals.brokers.lock().get_mut(&self.broker) {
-            state.failure = failure;
+            self.share.arrivals.record_response(state, failure);
         }
     }
 
@@ -304,6 +308,9 @@ mod tests {
         assert!(!receiver.introduce("one"));
         listener.record_response(None);
         assert!(receiver.introduce("one"));
+        listener.record_response(Some(BackendError::Timeout));
+        assert!(receiver.nothing("a").is_none());
+        assert!(receiver.introduce("one"), "a pop may be the first to get an answer");
     }
 
     #[test]
