@@ -89,7 +89,9 @@ impl HandleReplacer {
         Some(handle.to_string())
     }
 
-    /// Rewrites the real broker's response to look like Apache's. `now` is the broker's time.
+    /// Rewrites the real broker's response to look like Apache's.
+    ///
+    /// `now` is the broker's time at the request: Apache dates a new handle before it writes.
     pub fn rewrite_response(&self, now: i64, asked: &Command, answer: Command) -> Command {
         let answer = as_java(answer);
         match asked.code {

@@ -256,7 +256,8 @@ impl BrokerNode {
                 return Some(receiver);
             }
         };
-        let (asked, said) = self.sim.audit().asked(&self.name, broker.core().state.now(), &command);
+        let asked_at = broker.core().state.now();
+        let (asked, said) = self.sim.audit().asked(&self.name, asked_at, &command);
         self.sim.log(&self.name, format_args!("{said}"));
         let (sender, answer) = oneshot::channel();
         let node = self.clone();
@@ -282,11 +283,7 @@ impl BrokerNode {
                     if found_no_lease(&command) {
                         node.note_hollow(&asked_outside, response::SUCCESS);
                     }
-                    let answer = handles.rewrite_response(
-                        broker.core().state.now(),
-                        &asked_outside,
-                        command,
-                    );
+                    let answer = handles.rewrite_response(asked_at, &asked_outside, command);
                     if asked_outside.code == request::CHANGE_MESSAGE_INVISIBLETIME
                         && answer.code == response::SUCCESS
                     {

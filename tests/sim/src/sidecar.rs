@@ -216,6 +216,10 @@ impl SidecarNode {
         // Wait for the streams to end before looking at the remaining leases.
         let _ = timeout_at(deadline - Duration::from_secs(1), self.calls_ended()).await;
         // Leases of clients that left earlier are released under either policy.
+        if !calm && policy == DrainPolicy::LeaveToLease {
+            // A departure takes effect only after the other brokers' answers.
+            tokio::time::sleep(waybill_sidecar::limits::OTHER_ANSWERS).await;
+        }
         let in_flight = receipts.stats().returning;
         let report =
             receipts.drain(policy, deadline.saturating_duration_since(Instant::now())).await;
@@ -226,6 +230,8 @@ impl SidecarNode {
         let tracked = stats.tracked - stats.let_go;
         self.sim.log(&self.name, format_args!("DRAINED {report:?} held={tracked}"));
         let calm = calm && !self.sim.audit().anything_failed_but(cut, &self.name);
+        // A renewal and then a release on a slow disk can take longer than the time that is left.
+        let calm = calm && !self.sim.audit().disk_was_slow(cut);
         self.judge(policy, calm, tracked, (report.returned, in_flight));
         if let Some(running) = self.running.lock().take() {
             end(&running);

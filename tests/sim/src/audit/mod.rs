@@ -191,6 +191,8 @@ pub struct Audit {
     unconfirmed_messages: u64,
     /// The receive of each consumer that waits.
     receives: BTreeMap<String, PendingReceive>,
+    /// The true time of the latest pop of each group and client.
+    popped_at: BTreeMap<(String, String), i64>,
     /// The true time until which a disk is or was slow.
     slow_until: i64,
     /// The true time until which a sidecar may wait for a long poll that the network dropped.
@@ -239,6 +241,7 @@ impl Audit {
             stored_at: BTreeMap::new(),
             unconfirmed_messages: 0,
             receives: BTreeMap::new(),
+            popped_at: BTreeMap::new(),
             slow_until: i64::MIN,
             lost_poll_until: i64::MIN,
             reported_overdue: BTreeSet::new(),
@@ -364,7 +367,7 @@ impl Audit {
     }
 
     /// Whether a broker may have attributed the end of a lease to the death of its holder.
-    fn may_count_as_death(&self, broker: &str, delivery: &Delivery) -> bool {
+    pub(super) fn may_count_as_death(&self, broker: &str, delivery: &Delivery) -> bool {
         let liveness = self.brokers.get(broker);
         let cut_off = delivery.holder.as_ref().and_then(|holder| liveness?.cut_off.get(holder));
         delivery.holder_died

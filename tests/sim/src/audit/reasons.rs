@@ -8,6 +8,9 @@ use super::timeliness::PendingReceive;
 use super::{Audit, MessageLocation, Promise};
 use crate::plan::{TOPIC, tenant_of};
 
+/// A broker takes a consumer to be receiving for this long after its pop.
+const RECEIVING_MS: i64 = 5_000;
+
 /// The waiting jobs of a group, as all brokers explained them at one moment.
 #[derive(Debug)]
 pub struct ReasonSample {
@@ -61,7 +64,8 @@ impl Audit {
             return Some(format!("{undelivered} jobs wait and {} are explained", waiting.total()));
         }
         // Over several brokers it is the sidecar that isolates a suspect, by not receiving.
-        let is_held_back = self.plan.brokers > 1 && self.may_isolate(receive);
+        let is_held_back = self.may_isolate(receive)
+            && (self.plan.brokers > 1 || self.has_unnoticed_absence(group, since));
         if deliverable_since.is_some_and(|at| at < since)
             && !self.was_served(group, since)
             && !is_held_back
@@ -76,6 +80,13 @@ impl Audit {
             }
         }
         None
+    }
+
+    /// Whether a consumer has died or paused so recently that brokers still expect its next pop.
+    fn has_unnoticed_absence(&self, group: &str, since: i64) -> bool {
+        self.popped_at.iter().any(|((its_group, client), at)| {
+            its_group == group && *at + RECEIVING_MS >= since && !self.receives.contains_key(client)
+        })
     }
 
     /// Returns the most jobs to which a reason can have applied from `since` on.
@@ -96,7 +107,10 @@ impl Audit {
             Blocked::RetryDelay { .. } => {
                 history.and_then(|it| it.last.as_ref()).is_some_and(|last| {
                     let left_ms = last.latest_end() - self.lease_time(&location.broker);
-                    !last.is_unchanged() && self.now + left_ms >= since
+                    // A broker that records a likely death keeps the deadline.
+                    let may_rest =
+                        !last.is_unchanged() || self.may_count_as_death(&location.broker, last);
+                    may_rest && self.now + left_ms >= since
                         || self.was_delivered(location, group, since)
                 })
             }
@@ -111,8 +125,13 @@ impl Audit {
                     && (passing > 0 || self.may_be_limited(location, group, since))
             }
             Blocked::Suspect => self.may_isolate(receive),
-            // The free slot leaves one job deliverable.
-            Blocked::Slots { .. } => self.slots_of(group) != Slots::Unlimited && passing > 0,
+            // The free slot leaves one job deliverable. But only the broker counts the leases that
+            // a fault has orphaned, and with a suspect among them it delivers no more.
+            Blocked::Slots { busy } => {
+                let may_be_full = self.may_isolate(receive)
+                    && self.most_leases(group, None, since) >= u64::from(busy);
+                self.slots_of(group) != Slots::Unlimited && (passing > 0 || may_be_full)
+            }
             // These count as deliverable, and must not stay so.
             Blocked::NotReceiving => true,
             // A consumer is connected, and no run gives cause for the other reasons.
