@@ -3,7 +3,7 @@
 use waybill_ops::config::Invalid;
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::remoting::codes::{own_response, response};
-use waybill_protocol::remoting::{Command, SLOT_EPOCH};
+use waybill_protocol::remoting::{Command, ENDS_TURN, SLOT_EPOCH};
 
 use waybill_store::StoreError;
 
@@ -58,6 +58,9 @@ pub enum BrokerError {
     /// The same, although a message is due.
     #[error("no new message")]
     Blocked(Blocked),
+    /// The same, and the worse job of another broker must not go in its place.
+    #[error("no new message")]
+    HeldBack(Blocked),
     /// Another sidecar has counted the client's leases since this pop's did, in this epoch.
     #[error("the client also receives through another sidecar; count its leases again")]
     SlotsOutdated(u64),
@@ -111,9 +114,10 @@ impl BrokerError {
             Self::IllegalFilter(_) => response::SUBSCRIPTION_PARSE_FAILED,
             Self::LiteTopicQuota(_) => response::LMQ_QUOTA_EXCEEDED,
             Self::LiteSubscriptionQuota(_) => response::LITE_SUBSCRIPTION_QUOTA_EXCEEDED,
-            Self::PollingTimeout | Self::Blocked(_) | Self::SlotsOutdated(_) => {
-                response::POLLING_TIMEOUT
-            }
+            Self::PollingTimeout
+            | Self::Blocked(_)
+            | Self::HeldBack(_)
+            | Self::SlotsOutdated(_) => response::POLLING_TIMEOUT,
             Self::PollingFull(_) => response::POLLING_FULL,
             Self::DiskFull(_) | Self::SendsSuspended(_) | Self::Unavailable(_) | Self::Stopping => {
                 response::SERVICE_NOT_AVAILABLE
@@ -130,6 +134,9 @@ impl BrokerError {
             response.ext.set_number(SLOT_EPOCH, *epoch);
         } else if let Self::Blocked(reason) = self {
             reason.add_to(&mut response);
+        } else if let Self::HeldBack(reason) = self {
+            reason.add_to(&mut response);
+            response.ext.set(ENDS_TURN, "true");
         }
         response
     }

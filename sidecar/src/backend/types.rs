@@ -190,7 +190,7 @@ pub struct PopResult {
     pub leases_max: Option<usize>,
     /// How far the client's slots may open under `auto`.
     pub opening: Opening,
-    /// Whether a limit of the whole group has left the pop empty.
+    /// Whether a limit of the whole group, or the claim of another topic, has left the pop empty.
     pub is_at_limit: bool,
     /// What the group uses of its limits on this broker now, if the pop had a turn.
     pub usage: Option<Box<waybill_protocol::remoting::turns::BrokerLeases>>,

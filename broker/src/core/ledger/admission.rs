@@ -244,6 +244,11 @@ impl Allowance {
         self.messages > 0 && (self.messages <= wanted || self.limits_keys())
     }
 
+    /// Returns whether the group is at a limit, or a delivery is left to another topic.
+    pub(in crate::core) fn holds_back(&self) -> bool {
+        self.messages == 0 || !self.reserved_keys.is_empty()
+    }
+
     pub(super) fn limits_keys(&self) -> bool {
         self.facts.limits.max_key_leases.is_some() || self.paces.is_some()
     }

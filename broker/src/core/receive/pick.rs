@@ -78,6 +78,8 @@ pub(in crate::core) struct Pick {
     pub(super) next_deadline_ms: Option<i64>,
     /// The ledger's time, which a first delivery has as its first pop time.
     pub(super) now_ms: i64,
+    /// Whether a limit has refused what a sidecar's plan expected of this broker.
+    pub(super) is_held_back: bool,
     has_expired: bool,
     commit: Option<PendingCommit>,
     /// The number of the last lite position in that commit.

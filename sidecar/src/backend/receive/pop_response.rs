@@ -7,7 +7,7 @@ use waybill_protocol::{
     handle::{ReceiptHandle, TopicType},
     message::{StoredMessage, offset_msg_id, properties},
     remoting::{
-        Command, HELD_MAX, JsonBody, Opening, PopMessageResponseHeader, USAGE_AFTER_POP,
+        Command, ENDS_TURN, HELD_MAX, JsonBody, Opening, PopMessageResponseHeader, USAGE_AFTER_POP,
         codes::response,
         pop_info::{PopInfoError, decode_msg_offsets, decode_order_counts, decode_start_offsets},
         turns::BrokerLeases,
@@ -65,7 +65,7 @@ pub(crate) fn read_answer(
             if Blocked::of(&answer) == Some(Blocked::NotReceiving) {
                 return Some(Ok(PopResult::empty(PopStatus::Draining)));
             }
-            let is_at_limit = is_at_limit(&answer);
+            let is_at_limit = is_at_limit(&answer) || answer.ext.get(ENDS_TURN).is_some();
             Some(Ok(PopResult { is_at_limit, ..PopResult::empty(PopStatus::NoNewMessage) }))
         }
         _ => None,

@@ -321,7 +321,7 @@ impl BrokerSearch {
                     permit.record(broker, 0);
                     return Ok(Some(popped));
                 }
-                // If the limit lifted just now, the next broker would deliver a worse job.
+                // The next broker may find the limit lifted, and deliver a worse job.
                 Ok(popped) if popped.is_at_limit => {
                     permit.record(broker, 0);
                     break;

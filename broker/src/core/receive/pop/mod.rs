@@ -48,9 +48,9 @@ impl Receiver {
     /// Delivers messages, waiting up to `poll_ms` for the first or until `gone` is cancelled.
     ///
     /// # Errors
-    /// [`BrokerError::PollingTimeout`] if no message arrived, [`BrokerError::Blocked`] if one has
-    /// to wait, [`BrokerError::PollingFull`] if too many polls are waiting, or the request is
-    /// invalid.
+    /// [`BrokerError::PollingTimeout`] if no message arrived, [`BrokerError::Blocked`] or
+    /// [`BrokerError::HeldBack`] if one has to wait, [`BrokerError::PollingFull`] if too many polls
+    /// are waiting, or the request is invalid.
     pub async fn pop(&self, pop: &Pop, gone: &CancellationToken) -> Result<PopAnswer, BrokerError> {
         let now_ms = self.state.now();
         let end_ms = pop.end_ms(now_ms);
@@ -61,6 +61,9 @@ impl Receiver {
         let outcome = self.poll(&mut poll, end_ms, gone).await?;
         let (pick, resolved) = match (outcome, poll.resolved) {
             (PollOutcome::Found(pick), Some(resolved)) => (pick, resolved),
+            (PollOutcome::Empty(Some(reason)), _) if poll.is_held_back => {
+                return Err(BrokerError::HeldBack(reason));
+            }
             (PollOutcome::Empty(Some(reason)), _) => return Err(BrokerError::Blocked(reason)),
             _ => return Err(BrokerError::PollingTimeout),
         };
@@ -109,6 +112,8 @@ struct PopPoll<'a> {
     resolved: Option<ResolvedPop>,
     /// Whether the previous attempt left a lite topic to another member.
     has_yielded: bool,
+    /// From the latest pick.
+    is_held_back: bool,
 }
 
 impl Poll for PopPoll<'_> {
@@ -162,6 +167,7 @@ impl Poll for PopPoll<'_> {
         if pick.batch.more || !pick.batch.dead.is_empty() {
             return Ok(Attempt::Again);
         }
+        self.is_held_back = pick.is_held_back;
         Ok(Attempt::Wait(Wait {
             wakeup: self.wakeup(resolved, lite_member),
             why: pick.batch.blocked,
@@ -173,7 +179,7 @@ impl Poll for PopPoll<'_> {
 
 impl<'a> PopPoll<'a> {
     fn new(receiver: &'a Receiver, pop: &'a Pop, mode: Mode) -> Self {
-        Self { receiver, pop, mode, resolved: None, has_yielded: false }
+        Self { receiver, pop, mode, resolved: None, has_yielded: false, is_held_back: false }
     }
 
     /// Resolves the names with today's settings. Returns `false` if group or topic was replaced.
@@ -250,6 +256,10 @@ impl<'a> PopPoll<'a> {
             usage.give_way(&mut allowance, pop.max);
         }
         let mut pick = receiver.pick(resolved, &demand, &allowance)?;
+        // The reason cannot tell: any key at its own limit would be named first.
+        pick.is_held_back = pick.batch.is_group_limited
+            && allowance.holds_back()
+            && elsewhere.is_some_and(|elsewhere| elsewhere.by_priority.is_some());
         // Its view of the paces would make the charge copy them.
         drop(allowance);
         let limit_ms = usage.charge(&mut pick);

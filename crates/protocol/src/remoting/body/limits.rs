@@ -18,6 +18,9 @@ pub const ELSEWHERE: &str = "elsewhere";
 /// Ext field of the response to a pop in a turn: the broker's [`BrokerLeases`] after it, as JSON.
 pub const USAGE_AFTER_POP: &str = "usageAfterPop";
 
+/// Ext field of the empty response to a pop in a turn: no other broker may deliver in its place.
+pub const ENDS_TURN: &str = "endsTurn";
+
 /// A job may be overtaken by an equal one that began to wait at most this much later.
 pub const OVERTAKING_MS: i64 = 1_000;
 
