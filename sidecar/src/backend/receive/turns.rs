@@ -40,6 +40,8 @@ pub(crate) struct PopPermit {
     topic: String,
     /// Counts the sidecar's turns, for rotation.
     pub(crate) number: usize,
+    /// Counts those that deliver, since most turns at a limit are empty. Absent while in line.
+    delivery: Option<usize>,
     /// Present if the group has a limit.
     claim: Option<TurnClaim>,
     /// The brokers that have been told of the claim.
@@ -63,9 +65,9 @@ impl PopPermit {
         self.delivered = (broker.to_owned(), messages);
     }
 
-    /// Returns `true` for this percentage of all turns.
+    /// Returns `true` for this percentage of the turns that deliver.
     pub(crate) fn is_among(&self, percent: usize) -> bool {
-        self.number.wrapping_mul(SPREAD) % 100 < percent
+        self.delivery.unwrap_or(0).wrapping_mul(SPREAD) % 100 < percent
     }
 
     /// Returns the broker that has delivered, if it is too old to say for which limited keys.
@@ -110,6 +112,9 @@ impl PopPermit {
 
 impl Drop for PopPermit {
     fn drop(&mut self) {
+        if let Some(number) = self.delivery.filter(|_| self.delivered.1 == 0) {
+            self.service.inner.turns.return_delivery(number);
+        }
         let Some(claim) = self.claim else { return };
         // A turn that is not ended expires.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
@@ -198,6 +203,7 @@ impl MessageService {
             group: query.group.clone(),
             topic: query.topic.clone(),
             number: self.inner.turns.next_pop(),
+            delivery: None,
             claim: None,
             witnesses: Vec::new(),
             limits_keys: limits.max_key_leases.is_some(),
@@ -208,6 +214,12 @@ impl MessageService {
             is_limited: false,
             delivered: Default::default(),
         };
+        if limits.has_limit() {
+            // In a task of its own, so that the turn of a cancelled receive is ended.
+            turn = tokio::spawn(wait_for_ticket(turn, end)).await.ok()??;
+        }
+        let began = Instant::now();
+        turn.delivery = Some(self.inner.turns.next_delivery());
         // A pop that names its broker competes with the jobs of no other.
         if query.client_id.is_some() {
             let new_first = turn.is_among(NEW_FIRST_PERCENT)
@@ -215,11 +227,6 @@ impl MessageService {
                 && !self.has_levels(&query.topic).await;
             turn.loads.new_first = Some(new_first);
         }
-        if limits.has_limit() {
-            // In a task of its own, so that the turn of a cancelled receive is ended.
-            turn = tokio::spawn(wait_for_ticket(turn, end)).await.ok()??;
-        }
-        let began = Instant::now();
         query.known.clone_from(&turn.loads.known);
         query.waiting_topics.clone_from(&turn.loads.waiting_topics);
         query.new_first = turn.loads.new_first;
