@@ -92,6 +92,14 @@ impl Loads {
         newest.into_values().collect()
     }
 
+    /// Returns the paces that some broker has missed, as while it was down.
+    pub(crate) fn missed_paces(&self) -> impl Iterator<Item = Pace> {
+        // Older brokers keep none.
+        let keepers = self.answers.values().filter(|load| load.counted_ms.is_some());
+        let missed = keepers.flat_map(|load| self.newer_paces(Some(load)));
+        missed.map(|pace| (pace.key, pace)).collect::<BTreeMap<_, _>>().into_values()
+    }
+
     /// Returns the number of further leases that the group may have.
     pub(crate) fn free(&self, limits: &GroupLimits) -> u32 {
         let used = self.leases(None).saturating_add(self.claimed);

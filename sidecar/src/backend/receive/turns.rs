@@ -24,6 +24,8 @@ use crate::slots::hash;
 
 /// The keys of all brokers that fit into the end of a turn.
 const REPORTED_KEYS_MAX: usize = 24_576;
+/// The missed paces that fit beside them.
+const REPORTED_PACES_MAX: usize = 1_024;
 /// The percentage of pops that take new messages before retries.
 const NEW_FIRST_PERCENT: usize = 25;
 /// Coprime to 100, so that the pops of a percentage are spread evenly.
@@ -79,6 +81,7 @@ impl PopPermit {
 
     /// Returns the leases of the brokers that have answered, after the pop.
     fn counts_after_pop(&mut self) -> Vec<BrokerLeases> {
+        let mut missed: Vec<_> = self.loads.missed_paces().take(REPORTED_PACES_MAX).collect();
         let answers = std::mem::take(&mut self.loads.answers);
         let keys_max = if self.limits_keys { REPORTED_KEYS_MAX / answers.len().max(1) } else { 0 };
         let (popped, delivered) = &self.delivered;
@@ -90,6 +93,8 @@ impl PopPermit {
                 count = self.usage.take().map_or(count, |usage| *usage);
             }
             count.key_leases.truncate(keys_max);
+            // Any count can carry them.
+            count.paces.append(&mut missed);
             counts.push(BrokerLeases { broker, ..count });
         }
         counts

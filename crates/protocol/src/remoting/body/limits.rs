@@ -193,7 +193,7 @@ bodies! {
         version: i64,
         /// The leases of the busiest fairness keys, if keys have a limit.
         key_leases: Vec<(u64, u32)>,
-        /// The paces that the latest pop has moved.
+        /// The paces that the latest pop has moved, or that a broker has missed.
         paces: Vec<Pace>,
     }
 
