@@ -184,3 +184,16 @@ fn the_judge_of_mixes_sees_brokers_that_decide_alone() {
     let (out, _) = sim(&["--mixes", "--quiet", "--bug", "brokers-decide-alone", "--seed", "2"]);
     assert!(out.contains("BROKEN Limits") && out.contains("BROKEN Oldest"), "{out}");
 }
+
+#[test]
+fn order_and_rates_hold_over_several_brokers() {
+    for (seed, case) in [
+        ("1725", "a key's delivery is left to another topic"),
+        ("341", "the group's rate hides behind the limit of a key"),
+        ("2281", "empty turns lie between those that may take a retry"),
+        ("1965", "a broker has missed deliveries, and then the other dies"),
+    ] {
+        let (out, is_sound) = sim(&["--mixes", "--quiet", "--seed", seed]);
+        assert!(is_sound, "{case}: {out}");
+    }
+}
