@@ -40,10 +40,8 @@ pub(crate) struct PopPermit {
     service: MessageService,
     group: String,
     topic: String,
-    /// Counts the sidecar's turns, for rotation.
-    pub(crate) number: usize,
-    /// Counts those that deliver, since most turns at a limit are empty. Absent while in line.
-    delivery: Option<usize>,
+    /// Counts the turns that deliver, since most at a limit are empty. Absent while in line.
+    number: Option<usize>,
     /// Present if the group has a limit.
     claim: Option<TurnClaim>,
     /// The brokers that have been told of the claim.
@@ -69,7 +67,14 @@ impl PopPermit {
 
     /// Returns `true` for this percentage of the turns that deliver.
     pub(crate) fn is_among(&self, percent: usize) -> bool {
-        self.delivery.unwrap_or(0).wrapping_mul(SPREAD) % 100 < percent
+        self.number.unwrap_or(0).wrapping_mul(SPREAD) % 100 < percent
+    }
+
+    /// Returns the index of the broker that goes first among equals.
+    pub(crate) fn first_of(&self, brokers: usize) -> usize {
+        let number = self.number.unwrap_or(0);
+        // Without the extra step, the turns of a small percentage would all meet one broker.
+        number.wrapping_add(number / 100) % brokers.max(1)
     }
 
     /// Returns the broker that has delivered, if it is too old to say for which limited keys.
@@ -117,8 +122,8 @@ impl PopPermit {
 
 impl Drop for PopPermit {
     fn drop(&mut self) {
-        if let Some(number) = self.delivery.filter(|_| self.delivered.1 == 0) {
-            self.service.inner.turns.return_delivery(number);
+        if let Some(number) = self.number.filter(|_| self.delivered.1 == 0) {
+            self.service.inner.turns.return_number(&self.group, &self.topic, number);
         }
         let Some(claim) = self.claim else { return };
         // A turn that is not ended expires.
@@ -207,8 +212,7 @@ impl MessageService {
             service: self.clone(),
             group: query.group.clone(),
             topic: query.topic.clone(),
-            number: self.inner.turns.next_pop(),
-            delivery: None,
+            number: None,
             claim: None,
             witnesses: Vec::new(),
             limits_keys: limits.max_key_leases.is_some(),
@@ -224,7 +228,7 @@ impl MessageService {
             turn = tokio::spawn(wait_for_ticket(turn, end)).await.ok()??;
         }
         let began = Instant::now();
-        turn.delivery = Some(self.inner.turns.next_delivery());
+        turn.number = Some(self.inner.turns.take_number(&turn.group, &turn.topic));
         // A pop that names its broker competes with the jobs of no other.
         if query.client_id.is_some() {
             let new_first = turn.is_among(NEW_FIRST_PERCENT)
@@ -324,7 +328,7 @@ async fn wait_for_ticket(mut turn: PopPermit, end: Instant) -> Option<PopPermit>
         topic: turn.topic.clone(),
     });
     let service = turn.service.clone();
-    let id = RandomState::new().hash_one(turn.number);
+    let id = RandomState::new().hash_one(&turn.group);
     // Without a ticket, a turn knows of no other.
     let mut giver = id;
     for broker in service.own_brokers() {

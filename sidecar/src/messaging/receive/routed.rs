@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
-use waybill_protocol::remoting::Slots;
 use waybill_protocol::remoting::turns::LoadQuery;
 
 use super::by_age::AgeOrder;
@@ -291,15 +290,12 @@ impl BrokerSearch {
     ) -> Result<Option<PopResult>, BackendError> {
         let route = Arc::clone(&self.route);
         let brokers = route.readable_brokers();
-        let number = permit.number;
         let factor = poll.limits.priority_factor.unwrap_or(100) as usize;
         let by_priority = permit.is_among(factor);
-        let rotated = brokers.iter().cycle().skip(number % brokers.len().max(1));
+        let rotated = brokers.iter().cycle().skip(permit.first_of(brokers.len()));
         let mut pops = plan(&permit.loads, rotated.take(brokers.len()), &poll.limits, by_priority);
         let has_offers = !pops.is_empty();
-        // A consumer with a number of slots has joined by the count of its leases.
         if !has_offers
-            && !matches!(poll.demand.slots, Slots::Exact(_))
             && !permit.is_full(&poll.limits)
             && let Some(broker) = brokers.iter().find(|it| permit.loads.answers.contains_key(*it))
             && self.joins_at(broker, request)

@@ -308,6 +308,32 @@ async fn urgent_work_on_any_broker_goes_first_unless_the_factor_says_otherwise()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn groups_that_alternate_each_reach_the_low_level_of_one_broker() {
+    let cluster = Cluster::start(2, "PRIORITY", &[(PRIORITY_FACTOR.key, "50")]).await;
+    let create = group(&[(PRIORITY_FACTOR.key, "50")], false);
+    let other =
+        SubscriptionGroupConfig { group_name: "h".into(), ..create.json().expect("a group") };
+    for (index, rig) in cluster.0.iter().enumerate() {
+        assert_eq!(call(rig, create.clone().with_json(&other)).await.code, response::SUCCESS);
+        cluster.fill(index, 30, (properties::PRIORITY, "3")).await;
+    }
+    cluster.fill(0, 10, (properties::PRIORITY, "0")).await;
+    let sidecar = cluster.sidecar("s").await;
+    let mut groups = Vec::new();
+    for name in ["g", "h"] {
+        groups.push((Client::new(&sidecar.endpoint, name, name).await, Vec::new()));
+    }
+    for _ in 0..20 {
+        for (client, jobs) in &mut groups {
+            jobs.extend(take(client, 1).await);
+        }
+    }
+    for (_, jobs) in &groups {
+        assert!(tags(jobs).contains(&"0"), "{:?}", tags(jobs));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_next_slot_goes_to_the_tenant_that_has_least_on_all_brokers() {
     for brokers in [1, 2] {
         let cluster = Cluster::start(brokers, "NORMAL", &[]).await;
