@@ -185,13 +185,17 @@ pub(crate) fn list(dir: &Path) -> io::Result<Vec<SegmentFile>> {
 /// The file is the intact header of a newer version, which their brokers and repairs reject.
 pub(crate) fn write_guard(dir: &Path, version: FormatVersion) -> io::Result<()> {
     let guard = path(dir, version.guard_base());
-    if guard.try_exists()? {
-        return Ok(());
-    }
     let mut header = Segment::new(dir, version.guard_base(), 0).header();
     header[4..8].copy_from_slice(&u32::from(version.number()).to_le_bytes());
     let crc = crc32c::crc32c(&header[..28]);
     header[28..].copy_from_slice(&crc.to_le_bytes());
+    // Only the seed differs between two intact guards.
+    let is_intact = |stored: [u8; SEGMENT_HEADER as usize]| {
+        stored[..24] == header[..24] && stored[28..] == crc32c::crc32c(&stored[..28]).to_le_bytes()
+    };
+    if fs::read(&guard).is_ok_and(|stored| stored.try_into().is_ok_and(is_intact)) {
+        return Ok(());
+    }
     let unfinished = dir.join("guard.tmp");
     let file = OpenOptions::new()
         .write(true)

@@ -70,7 +70,12 @@ fn a_log_with_copies_keeps_older_releases_out() {
     store.close().unwrap();
     fs::remove_file(&guard).unwrap();
     model.check(&open(dir.path()), 0..0);
-    assert!(guard.exists());
+    let intact = fs::read(&guard).unwrap();
+    model.check(&open(dir.path()), 0..0);
+    assert_eq!(fs::read(&guard).unwrap(), intact, "an intact guard is not written again");
+    fs::write(&guard, [0; 32]).unwrap();
+    model.check(&open(dir.path()), 0..0);
+    assert_eq!(fs::read(&guard).unwrap()[..8], header[..8]);
 }
 
 #[test]
