@@ -29,6 +29,8 @@ pub(crate) fn print_script(shell: Shell) -> Result<(), Failure> {
     let script = String::from_utf8_lossy(&script).into_owned();
     let script = match shell {
         Shell::Bash => {
+            // Bash's own fallback knows directories, and names with spaces.
+            let script = script.replace(r#"$(compgen -f "${cur}")"#, "");
             script.replace("-F _waybill ", "-F _waybill_names ") + include_str!("names.bash")
         }
         Shell::Zsh => script.replacen("_waybill() {\n", include_str!("names.zsh"), 1),

@@ -12,5 +12,7 @@ _waybill_names() {
         compopt +o default +o bashdefault 2>/dev/null
         return 0
     fi
+    # Bash splits --option=value into three words.
+    [[ "$3" == = ]] && set -- "$1" "$2" "${COMP_WORDS[COMP_CWORD - 2]}"
     _waybill "$@"
 }

@@ -10,7 +10,8 @@ use crate::support::process::{Dir, PROGRAM, Standalone};
 fn offered(shell: &Shell, typed: &str) -> String {
     let script = r#"eval "$("$0" completion bash)"
         COMP_LINE="$0 $1"; COMP_POINT=${#COMP_LINE}
-        COMP_WORDS=(${COMP_LINE% *} "${COMP_LINE##* }"); COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
+        split="${COMP_LINE//=/ = }"
+        COMP_WORDS=(${split% *} "${split##* }"); COMP_CWORD=$((${#COMP_WORDS[@]} - 1))
         spec=($(complete -p waybill))
         "${spec[-2]}" "$0" "${COMP_WORDS[-1]}" "${COMP_WORDS[-2]}"
         printf %s "${COMPREPLY[*]}""#;
@@ -46,6 +47,9 @@ fn names_come_from_the_server_that_the_line_names() {
         ("--context prod topic delete jobs jo", ""),
         ("--context prod work -- program --topic jo", ""),
         ("topic create --reten", "--retention"),
+        ("topic create jobs --type=pri", "priority"),
+        // Paths are left to bash.
+        ("standalone --data-dir /", ""),
     ] {
         assert_eq!(offered(&shell, typed), names, "{typed}");
     }
