@@ -424,8 +424,9 @@ impl Ports {
 
 fn bind(address: SocketAddr, option: &str) -> Result<TcpListener, Failure> {
     listen(address).map_err(|error| {
-        Failure::failed(error.to_string())
-            .hint(format!("{option} with another address; port 0 picks a free one"))
+        Failure::failed(error.to_string()).hint(format!(
+            "{option} with another address; port 0 picks a free one. Or stop an earlier server"
+        ))
     })
 }
 

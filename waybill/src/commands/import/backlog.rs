@@ -37,7 +37,7 @@ pub(super) async fn read_catalog(source: &Broker, found: &mut SourceData) -> Res
     // Always requested, so that a wrong address stops the import before anything changes.
     let topics = source.topics().await.map_err(|error| {
         let advice = crate::credentials::advice(error.message());
-        error.hint(advice.unwrap_or("check --from"))
+        error.hint(advice.unwrap_or("check --from: it takes a broker, not a name server"))
     })?;
     if found.topics.is_empty() {
         found.topics.extend(topics.into_iter().map(|one| (one.topic_name.clone(), one)));

@@ -187,13 +187,25 @@ async fn import_to_broker(
         let attributes =
             merge_attributes(existing.map(|existing| &existing.attributes), &wanted.attributes);
         let wanted = &SubscriptionGroupConfig { attributes, ..wanted.clone() };
-        let (same, current) = (existing == Some(wanted), existing.map(super::group::settings));
+        let same = existing == Some(wanted);
+        let current = existing.map(|existing| differences(existing, wanted));
         let step =
             ImportStep { kind: EntryKind::Group, name: &wanted.group_name, current, same, remarks };
         outcomes.push(step.take(args, || broker.put_group(existing, wanted)).await?);
         progress(&outcomes, all, format);
     }
     Ok(outcomes)
+}
+
+/// Sums up a group and names the settings that differ, since the summary may show none of them.
+fn differences(here: &SubscriptionGroupConfig, wanted: &SubscriptionGroupConfig) -> String {
+    let summary = super::group::settings(here);
+    let (here, wanted) = (serde_json::json!(here), serde_json::json!(wanted));
+    let differing = wanted.as_object().into_iter().flatten().filter_map(|(key, value)| {
+        let current = here.get(key).unwrap_or(&serde_json::Value::Null);
+        (current != value).then(|| format!("{key} is {current}, not {value}"))
+    });
+    std::iter::once(summary).chain(differing).collect::<Vec<_>>().join("; ")
 }
 
 /// Keeps existing attributes, such as retention or lease overrides, unless the file sets them.

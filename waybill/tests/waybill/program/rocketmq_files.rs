@@ -58,6 +58,9 @@ fn an_import_can_be_previewed_and_repeated() {
     assert!(waybill.admin(&["topic", "list"]).ok().out.contains("PAID"));
     let second = waybill.admin(&import).json();
     assert_eq!(second["unchanged"], 4, "{second}");
+    waybill.admin(&["group", "update", "billing", "--consume-timeout", "20m"]).ok();
+    let conflict = outcome(&waybill.admin(&import).json(), "billing");
+    assert!(conflict.contains("consumeTimeoutMinute is 20, not 15"), "{conflict}");
 }
 
 #[test]
