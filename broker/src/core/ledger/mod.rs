@@ -248,6 +248,10 @@ impl Ledger {
             self.completions.record(lease.holder, now);
         }
         lease.invisible_ms = now + args.invisible_ms.clamp(0, MAX_MS) - lease.pop_time_ms;
+        if args.by == ChangedBy::Renewal && lease.is_released() && lease.uncounted {
+            // Another sidecar still has the holder, and will report its death if it is one.
+            lease.deaths = lease.deaths.saturating_sub(u32::from(!lease.lethal));
+        }
         match args.died_with {
             // A crash may have swallowed the delivery, so this message is no suspect.
             Some(_) if lease.uncounted && lease.changes == 0 && !lease.is_adoptable() => {}
