@@ -156,18 +156,30 @@ impl BrokerNode {
     /// Kills the broker like `kill -9`. Returns whether it was running.
     pub async fn kill(&self) -> bool {
         let Some(mut running) = self.running.lock().take() else { return false };
-        self.sim.log(&self.name, format_args!("KILLED"));
-        running.tasks.shutdown().await;
-        self.sim.audit().broker_killed(&self.name, running.broker.core().state.now());
+        self.end_tasks(&mut running).await;
         running.ended.cancel();
         true
     }
 
+    async fn end_tasks(&self, running: &mut Process) {
+        self.sim.log(&self.name, format_args!("KILLED"));
+        running.tasks.shutdown().await;
+        self.sim.audit().broker_killed(&self.name, running.broker.core().state.now());
+    }
+
     /// Stops the broker cleanly.
     pub async fn stop(&self) {
-        let Some(broker) = self.broker() else { return };
-        self.kill().await;
-        broker.close();
+        let Some(mut running) = self.running.lock().take() else { return };
+        // Requests in progress finish: a send, and then the pop that it wakes.
+        for _ in 0..2 {
+            running.broker.core().state.store().work();
+            self.sim.sleep(1).await;
+        }
+        self.end_tasks(&mut running).await;
+        running.broker.close();
+        // Responses that are under way arrive ahead of the close.
+        self.sim.sleep(self.sim.plan.delay_ms + 1).await;
+        running.ended.cancel();
     }
 
     /// Cuts the power of a machine whose broker was killed, and reboots it.

@@ -36,7 +36,8 @@ pub(crate) async fn settle(sim: &Sim) {
     let lease =
         CONSUME_TIMEOUT_MS.max(RENEW_MAX_MS + plan.renewal_ms).max(*plan.invisible_ms.end());
     let attempts = if plan.culprit.is_some() { i64::from(plan.attempts) } else { 0 };
-    let end = sim.now() + lease + plan.gone_after_ms + BOUND_MS + attempts * CULPRIT_ATTEMPT_MS;
+    let from = sim.now().max(sim.audit().repeats_time_until());
+    let end = from + lease + plan.gone_after_ms + BOUND_MS + attempts * CULPRIT_ATTEMPT_MS;
     loop {
         let unfinished = sim.audit().unfinished(&GROUPS);
         if unfinished.is_empty() || !sim.audit().violations().is_empty() {

@@ -16,12 +16,19 @@ pub(super) struct BrokerClock {
     unstored_step: Option<i64>,
     /// The same for the last reboot of its machine.
     unstored_boot: Option<i64>,
+    /// The latest lease time from which a clock step at a reboot has gone back.
+    fell_from: i64,
 }
 
 impl Audit {
     /// Returns a broker's lease time.
     pub(super) fn lease_time(&self, broker: &str) -> i64 {
         self.now + self.clocks.get(broker).map_or(0, |clock| clock.offset)
+    }
+
+    /// Returns the true time until which a broker repeats lease time, and so prolongs leases.
+    pub(crate) fn repeats_time_until(&self) -> i64 {
+        self.clocks.values().map(|clock| clock.fell_from - clock.offset).max().unwrap_or(i64::MIN)
     }
 
     /// Records that a broker's wall clock was set.
@@ -47,6 +54,9 @@ impl Audit {
             *unstored = since.filter(|since| now - since < STEP_STORED_MS);
         }
         let jump = lease_time - expected;
+        if unknowable && jump < -TOLERANCE_MS {
+            clock.fell_from = clock.fell_from.max(expected);
+        }
         if jump.abs() <= TOLERANCE_MS || unknowable {
             return;
         }

@@ -86,6 +86,7 @@ impl Audit {
     fn may_have_unseen_leases(&self, since: i64) -> bool {
         let since = since - CONSUME_TIMEOUT_MS - GRACE_MS;
         self.brokers.keys().any(|broker| self.excused(since, &[broker]))
+            || self.repeats_time_until() > since
     }
 
     /// Returns the slots of a group's consumers: `auto` does not apply to simple ones.
