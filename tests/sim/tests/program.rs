@@ -41,6 +41,11 @@ fn a_job_that_ends_during_its_redelivery_still_has_its_checkpoint() {
 }
 
 #[test]
+fn a_job_that_reaches_an_abandoned_poll_is_released_after_an_outage() {
+    assert_seeds_pass(&["3146"]);
+}
+
+#[test]
 fn a_consumer_that_joins_a_watch_counts_as_a_member() {
     assert_seeds_pass(&["693", "783"]);
 }

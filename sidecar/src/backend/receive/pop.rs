@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{
     sync::oneshot,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 use waybill_protocol::remoting::{
     CLIENT_LEASES, CLIENT_SLOTS, Command, NAMED_BY_CLIENT, PopMessageRequestHeader, SLOT_EPOCH,
@@ -31,6 +31,9 @@ pub(crate) const BORN_NOW: i64 = 0;
 /// Extra time to wait for a response after the client has timed out. A stalled broker may still
 /// lease messages, which would otherwise stay invisible until their leases expire.
 const LATE_ANSWER: Duration = Duration::from_secs(120);
+/// A lease outlasts its broker's outage, so the release of an unwanted message is repeated.
+const RELEASE_PAUSE: Duration = Duration::from_secs(4);
+const RELEASE_TIME_MAX: Duration = Duration::from_secs(3_600);
 
 pub(crate) type PopAnswer = Result<PopResult, BackendError>;
 
@@ -95,7 +98,7 @@ impl MessageService {
         let popping = Box::pin(popping);
         tokio::spawn(async move {
             if let Err(unwanted) = sender.send(popping.await) {
-                service.release_undelivered(&asked, unwanted).await;
+                Box::pin(service.release_undelivered(&asked, unwanted)).await;
             }
         });
         waiting.receive()
@@ -216,13 +219,25 @@ impl MessageService {
         let (group, topic): (Arc<str>, Arc<str>) =
             (request.group.as_str().into(), request.topic.as_str().into());
         let release = |handle| LeaseChange { handle, invisible_ms: 0, cause: Cause::Unwanted };
-        let changes = messages.into_iter().map(|message| release(message.handle));
-        let failed = self
-            .change_leases(&group, &topic, changes.collect())
-            .await
-            .iter()
-            .filter(|result| result.is_err())
-            .count();
+        let mut changes: Vec<_> = messages.into_iter().map(|it| release(it.handle)).collect();
+        let (end, mut failed) = (Instant::now() + RELEASE_TIME_MAX, 0);
+        loop {
+            let results = self.change_leases(&group, &topic, changes.clone()).await;
+            for (change, result) in std::mem::take(&mut changes).into_iter().zip(results) {
+                // Apache's broker gives a repeated receive the same handle, which must stay valid.
+                let may_repeat = Instant::now() < end
+                    && !self.inner.features.is_apache(&change.handle.broker_name);
+                match result {
+                    Ok(_) => {}
+                    Err(error) if error.is_retryable() && may_repeat => changes.push(change),
+                    Err(_) => failed += 1,
+                }
+            }
+            if changes.is_empty() {
+                break;
+            }
+            sleep(RELEASE_PAUSE).await;
+        }
         if failed > 0 {
             tracing::warn!(
                 group = request.group,
