@@ -45,7 +45,9 @@ impl Settler {
     pub(in crate::core) fn prolong_restored_leases(&self) {
         let (served_ms, saved_ms) =
             (self.state.lease_clock.served_ms, self.state.lease_clock.saved_ms);
-        self.amend_leases(served_ms.min(self.state.now()), true, |lease| {
+        // A date that has gone back hides the outage, so the step stands in for its length.
+        let hidden_ms = self.state.lease_clock.behind_ms;
+        self.amend_leases(served_ms.min(self.state.now()), hidden_ms, true, |lease| {
             // A crash may have swallowed the response. The next change counts the attempt again.
             let may_be_undelivered =
                 lease.pop_time_ms > saved_ms && is_managed(lease) && !lease.is_adoptable();
@@ -62,7 +64,7 @@ impl Settler {
         let pause_ms = ((now - served_ms) / 4 * 3).min(RECONNECT_PAUSE_MAX_MS);
         let until_ms = now + pause_ms + RESUME_MS;
         if pause_ms + RESUME_MS > MANAGED_GRACE_MS && !holders.is_empty() {
-            self.amend_leases(served_ms, true, |lease| {
+            self.amend_leases(served_ms, 0, true, |lease| {
                 if is_managed(lease) && holders.contains(&lease.holder) {
                     // The lease outlasts the wait, so that a dead holder's is released as such.
                     let least_ms = until_ms + PLAIN_GRACE_MS - lease.pop_time_ms;
@@ -94,7 +96,7 @@ impl Settler {
         }
         let Some(since_ms) = watch.outage_since_ms else { return false };
         let is_over = blocked_ms < BLOCKED_MS && watch.rejected_since_ms.is_none();
-        self.amend_leases(since_ms, is_over, |_| {});
+        self.amend_leases(since_ms, 0, is_over, |_| {});
         if is_over {
             watch.outage_since_ms = None;
         }
@@ -104,7 +106,13 @@ impl Settler {
     /// Prolongs and amends the leases that were live at `since_ms` and were not redelivered.
     ///
     /// During an outage, rows would pile up, so only the call that ends it is `durable`.
-    fn amend_leases(&self, since_ms: i64, durable: bool, amend: impl Fn(&mut Lease)) {
+    fn amend_leases(
+        &self,
+        since_ms: i64,
+        hidden_ms: i64,
+        durable: bool,
+        amend: impl Fn(&mut Lease),
+    ) {
         let mut group_topics: Vec<_> = self.state.ledgers.read().values().cloned().collect();
         group_topics.sort_by_key(|group_topic| (group_topic.group, group_topic.topic));
         // A clock that has stopped catches up here, so no ledger sees the time before its grace.
@@ -113,7 +121,7 @@ impl Settler {
         let now = self.state.now();
         let from_ms = (now / STEP_MS + 1) * STEP_MS;
         // A quick restart must not hold back what is about to be redelivered.
-        let added_max_ms = 2 * (now - since_ms).max(0);
+        let added_max_ms = (now - since_ms).max(hidden_ms).saturating_mul(2);
         let amended = |before: &Lease| {
             let grace_ms = if is_managed(before) { MANAGED_GRACE_MS } else { PLAIN_GRACE_MS };
             let least_ms = from_ms + grace_ms;

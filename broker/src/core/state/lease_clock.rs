@@ -33,6 +33,8 @@ pub(in crate::core) struct LeaseClock {
     pub(in crate::core) served_ms: i64,
     /// The lease time at which the clock was last saved before this start, as at a clean stop.
     pub(in crate::core) saved_ms: i64,
+    /// The time by which the date of a new boot was behind `served_ms` at this start.
+    pub(in crate::core) behind_ms: i64,
     written: Mutex<Option<LeaseClockRow>>,
 }
 
@@ -57,14 +59,20 @@ impl LeaseClock {
         let is_same_boot =
             row.as_ref().is_some_and(|row| !row.boot.is_empty() && row.boot == clock.boot());
         let latest_ms = latest_ms.max(inherited_ms.filter(|_| !is_same_boot).unwrap_or(0));
-        // A date that has gone back hides the outage, so the step stands in for its length.
-        let served_ms = match row.as_ref().filter(|_| !is_same_boot) {
-            Some(row) => served_ms.min(clock.wall_ms().saturating_add(row.ahead_ms)),
-            None => served_ms,
-        };
+        let behind_ms = row.as_ref().filter(|_| !is_same_boot).map_or(0, |row| {
+            served_ms.saturating_sub(clock.wall_ms().saturating_add(row.ahead_ms)).max(0)
+        });
         let anchor_ms = anchor(&*clock, row.as_ref(), latest_ms, idle);
         let stops_ms = AtomicI64::new(i64::MAX);
-        Ok(Self { clock, anchor_ms, stops_ms, served_ms, saved_ms, written: Mutex::new(row) })
+        Ok(Self {
+            clock,
+            anchor_ms,
+            stops_ms,
+            served_ms,
+            saved_ms,
+            behind_ms,
+            written: Mutex::new(row),
+        })
     }
 
     pub(in crate::core) fn now(&self) -> i64 {
