@@ -205,7 +205,10 @@ fn each_reason_has_one_label_in_commands_console_and_metrics() {
     assert_eq!(rig.gauge("waybill_consumer_waiting_messages", "consumer_group=\"slots\""), 0);
 
     rig.fill("store_unavailable", "", "");
-    rig.server.broker.core().state.store().close().unwrap();
+    // With its log in place, the broker would reopen the store within a second.
+    let log = rig.server.broker.config().store_path_root_dir.join("log");
+    std::fs::rename(&log, log.with_extension("gone")).unwrap();
+    drop(rig.server.broker.core().state.store().close());
     rig.check_counts(&browser, "store_unavailable", JOBS);
 }
 
