@@ -61,7 +61,7 @@ conformance: setup ## Run the published clients against Waybill
 conformance-release: setup binaries ## Run the published clients against the release binaries
 	@WAYBILL_BIN_DIR=$(CURDIR)/target/release scripts/conformance
 
-e2e: setup ## Start a Kubernetes cluster and test on it (needs root; first run +12 minutes)
+e2e: setup ## Start a Kubernetes cluster and test on it (needs root, and micromamba or Go)
 	@scripts/test build e2e
 
 sim: ## Run broker and sidecar 1000 times with simulated time, network and disk

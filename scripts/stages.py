@@ -92,8 +92,7 @@ def judge(stage, code, seconds, said):
 
 
 class Beside:
-    """A command that runs beside the stages, when no processor has anything else to do. What it says goes into a file of its own. It may
-    be missing, or fail: the stage that needs what it makes finds out."""
+    """A command that runs beside the stages, when no processor has anything else to do. What it says goes into a file of its own."""
 
     def __init__(self, name, command):
         LOGS.mkdir(parents=True, exist_ok=True)
@@ -116,11 +115,6 @@ class Beside:
         for number in (signal.SIGTERM, signal.SIGCONT):
             self.signal(number)
         self.process.wait()
-
-
-def behind(lock, stage):
-    """Returns the stage, changed so that its command starts once nobody holds the file `lock`."""
-    return dataclasses.replace(stage, command=["sh", "-c", 'flock "$0" true; exec "$@"', str(lock), *stage.command])
 
 
 def disk_left():
@@ -196,15 +190,15 @@ def number(line, pattern):
     return int(match.group(1)) if match else 0
 
 
-def run_all(stages, beside=None, ended=lambda outcome: None):
-    """Runs the stages, `beside` them what is Beside them, prints the table and the closing line, and returns the exit code.
+def run_all(stages, ended=lambda outcome: None):
+    """Runs the stages, prints the table and the closing line, and returns the exit code.
 
     `ended` gets the Outcome of each stage in the foreground at once."""
     outcomes = []
     if disk_left() < DISK_NEEDED:
         print(f"== {disk_left() / 1e9:.1f} GB of disk are left; from nothing, a whole run needs {DISK_NEEDED / 1e9:.0f} GB", flush=True)
     with contextlib.ExitStack() as stack:
-        background, others = [], [beside] if beside else []
+        background, others = [], []
         for stage in stages:
             if stage.background:
                 others.append(stack.enter_context(Beside(stage.name, stage.command)))

@@ -1,6 +1,5 @@
 """Tests of the scripts that judge all other tests."""
 
-import fcntl
 import os
 import pathlib
 import re
@@ -155,7 +154,8 @@ class BesideTheStages(unittest.TestCase):
                     read = f"s=$(cut -d' ' -f3 /proc/{beside.process.pid}/stat)"
                     return ["sh", "-c", f"for i in $(seq 200); do {read}; case $s in {wanted}) break;; esac; sleep 0.05; done; echo $s"]
                 each = [stages.Stage("alone", state("T"), 30, alone=True), stages.Stage("not", state("S|R"), 30)]
-                stages.run_all(each, beside)
+                with mock.patch.object(stages, "Beside", return_value=beside):
+                    stages.run_all([stages.Stage("beside", [], 0, background=True), *each])
                 seen = [(pathlib.Path(directory) / f"{stage.name}.log").read_text().strip() for stage in each]
             self.assertEqual(seen[0], "T")
             self.assertIn(seen[1], "SR")
@@ -166,17 +166,6 @@ class BesideTheStages(unittest.TestCase):
                 mock.patch("builtins.print"):
             for command, code in (("true", 0), ("false", 1)):
                 self.assertEqual(stages.run_all([stages.Stage("late", [command], 30, background=True)]), code)
-
-    def test_a_stage_behind_a_lock_starts_when_that_is_free_and_keeps_its_exit_code(self):
-        with tempfile.NamedTemporaryFile() as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            stage = stages.behind(lock.name, stages.Stage("late", ["sh", "-c", "exit 7"], 30))
-            with subprocess.Popen(stage.command) as process:
-                try:
-                    self.assertRaises(subprocess.TimeoutExpired, process.wait, 0.3)
-                finally:
-                    fcntl.flock(lock, fcntl.LOCK_UN)
-                self.assertEqual(process.wait(30), 7)
 
 
 class Tree(unittest.TestCase):

@@ -3,6 +3,7 @@
 `images.py FOLDER` writes the archives.
 """
 import pathlib
+import shutil
 import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
@@ -14,8 +15,11 @@ PAUSE, CLIENT = "waybill-e2e/pause:1", "waybill-e2e/client:1"
 
 def pause(folder):
     layer = layers.Layer()
-    layer.file("pause", ROOT / ".cache" / "e2e" / "bin" / "pause")
-    layers.write(folder / "pause.tar", PAUSE, layer, {"Entrypoint": ["/pause"]})
+    sleep = shutil.which("sleep")
+    for library, path in layers.libraries(sleep):
+        layer.file(path, library)
+    layer.file("sleep", sleep)
+    layers.write(folder / "pause.tar", PAUSE, layer, {"Entrypoint": ["/sleep", "infinity"]})
 
 
 def client(folder):

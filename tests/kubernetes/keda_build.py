@@ -70,7 +70,7 @@ def libraries(folder: Path) -> dict[str, str]:
 
 
 def share_libraries() -> None:
-    """Takes the versions that the cluster is built with, which Go has compiled already."""
+    """Takes the versions of `cluster/build`, so that Go compiles them once for both."""
     ours = libraries(KUBERNETES)
     # OpenTelemetry's modules fit each other only within one release.
     telemetry = "go.opentelemetry.io/otel"

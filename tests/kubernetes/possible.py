@@ -5,7 +5,7 @@ import shutil
 import subprocess
 import sys
 
-COMMANDS = ["go", "containerd", "ctr", "runc", "nft", "ip", "nsenter", "unshare", "mount", "openssl", "curl", "sysctl", "strip"]
+COMMANDS = ["containerd", "ctr", "runc", "nft", "ip", "nsenter", "unshare", "mount", "openssl", "curl", "sysctl", "strip"]
 MEMORY_NEEDED = 3 * 2 ** 30  # bytes
 
 
@@ -22,6 +22,8 @@ def obstacles():
 
 def missing_commands():
     missing = [name for name in COMMANDS if not shutil.which(name)]
+    if not (shutil.which("micromamba") or shutil.which("go")):
+        missing.append("micromamba or go")
     return f"commands are missing: {', '.join(missing)} (scripts/setup installs what it can)" if missing else None
 
 

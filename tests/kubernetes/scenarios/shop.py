@@ -1,4 +1,5 @@
 """What the other checks work with: the chart, and in the namespace `shop` two brokers, two proxies, a topic and a group."""
+import os
 import time
 
 from house import PATIENCE_S, ROOT, check, wait_for
@@ -66,7 +67,8 @@ def new_topic(cluster, name, **spec):
 
 def tool(cluster, *words, seconds=PATIENCE_S):
     """Runs `waybill` and gives its JSON as text."""
-    return cluster.command(ROOT / "target" / "debug" / "waybill", "--output", "json", *words, seconds=seconds)
+    folder = os.environ.get("WAYBILL_BIN_DIR", ROOT / "target" / "debug")
+    return cluster.command(f"{folder}/waybill", "--output", "json", *words, seconds=seconds)
 
 
 def wait_brokers(cluster):

@@ -74,7 +74,8 @@ def pod_warnings(studio: Studio) -> None:
 @scenario("busy-mirror")
 def mirror(studio: Studio) -> None:
     """A policy points the sidecar at a mirror whose first pull fails: the operator leaves it so"""
-    studio.cluster.apply(POLICY)
+    is_beta = studio.cluster.minor_version() < 36
+    studio.cluster.apply(POLICY.replace("k8s.io/v1", "k8s.io/v1beta1") if is_beta else POLICY)
     studio.pod["metadata"]["labels"]["mirrored"] = "true"
     studio.specs["Proxy"] |= {"replicas": 0, "image": ORIGIN}
     studio.start_servers()
