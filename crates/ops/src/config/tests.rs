@@ -86,6 +86,15 @@ fn reads_yaml_and_json() {
     assert_eq!(*Live::<Settings>::load(files.path()).expect("valid").get(), Settings::default());
 }
 
+/// Version 2 of the parser refuses each of these.
+#[test]
+fn empty_sections_and_leading_zeros_stay_valid() {
+    for text in ["---\n", "store:\n  # segmentBytes: 5\n", "renewAheadMs: 010\n"] {
+        let live = Live::<Settings>::load(Files::new(text).path()).expect(text);
+        assert_eq!(*live.get(), Settings::default());
+    }
+}
+
 #[test]
 fn a_mistake_is_named_with_file_line_and_key() {
     let files = Files::new("flush: sync\nrenewAheadMs: soon\n");
