@@ -14,7 +14,7 @@ mod scenario;
 mod usage;
 
 use crate::failure::Failure;
-use crate::output::Format;
+use crate::output::{self, Format};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -102,6 +102,12 @@ Examples:
 
 impl Command {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
+        if matches!(env!("WAYBILL_OPT_LEVEL"), "0" | "1") {
+            output::note(
+                "warning: this build of waybill is not optimised, so it is many times slower; \
+                 measure with the programs of `cargo build --release`",
+            );
+        }
         // Without any subscriber, the HTTP/2 library offers each of its spans to the crate `log`.
         let _set =
             tracing::subscriber::set_global_default(tracing::subscriber::NoSubscriber::new());

@@ -21,6 +21,15 @@ fn leased(waybill: &Standalone, topic: &str) -> i64 {
 }
 
 #[test]
+fn only_an_unoptimised_build_warns_and_its_report_stays_json() {
+    let dir = Dir::new();
+    let waybill = Standalone::start(dir.path(), &[]);
+    let ran = waybill.client(&["bench", "send", "--count=1", "--warmup=0ms", "--output=json"]);
+    assert_eq!(ran.err.contains("not optimised"), cfg!(debug_assertions), "{}", ran.err);
+    assert_eq!(ran.json()["messages"], 1);
+}
+
+#[test]
 fn send_counts_messages_and_the_servers_cpu() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
