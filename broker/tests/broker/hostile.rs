@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::support::Rig;
-use crate::support::process::{BrokerProcess, Client, small_disks_can_be_had};
+use crate::support::process::{BrokerProcess, Client};
 use bytes::{BufMut, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -294,10 +294,8 @@ fn on_a_small_disk(dir: &std::path::Path, mib: u32) -> BrokerProcess {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a mount; make unit runs it where it can"]
 async fn a_full_disk_refuses_sends_and_heals_by_itself() {
-    if !small_disks_can_be_had() {
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
     let broker = on_a_small_disk(dir.path(), 32);
     let client = Client::connect(broker.address).await;

@@ -56,7 +56,7 @@ impl BrokerProcess {
         Self::spawn(Process::new(program), dir, &[])
     }
 
-    /// Starts a broker with a private disk of `mib` MiB at `dir`. See [`small_disks_can_be_had`].
+    /// Starts a broker with a private disk of `mib` MiB at `dir`. Needs the right to mount.
     pub fn start_in_namespace(dir: &Path, mib: u32, more: &[&str]) -> Self {
         let mut process = on_small_disk(dir, mib);
         process.arg(BINARY);
@@ -146,20 +146,6 @@ fn on_small_disk(at: &Path, mib: u32) -> Process {
     let script = format!("mount -t tmpfs -o size={mib}m small \"$0\" && exec \"$@\"");
     process.args(["--mount", "sh", "-c", &script]).arg(at);
     process
-}
-
-/// Returns true if tests can mount a private disk, and prints a notice otherwise.
-///
-/// Mounting needs root or user namespaces, which containers often deny.
-pub fn small_disks_can_be_had() -> bool {
-    let at = tempfile::tempdir().expect("a directory");
-    let said = match on_small_disk(at.path(), 1).arg("true").output() {
-        Ok(ran) if ran.status.success() => return true,
-        Ok(ran) => String::from_utf8_lossy(&ran.stderr).into_owned(),
-        Err(error) => error.to_string(),
-    };
-    println!("SKIPPED: no disk of its own can be mounted here: {}", said.trim());
-    false
 }
 
 impl Drop for BrokerProcess {

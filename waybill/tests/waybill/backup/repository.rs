@@ -80,14 +80,12 @@ async fn a_backup_from_a_wrong_clock_neither_stays_the_latest_nor_stops_expiry()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root; make unit runs it where it can"]
 async fn root_leaves_a_restored_or_checked_store_to_the_owner_of_its_directory() {
     let (site, main) = (Site::new(), broker("main", 1).await);
     let data = site.path("data");
     fs::create_dir(&data).unwrap();
-    if let Err(error) = chown(&data, Some(4711), Some(4712)) {
-        println!("SKIPPED: only root can give a directory away: {error}");
-        return;
-    }
+    chown(&data, Some(4711), Some(4712)).unwrap();
     let assert_owner = || {
         for file in ["", "log", "index"].into_iter().flat_map(|it| files(&data.join(it))) {
             let found = fs::metadata(&file).unwrap();

@@ -59,9 +59,8 @@ fn dismissed_letters_are_neither_counted_nor_redriven() {
     let preview = dismiss("--all --dry-run").ok().out;
     assert!(preview.ends_with("6 dead letters of group g would be dismissed\n"), "{preview}");
     dismiss(&format!("--id {} --id absent", all[0])).fails(1, &["absent", "nothing was dismissed"]);
-    if let Some((is_done, screen)) = server.in_terminal("message dismiss --group g --all", "no") {
-        assert!(!is_done && screen.contains("Dismiss 6 dead letters"), "{screen}");
-    }
+    let (is_done, screen) = server.in_terminal("message dismiss --group g --all", "no");
+    assert!(!is_done && screen.contains("Dismiss 6 dead letters"), "{screen}");
     assert_eq!(count(&server), 6);
     let chosen = dismiss(&format!("--id {} --id {} --output json", all[1], all[4])).json();
     assert_eq!(ids(&chosen["letters"]), [all[1].as_str(), &all[4]]);

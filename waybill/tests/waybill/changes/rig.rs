@@ -60,15 +60,14 @@ impl Server {
     }
 
     /// Types a command at a terminal, and then an answer. Returns whether it succeeded, and the
-    /// screen; `None` without util-linux's `script`.
-    pub(super) fn in_terminal(&self, line: &str, answer: &str) -> Option<(bool, String)> {
+    /// screen.
+    pub(super) fn in_terminal(&self, line: &str, answer: &str) -> (bool, String) {
         let line = typed(&format!("{line} --broker {}", self.waybill.broker));
-        let started = on_terminal(&line).spawn();
-        let mut child = started.inspect_err(|error| println!("SKIPPED: {error}")).ok()?;
-        let mut keys = child.stdin.take()?;
+        let mut child = on_terminal(&line).spawn().expect("util-linux's script is installed");
+        let mut keys = child.stdin.take().expect("a pipe");
         // A command that does not ask may have ended.
         let _ended = writeln!(keys, "{answer}");
         let done = child.wait_with_output().expect("it ends");
-        Some((done.status.success(), String::from_utf8_lossy(&done.stdout).into_owned()))
+        (done.status.success(), String::from_utf8_lossy(&done.stdout).into_owned())
     }
 }

@@ -88,16 +88,16 @@ fn a_terminal_is_asked_before_data_is_lost() {
     server.receive("g", 1);
     let reset = "group reset --group g --topic t --to latest";
     for line in ["topic purge t", "topic delete t", "group delete g", reset] {
-        let Some((is_done, screen)) = server.in_terminal(line, "") else { return };
+        let (is_done, screen) = server.in_terminal(line, "");
         assert!(!is_done && screen.contains("2 unfinished"), "{screen}");
         assert!(screen.contains("[y/N]") && screen.contains("nothing was changed"), "{screen}");
         assert!(screen.contains(&format!("(at {}) [y/N]", server.waybill.broker)), "{screen}");
     }
     assert_eq!(server.json("group describe g")["topics"][0]["lag"], 2);
-    assert!(server.in_terminal("topic purge t", "y").unwrap().0);
+    assert!(server.in_terminal("topic purge t", "y").0);
     assert_eq!(server.stored(), [""; 0]);
     for line in ["group delete g --yes", "topic delete t"] {
-        let (is_done, screen) = server.in_terminal(line, "n").unwrap();
+        let (is_done, screen) = server.in_terminal(line, "n");
         assert!(is_done && !screen.contains("[y/N]"), "{screen}");
     }
 }
@@ -118,7 +118,7 @@ fn a_script_that_has_a_terminal_is_not_asked() {
         ] {
             let script = form.replace("LINE", &line).replace("PROGRAM", PROGRAM);
             // Its input ends, so a question would be answered with no.
-            let Ok(done) = on_terminal(&script).output() else { return };
+            let done = on_terminal(&script).output().expect("util-linux's script is installed");
             assert!(done.status.success(), "{script}: {}", String::from_utf8_lossy(&done.stdout));
         }
     }

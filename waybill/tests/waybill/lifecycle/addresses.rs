@@ -8,15 +8,6 @@ use super::client::Client;
 use super::rig::BrokerRig;
 use crate::support::client::{Grpc, received, resource, signed};
 
-/// Whether IPv6 is available. Prints a notice if not.
-fn has_ipv6() -> bool {
-    let has = std::net::TcpListener::bind("[::1]:0").is_ok();
-    if !has {
-        println!("SKIPPED: this machine has no IPv6");
-    }
-    has
-}
-
 fn port_of(endpoint: &str) -> u16 {
     endpoint.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
 }
@@ -30,10 +21,8 @@ async fn route(grpc: &mut Grpc, told: &v2::Endpoints) -> Vec<v2::MessageQueue> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs IPv6; make unit runs it where it can"]
 async fn a_message_travels_end_to_end_by_ipv6() {
-    if !has_ipv6() {
-        return;
-    }
     let broker = BrokerRig::at("[::1]:0", |_| ()).await;
     assert_eq!(
         broker.broker.announced_address(),
@@ -65,19 +54,26 @@ async fn a_message_travels_end_to_end_by_ipv6() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ipv4_clients_of_a_dual_stack_listener_keep_their_address() {
+    assert_dual_stack_listener_sees("127.0.0.1").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs IPv6; make unit runs it where it can"]
+async fn ipv6_clients_of_a_dual_stack_listener_keep_their_address() {
+    assert_dual_stack_listener_sees("::1").await;
+}
+
+async fn assert_dual_stack_listener_sees(host: &str) {
     let broker = BrokerRig::start().await;
     let sidecar = broker.sidecar_at("[::]:0", "both", "").await;
     let port = port_of(&sidecar.endpoint);
-    let families = [("127.0.0.1", true), ("::1", has_ipv6())];
-    for (host, _) in families.iter().filter(|(_, here)| *here) {
-        let endpoint = format!("http://{}", with_port(host, port));
-        let mut client = Client::new(&endpoint, "c", "g").await;
-        client.send(1).await;
-        let mut hosts = Vec::new();
-        for system in received(client.again(), client.receive_request(1)).await {
-            assert_eq!(client.ack(system.receipt_handle()).await, Some(Code::Ok));
-            hosts.push(system.born_host);
-        }
-        assert_eq!(hosts, [*host]);
+    let endpoint = format!("http://{}", with_port(host, port));
+    let mut client = Client::new(&endpoint, "c", "g").await;
+    client.send(1).await;
+    let mut hosts = Vec::new();
+    for system in received(client.again(), client.receive_request(1)).await {
+        assert_eq!(client.ack(system.receipt_handle()).await, Some(Code::Ok));
+        hosts.push(system.born_host);
     }
+    assert_eq!(hosts, [host]);
 }

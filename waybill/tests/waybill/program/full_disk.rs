@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use crate::support::process::{CommandResult, Dir, Standalone, can_mount_small_disk};
+use crate::support::process::{CommandResult, Dir, Standalone};
 
 /// Sends must succeed again this soon after space is freed.
 const RESUME_WITHIN: Duration = Duration::from_secs(60);
@@ -12,10 +12,8 @@ const BODY_BYTES: usize = 200_000;
 const SENDS_MAX: usize = 200;
 
 #[test]
+#[ignore = "needs a mount; make unit runs it where it can"]
 fn a_full_disk_refuses_sends_and_nothing_else_and_heals_by_itself() {
-    if !can_mount_small_disk() {
-        return;
-    }
     let dir = Dir::new();
     // Another file fills the disk. Keep the broker from freeing space by dropping messages, which
     // it would do within seconds.

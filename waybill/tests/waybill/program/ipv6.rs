@@ -8,11 +8,8 @@ const RECEIVE: [&str; 9] =
     ["message", "receive", "--topic", "orders", "--group", "billing", "--ack", "--output", "json"];
 
 #[test]
+#[ignore = "needs IPv6; make unit runs it where it can"]
 fn the_commands_work_over_ipv6_alone() {
-    if std::net::TcpListener::bind("[::1]:0").is_err() {
-        println!("SKIPPED: this machine has no IPv6");
-        return;
-    }
     let dir = Dir::new();
     let waybill = Standalone::start_at("[::1]:0", dir.path());
     assert!(

@@ -212,10 +212,10 @@ fn text_of_a_producer_neither_steers_nor_forges_lines() {
     assert_eq!(server.peek("--max 1").join("\n"), TEXT, "a pipe gets the body unchanged");
 }
 
-/// Runs a shell line in a terminal of 80 × 24, or returns `None` without util-linux's `script`.
-fn in_terminal(line: &str) -> Option<std::process::Child> {
+/// Runs a shell line in a terminal of 80 × 24.
+fn in_terminal(line: &str) -> std::process::Child {
     let mut script = on_terminal(&format!("stty rows 24 cols 80; {}", typed(line)));
-    script.spawn().inspect_err(|error| println!("SKIPPED: no terminal: {error}")).ok()
+    script.spawn().expect("util-linux's script is installed")
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn in_a_terminal_a_filter_needs_consent() {
         "message receive --topic t --group g --tags x --endpoint {}",
         server.waybill.endpoint
     );
-    let Some(mut receive) = in_terminal(&line) else { return };
+    let mut receive = in_terminal(&line);
     let _open = receive.stdin.take();
     let done = receive.wait_with_output().unwrap();
     assert_eq!(done.status.code(), Some(2));
@@ -238,9 +238,7 @@ fn top_fits_its_terminal_and_quits_on_q() {
     for number in 0..9 {
         server.admin(&format!("group create {}-{number} --paused true", "long".repeat(9))).ok();
     }
-    let Some(mut top) = in_terminal(&format!("top --broker {}", server.waybill.broker)) else {
-        return;
-    };
+    let mut top = in_terminal(&format!("top --broker {}", server.waybill.broker));
     let mut screens = BufReader::new(top.stdout.take().unwrap()).split(b'\x1b').map(Result::unwrap);
     let screen = screens.find(|screen| screen.starts_with(b"[J")).expect("a screen");
     let screen = String::from_utf8_lossy(&screen[2..]).into_owned();

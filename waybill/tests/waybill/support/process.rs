@@ -220,19 +220,6 @@ fn on_small_disk(at: &Path, mib: u32) -> Command {
     command
 }
 
-/// Whether tests can mount a private disk, which needs root or user namespaces. Containers often
-/// allow neither; a notice is printed then.
-pub(crate) fn can_mount_small_disk() -> bool {
-    let at = Dir::new();
-    let said = match on_small_disk(at.path(), 1).arg("true").output() {
-        Ok(ran) if ran.status.success() => return true,
-        Ok(ran) => String::from_utf8_lossy(&ran.stderr).into_owned(),
-        Err(error) => error.to_string(),
-    };
-    println!("SKIPPED: no disk of its own can be mounted here: {}", said.trim());
-    false
-}
-
 /// A command's output and exit code.
 pub(crate) struct CommandResult {
     pub(crate) code: Option<i32>,

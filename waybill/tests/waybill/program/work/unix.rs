@@ -60,7 +60,8 @@ fn a_closed_terminal_drains_the_worker_and_costs_no_attempt() {
     let work = format!("work --topic jobs --group workers --concurrency 2 --endpoint {endpoint}");
     let mut terminal =
         on_terminal(&format!("echo $$ >pid; exec '{PROGRAM}' {work} -- sh job 2>log"));
-    let Ok(mut terminal) = terminal.current_dir(shop.dir.path()).spawn() else { return };
+    let mut terminal =
+        terminal.current_dir(shop.dir.path()).spawn().expect("util-linux's script is installed");
     shop.until_started(&["loud 1", "quiet 1"]);
     terminal.kill().and_then(|()| terminal.wait()).expect("closed");
     until("the worker drains", || shop.read("log").contains("draining"));
