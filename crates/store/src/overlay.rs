@@ -18,7 +18,6 @@ struct Key(SmallVec<[u8; 24]>);
 
 impl Ord for Key {
     /// The order of the bytes. The keys of leases are too short to pay for a call of `memcmp`.
-    #[inline(always)]
     fn cmp(&self, other: &Self) -> Ordering {
         let (ours, theirs) = (self.0.as_slice(), other.0.as_slice());
         match (ours.try_into(), theirs.try_into()) {
@@ -28,7 +27,6 @@ impl Ord for Key {
     }
 }
 
-#[inline(always)]
 fn as_numbers(key: &[u8; 20]) -> (u128, u32) {
     let [head @ .., a, b, c, d] = *key;
     (u128::from_be_bytes(head), u32::from_be_bytes([a, b, c, d]))

@@ -108,7 +108,6 @@ pub fn framed(chunks: impl Stream<Item = Chunk> + Send + 'static) -> Response<Re
 /// Turns the work of a call into what [`Http2Server`](crate::serve::Http2Server) runs.
 ///
 /// The future has kilobytes that most calls never touch. Creating it after its box spares copies.
-#[inline(always)]
 pub fn respond<F>(work: impl FnOnce() -> F) -> ResponseFuture
 where
     F: Future<Output = Reply> + Send + 'static,

@@ -165,7 +165,6 @@ impl Allowance {
     }
 
     /// Applies the rules about one message, in the order of [`Blocked`].
-    #[inline(always)]
     pub(super) fn permits(
         &self,
         queue: &Queue,

@@ -29,7 +29,6 @@ impl Completions {
 impl Lease {
     /// Returns whether a sidecar has confirmed or renewed the lease, and nothing changed it since.
     #[must_use]
-    #[inline(always)]
     pub fn is_adoptable(&self) -> bool {
         self.changed_by == ChangedBy::Renewal
     }

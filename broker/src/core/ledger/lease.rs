@@ -46,7 +46,6 @@ impl Lease {
     ///
     /// Its pop time runs ahead of the clock if that is needed to exceed the previous one and
     /// `pop_floor_ms`, so that no earlier handle matches. The deadline does not move with it.
-    #[inline(always)]
     pub(super) fn next(before: &Self, terms: &LeaseTerms, now_ms: i64, pop_floor_ms: i64) -> Self {
         let pop_time_ms = now_ms.max(before.pop_time_ms.max(pop_floor_ms) + 1);
         Self {

@@ -177,7 +177,6 @@ impl Ledger {
     }
 
     /// Acknowledges like [`Ledger::ack`], and shows the lease to `observe` if that ends it.
-    #[inline(always)]
     pub(in crate::core) fn ack_and(
         &mut self,
         now_ms: i64,
@@ -466,7 +465,6 @@ enum Lookup {
     Unknown,
 }
 
-#[inline(always)]
 fn find(queue: &Queue, lease: DeliveryRef) -> Lookup {
     match queue.get(lease.offset) {
         // A deferred row was never delivered, whatever pop time the handle claims.

@@ -116,7 +116,6 @@ impl<'a> Picker<'a> {
         }
     }
 
-    #[inline(always)]
     pub(in crate::core) fn wants_more(&self) -> bool {
         self.wanted > 0
     }
@@ -136,7 +135,6 @@ impl<'a> Picker<'a> {
     }
 
     /// Returns the next job of a key on the other brokers, at the level that is being served.
-    #[inline(always)]
     pub(super) fn oldest_elsewhere(&self, key: u64) -> Option<Seniority> {
         let oldest = &self.allowance.oldest_elsewhere;
         if oldest.is_empty() || self.request.precedence.rival_level != self.level {
@@ -168,7 +166,6 @@ impl<'a> Picker<'a> {
     }
 
     /// Asks admission about a candidate, and records the answer.
-    #[inline(always)]
     pub(in crate::core) fn admit(
         &mut self,
         queue: &mut Queue,
@@ -184,7 +181,6 @@ impl<'a> Picker<'a> {
     }
 
     /// Like [`Picker::admit`], for a source that would rather not look up a candidate in vain.
-    #[inline(always)]
     pub(in crate::core) fn check(
         &mut self,
         queue: &mut Queue,
@@ -226,7 +222,6 @@ impl<'a> Picker<'a> {
     }
 
     /// Counts a step of the scan. Returns `false`, and stops the pick, if none is left.
-    #[inline(always)]
     pub(super) fn spend_step(&mut self) -> bool {
         if self.examined >= self.request.scan_max {
             self.scan_on();
@@ -251,7 +246,6 @@ impl<'a> Picker<'a> {
     }
 
     /// Leases an examined candidate, whose row so far is `before`.
-    #[inline(always)]
     pub(in crate::core) fn lease(
         &mut self,
         _permit: Permit,

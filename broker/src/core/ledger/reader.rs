@@ -31,7 +31,6 @@ pub struct Arrival {
 
 impl Arrival {
     /// A message from the future was stored before the clock was set back, and so is the oldest.
-    #[inline(always)]
     pub(super) fn as_of(self, date_ms: i64) -> Self {
         if self.stored_ms > date_ms { Self { stored_ms: 0, ..self } } else { self }
     }

@@ -60,7 +60,6 @@ impl Settler {
     /// deadlines wake polls at once. Ends do so in [`Settler::complete`], which must follow them.
     ///
     /// Each caller gets its own copy, without the arms that it cannot reach.
-    #[inline(always)]
     pub(in crate::core) fn apply<'a, 'log: 'a>(
         &self,
         group_topic: &GroupTopic,
@@ -245,13 +244,11 @@ impl Edit<'_> {
         self.ends.get_or_insert_default()
     }
 
-    #[inline(always)]
     pub(super) fn max_attempts(&self) -> u32 {
         self.group_topic.max_attempts.load(Ordering::Relaxed)
     }
 
     /// Ends a lease. With a `cause`, the delivery appears in the message's history.
-    #[inline(always)]
     pub(super) fn end(
         &mut self,
         delivery: DeliveryRef,
@@ -259,33 +256,18 @@ impl Edit<'_> {
         ending: Option<Ending>,
     ) -> Effect {
         let Self { settler, group_topic, now_ms, .. } = *self;
-        let outcome = self.ledger.ack_and(
-            now_ms,
-            delivery,
-            self.changes,
-            #[inline(always)]
-            |lease| {
-                group_topic.waiters.line.add_leases(lease.holder, -1);
-                if let Some(ending) = ending {
-                    group_topic.stats.count_attempt(ending, lease, now_ms);
-                }
-                let Some(cause) = cause else { return };
-                let journal = &settler.state.journal;
-                let ring = if matches!(cause, EndCause::Acked) {
-                    &journal.acks
-                } else {
-                    &journal.failures
-                };
-                let queue = QueueKey { topic: group_topic.topic, queue: delivery.queue };
-                ring.lock().record(
-                    group_topic.group,
-                    (queue, delivery.offset),
-                    lease,
-                    now_ms,
-                    cause,
-                );
-            },
-        );
+        let outcome = self.ledger.ack_and(now_ms, delivery, self.changes, |lease| {
+            group_topic.waiters.line.add_leases(lease.holder, -1);
+            if let Some(ending) = ending {
+                group_topic.stats.count_attempt(ending, lease, now_ms);
+            }
+            let Some(cause) = cause else { return };
+            let journal = &settler.state.journal;
+            let ring =
+                if matches!(cause, EndCause::Acked) { &journal.acks } else { &journal.failures };
+            let queue = QueueKey { topic: group_topic.topic, queue: delivery.queue };
+            ring.lock().record(group_topic.group, (queue, delivery.offset), lease, now_ms, cause);
+        });
         if let AckOutcome::Acked { wake } = outcome {
             self.has_ends = true;
             if wake && !self.unblocked.contains(&delivery.queue) {
@@ -295,12 +277,10 @@ impl Edit<'_> {
         outcome.into()
     }
 
-    #[inline(always)]
     fn retry(&mut self, change: LeaseChange) -> Effect {
         self.release(adapt(self.ledger, change, self.max_attempts()))
     }
 
-    #[inline(always)]
     pub(super) fn release(&mut self, mut change: LeaseChange) -> Effect {
         if change.died_with.is_some() && self.is_holder_evicted(change.lease) {
             change.died_with = None;
@@ -322,7 +302,6 @@ impl Edit<'_> {
         holder.is_some_and(|client| state.drains.is_evicted(self.group_topic.group, &client))
     }
 
-    #[inline(always)]
     pub(super) fn move_deadline(&mut self, change: LeaseChange) -> Effect {
         if change.works_on {
             self.settler.allow_late_ack(self.group_topic, self.ledger, change.lease);

@@ -73,7 +73,6 @@ pub(crate) struct Durations {
 }
 
 impl Durations {
-    #[inline(always)]
     pub(in crate::core) fn observe(&self, duration_ms: i64) {
         let duration_ms = duration_ms.max(0).cast_unsigned();
         let index = BOUNDS_MS.iter().position(|bound_ms| duration_ms <= *bound_ms);
@@ -108,7 +107,6 @@ pub(crate) struct JobStats {
 
 impl JobStats {
     /// Counts endings that have no run time.
-    #[inline(always)]
     pub(in crate::core) fn count(&self, ending: Ending, jobs: u64) {
         if let Some(counter) = self.endings.get(ending as usize) {
             counter.fetch_add(jobs, Ordering::Relaxed);
@@ -116,7 +114,6 @@ impl JobStats {
     }
 
     /// Counts an attempt that its holder has ended.
-    #[inline(always)]
     pub(in crate::core) fn count_attempt(&self, ending: Ending, lease: &Lease, now_ms: i64) {
         self.count(ending, 1);
         self.runs.observe(now_ms - lease.pop_time_ms);

@@ -102,7 +102,6 @@ impl ExtFields {
         }
     }
 
-    #[inline(always)]
     fn position(&self, name: &str) -> Option<usize> {
         let (text, name) = (self.text.as_bytes(), name.as_bytes());
         self.spans.iter().position(|s| {

@@ -20,7 +20,6 @@ pub(super) struct ByHolder {
 
 impl ByHolder {
     /// Records that a row has a holder.
-    #[inline(always)]
     pub(super) fn note(&mut self, holder: u32, offset: u64) {
         if self.rows_max > 0 {
             self.add(holder, offset);

@@ -198,7 +198,6 @@ impl Queue {
     }
 
     /// Returns whether no unread message may become a row. Pops ask this for every message.
-    #[inline(always)]
     pub(super) fn is_full(&self, in_flight_max: usize) -> bool {
         self.open.len() >= in_flight_max && self.unread_allowed(in_flight_max) == 0
     }
@@ -207,7 +206,6 @@ impl Queue {
         self.open.len() - self.expired
     }
 
-    #[inline(always)]
     pub(in crate::core) fn expired(&self) -> usize {
         self.expired
     }
@@ -293,7 +291,6 @@ impl Queue {
 
     /// Adds a row, or replaces one in the same order group. Returns whether a group became
     /// available.
-    #[inline(always)]
     pub(super) fn put(&mut self, offset: u64, lease: Lease) -> bool {
         let deadline = lease.deadline_ms();
         let live = deadline > self.clock_ms;
@@ -336,7 +333,6 @@ impl Queue {
     }
 
     /// Removes a row. Returns it and whether its group became available.
-    #[inline(always)]
     pub(super) fn remove(&mut self, offset: u64) -> Option<(Lease, bool)> {
         let lease = self.open.remove(&offset)?;
         self.census.valid_until_ms = 0;

@@ -156,13 +156,11 @@ fn oldest_queue<'a>(
     oldest
 }
 
-#[inline(always)]
 fn has_unread(queue: &Queue) -> bool {
     queue.progress.next < queue.end || queue.unordered_lane_messages() > 0
 }
 
 /// Returns the arrival of a queue's next message.
-#[inline(always)]
 fn head(picker: &mut Picker<'_>, id: u32, queue: &mut Queue, date_ms: i64) -> Arrival {
     let mut offset = queue.progress.next;
     if queue.lanes.messages > 0 && queue.unordered_lane_messages() > 0 {

@@ -86,7 +86,6 @@ impl Table {
 }
 
 impl AllNotes {
-    #[inline(always)]
     pub(in crate::core) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Relaxed)
     }
@@ -118,12 +117,10 @@ impl AllNotes {
 }
 
 impl JobNotes {
-    #[inline(always)]
     pub(in crate::core) fn is_used(&self) -> bool {
         self.is_used.load(Ordering::Relaxed)
     }
 
-    #[inline(always)]
     pub(in crate::core) fn keeps_results(&self) -> bool {
         self.keeps_results.load(Ordering::Relaxed)
     }

@@ -127,7 +127,6 @@ fn encode<E>(entries: &[E], entry_bytes: usize, fields: impl Fn(&mut Vec<u8>, &E
 }
 
 /// Appends a key with its punctuation and a value, if there is one.
-#[inline(always)]
 fn put(out: &mut Vec<u8>, key: &str, value: Option<impl Serialize>) {
     if let Some(value) = value {
         out.extend_from_slice(key.as_bytes());
