@@ -45,7 +45,8 @@ system: tiers ## Run the other clients, failures, object stores and Kubernetes (
 tiers:
 	@scripts/test $(addprefix --tier=,$(filter test system,$(MAKECMDGOALS)))
 
-check: ## Format, clippy and unit tests of the crates that changed
+check: ## Run the lints and unit tests of what changed
+	@scripts/setup lint
 	@scripts/check
 
 soak: ## Run the long checks, the oldest pass first; MINUTES=60 starts none after an hour
