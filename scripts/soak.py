@@ -19,6 +19,7 @@ class Row:
     stage: str
     commit: str
     date: str
+    # One of passed, failed, skipped (every check was) and NOT_RUN.
     result: str
     seconds: str
     # A failure keeps this date. It is NEVER if the stage has no recorded pass.
@@ -26,10 +27,16 @@ class Row:
 
 
 NEVER = "-"
+NOT_RUN = "not run"
+
+
+def not_run(stage: str) -> Row:
+    """Returns the row of a stage without a recorded run."""
+    return Row(stage, NEVER, NEVER, NOT_RUN, NEVER, NEVER)
 
 
 def read() -> dict[str, Row]:
-    """Returns the rows by stage. A stage that has never run has none."""
+    """Returns the rows by stage."""
     with RECORD.open(newline="") as file:
         return {row["stage"]: Row(**row) for row in csv.DictReader(file, delimiter="\t")}
 
@@ -54,19 +61,23 @@ def head() -> str:
 
 
 def record(outcome: Outcome, commit: str) -> None:
-    """Rewrites the row of a stage, unless all its checks were skipped."""
-    if not outcome.passed and not outcome.failed:
-        return
+    """Rewrites the row of a stage. A run that skips every check does not hide a failure."""
     rows, name = read(), outcome.name
+    before = rows.get(name, not_run(name))
     date = datetime.now(UTC).strftime("%Y-%m-%dT%H:%MZ")
-    if not outcome.failed:
-        result, last_pass = "passed", date
-    elif name in rows:
-        result, last_pass = "failed", rows[name].last_pass
-    else:
-        result, last_pass = "failed", NEVER
+    result = "failed" if outcome.failed else "passed" if outcome.passed else "skipped"
+    if (before.result, result) == ("failed", "skipped"):
+        return
+    last_pass = date if result == "passed" else before.last_pass
     rows[name] = Row(name, commit, date, result, f"{outcome.seconds:.0f}", last_pass)
     write(rows)
+
+
+def add_missing(stages: list[Stage]) -> None:
+    """Gives each new stage its row."""
+    rows = read()
+    if new := {stage.name: not_run(stage.name) for stage in stages if stage.name not in rows}:
+        write(rows | new)
 
 
 def oldest_first(stages: list[Stage]) -> list[Stage]:
@@ -74,9 +85,8 @@ def oldest_first(stages: list[Stage]) -> list[Stage]:
     rows = read()
 
     def dates(stage: Stage) -> tuple[str, str]:
-        if row := rows.get(stage.name):
-            return row.last_pass, row.date
-        return NEVER, NEVER
+        row = rows.get(stage.name, not_run(stage.name))
+        return row.last_pass, row.date
 
     chains: list[list[Stage]] = []
     for stage in stages:
@@ -113,8 +123,8 @@ def due(stages: list[Stage], release: str) -> list[str]:
     """Returns a line for each stage whose last run is no pass of a commit after `release`."""
     rows, lines = read(), []
     for stage in stages:
-        row = rows.get(stage.name)
-        if row is None:
+        row = rows.get(stage.name, not_run(stage.name))
+        if row.result == NOT_RUN:
             lines.append(f"{stage.name}: no recorded run")
         elif row.result != "passed" or not is_later(row.commit, release):
             lines.append(f"{stage.name}: {row.result} at {row.commit}, {row.date}")

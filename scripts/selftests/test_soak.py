@@ -31,11 +31,11 @@ class Soak(unittest.TestCase):
         long = {line.split()[0] for line in listed() if "[soak]" in line}
         self.assertEqual(long - {line.split()[0] for line in listed(*named)}, set())
 
-    def test_the_page_has_every_stage_and_the_record_no_other(self):
+    def test_the_page_and_the_record_have_every_stage(self):
         known = {stage.name for stage in TEST["soak_stages"]()}
         page = (ROOT / "docs" / "testing.md").read_text()
         self.assertEqual(known - set(re.findall(r"`([\w-]+)`", page)), set())
-        self.assertEqual(soak.read().keys() - known, set())
+        self.assertEqual(set(soak.read()), known, "`scripts/test --due` adds missing rows")
 
 
 def shell(name, script="true", **more):
@@ -99,8 +99,22 @@ class Record(unittest.TestCase):
         self.assertGreater(rows["good"].date, "2020-01-03")
 
     def test_a_stage_that_skips_every_check_has_not_passed(self):
-        self.run_soak(shell("no-root", "echo '0 passed, 0 failed, 2 skipped'"))
-        self.assertEqual(soak.read(), {})
+        failure = row("broken", "2020-01-01", date="2020-01-02")
+        self.given(failure, row("old", "2020-01-01"))
+        skips = "echo '0 passed, 0 failed, 2 skipped'"
+        self.run_soak(*(shell(name, skips) for name in ("new", "old", "broken")))
+        rows = soak.read()
+        self.assertEqual(rows.pop("broken"), failure)
+        self.assertEqual(
+            {name: (row.result, row.last_pass) for name, row in rows.items()},
+            {"new": ("skipped", soak.NEVER), "old": ("skipped", "2020-01-01")},
+        )
+
+    def test_a_stage_that_has_never_run_has_a_row_and_is_due(self):
+        self.given(old := row("old", "2020-01-01"))
+        soak.add_missing([shell("old"), shell("new")])
+        self.assertEqual((soak.read()["old"], soak.read()["new"].result), (old, "not run"))
+        self.assertEqual(soak.due([shell("new")], self.commit()), ["new: no recorded run"])
 
     def test_the_oldest_pass_runs_first_and_is_recorded_before_the_next_starts(self):
         self.given(row("second", "2020-01-02"), row("first", "2020-01-01"))
