@@ -35,6 +35,11 @@ def told(text, most):
             found[name] = reason(lines[at + 1:at + 1 + REASON_WITHIN])
     if not found:
         return [line[:CHARACTERS_MAX] for line in lines if line.strip()][-min(LAST_LINES, most):]
+    return fitted(found, most)
+
+
+def fitted(found, most):
+    """The names in `found`, each with as many lines of its reason as `most` lines allow."""
     for reasons in range(REASON_LINES, -1, -1):
         said = [line[:CHARACTERS_MAX] for name, why in found.items() for line in (name, *(f"    {words}" for words in why[:reasons]))]
         if len(said) <= most:

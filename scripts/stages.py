@@ -12,6 +12,7 @@ import threading
 import time
 
 import failed as failed_checks
+import junit
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 LOGS = ROOT / ".cache" / "logs"
@@ -38,6 +39,7 @@ class Stage:
     skips: str = "see its log"  # why it skips checks, unless it says what this machine lacks
     tiers: tuple = ("system",)  # the targets of make that run it
     continues: bool = False  # it uses what the stage before it made, so the two stay together
+    report: pathlib.Path | None = None  # the JUnit file that it writes, which counts in place of its output
 
 
 @dataclasses.dataclass
@@ -52,6 +54,7 @@ class Outcome:
     disk_left: int  # bytes, at its end
     said: str = ""  # its output, if it failed
     skip_reason: str = ""
+    failures: dict = dataclasses.field(default_factory=dict)  # from its report: the lines of why, by check
 
 
 def run(stage):
@@ -79,7 +82,11 @@ def finish(stage, running):
 
 def judge(stage, code, seconds, said):
     """Returns the Outcome of a stage that has ended."""
-    passed, failed, skipped = count(said) if stage.counts else (0, 0, 0)
+    report = junit.read(stage.report) if stage.report else None
+    if stage.report:
+        passed, failed, skipped = report.counts() if report else (0, 1, 0)
+    else:
+        passed, failed, skipped = count(said) if stage.counts else (0, 0, 0)
     if code != 0 and failed == 0:
         failed = 1  # it failed without saying which of its checks did
     elif code == 0 and passed + failed + skipped == 0:
@@ -87,8 +94,9 @@ def judge(stage, code, seconds, said):
     print(f"== {stage.name}: {'ok' if failed == 0 else 'FAILED'} after {seconds:.0f} s", flush=True)
     if seconds >= stage.limit_s:
         said += f"\nerror: stopped after {seconds:.0f} s, it may take at most {stage.limit_s} s\n"
-    reason = " and ".join(re.findall(r"not possible on this machine: (.+)", said)) or stage.skips
-    return Outcome(stage.name, passed, failed, skipped, seconds, disk_left(), said if failed else "", reason)
+    reasons = sorted(set(report.skipped.values())) if report else re.findall(r"not possible on this machine: (.+)", said)
+    return Outcome(stage.name, passed, failed, skipped, seconds, disk_left(), said if failed else "",
+                   " and ".join(reasons) or stage.skips, report.failed if report else {})
 
 
 class Beside:
@@ -124,6 +132,8 @@ def disk_left():
 
 def execute(stage, log):
     """Runs the command in a process group of its own, so that nothing it started outlives its time limit."""
+    if stage.report:
+        stage.report.unlink(missing_ok=True)
     process = subprocess.Popen(stage.command, cwd=ROOT, env={**os.environ, **stage.env}, stdin=subprocess.DEVNULL,
                                stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True)
     timer = threading.Timer(stage.limit_s, stop, (process, stage))
@@ -233,4 +243,6 @@ def tell_failed(outcomes):
     """Says again which checks of these stages failed, and why: where a run is long, its end is often all that is seen of it."""
     for o in outcomes:
         print(f"failed in {o.name} (all it said: {LOGS / o.name}.log):")
-        print("".join(f"  {line}\n" for line in failed_checks.told(o.said, max(FAILED_LINES // len(outcomes), 4))))
+        most = max(FAILED_LINES // len(outcomes), 4)
+        lines = failed_checks.fitted(o.failures, most) if o.failures else failed_checks.told(o.said, most)
+        print("".join(f"  {line}\n" for line in lines))

@@ -9,5 +9,5 @@ ROOT = HERE.parent
 RELEASE = pathlib.Path(os.environ.get("WAYBILL_BENCH_DIR", ROOT / "target" / "release"))
 TRIAL = ROOT / ".cache" / "bench" / "trial"
 
-for folder in ("scripts", "tests/conformance", "tests/conformance/apache"):
+for folder in ("scripts", "tests", "tests/conformance", "tests/conformance/apache"):
     sys.path.insert(0, str(ROOT / folder))

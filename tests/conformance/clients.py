@@ -60,6 +60,7 @@ def install_python():
     environment.python()
 
 
+@environment.locked("node")
 def install_node():
     folder = HERE / "node"
     stamp = folder / "node_modules" / ".stamp"
@@ -69,6 +70,7 @@ def install_node():
         stamp.write_text(digest)
 
 
+@environment.locked("java")
 def install_java():
     folder = HERE / "java"
     stamp = folder / ".cache" / "stamp"

@@ -1,4 +1,5 @@
 """The Python environment of the suite: a virtual environment with the published Python client, made when missing."""
+import contextlib
 import fcntl
 import pathlib
 import subprocess
@@ -30,11 +31,18 @@ def install(command, timeout_s, pauses_s=PAUSES_S, **more):
             time.sleep(pause_s)
 
 
+@contextlib.contextmanager
+def locked(name):
+    """Lets one thread or process at a time install what has this name: suites run side by side."""
+    VENV.parent.mkdir(exist_ok=True)
+    with open(VENV.parent / f"{name}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
 def python():
     """Path of an interpreter that has the packages of python/requirements.txt."""
-    VENV.parent.mkdir(exist_ok=True)
-    with open(VENV.parent / "venv.lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with locked("venv"):
         stamp = VENV / "installed.txt"
         wanted = REQUIREMENTS.read_text()
         if not stamp.exists() or stamp.read_text() != wanted:

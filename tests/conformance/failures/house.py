@@ -2,9 +2,7 @@
 import contextlib
 import itertools
 import pathlib
-import random
 import re
-import socket
 import subprocess
 import sys
 import threading
@@ -13,9 +11,10 @@ import urllib.request
 
 HERE = pathlib.Path(__file__).resolve().parent
 SUITE = HERE.parent
-sys.path[:0] = [str(SUITE), str(SUITE / "raw"), str(SUITE.parents[1] / "scripts")]
+sys.path[:0] = [str(SUITE), str(SUITE.parent), str(SUITE / "raw"), str(SUITE.parents[1] / "scripts")]
 import clients  # noqa: E402
 import remoting  # noqa: E402
+from harness.ports import address  # noqa: E402
 from servers import PATIENT, Server, ServerError, configuration  # noqa: E402,F401
 
 from forwarder import Forwarder  # noqa: E402
@@ -30,7 +29,6 @@ LIMIT_S = 150
 # How sidecars wait for brokers by default: for checks in which a broker stands still on purpose.
 BRISK = {"backendRequestTimeoutMillis": 2_000}
 QUEUES = 4
-_ports, _ports_lock = set(), threading.Lock()
 
 
 _houses = set()
@@ -63,20 +61,6 @@ def go_on():
 def expect(condition, message):
     if not condition:
         raise Failed(message() if callable(message) else message)
-
-
-def address():
-    """A free port on loopback that no other check here is given, below those that the system gives to outgoing connections:
-    a program that is started again must find it free."""
-    with _ports_lock:
-        while True:
-            port = random.randrange(11000, 20000)  # Apache's servers draw from above
-            with socket.socket() as s, contextlib.suppress(OSError):
-                if port in _ports:
-                    continue
-                s.bind(("127.0.0.1", port))
-                _ports.add(port)
-                return f"127.0.0.1:{port}"
 
 
 def wait_for(what, seconds, look, every=0.05):
