@@ -71,9 +71,9 @@ def client(namesrv: str) -> Iterator[Client]:
     """Runs the JVM. Without a name server in its environment, it would look for one on the web."""
     with tempfile.TemporaryDirectory(prefix="waybill-") as home:
         java = packages.java("java5", ["Load"], pathlib.Path(home))
-        # A load generator needs the optimising compiler and its share of the cores.
+        # A load generator needs the optimising compiler.
         with subprocess.Popen(
-            [word for word in java if word not in ("nice", "-XX:TieredStopAtLevel=1")],
+            [word for word in java if word != "-XX:TieredStopAtLevel=1"],
             env=os.environ | {"NAMESRV_ADDR": namesrv},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,

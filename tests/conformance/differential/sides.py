@@ -5,9 +5,9 @@ import dataclasses
 import pathlib
 from collections.abc import Callable, Iterator
 
-import servers
-from apache import BROKER_NAME, PATIENT, Apache, free_ports
+from apache import BROKER_NAME, PATIENT, Apache
 from bridge import UNVERIFIED
+from harness import ports, servers
 from packages import QUICK_JVM
 
 SETTINGS = {
@@ -58,19 +58,11 @@ def apache(folder: pathlib.Path) -> Iterator[Side]:
 @contextlib.contextmanager
 def waybill(folder: pathlib.Path) -> Iterator[Side]:
     """Runs Waybill's broker, which is its own name server."""
-    ports = free_ports()
-    broker, admin = (f"127.0.0.1:{ports[name]}" for name in ("broker", "proxy"))
-    own = {"brokerName": BROKER_NAME, "storePathRootDir": folder / "data"}
-    own |= {"vipChannelEnabled": "true", "diskMaxUsedSpaceRatio": 100}
-    file = servers.configuration(folder / "broker.yaml", SETTINGS | own)
-    options = ["--config", file, "--listen", broker, "--admin-listen", admin]
-    with contextlib.ExitStack() as running:
+    own = {"brokerName": BROKER_NAME, "vipChannelEnabled": "true", "diskMaxUsedSpaceRatio": 100}
+    with servers.broker(folder, ports.address(vip=True), **SETTINGS | own) as broker:
 
         def restart() -> None:
-            running.close()
-            server = servers.Server("waybill-broker", options, folder)
-            running.enter_context(servers.stopping(server))
-            server.wait_ready(admin)
+            broker.stop()
+            broker.start()
 
-        restart()
-        yield Side("waybill", broker, broker, restart)
+        yield Side("waybill", broker.address, broker.address, restart)

@@ -3,21 +3,18 @@
 import itertools
 import random
 import signal
-import sys
 import threading
 import time
 
+import packages
 from confirmed import Confirmed
+from consumers import Consumers
 from deployment import LIMIT_S, LOG, PEER, SEAL_BYTES, SMALL, Deployment
-from house import SUITE, address, expect, remoting, wait_for
+from harness import needs
+from house import address, expect, remoting, wait_for
 from steps import waybill
 from store_proxy import LIKE_S3, Faults
 from workload import Workload
-
-sys.path.append(str(SUITE / "remoting"))
-
-import packages  # noqa: E402
-from consumers import Consumers  # noqa: E402
 
 TAKEOVER_S, PLANNED_S = 10, 2
 
@@ -113,6 +110,7 @@ def slow_store(site: Deployment) -> str:
 
 def remoting_client(site: Deployment, direct: bool = False) -> str:
     """The Go remoting client follows the log, through the sidecar or by the peer's routes."""
+    needs.programs("go")
     command, name, relay = packages.go(), "classic", address()
     owner, peer = site.start_pair(**SMALL)
     peer.configure(clusterBrokers=site.announced)
@@ -148,6 +146,7 @@ def remoting_client(site: Deployment, direct: bool = False) -> str:
 
 def remoting_consumers(site: Deployment) -> str:
     """Java's consumers of every kind go on through a sidecar, and run nothing twice."""
+    needs.programs(*needs.JAVA)
     owner, peer = site.start_pair(**SMALL)
     relay, consumers = address(), Consumers()
     site.sidecar("sidecar", remotingListenPort=relay.rpartition(":")[2])

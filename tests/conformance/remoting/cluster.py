@@ -6,12 +6,18 @@ import json
 import pathlib
 from collections.abc import Iterator
 
-import servers
-from apache import PATIENT, Apache, free_ports
+from apache import PATIENT, Apache
+from harness import ports, servers
 
 import remoting
 
 Fields = dict[str, object]
+
+SUCCESS, NOT_SUPPORTED, UNAVAILABLE, NO_PERMISSION, INVALID = 0, 3, 14, 16, 29
+SEND, SEND_V2, PULL, HEART_BEAT, ROUTE, MAX_OFFSET = 10, 310, 11, 34, 105, 30
+FIRST: Fields = {"bname": "broker-0"}
+# The name servers of a Waybill.
+DOORS = ["broker", "sidecar"]
 
 # Each user's secret key is its name followed by "-secret".
 USERS: dict[str, Fields] = {
@@ -45,6 +51,12 @@ def signed(user: str, fields: Fields, body: bytes = b"") -> Fields:
     return remoting.signed(user, f"{user}-secret", fields, body)
 
 
+def connect(address: str) -> remoting.Connection:
+    """Opens a connection that tolerates a busy machine."""
+    host, _, port = address.rpartition(":")
+    return remoting.Connection(host, int(port), timeout_s=60)
+
+
 def call(address: str, code: int, fields: Fields, body: bytes = b"") -> remoting.Frame:
     """Sends a request as the super user, and raises an error unless it succeeds."""
     return remoting.call(address, code, signed("root", fields, body), body, timeout_s=60)
@@ -68,49 +80,34 @@ def write_users(folder: pathlib.Path, users: dict[str, Fields]) -> Fields:
 def waybill(
     folder: pathlib.Path, size: int, guarded: bool = False, **more: object
 ) -> Iterator[Cluster]:
-    """Runs up to three brokers that know each other, and a sidecar that demands credentials.
+    """Runs brokers that know each other, and a sidecar that demands credentials.
 
     `guarded` brokers demand them too. `more` are further settings of the brokers.
     """
-    ports = iter(servers.free_ports(size + 3))
     access = write_users(folder, USERS)
     if guarded:
         access["brokerCredentialsPath"] = servers.configuration(folder / "root.yaml", keys("root"))
         more |= access
-    # Eight ports from here on are free, and each broker also takes its port minus 2.
-    base = free_ports()["namesrv"]
-    steps = enumerate([2, 3, 6][:size])
-    brokers = {f"broker-{number}": f"127.0.0.1:{base + step}" for number, step in steps}
+    brokers = {f"broker-{number}": ports.address(vip=True) for number in range(size)}
     everyone = ";".join(brokers.values())
     with contextlib.ExitStack() as stack:
-
-        def start(program: str, name: str, listen: str, settings: dict[str, object]) -> None:
-            own, admin = folder / name, f"127.0.0.1:{next(ports)}"
-            own.mkdir()
-            file = servers.configuration(own / "config.yaml", settings)
-            options = ["--config", file, "--listen", listen, "--admin-listen", admin]
-            server = servers.Server(program, options, own)
-            stack.enter_context(servers.stopping(server))
-            server.wait_ready(admin)
-
         for name, address in brokers.items():
             broker = {
                 "brokerName": name,
-                "storePathRootDir": folder / name / "data",
                 "clusterBrokers": everyone,
                 "vipChannelEnabled": "true",
                 "autoCreateTopicEnable": "true",
                 "autoCreateSubscriptionGroup": "true",
             }
-            start("waybill-broker", name, address, broker | QUICK_CHECKS | more)
-        port, grpc = next(ports), f"127.0.0.1:{next(ports)}"
+            settings = broker | QUICK_CHECKS | more
+            stack.enter_context(servers.broker(folder / name, address, **settings))
+        port = ports.port()
         sidecar = {
-            "namesrvAddr": everyone,
             "remotingListenPort": port,
             # Remoting consumers must be renewed regardless.
             "enableGrpcChannelReceiptHandleRenew": "false",
         }
-        start("waybill-sidecar", "sidecar", grpc, sidecar | access | servers.PATIENT)
+        grpc = stack.enter_context(servers.sidecar(folder, everyone, **sidecar | access)).address
         doors = {"broker": brokers["broker-0"], "sidecar": f"127.0.0.1:{port}"}
         yield Cluster(brokers, doors, grpc)
 
@@ -118,16 +115,10 @@ def waybill(
 @contextlib.contextmanager
 def standalone(folder: pathlib.Path, **more: object) -> Iterator[Cluster]:
     """Runs `waybill standalone` with access control. `more` are further settings of its sidecar."""
-    port = free_ports()["proxy_remoting"]
-    sidecar = write_users(folder, USERS) | {"remotingListenPort": port} | servers.PATIENT | more
+    port = ports.port()
+    sidecar = write_users(folder, USERS) | {"remotingListenPort": port} | more
     broker = {"brokerName": "broker-0"} | QUICK_CHECKS
-    options = ["standalone", "--output=json", "--no-console", f"--data-dir={folder}/data"]
-    options += [f"--{name}listen=127.0.0.1:0" for name in ("", "broker-", "admin-")]
-    for name, settings in [("sidecar", sidecar), ("broker", broker)]:
-        options += [f"--{name}-config", servers.configuration(folder / f"{name}.yaml", settings)]
-    server = servers.Server("waybill", options, folder)
-    with servers.stopping(server):
-        found = json.loads(server.first_line())
+    with servers.standalone(folder, broker=broker, sidecar=sidecar) as found:
         doors = {"broker": found["broker"], "sidecar": f"127.0.0.1:{port}"}
         yield Cluster({"broker-0": found["broker"]}, doors, found["endpoint"])
 

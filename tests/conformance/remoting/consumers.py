@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterable, Iterator
 
 import packages
+from harness.waiting import until
 
 import remoting
 
@@ -30,8 +31,7 @@ def command_of(client: str, address: str, names: list[str], home: pathlib.Path) 
         return [*packages.go(), "member", address, *names]
     if client == "pypi":
         return [*packages.pypi("member.py"), address, *names]
-    # At low priority, the pauses would measure the machine.
-    _nice, java, *options = packages.java(client, ["Members"], home)
+    java, *options = packages.java(client, ["Members"], home)
     # The Netty of 4.4 needs these.
     opens = [f"--add-opens=java.base/{name}=ALL-UNNAMED" for name in ("java.nio", "sun.nio.ch")]
     return [java, *opens, *options, address, *names]
@@ -108,9 +108,11 @@ class Consumers:
         """Sends to every queue, and returns by topic the seconds until all has arrived."""
         began = time.monotonic()
         bodies = self._send(broker, self.topics, f"{next(self.rounds)}")
-        while missing := [body for body in bodies if not self.arrivals[body]]:
-            assert time.monotonic() < began + LIMIT_S, f"{missing} did not arrive"
-            time.sleep(0.1)
+
+        def missing() -> list[str]:
+            return [body for body in bodies if not self.arrivals[body]]
+
+        until(lambda: f"{missing()} arrive", lambda: not missing(), LIMIT_S)
         pauses = dict.fromkeys(self.topics, 0.0)
         for body in bodies:
             topic = body.split("/")[0]

@@ -1,38 +1,17 @@
 """Installs the published remoting clients by package name and compiles the checks against them."""
 
-import fcntl
 import os
 import pathlib
-import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 import environment
+from harness.installs import LIMIT_S, cached, pip
 
 HERE = pathlib.Path(__file__).resolve().parent
-CACHE = HERE.parent / ".cache" / "remoting"
 # Short runs finish before the optimising compiler pays off.
 QUICK_JVM = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
-INSTALL_LIMIT_S = 900
-
-
-def cached(
-    name: str, inputs: Sequence[pathlib.Path], build: Callable[[pathlib.Path], object]
-) -> pathlib.Path:
-    """Returns a folder that `build` fills, again whenever an input has changed."""
-    CACHE.mkdir(parents=True, exist_ok=True)
-    folder, stamp = CACHE / name, CACHE / f"{name}.ok"
-    wanted = "".join(path.read_text() for path in inputs)
-    with open(CACHE / f"{name}.lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not stamp.exists() or stamp.read_text() != wanted:
-            stamp.unlink(missing_ok=True)
-            shutil.rmtree(folder, ignore_errors=True)
-            folder.mkdir()
-            build(folder)
-            stamp.write_text(wanted)
-    return folder
 
 
 def jars(profile: str) -> pathlib.Path:
@@ -43,7 +22,7 @@ def jars(profile: str) -> pathlib.Path:
 
     def fetch(folder: pathlib.Path) -> None:
         command = [*maven, f"-DoutputDirectory={folder}"]
-        environment.install(command, INSTALL_LIMIT_S, env=os.environ | {"MAVEN_OPTS": options})
+        environment.install(command, LIMIT_S, env=os.environ | {"MAVEN_OPTS": options})
 
     return cached(f"{profile}-jars", [pom], fetch)
 
@@ -62,8 +41,7 @@ def java(
     )
     quiet = ["-Drocketmq.client.logLevel=WARN", "-Drocketmq.log.level=WARN"]
     options = [*QUICK_JVM, *quiet, "-Xmx512m", f"-Duser.home={home}"]
-    # With equal priority, hundreds of client threads would starve the servers.
-    return ["nice", "java", *options, "-cp", f"{compiled}:{libraries}", classes[0]]
+    return ["java", *options, "-cp", f"{compiled}:{libraries}", classes[0]]
 
 
 def go() -> list[str]:
@@ -71,19 +49,14 @@ def go() -> list[str]:
 
     def build(folder: pathlib.Path) -> None:
         command = ["go", "build", "-buildvcs=false", "-o", str(folder / "checks"), "."]
-        environment.install(command, INSTALL_LIMIT_S, cwd=HERE / "go")
+        environment.install(command, LIMIT_S, cwd=HERE / "go")
 
     return [str(cached("go", sorted((HERE / "go").iterdir()), build) / "checks")]
 
 
 def pypi(script: str = "checks.py") -> list[str]:
     """Returns the command that runs a script with PyPI's `rocketmq`."""
-    wanted = HERE / "python" / "requirements.txt"
-
-    def fetch(folder: pathlib.Path) -> None:
-        pip = [environment.python(), "-m", "pip", "install", "-q", "--disable-pip-version-check"]
-        environment.install([*pip, "--target", folder, "-r", wanted], INSTALL_LIMIT_S)
-
+    package = (HERE / "python" / "requirements.txt").read_text().strip()
     # Not the interpreter of the gRPC client, whose package has the same name.
-    path = f"PYTHONPATH={cached('pypi', [wanted], fetch)}"
+    path = f"PYTHONPATH={pip(package)}"
     return ["env", path, sys.executable, str(HERE / "python" / script)]

@@ -210,11 +210,13 @@ func main() {
 		member(scene{address: os.Args[2], name: os.Args[3]})
 		return
 	}
-	checks := map[string]func(scene){
-		"sends": sends, "retries": retries, "transactions": transactions, "request-reply": requestReply,
-		"orderly-tags": orderly(consumer.MessageSelector{Type: consumer.TAG, Expression: "a || c"}),
-		"orderly-sql":  orderly(consumer.MessageSelector{Type: consumer.SQL92, Expression: "TAGS <> 'b'"}),
-	}
+	checks := map[string]func(scene){}
+	checks["sends"] = sends
+	checks["retries"] = retries
+	checks["transactions"] = transactions
+	checks["request-reply"] = requestReply
+	checks["orderly-tags"] = orderly(consumer.MessageSelector{Type: consumer.TAG, Expression: "a || c"})
+	checks["orderly-sql"] = orderly(consumer.MessageSelector{Type: consumer.SQL92, Expression: "TAGS <> 'b'"})
 	if os.Getenv("GUARDED") != "" {
 		checks["rights"] = rights
 	}
@@ -222,6 +224,9 @@ func main() {
 	for _, argument := range os.Args[2:] {
 		label, address, _ := strings.Cut(argument, "=")
 		for name, check := range checks {
+			if slices.Contains(strings.Fields(os.Getenv("LEFT_OUT")), label+"-"+name) {
+				continue
+			}
 			running.Add(1)
 			go func() {
 				defer running.Done()

@@ -51,11 +51,12 @@ final class Scene {
         admin = configure(new DefaultMQAdminExt(user("root"), CALL_MS), arguments[0]);
         admin.start();
         brokers = CommandUtil.fetchMasterAddrByClusterName(admin, "DefaultCluster");
+        var leftOut = List.of(System.getenv().getOrDefault("LEFT_OUT", "").split(" "));
         var pool = Executors.newFixedThreadPool(AT_ONCE);
         for (var check : checks.entrySet()) {
             for (String argument : Arrays.copyOfRange(arguments, 1, arguments.length)) {
                 String name = argument.split("=")[0] + "-" + check.getKey();
-                pool.execute(() -> run(argument.split("=")[1], name, check.getValue()));
+                if (!leftOut.contains(name)) pool.execute(() -> run(argument.split("=")[1], name, check.getValue()));
             }
         }
         pool.shutdown();

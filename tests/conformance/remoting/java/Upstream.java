@@ -11,7 +11,7 @@ public final class Upstream {
             Class<?> tests = Class.forName(name);
             for (Description test : leaves(Request.aClass(tests).getRunner().getDescription())) {
                 Result result = new JUnitCore().run(Request.aClass(tests).filterWith(test));
-                String label = tests.getSimpleName() + "." + test.getMethodName();
+                String label = name + "." + test.getMethodName();
                 if (!result.wasSuccessful()) {
                     System.out.println("\nFAILED " + label + " " + describe(result.getFailures().get(0).getException()));
                 } else if (result.getRunCount() > 0) {

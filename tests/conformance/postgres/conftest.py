@@ -1,0 +1,5 @@
+"""These checks make gRPC calls of their own."""
+
+from harness import needs
+
+needs.grpc()

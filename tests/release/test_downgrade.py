@@ -1,0 +1,175 @@
+"""Gives the last release what today's programs have stored: it must serve all of it, or refuse."""
+
+import minio
+import postgres
+import pytest
+from harness.servers import Node
+from harness.waiting import until
+from rig import NEW, OLD, Site
+from servers import ServerError
+
+# The first check may have to build the older release.
+pytestmark = [
+    pytest.mark.soak,
+    pytest.mark.timeout(3600),
+    pytest.mark.usefixtures("older_programs"),
+]
+
+OPEN, CLOSED = (2, "0.2.0"), (3, "0.3.0")
+SETTINGS = {
+    "slow-rate": "group update g --max-rate 30/m",
+    "key-rate": "group update g --fairness-key tenant --max-key-rate 1",
+    "expiry": "group update g --expire-after 1h",
+    "results": "group update g --results on",
+    "token": "group update g --delivery-token on",
+    "unique": "topic update t --unique on",
+    "default-priority": "topic create p --type priority --default-priority 1",
+}
+
+
+def begin(site: Site) -> Node:
+    """Starts today's broker with a topic and a group."""
+    broker = site.start_broker(NEW)
+    site.ok(NEW, "topic create t --type mixed --queues 1")
+    site.ok(NEW, "group create g --topics t --max-rate 100 --max-leases 5")
+    return broker
+
+
+def expect_refusal(site: Site, store: str = "data") -> None:
+    """The older broker must end by itself before it is ready."""
+    try:
+        site.start_broker(OLD, store)
+    except ServerError as error:
+        assert "before it was ready" in str(error), error
+        assert "version" in str(error) or "newer" in str(error) or "02.log" in str(error), error
+    else:
+        raise AssertionError("the older broker has started")
+
+
+def test_old_features(site: Site) -> None:
+    """A finished, a failed, a delayed and a waiting job stay what they are, also in a backup."""
+    broker, sidecar = begin(site), site.start_sidecar(NEW)
+    for body in ("done", "failed"):
+        site.ok(NEW, f"message send --topic t --body {body}")
+    job = 'echo why >&2; [ "$(cat)" = done ]'
+    site.spawn(NEW, "work --topic t --group g --max-jobs 2 -- sh -c", job).wait(60)
+    site.ok(NEW, "message send --topic t --body delayed --delay 3s")
+    site.ok(NEW, "message send --topic t --body waiting")
+    site.ok(NEW, "backup create --to backups")
+    sidecar.stop()
+    broker.stop()
+    assert site.version("data") == site.version("backups") == OPEN
+    site.ok(OLD, "store check data")
+    site.ok(OLD, "backup restore latest --from backups --store restored")
+    for store in ("data", "restored"):
+        broker, sidecar = site.start_broker(OLD, store), site.start_sidecar(OLD)
+        site.ok(OLD, "group update g --max-leases 6")
+        job = f'echo "$(cat):$WAYBILL_ATTEMPT" >> {store}.txt'
+        worker = site.spawn(OLD, "work --topic t --group g -- sh -c", job)
+        until("three jobs have run", lambda it=store: len(site.read(f"{it}.txt").split()) >= 3)
+        worker.terminate()
+        worker.wait(60)
+        assert sorted(site.read(f"{store}.txt").split()) == ["delayed:1", "failed:2", "waiting:1"]
+        sidecar.stop()
+        broker.stop()
+
+
+@pytest.mark.parametrize("command", list(SETTINGS.values()), ids=list(SETTINGS))
+def test_setting(command: str, site: Site) -> None:
+    """The change itself closes the store, so a crash right after it leaves no gap."""
+    broker = begin(site)
+    assert site.version("data") == OPEN
+    site.ok(NEW, command)
+    broker.kill()
+    assert site.version("data") == CLOSED
+    expect_refusal(site)
+    site.start_broker(NEW).stop()
+
+
+@pytest.mark.parametrize("command", ["checkpoint half", "snooze 1h"])
+def test_report(command: str, site: Site) -> None:
+    """A job's own report closes the store."""
+    broker, _ = begin(site), site.start_sidecar(NEW)
+    site.ok(NEW, "message send --topic t --body x")
+    line = "work --topic t --group g --max-jobs 1 --"
+    site.spawn(NEW, line, str(NEW / "waybill"), "job", *command.split()).wait(60)
+    broker.kill()
+    assert site.version("data") == CLOSED
+    expect_refusal(site)
+
+
+def test_tools(site: Site) -> None:
+    """The older check and repair change nothing, and what the older restore builds stays closed."""
+    broker = begin(site)
+    site.ok(NEW, SETTINGS["slow-rate"])
+    site.ok(OLD, "backup create --to backups")
+    broker.stop()
+
+    def contents() -> dict[object, bytes]:
+        return {it: it.read_bytes() for it in (site.folder / "data").rglob("*") if it.is_file()}
+
+    before = contents()
+    assert site.version("data") == site.version("backups") == CLOSED
+    site.refused(OLD, "store check data", "newer release")
+    site.refused(OLD, "store repair data --accept-loss", "newer release")
+    expect_refusal(site)
+    assert contents() == before
+    site.ok(OLD, "backup restore latest --from backups --store restored")
+    # This store has no guard yet, so the older repair runs.
+    (site.folder / "restored/index").rename(site.folder / "lost")
+    site.ok(OLD, "store repair restored")
+    expect_refusal(site, "restored")
+    site.ok(NEW, "store check data")
+    site.start_broker(NEW, "restored")
+    assert "30/m" in site.ok(NEW, "group describe g --output json")
+
+
+@pytest.mark.skipif(not minio.program(), reason=minio.MISSING)
+def test_bucket(site: Site) -> None:
+    """A log in a bucket goes back until it has a new setting, with or without its guard."""
+    with minio.running(site.folder / "minio") as store:
+        keys = site.folder / "keys"
+        keys.write_text(
+            f"[default]\naws_access_key_id={store.access_key}\naws_secret_access_key={store.secret_key}\n"
+        )
+        site.configure(
+            {
+                "objectStoreUrl": f"s3://{store.name}",
+                "objectStoreEndpoint": f"http://{store.address}",
+                "objectStoreCredentialsPath": keys,
+            }
+        )
+        site.refused(NEW, "store version --config broker.yaml", "no log")
+        begin(site).stop()
+        assert site.version("--config broker.yaml") == OPEN
+        site.start_broker(OLD).stop()
+        broker = site.start_broker(NEW)
+        site.ok(NEW, SETTINGS["slow-rate"])
+        broker.kill()
+        assert site.version("--config broker.yaml") == CLOSED
+        expect_refusal(site)
+        site.start_broker(NEW).stop()
+        before = store.sizes()
+        assert site.version("--config broker.yaml") == CLOSED
+        site.refused(OLD, "store repair --config broker.yaml --accept-loss", "newer format")
+        expect_refusal(site)
+        assert store.sizes() == before
+        site.ok(NEW, "store check --config broker.yaml")
+        site.start_broker(NEW, "empty")
+        assert "30/m" in site.ok(NEW, "group describe g --output json")
+
+
+@pytest.mark.skipif(not postgres.programs(), reason=postgres.MISSING)
+def test_database(site: Site) -> None:
+    """The last release opens no log in PostgreSQL, whatever its format."""
+    with postgres.running() as cluster:
+        (secret := site.folder / "secret").mkdir()
+        for name, value in cluster.secret().items():
+            (secret / name).write_text(value)
+        url = f"postgres://{postgres.USER}@127.0.0.1:{cluster.primary.port}/{postgres.USER}"
+        site.configure({"objectStoreUrl": url, "objectStoreCredentialsPath": secret})
+        begin(site)
+        assert site.version("--config broker.yaml") == (2, "0.3.0")
+        site.ok(NEW, SETTINGS["results"])
+        assert site.version("--config broker.yaml") == CLOSED
+        site.refused(OLD, "config check --broker-config broker.yaml", "objectStoreUrl")
