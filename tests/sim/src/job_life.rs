@@ -18,8 +18,10 @@ use waybill_protocol::remoting::{
 };
 
 use crate::broker::BrokerNode;
+use crate::cluster::Cluster;
 use crate::known_bugs::Bug;
 use crate::rng::Rng;
+use crate::scripts::verdict::{Verdict, ensure, reach};
 use crate::sim::Sim;
 
 const TOPIC: &str = "videos";
@@ -81,6 +83,37 @@ pub(crate) async fn exercise(sim: Arc<Sim>, broker: Arc<BrokerNode>, seed: u64) 
     jobs.check();
 }
 
+/// The script in which a job is cancelled between its second lease and the response.
+pub(crate) async fn end_during_redelivery(cluster: &Cluster) -> Verdict {
+    let (sim, broker) = (&cluster.sim, &cluster.net.brokers()[0]);
+    let jobs = Jobs { sim: sim.clone(), broker: broker.clone(), fates: Mutex::default() };
+    jobs.prepare().await;
+    jobs.succeeds(send(TOPIC, properties::UNIQ_KEY, "video")).await;
+    let first = jobs.receive(WORKERS, TOPIC).await;
+    let progress = Report { checkpoint: Some("half".into()), ..Report::default() };
+    reach(jobs.report(&first, progress).await, "the checkpoint is stored")?;
+    sim.sleep(2 * INVISIBLE_MS).await;
+
+    broker.disk.slow_down(true);
+    // A quick sync may have begun already.
+    sim.sleep(sim.plan.sync_ms + 1).await;
+    let redeliver = async { (jobs.receive(WORKERS, TOPIC).await, sim.now()) };
+    let end = async {
+        sim.sleep(1).await;
+        jobs.succeeds(cancel("video")).await.map(|_| sim.now())
+    };
+    let ((second, delivered_ms), ended_ms) = tokio::join!(redeliver, end);
+    reach(ended_ms == Some(delivered_ms), "one sync has the lease and the job's end")?;
+    let checkpoint = second.property(CHECKPOINT);
+    ensure(checkpoint == "half", format!("the job resumes from checkpoint {checkpoint:?}"))
+}
+
+fn cancel(id: &str) -> Command {
+    let mut command = about(own::CANCEL_MESSAGE, WORKERS, TOPIC);
+    command.ext.set("messageId", id);
+    command
+}
+
 fn send(topic: &str, id_property: &str, id: &str) -> Command {
     let header = SendMessageRequestHeader {
         topic: topic.into(),
@@ -134,9 +167,7 @@ impl Jobs {
                 self.record(&id, |_| ());
             }
             self.sim.sleep(rng.within(1..=3_000)).await;
-            let mut cancel = about(own::CANCEL_MESSAGE, WORKERS, TOPIC);
-            cancel.ext.set("messageId", &id);
-            if rng.chance(200) && self.succeeds(cancel).await.is_some() {
+            if rng.chance(200) && self.succeeds(cancel(&id)).await.is_some() {
                 self.record(&id, |fate| fate.is_cancelled = true);
             }
         }

@@ -15,6 +15,7 @@ use waybill_sim::known_bugs::Bug;
 use coverage::Coverage;
 use waybill_sim::mixes::{History, Mix, judge};
 use waybill_sim::run::{Family, run};
+use waybill_sim::scripts::Script;
 
 /// A run of this many seeds must cover every event.
 const FULL_COVERAGE_SEEDS: u64 = 1_000;
@@ -36,6 +37,9 @@ struct Args {
     /// Run a mix of a group's settings, workers and jobs.
     #[arg(long, conflicts_with = "objects")]
     mixes: bool,
+    /// Run a scripted situation, in which the seed draws only delays.
+    #[arg(long, conflicts_with_all = ["objects", "mixes"])]
+    script: Option<Script>,
     /// Only print the mix of the seed, for a run with real programs.
     #[arg(long, requires_all = ["mixes", "seed"])]
     print: bool,
@@ -61,7 +65,9 @@ struct Args {
 
 impl Args {
     fn family(&self) -> Family {
-        if self.mixes {
+        if let Some(script) = self.script {
+            Family::Script(script)
+        } else if self.mixes {
             Family::Mixes
         } else if self.objects {
             Family::Objects
@@ -159,7 +165,8 @@ fn run_seeds(seeds: std::ops::Range<u64>, args: &Args) -> ExitCode {
     );
     let coverage = coverage.into_inner();
     println!("seeds that saw: {}", coverage.summary());
-    let missed = if args.bug.is_none() && !args.mixes && ran >= FULL_COVERAGE_SEEDS {
+    let has_required_events = matches!(args.family(), Family::Volumes | Family::Objects);
+    let missed = if args.bug.is_none() && has_required_events && ran >= FULL_COVERAGE_SEEDS {
         coverage.missed(args.objects)
     } else {
         Vec::new()
@@ -177,6 +184,9 @@ fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>)
     command.args(["--seed", &seed.to_string()]).stdin(Stdio::null());
     command.args(args.objects.then_some("--objects"));
     command.args(args.mixes.then_some("--mixes"));
+    if let Some(name) = args.script.and_then(|script| script.to_possible_value()) {
+        command.args(["--script", name.get_name()]);
+    }
     if let Some(name) = args.bug.and_then(|bug| bug.to_possible_value()) {
         command.args(["--bug", name.get_name()]);
     }
@@ -192,6 +202,7 @@ fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>)
         Family::Volumes => "",
         Family::Objects => "objects-",
         Family::Mixes => "mixes-",
+        Family::Script(_) => "script-",
     };
     let file = args.traces.join(format!("{family}seed-{seed}.trace"));
     std::fs::write(&file, [output.stdout.as_slice(), output.stderr.as_slice()].concat())

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use crate::broker::BrokerNode;
 use crate::sim::Sim;
+use crate::tap::Taps;
 
 /// How a link fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +30,7 @@ pub struct Net {
     half_open: Mutex<BTreeMap<(String, String), u64>>,
     frozen: Mutex<BTreeSet<String>>,
     numbers: AtomicU64,
+    pub(crate) taps: Taps,
 }
 
 impl Net {
@@ -42,6 +44,7 @@ impl Net {
             half_open: Mutex::default(),
             frozen: Mutex::default(),
             numbers: AtomicU64::new(0),
+            taps: Taps::default(),
         })
     }
 

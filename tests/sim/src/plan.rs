@@ -295,6 +295,22 @@ impl Plan {
         }
     }
 
+    /// Draws a plan for a mix or a script. Leases outlast their faults, so no job may run twice.
+    pub(crate) fn quiet(seed: u64, rng: &mut Rng) -> Self {
+        Self {
+            scenario: Scenario::Outages,
+            delay_ms: 3,
+            sync_ms: 5,
+            loss: 0,
+            moving: false,
+            renew: true,
+            gone_after_ms: 60_000,
+            lease_ms: 60_000,
+            renewal_ms: 60_000,
+            ..Self::of(seed, rng)
+        }
+    }
+
     /// Draws a plan for two brokers on one log. Delay and loss concern the object store.
     pub(crate) fn on_objects(rng: &mut Rng) -> Self {
         Self {

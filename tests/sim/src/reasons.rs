@@ -40,7 +40,7 @@ pub(crate) async fn sample_reasons(
 }
 
 /// Returns `None` unless every broker answers.
-async fn explain(sim: &Sim, brokers: &[Arc<BrokerNode>], group: &str) -> Option<Waiting> {
+pub(crate) async fn backlog(brokers: &[Arc<BrokerNode>], group: &str) -> Option<Backlog> {
     let mut query = Explanation::request(Command::request(own::COUNT_MESSAGES));
     query.ext.set("consumerGroup", group);
     let mut parts = Vec::new();
@@ -52,7 +52,11 @@ async fn explain(sim: &Sim, brokers: &[Arc<BrokerNode>], group: &str) -> Option<
         let mut explanation = Explanation::of(&answer).unwrap_or_default();
         parts.push(explanation.groups.remove(group).unwrap_or_default());
     }
-    let waiting = Backlog::over_brokers(&parts).topics.remove(TOPIC).unwrap_or_default();
+    Some(Backlog::over_brokers(&parts))
+}
+
+async fn explain(sim: &Sim, brokers: &[Arc<BrokerNode>], group: &str) -> Option<Waiting> {
+    let waiting = backlog(brokers, group).await?.topics.remove(TOPIC).unwrap_or_default();
     let waiting = alter_reasons(sim.bug, waiting);
     if waiting.total() > 0 {
         let reasons: Vec<_> = waiting

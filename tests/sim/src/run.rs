@@ -23,6 +23,7 @@ use crate::plan::{GROUPS, Plan};
 use crate::reasons::sample_reasons;
 use crate::report::{Report, settle};
 use crate::rng::Rng;
+use crate::scripts::{self, Script};
 use crate::sidecar::SidecarNode;
 use crate::sim::Sim;
 
@@ -35,6 +36,8 @@ pub enum Family {
     Objects,
     /// Mixes of a group's settings.
     Mixes,
+    /// One scripted situation.
+    Script(Script),
 }
 
 /// Runs a seed on a new thread. `dir` stores the disks and is removed afterwards.
@@ -54,6 +57,7 @@ pub fn run(seed: u64, family: Family, bug: Option<Bug>, dir: &Path) -> Report {
         let report = match family {
             Family::Objects => runtime.block_on(crate::objects::live(seed, bug, &dir)),
             Family::Mixes => runtime.block_on(crate::mixes::live(seed, bug, &dir)),
+            Family::Script(script) => runtime.block_on(scripts::live(script, seed, bug, &dir)),
             Family::Volumes => runtime.block_on(live(seed, bug, &dir)),
         };
         drop(runtime);

@@ -21,6 +21,7 @@ use crate::known_bugs::Bug;
 use crate::net::{LinkFault, Net};
 use crate::reports::{ReportInFlight, SentDepartures};
 use crate::sim::Sim;
+use crate::tap::Exchange;
 
 /// Buffer size for each direction.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -203,6 +204,10 @@ impl Connection {
             return None;
         }
         let response = self.broker.deliver(self.peer.clone(), request.clone())?.await.ok()?;
+        let SimDialer { sim, net, sidecar, .. } = &self.from;
+        let exchange =
+            Exchange { sidecar, broker: &self.broker.name, request: &request, response: &response };
+        sim.sleep(net.taps.record(&exchange)).await;
         self.leg("response", &request).await.then_some(response)
     }
 

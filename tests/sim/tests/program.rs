@@ -28,31 +28,50 @@ fn a_seed_gives_the_same_trace_byte_for_byte() {
     assert_eq!(different.len(), 20, "and another seed another one");
 }
 
-fn assert_seeds_pass(seeds: &[&str]) {
-    for seed in seeds {
-        let (trace, passed) = sim(&["--seed", seed]);
-        assert!(passed, "{trace}");
-    }
+/// A script also fails if it does not reach its situation.
+fn assert_script_passes(script: &str) {
+    let (trace, passed) = sim(&["--script", script, "--seed", "0"]);
+    assert!(passed, "{trace}");
 }
 
 #[test]
 fn a_job_that_ends_during_its_redelivery_still_has_its_checkpoint() {
-    assert_seeds_pass(&["142", "199", "754"]);
+    assert_script_passes("end-during-redelivery");
 }
 
 #[test]
 fn a_job_that_reaches_an_abandoned_poll_is_released_after_an_outage() {
-    assert_seeds_pass(&["3146"]);
+    assert_script_passes("abandoned-poll");
 }
 
 #[test]
 fn a_consumer_that_joins_a_watch_counts_as_a_member() {
-    assert_seeds_pass(&["693", "783"]);
+    assert_script_passes("joined-watch");
 }
 
 #[test]
 fn a_sidecar_that_a_client_has_left_does_not_release_its_new_leases() {
-    assert_seeds_pass(&["29"]);
+    assert_script_passes("former-sidecar");
+}
+
+#[test]
+fn no_lower_level_takes_a_delivery_that_is_left_to_another_topic() {
+    assert_script_passes("key-left-to-topic");
+}
+
+#[test]
+fn no_younger_job_overtakes_when_a_rate_hides_behind_the_limit_of_a_key() {
+    assert_script_passes("rate-behind-key");
+}
+
+#[test]
+fn one_delivery_in_four_is_a_new_job_despite_empty_turns() {
+    assert_script_passes("empty-turns");
+}
+
+#[test]
+fn a_broker_that_missed_a_delivery_keeps_the_rate_when_the_other_dies() {
+    assert_script_passes("missed-delivery");
 }
 
 /// Each known bug, the number of seeds from 0 within which the auditor must detect it, and the seed
@@ -188,17 +207,4 @@ fn every_known_bug_on_objects_is_caught_within_100_seeds() {
 fn the_judge_of_mixes_sees_brokers_that_decide_alone() {
     let (out, _) = sim(&["--mixes", "--quiet", "--bug", "brokers-decide-alone", "--seed", "2"]);
     assert!(out.contains("BROKEN Limits") && out.contains("BROKEN Oldest"), "{out}");
-}
-
-#[test]
-fn order_and_rates_hold_over_several_brokers() {
-    for (seed, case) in [
-        ("1725", "a key's delivery is left to another topic"),
-        ("341", "the group's rate hides behind the limit of a key"),
-        ("2281", "empty turns lie between those that may take a retry"),
-        ("1965", "a broker has missed deliveries, and then the other dies"),
-    ] {
-        let (out, is_sound) = sim(&["--mixes", "--quiet", "--seed", seed]);
-        assert!(is_sound, "{case}: {out}");
-    }
 }

@@ -2,6 +2,7 @@
 
 mod consumer;
 mod producer;
+mod push;
 mod wire;
 mod work;
 pub(crate) mod worker;

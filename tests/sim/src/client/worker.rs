@@ -8,8 +8,9 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use waybill_protocol::grpc::v2::{self, Code, receive_message_response::Content};
 
-use super::{CALL_TIMEOUT, Client, duration, resource, settings};
-use crate::mixes::mix::{GROUP, RETRY_MS, TOPICS};
+use super::{CALL_TIMEOUT, Client};
+use crate::cluster::TOPICS;
+use crate::mixes::mix::RETRY_MS;
 use crate::mixes::{History, Mix};
 
 const POLL_MS: i64 = 20_000;
@@ -30,8 +31,7 @@ impl Worker {
         let patience = Duration::from_millis(POLL_MS.unsigned_abs()) + CALL_TIMEOUT;
         let threads = Arc::new(Semaphore::new(self.mix.slots));
         loop {
-            let settings = settings(GROUP, self.topic(), v2::ClientType::PushConsumer);
-            if let Some(_telemetry) = self.client.open(settings).await {
+            if let Some(_telemetry) = self.client.subscribe(self.topic()).await {
                 while let Ok(Some(())) = timeout(patience, self.receive(&threads)).await {}
             }
             self.client.sim.sleep(PAUSE_MS).await;
@@ -44,16 +44,7 @@ impl Worker {
 
     /// Returns `None` if the connection has failed.
     async fn receive(&self, threads: &Arc<Semaphore>) -> Option<()> {
-        let topic = Some(resource(self.topic()));
-        let request = self.client.request(v2::ReceiveMessageRequest {
-            group: Some(resource(GROUP)),
-            message_queue: Some(v2::MessageQueue { topic, ..Default::default() }),
-            batch_size: 32,
-            auto_renew: true,
-            long_polling_timeout: Some(duration(POLL_MS)),
-            ..Default::default()
-        });
-        let mut stream = self.client.rpc().receive_message(request).await.ok()?.into_inner();
+        let mut stream = self.client.poll(self.topic(), 32, POLL_MS).await?;
         while let Some(element) = stream.message().await.ok()? {
             match element.content {
                 Some(Content::Message(message)) => {
@@ -87,33 +78,11 @@ impl Worker {
         note(if fails { "failed" } else { "done" });
         drop(thread);
         for _ in 0..TRIES {
-            if timeout(CALL_TIMEOUT, self.settle(&system, fails)).await == Ok(Some(Code::Ok)) {
+            let settle = self.client.settle(self.topic(), &system, fails.then_some(RETRY_MS));
+            if timeout(CALL_TIMEOUT, settle).await == Ok(Some(Code::Ok)) {
                 return;
             }
             sim.sleep(PAUSE_MS).await;
         }
-    }
-
-    async fn settle(&self, system: &v2::SystemProperties, fails: bool) -> Option<Code> {
-        let group = Some(resource(GROUP));
-        let topic = Some(resource(self.topic()));
-        let receipt_handle = system.receipt_handle().to_owned();
-        let mut rpc = self.client.rpc();
-        let status = if fails {
-            let invisible_duration = Some(duration(RETRY_MS));
-            let nack = v2::ChangeInvisibleDurationRequest {
-                group,
-                topic,
-                receipt_handle,
-                invisible_duration,
-                ..Default::default()
-            };
-            rpc.change_invisible_duration(self.client.request(nack)).await.ok()?.into_inner().status
-        } else {
-            let entries = vec![v2::AckMessageEntry { receipt_handle, ..Default::default() }];
-            let ack = v2::AckMessageRequest { group, topic, entries };
-            rpc.ack_message(self.client.request(ack)).await.ok()?.into_inner().status
-        };
-        Some(status?.code())
     }
 }

@@ -7,7 +7,8 @@ use waybill_protocol::remoting::OVERTAKING_MS;
 use waybill_protocol::remoting::turns::GroupLimits;
 
 use super::history::{History, Run};
-use super::mix::{Fault, Mix, RETRY_MS, TopicType};
+use super::mix::{Fault, Mix, RETRY_MS};
+use crate::cluster::TopicType;
 
 /// The longest time for which a free thread may wait beside a job that may run.
 const IDLE_MS: i64 = 1_200;

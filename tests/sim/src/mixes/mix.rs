@@ -4,20 +4,11 @@ use std::fmt;
 
 use waybill_protocol::group_settings::{self as settings, Attributes};
 
+use crate::cluster::{TOPICS, TopicType};
 use crate::rng::Rng;
 
-pub(crate) const GROUP: &str = "workers";
-pub(crate) const TOPICS: [&str; 2] = ["jobs", "more"];
 pub(crate) const RETRY_MS: i64 = 2_000;
 const JOBS: usize = 36;
-
-/// The type of the topics.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TopicType {
-    Normal,
-    Priority,
-    Fifo,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
