@@ -163,13 +163,14 @@ def describe(pods):
 
 
 def steps(checks):
-    """Yields lists of lanes that run side by side. A lane is a list of checks."""
+    """Yields lists of lanes that run side by side. A lane is a list of checks. Calm ones have a step of their own, or no operator would be killed
+    during their neighbours."""
     for together, neighbours in itertools.groupby(checks, lambda one: bool(one.lane)):
         if together:
-            lanes = {}
+            by_calm = {}
             for one in neighbours:
-                lanes.setdefault(one.lane, []).append(one)
-            yield list(lanes.values())
+                by_calm.setdefault(bool(one.calm), {}).setdefault(one.lane, []).append(one)
+            yield from (list(lanes.values()) for lanes in by_calm.values())
         else:
             yield from ([[one]] for one in neighbours)
 

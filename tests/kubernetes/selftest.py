@@ -22,6 +22,19 @@ class Checks(unittest.TestCase):
             self.assertNotIn(one.name, seen)
             seen.add(one.name)
 
+    def test_no_check_runs_beside_one_that_it_needs(self):
+        for checks in (house.chosen([]), house.CHECKS):
+            done = set()
+            for lanes in house.steps(checks):
+                for lane in lanes:
+                    for n, one in enumerate(lane):
+                        self.assertLessEqual(set(one.needs), done | {earlier.name for earlier in lane[:n]}, one.name)
+                done |= {one.name for lane in lanes for one in lane}
+
+    def test_a_calm_check_spares_no_other_the_kills(self):
+        for lanes in house.steps(house.chosen([])):
+            self.assertEqual(len({bool(one.calm) for lane in lanes for one in lane}), 1, lanes)
+
     def test_what_is_needed_is_chosen_too(self):
         self.assertEqual([c.name for c in house.chosen(["upgrade"])], ["install", "shop", "load", "upgrade"])
         self.assertRaises(KeyError, house.chosen, ["no such check"])

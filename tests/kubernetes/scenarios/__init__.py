@@ -1,7 +1,7 @@
 """The checks, in the order they run: each module registers its own."""
 from . import quickstart, shop, examples, admission, configuration, access, elsewhere, families, locked_down  # noqa: F401
 from .brokers import operations, broker_access  # noqa: F401
-from .applications import injection, starting, languages, scaling, web_workers  # noqa: F401
+from .applications import web_workers, injection, starting, languages, scaling  # noqa: F401
 from . import elastic, disruption, elastic_later  # noqa: F401
 from .brokers import draining, transfer, objects, backups, database  # noqa: F401
 from .applications import obstacles  # noqa: F401

@@ -40,7 +40,7 @@ def start(cluster, name, work, environment, **options):
     return Book(name)
 
 
-@check("users", needs=["shop"])
+@check("users", needs=["shop"], lane="users")
 def users(cluster):
     """A Proxy that asks for Users: strangers are refused; what a User may do, and whether there is one, counts within 30 s, without a restart, also when Secrets have lost their owners"""
     make_namespace(cluster, APPS)

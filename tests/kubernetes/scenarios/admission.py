@@ -69,7 +69,7 @@ def refusal(call, what):
     return expect(False, f"{what}: it was taken")
 
 
-@check("bad-resources", needs=["shop"])
+@check("bad-resources", needs=["shop"], lane="brokers")
 def bad_resources(cluster):
     """Bad resources of each kind, and changes of what cannot be changed, are refused with the path of the field"""
     api, tried = cluster.api, {"dryRun": "All", "fieldValidation": "Strict"}

@@ -62,6 +62,35 @@ def push_client(cluster, name, topic, group, hold):
     return book
 
 
+@check("bad-image", needs=["shop"], lane="brokers")
+def bad_image(cluster):
+    """A Broker with an image that is not there stops at its first pod, and says why; corrected, it goes on without another hand"""
+    others = [pod for pod in identities(cluster, BROKERS) if pod not in of_pod(cluster, "main-broker-1")]
+    cluster.api.patch("brokers", SHOP, "main", {"spec": {"image": "waybill-e2e/nothing:1", "imagePullPolicy": "Never"}})
+    wait_for(lambda: f"it says that it stopped: {cluster.condition('brokers', SHOP, 'main', 'Degraded')}", 90,
+             lambda: cluster.condition("brokers", SHOP, "main", "Degraded")[:2] == ("True", "RolloutStopped"))
+    why = cluster.condition("brokers", SHOP, "main", "Degraded")[2]
+    expect("main-broker-1" in why, f"the pod is not named: {why}")
+    cluster.api.patch("brokers", SHOP, "main", {"spec": {"image": None, "imagePullPolicy": None}})
+    cluster.wait_ready("brokers", SHOP, "main")
+    wait_brokers(cluster)
+    expect(set(others) <= identities(cluster, BROKERS), "the other broker was touched")
+    return why
+
+
+@check("volume-size", needs=["shop"], lane="brokers")
+def volume_size(cluster):
+    """A size that the storage class does not allow is told, and may be taken back"""
+    for size, condition, reason in (("2Gi", "Degraded", "ObjectRefused"), ("1Gi", "Ready", "PodsReady")):
+        changed = cluster.api.patch("brokers", SHOP, "main", {"spec": {"storage": {"size": size}}})
+
+        def look():
+            status = cluster.api.get("brokers", SHOP, "main")["status"]
+            return status["observedGeneration"] == changed["metadata"]["generation"] and condition_of({"status": status}, condition)[:2] == ("True", reason)
+
+        wait_for(lambda: f"{size}: {reason}; it is {cluster.condition('brokers', SHOP, 'main')}", 90, look)
+
+
 @check("group-settings", needs=["shop"], calm="it measures seconds")
 def group_settings(cluster):
     """kubectl apply of a ConsumerGroup with a batch limit and renewal off counts in the running sidecars within 10 s, no restart"""
@@ -126,35 +155,6 @@ def proxy_settings(cluster):
     wait_for("all pods have it though the operators were killed", KILLED_LIMIT_S, lambda: all_have(384))
     expect(identities(cluster, PROXIES) == before, "a pod was started again")
     return f"within {in_force_s:.1f} s, with all operators killed within {time.monotonic() - applied:.1f} s"
-
-
-@check("bad-image", needs=["shop"])
-def bad_image(cluster):
-    """A Broker with an image that is not there stops at its first pod, and says why; corrected, it goes on without another hand"""
-    others = [pod for pod in identities(cluster, BROKERS) if pod not in of_pod(cluster, "main-broker-1")]
-    cluster.api.patch("brokers", SHOP, "main", {"spec": {"image": "waybill-e2e/nothing:1", "imagePullPolicy": "Never"}})
-    wait_for(lambda: f"it says that it stopped: {cluster.condition('brokers', SHOP, 'main', 'Degraded')}", 90,
-             lambda: cluster.condition("brokers", SHOP, "main", "Degraded")[:2] == ("True", "RolloutStopped"))
-    why = cluster.condition("brokers", SHOP, "main", "Degraded")[2]
-    expect("main-broker-1" in why, f"the pod is not named: {why}")
-    cluster.api.patch("brokers", SHOP, "main", {"spec": {"image": None, "imagePullPolicy": None}})
-    cluster.wait_ready("brokers", SHOP, "main")
-    wait_brokers(cluster)
-    expect(set(others) <= identities(cluster, BROKERS), "the other broker was touched")
-    return why
-
-
-@check("volume-size", needs=["shop"])
-def volume_size(cluster):
-    """A size that the storage class does not allow is told, and may be taken back"""
-    for size, condition, reason in (("2Gi", "Degraded", "ObjectRefused"), ("1Gi", "Ready", "PodsReady")):
-        changed = cluster.api.patch("brokers", SHOP, "main", {"spec": {"storage": {"size": size}}})
-
-        def look():
-            status = cluster.api.get("brokers", SHOP, "main")["status"]
-            return status["observedGeneration"] == changed["metadata"]["generation"] and condition_of({"status": status}, condition)[:2] == ("True", reason)
-
-        wait_for(lambda: f"{size}: {reason}; it is {cluster.condition('brokers', SHOP, 'main')}", 90, look)
 
 
 def of_pod(cluster, name):

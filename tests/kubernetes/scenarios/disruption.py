@@ -19,7 +19,7 @@ class Work:
     load = None
 
 
-@check("load", needs=["shop"])
+@check("load", needs=["shop"], lane="load")
 def load(cluster):
     """Published clients send and receive through the Service of the proxies"""
     make_namespace(cluster, APPS)
@@ -105,7 +105,7 @@ def upgrade(cluster):
     return f"longest pause {recovered(cluster, since, 'upgraded'):.1f} s"
 
 
-@check("nothing-lost", needs=["load"])
+@check("nothing-lost", needs=["load"], lane="load")
 def nothing_lost(cluster):
     """Of all that was answered OK during all of this, nothing was lost"""
     wait_for("the ConsumerGroup tells of its members", 90, lambda: cluster.api.get("consumergroups", SHOP, GROUP)["status"]["members"] >= 2)

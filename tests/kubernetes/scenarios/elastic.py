@@ -20,7 +20,7 @@ class Work:
     metrics = load = None
 
 
-@check("autoscaling", needs=["shop"])
+@check("autoscaling", needs=["shop"], lane="elastic")
 def autoscaling(cluster):
     """A Proxy with spec.autoscaling begins with the least number of pods; its load begins"""
     make_namespace(cluster, APPS)

@@ -5,7 +5,7 @@ from .elastic import Work
 from .shop import APPS, SHOP
 
 
-@check("autoscaled", needs=["autoscaling"])
+@check("autoscaled", needs=["autoscaling"], lane="elastic")
 def autoscaled(cluster):
     """The autoscaler has made it two, and the operator leaves that alone when images or the Proxy are changed"""
     def pods():

@@ -56,7 +56,7 @@ def stored(cluster):
     return [[queue["nextOffset"] for queue in one["queues"]] for one in told]
 
 
-@check("host-network", needs=["shop"])
+@check("host-network", needs=["shop"], lane="metal")
 def host_network(cluster):
     """A broker on its node's network announces a name that stays, or another that is said; its volume grows; clusters of the same names do not mix"""
     make_namespace(cluster, METAL)

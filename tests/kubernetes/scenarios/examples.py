@@ -26,7 +26,7 @@ def files():
     return ordered
 
 
-@check("examples", needs=["install"])
+@check("examples", needs=["install"], lane="examples")
 def examples(cluster):
     """Every file of examples/ is taken and answered; what quickstart.yaml makes is Ready, applied again nothing changes, the Job completes, the Deployment is up, the CronJob sends once a tick"""
     make_namespace(cluster, EXAMPLES)
@@ -50,6 +50,7 @@ def examples(cluster):
     cluster.kubectl("wait", "-n", EXAMPLES, "--for=condition=Complete", "job", "--all", "--timeout=60s")
     with_sidecars(cluster, EXAMPLES, "app=shop", 2, (EXAMPLES, "main"))
     cluster.kubectl("wait", "-n", EXAMPLES, "--for=condition=Available", "deployment/shop", "--timeout=60s")
+    cluster.api.delete("deployments", EXAMPLES, "shop")  # its load is most of what the pods here cost
     check_schedule(cluster, EXAMPLES)
     expect(applied, "there are no examples")
     cluster.kubectl("delete", "namespace", EXAMPLES, "--wait=false")  # it takes a while: the applications are given their time to end

@@ -63,7 +63,7 @@ def comes_from(cluster, message, brokers):
     raise Failed(f"no broker has {message}")
 
 
-@check("both-families", needs=["shop"])
+@check("both-families", needs=["shop"], lane="ports")
 def both_families(cluster):
     """By IPv6 a published client sends and receives, brokers are found, and every port answers; Services have addresses of both families"""
     if why := (STATE / "no-ipv6").read_text():

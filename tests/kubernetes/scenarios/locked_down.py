@@ -78,7 +78,7 @@ def with_sidecar(cluster, namespace, resources=None):
     return sidecar["resources"]
 
 
-@check("node-port", needs=["shop"])
+@check("node-port", needs=["shop"], lane="ports")
 def node_port(cluster):
     """A published client sends and receives through the port of a node"""
     cluster.apply(
@@ -113,7 +113,7 @@ spec: {{brokerRef: {{name: main}}, replicas: 1, service: {{type: NodePort}}}}
     return f"at {ADDRESS}:{port}"
 
 
-@check("quota", needs=["install"], calm="its one pod must get a sidecar")
+@check("quota", needs=["install"], calm="its one pod must get a sidecar", lane="quota")
 def quota(cluster):
     """Brokers, proxies and injected applications start under a quota on limits"""
     make_namespace(cluster, "quota")
@@ -188,7 +188,7 @@ def evict(cluster, name):
     wait_for(f"{name} is evicted", 20, lambda: cluster.api.call("POST", path, eviction))
 
 
-@check("drain", needs=["shop"])
+@check("drain", needs=["shop"], lane="drain")
 def drain(cluster):
     """Crashing proxies can be evicted, and their Proxy quotes their error"""
     cluster.apply(

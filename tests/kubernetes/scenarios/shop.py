@@ -48,7 +48,8 @@ def broker_address(number, name="main", namespace=SHOP):
 
 
 def make_namespace(cluster, name, labels="{}"):
-    cluster.apply(f"apiVersion: v1\nkind: Namespace\nmetadata: {{name: {name}, labels: {labels}}}\n")
+    # On the server, because two lanes may ask for it at the same moment.
+    cluster.kubectl("apply", "--server-side", "-f", "-", text=f"apiVersion: v1\nkind: Namespace\nmetadata: {{name: {name}, labels: {labels}}}\n")
 
 
 def new_group(cluster, name, **spec):

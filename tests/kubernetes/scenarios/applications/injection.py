@@ -18,7 +18,7 @@ def moment(text):
     return datetime.datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp()
 
 
-@check("injected-deployment", needs=["shop"])
+@check("injected-deployment", needs=["shop"], lane="deployment")
 def injected_deployment(cluster):
     """A Deployment with injected sidecars works, and its last acknowledgements, while it is being ended, count"""
     make_namespace(cluster, APPS)
@@ -50,7 +50,7 @@ def injected_deployment(cluster):
     return f"{len(acked)} acknowledged while it was being ended"
 
 
-@check("injected-jobs", needs=["shop"])
+@check("injected-jobs", needs=["shop"], lane="jobs")
 def injected_jobs(cluster):
     """Jobs with a sidecar complete or fail within 30 s of their own container's end; what they sent is stored; no pod goes on"""
     make_namespace(cluster, APPS)
@@ -85,7 +85,7 @@ def injected_jobs(cluster):
     return f"at most {slowest:.0f} s after their own container"
 
 
-@check("not-injected", needs=["shop"])
+@check("not-injected", needs=["shop"])  # no lane, so that the loads begin after host-network has counted messages
 def not_injected(cluster):
     """A pod of a namespace that the Proxy does not name is rejected, unless its sidecar is optional; the operator's and the system's come as they are"""
     make_namespace(cluster, APPS)

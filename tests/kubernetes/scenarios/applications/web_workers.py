@@ -56,13 +56,13 @@ def follow_job(cluster: Cluster) -> None:
     (FOLDER / "finish").touch()
     job = call(f"groups/{NAME}/keys/intro?waitMs=30000")
     expect((job.get("result"), job["attempts"]) == ("rendered intro", 1), f"the job is {job}")
-    pods = ("get", "pods", "-n", APPS, "-l", f"app={NAME}", "-o", "name")
-    wait_for("the pod ends by itself", 60, lambda: "pod/" not in cluster.kubectl(*pods))
+    pods = ("pods", APPS, f"app={NAME}")
+    wait_for("the pod ends by itself", 60, lambda: not cluster.api.list(*pods))
     late = call(f"groups/{NAME}/keys/late")
     expect(late["attempts"] == 0, f"a terminating pod took a job: {late}")
 
 
-@check("web-workers", needs=["shop"], calm="a failover would take longer than the check")
+@check("web-workers", needs=["shop"], calm="a failover would outlast the check", lane="web")
 def web_workers(cluster: Cluster) -> None:
     """A web application without queue code scales from zero, and finishes its job as it leaves"""
     make_namespace(cluster, APPS)
