@@ -58,22 +58,23 @@ def arrange_groups(waybill: Waybill) -> None:
         ("at-limit", 10, "--max-leases 1", ENDLESS),
         ("at-rate", 200, "--max-rate 1", "true"),
         ("one-long-job", 1, "", ENDLESS),
-        ("cancelled", 1, "", ""),
         ("scaled-to-zero", 0, "", ""),
         ("some-fail", 200, "--max-rate 1 --retry-delays 2s", every_fourth_fails),
-        ("one-death", 4, "", ""),
         ("paused", 10, "--paused", "true"),
         ("no-worker", 10, "", ""),
         ("dead-letter", 1, "--retry-max-times 0", "false"),
         ("all-fail", 10, "--retry-delays 1s,2s,4s,8s,16s,20s", "false"),
-        ("all-die", 10, "--retry-max-times 100", ""),
     ]:
         create(waybill, name, jobs, options)
         if script:
             waybill.work(name, script, 2)
+    # These jobs would raise an alert if they waited while the other groups are made.
+    create(waybill, "cancelled", 1)
     waybill.run("message cancel --topic cancelled --group cancelled --key job")
+    create(waybill, "one-death", 4)
     waybill.work("one-death", DIE, 4).wait(60)
     waybill.work("one-death", "true")
+    create(waybill, "all-die", 10, "--retry-max-times 100")
     # Kubernetes restarts a crashing container every five minutes.
     waybill.repeat(5, lambda: waybill.work("all-die", DIE))
 
