@@ -3,6 +3,7 @@
 A `text` block is the end of the output of the `sh` block before it. Takes two minutes.
 """
 
+import functools
 import os
 import re
 
@@ -34,16 +35,24 @@ def blocks():
 
 
 @pytest.fixture(scope="module")
-def done(request):
-    script = "set -e\n" + "".join(f"{it}echo '{MARK}'\n" for it, _ in steps(request.param))
-    words = [*needs.isolation(), "bash", "-c", script]
-    path = f"{command.WAYBILL.parent}:{os.environ['PATH']}"
+def run(request):
+    """Runs a page when the first of its blocks asks for it."""
+
+    @functools.cache
+    def run_page(page):
+        script = "set -e\n" + "".join(f"{it}echo '{MARK}'\n" for it, _ in steps(page))
+        words = [*needs.isolation(), "bash", "-c", script]
+        path = f"{command.WAYBILL.parent}:{os.environ['PATH']}"
+        (folder / page).mkdir(parents=True)
+        return command.attempt(*words, cwd=folder / page, env={"PATH": path}, timeout=LIMIT_S)
+
     with scratch(request) as folder:
-        yield command.attempt(*words, cwd=folder, env={"PATH": path}, timeout=LIMIT_S)
+        yield run_page
 
 
-@pytest.mark.parametrize(("done", "number", "wanted"), list(blocks()), indirect=["done"])
-def test_block(done, number, wanted):
+@pytest.mark.parametrize(("page", "number", "wanted"), list(blocks()))
+def test_block(run, page, number, wanted):
+    done = run(page)
     outputs = done.stdout.split(f"{MARK}\n")[:-1]
     assert number < len(outputs), f"block {len(outputs) + 1} has failed: {done.stderr[-2000:]}"
     assert outputs[number].endswith(wanted)

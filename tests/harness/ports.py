@@ -26,9 +26,10 @@ def _lock_file() -> int:
 
 
 def _take(port: int) -> bool:
+    file = _lock_file()
     if port not in _taken:
         with contextlib.suppress(OSError), socket.socket() as trial:
-            fcntl.lockf(_lock_file(), fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+            fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
             trial.bind(("127.0.0.1", port))
             _taken.add(port)
             return True

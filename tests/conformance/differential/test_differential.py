@@ -112,7 +112,7 @@ def pytest_generate_tests(metafunc):
         for length, long in [("short", False), ("long", True)]
         for name in make_plan(seed, long)
     ]
-    metafunc.parametrize(("observed", "name"), cases, indirect=["observed"])
+    metafunc.parametrize(("observed", "name"), cases, indirect=["observed"], scope="module")
 
 
 @pytest.fixture(scope="module")

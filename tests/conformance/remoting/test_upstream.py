@@ -43,7 +43,9 @@ def results(request):
         upstream.install(folder)
         # Some tests connect to addresses that they decode from made-up message ids.
         words = [*needs.isolation(), sys.executable, upstream.__file__, folder, *names]
-        said = command.run(*words, env={"PYTHONPATH": os.pathsep.join(sys.path)}, timeout=None)
+        variables = {"PYTHONPATH": os.pathsep.join(sys.path), "TMPDIR": folder}
+        variables["WAYBILL_BIN_DIR"] = command.WAYBILL.parent
+        said = command.run(*words, env=variables, timeout=None)
         lines = re.findall(rf"(?m)^(ok|FAILED|ignored) {PACKAGE}([^\s,]+)(.*)", said)
         found = {name: (verdict, remark) for verdict, name, remark in lines}
         assert not (new := sorted(found.keys() - TESTS)), f"add to upstream.txt: {new}"

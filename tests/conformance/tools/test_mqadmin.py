@@ -11,7 +11,7 @@ import pytest
 import remoting
 import toolbox
 from harness import ROOT
-from harness.fixtures import Story, scratch
+from harness.fixtures import Story, scratch, selected
 
 pytestmark = [pytest.mark.soak, pytest.mark.xdist_group("mqadmin")]
 
@@ -140,16 +140,20 @@ def ours(request):
 
 
 @pytest.fixture(scope="module")
-def story(agent, ours, apache):
-    with Story(run(agent, [ours, apache])) as told:
+def story(request, ours, apache):
+    def steps():
+        for version in dict.fromkeys(selected(request, "version")):
+            with toolbox.agent(version, ours.folder) as agent:
+                for name, problems in run(agent, [ours, apache]):
+                    yield f"{version}-{name}", problems
+
+    with Story(steps()) as told:
         yield told
 
 
 @pytest.mark.parametrize(
-    ("agent", "name"),
-    [(version, name) for version in ("java4", "java5") for name in commands(version)],
-    indirect=["agent"],
+    ("version", "name"), [(it, name) for it in ("java4", "java5") for name in commands(it)]
 )
-def test_command(agent, story, name):
-    problems = story.reach(name)
-    assert not problems, "\n".join([commands(agent.version)[name][1], *problems[:20]])
+def test_command(story, version, name):
+    problems = story.reach(f"{version}-{name}")
+    assert not problems, "\n".join([commands(version)[name][1], *problems[:20]])
