@@ -4,7 +4,7 @@ use kube::ResourceExt;
 use waybill_ops::config::sidecar::Config;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
-use crate::api::{Broker, ConsumerGroupSpec, EffectiveLeases, Proxy};
+use crate::api::{Broker, ConsumerGroupSpec, EffectiveLeases, GroupWarning, Proxy};
 use crate::manifests::{settings, uses};
 
 /// Maximum Proxies listed in a status.
@@ -84,19 +84,24 @@ fn combine(proxy: &str, config: &Config, spec: &ConsumerGroupSpec) -> EffectiveL
     }
 }
 
-/// Describes a field that takes effect behind no Proxy.
+fn is_unused(all: &[EffectiveLeases], field: &str) -> bool {
+    !all.is_empty() && all.iter().all(|it| it.ineffective.iter().any(|it| it == field))
+}
+
+/// Describes a field of `spec.leases` that takes effect behind no Proxy.
 pub(super) fn ineffective(all: &[EffectiveLeases]) -> Option<String> {
     let proxy = &all.first()?.proxy;
-    let is_unused = |field: &str| all.iter().all(|it| it.ineffective.iter().any(|it| it == field));
-    if let Some((field, prerequisite)) = PREREQUISITES.iter().find(|(field, _)| is_unused(field)) {
-        return Some(format!(
-            "spec.leases.{field} has no effect: turn on {prerequisite} of the Proxy {proxy}"
-        ));
-    }
-    is_unused(CONSUME_TIMEOUT).then(|| {
-        format!(
+    let (field, prerequisite) = PREREQUISITES.iter().find(|(field, _)| is_unused(all, field))?;
+    Some(format!("spec.leases.{field} has no effect: turn on {prerequisite} of the Proxy {proxy}"))
+}
+
+/// Warns of a consume timeout that no Proxy uses. Healthy and imported groups have one.
+pub(super) fn unused_timeout(all: &[EffectiveLeases]) -> Option<GroupWarning> {
+    is_unused(all, CONSUME_TIMEOUT).then(|| {
+        let message = format!(
             "spec.{CONSUME_TIMEOUT} has no effect while leases are renewed: set \
              spec.leases.renewMaxMs instead, or spec.leases.renew to false"
-        )
+        );
+        GroupWarning::new("ConsumeTimeoutUnused", message)
     })
 }

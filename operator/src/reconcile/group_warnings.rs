@@ -5,7 +5,7 @@ use kube::{Api, ResourceExt};
 use serde_json::json;
 use tracing::debug;
 
-use super::KindContext;
+use super::{KindContext, group_leases};
 use crate::api::{ConsumerGroup, GroupWarning, patching};
 use crate::names::key;
 
@@ -18,18 +18,21 @@ pub(super) fn auto_slots(advice: &str) -> GroupWarning {
 }
 
 /// Writes the warnings if they have changed, and publishes an event for each new reason.
+///
+/// The warning that follows from the group's own status is added to `found`.
 pub(super) async fn report(
     group: &ConsumerGroup,
-    warnings: &[GroupWarning],
+    found: &[GroupWarning],
     kind: &KindContext<ConsumerGroup>,
 ) {
     let (Some(status), context) = (&group.status, &kind.context) else { return };
+    let warnings = [found, group_leases::unused_timeout(&status.leases).as_slice()].concat();
     if status.warnings == warnings || kind.schema.is_outdated(context) {
         return;
     }
     let api: Api<ConsumerGroup> =
         Api::namespaced(context.client.clone(), &group.namespace().unwrap_or_default());
-    let listed = Some(warnings).filter(|all| !all.is_empty());
+    let listed = Some(&warnings).filter(|all| !all.is_empty());
     let patch = Patch::Merge(json!({ "status": { "warnings": listed } }));
     match api.patch_status(&group.name_any(), &patching(), &patch).await {
         Ok(written) => {
@@ -42,7 +45,7 @@ pub(super) async fn report(
             return;
         }
     }
-    for warning in warnings {
+    for warning in &warnings {
         if !status.warnings.iter().any(|known| known.reason == warning.reason) {
             context.events.warning(group, &warning.reason, warning.message.clone()).await;
         }

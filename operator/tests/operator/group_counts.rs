@@ -146,14 +146,21 @@ async fn a_group_shows_its_lease_settings_in_effect_and_reports_those_without() 
     let (leases, reason, _) = behind("second", json!({ "batch": { "maxEntries": 2 } })).await;
     assert_eq!((&leases[1]["batchMax"], reason), (&json!(2), Reason::Applied));
 
-    for (leases, limit_ms, expected) in [
-        (json!({ "renewMaxMs": 5_000 }), 5_000, Reason::SettingIneffective),
-        (json!({ "renew": false }), 60_000, Reason::Applied),
+    for (leases, limit_ms, warning) in [
+        (json!({ "renewMaxMs": 5_000 }), 5_000, json!("ConsumeTimeoutUnused")),
+        (json!({ "renew": false }), 60_000, Value::Null),
     ] {
         let spec = json!({ "groupName": "Billing", "consumeTimeoutMinutes": 1, "leases": leases });
         rig.api.put(&group("billing", spec));
         let (leases, reason, message) = behind("edge", json!({})).await;
-        assert_eq!((&leases[0]["workLimitMs"], reason), (&json!(limit_ms), expected), "{message}");
+        assert_eq!(
+            (&leases[0]["workLimitMs"], reason),
+            (&json!(limit_ms), Reason::Applied),
+            "{message}"
+        );
+        rig.count_groups().await;
+        let group = rig.api.get(GROUPS, "billing").expect("a group");
+        assert_eq!(group["status"]["warnings"][0]["reason"], warning);
     }
 }
 

@@ -129,8 +129,10 @@ impl Tracker {
         self.withdraw_drains(round).await;
         let refusal = self.announce_drains(&sample, round).await;
         if now_ms - self.checked_ms >= RETRY_MS && !self.has_gap {
-            self.check(key, round, now_ms).await;
+            self.check(key, round, refusal.as_deref(), now_ms).await;
         }
+        // Only a group that asks for protection depends on drains. Others are healthy without.
+        let refusal = refusal.filter(|_| self.policy.is_protected);
         let mut problem = self.pod_problem.clone().or(sample.gap).or(refusal);
         if self.policy.is_protected && round.nodes.is_forbidden {
             problem.get_or_insert_with(|| NODES_FORBIDDEN.to_owned());
@@ -285,29 +287,37 @@ impl Tracker {
     }
 
     /// Updates the warnings of the groups.
-    async fn check(&mut self, key: &WorkloadKey, round: &Round<'_>, now_ms: i64) {
+    async fn check(
+        &mut self,
+        key: &WorkloadKey,
+        round: &Round<'_>,
+        refusal: Option<&str>,
+        now_ms: i64,
+    ) {
         let is_lost = self.failing_since_ms.is_some_and(|since| now_ms - since >= PATIENCE_MS);
         let scalers = round.scalers.get(&key.namespace);
         for group in &self.groups {
-            let warnings = match (&self.observed, scalers, self.histories.get(&group.name_any())) {
-                (Some(workload), Some(scalers), Some(history)) => {
-                    let setup = Setup {
-                        group: group.name_on_brokers(),
-                        history,
-                        deployment: &key.name,
-                        workload,
-                        scalers,
-                        nodes: &self.policy.nodes,
-                        is_misranked: self.is_misranked,
-                    };
-                    setup.warnings()
-                }
-                _ if is_lost => {
-                    let warn = |problem| GroupWarning::new("WorkloadProblem", problem);
-                    self.pod_problem.iter().cloned().map(warn).collect()
-                }
-                _ => continue,
-            };
+            let mut warnings =
+                match (&self.observed, scalers, self.histories.get(&group.name_any())) {
+                    (Some(workload), Some(scalers), Some(history)) => {
+                        let setup = Setup {
+                            group: group.name_on_brokers(),
+                            history,
+                            deployment: &key.name,
+                            workload,
+                            scalers,
+                            nodes: &self.policy.nodes,
+                            is_misranked: self.is_misranked,
+                        };
+                        setup.warnings()
+                    }
+                    _ if is_lost => {
+                        let warn = |problem| GroupWarning::new("WorkloadProblem", problem);
+                        self.pod_problem.iter().cloned().map(warn).collect()
+                    }
+                    _ => continue,
+                };
+            warnings.extend(refusal.map(|refusal| GroupWarning::new("DrainRefused", refusal)));
             self.checked_ms = now_ms;
             group_warnings::report(group, &warnings, round.kind).await;
         }

@@ -122,3 +122,13 @@ async fn missing_rights_and_old_brokers_are_reported() {
     farm.warnings().await;
     assert!(farm.status()["workloadProblem"].to_string().contains("is too old"));
 }
+
+#[tokio::test]
+async fn an_old_broker_is_only_a_warning_for_a_group_without_protection() {
+    let mut farm = Farm::new("default", 1).await;
+    farm.record_lists(response::REQUEST_CODE_NOT_SUPPORTED).await;
+    farm.evict("w-0", 600);
+    farm.warnings().await;
+    assert_eq!(farm.warnings().await, ["DrainRefused"]);
+    assert!(farm.status()["workloadProblem"].is_null());
+}
