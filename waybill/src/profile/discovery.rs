@@ -1,7 +1,6 @@
 //! Finds the brokers of a cluster, and its endpoint, from the address of one of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -9,14 +8,12 @@ use waybill_admin::cluster;
 use waybill_protocol::remoting::{ClusterOutline, HostStatus};
 use waybill_sidecar::backend::routes::MASTER;
 
+use super::pairing;
 use crate::broker::{Broker, TlsOptions};
 use crate::failure::Failure;
 
 /// A broker answers from memory, and a frozen one should not hold up every command for long.
 const TIMEOUT: Duration = Duration::from_secs(5);
-const ENDPOINT_PORT: u16 = 8081;
-const BROKER_PORT: u16 = 10_911;
-const NAME_SERVER_PORT: u16 = 9_876;
 
 /// One broker of a cluster.
 #[derive(Debug)]
@@ -38,33 +35,18 @@ enum Reply {
     Alone,
 }
 
-/// The replies at the addresses that the user gave. At least one has succeeded.
-pub(super) struct Entrance(Vec<(String, Result<Reply, Failure>)>);
-
-/// Returns the address of another port at the same host.
-fn beside(address: &str, port: u16) -> String {
-    format!("{}:{port}", address.rsplit_once(':').map_or(address, |(host, _)| host))
-}
-
-fn port(address: &str) -> Option<u16> {
-    address.rsplit_once(':')?.1.parse().ok()
-}
-
-fn has_usual_port(address: &str) -> bool {
-    matches!(port(address), Some(BROKER_PORT | NAME_SERVER_PORT))
-}
-
-/// Returns the endpoint that the broker at `address` names, if that can be reached from here.
-fn named_endpoint(address: &str, outline: &ClusterOutline) -> Option<String> {
-    match outline.endpoint.parse::<SocketAddr>() {
-        // Such an address means the broker's own machine. A forwarded port is on another one.
-        Ok(local) if local.ip().is_unspecified() || local.ip().is_loopback() => {
-            let is_direct = has_usual_port(address) || port(address) == port(&outline.address);
-            is_direct.then(|| beside(address, local.port()))
+impl Reply {
+    /// Returns the outline, which is empty for a server that has none.
+    fn outline(&self) -> ClusterOutline {
+        match self {
+            Self::Broker(outline) => outline.clone(),
+            Self::NameServer(_) | Self::Alone => ClusterOutline::default(),
         }
-        _other => Some(outline.endpoint.clone()).filter(|named| !named.is_empty()),
     }
 }
+
+/// The replies at the addresses that the user gave. At least one has succeeded.
+pub(super) struct Entrance(Vec<(String, Result<Reply, Failure>)>);
 
 fn client(address: &str) -> Broker {
     TlsOptions::default().broker(address, 1)
@@ -107,19 +89,17 @@ impl Entrance {
         }
     }
 
-    /// Opens the broker at the usual port of an endpoint's host, if it names that endpoint.
+    /// Opens the broker at the usual port of an endpoint's host, unless it has another endpoint.
     pub(super) async fn behind(endpoint: &str) -> Result<Self, Failure> {
-        let address = beside(endpoint, BROKER_PORT);
+        let address = pairing::usual_broker(endpoint);
         let unknown = format!("only the endpoint {endpoint} is named, and no broker");
-        let failure = match outline(&client(&address)).await {
-            Ok(Some(outline))
-                if named_endpoint(&address, &outline).as_deref() == Some(endpoint) =>
-            {
-                return Ok(Self(vec![(address, Ok(Reply::Broker(outline)))]));
-            }
-            Ok(_stranger) => {
-                Failure::usage(format!("{unknown}: the one at {address} does not name it"))
-            }
+        let failure = match ask(&address).await {
+            Ok(reply) => match pairing::rival_endpoint(endpoint, &reply.outline()).await {
+                None => return Ok(Self(vec![(address, Ok(reply))])),
+                Some(rival) => {
+                    Failure::usage(format!("{unknown}: the one at {address} goes with {rival}"))
+                }
+            },
             Err(failure) => failure.after(&unknown),
         };
         Err(failure.hint("--cluster, WAYBILL_CLUSTER or waybill context update NAME --cluster"))
@@ -134,15 +114,16 @@ impl Entrance {
         self.first().map(|(address, _)| address)
     }
 
-    /// Returns the endpoint that the broker names, or else the usual one of a server that has the
-    /// usual ports. Port 8081 next to any other may belong to another cluster.
-    pub(super) fn endpoint(&self) -> Option<String> {
-        match self.first()? {
-            (address, Reply::Broker(outline)) if !outline.endpoint.is_empty() => {
-                named_endpoint(address, outline)
-            }
-            (address, _) => has_usual_port(address).then(|| beside(address, ENDPOINT_PORT)),
+    /// Returns the endpoint that the broker names, or else the usual one if that is not in doubt.
+    pub(super) async fn endpoint(&self) -> Option<String> {
+        let (address, reply) = self.first()?;
+        let outline = reply.outline();
+        let mut peers: Vec<_> =
+            self.0.iter().map(|(seed, _)| seed).chain(&outline.brokers).collect();
+        if let Reply::NameServer(masters) = reply {
+            peers.extend(masters.values());
         }
+        pairing::endpoint(address, &outline, &peers).await
     }
 
     /// Returns the configured addresses that are worth a request.

@@ -6,6 +6,7 @@
 mod discovery;
 pub(crate) mod file;
 mod inherit;
+mod pairing;
 mod settings;
 
 use std::sync::OnceLock;
@@ -64,6 +65,14 @@ struct Servers {
     endpoint: Option<String>,
 }
 
+/// A command's need for the endpoint, whose search can take time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EndpointNeed {
+    Used,
+    Shown,
+    None,
+}
+
 /// Chooses the settings for the command in `matches`, and finds the servers that it needs.
 pub(crate) async fn select(matches: &ArgMatches) -> Result<(), Failure> {
     let mut command = matches;
@@ -103,7 +112,12 @@ pub(crate) async fn select(matches: &ArgMatches) -> Result<(), Failure> {
     {
         SERVERS.get_or_init(|| Servers { endpoint: Some(endpoint), ..Servers::default() });
     } else if address_option.is_none() {
-        let found = find(settings, !has("endpoint"), has("broker")).await;
+        let need = match has("endpoint") {
+            true => EndpointNeed::Used,
+            false if matches.subcommand_name() == Some("context") => EndpointNeed::Shown,
+            false => EndpointNeed::None,
+        };
+        let found = find(settings, need, has("broker")).await;
         let servers = found.map_err(|failure| match context {
             Some(name) => failure.after(&format!("context {name}")),
             None => failure,
@@ -140,15 +154,18 @@ fn choose(given: Settings, named: Option<String>, names_server: bool) -> Result<
     Ok(Choice { context, settings: given.over(below) })
 }
 
-async fn find(settings: &Settings, needs_broker: bool, all: bool) -> Result<Servers, Failure> {
-    let (seeds, endpoint) = settings.addresses()?;
+async fn find(settings: &Settings, need: EndpointNeed, all: bool) -> Result<Servers, Failure> {
+    let (seeds, mut endpoint) = settings.addresses()?;
+    let needs_broker = need != EndpointNeed::Used;
     let entrance = match &endpoint {
         Some(_) if !needs_broker => return Ok(Servers { endpoint, ..Servers::default() }),
         Some(endpoint) if seeds.is_empty() => discovery::Entrance::behind(endpoint).await?,
         None if seeds.is_empty() => return Ok(Servers::default()),
         _other => discovery::Entrance::open(seeds).await?,
     };
-    let endpoint = endpoint.or_else(|| entrance.endpoint());
+    if endpoint.is_none() && need != EndpointNeed::None {
+        endpoint = entrance.endpoint().await;
+    }
     if endpoint.is_none() && !needs_broker {
         let address = entrance.address().unwrap_or_default();
         return Err(Failure::usage(format!("{address} names no endpoint that is valid from here"))

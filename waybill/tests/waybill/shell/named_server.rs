@@ -16,7 +16,7 @@ fn stored(server: &Standalone) -> String {
 }
 
 #[test]
-fn an_endpoint_leads_only_to_the_broker_that_names_it() {
+fn an_endpoint_leads_to_no_broker_that_names_another() {
     let (host, dirs) = (own_host(), [Dir::new(), Dir::new()]);
     let usual = Standalone::start_again(&format!("{host}:10911"), dirs[0].path());
     let other = Standalone::start_at(&format!("{host}:0"), dirs[1].path());
@@ -32,7 +32,7 @@ fn an_endpoint_leads_only_to_the_broker_that_names_it() {
 }
 
 #[test]
-fn a_broker_on_another_port_has_no_usual_endpoint() {
+fn a_broker_on_another_port_has_no_endpoint_while_the_usual_one_is_closed() {
     let dir = Dir::new();
     let config = dir.file("broker.yaml", "clientEndpoint: ''").display().to_string();
     let free = format!("{}:0", own_host());
