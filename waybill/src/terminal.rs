@@ -17,15 +17,14 @@ pub(crate) struct Size {
 /// Returns whether a person typed this command. A script has its caller's terminal too.
 ///
 /// An interactive shell makes each command the leader of a process group, and a script does not.
-/// The leader of a whole session has no shell above it, as under `ssh -t` or `docker run -t`.
+/// The command of `kubectl exec -it`, `docker exec -it` or `ssh -t` is such a leader too.
 pub(crate) fn is_typed() -> bool {
     // The system calls would do, but rustix cannot return the 0 of a leader outside a container.
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let pid = stat.split(' ').next();
     // The program's name may have spaces. State and parent follow it.
-    let mut fields = stat.rsplit(") ").next().unwrap_or_default().split(' ').skip(2);
-    let (group, session) = (fields.next(), fields.next());
-    group == pid && session != pid
+    let group = stat.rsplit(") ").next().unwrap_or_default().split(' ').nth(2);
+    group == pid
 }
 
 fn stty(terminal: impl Into<Stdio>, arguments: &[&str]) -> Option<String> {

@@ -103,12 +103,14 @@ fn a_terminal_is_asked_before_data_is_lost() {
 }
 
 #[test]
-fn a_script_that_has_a_terminal_is_not_asked() {
+fn a_script_that_has_a_terminal_is_not_asked_but_the_command_of_exec_is() {
     use crate::support::process::{PROGRAM, on_terminal};
-    // The second form is that of `ssh -t` and `docker run -t`.
-    for form in ["'PROGRAM' LINE; exit $?", "exec 'PROGRAM' LINE"] {
+    // The second form is that of `ssh -t` and `kubectl exec -it`.
+    for (form, is_done) in [("'PROGRAM' LINE; exit $?", true), ("exec 'PROGRAM' LINE", false)] {
         let server = Server::start("", "");
         server.send("--lines --tag paid", "a\nb").ok();
+        // A group that has nothing to lose is deleted without a question.
+        server.receive("g", 1);
         let (endpoint, broker) = (&server.waybill.endpoint, &server.waybill.broker);
         for line in [
             format!("message receive --topic t --group g --tags paid --endpoint {endpoint}"),
@@ -119,7 +121,10 @@ fn a_script_that_has_a_terminal_is_not_asked() {
             let script = form.replace("LINE", &line).replace("PROGRAM", PROGRAM);
             // Its input ends, so a question would be answered with no.
             let done = on_terminal(&script).output().expect("util-linux's script is installed");
-            assert!(done.status.success(), "{script}: {}", String::from_utf8_lossy(&done.stdout));
+            let screen = String::from_utf8_lossy(&done.stdout);
+            let wants_consent = screen.contains("[y/N]") || screen.contains("--skip-others");
+            assert_eq!(done.status.success(), is_done, "{script}: {screen}");
+            assert!(is_done || wants_consent, "{script}: {screen}");
         }
     }
 }
