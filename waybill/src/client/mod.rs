@@ -106,13 +106,17 @@ impl Client {
     }
 
     /// Queries a topic's route, as every client does first. May fail with `TOPIC_NOT_FOUND`.
-    pub(crate) async fn query_route(&self, topic: &str) -> Result<(), CallError> {
+    ///
+    /// Returns the types of message that the topic accepts.
+    pub(crate) async fn query_route(&self, topic: &str) -> Result<Vec<v2::MessageType>, CallError> {
         let body = v2::QueryRouteRequest {
             topic: resource(topic),
             endpoints: Some(self.endpoints.clone()),
         };
         let answer: v2::QueryRouteResponse = self.unary(method!("QueryRoute"), &body).await?;
-        error::check(answer.status)
+        error::check(answer.status)?;
+        let queue = answer.message_queues.first();
+        Ok(queue.map(|queue| queue.accept_message_types().collect()).unwrap_or_default())
     }
 
     /// Sends messages to one topic and returns a result for each.

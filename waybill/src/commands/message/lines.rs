@@ -38,6 +38,8 @@ pub(super) struct Content {
     pub(super) message_group: Option<String>,
     pub(super) priority: Option<i32>,
     pub(super) lite_topic: Option<String>,
+    /// Whether the line is a printed message, which has fields of an earlier send.
+    pub(super) is_copy: bool,
 }
 
 /// Lines that were ready together, with their numbers.
@@ -171,7 +173,7 @@ fn from_json(object: &str) -> Result<Content, String> {
                 }
             }
             "properties" => return Err("properties is not an object".to_owned()),
-            name if IGNORED.contains(&name) => {}
+            name if IGNORED.contains(&name) => content.is_copy = true,
             name => {
                 return Err(format!(
                     "{name:?} is none of body, bodyBase64, tag, keys, properties, messageGroup, \

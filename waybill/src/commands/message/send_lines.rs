@@ -74,14 +74,18 @@ struct Sender<'a> {
     sent: usize,
     repeats: usize,
     last_line: u64,
+    has_priorities: bool,
 }
 
 pub(super) async fn run(args: &SendArgs, format: Format) -> Result<(), Failure> {
     let mut chunks = lines::read(input(args)?, args.json_lines);
     let client = Client::connect(&args.endpoint.endpoint, "send", 0).await?;
     let session = Session::producer(&client, &args.topic).await?;
+    let has_priorities = args.json_lines
+        && client.query_route(&args.topic).await?.contains(&v2::MessageType::Priority);
     let ids = MessageIds::new();
-    let mut sender = Sender { client: &client, args, ids, sent: 0, repeats: 0, last_line: 0 };
+    let mut sender =
+        Sender { client: &client, args, ids, sent: 0, repeats: 0, last_line: 0, has_priorities };
     let mut signal = std::pin::pin!(shutdown::deferred());
     let mut reported = Instant::now();
     let mut chunk = lines::Chunk::new();
@@ -128,7 +132,11 @@ impl Sender<'_> {
             && let Some((number, content)) = chunk.pop_front()
         {
             match content {
-                Ok(content) => {
+                Ok(mut content) => {
+                    // A priority that the user wrote for such a topic is left to be refused.
+                    if content.is_copy && !self.has_priorities {
+                        content.priority = None;
+                    }
                     let id = self.ids.next();
                     let message = message(self.args, content, id.clone());
                     next = round.add(Line { number, id, message });

@@ -102,3 +102,15 @@ fn only_parallel_lines_are_stored_behind_a_refused_one_and_are_named() {
     server.send("--json-lines", &file).fails(1, &["sent 98 messages, then stopped at line 99"]);
     assert_eq!(server.stored().len(), 98);
 }
+
+#[test]
+fn only_a_copy_drops_a_priority_that_its_topic_cannot_take() {
+    let copies = concat!(r#"{"messageId": "01", "priority": 2, "body": "x"}"#, "\n").repeat(2);
+    for (kind, options) in [("normal", ""), ("fifo", "--message-group a")] {
+        let server = Server::start(&format!("--type {kind}"), "");
+        let sent = server.send(&format!("--json-lines {options}"), &copies).ok();
+        assert_eq!((sent.out.trim(), sent.err.as_str()), ("sent 2 messages to t", ""));
+        server.send("--json-lines", r#"{"priority": 2, "body": "y"}"#).fails(1, &["line 1"]);
+        assert_eq!(server.stored(), ["x", "x"]);
+    }
+}
