@@ -1,10 +1,37 @@
 """Takes earlier releases from the Git history, for upgrades and comparisons."""
 
+import os
 import pathlib
+import re
+import shutil
 import subprocess
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 COMMIT = "c0b3f8b"
+DEV_PROFILE = re.compile(r"^\[profile\.dev\].*?(?=^\[profile\.release\])", re.M | re.S)
+
+
+def replace_in(path: pathlib.Path, old: str, new: str) -> None:
+    """Edits a file but keeps its time, so that a repeated run compiles nothing."""
+    time_ns = path.stat().st_mtime_ns
+    path.write_text(path.read_text().replace(old, new))
+    os.utime(path, ns=(time_ns, time_ns))
+
+
+def share_dependencies(tree: pathlib.Path) -> None:
+    """Gives a tree today's unoptimised profile, and a copy of the libraries compiled with it."""
+    old, new = (DEV_PROFILE.findall((it / "Cargo.toml").read_text())[0] for it in (tree, ROOT))
+    replace_in(tree / "Cargo.toml", old, new)
+
+    def ours(folder: str, names: list[str]) -> list[str]:
+        """Cargo could take our crates for the release's. Test programs have no suffix."""
+        is_deps = pathlib.Path(folder).name == "deps"
+        return [name for name in names if "waybill" in name or (is_deps and "." not in name)]
+
+    for part in (".fingerprint", "build", "deps"):
+        source, copy = (it / "target" / "debug" / part for it in (ROOT, tree))
+        if source.exists() and not copy.exists():
+            shutil.copytree(source, copy, ignore=ours)
 
 
 def extract(commit: str) -> pathlib.Path:
@@ -13,6 +40,7 @@ def extract(commit: str) -> pathlib.Path:
     tree.mkdir(parents=True, exist_ok=True)
     sources = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
     subprocess.run(["tar", "-x"], input=sources, cwd=tree, check=True)
+    share_dependencies(tree)
     return tree
 
 

@@ -11,13 +11,13 @@ from rig.rows import Bar, Row
 import first_release
 import last_release
 
-PROGRAMS = last_release.OWN_PROGRAMS.with_name("release")
+PROGRAMS = last_release.LAST.programs.with_name("release")
 
 
 def build() -> None:
     """Builds the broker and the sidecar of the last release."""
     packages = ("-p", "waybill-broker", "-p", "waybill-sidecar")
-    first_release.build("--release", *packages, commit=last_release.COMMIT)
+    first_release.build("--release", *packages, commit=last_release.LAST.commit)
 
 
 def before(effort: Effort) -> Stage:

@@ -1,9 +1,8 @@
 """The servers of the checks across releases."""
 
-import last_release
 import pytest
 from environment import locked
-from rig import Site
+from rig import OLDER, Site
 
 
 @pytest.fixture
@@ -14,4 +13,4 @@ def site(stack, folder):
 @pytest.fixture(scope="session")
 def older_programs():
     with locked("last-release"):
-        last_release.build_if_missing()
+        OLDER.build_if_missing()

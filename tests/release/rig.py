@@ -1,4 +1,4 @@
-"""Runs programs of the last release and of today on loopback, with one folder for their data."""
+"""Runs programs of 0.2.0 and of today on loopback, with one folder for their data."""
 
 import contextlib
 import json
@@ -9,7 +9,9 @@ import last_release
 from harness import command, ports, servers
 
 NEW = command.WAYBILL.parent
-OLD = last_release.OWN_PROGRAMS
+# The newest release that lacks features and a stored format of today.
+OLDER = last_release.RELEASES["0.2.0"]
+OLD = OLDER.programs
 
 
 class Site:

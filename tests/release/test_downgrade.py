@@ -1,4 +1,4 @@
-"""Gives the last release what today's programs have stored: it must serve all of it, or refuse."""
+"""Gives 0.2.0 what today's programs have stored: it must serve all of it, or refuse."""
 
 import minio
 import postgres
@@ -161,7 +161,7 @@ def test_bucket(site: Site) -> None:
 
 @pytest.mark.skipif(not postgres.programs(), reason=postgres.MISSING)
 def test_database(site: Site) -> None:
-    """The last release opens no log in PostgreSQL, whatever its format."""
+    """0.2.0 opens no log in PostgreSQL, whatever its format."""
     with postgres.running() as cluster:
         (secret := site.folder / "secret").mkdir()
         for name, value in cluster.secret().items():

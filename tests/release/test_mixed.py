@@ -1,4 +1,4 @@
-"""Upgrades the last release under load, one process at a time, and tries new features halfway."""
+"""Upgrades 0.2.0 under load, one process at a time, and tries new features halfway."""
 
 import itertools
 import threading

@@ -18,6 +18,7 @@ mod metrics;
 mod outdated_crds;
 mod proxies;
 mod proxy_rig;
+mod released;
 mod rig;
 mod users;
 mod webhook;
