@@ -74,7 +74,7 @@ def run(agent: toolbox.Agent, folder: pathlib.Path) -> Iterator[str]:
         for step, text, valid in STEPS:
             cluster = ["-c", "DefaultCluster", "-n", server.name_server]
             output = agent.call("mqadmin", server, *step.split(), *cluster)
-            assert text in " ".join(output.split()), step
+            assert text in " ".join(output.split()), f"{step}: {output}"
             await_keys(server, step, valid.split())
             yield step
 
