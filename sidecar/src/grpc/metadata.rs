@@ -10,9 +10,12 @@ use super::convert::BodyDigest;
 use crate::access::CallerIdentity;
 use crate::link::Link;
 use crate::messaging::{Caller, Messaging, Problem};
+use crate::slots::Intake;
 
 /// Clients before this version do not know ILLEGAL_POLLING_TIME.
 const POLLING_TIME_SINCE: &str = "5.0.3";
+/// From 5.0.8 on, a Java push consumer finishes its jobs before it disconnects.
+const JAVA_DRAINS_SINCE_PATCH: u32 = 8;
 
 /// The metadata of a call that the sidecar uses.
 #[derive(Debug)]
@@ -25,6 +28,8 @@ pub(super) struct GrpcCaller {
     pub(super) cpp: bool,
     /// Whether it names the Python client.
     pub(super) python: bool,
+    /// What that client's push consumer does with its jobs.
+    pub(super) intake: Intake,
     /// The cheapest digest that the client accepts.
     pub(super) digest: BodyDigest,
     /// `x-mq-namespace`: the default namespace of the call's resources; may be empty.
@@ -106,6 +111,7 @@ impl GrpcCaller {
             is_old: headers.version.as_deref().is_none_or(|version| version < POLLING_TIME_SINCE),
             cpp: language.eq_ignore_ascii_case("cpp"),
             python: language.eq_ignore_ascii_case("python"),
+            intake: intake_of(language, headers.version.as_deref().unwrap_or_default()),
             digest: BodyDigest::for_language(language),
             namespace: headers.namespace.as_deref().unwrap_or_default().trim().to_owned(),
             deadline: headers.timeout.as_deref().and_then(parse_timeout),
@@ -116,6 +122,20 @@ impl GrpcCaller {
     #[must_use]
     pub(super) fn is_old(&self) -> bool {
         self.is_old
+    }
+}
+
+/// Recognises published clients by their headers, which arrive even if their settings do not.
+fn intake_of(language: &str, version: &str) -> Intake {
+    let is = |name: &str| language.eq_ignore_ascii_case(name);
+    let patch = || version.strip_prefix("5.0.")?.split('-').next()?.parse::<u32>().ok();
+    // The Node client calls itself HTTP, because older servers reject NODE_JS.
+    if is("http") || is("node_js") {
+        Intake::Unbounded
+    } else if is("java") && patch().is_some_and(|patch| patch < JAVA_DRAINS_SINCE_PATCH) {
+        Intake::PoolWithoutDrain
+    } else {
+        Intake::Pool
     }
 }
 

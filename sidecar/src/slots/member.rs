@@ -7,7 +7,9 @@ use std::ops::Range;
 
 use waybill_protocol::remoting::{Opening, SLOTS_RANGE, Slots};
 
+use super::demand::{Demand, Grant, LeaseKey};
 use super::serial::SerialPace;
+use super::unrenewed::UnrenewedJobs;
 use super::window::{FinishedJob, LONG_MS, THREADS_MAX, Window};
 
 /// The time for which a full consumer is quiet before a recount. It doubles while none finds a
@@ -27,43 +29,6 @@ const BATCH_DIVISOR: usize = 8;
 const LINGERING_MAX: usize = 256;
 /// The time after which their acks are taken to have gone another way.
 const LINGERING_MS: i64 = 3_600_000;
-
-/// Identifies a delivery.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct LeaseKey {
-    /// Hash of the broker's name.
-    pub broker: u64,
-    /// Hash of topic, queue, offset and pop time.
-    pub delivery: u64,
-}
-
-/// The needs of one poll.
-#[derive(Clone, Copy, Debug)]
-pub struct Demand {
-    /// The group's setting.
-    pub slots: Slots,
-    /// The most messages that the poll asks for; at least 1.
-    pub messages: usize,
-    /// Hash of the topic and broker. Polls with the same source can get the same messages.
-    pub source: u64,
-    /// Hash of the attempt id. A repeated one means that the client missed that response.
-    pub attempt: Option<u64>,
-    /// The consumer may run the messages of one pop one after the other.
-    pub is_serial: bool,
-}
-
-/// The permission to pop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Grant {
-    /// The most messages to pop; at least 1.
-    pub messages: usize,
-    /// The consumer's [load](Member::load).
-    pub leases: usize,
-    /// The consumer's slots.
-    pub slots: usize,
-    /// The epoch of the count that the grant rests on, if the slots are a number.
-    pub epoch: Option<u64>,
-}
 
 /// A comparison with the brokers' leases that is in progress.
 #[derive(Clone, Copy, Debug)]
@@ -120,8 +85,10 @@ enum JobRole {
 /// One consumer in one group.
 #[derive(Debug)]
 pub struct Member {
-    slots: Slots,
+    /// The demand of the latest poll.
+    demand: Demand,
     window: Window,
+    unrenewed: UnrenewedJobs,
     /// The occupied slots, in the order of delivery.
     jobs: BTreeMap<u64, Job>,
     numbers: HashMap<LeaseKey, u64>,
@@ -159,8 +126,9 @@ impl Member {
     #[must_use]
     pub fn new(now: i64, threads: usize) -> Self {
         Self {
-            slots: Slots::Unlimited,
+            demand: Demand::new(Slots::Unlimited, 1),
             window: Window::new(threads),
+            unrenewed: UnrenewedJobs::default(),
             jobs: BTreeMap::new(),
             numbers: HashMap::new(),
             followers: 0,
@@ -187,17 +155,24 @@ impl Member {
     /// Returns the setting of the latest poll.
     #[must_use]
     pub fn setting(&self) -> Slots {
-        self.slots
+        self.demand.slots
     }
 
     /// Returns the number of slots.
     #[must_use]
     pub fn slots(&self, now: i64) -> usize {
-        match self.slots {
+        match self.demand.slots {
             Slots::Exact(slots) => slots,
-            Slots::Auto => self.window.size(now, self.runnable()) + self.followers,
+            Slots::Auto => self.auto_slots(now) + self.followers,
             Slots::Unlimited => usize::MAX,
         }
+    }
+
+    fn auto_slots(&self, now: i64) -> usize {
+        let size = self.window.size(now, self.runnable());
+        let Some(lease_ms) = self.demand.buffer_lease_ms() else { return size };
+        // Short jobs prove no threads, but the consumer has just finished that many in two seconds.
+        size.min(self.unrenewed.limit(now, lease_ms).max(self.window.recent(now)))
     }
 
     /// Returns the number of occupied slots.
@@ -220,12 +195,13 @@ impl Member {
     /// Returns whether any further job would get the slot of a lingering one.
     fn is_overbooked(&self) -> bool {
         let busy = self.jobs.len() + self.lingering.len();
-        !self.lingering.is_empty() && matches!(self.slots, Slots::Exact(slots) if busy >= slots)
+        !self.lingering.is_empty()
+            && matches!(self.demand.slots, Slots::Exact(slots) if busy >= slots)
     }
 
     /// Records what the broker of a pop has said about the consumer's group.
     pub fn set_opening(&mut self, opening: Opening) {
-        self.window.opening = opening;
+        self.window.opening = if self.demand.needs_caution() { Opening::Cautious } else { opening };
     }
 
     /// Records the time that an ack took at its broker.
@@ -270,7 +246,7 @@ impl Member {
 
     /// Records that the consumer may have been at another sidecar. Only exact slots depend on it.
     pub fn arrive(&mut self) {
-        self.arrival = matches!(self.slots, Slots::Exact(_)).then(|| self.number());
+        self.arrival = matches!(self.demand.slots, Slots::Exact(_)).then(|| self.number());
     }
 
     /// Returns the lowest epoch that can win, if the next count must bid one.
@@ -307,9 +283,10 @@ impl Member {
     /// Puts a poll in line and returns its id.
     pub fn open(&mut self, now: i64, demand: Demand) -> u64 {
         let was_absent = self.polls.is_empty() && now - self.polled_ms >= ABSENT_MS;
-        if std::mem::replace(&mut self.slots, demand.slots) != demand.slots || was_absent {
+        if std::mem::replace(&mut self.demand, demand).slots != demand.slots || was_absent {
             self.arrive();
         }
+        self.set_opening(self.window.opening);
         if now - self.lingering_ms >= LINGERING_MS {
             self.lingering.clear();
         }
@@ -319,7 +296,7 @@ impl Member {
         let missed = missed.and_then(|index| self.attempts.remove(index));
         let (id, is_repeated) = (self.number(), missed.is_some());
         for number in missed.into_iter().flat_map(|(_, numbers)| numbers) {
-            self.remove(number);
+            self.remove(now, number);
         }
         // The slots of the missed messages belong to the poll that fetches them again.
         let index = if is_repeated { 0 } else { self.polls.len() };
@@ -357,7 +334,7 @@ impl Member {
         if self.is_arriving() || leases >= slots {
             return None;
         }
-        let epoch = self.epoch.filter(|_| matches!(self.slots, Slots::Exact(_)));
+        let epoch = self.epoch.filter(|_| matches!(self.demand.slots, Slots::Exact(_)));
         let mut line = self.polls.iter().filter(|poll| poll.state == PollState::InLine);
         line.find_map(|poll| {
             let messages = self.share(now, poll, slots - leases).min(self.pop_size(now, poll));
@@ -367,7 +344,7 @@ impl Member {
 
     /// Returns the most messages that one pop of a poll should have.
     fn pop_size(&self, now: i64, poll: &Poll) -> usize {
-        let most = match self.slots {
+        let most = match self.demand.slots {
             _ if poll.is_repeated => usize::MAX,
             Slots::Auto if poll.demand.is_serial => self.pace.auto(self.runnable()),
             Slots::Exact(slots) if poll.demand.is_serial => {
@@ -388,7 +365,7 @@ impl Member {
             PollState::Granted(grant) => grant.messages,
             PollState::InLine | PollState::Watching => 0,
         };
-        if self.slots != Slots::Auto {
+        if self.demand.slots != Slots::Auto || self.demand.is_strict() {
             return free.saturating_sub(self.polls.iter().map(reserved).sum());
         }
         // Under `auto`, polls wait at their brokers with a reservation. An empty source must not
@@ -405,7 +382,8 @@ impl Member {
             return free;
         }
         let free = free.min(self.window.step(now, self.runnable()));
-        if free < poll.demand.messages.min(self.window.recent(now) / BATCH_DIVISOR) {
+        let batch = self.window.rate_slots(now, self.runnable()) / BATCH_DIVISOR;
+        if free < poll.demand.messages.min(batch) {
             return 0;
         }
         free.div_ceil(others.len() + 1).saturating_sub(same)
@@ -418,7 +396,8 @@ impl Member {
         let attempt = open.and_then(|open| open.demand.attempt);
         let is_serial = open.is_some_and(|open| open.demand.is_serial);
         if let Some(PollState::Granted(grant)) = open.map(|open| open.state) {
-            self.window.deliver(now, keys.len() >= grant.messages);
+            // The reservations of several sources add up, so theirs stay small.
+            self.window.deliver(now, keys.len() >= grant.messages && !self.has_several_sources);
         }
         let mut role = if is_serial { JobRole::First } else { JobRole::Parallel };
         for key in keys {
@@ -440,7 +419,7 @@ impl Member {
             return self.lingering.retain(|lingering| *lingering != key);
         };
         let open = self.runnable();
-        let Some(job) = self.remove(number) else { return };
+        let Some(job) = self.remove(now, number) else { return };
         (self.active_ms, self.finished_ms) = (now, now);
         let took_ms = now - job.delivered_ms;
         if job.is_overbooked {
@@ -452,18 +431,22 @@ impl Member {
             // Its time includes that of its predecessors, and says nothing about threads.
             JobRole::Follower | JobRole::Successor => return self.window.count_end(now),
         }
-        if self.slots == Slots::Auto {
+        if self.demand.slots == Slots::Auto {
             let older = self.jobs.range(..number).take(THREADS_MAX);
             let older = older.take_while(|(_, job)| now - job.delivered_ms >= LONG_MS);
             let older = older.filter(|(_, job)| job.role != JobRole::Follower).count();
-            self.window.finish(now, FinishedJob { took_ms, older, open, base: job.base });
+            let finished = FinishedJob { took_ms, older, open, base: job.base };
+            self.window.finish(now, finished);
+            if job.deadline_ms.is_some() {
+                self.unrenewed.finish(now, finished, self.window.parallel());
+            }
         }
     }
 
     /// Frees the slot of a message that did not reach the consumer.
-    pub fn withdraw(&mut self, key: LeaseKey) {
+    pub fn withdraw(&mut self, now: i64, key: LeaseKey) {
         if let Some(number) = self.numbers.get(&key).copied() {
-            self.remove(number);
+            self.remove(now, number);
         }
     }
 
@@ -478,8 +461,10 @@ impl Member {
     #[must_use]
     pub fn next_wake(&self, now: i64) -> Option<i64> {
         let growth = self.window.next_growth(now, self.runnable());
-        let growth = growth.filter(|_| self.slots == Slots::Auto);
-        growth.into_iter().chain(self.recount_due()).min()
+        let growth = growth.filter(|_| self.demand.slots == Slots::Auto);
+        let limit =
+            self.demand.buffer_lease_ms().and_then(|ms| self.unrenewed.next_growth(now, ms));
+        [growth, limit, self.recount_due()].into_iter().flatten().min()
     }
 
     fn recount_due(&self) -> Option<i64> {
@@ -488,7 +473,7 @@ impl Member {
         }
         let quiet = self.active_ms.max(self.recounted_ms) + self.recount_after_ms;
         // `auto` applies to managed leases, whose number can be large.
-        let jobs = self.jobs.values().take_while(|_| self.slots != Slots::Auto);
+        let jobs = self.jobs.values().take_while(|_| self.demand.slots != Slots::Auto);
         let deadlines = jobs.filter_map(|job| job.deadline_ms).filter(|at| *at > self.recounted_ms);
         (!self.jobs.is_empty()).then(|| deadlines.fold(quiet, i64::min))
     }
@@ -524,7 +509,7 @@ impl Member {
         for number in ended {
             // A consumer that has been at another sidecar has probably sent its acks there, and one
             // that times its own leases may drop a job without a word.
-            if let Some(job) = self.remove(number)
+            if let Some(job) = self.remove(now, number)
                 && recount.arrival.is_none()
                 && job.deadline_ms.is_none()
             {
@@ -534,7 +519,10 @@ impl Member {
                 self.lingering.push_back(job.key);
                 self.lingering_ms = now;
             }
-            self.window.count_end(now);
+            // An expiry is no sign that the consumer can take more.
+            if self.demand.buffer_lease_ms().is_none() {
+                self.window.count_end(now);
+            }
         }
         for (key, deadline_ms) in live.iter().filter(|_| recount.arrival.is_some()) {
             has_changed |= self.insert(now, *key, Some(*deadline_ms), JobRole::Parallel);
@@ -557,25 +545,33 @@ impl Member {
         }
         let (number, base) = (self.number(), self.window.base(now, self.runnable()));
         let is_overbooked = self.is_overbooked();
-        self.followers += usize::from(role == JobRole::Follower);
+        if role == JobRole::Follower {
+            self.followers += 1;
+        } else if self.demand.buffer_lease_ms().is_some() {
+            self.unrenewed.insert(now, number);
+        }
         self.numbers.insert(key, number);
         self.jobs
             .insert(number, Job { key, delivered_ms: now, deadline_ms, base, role, is_overbooked });
         true
     }
 
-    fn remove(&mut self, number: u64) -> Option<Job> {
+    fn remove(&mut self, now: i64, number: u64) -> Option<Job> {
         let job = self.jobs.remove(&number)?;
         self.numbers.remove(&job.key);
         if job.role == JobRole::Follower {
             self.followers -= 1;
         } else if self.followers > 0
-            && let Some((_, next)) = self.jobs.range_mut(number..).next()
+            && let Some((successor, next)) = self.jobs.range_mut(number..).next()
             && next.role == JobRole::Follower
         {
             next.role = JobRole::Successor;
             self.followers -= 1;
+            if self.demand.buffer_lease_ms().is_some() {
+                self.unrenewed.insert(now, *successor);
+            }
         }
+        self.unrenewed.remove(now, number);
         Some(job)
     }
 

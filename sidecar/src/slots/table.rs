@@ -13,7 +13,8 @@ use tokio::time::{Instant, timeout_at};
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::remoting::{Opening, Slots};
 
-use super::member::{Demand, Grant, LeaseKey, Member, Recount};
+use super::demand::{Demand, Grant, LeaseKey};
+use super::member::{Member, Recount};
 use super::window::DEFAULT_THREADS;
 use crate::receipts::Holder;
 
@@ -151,7 +152,7 @@ impl SlotTable {
     pub(crate) fn withdraw(&self, holder: Holder<'_>, handles: &[ReceiptHandle]) {
         if let Some(shared) = self.find(holder.client, holder.group) {
             let keys = handles.iter().map(|handle| LeaseKey::of(holder.topic, handle));
-            shared.with(|member, _| keys.for_each(|key| member.withdraw(key)));
+            shared.with(|member, now| keys.for_each(|key| member.withdraw(now, key)));
         }
     }
 

@@ -6,8 +6,8 @@
 //! side is a lower bound on the threads. The window stays a little above it, so that the bound can
 //! rise, and adds the acks of the last second or two, so that short jobs never wait for a delivery.
 //!
-//! Beyond that bound it has to guess, and idle threads are worse than a buffer. The guess is as
-//! bold as the broker's [`Opening`] allows, and ends once jobs have visibly waited for a thread.
+//! Beyond that bound it has to guess. The guess is as bold as the [`Opening`] allows, never exceeds
+//! [`LARGE_POOL`], and ends once jobs have visibly waited for a thread.
 
 use std::collections::VecDeque;
 
@@ -15,22 +15,19 @@ use waybill_protocol::remoting::Opening;
 
 /// The threads of a published client with default settings.
 pub const DEFAULT_THREADS: usize = 20;
-/// The guesses for a large pool, and for the largest that is filled without any proof.
+/// The most jobs that a consumer gets without proof that it can run them.
 const LARGE_POOL: usize = 64;
-const HUGE_POOL: usize = 200;
 /// The time without an ack after which one of several members is taken for a large pool.
 const LARGE_AFTER_MS: i64 = 2_000;
-/// The same for an only member and a huge pool. Workers that start together have arrived by then.
-const HUGE_AFTER_MS: i64 = 7_000;
 /// The head start of members whose threads become free, before another one takes spare jobs. At
 /// the end of a backlog, these would cost it a whole round.
 const YIELD_MS: i64 = 3_000;
-/// An only member may have this many times the jobs that it was seen to handle.
-const ALONE_FACTOR: usize = 4;
 /// The guessed slots that one pop may fill while another member may be free.
 const STEP: usize = 4;
 /// Jobs below this duration are too noisy to prove anything, and their rate covers them.
 pub(super) const LONG_MS: i64 = 1_000;
+/// The same for overlaps, unless the window is cautious. A rate does not last to the next burst.
+const OVERLAP_MS: i64 = 250;
 /// Longer jobs do not count towards the rate: a bunch of their acks promises no further ones soon.
 const RATE_JOB_MS: i64 = 5_000;
 /// A cautious window opens to these percentages of its assumed threads, one step for each
@@ -120,7 +117,22 @@ impl Window {
 
     /// Returns the slots of a consumer that has `open` jobs.
     pub(super) fn size(&self, now: i64, open: usize) -> usize {
-        self.base(now, open) + self.recent(now)
+        let (base, recent) = (self.base(now, open), self.recent(now));
+        if base > LARGE_POOL {
+            return base + recent;
+        }
+        // The rate must not lift a guess above its bound.
+        (base + recent).min(LARGE_POOL.max(self.proven_slots(now) + recent))
+    }
+
+    /// Returns the most jobs seen side by side.
+    pub(super) fn parallel(&self) -> usize {
+        self.parallel
+    }
+
+    /// Returns the part of the slots that stands for the rate.
+    pub(super) fn rate_slots(&self, now: i64, open: usize) -> usize {
+        self.size(now, open).saturating_sub(self.base(now, open))
     }
 
     /// Returns the part of the slots that stands for threads.
@@ -129,14 +141,13 @@ impl Window {
         let guess = match self.opening {
             Opening::Cautious => self.cautious_guess(pause_ms, open),
             _ if self.is_settled() => 0,
-            Opening::Shared if pause_ms >= self.patience_ms() => LARGE_POOL.max(self.assumed),
-            Opening::Shared => self.busiest.clamp(DEFAULT_THREADS, HUGE_POOL).max(self.assumed),
-            Opening::Alone if pause_ms >= self.patience_ms() => HUGE_POOL,
-            Opening::Alone => {
-                (ALONE_FACTOR * self.parallel.max(self.busiest)).clamp(LARGE_POOL, HUGE_POOL)
+            Opening::Shared if pause_ms < self.patience_ms() => {
+                self.busiest.max(DEFAULT_THREADS).max(self.assumed)
             }
+            Opening::Shared | Opening::Alone => LARGE_POOL,
         };
-        guess.max(self.proven_slots(now)) + usize::from(pause_ms >= STALLED_MS)
+        let probe = usize::from(pause_ms >= STALLED_MS);
+        (guess + probe).min(LARGE_POOL).max(self.proven_slots(now) + probe)
     }
 
     fn proven_slots(&self, now: i64) -> usize {
@@ -159,12 +170,11 @@ impl Window {
 
     /// Returns the time without an ack after which the guess rises.
     fn patience_ms(&self) -> i64 {
-        let least_ms = if self.opening == Opening::Alone { HUGE_AFTER_MS } else { LARGE_AFTER_MS };
         // More jobs have shown no more threads, so only an unusual pause is worth another try.
         if self.is_surplus(self.spell.peak) {
-            least_ms.max(2 * self.spell.longest_gap_ms)
+            LARGE_AFTER_MS.max(2 * self.spell.longest_gap_ms)
         } else {
-            least_ms
+            LARGE_AFTER_MS
         }
     }
 
@@ -293,7 +303,8 @@ impl Window {
 
     /// Records an end, and returns the number of ended jobs that overlap it, including its own.
     fn overlapping(&mut self, now: i64) -> usize {
-        if self.shortest_ms < LONG_MS {
+        let least_ms = if self.opening == Opening::Cautious { LONG_MS } else { OVERLAP_MS };
+        if self.shortest_ms < least_ms {
             self.ends.clear();
             return 1;
         }

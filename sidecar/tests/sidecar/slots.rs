@@ -24,7 +24,7 @@ fn key(delivery: u64) -> LeaseKey {
 }
 
 fn demand(slots: Slots, source: u64) -> Demand {
-    Demand { slots, messages: 32, source, attempt: None, is_serial: false }
+    Demand { source, ..Demand::new(slots, 32) }
 }
 
 /// Opens a poll, and answers the recount of its arrival with `live`.

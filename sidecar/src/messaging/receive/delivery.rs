@@ -19,6 +19,13 @@ pub(super) struct LeaseTerms {
     pub(super) invisible_ms: i64,
 }
 
+impl LeaseTerms {
+    /// Returns the invisible duration, unless this sidecar renews the leases.
+    pub(super) fn unrenewed_ms(self) -> Option<i64> {
+        (self.mode != Some(Mode::Renew)).then_some(self.invisible_ms)
+    }
+}
+
 impl Messaging {
     /// Tracks popped leases as `terms` ask, and occupies their slots. Returns `None`, and does
     /// neither, if a suspect forbids the delivery.
@@ -44,8 +51,8 @@ impl Messaging {
         if let Some(slots) = slots
             && !registration.client_gone
         {
-            let fixed_ms = (terms.mode != Some(Mode::Renew)).then_some(terms.invisible_ms);
-            slots.deliver(holder.topic, messages.iter().map(|message| &message.handle), fixed_ms);
+            let handles = messages.iter().map(|message| &message.handle);
+            slots.deliver(holder.topic, handles, terms.unrenewed_ms());
         }
         Some(registration)
     }

@@ -36,7 +36,7 @@ pub(crate) use self::terms::max_attempts;
 use super::{Caller, Messaging, Permit, Problem, Subscription, lite, permissions, rules};
 use crate::backend::{BackendError, Filter, PopRequest, PopResult, PopStatus};
 use crate::clients::{GroupRules, Profile};
-use crate::slots::{Demand, hash};
+use crate::slots::{Demand, Intake, hash};
 
 /// The interval at which a waiting receive checks for changed terms.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -74,6 +74,8 @@ pub struct Receive {
     pub keeps_written: bool,
     /// The consumer discards the messages that arrive while it stops.
     pub discards_while_stopping: bool,
+    /// What the consumer does with the messages.
+    pub intake: Intake,
 }
 
 impl Receive {
@@ -92,6 +94,7 @@ impl Receive {
             attempt_id: None,
             keeps_written: false,
             discards_while_stopping: false,
+            intake: Intake::Pool,
         }
     }
 }
@@ -173,7 +176,7 @@ impl Messaging {
         });
 
         let _waiting = self.metrics.track_receive();
-        let demand = demand(&pop, profile, terms.slots, receive.anywhere);
+        let demand = demand(&pop, profile, terms, receive.intake, receive.anywhere);
         let mut poll = LongPoll::open(&self.messages, pop.holder(), demand, terms.limits, deadline);
         let mut source = RoutedSource::new(self, &pop, receive.anywhere);
         let needs = permissions::consuming(&pop.topic, &pop.group);
@@ -301,15 +304,23 @@ impl Messaging {
     }
 }
 
-fn demand(pop: &PopRequest, profile: &Profile, slots: Slots, anywhere: bool) -> Demand {
+fn demand(
+    pop: &PopRequest,
+    profile: &Profile,
+    terms: ReceiveTerms,
+    intake: Intake,
+    anywhere: bool,
+) -> Demand {
+    let (slots, unrenewed_ms) = (terms.slots, terms.lease.unrenewed_ms());
     let messages = usize::try_from(pop.max_messages).unwrap_or(1);
     if slots == Slots::Unlimited {
         // Only the slot table reads the hashes.
-        return Demand { slots, messages, source: 0, attempt: None, is_serial: false };
+        return Demand::new(slots, messages);
     }
     let source = hash((&pop.topic, pop.broker_name.as_ref().filter(|_| !anywhere)));
     // Any other consumer has chosen the size of its batch.
     let has_pool = profile.buffers || profile.concurrency.is_some();
     let is_serial = has_pool && (pop.fifo || pop.is_lite);
-    Demand { slots, messages, source, attempt: pop.attempt_id.as_ref().map(hash), is_serial }
+    let attempt = pop.attempt_id.as_ref().map(hash);
+    Demand { slots, messages, source, attempt, is_serial, intake, unrenewed_ms }
 }

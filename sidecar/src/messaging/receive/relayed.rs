@@ -93,8 +93,14 @@ impl Messaging {
             }
         };
         let source = hash((holder.topic, broker, receive.queue_id));
-        let demand =
-            Demand { slots, messages: receive.max_messages, source, attempt: None, is_serial };
+        let terms =
+            LeaseTerms { rule: RenewalRule::Always, mode, invisible_ms: receive.invisible_ms };
+        let demand = Demand {
+            source,
+            is_serial,
+            unrenewed_ms: terms.unrenewed_ms(),
+            ..Demand::new(slots, receive.max_messages)
+        };
         let mut poll = LongPoll::open(&self.messages, holder, demand, limits, deadline);
         let mut source = RelayedSource {
             core: self,
@@ -116,8 +122,6 @@ impl Messaging {
             let rest = answer.ext.get("restNum").and_then(|rest| rest.parse().ok());
             ages.record(&messages, rest.unwrap_or(0));
         }
-        let terms =
-            LeaseTerms { rule: RenewalRule::Always, mode, invisible_ms: receive.invisible_ms };
         // The poll was already waiting when deliveries stopped.
         if let Err(stopping) = self.check_delivering() {
             let handles = messages.into_iter().map(|popped| popped.handle).collect();

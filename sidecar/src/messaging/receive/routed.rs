@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
+use waybill_protocol::remoting::Slots;
 use waybill_protocol::remoting::turns::LoadQuery;
 
 use super::by_age::AgeOrder;
@@ -104,7 +105,7 @@ impl PopSource for RoutedSource<'_> {
         let service = &self.core.messages;
         let Ok(route) = service.route(topic).await else { return false };
         // Only a number of slots is worth a round trip for each pop, and lite topics take turns.
-        let by_age = poll.is_contended() && !is_lite;
+        let by_age = matches!(poll.demand.slots, Slots::Exact(_)) && !is_lite;
         let takes_turns = service.needs_turns(&poll.limits, topic, &route, by_age).await;
         if route.readable_brokers().len() > 1 && !(takes_turns || *fifo || *is_lite) {
             self.ages = Some(AgeOrder::new(self.core, group, topic));

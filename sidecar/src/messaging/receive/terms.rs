@@ -76,7 +76,7 @@ impl ReceiveTerms {
         config: &Config,
     ) -> Self {
         let lease = source.terms(group, config);
-        let buffers = profile.buffers && lease.mode.is_some();
+        let buffers = profile.buffers && matches!(source, LeaseSource::Sidecar { .. });
         let configured = if profile.buffers { stated::configured(config) } else { None };
         let slots = match stated::slots(slots, profile.concurrency.or(configured)) {
             // Such a consumer asks only for what it can begin.

@@ -1,12 +1,13 @@
 //! The table of load shapes in bench/SLOTS.md, and its bars.
 
+mod harm;
 mod model;
 
 use std::fmt::Write;
 
 use waybill_protocol::remoting::Slots;
 
-use self::model::{Job, QUEUES, TRIP_MS, ideal, run};
+use self::model::{Job, QUEUES, TRIP_MS, ideal, run, simulate};
 
 const THREADS: [usize; 5] = [1, 4, 20, 64, 200];
 const WORK_MS: [i64; 6] = [1, 50, 900, 3_000, 10_000, 120_000];
@@ -14,6 +15,17 @@ const WORK_MS: [i64; 6] = [1, 50, 900, 3_000, 10_000, 120_000];
 const ROUNDS: usize = 5;
 /// Added to each stretch of work on both sides of a ratio, or one round trip would decide it.
 const SLACK_MS: i64 = 100 * TRIP_MS;
+/// The generated part of the page follows the first such line.
+const RULE: &str = "|---|---|---|---|---|---|---|\n";
+const RENEWAL_OFF: &str = "
+## Renewal off
+
+Each cell has the time with `auto` and a consume timeout of 15 minutes, as a multiple of the ideal.
+The shapes are short, so the rounds in which a new worker proves its threads weigh heavily.
+
+| Shape | Job | 1 thread | 4 threads | 20 threads | 64 threads | 200 threads |
+|---|---|---|---|---|---|---|
+";
 
 #[derive(Clone, Copy, Debug)]
 enum Arrivals {
@@ -25,6 +37,9 @@ enum Arrivals {
     /// At random times and of random lengths, for four fifths of the threads.
     Random,
 }
+
+const ARRIVALS: [Arrivals; 4] =
+    [Arrivals::Backlog, Arrivals::Bursts, Arrivals::Trickle, Arrivals::Random];
 
 fn plain(count: usize, sent_ms: i64, work_ms: i64) -> Vec<Job> {
     vec![Job { sent_ms, work_ms, stream: None }; count]
@@ -88,7 +103,9 @@ fn one_worker(table: &mut String, arrivals: Arrivals, is_ordered: bool) -> Vec<S
             let filling_ms = (threads / QUEUES) as i64 * TRIP_MS;
             let is_bound_by_pops = is_ordered && 10 * filling_ms > work_ms + SLACK_MS;
             let bar = if is_bound_by_pops { 1.15 } else { 1.1 };
-            if auto > 1.35 * unlimited || exact > (1.01 * unlimited).max(bar) {
+            // Threads beyond 64 have to be proved first.
+            let auto_bar = if threads <= 64 { 1.08 } else { 1.65 };
+            if auto > auto_bar * unlimited || exact > (1.01 * unlimited).max(bar) {
                 misses.push(format!("{arrivals:?} {order} {work_ms} ms {threads} threads"));
             }
         }
@@ -114,21 +131,37 @@ fn late_workers(table: &mut String) {
     }
 }
 
+/// Adds the rows of one worker whose leases are not renewed.
+fn renewal_off(table: &mut String) {
+    table.push_str(RENEWAL_OFF);
+    for (arrivals, work_ms) in ARRIVALS.into_iter().flat_map(|it| WORK_MS.map(|ms| (it, ms))) {
+        write!(table, "| {arrivals:?} | {} s |", work_ms as f64 / 1e3).unwrap();
+        for threads in THREADS {
+            let jobs = jobs(arrivals, threads, work_ms, false);
+            let ends = simulate(&jobs, harm::unrenewed(900_000), threads, &[0]).ends;
+            let best = busy_ms(&jobs, &ideal(&jobs, threads, &[0]));
+            write!(table, " {:.2} |", busy_ms(&jobs, &ends) / best).unwrap();
+        }
+        table.push('\n');
+    }
+}
+
 #[test]
 fn every_shape_meets_its_bars_and_the_docs_have_the_table() {
     let (mut table, mut misses) = (String::new(), Vec::new());
     for is_ordered in [false, true] {
-        for arrivals in [Arrivals::Backlog, Arrivals::Bursts, Arrivals::Trickle, Arrivals::Random] {
+        for arrivals in ARRIVALS {
             misses.extend(one_worker(&mut table, arrivals, is_ordered));
         }
     }
     late_workers(&mut table);
+    renewal_off(&mut table);
     assert!(misses.is_empty(), "{table}{misses:#?}");
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../bench/SLOTS.md");
     let page = std::fs::read_to_string(path).unwrap();
-    let (head, rows) = page.rsplit_once("---|\n").unwrap();
+    let (head, rows) = page.split_once(RULE).unwrap();
     if std::env::var_os("WAYBILL_WRITE_DOCS").is_some() {
-        std::fs::write(path, format!("{head}---|\n{table}")).unwrap();
+        std::fs::write(path, format!("{head}{RULE}{table}")).unwrap();
     } else {
         assert_eq!(rows, table, "bench/SLOTS.md is outdated, and says how to write it");
     }

@@ -55,14 +55,33 @@ struct Stream {
 
 struct World<'a> {
     jobs: &'a [Job],
-    slots: Slots,
+    demand: Demand,
     now: i64,
     events: BinaryHeap<Reverse<(i64, Event)>>,
     workers: Vec<Worker>,
     /// The jobs that a pop may begin with, oldest first.
     ready: BinaryHeap<Reverse<usize>>,
     streams: HashMap<usize, Stream>,
-    ends: Vec<i64>,
+    leased_ms: Vec<i64>,
+    outcome: Outcome,
+}
+
+#[derive(Default)]
+pub(super) struct Outcome {
+    /// The time at which each job ends.
+    pub(super) ends: Vec<i64>,
+    /// The jobs that have outlasted an unrenewed lease, and so would have run twice.
+    pub(super) expired: usize,
+    /// The most jobs that one worker has had.
+    pub(super) most_leases: usize,
+    /// The same before any job had ended.
+    pub(super) first_leases: usize,
+    finished: usize,
+}
+
+/// Returns the demand of a published client whose leases are renewed.
+pub(super) fn demand(slots: Slots) -> Demand {
+    Demand::new(slots, BATCH)
 }
 
 fn key(job: usize) -> LeaseKey {
@@ -71,17 +90,23 @@ fn key(job: usize) -> LeaseKey {
 
 /// Returns the time at which each job ends, with workers that join at these times.
 pub(super) fn run(jobs: &[Job], slots: Slots, threads: usize, joins_ms: &[i64]) -> Vec<i64> {
+    simulate(jobs, demand(slots), threads, joins_ms).ends
+}
+
+/// Like [`run`], for any client and lease.
+pub(super) fn simulate(jobs: &[Job], demand: Demand, threads: usize, joins_ms: &[i64]) -> Outcome {
     let sends = jobs.iter().enumerate().map(|(job, it)| (it.sent_ms, Event::Sent { job }));
     let joins = joins_ms.iter().map(|at| (*at, Event::Joined));
     let mut world = World {
         jobs,
-        slots,
+        demand,
         now: 0,
         events: sends.chain(joins).map(Reverse).collect(),
         workers: Vec::new(),
         ready: BinaryHeap::new(),
         streams: HashMap::new(),
-        ends: vec![0; jobs.len()],
+        leased_ms: vec![0; jobs.len()],
+        outcome: Outcome { ends: vec![0; jobs.len()], ..Outcome::default() },
     };
     while let Some(Reverse((now, event))) = world.events.pop() {
         world.now = now;
@@ -102,8 +127,8 @@ pub(super) fn run(jobs: &[Job], slots: Slots, threads: usize, joins_ms: &[i64]) 
             }
         }
     }
-    assert!(world.ends.iter().all(|end| *end > 0), "a job never ran");
-    world.ends
+    assert!(world.outcome.ends.iter().all(|end| *end > 0), "a job never ran");
+    world.outcome
 }
 
 /// Returns the ends if each job takes the first free thread, for its pop, its work and its ack.
@@ -161,8 +186,18 @@ impl World<'_> {
         let Receive { poll, in_transit } = std::mem::take(&mut worker.receives[receive]);
         let keys: Vec<_> = in_transit.iter().copied().map(key).collect();
         worker.member.set_opening(opening);
-        worker.member.deliver(self.now, poll.unwrap(), &keys, None);
+        worker.member.deliver(
+            self.now,
+            poll.unwrap(),
+            &keys,
+            self.demand.unrenewed_ms.map(|ms| self.now + ms),
+        );
+        self.outcome.most_leases = self.outcome.most_leases.max(worker.member.leases());
+        if self.outcome.finished == 0 {
+            self.outcome.first_leases = self.outcome.most_leases;
+        }
         for job in in_transit {
+            self.leased_ms[job] = self.now - TRIP_MS;
             if self.jobs[job].stream.is_none_or(|stream| self.streams[&stream].leased[0] == job) {
                 worker.buffer.push_back(job);
             }
@@ -173,7 +208,11 @@ impl World<'_> {
         let worker = &mut self.workers[worker];
         worker.member.record_trip(TRIP_MS);
         worker.member.finish(self.now, key(job));
-        self.ends[job] = self.now;
+        self.outcome.ends[job] = self.now;
+        self.outcome.finished += 1;
+        let took_ms = self.now - self.leased_ms[job];
+        self.outcome.expired +=
+            usize::from(self.demand.unrenewed_ms.is_some_and(|ms| took_ms >= ms));
         if let Some(stream) = self.jobs[job].stream.and_then(|it| self.streams.get_mut(&it)) {
             stream.leased.pop_front();
             match stream.leased.front() {
@@ -201,8 +240,7 @@ impl World<'_> {
         if !in_transit.is_empty() || worker.member.leases() >= BUFFER {
             return true;
         }
-        let demand =
-            Demand { slots: self.slots, messages: BATCH, source: 0, attempt: None, is_serial };
+        let demand = Demand { is_serial, ..self.demand };
         let poll = *poll.get_or_insert_with(|| worker.member.open(now, demand));
         if let Some(recount) = worker.member.begin_recount(now) {
             worker.member.end_recount(now, recount, &[], |_| false);

@@ -12,7 +12,7 @@ use crate::plan::{CONSUME_TIMEOUT_MS, GROUPS, tenant_of};
 
 /// The time within which a sidecar frees the slot of a lease whose end it did not see.
 const RECOUNT_MS: i64 = 16_000;
-/// The fewest slots that `auto` gives.
+/// The fewest slots that `auto` gives while renewal is on.
 const AUTO_SLOTS_MIN: usize = 2;
 
 /// The true times between which a lease may have been live.
@@ -106,7 +106,8 @@ impl Audit {
             Slots::Exact(slots) => slots,
             // Only the sidecar knows the number, and it pops only for a free slot.
             Slots::Auto if receive.first_pop_at.is_some_and(|at| at < since) => return false,
-            Slots::Auto => AUTO_SLOTS_MIN,
+            Slots::Auto if self.plan.renew && self.plan.upkeep_every_ms == 0 => AUTO_SLOTS_MIN,
+            Slots::Auto => 1,
         };
         let occupied = self.spans.iter().filter(|span| {
             let is_known = span.settled_by.as_ref() == Some(&receive.sidecar);

@@ -78,12 +78,20 @@ impl BrokerRig {
 
 /// Starts a push consumer's long poll, at any broker if `broker` is empty.
 fn poll(client: &Client, topic: &str, broker: &str) -> Poll {
+    tokio::spawn(receive(client.again(), poll_request(client, topic, broker)))
+}
+
+fn poll_request(
+    client: &Client,
+    topic: &str,
+    broker: &str,
+) -> tonic::Request<v2::ReceiveMessageRequest> {
     let mut request = client.receive_request(32);
     let broker = Some(v2::Broker { name: broker.into(), ..Default::default() });
     request.get_mut().message_queue =
         Some(v2::MessageQueue { topic: resource(topic), broker, ..Default::default() });
     request.get_mut().long_polling_timeout = seconds(50);
-    tokio::spawn(receive(client.again(), request))
+    request
 }
 
 async fn served(poll: Poll) -> Vec<String> {

@@ -97,6 +97,7 @@ async fn read(
         attempt_id: request.attempt_id,
         keeps_written: caller.cpp,
         discards_while_stopping: is_published_python && kind == ClientType::PushConsumer,
+        intake: caller.intake,
     };
     Ok((permit, receive))
 }

@@ -114,7 +114,10 @@ impl Cell {
             Limit::InFlight | Limit::Pause => {}
         }
         // The default, `auto`, could be the lower limit here.
-        if matches!(self.limit, Limit::KeyLeases | Limit::InFlight) {
+        let is_unrenewed = self.protocol == Protocol::RemotingWithoutRenewal;
+        if matches!(self.limit, Limit::KeyLeases | Limit::InFlight)
+            || (is_unrenewed && self.limit != Limit::Slots)
+        {
             set(SLOTS.key, "unlimited");
         }
         let needs_key = self.limit == Limit::KeyLeases && self.kind != GroupKind::Plain;

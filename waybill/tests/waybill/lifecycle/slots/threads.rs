@@ -1,12 +1,12 @@
 //! Slots follow threads: stated or guessed ones, and those that ordered or cancelled jobs occupy.
 
-use waybill_protocol::group_settings::FAIRNESS_KEY;
+use waybill_protocol::group_settings::{FAIRNESS_KEY, RENEW};
 use waybill_protocol::grpc::keda::ScaledObjectRef;
 use waybill_protocol::grpc::keda::external_scaler_client::ExternalScalerClient;
 use waybill_protocol::remoting::codes::{own, request};
 use waybill_protocol::remoting::{Command, SendMessageRequestHeader};
 
-use super::{BrokerRig, Client, assert_waiting, poll, served};
+use super::{BrokerRig, Client, assert_waiting, poll, poll_request, receive, served};
 
 /// Checks that a consumer gets exactly `count` jobs before its poll has to wait.
 async fn assert_gets(client: &Client, count: usize) {
@@ -57,6 +57,57 @@ async fn auto_opens_at_once_only_where_a_buffer_takes_nothing_from_others() {
         } else {
             assert!(second <= 16, "{case}: {second}");
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn auto_is_cautious_with_clients_that_a_high_guess_would_harm() {
+    for (language, version, is_cautious) in [
+        ("HTTP", "1.0.8", true),
+        ("NODE_JS", "2.0.0", true),
+        ("JAVA", "5.0.7", true),
+        ("JAVA", "5.0.8", false),
+        ("JAVA", "5.0.10", false),
+        ("PYTHON", "5.0.7", false),
+    ] {
+        let rig = BrokerRig::with_slots("a", "auto").await;
+        let sidecar = rig.sidecar("s", "").await;
+        let client = Client::new(&sidecar.endpoint, "c", "g").await;
+        rig.fill("t", 36).await;
+        let mut jobs = 0;
+        for _ in 0..2 {
+            let mut request = poll_request(&client, "t", "a");
+            request.metadata_mut().insert("x-mq-language", language.parse().unwrap());
+            request.metadata_mut().insert("x-mq-client-version", version.parse().unwrap());
+            jobs += receive(client.again(), request).await.len();
+        }
+        assert_eq!(jobs <= 20, is_cautious, "{language} {version}: {jobs}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_renewal_off_auto_gives_one_job_from_all_brokers_until_it_knows_their_length() {
+    for switch in
+        ["", "enableGrpcChannelReceiptHandleRenew: false\n", "enableProxyAutoRenew: false\n"]
+    {
+        let mut a = BrokerRig::with_slots("a", "auto").await;
+        let b = BrokerRig::with_slots("b", "auto").await;
+        if switch.is_empty() {
+            a.set(RENEW.key, "false").await;
+            b.set(RENEW.key, "false").await;
+        }
+        a.address = format!("{};{}", a.address, b.address);
+        let sidecar = a.sidecar("s", switch).await;
+        let mut client = Client::new(&sidecar.endpoint, "c", "g").await;
+        let other_topic = poll(&client, "u", "a");
+        assert_waiting(&[&other_topic]).await;
+        b.fill("t", 9).await;
+        let first = served(poll(&client, "t", "b")).await;
+        assert_eq!(first.len(), 1, "{switch}");
+        a.fill("u", 9).await;
+        assert_waiting(&[&other_topic]).await;
+        client.ack_all(&first).await;
+        assert_eq!(served(other_topic).await.len(), 3, "{switch}");
     }
 }
 
