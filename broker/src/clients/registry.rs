@@ -296,7 +296,10 @@ impl Clients {
     }
 
     /// Returns the settings of the connected members, then those of the absent ones.
-    fn all_settings<'a>(&'a self, group: &'a str) -> impl Iterator<Item = &'a ConsumerData> {
+    pub(crate) fn all_settings<'a>(
+        &'a self,
+        group: &'a str,
+    ) -> impl Iterator<Item = &'a ConsumerData> {
         let absent = self.absent.of_group(group).map(|row| &row.consumer);
         self.members(group).map(|(_, consumer)| consumer).chain(absent)
     }
@@ -492,7 +495,10 @@ impl Clients {
     }
 }
 
-fn subscription_of<'a>(consumer: &'a ConsumerData, topic: &str) -> Option<&'a SubscriptionData> {
+pub(crate) fn subscription_of<'a>(
+    consumer: &'a ConsumerData,
+    topic: &str,
+) -> Option<&'a SubscriptionData> {
     consumer.subscription_data_set.iter().find(|one| one.topic == topic)
 }
 

@@ -124,7 +124,7 @@ pub(super) async fn update(broker: &Broker, peer: &Peer, command: &Command) -> H
     }
     if (consumer.is_none() || is_meant) && position != offset && is_from_rocketmq(command) {
         core.manage
-            .reset(&Reset { group, topic, queue: Some(queue), to: ResetTo::Offset(offset) })
+            .reset(&Reset { group, topic, queue: Some(queue), to: ResetTo::Commit(offset) })
             .await?;
     }
     core.state.store().barrier().await?;

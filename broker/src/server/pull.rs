@@ -12,11 +12,14 @@ use waybill_protocol::remoting::{
 use super::conventions::shown;
 use super::{HandlerResult, Peer, bounded_body, ok, queue_number};
 use crate::Broker;
-use crate::clients::registry::is_broadcasting;
+use crate::clients::registry::{Clients, is_broadcasting, subscription_of};
 use crate::core::receive::pull::PullAnswer;
 use crate::core::{Filter, Pull, PullMode, PullStatus};
 use crate::error::BrokerError;
 use crate::limits;
+
+/// The bit of `sysFlag` that marks the pulls of a lite pull consumer.
+const LITE_PULL: i32 = 16;
 
 /// The filter and mode of one pull.
 struct Subscription {
@@ -96,15 +99,8 @@ pub(super) async fn pull(broker: &Broker, peer: &Peer, command: &Command) -> Han
 fn subscription(broker: &Broker, peer: &Peer, header: &PullHeader) -> Result<Subscription, i32> {
     let group = header.consumer_group.as_str();
     let mut clients = broker.clients();
-    let mode = match clients.working_member(broker.now(), group, peer.connection) {
-        _ if group == TOOLS_GROUP => PullMode::Browse,
-        member => mode_of(member),
-    };
+    let mode = mode_of_pull(&mut clients, broker.now(), peer.connection, header);
     if header.sys_flag & PullHeader::SUBSCRIPTION != 0 {
-        // Pull consumers always bring their filter, and may do so before their first heartbeat.
-        let is_stranger =
-            mode == PullMode::Follow && clients.member(group, peer.connection).is_none();
-        let mode = if is_stranger { PullMode::Seek } else { mode };
         let (kind, expression) = (header.expression_type.clone(), header.subscription.clone());
         return Ok(Subscription { kind, expression, mode });
     }
@@ -120,6 +116,33 @@ fn subscription(broker: &Broker, peer: &Peer, header: &PullHeader) -> Result<Sub
         expression: Some(known.sub_string.clone()),
         mode,
     })
+}
+
+/// Tells the kind of consumer from heartbeats. In doubt it is one that skips nothing.
+fn mode_of_pull(
+    clients: &mut Clients,
+    now_ms: i64,
+    connection: u64,
+    pull: &PullHeader,
+) -> PullMode {
+    let group = pull.consumer_group.as_str();
+    if group == TOOLS_GROUP {
+        return PullMode::Browse;
+    }
+    if let Some(member) = clients.member(group, connection) {
+        let subscribes = || subscription_of(member, &pull.topic).is_some();
+        return match mode_of(Some(member)) {
+            PullMode::Seek if pull.sys_flag & LITE_PULL != 0 && subscribes() => PullMode::Subscribe,
+            mode => mode,
+        };
+    }
+    let mode = mode_of(clients.working_member(now_ms, group, connection));
+    // Pull consumers always bring their filter, and may do so before their first heartbeat.
+    let may_have_own_offsets = || {
+        pull.sys_flag & PullHeader::SUBSCRIPTION != 0
+            || clients.all_settings(group).any(is_broadcasting)
+    };
+    if mode == PullMode::Follow && may_have_own_offsets() { PullMode::Seek } else { mode }
 }
 
 pub(super) fn mode_of(member: Option<&ConsumerData>) -> PullMode {

@@ -64,7 +64,7 @@ pub use paces::PaceView;
 pub(in crate::core) use pick::WorkSource;
 pub use picker::{Mode, PickRequest, Precedence};
 pub(in crate::core) use picker::{Picker, Refusal};
-pub use pull::{CLAIM_MS, PullArgs, PullOutcome, browse};
+pub use pull::{CLAIM_MS, PullArgs, PullOutcome, Puller, browse};
 pub use reader::{Arrival, MessageReader, NextOfKey, Verdict};
 pub(in crate::core) use survey::{Projection, Survey};
 pub(in crate::core) use transfer::TransferArgs;

@@ -1,8 +1,10 @@
 //! Pulls and commits, which share the group's position with its leases.
 //!
 //! - A commit acknowledges every message below its offset.
-//! - A pull delivers in offset order. It skips messages that are done and stops at a leased one, so
-//!   the commit that follows covers only finished messages.
+//! - A pull delivers in offset order and stops at a leased message, so the commit that follows
+//!   covers only finished messages.
+//! - A pull skips messages that are done only if its consumer takes its position from the group.
+//!   In doubt it repeats them: see [`Puller`].
 //! - A pull writes no leases. It claims the queue instead: pops avoid the queue until the pulled
 //!   messages are committed or their consumer falls silent.
 //! - Nothing records how far pulls have passed. After a restart, the first pull shows that.
@@ -18,6 +20,20 @@ use super::types::{LedgerChange, Progress};
 /// Time for which a pull or commit keeps its claim. Clients commit every five seconds.
 pub const CLAIM_MS: i64 = 30_000;
 
+/// The source of a consumer's offsets, which decides what its pulls may skip.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Puller {
+    /// A push consumer, which follows its group and skips all that the group has finished.
+    Follower,
+    /// A lite pull consumer that got the queue from its group, and may seek.
+    ///
+    /// While it reads on from the group's position, it skips what was acknowledged or cancelled.
+    /// It never skips because of another reader's commit.
+    Subscriber,
+    /// Any other reader. It may keep offsets of its own, so it gets every message it asks for.
+    Independent,
+}
+
 /// A request for the messages of one queue, from an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PullArgs {
@@ -31,8 +47,8 @@ pub struct PullArgs {
     pub max: usize,
     /// Maximum number of offsets to pass.
     pub scan_max: u64,
-    /// Whether the application chooses offsets. A push consumer only follows its group.
-    pub may_seek: bool,
+    /// The kind of consumer.
+    pub puller: Puller,
 }
 
 /// The outcome of a pull.
@@ -59,11 +75,17 @@ impl Ledger {
     ) -> PullOutcome {
         let now = self.tick(args.now_ms);
         let (min, end) = reader.bounds(args.queue);
+        let may_seek = args.puller != Puller::Follower;
+        let is_independent = args.puller == Puller::Independent;
+        if is_independent && args.offset > min && self.committed(args.queue).is_none() {
+            // Starting the group here would make its other readers miss the messages before.
+            return browse(args, reader);
+        }
         if !(min..=end).contains(&args.offset) {
             // A push consumer commits the offset that it is sent to, so the end would skip
             // messages.
             let position = self.committed(args.queue).unwrap_or(min);
-            let wanted = if args.may_seek { args.offset } else { position };
+            let wanted = if may_seek { args.offset } else { position };
             return PullOutcome::Moved(wanted.min(end).max(min));
         }
         let queue = self.open_queue(args.queue, args.offset, changes);
@@ -73,25 +95,31 @@ impl Ledger {
         if std::mem::take(&mut state.is_restored) {
             state.reached = state.reached.max(args.offset);
         }
-        let missed_reset = state.pending_reset.is_some_and(|target| {
+        let is_spared =
+            state.reset_may_be_commit && (is_independent || (may_seek && args.offset < position));
+        let missed_reset = state.pending_reset.filter(|_| !is_spared).is_some_and(|target| {
             state.fenced_until_ms > now && !(target..=position).contains(&args.offset)
         });
-        if missed_reset || (!args.may_seek && args.offset > state.reached.max(position)) {
+        if missed_reset || (!may_seek && args.offset > state.reached.max(position)) {
             state.start = Some(position);
             return PullOutcome::Moved(position);
         }
         state.pending_reset = None;
+        let is_sharing = args.puller == Puller::Subscriber
+            && (args.offset >= unread
+                || [state.subscriber, state.start].contains(&Some(args.offset)));
+        let skips_done = is_sharing || !may_seek;
         let continues = [state.cursor, state.start.take()].contains(&Some(args.offset));
-        if !args.may_seek {
+        if !may_seek {
             state.replay_end = 0;
         } else if !continues && args.offset < position {
             state.replay_end = state.replay_end.max(position);
         }
-        let replay_end = state.replay_end;
-        let from = if args.offset < replay_end { args.offset } else { args.offset.max(position) };
+        let from = if skips_done { args.offset.max(position) } else { args.offset };
         let (offsets, next) = scan(args, from, end, |offset| match queue.get(offset) {
             Some(lease) if lease.is_leased(now) => Verdict::Stop,
-            None if (replay_end..unread).contains(&offset)
+            None if skips_done
+                && offset < unread
                 && !queue.lanes.contains(args.queue, offset, reader) =>
             {
                 Verdict::Gone
@@ -100,6 +128,9 @@ impl Ledger {
         });
         let state = &mut queue.pull;
         state.cursor = Some(next);
+        if !is_independent {
+            state.subscriber = is_sharing.then_some(next);
+        }
         state.reached = state.reached.max(next);
         if next > position {
             state.claimed_until_ms = now + CLAIM_MS;
@@ -122,6 +153,9 @@ impl Ledger {
         if state.cursor.is_some() {
             state.active_until_ms = now + STALE_MS;
         }
+        // Another reader has passed these offsets, and the subscriber must not skip what it read.
+        state.subscriber.take_if(|next| *next < offset);
+        state.start.take_if(|start| *start < offset);
         let done: Vec<u64> = queue.iter().map(|(at, _)| at).take_while(|at| *at < offset).collect();
         for at in done {
             queue.remove(at);
@@ -183,12 +217,22 @@ impl Ledger {
         let state = &mut queue.pull;
         state.active_until_ms = now + STALE_MS;
         match end {
-            None => *state = state.after_reset(now, position),
+            None => {
+                *state = state.after_reset(now, position);
+                state.reset_may_be_commit = true;
+            }
             Some(end) if end > unread => {
                 (state.reached, state.cursor) = (end, Some(end));
                 state.claimed_until_ms = now + claim_ms;
             }
             Some(_) => {}
+        }
+    }
+
+    /// Notes that a commit caused the latest reset. It may be that of a reader without a heartbeat.
+    pub fn attribute_reset_to_commit(&mut self, queue: u32) {
+        if let Some(queue) = self.queues.get_mut(&queue) {
+            queue.pull.reset_may_be_commit = true;
         }
     }
 

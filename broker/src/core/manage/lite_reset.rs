@@ -55,7 +55,9 @@ impl Manager {
         let start = match reset.to {
             ResetTo::Latest => LiteStart::Offset(i64::MAX),
             ResetTo::Time(time_ms) => LiteStart::Timestamp(time_ms),
-            ResetTo::Offset(offset) => LiteStart::Offset(offset.try_into().unwrap_or(i64::MAX)),
+            ResetTo::Offset(offset) | ResetTo::Commit(offset) => {
+                LiteStart::Offset(offset.try_into().unwrap_or(i64::MAX))
+            }
         };
         self.state.store.admit(Admit::State)?;
         let at = self.state.open_group_topic(&group, &topic)?;

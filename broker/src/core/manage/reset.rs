@@ -22,6 +22,8 @@ pub enum ResetTo {
     Time(i64),
     /// An exact offset.
     Offset(u64),
+    /// An exact offset that a client has committed. Readers with offsets of their own keep them.
+    Commit(u64),
 }
 
 /// A request to reset a group's offsets on a topic.
@@ -78,6 +80,9 @@ impl Manager {
                 let (key, awaited) =
                     (reset_key(group.id, topic.id, *queue), ledger.awaits_pull(*queue));
                 ledger.reset(now, *queue, *offset, &mut changes);
+                if matches!(reset.to, ResetTo::Commit(_)) {
+                    ledger.attribute_reset_to_commit(*queue);
+                }
                 // A running pull consumer must follow, even if the broker restarts first.
                 match (awaited, ledger.awaits_pull(*queue)) {
                     (_, true) => first.put(Keyspace::Meta, &key, &[]),
@@ -175,11 +180,15 @@ impl Manager {
         match to {
             ResetTo::Latest => Ok(next),
             ResetTo::Time(time_ms) => Ok(self.state.offset_at(key, time_ms)?.max(min)),
-            ResetTo::Offset(offset) if (min..=next).contains(&offset) => Ok(offset),
-            ResetTo::Offset(offset) => Err(BrokerError::InvalidParameter(format!(
-                "offset {offset} is outside the readable range of queue {}: {min} to {next}",
-                key.queue
-            ))),
+            ResetTo::Offset(offset) | ResetTo::Commit(offset) if (min..=next).contains(&offset) => {
+                Ok(offset)
+            }
+            ResetTo::Offset(offset) | ResetTo::Commit(offset) => {
+                Err(BrokerError::InvalidParameter(format!(
+                    "offset {offset} is outside the readable range of queue {}: {min} to {next}",
+                    key.queue
+                )))
+            }
         }
     }
 }

@@ -14,7 +14,7 @@ use waybill_protocol::names::RETRY_PREFIX;
 use super::Manager;
 use crate::core::append::deduplication::copies::leave_window;
 use crate::core::append::send::{EncodedMessage, encode};
-use crate::core::ledger::{MessageReader, PullArgs, PullOutcome};
+use crate::core::ledger::{MessageReader, PullArgs, PullOutcome, Puller};
 use crate::core::settle::dead_letters::DeadLetter;
 use crate::core::settle::origin;
 use crate::core::state::candidates::LogCandidates;
@@ -102,7 +102,8 @@ impl Manager {
         let mut ledger = retries.open_ledger()?;
         let offset = ledger.committed(queue).unwrap_or(0).max(source.bounds(queue).0);
         let (now_ms, mut changes) = (self.state.now(), Vec::new());
-        let args = PullArgs { now_ms, queue, offset, max: 1, scan_max: 1, may_seek: false };
+        let args =
+            PullArgs { now_ms, queue, offset, max: 1, scan_max: 1, puller: Puller::Follower };
         if let PullOutcome::Read { next, .. } = ledger.pull(&args, &mut source, &mut changes) {
             ledger.commit(now_ms, queue, next, &mut changes);
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use waybill_broker::core::ledger::{
-    AckOutcome, CLAIM_MS, DeliveryRef, PullArgs, PullOutcome, Verdict,
+    AckOutcome, CLAIM_MS, DeliveryRef, PullArgs, PullOutcome, Puller::Follower, Verdict,
 };
 
 use super::support::{Topic, World, refs};
@@ -61,7 +61,7 @@ impl Model {
 
     fn pull(&mut self, max: usize) {
         let (now_ms, offset) = (self.world.now, self.puller.offset);
-        let args = PullArgs { now_ms, queue: 0, offset, max, scan_max: 5, may_seek: false };
+        let args = PullArgs { now_ms, queue: 0, offset, max, scan_max: 5, puller: Follower };
         match self.world.with(|world, changes| world.ledger.pull(&args, &mut world.topic, changes))
         {
             PullOutcome::Read { offsets, next } => {

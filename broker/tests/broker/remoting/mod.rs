@@ -6,6 +6,7 @@ pub(crate) mod cases;
 mod offsets;
 mod properties;
 mod pulls;
+mod readers;
 mod restarts;
 mod tools;
 mod topics;

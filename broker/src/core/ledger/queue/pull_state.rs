@@ -14,12 +14,16 @@ pub(in crate::core::ledger) struct PullState {
     pub(in crate::core::ledger) reached: u64,
     /// The `next` of the latest pull.
     pub(in crate::core::ledger) cursor: Option<u64>,
+    /// The `next` of a subscriber that reads on from the group's position.
+    pub(in crate::core::ledger) subscriber: Option<u64>,
     /// The position reported to a starting consumer since the latest pull.
     pub(in crate::core::ledger) start: Option<u64>,
-    /// After a seek, messages below this offset are delivered although they are done.
+    /// After a seek, a commit below this offset moves the position back.
     pub(in crate::core::ledger) replay_end: u64,
     /// The target of a reset at which no pull has arrived yet.
     pub(in crate::core::ledger) pending_reset: Option<u64>,
+    /// That reset may stem from one reader's commit, which must not make another skip messages.
+    pub(in crate::core::ledger) reset_may_be_commit: bool,
     /// Until this time, a commit beyond `reached` dates from before a reset.
     pub(in crate::core::ledger) fenced_until_ms: i64,
     /// No pull has come since the start, so it is unknown how far earlier ones have passed.

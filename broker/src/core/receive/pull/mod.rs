@@ -17,7 +17,7 @@ use super::admission::ReadBan;
 use super::poll::{Attempt, Poll, PollOutcome, Scan};
 use super::waiter::Wakeup;
 use crate::config::BrokerConfig;
-use crate::core::ledger::{MessageReader, PullArgs, PullOutcome, browse};
+use crate::core::ledger::{MessageReader, PullArgs, PullOutcome, Puller, browse};
 use crate::core::settle::outcome::ForcedEnd;
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::expired::ExpiredJobs;
@@ -64,7 +64,9 @@ pub(crate) fn is_popping(
 pub(crate) enum PullMode {
     /// A push consumer, which follows the position.
     Follow,
-    /// A pull consumer, which may also seek.
+    /// A lite pull consumer that subscribes to the topic, and may also seek.
+    Subscribe,
+    /// Any other pull consumer, or a consumer of unknown kind.
     Seek,
     /// A broadcasting consumer, which keeps its own offsets.
     Broadcast,
@@ -230,8 +232,13 @@ impl Receiver {
             pull.bytes_max,
         )
         .expecting(max);
-        let (scan_max, may_seek) = (limits::PULL_SCAN_MAX, pull.mode == PullMode::Seek);
-        let args = PullArgs { now_ms: self.state.now(), queue, offset, max, scan_max, may_seek };
+        let puller = match pull.mode {
+            PullMode::Follow => Puller::Follower,
+            PullMode::Subscribe => Puller::Subscriber,
+            PullMode::Seek | PullMode::Broadcast | PullMode::Browse => Puller::Independent,
+        };
+        let scan_max = limits::PULL_SCAN_MAX;
+        let args = PullArgs { now_ms: self.state.now(), queue, offset, max, scan_max, puller };
         let (min, end) = source.bounds(queue);
         let outcome = if matches!(pull.mode, PullMode::Broadcast | PullMode::Browse) {
             browse(&args, &mut source)
