@@ -55,8 +55,11 @@ pub struct Broker {
     pub(crate) pulls: Semaphore,
     /// Connections to `clusterBrokers`.
     pub(crate) cluster: Arc<dyn Transport>,
-    /// The brokers that a deduplicated send asks.
+    /// The other brokers, by name.
     pub(crate) peers: tokio::sync::Mutex<Option<Arc<crate::peer_list::PeerList>>>,
+    /// One permit per decision that is on its way to another broker.
+    pub(crate) forwarded_decisions: Semaphore,
+    pub(crate) forwarding_log: Mutex<waybill_ops::logs::LogLimiter>,
     pub(crate) routes: RouteMemory,
     /// Guards the remoting port, but not [`Broker::handle`].
     pub(crate) gate: Gate,
@@ -94,6 +97,7 @@ impl Broker {
         // The counters of a process appear once, with its own log.
         if gate.config.load().broker_name == config.broker_name {
             gate.access.register(&mut metrics.registry().lock());
+            gate.unread.register(&mut metrics.registry().lock());
         }
         let open = || {
             let (effective, metrics) = (Arc::clone(&effective_config), Arc::clone(&metrics));
@@ -125,6 +129,8 @@ impl Broker {
             cluster,
             routes: RouteMemory::default(),
             peers: Default::default(),
+            forwarded_decisions: Semaphore::new(crate::limits::FORWARDED_DECISIONS_MAX),
+            forwarding_log: Mutex::default(),
             saved_users: tokio::sync::Mutex::new(Some(users.tag().to_owned())),
             gate,
             liveness,

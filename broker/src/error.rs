@@ -85,6 +85,9 @@ pub enum BrokerError {
     /// The store rejects writes until the broker has reopened it. Retry.
     #[error("the store is not available, retry: {0}")]
     Unavailable(String),
+    /// The request is for another broker, which does not respond.
+    #[error("{0}")]
+    PeerUnavailable(String),
     /// The broker is stopping. Retry elsewhere or later.
     #[error("the broker is stopping, retry")]
     Stopping,
@@ -119,9 +122,11 @@ impl BrokerError {
             | Self::HeldBack(_)
             | Self::SlotsOutdated(_) => response::POLLING_TIMEOUT,
             Self::PollingFull(_) => response::POLLING_FULL,
-            Self::DiskFull(_) | Self::SendsSuspended(_) | Self::Unavailable(_) | Self::Stopping => {
-                response::SERVICE_NOT_AVAILABLE
-            }
+            Self::DiskFull(_)
+            | Self::SendsSuspended(_)
+            | Self::Unavailable(_)
+            | Self::PeerUnavailable(_)
+            | Self::Stopping => response::SERVICE_NOT_AVAILABLE,
             Self::Busy(_) => response::SYSTEM_BUSY,
             Self::NoConsumer(_) | Self::Internal(_) => response::SYSTEM_ERROR,
         }

@@ -14,6 +14,7 @@ use waybill_ops::access::{Access, ManagedUsers};
 use waybill_ops::config::sidecar::addresses;
 use waybill_ops::config::{Invalid, Live};
 use waybill_ops::logs::LogLimiter;
+use waybill_ops::unread::UnreadRejections;
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, UNLESS_TAG};
 
@@ -30,6 +31,7 @@ pub(crate) struct Gate {
     pub(crate) config: EffectiveConfig,
     pub(crate) tls: Option<Acceptor>,
     pub(crate) access: Access,
+    pub(crate) unread: UnreadRejections,
     credentials: Option<Arc<Live<Credentials>>>,
     refusals: Arc<Mutex<LogLimiter>>,
     /// Cancelled once the other brokers have been asked for their users.
@@ -48,6 +50,7 @@ impl Gate {
             tls: config::tls_acceptor(&now).map_err(invalid("tlsServerCertPath"))?,
             access: config::access(Arc::clone(&config)).map_err(invalid("usersFilePath"))?,
             credentials: config::credentials(&now).map_err(invalid("brokerCredentialsPath"))?,
+            unread: UnreadRejections::default(),
             refusals: Arc::default(),
             first_fetch: CancellationToken::new(),
             config,

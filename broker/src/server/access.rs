@@ -29,13 +29,13 @@ pub(crate) async fn handle(broker: &Broker, peer: &Peer, mut request: Command) -
         return Some(RequestError::Denied(error).to_response().reply_to(&request));
     }
     if let Some(lookup) = broker.gate.access.lookup(&caller, &plan) {
-        let found = broker.handle_boxed(peer, lookup).await?;
+        let found = broker.respond_boxed(peer, lookup).await?;
         if let Some(rejection) = broker.gate.access.reject_found(&caller, found) {
             return Some(rejection.reply_to(&request));
         }
     }
     if !plan.is_poll {
-        let mut answer = broker.handle_boxed(peer, request).await?;
+        let mut answer = broker.respond_boxed(peer, request).await?;
         if offers_tags && answer.code == response::SUCCESS {
             answer.ext.set(BODY_TAG, "1");
         }
@@ -43,7 +43,7 @@ pub(crate) async fn handle(broker: &Broker, peer: &Peer, mut request: Command) -
     }
     // Dropping a poll could strand its leases, so it ends as if the connection had closed.
     let peer = Peer { closed: peer.closed.child_token(), ..peer.clone() };
-    let mut poll = broker.handle_boxed(&peer, request);
+    let mut poll = broker.respond_boxed(&peer, request);
     tokio::select! {
         biased;
         answer = &mut poll => return answer,

@@ -50,7 +50,7 @@ impl Handler for Broker {
             // Boxed, so that access control does not enlarge every request's future when it is off.
             Either::Left(Box::pin(super::access::handle(self, peer, request)))
         } else {
-            Either::Right(Broker::handle(self, peer, request))
+            Either::Right(self.respond(peer, request))
         }
     }
 
@@ -60,6 +60,10 @@ impl Handler for Broker {
 
     fn on_malformed_frame(&self) {
         self.metrics.malformed_frame();
+    }
+
+    fn on_unread_rejection(&self, peer: &Peer, code: i32, rejection: &Command) {
+        self.gate.unread.record(peer.address, code, rejection);
     }
 
     fn on_close(&self, peer: &Peer, by_peer: bool) {

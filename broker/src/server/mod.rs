@@ -14,6 +14,8 @@ mod listener;
 mod lite;
 mod offsets;
 mod ownership;
+mod peer_decisions;
+mod peers;
 mod pop;
 mod ports;
 mod pull;
@@ -76,6 +78,20 @@ impl Broker {
         request: Command,
     ) -> BoxFuture<'a, Option<Command>> {
         Box::pin(self.handle(peer, request))
+    }
+
+    /// Handles a request at a port, which also needs the response to a one-way request.
+    pub(crate) async fn respond(&self, peer: &Peer, request: Command) -> Option<Command> {
+        Some(dispatch(self, peer, &request).await)
+    }
+
+    /// Like [`Broker::respond`], boxed for the same reason as [`Broker::handle_boxed`].
+    pub(crate) fn respond_boxed<'a>(
+        &'a self,
+        peer: &'a Peer,
+        request: Command,
+    ) -> BoxFuture<'a, Option<Command>> {
+        Box::pin(self.respond(peer, request))
     }
 }
 

@@ -30,7 +30,8 @@ pub(super) async fn prove(broker: &Broker, request: &Command, answer: &mut Comma
     }
 }
 
-fn is_final(answer: &Command) -> bool {
+/// Returns whether a retry would not change the response.
+pub(super) fn is_final(answer: &Command) -> bool {
     !matches!(answer.code, response::SERVICE_NOT_AVAILABLE | response::SYSTEM_BUSY)
 }
 
@@ -58,10 +59,11 @@ struct Arrival {
 }
 
 impl Arrival {
-    /// Returns `None` for a request that reads nothing of the log.
+    /// Returns `None` for a request that reads nothing of the log, or gets no response.
     fn of(broker: &Broker, command: &Command) -> Option<Self> {
         let survives_outage = match Treatment::of(command.code).proof {
             Proof::Exempt => return None,
+            _ if command.is_oneway() => return None,
             proof => proof == Proof::Lenient,
         };
         Some(Self { moment: broker.core().state.store().moment(), survives_outage })

@@ -65,15 +65,18 @@ pub(crate) async fn call_others(
     command: &Command,
 ) -> Vec<Command> {
     let others = others(config, own_address, command);
-    let mut request = Command { flag: 0, ..command.clone() };
-    request.ext.set(THIS_BROKER_ONLY, "true");
-    // One field too many would make the other broker close the connection. Signing adds two.
-    if request.ext.len() + 2 > MAX_EXT_FIELDS {
-        return Vec::new();
-    }
+    let Some(request) = for_one_broker(command) else { return Vec::new() };
     let limit = limits::CLUSTER_CALL_TIMEOUT;
     let calls = others.iter().map(|address| transport.call(address, request.clone(), limit));
     join_all(calls).await.into_iter().flatten().collect()
+}
+
+/// Returns the request as a peer gets it: with a response, and not to be passed on again.
+pub(super) fn for_one_broker(command: &Command) -> Option<Command> {
+    let mut request = Command { flag: 0, ..command.clone() };
+    request.ext.set(THIS_BROKER_ONLY, "true");
+    // One field too many would make the other broker close the connection. Signing adds two.
+    (request.ext.len() + 2 <= MAX_EXT_FIELDS).then_some(request)
 }
 
 /// Returns the addresses to which a request is passed on.

@@ -8,7 +8,7 @@ use waybill_protocol::remoting::{
     CheckTransactionStateRequestHeader, Command, EndTransactionRequestHeader,
 };
 
-use super::{HandlerResult, is_from_rocketmq, ok};
+use super::{HandlerResult, is_from_rocketmq, ok, peer_decisions};
 use crate::Broker;
 use crate::core::{EndTransaction, TransactionCheck};
 use crate::error::BrokerError;
@@ -37,21 +37,24 @@ pub(super) async fn end(broker: &Broker, command: &Command) -> HandlerResult {
             "tranStateTableOffset {table_offset} and commitLogOffset {position} name no transaction"
         ))
     })?;
+    if let Some(answer) = peer_decisions::forward(broker, command, &header).await? {
+        return Ok(answer);
+    }
     let end = EndTransaction {
         position,
-        producer_group: header.producer_group,
-        message_id: header.msg_id,
+        producer_group: header.producer_group.clone(),
+        message_id: header.msg_id.clone(),
         decision,
     };
     // A sidecar has checked the permission for the topic that a gRPC client named.
-    let named = header.topic.filter(|_| !is_from_rocketmq(command));
+    let named = header.topic.as_deref().filter(|_| !is_from_rocketmq(command));
     let principal = Principal::of(command);
     let may_send = |topic: &str| {
-        named.as_ref().is_none_or(|named| named == topic)
+        named.is_none_or(|named| named == topic)
             && principal.as_ref().is_none_or(|user| user.may_send(topic, &broker.gate.access))
     };
-    broker.core().append.end_transaction(&end, &may_send).await?;
-    Ok(ok())
+    let ended = broker.core().append.end_transaction(&end, &may_send).await;
+    ended.map(|()| ok()).map_err(|error| peer_decisions::explain(broker, &header, error))
 }
 
 /// Builds a transaction check. Returns `None` if the message cannot be encoded.

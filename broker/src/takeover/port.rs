@@ -51,6 +51,10 @@ impl Handler for Port {
         self.host.broker(&self.log).inspect(|broker| broker.metrics().malformed_frame());
     }
 
+    fn on_unread_rejection(&self, peer: &Peer, code: i32, rejection: &Command) {
+        self.host.gate.unread.record(peer.address, code, rejection);
+    }
+
     fn on_close(&self, peer: &Peer, by_peer: bool) {
         let Some(tenure) = self.host.tenure(&self.log) else { return };
         tenure.connections.lock().remove(&peer.connection);
@@ -102,7 +106,7 @@ impl Port {
                 let is_inspection = canonical(request.code) == own::INSPECT;
                 let handle = |request| match guarded {
                     true => server::handle_guarded(&broker, peer, request).boxed(),
-                    false => broker.handle_boxed(peer, request),
+                    false => broker.respond_boxed(peer, request),
                 };
                 let mut answer = broker.respond_as_owner(request, handle).await?;
                 if is_inspection && self.log != self.host.name {

@@ -14,3 +14,4 @@ pub mod process;
 pub mod runtime;
 pub mod signal;
 pub mod text;
+pub mod unread;

@@ -9,6 +9,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use waybill_ops::unread::UnreadRejections;
 
 use super::refusals::RefusalLabels;
 
@@ -76,12 +77,20 @@ waybill_ops::metrics! {
         /// Transaction checks from brokers, by whether they reached a producer
         checks: Family<OutcomeLabels, Counter> = "waybill_sidecar_transaction_questions";
     }
+    unregistered {
+        unread: UnreadRejections,
+    }
 }
 
 impl Metrics {
     /// Adds the metrics to `registry`, using Apache's names where they exist.
     pub fn register(&self, registry: &mut Registry) {
         self.register_table(registry);
+        self.unread.register(registry);
+    }
+
+    pub(crate) fn unread(&self) -> &UnreadRejections {
+        &self.unread
     }
 
     /// Records a finished call.

@@ -75,6 +75,10 @@ impl Handler for Relay {
         Some(answer.reply_to(&request))
     }
 
+    fn on_unread_rejection(&self, peer: &Peer, code: i32, rejection: &Command) {
+        self.port.core.metrics.unread().record(peer.address, code, rejection);
+    }
+
     fn on_close(&self, _peer: &Peer, _by_peer: bool) {
         // When the sidecar stops, `shutdownPolicy` decides.
         if !self.port.core.stop.is_cancelled() {

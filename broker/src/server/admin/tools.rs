@@ -44,6 +44,7 @@ fn advice(code: i32) -> &'static str {
         request::GET_BROKER_MEMBER_GROUP..=request::RAFT_BROKER_HEART_BEAT_EVENT_REQUEST => {
             "there are no replicas, controllers or broker containers"
         }
+        request::UPDATE_AND_CREATE_STATIC_TOPIC => "there are no static topics",
         request::QUERY_CONSUME_QUEUE => "use printMsgByQueue",
         own::LIST_LOGS..=own::RELEASE_LOG => "this broker has no objectStoreUrl",
         request::POP_ROLLBACK => "use waybill lease list",

@@ -4,8 +4,6 @@
 //! ever. Before that, the broker claims its key and asks the other brokers. If one of them has
 //! claimed it too, at least one of the two finds that out, steps back and asks again.
 
-mod peers;
-
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::Duration;
 
@@ -17,7 +15,7 @@ use waybill_protocol::message::{java_hash, offset_msg_id, properties};
 use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, JsonBody, SendMessageResponseHeader};
 
-use super::{HandlerResult, conventions, is_from_rocketmq, ok_json, send};
+use super::{HandlerResult, conventions, is_from_rocketmq, ok_json, peers, send};
 use crate::core::append::deduplication;
 use crate::core::append::deduplication::{Digest, DigestText};
 use crate::core::{Claim, Core, Send};

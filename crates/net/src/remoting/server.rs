@@ -17,6 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
+use waybill_ops::unread::may_ignore_response;
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{self, Command, Treatment};
 
@@ -39,7 +40,7 @@ pub trait Handler: Send + Sync + 'static {
     /// Returns the response to `request`, if any; see [`Command::reply_to`].
     ///
     /// Each request runs in its own task, to completion even if the connection closes. A response
-    /// to a one-way request is discarded.
+    /// to a one-way request is not sent, but a rejection reaches [`Handler::on_unread_rejection`].
     fn handle(&self, peer: &Peer, request: Command)
     -> impl Future<Output = Option<Command>> + Send;
 
@@ -47,6 +48,9 @@ pub trait Handler: Send + Sync + 'static {
     fn is_ordered(&self, _request: &Command) -> bool {
         false
     }
+
+    /// Reports the rejection of a request with this code, which its sender may never learn of.
+    fn on_unread_rejection(&self, _peer: &Peer, _code: i32, _rejection: &Command) {}
 
     /// Reports a malformed frame, which closes its connection.
     fn on_malformed_frame(&self) {}
@@ -311,10 +315,14 @@ async fn respond(
         return;
     }
     let (oneway, only_reads) = (request.is_oneway(), Treatment::of(request.code).read_only);
+    let (code, is_unread) = (request.code, may_ignore_response(&request));
     let reply = match only_reads && budget.is_overrun() {
         true => Some(overrun().reply_to(&request)),
         false => handler.handle(&peer, request).await,
     };
+    if let Some(rejection) = reply.as_ref().filter(|it| is_unread && it.code != response::SUCCESS) {
+        handler.on_unread_rejection(&peer, code, rejection);
+    }
     let Some(mut reply) = reply.filter(|_| !oneway) else { return };
     // Many waiting pulls can end at once.
     if only_reads && !reply.body.is_empty() && budget.is_overrun() {

@@ -2,6 +2,7 @@
 //! right. The sidecar's suite does the same for gRPC, in `grpc/access.rs`.
 
 mod body_tags;
+mod decisions;
 mod http;
 pub(crate) mod managed;
 mod origins;

@@ -35,7 +35,7 @@ pub(super) struct Guarded {
     pub(super) waybill: Standalone,
     /// The remoting ports of the broker and of the sidecar.
     pub(super) ports: [String; 2],
-    transport: RemoteTransport,
+    pub(super) transport: RemoteTransport,
     _dir: Dir,
 }
 
@@ -51,6 +51,10 @@ pub(super) fn command(code: i32, fields: &str) -> Command {
 
 impl Guarded {
     pub(super) async fn start() -> Self {
+        Self::with_broker_config("{}").await
+    }
+
+    pub(super) async fn with_broker_config(yaml: &str) -> Self {
         let dir = Dir::new();
         let entry = |(name, rules)| {
             format!("- {{accessKey: {name}, secretKey: s, permissions: [{rules}]}}\n")
@@ -66,7 +70,9 @@ impl Guarded {
             relay.port()
         );
         let config = dir.file("sidecar.yaml", &config);
-        let options = ["--sidecar-config", config.to_str().unwrap(), "--flush", "async"];
+        let broker = dir.file("broker.yaml", yaml);
+        let [config, broker] = [&config, &broker].map(|file| file.to_str().unwrap());
+        let options = ["--sidecar-config", config, "--broker-config", broker, "--flush", "async"];
         let waybill = Standalone::start(dir.path(), &options);
         let transport = RemoteTransport::new(RemoteOptions {
             connect_timeout: Duration::from_secs(30),

@@ -1,4 +1,4 @@
-//! Asks all other brokers, wherever their logs are, without waiting for a dead one each time.
+//! Calls the other brokers, wherever their logs are, without waiting for a dead one each time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,9 +11,10 @@ use waybill_ops::config::sidecar::addresses;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{ClusterInfo, Command, JsonBody};
 
-use crate::Broker;
+use super::ownership::is_final;
 use crate::config::BrokerConfig;
 use crate::peer_list::PeerList;
+use crate::{Broker, limits};
 
 /// The wait for another broker. Producers wait for three seconds.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -62,6 +63,32 @@ pub(super) async fn ask<B: JsonBody>(broker: &Broker, request: &Command) -> (Vec
     }
     let are_all = list.retry_at.is_none() && list.brokers.keys().all(|it| answered.contains(it));
     (answers, are_all)
+}
+
+/// Returns the response of the broker with this name, or `None` if the cluster has no such broker.
+///
+/// # Errors
+/// The reason why that broker cannot respond now. A later call may succeed.
+pub(super) async fn call(
+    broker: &Broker,
+    name: &str,
+    request: &Command,
+) -> Result<Option<Command>, String> {
+    let list = current(broker, None).await;
+    let Some(address) = list.brokers.get(name) else {
+        let hint = "it is not among the brokers that respond; check clusterBrokers and \
+                    brokerCredentialsPath";
+        return list.retry_at.map_or(Ok(None), |_| Err(hint.to_owned()));
+    };
+    let reason =
+        match broker.cluster.call(address, request.clone(), limits::CLUSTER_CALL_TIMEOUT).await {
+            Ok(answer) if is_final(&answer) => return Ok(Some(answer)),
+            Ok(answer) => answer.remark.unwrap_or_default(),
+            Err(error) => error.to_string(),
+        };
+    // The log may have moved to another address.
+    current(broker, Some(&list)).await;
+    Err(reason)
 }
 
 /// Returns the list of brokers, made anew if it is outdated or is the one that has `failed`.
