@@ -16,16 +16,20 @@ JAVA = {
     "java4": ["Checks", "Scene", "Rights"],
     "java5": ["Checks5", "Checks", "Scene", "Rights"],
     "spring": ["SpringChecks"],
+    "flink": ["Flink", "Scene"],
+    "readers": ["Readers", "Scene"],
 }
 # Where a program names its checks. One that it reports, but that is not found here, is an error.
 NAMES = {
     "java4": ("java/Checks.java", r'all\.put\("([\w-]+)"'),
     "java5": ("java/Checks*.java", r'all\.put\("([\w-]+)"'),
+    "flink": ("java/Flink.java", r'all\.put\("([\w-]+)"'),
+    "readers": ("java/Readers.java", r"(?m)^ +([a-z]+),$"),
     "go": ("go/main.go", r'checks\["([\w-]+)"\] ='),
     "spring": ("java/SpringChecks.java", r'report\(label \+ "-([\w-]+)"'),
     "pypi": ("python/checks.py", r"def (\w+)\(producer"),
 }
-SOAK = {"spring", "pypi"}
+SOAK = {"spring", "pypi", "readers"}
 # A Spring application or a C++ client has one name server.
 ONE_DOOR = {"spring", "pypi"}
 LIMIT_S = 400
@@ -37,6 +41,9 @@ def checks(client, server):
     source = "".join(path.read_text() for path in sorted(packages.HERE.glob(files)))
     names, doors = re.findall(pattern, source), cluster.DOORS
     assert names, f"{files} names no check"
+    if client == "readers":
+        company = ["alone", *(f"behind-{kind}" for kind in names)]
+        names = [f"{kind}-{other}" for kind in names for other in company]
     if server == "apache":
         names, doors = [name for name in names if name != "rights"], ["apache"]
     elif (client, server) == ("pypi", "cluster"):
@@ -58,7 +65,7 @@ def install(client, folder):
     """Returns the command of a client's program."""
     if client in JAVA:
         needs.programs(*needs.JAVA)
-        return packages.java(client, JAVA[client], folder)
+        return packages.java("java5" if client == "readers" else client, JAVA[client], folder)
     if client == "go":
         needs.programs("go")
         return packages.go()

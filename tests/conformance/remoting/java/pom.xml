@@ -26,6 +26,13 @@
       </dependencies>
     </profile>
     <profile>
+      <!-- The version in Flink's connector. -->
+      <id>flink</id>
+      <dependencies>
+        <dependency><groupId>org.apache.rocketmq</groupId><artifactId>rocketmq-tools</artifactId><version>5.1.1</version></dependency>
+      </dependencies>
+    </profile>
+    <profile>
       <id>spring</id>
       <dependencies>
         <dependency><groupId>org.apache.rocketmq</groupId><artifactId>rocketmq-spring-boot-starter</artifactId><version>2.3.6</version></dependency>
