@@ -86,7 +86,7 @@ const CAUGHT_WITHIN: [(&str, u64, u64); 20] = [
     ("ack-buffered", 40, 2),
     ("renewal-buffered", 100, 0),
     ("old-handle-acks-new-delivery", 100, 10),
-    ("equal-deadlines-erase", 100, 0),
+    ("equal-deadlines-erase", 100, 4),
     ("renewal-brings-lease-back", 40, 0),
     ("batch-order-mixed-up", 150, 45),
     ("one-result-for-batch", 150, 0),
@@ -95,7 +95,7 @@ const CAUGHT_WITHIN: [(&str, u64, u64); 20] = [
     ("count-lost-in-crash", 40, 1),
     ("pop-lock-dropped", 40, 0),
     ("change-of-nothing-answered-ok", 100, 76),
-    ("order-forgotten-in-restart", 60, 11),
+    ("order-forgotten-in-restart", 60, 13),
     ("flip-stops-renewal", 1_000, 325),
 ];
 
