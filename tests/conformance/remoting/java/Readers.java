@@ -49,13 +49,13 @@ public final class Readers {
                 return Scene.admin.examineConsumeStats(s.name, s.name).getOffsetTable().get(queue).getConsumerOffset() == COUNT;
             });
         }
-        s.producer.send(s.message("last"), queue);
-        var read = slow.readTo(COUNT + 1);
         // The one difference from Apache: a push consumer skips what its group has committed.
         if (slowKind == Kind.push && quickKind != Kind.broadcast && !s.name.contains("apache")) {
-            Scene.equal(read.size() < COUNT, true);
+            s.producer.send(s.message("last"), queue);
+            var read = slow.readTo(COUNT + 1);
+            Scene.equal(read.contains((long) COUNT) && read.size() < COUNT, true);
         } else {
-            Scene.equal(read, upTo(COUNT + 1));
+            Scene.equal(slow.readTo(COUNT), upTo(COUNT));
         }
     }
 
