@@ -205,6 +205,12 @@ proptest! {
     }
 }
 
+#[tokio::test]
+async fn counts_are_exact_when_a_lease_expires_after_a_restart() {
+    let pop = Op::Pop { max: 1, invisible_ms: 1_000 };
+    live(vec![Op::Send(1), pop, Op::Restart, Op::Send(1), Op::Wait(1_000)]).await;
+}
+
 /// A queue that has never been popped also adds to the lag.
 #[tokio::test]
 async fn added_queues_are_counted() {

@@ -60,7 +60,7 @@ async fn each_folder_of_a_bucket_keeps_the_contract() {
 }
 
 #[tokio::test]
-#[ignore = "needs PostgreSQL; tests/conformance/postgres/run starts it"]
+#[ignore = "needs PostgreSQL; the stage postgres starts it"]
 async fn each_folder_of_a_database_keeps_the_contract() {
     let password = std::env::var("WAYBILL_TEST_POSTGRES_PASSWORD_FILE").unwrap();
     let database = open_objects(&BucketOptions {

@@ -1,4 +1,4 @@
-//! The changes that raise a store's format. `tests/release/downgrade` runs the older release.
+//! The changes that raise a store's format. The stage `downgrade` runs the older release.
 
 use std::io::{Seek, SeekFrom, Write};
 

@@ -168,7 +168,7 @@ waybill job checkpoint 'part 1'; waybill job progress 2/5 audio; waybill job che
         Command::new("kill").args(["-KILL", &pid]).status().expect("a signal");
     });
     let shop = Shop { waybill, dir };
-    // tests/conformance/workers waits for the lease to end by itself.
+    // The stage `workers` waits for the lease to end by itself.
     shop.waybill.admin(&["lease", "release", "--all"]).ok();
     let _next = shop.job(&["--result"], &script);
     let ended = shop.until_state("a", "succeeded");
