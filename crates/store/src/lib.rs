@@ -22,85 +22,77 @@
 //! `confirmed` (see `log/confirmed.rs`), `spare-*` (see `log/spares.rs`) and `index/` (see
 //! `rows/index.rs` and `keys/`). With [`Options::objects`] these are only a cache, and the log is
 //! in an object store (see `objects/`).
+//!
+//! Each folder uses only those on the lines below it, which `make lint` checks:
+//!
+//! ```text
+//! tools/                  check, repair, restore, reading a version
+//! api/                    Store: open, write, read, find, truncate, export
+//! objects/                the log in an object store
+//! engine/                 state, admission, commit, checkpoint, recovery, truncation
+//! keys/                   the index by key
+//! index/                  the ordered index; the log can rebuild both
+//! log/                    records and segment files
+//! options/                what a store is opened with
+//! rows/, disk/, bucket/   the bytes of rows; system calls; clients of object stores
+//! ```
 
-// The public interface.
 mod api;
-mod batch;
-mod commit;
+mod bucket;
+mod disk;
+mod engine;
 mod error;
-mod options;
-pub mod rows;
-mod stats;
-mod types;
-
-// Committing and reading.
-mod commit_queue;
-mod committer;
-mod delayed_counts;
-mod entries;
-mod overlay;
-mod queues;
-mod shared;
-mod state;
-
-// On disk.
-mod checkpoint;
 mod index;
 mod keys;
 mod log;
-mod read_ahead;
-
-// In an object store.
 mod objects;
-
-// Opening.
-mod format;
-mod lock;
-mod recovery;
-
-// Truncation.
-mod moving;
-mod truncate;
-
-// Damage.
-mod damage;
-
-// Backups.
-mod backup;
-pub(crate) mod bucket;
+mod options;
+pub mod rows;
+mod tools;
 
 pub use api::Store;
-pub use backup::export::{LogOutline, PART_BYTES, SegmentContents, SegmentOutline, part_checksum};
-pub use backup::import::Import;
-pub use batch::Batch;
+pub use api::find::by_property::{KeyCounts, KeyPage};
+pub use api::find::{Location, Lookup};
+pub use api::read_ahead::ReadAhead;
+pub use api::status::Health;
+pub use api::truncate::SegmentInfo;
 pub use bucket::client::Bucket;
-pub use bucket::interface::{TableStats, Tuning};
-pub use bucket::open::{ObjectFolder, open_objects};
+pub use bucket::interface::{
+    Creation, ObjectError, ObjectFolder, ObjectFuture, ObjectInfo, Objects, TableStats, Tuning,
+};
+pub use bucket::memory::MemoryObjects;
+pub use bucket::open::open_objects;
 pub use bucket::options::{BucketCredentials, BucketOptions, Replication};
-pub use commit::{Commit, Committed};
-pub use damage::{
-    Additions, Findings, Inspection, Problem, Repaired, Replayed, UnknownLoss, finish_repair,
-};
+pub use disk::calls::{Disk, DiskUsage, RealDisk};
+pub use engine::admission::Admit;
+pub use engine::commit::{Commit, Committed};
+pub use engine::stats::Stats;
+pub use engine::truncate::live_scan::LiveScan;
+pub use engine::truncate::pinned::{PinnedBytes, Pins, QueuePins};
+pub use engine::truncate::room::ReservedSpace;
+pub use engine::truncate::{Truncation, TruncationPlan};
 pub use error::StoreError;
-pub use format::FormatVersion;
-pub use keys::{KeyCount, KeyCounts, KeyHash, KeyPage, Location, Lookup};
-pub use log::disk::{Disk, DiskUsage, RealDisk};
-pub use moving::{PinnedBytes, Pins, QueuePins};
-pub use objects::{
-    Creation, LogStatus, MemoryObjects, Moment, ObjectError, ObjectFuture, ObjectInfo,
-    ObjectOptions, ObjectStats, Objects, Ownership,
+pub use keys::posting::KeyHash;
+pub use keys::view::KeyCount;
+pub use log::batch::Batch;
+pub use log::outline::{LogOutline, PART_BYTES, SegmentContents, SegmentOutline, part_checksum};
+pub use log::record::EntryMeta;
+pub use objects::open::observe::{LogStatus, observe};
+pub use objects::open::probe::{
+    LARGE_PUT_BYTES, LISTING_DELAY_MAX, LISTING_PAUSE, probe, probe_size,
 };
-pub use objects::{
-    LARGE_PUT_BYTES, LISTING_DELAY_MAX, LISTING_PAUSE, LogInspection, ObjectProblem, Salvage,
-    observe, probe, probe_size,
-};
+pub use objects::progress::Moment;
+pub use objects::stats::ObjectStats;
+pub use options::objects::{ObjectOptions, Ownership};
 pub use options::{Drive, Flush, Options};
-pub use read_ahead::ReadAhead;
-pub use stats::Stats;
-pub use truncate::live_scan::LiveScan;
-pub use truncate::room::ReservedSpace;
-pub use truncate::{Truncation, TruncationPlan};
-pub use types::{Admit, EntryMeta, Health, SegmentInfo};
-
-pub use crate::rows::parked::ParkedMessage;
-pub use crate::rows::{Entry, Keyspace, QueueKey};
+pub use rows::parked::ParkedMessage;
+pub use rows::version::FormatVersion;
+pub use rows::{Entry, Keyspace, QueueKey};
+pub use tools::import::Import;
+pub use tools::objects::ObjectProblem;
+pub use tools::objects::inspect::LogInspection;
+pub use tools::objects::repair::Salvage;
+pub use tools::volume::findings::{Findings, Problem, UnknownLoss};
+pub use tools::volume::inspect::Inspection;
+pub use tools::volume::repair::{Additions, Repaired, finish_repair};
+pub use tools::volume::replay::Replayed;

@@ -1,16 +1,12 @@
 //! Connects to Azure Blob Storage.
 
-use object_store::azure::{
-    AzureAuthorizer, AzureConfigKey, AzureCredentialProvider, MicrosoftAzureBuilder,
-};
-use object_store::client::{HttpRequest, HttpRequestBody, HttpService};
-use object_store::path::Path;
-use reqwest::{Method, Url};
+use object_store::azure::{AzureConfigKey, AzureCredentialProvider, MicrosoftAzureBuilder};
+use reqwest::Url;
 use waybill_ops::config::Invalid;
 
+use super::azure_remover::Remover;
 use super::connection::{Connection, no_retries, unbuildable, variable};
 use super::credentials::AzureKey;
-use super::errors::generic;
 use super::http::Transport;
 use super::identity::Identity;
 use super::options::{CREDENTIALS_KEY, Target};
@@ -61,25 +57,4 @@ fn identity(mut builder: MicrosoftAzureBuilder) -> Result<AzureCredentialProvide
         }
     }
     Ok(builder.build().map_err(unbuildable)?.credentials().clone())
-}
-
-/// Sends Delete Blob. The crate sends a batch even for one blob, which hides the error's code.
-pub(super) struct Remover {
-    transport: Transport,
-    container: Url,
-    account: String,
-    credentials: AzureCredentialProvider,
-}
-
-impl Remover {
-    pub(super) async fn remove(&self, path: &Path) -> object_store::Result<()> {
-        let mut url = self.container.clone();
-        url.path_segments_mut().map_err(|()| generic("invalid address"))?.extend(path.parts());
-        let mut request = HttpRequest::new(HttpRequestBody::empty());
-        *request.method_mut() = Method::DELETE;
-        *request.uri_mut() = url.as_str().parse().map_err(generic)?;
-        let credential = self.credentials.get_credential().await?;
-        AzureAuthorizer::new(&credential, &self.account).try_authorize(&mut request)?;
-        self.transport.call(request).await.map(drop).map_err(generic)
-    }
 }

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tracing::{error, info};
 use waybill_ops::config::Invalid;
 
+use super::connect::connect;
 use super::connection::{Connection, PutStyle};
 use super::dialect::{Dialect, Verb};
 use super::errors::{Attempt, ErrorResponse, explain};
@@ -63,7 +64,7 @@ impl Bucket {
     pub fn new(options: &BucketOptions) -> Result<Self, Invalid> {
         let target = options.target()?;
         let files = options.read_files(target.dialect)?;
-        let connection = Arc::new(Connection::open(&target, &files)?);
+        let connection = Arc::new(connect(&target, &files)?);
         let loaded = LoadedConnection { connection, files, checked: Instant::now(), problem: None };
         let prefix = target.prefix.clone();
         let shared = Shared { options: options.clone(), target, loaded: Mutex::new(loaded) };
@@ -222,7 +223,7 @@ impl Shared {
         let files = read()?;
         // The second reading rules out a mix of two versions of a Secret.
         if files != loaded.files && files == read()? {
-            loaded.connection = Arc::new(Connection::open(&self.target, &files)?);
+            loaded.connection = Arc::new(connect(&self.target, &files)?);
             loaded.files = files;
             info!("loaded new credentials or authorities for the object store");
         }

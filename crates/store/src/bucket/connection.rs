@@ -9,11 +9,9 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutResult, RetryConfig};
 use waybill_ops::config::Invalid;
 
-use super::credentials::{Secret, read_text};
-use super::dialect::Dialect;
-use super::http::Transport;
-use super::options::{CA_KEY, MountedFiles, Target, URL_KEY};
-use super::{azure, google, s3};
+use super::azure_remover::Remover;
+use super::credentials::read_text;
+use super::options::URL_KEY;
 
 /// The authorities of Debian, Red Hat and Alpine.
 const SYSTEM_BUNDLES: [&str; 3] =
@@ -26,7 +24,7 @@ pub(super) struct Connection {
     /// OSS and COS: the same bucket, with the header that forbids overwriting.
     pub(super) forbidding: Option<AmazonS3>,
     /// Azure: removes single blobs.
-    pub(super) remover: Option<azure::Remover>,
+    pub(super) remover: Option<Remover>,
 }
 
 /// The departures from a plain conditional put that a bucket demands.
@@ -37,19 +35,6 @@ pub(super) struct PutStyle {
 }
 
 impl Connection {
-    /// Builds the clients, without sending a request.
-    pub(super) fn open(target: &Target, files: &MountedFiles) -> Result<Self, Invalid> {
-        let transport = transport(target, files)?;
-        match (&files.secret, target.dialect) {
-            (Some(Secret::Keys(keys)), _) => s3::connect(target, Some(keys), transport),
-            (Some(Secret::ServiceAccount(key)), _) => google::connect(target, Some(key), transport),
-            (Some(Secret::Azure(key)), _) => azure::connect(target, Some(key), transport),
-            (None, Dialect::Google) => google::connect(target, None, transport),
-            (None, Dialect::Azure) => azure::connect(target, None, transport),
-            (None, _) => s3::connect(target, None, transport),
-        }
-    }
-
     pub(super) fn new(store: impl ObjectStore) -> Self {
         Self { store: Arc::new(store), checksummed: None, forbidding: None, remover: None }
     }
@@ -94,18 +79,4 @@ pub(super) fn variable(name: &str) -> Option<String> {
 /// Returns the system's authorities as PEM, if it has any.
 pub(super) fn system_authorities() -> Option<String> {
     SYSTEM_BUNDLES.iter().find_map(|path| read_text(FilePath::new(path)).ok())
-}
-
-fn transport(target: &Target, files: &MountedFiles) -> Result<Transport, Invalid> {
-    let address = target.address.as_deref();
-    let is_plain = address.is_some_and(|address| address.starts_with("http:"));
-    // An identity may come over TLS even if the objects do not.
-    let of_system = || if is_plain && files.secret.is_some() { None } else { system_authorities() };
-    let authorities = files.authorities.clone().or_else(of_system);
-    if authorities.is_none() && !is_plain {
-        let reason = "must name a PEM file with the authority of the object store's certificate, \
-                      because this system has no authorities of its own";
-        return Err(Invalid::new(CA_KEY, reason));
-    }
-    Transport::new(authorities.as_deref(), address).map_err(|why| Invalid::new(CA_KEY, why))
 }

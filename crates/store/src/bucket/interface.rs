@@ -1,6 +1,7 @@
 //! The requests to an object store, behind a trait so that tests can inject failures.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -105,4 +106,16 @@ pub enum ObjectError {
     /// The credentials, the bucket or the request are unacceptable.
     #[error("{0}")]
     Rejected(String),
+}
+
+/// The objects below a URL, which may be divided among logs and backups.
+pub trait ObjectFolder: Objects {
+    /// Returns the objects below `name`.
+    fn folder(&self, name: &str) -> Arc<dyn ObjectFolder>;
+
+    /// Returns the same objects for a writer that has a lock of its own, and needs no atomic puts.
+    fn for_locked_writer(&self) -> Arc<dyn ObjectFolder>;
+
+    /// Returns what an operator should know about the store, as far as requests have shown it.
+    fn advice(&self) -> Vec<&'static str>;
 }

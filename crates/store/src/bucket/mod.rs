@@ -3,6 +3,8 @@
 pub(crate) mod interface;
 pub(crate) mod memory;
 pub(crate) mod open;
+pub(crate) mod prefixes;
+pub(crate) mod runtime;
 
 // The client for real buckets.
 pub(crate) mod client;
@@ -18,6 +20,8 @@ mod roles;
 
 // Its connection to each API.
 mod azure;
+mod azure_remover;
+mod connect;
 mod connection;
 mod google;
 mod s3;

@@ -6,21 +6,9 @@ use waybill_ops::config::Invalid;
 use waybill_ops::config::broker::PostgresUrl;
 
 use super::client::Bucket;
-use super::interface::Objects;
+use super::interface::ObjectFolder;
 use super::options::{BucketOptions, Replication};
 use super::postgres::Database;
-
-/// The objects below a URL, which may be divided among logs and backups.
-pub trait ObjectFolder: Objects {
-    /// Returns the objects below `name`.
-    fn folder(&self, name: &str) -> Arc<dyn ObjectFolder>;
-
-    /// Returns the same objects for a writer that has a lock of its own, and needs no atomic puts.
-    fn for_locked_writer(&self) -> Arc<dyn ObjectFolder>;
-
-    /// Returns what an operator should know about the store, as far as requests have shown it.
-    fn advice(&self) -> Vec<&'static str>;
-}
 
 /// Checks the options and reads the files that they name, without sending a request.
 ///

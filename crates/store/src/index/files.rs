@@ -10,8 +10,8 @@ use lsm_tree::AbstractTree;
 use lsm_tree::checksum::ChecksummedWriter;
 
 use super::{DAMAGED, DIR, Index, IndexError};
+use crate::disk::modes;
 use crate::error::StoreError;
-use crate::log::modes;
 use crate::rows::{u32_at, u64_at};
 
 const TABLES: &str = "tables/";

@@ -3,20 +3,20 @@
 //! Each checkpoint adds one sorted table atomically.
 
 pub(super) mod blocks;
+pub(super) mod delayed_counts;
 pub(super) mod files;
 mod links;
-pub(super) mod range;
+pub(super) mod load;
+pub(super) mod queues;
 pub(super) mod recent;
 mod view;
 
-use std::fs;
-use std::io;
-use std::iter;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, io, iter};
 
 use bytes::Bytes;
 use lsm_tree::compaction::Leveled;
@@ -29,10 +29,10 @@ use parking_lot::{Mutex, RwLock};
 
 use self::links::Links;
 use self::view::View;
-use super::error::StoreError;
-use super::log::disk::is_full;
-use super::log::modes;
-use super::log::segment::sync_dir;
+use crate::disk::calls::is_full;
+use crate::disk::modes;
+use crate::error::StoreError;
+use crate::log::segment::sync_dir;
 
 /// The size of the block cache.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;

@@ -7,15 +7,12 @@ use std::io::Write;
 use std::ops::Range;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::deduplicated::{self, Firsts};
-use super::gaps::Gaps;
+use super::manifest::Manifest;
+use super::merge::{Postings, merge};
 use super::posting::{FIRST_PROPERTY, Posting};
 use super::recent::Recent;
 use super::run::{self, Run, RunInfo, Source, Span};
-use super::table::{ParkedCursor, Property};
-use super::view::{Postings, merge};
 use crate::index::IndexError;
 
 /// Runs are merged once that makes the largest this many times larger.
@@ -26,20 +23,6 @@ const SMALL_POSTINGS: u64 = 4_096;
 const MERGED_POSTINGS_MAX: u64 = 5_000_000;
 /// A merged run covers at most one in this many parts of the log, or one segment.
 const LOG_PARTS: u64 = 4;
-
-/// The row that describes the index by key, as JSON.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Manifest {
-    /// The end of the indexed records. A version without this index does not advance it.
-    pub(super) position: u64,
-    pub(super) runs: Vec<RunInfo>,
-    pub(super) run_ids: u64,
-    pub(super) property_scopes: u32,
-    /// By topic and queue, like `backlog`.
-    pub(super) properties: Vec<((u32, u32), Vec<Property>)>,
-    pub(super) backlog: Vec<((u32, u32), Gaps)>,
-    pub(super) parked_backlog: Option<ParkedCursor>,
-}
 
 /// The part of the index by key that a checkpoint writes.
 #[derive(Debug)]

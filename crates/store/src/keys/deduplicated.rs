@@ -40,7 +40,7 @@ impl DeduplicationKeys {
     }
 
     /// Returns true only if no message that was stored since `since_ms` has this key.
-    pub(super) fn is_new(&self, key: u64, since_ms: i64) -> bool {
+    pub(crate) fn is_new(&self, key: u64, since_ms: i64) -> bool {
         let keys = self.0.lock();
         let (recent, runs) = (keys.recent(key), Arc::clone(&keys.runs));
         // Each filter misses the CPU's cache, and the committer would wait for that.

@@ -6,16 +6,17 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::checkpoint::{KeySnapshot, Manifest, RunFiles, Runs};
+use super::checkpoint::{KeySnapshot, RunFiles, Runs};
+use super::manifest::Manifest;
 use super::run::{self, Run, RunInfo, Source};
 use super::table::KeyTable;
+use crate::disk::modes;
 use crate::index::files::{RUNS, locate};
+use crate::index::load::load_applied;
+use crate::index::queues::Queues;
 use crate::index::{Index, IndexError};
-use crate::log::modes;
 use crate::log::segment::sync_dir;
 use crate::options::Options;
-use crate::queues::Queues;
-use crate::recovery::load_applied;
 use crate::rows::index::KEY_MANIFEST_KEY;
 
 const WRITE_BYTES: usize = 256 * 1024;

@@ -9,7 +9,7 @@ const RANGES_MAX: usize = 16;
 
 /// Ascending ranges that do not overlap.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Gaps(Vec<Range<u64>>);
+pub(crate) struct Gaps(Vec<Range<u64>>);
 
 impl Gaps {
     pub(super) fn of(offsets: Range<u64>) -> Self {
@@ -39,12 +39,12 @@ impl Gaps {
     }
 
     /// Returns the first missing offsets at or after `from`.
-    pub(super) fn first(&self, from: u64) -> Option<Range<u64>> {
+    pub(crate) fn first(&self, from: u64) -> Option<Range<u64>> {
         self.0.iter().find(|gap| gap.end > from).map(|gap| gap.start.max(from)..gap.end)
     }
 
     /// Returns the number of missing offsets.
-    pub(super) fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.0.iter().map(|gap| gap.end - gap.start).sum()
     }
 }

@@ -6,30 +6,24 @@
 //! ```text
 //! apply → posting.rs: the postings of a message → table.rs: recent.rs, and what is missing
 //!                                                     │ checkpoint.rs: write, merge, drop
-//! find.rs, by_property.rs ← view.rs: both merged  ← run.rs: sorted, immutable runs (files.rs)
+//! api/find/               ← view.rs: both merged  ← run.rs: sorted, immutable runs (files.rs)
 //! ```
 //!
 //! Ids and keys are always indexed, and a property from the first request for it. Messages that
-//! were not indexed as they arrived are *gaps*, which `catch_up.rs` closes.
+//! were not indexed as they arrived are *gaps*, which `api/find/catch_up.rs` closes.
 //!
 //! Postings have hashes, and outlive their messages for a while. A reader checks what it finds.
 
-mod by_property;
-mod catch_up;
 pub(crate) mod checkpoint;
 pub(crate) mod deduplicated;
 pub(crate) mod files;
-mod find;
 mod gaps;
-mod posting;
+pub(crate) mod manifest;
+mod merge;
+pub(crate) mod posting;
 mod recent;
 mod run;
 pub(crate) mod table;
 #[cfg(test)]
 mod tests;
-mod view;
-
-pub use by_property::{KeyCounts, KeyPage};
-pub use find::{Location, Lookup};
-pub use posting::KeyHash;
-pub use view::KeyCount;
+pub(crate) mod view;

@@ -6,28 +6,28 @@ use siphasher::sip::SipHasher13;
 use waybill_protocol::message::{peek_properties, properties};
 
 /// Message id → position. Ids are looked up without a topic.
-pub(super) const ID: u32 = 0;
+pub(crate) const ID: u32 = 0;
 /// Topic and key → position.
-pub(super) const KEY: u32 = 1;
+pub(crate) const KEY: u32 = 1;
 /// Topic and deduplication key → position.
-pub(super) const DEDUPLICATION: u32 = 2;
+pub(crate) const DEDUPLICATION: u32 = 2;
 /// Position of a message that was parked → the topic and queue that it joined.
-pub(super) const LINKED_QUEUE: u32 = 3;
+pub(crate) const LINKED_QUEUE: u32 = 3;
 /// Position of a message that was parked → its offset there.
-pub(super) const LINKED_OFFSET: u32 = 4;
+pub(crate) const LINKED_OFFSET: u32 = 4;
 /// From here on, each scope is one property in one queue: value of the property → offset.
 pub(super) const FIRST_PROPERTY: u32 = 16;
 
 /// A message with more keys gets a single posting under [`MANY_KEYS`], which bounds its cost.
 const KEYS_MAX: usize = 1_024;
 /// Every search by key also reads this one. No key has a space.
-pub(super) const MANY_KEYS: &str = " ";
+pub(crate) const MANY_KEYS: &str = " ";
 /// The bits that ids and keys do without. A collision only costs the read of a message.
 pub(super) const SPARED_BITS: u32 = 16;
 
 /// One entry of the index. Its scope gives `key` and `value` their meaning.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) struct Posting {
+pub(crate) struct Posting {
     pub(super) scope: u32,
     pub(super) key: u64,
     pub(super) value: u64,
@@ -51,31 +51,31 @@ fn hash(topic: u32, text: &str) -> u64 {
     hasher.finish()
 }
 
-pub(super) fn id_hash(id: &str) -> u64 {
+pub(crate) fn id_hash(id: &str) -> u64 {
     hash(0, id) >> SPARED_BITS
 }
 
-pub(super) fn key_hash(topic: u32, key: &str) -> u64 {
+pub(crate) fn key_hash(topic: u32, key: &str) -> u64 {
     hash(topic, key) >> SPARED_BITS
 }
 
-pub(super) fn deduplication_hash(topic: u32, key: &str) -> u64 {
+pub(crate) fn deduplication_hash(topic: u32, key: &str) -> u64 {
     hash(topic, key)
 }
 
 /// Returns the raw properties of a payload, which are empty if it is not a message.
-pub(super) fn properties_of(payload: &[u8]) -> &str {
+pub(crate) fn properties_of(payload: &[u8]) -> &str {
     peek_properties(payload).unwrap_or_default()
 }
 
 /// Returns the posting of a message for one property of its queue.
-pub(super) fn of_property(scope: u32, property: &str, raw: &str, offset: u64) -> Posting {
+pub(crate) fn of_property(scope: u32, property: &str, raw: &str, offset: u64) -> Posting {
     let KeyHash(key) = KeyHash::of(properties::get(raw, property).unwrap_or_default());
     Posting { scope, key, value: offset }
 }
 
 /// Passes on the postings that every message gets.
-pub(super) fn of_message(topic: u32, position: u64, raw: &str, mut add: impl FnMut(Posting)) {
+pub(crate) fn of_message(topic: u32, position: u64, raw: &str, mut add: impl FnMut(Posting)) {
     const NAMES: [&str; 3] = [properties::UNIQ_KEY, properties::KEYS, properties::DEDUP_KEY];
     let mut values = [""; NAMES.len()];
     // One pass, because every send pays for it.

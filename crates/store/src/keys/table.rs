@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
-use super::checkpoint::{KeySnapshot, Manifest, Runs};
+use super::checkpoint::{KeySnapshot, Runs};
 use super::deduplicated::DeduplicationKeys;
 use super::gaps::Gaps;
+use super::manifest::{Manifest, ParkedCursor, Property};
 use super::posting::{self, DEDUPLICATION, FIRST_PROPERTY, LINKED_OFFSET, LINKED_QUEUE, Posting};
 use super::recent::Recent;
 use super::run::{Run, Span};
-use crate::queues::Queues;
+use crate::index::queues::Queues;
 use crate::rows::{Keyspace, QueueKey};
 
 /// The approximate memory use of a posting in a bucket, a tree or a hash table.
@@ -21,17 +20,6 @@ const POSTING_BYTES: u64 = 40;
 const PROPERTIES_MAX: usize = 16;
 /// The memory for filters, enough for the newest 16 million deduplication keys.
 const FILTER_BYTES: usize = 32 * 1024 * 1024;
-
-/// A property by which a queue is indexed.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Property {
-    pub(super) name: String,
-    pub(super) scope: u32,
-    pub(super) gaps: Gaps,
-}
-
-/// A keyspace of parked messages, and the key of the first row there that is not indexed.
-pub(super) type ParkedCursor = (u8, Vec<u8>);
 
 /// The index by key.
 #[derive(Debug, Default)]
@@ -51,8 +39,8 @@ pub(crate) struct KeyTable {
     property_scopes: u32,
     pub(super) properties: BTreeMap<QueueKey, Vec<Property>>,
     /// The messages of an older version, whose ids and keys are not indexed yet.
-    pub(super) backlog: BTreeMap<QueueKey, Gaps>,
-    pub(super) parked_backlog: Option<ParkedCursor>,
+    pub(crate) backlog: BTreeMap<QueueKey, Gaps>,
+    pub(crate) parked_backlog: Option<ParkedCursor>,
     /// The latest store time of a message with a posting in `active`.
     newest_ms: i64,
     /// Whether gaps were closed, which calls for a checkpoint although the log has not grown.
@@ -136,12 +124,12 @@ impl KeyTable {
         self.backlog.retain(|queue, _| queue.topic != topic);
     }
 
-    pub(super) fn property(&self, queue: QueueKey, name: &str) -> Option<&Property> {
+    pub(crate) fn property(&self, queue: QueueKey, name: &str) -> Option<&Property> {
         self.properties.get(&queue)?.iter().find(|property| property.name == name)
     }
 
     /// Begins to index a queue by a property. The queue has the offsets `stored` so far.
-    pub(super) fn add_property(&mut self, queue: QueueKey, name: &str, stored: Range<u64>) {
+    pub(crate) fn add_property(&mut self, queue: QueueKey, name: &str, stored: Range<u64>) {
         if self.property(queue, name).is_some() {
             return;
         }
@@ -154,7 +142,7 @@ impl KeyTable {
         properties.push(Property { name: name.to_owned(), scope, gaps: Gaps::of(stored) });
     }
 
-    pub(super) fn remove_property(&mut self, topic: u32, name: &str) {
+    pub(crate) fn remove_property(&mut self, topic: u32, name: &str) {
         self.properties.retain(|queue, properties| {
             properties.retain(|property| queue.topic != topic || property.name != name);
             !properties.is_empty()
@@ -162,19 +150,19 @@ impl KeyTable {
     }
 
     /// Adds the postings of messages that were missing. The caller closes their gaps.
-    pub(super) fn add_missing(&mut self, postings: Vec<Posting>) {
+    pub(crate) fn add_missing(&mut self, postings: Vec<Posting>) {
         postings.into_iter().for_each(|posting| self.add(posting));
         self.has_caught_up = true;
     }
 
     /// Records that a scope of a queue's property has all of `offsets`.
-    pub(super) fn close_gap(&mut self, queue: QueueKey, scope: u32, offsets: &Range<u64>) {
+    pub(crate) fn close_gap(&mut self, queue: QueueKey, scope: u32, offsets: &Range<u64>) {
         let properties = self.properties.get_mut(&queue).into_iter().flatten();
         properties.filter(|it| it.scope == scope).for_each(|it| it.gaps.remove(offsets));
     }
 
     /// Records that the ids and keys of `offsets` are indexed.
-    pub(super) fn close_backlog(&mut self, queue: QueueKey, offsets: &Range<u64>) {
+    pub(crate) fn close_backlog(&mut self, queue: QueueKey, offsets: &Range<u64>) {
         let Some(gaps) = self.backlog.get_mut(&queue) else { return };
         gaps.remove(offsets);
         if gaps.count() == 0 {
@@ -238,13 +226,13 @@ impl KeyTable {
     }
 
     /// Returns the size of the runs.
-    pub(super) fn stored_bytes(&self) -> u64 {
+    pub(crate) fn stored_bytes(&self) -> u64 {
         self.runs.iter().map(|run| run.info.bytes).sum()
     }
 }
 
 /// Returns the postings that lead from the position of a parked message to its entry.
-pub(super) fn of_link(queue: QueueKey, offset: u64, position: u64) -> [Posting; 2] {
+pub(crate) fn of_link(queue: QueueKey, offset: u64, position: u64) -> [Posting; 2] {
     let number = (u64::from(queue.topic) << 32) | u64::from(queue.queue);
     [(LINKED_QUEUE, number), (LINKED_OFFSET, offset)].map(|(scope, value)| Posting {
         scope,

@@ -15,7 +15,7 @@ use super::run::{Run, RunInfo, Source};
 use super::table::KeyTable;
 use super::view::{Amount, Selection};
 use crate::index::IndexError;
-use crate::queues::Queues;
+use crate::index::queues::Queues;
 
 impl Source for Vec<u8> {
     fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<()> {

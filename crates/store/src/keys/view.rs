@@ -3,16 +3,14 @@
 //! A view is taken under the lock of the state and read without it.
 
 use std::cmp::Reverse;
-use std::collections::binary_heap::{BinaryHeap, PeekMut};
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
+use super::merge::{Postings, merge};
 use super::posting::{DEDUPLICATION, KeyHash, Posting};
 use super::run::Run;
 use super::table::KeyTable;
 use crate::index::IndexError;
-
-pub(super) type Postings<'a> = Box<dyn Iterator<Item = Result<Posting, IndexError>> + 'a>;
 
 /// The messages of one key among some offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,16 +27,16 @@ pub struct KeyCount {
 
 /// The postings of one scope that a read wants.
 #[derive(Debug, Clone)]
-pub(super) struct Selection {
-    pub(super) scope: u32,
-    pub(super) keys: RangeInclusive<u64>,
-    pub(super) values: Range<u64>,
+pub(crate) struct Selection {
+    pub(crate) scope: u32,
+    pub(crate) keys: RangeInclusive<u64>,
+    pub(crate) values: Range<u64>,
     /// Runs whose messages were all stored before this time are left out.
-    pub(super) since_ms: i64,
+    pub(crate) since_ms: i64,
 }
 
 impl Selection {
-    pub(super) fn of_key(scope: u32, key: u64, values: Range<u64>) -> Self {
+    pub(crate) fn of_key(scope: u32, key: u64, values: Range<u64>) -> Self {
         Self { scope, keys: key..=key, values, since_ms: i64::MIN }
     }
 
@@ -62,7 +60,7 @@ impl Selection {
 
 /// How much of a selection is read.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Amount {
+pub(crate) enum Amount {
     Lowest(usize),
     Highest(usize),
     /// All postings of this many keys.
@@ -88,7 +86,7 @@ impl Amount {
 
 /// What a read needs of the index at one moment.
 #[derive(Debug)]
-pub(super) struct View {
+pub(crate) struct View {
     selection: Selection,
     amount: Amount,
     /// Enough of the selected postings in memory, in order.
@@ -97,7 +95,7 @@ pub(super) struct View {
 }
 
 impl KeyTable {
-    pub(super) fn view(&self, selection: Selection, amount: Amount) -> View {
+    pub(crate) fn view(&self, selection: Selection, amount: Amount) -> View {
         let mut recent = Vec::new();
         for set in [Some(&self.active), self.frozen.as_deref()].into_iter().flatten() {
             let is_selected = |posting: &Posting| selection.has(posting);
@@ -118,7 +116,7 @@ impl KeyTable {
 
 impl View {
     /// Returns whether it is certain, without any read, that nothing is selected.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.recent.is_empty() && self.runs.is_empty()
     }
 
@@ -132,7 +130,7 @@ impl View {
     }
 
     /// Returns the values of one key: ascending, or descending for [`Amount::Highest`].
-    pub(super) fn values(&self) -> Result<Vec<u64>, IndexError> {
+    pub(crate) fn values(&self) -> Result<Vec<u64>, IndexError> {
         let max = match self.amount {
             Amount::Highest(max) => max,
             Amount::Lowest(max) | Amount::Keys(max) => {
@@ -153,7 +151,7 @@ impl View {
     }
 
     /// Returns the keys in order, with their values counted.
-    pub(super) fn counts(&self) -> Result<Vec<KeyCount>, IndexError> {
+    pub(crate) fn counts(&self) -> Result<Vec<KeyCount>, IndexError> {
         let (Amount::Lowest(max) | Amount::Highest(max) | Amount::Keys(max)) = self.amount;
         let mut counts: Vec<KeyCount> = Vec::new();
         for posting in self.ascending() {
@@ -168,34 +166,4 @@ impl View {
         }
         Ok(counts)
     }
-}
-
-/// Merges ascending sources, without repeating a posting.
-pub(super) fn merge(
-    mut sources: Vec<Postings<'_>>,
-) -> impl Iterator<Item = Result<Posting, IndexError>> {
-    let (mut heads, mut failure, mut last) = (BinaryHeap::new(), None, None);
-    for (number, source) in sources.iter_mut().enumerate() {
-        match source.next().transpose() {
-            Ok(head) => heads.extend(head.map(|posting| Reverse((posting, number)))),
-            Err(error) => failure = Some(error),
-        }
-    }
-    std::iter::from_fn(move || {
-        loop {
-            if let Some(error) = failure.take() {
-                return Some(Err(error));
-            }
-            let mut head = heads.peek_mut()?;
-            let Reverse((posting, number)) = *head;
-            match sources.get_mut(number)?.next() {
-                Some(Ok(next)) => *head = Reverse((next, number)),
-                Some(Err(error)) => return Some(Err(error)),
-                None => drop(PeekMut::pop(head)),
-            }
-            if last.replace(posting) != Some(posting) {
-                return Some(Ok(posting));
-            }
-        }
-    })
 }

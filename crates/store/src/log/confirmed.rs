@@ -17,8 +17,8 @@ use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use super::disk::Disk;
-use super::modes;
+use crate::disk::calls::Disk;
+use crate::disk::modes;
 use crate::rows::u64_at;
 
 /// The name of the file in the store's directory.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use super::confirmed::ConfirmedFile;
-use super::disk::Disk;
+use crate::disk::calls::Disk;
 
 /// The writes that have not been synced yet.
 #[derive(Debug)]

@@ -1,9 +1,9 @@
 //! The log: append-only segment files, which are written and read only here.
 
+pub(super) mod batch;
 pub(super) mod confirmed;
-pub(super) mod disk;
 pub(super) mod flusher;
-pub(super) mod modes;
+pub(super) mod outline;
 pub(super) mod record;
 pub(super) mod repair;
 pub(super) mod scan;

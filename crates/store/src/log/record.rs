@@ -28,7 +28,6 @@
 //! ```
 
 use crate::rows::{Entry, Keyspace, QueueKey, u16_at, u32_at, u64_at};
-use crate::types::EntryMeta;
 
 /// The size of a record header.
 pub(crate) const HEADER: usize = 40;
@@ -113,6 +112,15 @@ pub(crate) fn padded(len: usize) -> usize {
 /// Returns the value XORed into a payload's checksum to bind it to its position.
 pub(crate) fn seal(seed: u32, position: u64) -> u32 {
     crc32c::crc32c_append(seed, &position.to_le_bytes())
+}
+
+/// Message metadata that allows filtering by tag or time without reading the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct EntryMeta {
+    /// Hash of the tag; 0 for a message without one.
+    pub tag_hash: u32,
+    /// The time at which the broker stored the message, in Unix milliseconds.
+    pub store_time_ms: i64,
 }
 
 /// One operation of a batch.

@@ -6,10 +6,10 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::disk::{Disk, write_all, write_zeros};
 use super::scan::{self, End};
 use super::segment::{self, Segment};
 use super::space::WritableSegment;
+use crate::disk::calls::{Disk, write_all, write_zeros};
 
 /// The end of a repaired log.
 #[derive(Debug)]

@@ -15,9 +15,9 @@ use std::io::{self, IoSlice};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use super::disk::{Disk, write_all};
-use super::modes;
-use crate::format::FormatVersion;
+use crate::disk::calls::{Disk, write_all};
+use crate::disk::modes;
+use crate::rows::version::FormatVersion;
 use crate::rows::{u32_at, u64_at};
 
 /// Bytes before the first record.
@@ -178,6 +178,11 @@ pub(crate) fn list(dir: &Path) -> io::Result<Vec<SegmentFile>> {
     found.retain(|found| !(1..=FormatVersion::NEWEST.guard_base()).contains(&found.base));
     found.sort_by_key(|found| found.base);
     Ok(found)
+}
+
+/// Returns the highest version that has a guard in `dir`.
+pub(crate) fn guarded_version(dir: &Path) -> FormatVersion {
+    FormatVersion::of_guards(|version| path(dir, version.guard_base()).exists())
 }
 
 /// Keeps out releases that do not know this version.

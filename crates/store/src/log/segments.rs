@@ -12,9 +12,9 @@ use parking_lot::{Mutex, RwLock};
 use rustix::buffer::spare_capacity;
 use rustix::io::{pread, retry_on_intr};
 
-use super::disk::Disk;
 use super::record::{self, APPEND_HEAD};
 use super::segment::Segment;
+use crate::disk::calls::Disk;
 use crate::error::StoreError;
 
 /// The maximum number of files kept open for reading.

@@ -12,10 +12,10 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tracing::{info, warn};
 
-use super::disk::Disk;
 use super::segment::Segment;
 use super::segments::Segments;
 use super::spares::Spares;
+use crate::disk::calls::Disk;
 use crate::options::Options;
 
 /// A segment and its file, open for writing.

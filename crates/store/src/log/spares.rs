@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::disk::Disk;
-use super::modes;
 use super::segment::Segment;
+use crate::disk::calls::Disk;
+use crate::disk::modes;
 use crate::options::Options;
 
 /// The copies of one segment's messages can be larger than that segment.

@@ -4,12 +4,12 @@ use std::fs::File;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
-use super::disk::{Disk, write_all, write_zeros};
 use super::flusher::Flusher;
 use super::record::{Record, RecordLocation};
 use super::segment::Segment;
 use super::segments::Segments;
 use super::space::{Space, WritableSegment};
+use crate::disk::calls::{Disk, write_all, write_zeros};
 
 /// The bytes that [`Writer::zero_ahead`] writes at once.
 const ZEROS_BYTES: u64 = 512 * 1024;

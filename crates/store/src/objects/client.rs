@@ -15,8 +15,9 @@ use super::format::{self, Chunk, Extent, Format, IndexObject};
 use super::names;
 use super::stats::ObjectStats;
 use crate::bucket::interface::{Creation, ObjectError, ObjectFuture, ObjectInfo, Objects, Tuning};
+use crate::bucket::prefixes;
 use crate::error::StoreError;
-use crate::format::FormatVersion;
+use crate::rows::version::FormatVersion;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
 /// The longest pause between attempts. After an outage, an owner must resume before its peers,
@@ -194,7 +195,7 @@ impl Client {
     }
 
     /// Reads and verifies a file of the index.
-    pub(super) async fn index_file(&self, file: &IndexObject) -> Result<Bytes, StoreError> {
+    pub(crate) async fn index_file(&self, file: &IndexObject) -> Result<Bytes, StoreError> {
         let bytes = self.require(&file.name(), file.len).await?;
         if file.matches(&bytes) { Ok(bytes) } else { Err(StoreError::damaged_object(&file.name())) }
     }
@@ -305,7 +306,7 @@ impl Client {
             let is_rejection = !matches!(error, ObjectError::Unavailable(_));
             rejections = if is_rejection { rejections.saturating_add(1) } else { 0 };
             // The probe provokes conflicts, after which MinIO closes connections unannounced.
-            let is_expected = request.name.starts_with(names::PROBES)
+            let is_expected = request.name.starts_with(prefixes::PROBES)
                 && pause <= 4 * FIRST_PAUSE
                 && matches!(error, ObjectError::Unavailable(_));
             if !is_expected {
@@ -332,7 +333,7 @@ impl Client {
             ATTEMPTS.. if self.deadline.is_some() => {
                 return Err(self.unusable(&format!("cannot {verb} {name}: {error}")));
             }
-            ATTEMPTS.. if verb == "put" && name.starts_with(names::CHUNKS) => {
+            ATTEMPTS.. if verb == "put" && name.starts_with(prefixes::CHUNKS) => {
                 self.chunk_rejected.notify_waiters();
             }
             1..ATTEMPTS => return Ok(()),

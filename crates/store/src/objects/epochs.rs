@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, HashSet};
 use super::format::{Checkpoint, Extent, IndexObject, Origin, SEAL_BYTES};
 use super::names;
 use crate::bucket::interface::ObjectInfo;
+use crate::bucket::prefixes;
 
 /// The age at which a part or index file that no checkpoint names is removed.
 const LEFTOVER_MS: i64 = 24 * 3_600_000;
@@ -75,7 +76,7 @@ impl EpochTail {
         }
     }
 
-    pub(super) fn size_of(&self, number: u64) -> Option<u64> {
+    pub(crate) fn size_of(&self, number: u64) -> Option<u64> {
         self.sizes.get(&number).copied()
     }
 
@@ -102,7 +103,7 @@ impl EpochTail {
     }
 
     /// Returns the number of the last object if it is a seal, as the owner's own one would be.
-    pub(super) fn last_seal(&self) -> Option<u64> {
+    pub(crate) fn last_seal(&self) -> Option<u64> {
         self.sizes.last_key_value().filter(|(_, size)| **size == SEAL_BYTES).map(|(at, _)| *at)
     }
 
@@ -156,9 +157,9 @@ pub(crate) fn leftovers(
             names::number_of(name).is_some_and(|at| (epoch, at) < (checkpoint.epoch, limit))
         };
         match name.split_inclusive('/').next() {
-            Some(names::CHUNKS) => *size != SEAL_BYTES && precedes(checkpoint.next_chunk),
-            Some(names::CHECKPOINTS) => precedes(checkpoint.number),
-            Some(names::PARTS | names::INDEX) => {
+            Some(prefixes::CHUNKS) => *size != SEAL_BYTES && precedes(checkpoint.next_chunk),
+            Some(prefixes::CHECKPOINTS) => precedes(checkpoint.number),
+            Some(prefixes::PARTS | prefixes::INDEX) => {
                 epoch < checkpoint.epoch
                     && !named.contains(name)
                     && now_ms.saturating_sub(*modified_ms) >= LEFTOVER_MS

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::format::{Extent, SegmentId};
+use crate::disk::calls::{Disk, write_all};
+use crate::disk::modes;
 use crate::error::{StoreError, io_error};
-use crate::log::disk::{Disk, write_all};
-use crate::log::modes;
 use crate::log::record::HEADER;
 use crate::log::segment::{self, GUARD_BASE, Segment};
 use crate::options::Options;

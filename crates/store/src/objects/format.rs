@@ -41,9 +41,9 @@ use ring::rand::{SystemRandom, generate};
 
 use super::names;
 use crate::error::StoreError;
-use crate::format::FormatVersion;
 use crate::index;
 use crate::log::segment::Segment;
+use crate::rows::version::FormatVersion;
 
 /// The size of a seal. Every chunk is larger, so a listing tells them apart.
 pub(crate) const SEAL_BYTES: u64 = 36;
@@ -186,7 +186,7 @@ impl SegmentId {
         self.base.saturating_add(self.size)
     }
 
-    pub(super) fn contains(&self, position: u64, len: u64) -> bool {
+    pub(crate) fn contains(&self, position: u64, len: u64) -> bool {
         position >= self.base && position.saturating_add(len) <= self.end()
     }
 
@@ -196,7 +196,7 @@ impl SegmentId {
         out.put_u32_le(self.seed);
     }
 
-    pub(super) fn read(body: &mut Bytes) -> Option<Self> {
+    pub(crate) fn read(body: &mut Bytes) -> Option<Self> {
         Some(Self {
             base: body.try_get_u64_le().ok()?,
             size: body.try_get_u64_le().ok()?,
@@ -375,13 +375,13 @@ impl Checkpoint {
     }
 
     /// Returns the name of the seal that ended the previous epoch, if that had an owner.
-    pub(super) fn previous_seal_name(&self) -> Option<String> {
+    pub(crate) fn previous_seal_name(&self) -> Option<String> {
         let previous = self.epoch.checked_sub(1).filter(|_| self.previous_seal > 0)?;
         Some(names::chunk(previous, self.previous_seal))
     }
 
     /// Returns the segment that contains `position`.
-    pub(super) fn segment_of(&self, position: u64) -> Option<SegmentId> {
+    pub(crate) fn segment_of(&self, position: u64) -> Option<SegmentId> {
         let after = self.segments.partition_point(|segment| segment.base <= position);
         self.segments.get(after.checked_sub(1)?).copied()
     }

@@ -4,31 +4,37 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{self, BoxFuture};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::Instant;
 
 use super::client::Client;
 use super::files::SegmentFiles;
 use super::format::Claim;
 use super::journal::Journal;
-use super::options::{ObjectOptions, Ownership};
-use super::proof::Checks;
+use super::progress::EpochProgress;
 use super::read::cache::Cache;
-use super::read::fetch::{DOWNLOADS, Download};
 use super::stats::ObjectStats;
 use super::tasks::Tasks;
-use super::write::ship::IndexSnapshot;
-use super::write::upload::Outbox;
+use super::write::outbox::Outbox;
+use super::write::snapshot::{IndexSnapshot, report_failure};
+use crate::engine::Shared;
+use crate::engine::admission::Admit;
+use crate::engine::remote::RemoteLog;
+use crate::engine::stats::Counter;
 use crate::error::StoreError;
 use crate::options::Options;
-use crate::stats::Counter;
-use crate::types::Admit;
+use crate::options::objects::{ObjectOptions, Ownership};
 
 /// The log growth that triggers a checkpoint at the latest, so that a takeover reads little.
 const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 /// New messages are rejected while more of the log than this awaits shipping.
 const TAIL_BYTES_MAX: u64 = 8 * CHECKPOINT_BYTES;
+/// The most extents that are fetched at a time.
+pub(crate) const DOWNLOADS: usize = 16;
+
+/// A fetch in progress. It continues if nobody waits for it.
+pub(crate) type Download = future::Shared<BoxFuture<'static, Result<(), StoreError>>>;
 
 /// The link between a store and its objects, for one epoch.
 ///
@@ -55,49 +61,9 @@ pub(crate) struct Link {
     pub(crate) snapshot: Mutex<Option<IndexSnapshot>>,
     /// Wakes the shipper, which `changed` would wake for every chunk.
     pub(crate) snapshot_taken: Notify,
-    progress: Mutex<Progress>,
+    progress: Mutex<EpochProgress>,
     /// A `watch` channel would wake its receivers in random order, which spoils a simulation.
     changed: Notify,
-}
-
-/// The progress of an epoch.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Progress {
-    /// The last chunk whose put has begun.
-    pub(crate) begun: u64,
-    /// All chunks up to this one are stored.
-    pub(crate) confirmed: u64,
-    /// The end of the records in those chunks.
-    pub(crate) durable: u64,
-    /// The last time in a confirmed chunk of this epoch or an earlier one.
-    pub(crate) time_ms: i64,
-    /// The time since which chunks have been waiting without any being confirmed.
-    pub(crate) waiting_since: Option<Instant>,
-    /// The time since which every chunk was confirmed too late for its senders.
-    pub(crate) slow_since: Option<Instant>,
-    /// The last confirmed chunk and the log position at the last index snapshot.
-    pub(crate) last_snapshot: Option<(u64, u64)>,
-    /// The numbers of index snapshots that were taken, and that were shipped or skipped.
-    pub(crate) snapshots: u64,
-    pub(crate) finished_snapshots: u64,
-    /// The position of the last shipped checkpoint.
-    pub(crate) shipped: u64,
-    pub(crate) checks: Checks,
-    /// True while the reserve is spent, because the object store had no room.
-    pub(crate) full: bool,
-    pub(crate) fenced: bool,
-    /// True once the owner has ended the epoch itself.
-    pub(crate) sealed: bool,
-}
-
-impl Progress {
-    fn stalled_for(&self) -> Duration {
-        self.waiting_since.map_or(Duration::ZERO, |since| since.elapsed())
-    }
-
-    fn tail_bytes(&self) -> u64 {
-        self.durable.saturating_sub(self.shipped)
-    }
 }
 
 impl Link {
@@ -132,16 +98,19 @@ impl Link {
         }))
     }
 
-    pub(crate) fn progress(&self) -> Progress {
+    pub(crate) fn progress(&self) -> EpochProgress {
         *self.progress.lock()
     }
 
-    pub(crate) fn update(&self, change: impl FnOnce(&mut Progress)) {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut EpochProgress)) {
         change(&mut self.progress.lock());
         self.changed.notify_waiters();
     }
 
-    pub(crate) async fn wait_until(&self, condition: impl Fn(Progress) -> bool) -> Progress {
+    pub(crate) async fn wait_until(
+        &self,
+        condition: impl Fn(EpochProgress) -> bool,
+    ) -> EpochProgress {
         loop {
             let changed = self.changed.notified();
             let progress = self.progress();
@@ -152,32 +121,13 @@ impl Link {
         }
     }
 
-    /// Stops all tasks, including the heartbeats that keep peers from taking over.
-    pub(crate) fn stop(&self) {
-        self.tasks.stop.cancel();
-    }
-
-    /// Checks that the object store keeps up with changes of this kind.
-    pub(crate) fn admit(&self, kind: Admit) -> Result<(), StoreError> {
-        let progress = self.progress();
-        if kind == Admit::Append && progress.full {
-            Err(self.client.puts_rejected())
-        } else if progress.stalled_for() > self.options.stall_limit {
-            Err(self.client.unavailable())
-        } else if kind == Admit::Append && progress.tail_bytes() > TAIL_BYTES_MAX {
-            Err(StoreError::Busy)
-        } else {
-            Ok(())
-        }
-    }
-
     /// Returns true while new messages are rejected, because the object store has no room.
     pub(crate) fn is_full(&self) -> bool {
         self.progress().full
     }
 
-    /// Returns the reason if chunks have waited or been slow for `patience`, or checkpoints are far behind.
-    pub(super) fn outage(&self, patience: Duration) -> Option<String> {
+    /// Returns the reason if chunks have waited or been slow for `patience`, or checkpoints lag.
+    pub(crate) fn outage(&self, patience: Duration) -> Option<String> {
         let progress = self.progress();
         let is_behind = progress.tail_bytes() > TAIL_BYTES_MAX;
         if progress.stalled_for() >= patience || is_behind {
@@ -192,15 +142,6 @@ impl Link {
         self.update(|progress| progress.last_snapshot = None);
     }
 
-    /// Returns true at the start of the epoch, and when a takeover would have much to read.
-    pub(crate) fn checkpoint_is_due(&self, committed: u64) -> bool {
-        let progress = self.progress();
-        progress.last_snapshot.is_none_or(|(chunk, position)| {
-            progress.confirmed - chunk >= self.options.checkpoint_chunks
-                || committed.saturating_sub(position) >= CHECKPOINT_BYTES
-        })
-    }
-
     pub(crate) fn stats(&self) -> ObjectStats {
         let progress = self.progress();
         let cache_bytes = self.cache.lock().bytes();
@@ -213,5 +154,50 @@ impl Link {
             is_full: progress.full,
             ..*self.client.stats()
         }
+    }
+}
+
+impl RemoteLog for Link {
+    fn admit(&self, kind: Admit) -> Result<(), StoreError> {
+        let progress = self.progress();
+        if kind == Admit::Append && progress.full {
+            Err(self.client.puts_rejected())
+        } else if progress.stalled_for() > self.options.stall_limit {
+            Err(self.client.unavailable())
+        } else if kind == Admit::Append && progress.tail_bytes() > TAIL_BYTES_MAX {
+            Err(StoreError::Busy)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns true at the start of the epoch, and when a takeover would have much to read.
+    fn checkpoint_is_due(&self, committed: u64) -> bool {
+        let progress = self.progress();
+        progress.last_snapshot.is_none_or(|(chunk, position)| {
+            progress.confirmed - chunk >= self.options.checkpoint_chunks
+                || committed.saturating_sub(position) >= CHECKPOINT_BYTES
+        })
+    }
+
+    fn offer_checkpoint(&self, shared: &Shared, closing: bool) {
+        let position = shared.indexed();
+        if !closing && position == self.progress().shipped && !self.checkpoint_is_due(position) {
+            return;
+        }
+        match IndexSnapshot::take(shared) {
+            Ok(_) if shared.index.is_damaged() => {}
+            Ok(snapshot) => *self.snapshot.lock() = Some(snapshot),
+            Err(error) => report_failure(shared, &error),
+        }
+        self.update(|progress| {
+            progress.last_snapshot = Some((progress.confirmed, position));
+            progress.snapshots += 1;
+        });
+        self.snapshot_taken.notify_one();
+    }
+
+    fn stop(&self) {
+        self.tasks.stop.cancel();
     }
 }

@@ -17,30 +17,17 @@ pub(crate) mod read;
 pub(crate) mod write;
 
 // The objects of a log, and the requests for them.
-mod client;
-mod epochs;
-mod format;
+pub(crate) mod client;
+pub(crate) mod epochs;
+pub(crate) mod format;
 pub(crate) mod names;
 
-// Checking and repairing.
-mod mend;
-
 // An open log.
-mod api;
-mod files;
-mod journal;
+pub(crate) mod files;
+pub(crate) mod journal;
 pub(crate) mod link;
-mod options;
+pub(crate) mod progress;
 mod proof;
 pub(crate) mod session;
-mod stats;
+pub(crate) mod stats;
 pub(crate) mod tasks;
-
-pub use crate::bucket::interface::{Creation, ObjectError, ObjectFuture, ObjectInfo, Objects};
-pub use crate::bucket::memory::MemoryObjects;
-pub use mend::{LogInspection, ObjectProblem, Salvage};
-pub use open::observe::{LogStatus, observe};
-pub use open::probe::{LARGE_PUT_BYTES, LISTING_DELAY_MAX, LISTING_PAUSE, probe, probe_size};
-pub use options::{ObjectOptions, Ownership};
-pub use proof::Moment;
-pub use stats::ObjectStats;

@@ -1,15 +1,8 @@
 //! The names of objects, as described in `format.rs`.
 
+use crate::bucket::prefixes::{CHECKPOINTS, CHUNKS, CLAIMS, INDEX, PARTS, RESERVE};
 use crate::error::StoreError;
-use crate::format::FormatVersion;
-
-pub(crate) const CLAIMS: &str = "epoch/";
-pub(crate) const CHUNKS: &str = "log/";
-pub(crate) const PARTS: &str = "part/";
-pub(crate) const INDEX: &str = "index/";
-pub(crate) const CHECKPOINTS: &str = "checkpoint/";
-pub(crate) const PROBES: &str = "probe/";
-pub(super) const RESERVE: &str = "reserve/";
+use crate::rows::version::FormatVersion;
 
 pub(crate) fn claim(epoch: u64) -> String {
     format!("{CLAIMS}{epoch:020}")

@@ -9,16 +9,15 @@ use tokio_util::sync::DropGuard;
 
 use super::link::Link;
 use super::open::acquire::{AcquiredLog, acquire};
-use super::options::{ObjectOptions, Ownership};
 use super::tasks::{Tasks, blocking};
 use super::write::pipeline::Pipeline;
 use super::write::ship::Shipper;
 use super::write::{audit, clean, reserve};
+use crate::disk::lock::DirLock;
+use crate::engine::{Shared, recovery};
 use crate::error::StoreError;
-use crate::lock::DirLock;
+use crate::options::objects::{ObjectOptions, Ownership};
 use crate::options::{Drive, Options};
-use crate::recovery;
-use crate::shared::Shared;
 
 /// The interval between checks of the cache's size.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,7 +27,7 @@ const DISK_CHECKS: u32 = 10;
 /// The tasks of an open store. Dropping it stops them.
 pub(crate) struct Session {
     pub(crate) shared: Arc<Shared>,
-    link: Arc<Link>,
+    pub(crate) link: Arc<Link>,
     _guard: DropGuard,
 }
 
@@ -38,7 +37,7 @@ impl Session {
         mut store: Options,
         options: ObjectOptions,
     ) -> Result<(Self, Pipeline, DirLock), StoreError> {
-        let acquired = options.ownership.0.lock().acquired.take();
+        let acquired = AcquiredLog::take_from(&options.ownership);
         let log = match (acquired, &store.drive) {
             (Some(log), _) => log,
             (None, Drive::Threads) => Tasks::new(&store.drive)?
@@ -56,7 +55,7 @@ impl Session {
         let segments = segments.into_iter().map(|id| Arc::new(link.files.segment(id))).collect();
         let end = link.progress().durable;
         let (mut shared, writer) = recovery::recover_segments(store, segments, end)?;
-        shared.link = Some(link.clone());
+        shared.remote = Some(link.clone());
         let shared = Arc::new(shared);
 
         let (cleaner, shipped) = mpsc::channel(clean::BACKLOG);

@@ -1,40 +1,17 @@
 //! Runs the asynchronous work of a log, as chosen by [`Drive`].
 
-use std::sync::LazyLock;
 use std::vec;
 
 use futures::stream::{self, Buffered, Iter, StreamExt};
-use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::bucket::interface::Tuning;
+use crate::bucket::runtime::{chunk_runtime, shared_runtime};
 use crate::error::StoreError;
 use crate::options::Drive;
-
-/// The runtime of all stores with threads. Callers may block their own runtime to open or close a
-/// store, and pooled connections must outlive the store that opened them.
-static RUNTIME: LazyLock<Result<Runtime, StoreError>> = LazyLock::new(|| start("store-objects", 2));
-
-/// The runtime of quick puts. A second worker would be woken at each step of each put, and other
-/// tasks would keep them waiting.
-static CHUNK_RUNTIME: LazyLock<Result<Runtime, StoreError>> =
-    LazyLock::new(|| start("store-chunks", 1));
-
-fn start(name: &str, workers: usize) -> Result<Runtime, StoreError> {
-    let mut builder = Builder::new_multi_thread();
-    builder.worker_threads(workers).thread_name(name).enable_all();
-    builder.build().map_err(|error| StoreError::io("starting a thread", error))
-}
-
-pub(crate) fn chunk_runtime() -> Result<Handle, StoreError> {
-    Ok(CHUNK_RUNTIME.as_ref().map_err(Clone::clone)?.handle().clone())
-}
-
-pub(crate) fn shared_runtime() -> Result<Handle, StoreError> {
-    Ok(RUNTIME.as_ref().map_err(Clone::clone)?.handle().clone())
-}
 
 /// A set of tasks that stop together.
 #[derive(Debug, Clone)]

@@ -18,7 +18,7 @@
 //!   Value: position u64, then for each topic with messages: topic u32 · messages u64
 //! The files of the index by key, and the messages that it lacks
 //!   Key:   0x14
-//!   Value: JSON, see `Manifest` in store/keys/checkpoint.rs
+//!   Value: JSON, see `Manifest` in store/keys/manifest.rs
 //! The part of the log that is indexed (version 2 if the log does not start at 0)
 //!   Key:   0xff
 //!   Value: 1u8 · position u64 · start of the last record u64

@@ -3,6 +3,7 @@
 pub(crate) mod index;
 pub(crate) mod moved;
 pub mod parked;
+pub(crate) mod version;
 
 /// A separately ordered set of keys. The numbers are stored on disk and must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -101,6 +102,11 @@ pub(crate) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
 
 pub(crate) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     bytes.get(at..)?.first_chunk().copied().map(u64::from_le_bytes)
+}
+
+/// Returns the smallest key greater than `key`.
+pub(crate) fn after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
 }
 
 #[cfg(test)]

@@ -33,11 +33,10 @@ use self::login::Login;
 use self::pool::{Lane, Pool};
 use self::statements::{Call, column, first_column};
 use super::interface::{
-    Creation, ObjectError, ObjectFuture, ObjectInfo, Objects, TableStats, Tuning,
+    Creation, ObjectError, ObjectFolder, ObjectFuture, ObjectInfo, Objects, TableStats, Tuning,
 };
-use super::open::ObjectFolder;
 use super::options::{BucketOptions, Replication};
-use crate::objects::names;
+use super::prefixes;
 
 /// Measuring reads every row's header, so the logs of a process share a result for this long.
 const SIZES_AGE_MAX: Duration = Duration::from_secs(25);
@@ -99,8 +98,8 @@ impl Database {
 
 fn lane_of(name: &str) -> Lane {
     match name.split_inclusive('/').next() {
-        Some(names::CHUNKS) => Lane::Chunks,
-        Some(names::CLAIMS | names::CHECKPOINTS | names::PROBES) => Lane::Queries,
+        Some(prefixes::CHUNKS) => Lane::Chunks,
+        Some(prefixes::CLAIMS | prefixes::CHECKPOINTS | prefixes::PROBES) => Lane::Queries,
         _ => Lane::Bulk,
     }
 }
@@ -139,7 +138,7 @@ impl Objects for Database {
 
     fn read<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, Option<Bytes>> {
         Box::pin(async move {
-            if name.starts_with(names::CHUNKS) {
+            if name.starts_with(prefixes::CHUNKS) {
                 return self.chunk_reads.call(&self.pool, self.path(name)).await;
             }
             let rows = self.pool.call(lane_of(name), Call::Read(vec![self.path(name)])).await?;

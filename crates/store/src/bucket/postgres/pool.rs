@@ -18,8 +18,8 @@ use super::session::Session;
 use super::statements::Call;
 use crate::bucket::interface::ObjectError;
 use crate::bucket::options::URL_KEY;
+use crate::bucket::runtime::{chunk_runtime, shared_runtime};
 use crate::error::StoreError;
-use crate::objects::tasks::{chunk_runtime, shared_runtime};
 
 /// Longer than the time between checkpoints, which would otherwise connect anew each time.
 const IDLE_MAX: Duration = Duration::from_secs(90);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::bucket::prefixes;
 
 /// The chunks that the owner writes, of which two are in flight at a time.
 const CHUNKS: u64 = 4;
@@ -75,7 +76,7 @@ impl World {
     }
 
     fn removals(&self, names: &[String]) -> Vec<Self> {
-        let chunks = names.iter().filter(|name| name.starts_with(names::CHUNKS));
+        let chunks = names.iter().filter(|name| name.starts_with(prefixes::CHUNKS));
         let numbers = chunks.map(|name| names::number_of(name).unwrap());
         numbers.map(|number| self.with(|next| next.objects.retain(|at, _| *at != number))).collect()
     }

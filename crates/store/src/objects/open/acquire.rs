@@ -10,12 +10,15 @@ use tracing::{info, warn};
 
 use super::claims::{derive_claim, lost_claim, newest_claim};
 use super::marker::{self, Directory, Marker};
+use super::move_in::move_in;
 use super::probe::probe;
 use super::reader::{EPOCHS, ROUNDS, Reader};
-use super::{moving, restore};
+use super::restore;
+use crate::bucket::prefixes;
+use crate::disk::calls::is_full;
+use crate::disk::lock::DirLock;
+use crate::engine::directory;
 use crate::error::StoreError;
-use crate::lock::DirLock;
-use crate::log::disk::is_full;
 use crate::objects::client::Client;
 use crate::objects::epochs::{self, EpochTail};
 use crate::objects::format::{
@@ -24,11 +27,10 @@ use crate::objects::format::{
 use crate::objects::journal::Notes;
 use crate::objects::link::Link;
 use crate::objects::names;
-use crate::objects::options::ObjectOptions;
 use crate::objects::tasks::{blocking, concurrently};
 use crate::objects::write::upload;
 use crate::options::Options;
-use crate::recovery;
+use crate::options::objects::{ObjectOptions, Ownership};
 
 /// The number of seals put ahead of an owner at once.
 const SEALS: usize = 32;
@@ -47,13 +49,26 @@ pub(crate) struct AcquiredLog {
     pub(crate) segments: Vec<SegmentId>,
 }
 
+impl AcquiredLog {
+    /// Leaves the log with its owner until the store opens.
+    pub(crate) fn leave_with(self, ownership: &Ownership) {
+        ownership.0.lock().acquired = Some(Box::new(self));
+    }
+
+    /// Takes back the log of [`AcquiredLog::leave_with`], if there is one.
+    pub(crate) fn take_from(ownership: &Ownership) -> Option<Self> {
+        let log = ownership.0.lock().acquired.take()?;
+        log.downcast().ok().map(|log| *log)
+    }
+}
+
 /// Takes the log, creating it if necessary and allowed.
 pub(crate) async fn acquire(
     store: Options,
     options: ObjectOptions,
 ) -> Result<AcquiredLog, StoreError> {
     let started = Instant::now();
-    let lock = blocking(|| recovery::lock(&store))?;
+    let lock = blocking(|| directory::lock(&store))?;
     if options.probe && !options.ownership.0.lock().has_claimed {
         probe(options.objects.clone(), options.request_timeout).await?;
     }
@@ -77,7 +92,7 @@ pub(crate) async fn acquire(
     let (checkpoint, previous_seal, segments) = match restored.await {
         // A successor removes objects that are obsolete for it.
         Err(error @ StoreError::BadObject { .. }) => {
-            let newest = epochs::newest_epoch(&client.list(names::CLAIMS).await?);
+            let newest = epochs::newest_epoch(&client.list(prefixes::CLAIMS).await?);
             return Err(if newest > Some(epoch) { StoreError::Fenced } else { error });
         }
         result => result?,
@@ -140,11 +155,11 @@ impl Claimant<'_> {
                 address: options.address.clone(),
             };
             let name = names::claim(epoch);
-            let Some(rival) = client.create(&name, claim.encode(), None).await? else {
+            let Some(existing) = client.create(&name, claim.encode(), None).await? else {
                 options.ownership.0.lock().has_claimed = true;
                 return Ok((claim, checkpoint));
             };
-            if epoch - 1 == origin.epoch && Claim::decode(&name, &rival)?.origin != origin {
+            if epoch - 1 == origin.epoch && Claim::decode(&name, &existing)?.origin != origin {
                 // Another log was created first, so the volume has not moved in.
                 blocking(|| marker::remove(store))?;
             }
@@ -208,7 +223,7 @@ impl Claimant<'_> {
             checkpoint.epoch
         } else {
             let used =
-                epochs::newest_epoch(&self.client.list(names::CHECKPOINTS).await?).unwrap_or(0);
+                epochs::newest_epoch(&self.client.list(prefixes::CHECKPOINTS).await?).unwrap_or(0);
             if used <= epoch {
                 let origin = Origin { epoch, number: self.origin_number(directory)? };
                 if newest.is_none() && directory == Directory::Empty {
@@ -217,7 +232,7 @@ impl Claimant<'_> {
                         "creating an empty log; if this broker had messages, check objectStoreUrl"
                     );
                 }
-                let checkpoint = moving::move_in(self.store, self.client, newest, origin).await?;
+                let checkpoint = move_in(self.store, self.client, newest, origin).await?;
                 return Ok(Some((origin, checkpoint)));
             }
             used

@@ -3,12 +3,12 @@
 use futures::future::{join, try_join};
 
 use crate::bucket::interface::ObjectInfo;
+use crate::bucket::prefixes;
 use crate::error::StoreError;
 use crate::objects::client::Client;
-use crate::objects::epochs;
 use crate::objects::format::{Checkpoint, Claim, Origin};
 use crate::objects::journal::Notes;
-use crate::objects::names;
+use crate::objects::{epochs, names};
 
 /// Returns the newest claim, or `None` if there is no log.
 ///
@@ -19,7 +19,7 @@ pub(crate) async fn newest_claim(client: &Client) -> Result<Option<Claim>, Store
 
 /// Returns the newest epoch with a claim or a checkpoint, or 0, and the checkpoints.
 pub(super) async fn survey(client: &Client) -> Result<(u64, Vec<ObjectInfo>), StoreError> {
-    let listings = try_join(client.list(names::CLAIMS), client.list(names::CHECKPOINTS));
+    let listings = try_join(client.list(prefixes::CLAIMS), client.list(prefixes::CHECKPOINTS));
     let (claims, checkpoints) = listings.await?;
     let newest = epochs::newest_epoch(&claims).max(epochs::newest_epoch(&checkpoints));
     Ok((newest.unwrap_or(0), checkpoints))
@@ -48,7 +48,7 @@ pub(super) async fn claim_from(
 /// Returns the epoch whose claim `error` reports as damaged or missing.
 pub(crate) fn lost_claim(error: &StoreError) -> Option<u64> {
     match error {
-        StoreError::BadObject { name, .. } if name.starts_with(names::CLAIMS) => {
+        StoreError::BadObject { name, .. } if name.starts_with(prefixes::CLAIMS) => {
             names::epoch_of(name)
         }
         _ => None,
@@ -64,7 +64,7 @@ pub(crate) async fn derive_claim(
     cluster: &str,
     notes: &Notes,
 ) -> Result<Option<Claim>, StoreError> {
-    let mut listing = client.list(names::CHECKPOINTS).await?;
+    let mut listing = client.list(prefixes::CHECKPOINTS).await?;
     listing.retain(|object| names::number_of(&object.name).is_some());
     let Some(newest) = listing.iter().max_by_key(|object| &object.name) else { return Ok(None) };
     let checkpoint: Checkpoint = client.load(newest.name.clone(), newest.size).await?;

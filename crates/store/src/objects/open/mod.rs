@@ -3,9 +3,9 @@
 pub(crate) mod acquire;
 pub(crate) mod claims;
 pub(crate) mod marker;
-pub(crate) mod moving;
+pub(crate) mod move_in;
+pub(crate) mod move_out;
 pub(crate) mod observe;
 pub(crate) mod probe;
 pub(crate) mod reader;
 pub(crate) mod restore;
-mod version;

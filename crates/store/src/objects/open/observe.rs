@@ -7,6 +7,7 @@ use futures::future::try_join;
 
 use super::claims::{claim_from, survey};
 use crate::bucket::interface::{ObjectInfo, Objects};
+use crate::bucket::prefixes;
 use crate::error::StoreError;
 use crate::objects::client::Client;
 use crate::objects::epochs::EpochTail;
@@ -79,7 +80,7 @@ async fn last_covered_chunk(
         if let Some(bytes) = client.read(&newest.name, newest.size).await? {
             return Ok(Checkpoint::decode(&newest.name, &bytes).map_or(0, |it| it.next_chunk - 1));
         }
-        checkpoints = client.list(names::CHECKPOINTS).await?;
+        checkpoints = client.list(prefixes::CHECKPOINTS).await?;
     }
     Ok(0)
 }

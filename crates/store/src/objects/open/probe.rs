@@ -8,10 +8,10 @@ use futures::TryStreamExt;
 use tokio::time::{Instant, sleep, timeout as within};
 
 use crate::bucket::interface::{Creation, Objects};
+use crate::bucket::prefixes;
 use crate::error::StoreError;
 use crate::objects::client::Client;
 use crate::objects::format::random_id;
-use crate::objects::names;
 use crate::objects::tasks::concurrently;
 
 /// The number of concurrent puts of one name.
@@ -41,7 +41,7 @@ pub async fn probe(objects: Arc<dyn Objects>, timeout: Duration) -> Result<(), S
     let remedy = objects.fence_remedy();
     let (client, started) = (Client::new(objects, timeout), Instant::now());
     for _ in 0..ROUNDS {
-        let name = format!("{}{:032x}", names::PROBES, random_id()?);
+        let name = format!("{}{:032x}", prefixes::PROBES, random_id()?);
         let defect = find_defect(&client, &name).await?;
         let is_unlisted = defect.is_none() && !wait_until_listed(&client, &name).await?;
         client.remove(&name).await?;
@@ -73,7 +73,7 @@ pub async fn probe_size(
     timeout: Duration,
 ) -> Result<(), StoreError> {
     let client = Client::new(objects.clone(), timeout);
-    let name = format!("{}{:032x}", names::PROBES, random_id()?);
+    let name = format!("{}{:032x}", prefixes::PROBES, random_id()?);
     let (zeros, mut cause) = (Bytes::from(vec![0; bytes]), String::new());
     for _ in 0..LARGE_ATTEMPTS {
         // A gateway may close the connection instead of responding, so any failure counts.
@@ -109,7 +109,7 @@ async fn wait_until_listed(client: &Client, name: &str) -> Result<bool, StoreErr
 
 /// Also removes what earlier probes left: a repeated put can arrive after its object's removal.
 async fn is_listed(client: &Client, name: &str) -> Result<bool, StoreError> {
-    let all = client.list(names::PROBES).await?;
+    let all = client.list(prefixes::PROBES).await?;
     let Some(own) = all.iter().find(|object| object.name == name) else { return Ok(false) };
     let left = all.iter().filter(|it| own.modified_ms.saturating_sub(it.modified_ms) > LEFT_MS);
     for object in left.take(REMOVALS_MAX) {

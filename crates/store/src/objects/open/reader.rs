@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use tracing::warn;
 
+use crate::bucket::prefixes;
 use crate::error::StoreError;
 use crate::index::files;
 use crate::log::record::Header;
@@ -17,8 +18,8 @@ use crate::objects::format::{
     Checkpoint, Chunk, Claim, Extent, Format, IndexObject, SEAL_BYTES, Seal, SegmentId,
 };
 use crate::objects::journal::Notes;
+use crate::objects::link::DOWNLOADS;
 use crate::objects::names;
-use crate::objects::read::fetch::DOWNLOADS;
 use crate::objects::tasks::{blocking, concurrently};
 use crate::options::Options;
 
@@ -64,7 +65,7 @@ impl<'a> Reader<'a> {
         };
         // An owner may replace its checkpoint between the listing and the read.
         for _ in 0..ROUNDS {
-            let listing = self.client.list(names::CHECKPOINTS).await?;
+            let listing = self.client.list(prefixes::CHECKPOINTS).await?;
             let Some(newest) = epochs::newest_checkpoint(&listing, claim.origin) else {
                 match known.as_ref().filter(is_own_origin) {
                     Some(origin) => return Ok(origin.clone()),
@@ -85,7 +86,7 @@ impl<'a> Reader<'a> {
                 }
             };
         }
-        let missing = StoreError::missing_object(&format!("{}*", names::CHECKPOINTS));
+        let missing = StoreError::missing_object(&format!("{}*", prefixes::CHECKPOINTS));
         self.stand_in(missing, || copy.cloned())
     }
 

@@ -1,9 +1,8 @@
 //! Brings the index of a checkpoint and the chunks after it into the directory.
 
-use std::fs;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
 use futures::future::try_join3;
 use futures::{StreamExt, TryStreamExt};
@@ -13,18 +12,18 @@ use tracing::warn;
 
 use super::reader::{INDEX_READS, LogEnd, Reader};
 use crate::error::{StoreError, io_error};
+use crate::index::load::indexed_position;
 use crate::index::{Index, files};
 use crate::log::segment::SEGMENT_HEADER;
 use crate::objects::client::Client;
 use crate::objects::epochs::EpochTail;
 use crate::objects::format::{Checkpoint, IndexObject, SegmentId};
 use crate::objects::journal::Note;
-use crate::objects::link::Link;
+use crate::objects::link::{DOWNLOADS, Link};
 use crate::objects::read::cache::Presence;
-use crate::objects::read::fetch::{DOWNLOADS, FREE_SEGMENTS};
+use crate::objects::read::fetch::FREE_SEGMENTS;
 use crate::objects::tasks::{blocking, concurrently};
 use crate::options::Options;
-use crate::recovery;
 
 /// The index that is in memory at a time. One file of a long log can have 50 MB.
 const INDEX_READ_MIB: u32 = 128;
@@ -146,7 +145,7 @@ async fn restore_index(
     if !missing.is_empty() {
         files::clear_damage(dir);
     }
-    Ok(blocking(|| recovery::indexed_position(dir))? == Some(checkpoint.position))
+    Ok(blocking(|| indexed_position(dir))? == Some(checkpoint.position))
 }
 
 /// Removes the local index files that differ from `wanted`. Returns the files to fetch.

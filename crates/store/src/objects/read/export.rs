@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::backup::export::{PART_BYTES, SegmentContents, part_checksum};
 use crate::error::StoreError;
+use crate::log::outline::{PART_BYTES, SegmentContents, part_checksum};
 use crate::log::record::{self, HEADER, Header};
 use crate::log::segment::Segment;
 use crate::objects::format::Extent;

@@ -5,20 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{self, BoxFuture, FutureExt};
+use futures::future::FutureExt;
 use tokio::time::{Instant, sleep};
 use tracing::{error, warn};
 
 use super::cache::{CacheEntry, Presence};
+use crate::engine::Shared;
 use crate::error::StoreError;
 use crate::log::segments::payload_in;
 use crate::objects::format::SegmentId;
-use crate::objects::link::Link;
+use crate::objects::link::{Download, Link};
 use crate::objects::tasks::blocking;
-use crate::shared::Shared;
 
-/// The most extents that are fetched at a time.
-pub(crate) const DOWNLOADS: usize = 16;
 /// Reading ahead leaves the other downloads to readers that are waiting.
 const DOWNLOADS_AHEAD: usize = 12;
 /// The number of extents read ahead after a miss, which may be a single lookup.
@@ -29,9 +27,6 @@ const AHEAD_OF_READER: usize = 24;
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
 /// The cache shrinks to keep this many segments' worth of the disk free.
 pub(crate) const FREE_SEGMENTS: u64 = 4;
-
-/// A fetch in progress. It continues if nobody waits for it.
-pub(crate) type Download = future::Shared<BoxFuture<'static, Result<(), StoreError>>>;
 
 impl Link {
     /// Reads a payload from the cache.

@@ -10,6 +10,8 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{error, warn};
 
+use crate::bucket::prefixes;
+use crate::engine::Shared;
 use crate::error::StoreError;
 use crate::objects::client::Client;
 use crate::objects::format::{Checkpoint, Claim, Extent, Format, IndexObject, SEAL_BYTES, Seal};
@@ -18,7 +20,6 @@ use crate::objects::link::Link;
 use crate::objects::names;
 use crate::objects::open::reader::cached_index_file;
 use crate::objects::tasks::blocking;
-use crate::shared::Shared;
 
 /// The interval between reads of the claim and the last seal, which lifecycle rules expire first.
 const READ_INTERVAL: Duration = Duration::from_secs(10);
@@ -94,7 +95,7 @@ impl Audit {
 
     async fn list(&self, parts: usize) -> Result<(), StoreError> {
         let mut suspects = self.needed(&self.link.journal.notes());
-        for prefix in [names::CHECKPOINTS, names::CHUNKS, names::INDEX, names::PARTS] {
+        for prefix in [prefixes::CHECKPOINTS, prefixes::CHUNKS, prefixes::INDEX, prefixes::PARTS] {
             let in_prefix = suspects.keys().filter(|name| name.starts_with(prefix));
             // Removed objects sort earlier, and their delete markers would slow the listing down.
             let Some(after) = in_prefix.min().map(|first| names::just_before(first)) else {

@@ -11,6 +11,7 @@ use tracing::warn;
 
 use super::gentle;
 use crate::bucket::interface::ObjectInfo;
+use crate::bucket::prefixes;
 use crate::error::StoreError;
 use crate::objects::client::Client;
 use crate::objects::epochs::{self, Removal};
@@ -60,11 +61,11 @@ pub(super) async fn remove(client: &Client, names: &[String]) -> Result<(), Stor
 /// Removes what neither `checkpoint` nor its `removal` names. Gives up if the object store fails.
 async fn sweep(link: &Link, checkpoint: &Checkpoint, removal: &Removal) -> Result<(), StoreError> {
     let (client, count) = (&link.client, checkpoint.parts.len());
-    let checkpoints = client.list(names::CHECKPOINTS).await?;
+    let checkpoints = client.list(prefixes::CHECKPOINTS).await?;
     let after = last_swept_chunk(client, &checkpoints).await?;
     let mut listing =
-        client.list_after(names::CHUNKS, &after, sweep_margin(client) as usize).await?;
-    for prefix in [names::INDEX, names::PARTS] {
+        client.list_after(prefixes::CHUNKS, &after, sweep_margin(client) as usize).await?;
+    for prefix in [prefixes::INDEX, prefixes::PARTS] {
         listing.extend(client.list_after(prefix, "", count).await?);
     }
     listing.extend(checkpoints);

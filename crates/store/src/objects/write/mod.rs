@@ -3,8 +3,10 @@
 pub(crate) mod audit;
 pub(crate) mod clean;
 mod gentle;
+pub(crate) mod outbox;
 mod pace;
 pub(crate) mod pipeline;
 pub(crate) mod reserve;
 pub(crate) mod ship;
+pub(crate) mod snapshot;
 pub(crate) mod upload;

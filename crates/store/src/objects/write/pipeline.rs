@@ -7,9 +7,10 @@ use std::time::Instant;
 
 use tokio::sync::oneshot;
 
-use crate::commit::{CommitResult, Committed};
-use crate::commit_queue::{DeferredBatch, QueuedWork, Submission};
-use crate::committer::{answer, apply, build_deferred, claim, complete};
+use crate::engine::Shared;
+use crate::engine::commit::committer::{answer, apply, build_deferred, claim, complete};
+use crate::engine::commit::queue::{DeferredBatch, QueuedWork, Submission};
+use crate::engine::commit::{CommitResult, Committed};
 use crate::error::StoreError;
 use crate::log::record::{Operation, Operations};
 use crate::log::writer::Writer;
@@ -17,7 +18,6 @@ use crate::objects::format::SegmentId;
 use crate::objects::link::Link;
 use crate::options::Drive;
 use crate::rows::QueueKey;
-use crate::shared::Shared;
 
 /// The batches between the commit queue and their completion.
 pub(crate) struct Pipeline {

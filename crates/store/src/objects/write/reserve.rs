@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
+use crate::bucket::prefixes;
 use crate::error::StoreError;
 use crate::objects::client::Client;
 use crate::objects::link::Link;
@@ -83,7 +84,7 @@ async fn fits_at_once(client: &Client, pieces: u64) -> bool {
 }
 
 async fn fill(client: &Client, pieces: u64) -> Result<(), StoreError> {
-    let listing = client.list(names::RESERVE).await?;
+    let listing = client.list(prefixes::RESERVE).await?;
     let zeros = Bytes::from(vec![0; PIECE_BYTES as usize]);
     for name in (0..pieces).map(names::reserve) {
         if listing.iter().all(|object| object.name != name) {

@@ -1,7 +1,6 @@
 //! Ships checkpoints: the log since the last one as parts, new index files, then the checkpoint.
 
 use std::collections::HashMap;
-use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -12,78 +11,23 @@ use futures::future::try_join;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use tracing::{debug, warn};
+use tracing::debug;
 
+use super::snapshot::{IndexSnapshot, index_error, report_failure};
 use super::{clean, gentle};
+use crate::engine::Shared;
 use crate::error::StoreError;
-use crate::format::FormatVersion;
-use crate::index::files::{self, IndexFile};
-use crate::keys;
+use crate::index::files::IndexFile;
 use crate::objects::client::Client;
 use crate::objects::epochs::Removal;
-use crate::objects::format::{Checkpoint, EXTENT_BYTES, Extent, Format, IndexObject, SegmentId};
+use crate::objects::format::{Checkpoint, EXTENT_BYTES, Extent, Format, IndexObject};
 use crate::objects::link::Link;
 use crate::objects::read::cache::{CacheEntry, Presence};
 use crate::objects::tasks::{blocking, concurrently};
-use crate::shared::Shared;
+use crate::rows::version::FormatVersion;
 
 /// The most parts, and the most index files, that are put at a time.
 pub(crate) const UPLOADS: usize = 6;
-
-/// The index as a local checkpoint left it.
-#[derive(Debug)]
-pub(crate) struct IndexSnapshot {
-    pub(crate) position: u64,
-    pub(crate) segments: Vec<SegmentId>,
-    pub(crate) files: Vec<IndexFile>,
-    pub(crate) version: FormatVersion,
-}
-
-impl IndexSnapshot {
-    /// Takes a snapshot. No checkpoint may be in progress.
-    pub(crate) fn take(shared: &Shared) -> Result<Self, StoreError> {
-        let (start, position) = (shared.indexed_start(), shared.indexed());
-        let all = shared.segments.all();
-        let covered = all.iter().filter(|segment| segment.end() > start && segment.base < position);
-        let mut files = files::open_all(&shared.options.dir).map_err(index_error)?;
-        files::add_checksums(&shared.index, keys::files::checksums(&shared.index)?, &mut files)?;
-        Ok(Self {
-            position,
-            segments: covered.map(|segment| SegmentId::of(segment)).collect(),
-            files,
-            version: shared.indexed_format(),
-        })
-    }
-}
-
-impl Link {
-    /// Queues the index for shipping, if that is due. Call it after a successful checkpoint.
-    pub(crate) fn offer_checkpoint(&self, shared: &Shared, closing: bool) {
-        let position = shared.indexed();
-        if !closing && position == self.progress().shipped && !self.checkpoint_is_due(position) {
-            return;
-        }
-        match IndexSnapshot::take(shared) {
-            Ok(_) if shared.index.is_damaged() => {}
-            Ok(snapshot) => *self.snapshot.lock() = Some(snapshot),
-            Err(error) => report(shared, &error),
-        }
-        self.update(|progress| {
-            progress.last_snapshot = Some((progress.confirmed, position));
-            progress.snapshots += 1;
-        });
-        self.snapshot_taken.notify_one();
-    }
-}
-
-/// Fails the store if its index is damaged. Reopening it fetches the last one that was shipped.
-fn report(shared: &Shared, error: &StoreError) {
-    if matches!(error, StoreError::Index(_)) {
-        shared.fail(&error.to_string());
-    } else {
-        warn!(%error, "cannot ship a checkpoint, retrying");
-    }
-}
 
 /// The index files in the object store.
 #[derive(Debug, Default)]
@@ -130,10 +74,6 @@ impl ShippedIndex {
         client.store(&object.name(), bytes.into()).await?;
         Ok((object, modified))
     }
-}
-
-fn index_error(error: io::Error) -> StoreError {
-    StoreError::io("reading the files of the index", error)
 }
 
 /// The task that ships the checkpoints of an epoch.
@@ -183,7 +123,7 @@ impl Shipper {
                     // If the cleaner is this far behind, a later sweep finds the objects.
                     Ok(Some(removal)) => drop(cleaner.try_send((removal, self.last.clone()))),
                     Ok(None) => {}
-                    Err(error) => report(&shared, &error),
+                    Err(error) => report_failure(&shared, &error),
                 }
             }
             link.update(|progress| progress.finished_snapshots = number);

@@ -2,18 +2,16 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::stream::{FuturesOrdered, StreamExt};
-use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+use super::outbox::{Backlog, Draft};
 use super::pace::Pace;
-use crate::log::record::Record;
 use crate::objects::client::{Client, HEDGE_AFTER};
-use crate::objects::format::{Chunk, EXTENT_BYTES, Format, Seal, SegmentId};
+use crate::objects::format::{Chunk, Format, Seal};
 use crate::objects::journal::Note;
 use crate::objects::link::Link;
 use crate::objects::names;
@@ -23,73 +21,6 @@ use crate::objects::tasks::blocking;
 const SAMPLES: usize = 64;
 /// Hedging a put sooner would gain little.
 const HEDGE_AFTER_MIN: Duration = Duration::from_millis(50);
-
-/// The records of a future chunk.
-#[derive(Debug, Default)]
-struct Draft {
-    segment: SegmentId,
-    position: u64,
-    records: Vec<u8>,
-}
-
-/// The amount of records that await their put.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Backlog {
-    Empty,
-    Small,
-    Large,
-}
-
-/// The records that await their put. `max_pending_bytes` bounds them.
-#[derive(Debug, Default)]
-pub(crate) struct Outbox {
-    /// The size at which a draft stops waiting for the interval.
-    early_bytes: AtomicUsize,
-    /// All but the last are full.
-    drafts: Mutex<VecDeque<Draft>>,
-    closed: AtomicBool,
-    changed: Notify,
-}
-
-impl Outbox {
-    fn backlog(&self, drafts: &VecDeque<Draft>) -> Backlog {
-        let early_bytes = self.early_bytes.load(Ordering::Relaxed);
-        match drafts.front() {
-            None => Backlog::Empty,
-            Some(only) if drafts.len() == 1 && only.records.len() < early_bytes => Backlog::Small,
-            Some(_) => Backlog::Large,
-        }
-    }
-
-    /// Adds the next records of the log.
-    pub(crate) fn extend<'a>(&self, records: impl Iterator<Item = (SegmentId, &'a Record)>) {
-        let mut drafts = self.drafts.lock();
-        let before = self.backlog(&drafts);
-        for (segment, record) in records {
-            let fits = |draft: &&mut Draft| {
-                draft.segment == segment
-                    && draft.records.len() as u64 + record.len() <= EXTENT_BYTES
-            };
-            match drafts.back_mut().filter(fits) {
-                Some(draft) => draft.records.extend_from_slice(record.bytes()),
-                None => drafts.push_back(Draft {
-                    segment,
-                    position: record.position(),
-                    records: record.bytes().to_vec(),
-                }),
-            }
-        }
-        if self.backlog(&drafts) != before {
-            self.changed.notify_one();
-        }
-    }
-
-    /// Has the epoch sealed after the last record.
-    pub(crate) fn close(&self) {
-        self.closed.store(true, Ordering::Release);
-        self.changed.notify_one();
-    }
-}
 
 /// A chunk that is stored, though earlier ones may not be.
 struct StoredChunk {

@@ -1,0 +1,4 @@
+//! Finds the format version of a store without opening it.
+
+mod objects;
+mod volume;
