@@ -1,27 +1,29 @@
-"""The layers of the broker's core and of the sidecar.
+"""The layers of the broker's core, of the sidecar and of the store.
 
 Run it alone with `cd scripts && python3 -m rules.layers`.
 
 A folder names only folders in rows below its own, in a `use` or in any other path. Re-exports and
 aliases are followed.
 
-No files of the core import each other in a circle. A `mod.rs` defines what its folder shares, such
-as a struct whose fields and methods come from the files beside it. A file's use of an item that an
-enclosing `mod.rs` itself defines is therefore no step of a circle. Every other import is one, and
-leads to the file that defines the item. A method call is no import: across folders it needs a field
-of the other folder's struct, whose type is imported.
+No files of the core or of the store import each other in a circle. A `mod.rs` defines what its
+folder shares, such as a struct whose fields and methods come from the files beside it. A file's use
+of an item that an enclosing `mod.rs` itself defines is therefore no step of a circle. Every other
+import is one, and leads to the file that defines the item. A method call is no import: across
+folders it needs a field of the other folder's struct, whose type is imported.
 """
 
 import graphlib
 import re
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from rules.rust_paths import Crate, RustPath, module_of
 
 ROOT = Path(__file__).resolve().parents[2]
 Rows = Sequence[Sequence[str]]
+# The files that may have an `impl` of each struct, by the start of their names.
+Homes = Mapping[str, tuple[str, ...]]
 
 CORE = ("crate", "core")
 CORE_ROWS: Rows = [
@@ -34,8 +36,7 @@ CORE_ROWS: Rows = [
     ["ledger"],
 ]
 CORE_FILES = ("core/mod.rs", "core/open.rs")
-# The files that may have an `impl` of each struct, by the start of their names.
-HOMES = {
+CORE_HOMES: Homes = {
     "Core": CORE_FILES,
     "Manager": ("core/manage/",),
     "Inspector": ("core/inspect/",),
@@ -60,6 +61,20 @@ SIDECAR_ROWS: Rows = [
 PROTOCOL_NEUTRAL = ("messaging", "backend", "clients", "slots", "receipts", "batching")
 GRPC = re.compile(r"((tonic|prost)(_\w+)?|waybill_protocol::grpc)(::|$)")
 
+STORE_ROWS: Rows = [
+    ["tools"],
+    ["api"],
+    ["objects"],
+    ["engine"],
+    ["keys"],
+    ["index"],
+    ["log"],
+    ["options"],
+    ["rows", "disk", "bucket"],
+    ["error"],
+]
+STORE_HOMES: Homes = {"Store": ("api/",), "Link": ("objects/",), "Shared": ("engine/",)}
+
 
 def folder_of(path: RustPath, root: RustPath) -> str:
     """Returns the segment that follows `root`, or "" if there is none."""
@@ -81,26 +96,27 @@ def against_rows(crate: Crate, root: RustPath, rows: Rows) -> Iterator[str]:
                     break
 
 
-def above_rows(crate: Crate) -> Iterator[str]:
-    """Reports the core's files that are in no layer, and layers that reach for the whole core."""
+def above_rows(crate: Crate, root: RustPath, rows: Rows, top: Sequence[str]) -> Iterator[str]:
+    """Reports files under `root` that are in no layer, and layers that use the `top` files."""
     for file, mentions in crate.mentions.items():
-        if not file.startswith("core/") or file in CORE_FILES:
+        own = folder_of(module_of(file), root)
+        if not own or file in top:
             continue
-        if not any(folder_of(module_of(file), CORE) in row for row in CORE_ROWS):
-            yield f"{file}: is in no layer; move it, or add its folder to CORE_ROWS"
+        if not any(own in row for row in rows):
+            yield f"{file}: is in no layer; move it, or add its folder to scripts/rules/layers.py"
         for mention in mentions:
             path = crate.route(mention.module, mention.path)[-1]
-            if crate.file_of(path) in (*CORE_FILES, "broker.rs"):
+            if crate.file_of(path) in top:
                 yield f"{file}:{mention.line}: {'::'.join(path)} is above all layers"
 
 
-def misplaced_impls(crate: Crate) -> Iterator[str]:
-    """Reports each `impl` of the core or of a folder's struct that is not at home."""
+def misplaced_impls(crate: Crate, root: RustPath, all_homes: Homes) -> Iterator[str]:
+    """Reports each `impl` of a struct under `root` that is not at home."""
     for file, code in crate.code.items():
         for match in IMPL.finditer(code):
             path = crate.route(module_of(file), tuple(match[1].split("::")))[-1]
-            homes = HOMES.get(path[-1])
-            is_namesake = path[:2] != CORE and (
+            homes = all_homes.get(path[-1])
+            is_namesake = path[: len(root)] != root and (
                 len(path) > 1 or re.search(rf"\b(struct|enum) {path[0]}\b", code)
             )
             if homes and not is_namesake and not file.startswith(homes):
@@ -108,9 +124,9 @@ def misplaced_impls(crate: Crate) -> Iterator[str]:
                 yield f"{file}:{line}: impl {path[-1]} belongs in {' or '.join(homes)}"
 
 
-def circles(crate: Crate) -> Iterator[str]:
-    """Reports files of the core that import each other in a circle."""
-    graph: dict[str, list[str]] = {file: [] for file in crate.code if file.startswith("core/")}
+def circles(crate: Crate, folder: str = "") -> Iterator[str]:
+    """Reports files in `folder` that import each other in a circle."""
+    graph: dict[str, list[str]] = {file: [] for file in crate.code if file.startswith(folder)}
     for file, imported in graph.items():
         for mention in crate.mentions[file]:
             other = crate.file_of(crate.route(mention.module, mention.path)[-1])
@@ -144,9 +160,9 @@ def broker_problems(crate: Crate) -> list[str]:
     """Returns what breaks the layers of the broker's core."""
     return [
         *against_rows(crate, CORE, CORE_ROWS),
-        *above_rows(crate),
-        *misplaced_impls(crate),
-        *circles(crate),
+        *above_rows(crate, CORE, CORE_ROWS, (*CORE_FILES, "broker.rs")),
+        *misplaced_impls(crate, CORE, CORE_HOMES),
+        *circles(crate, "core/"),
     ]
 
 
@@ -155,10 +171,24 @@ def sidecar_problems(crate: Crate) -> list[str]:
     return [*against_rows(crate, ("crate",), SIDECAR_ROWS), *grpc_below_adapters(crate)]
 
 
+def store_problems(crate: Crate) -> list[str]:
+    """Returns what breaks the layers of the store."""
+    return [
+        *against_rows(crate, ("crate",), STORE_ROWS),
+        *above_rows(crate, ("crate",), STORE_ROWS, ("lib.rs",)),
+        *misplaced_impls(crate, ("crate",), STORE_HOMES),
+        *circles(crate),
+    ]
+
+
 def problems() -> list[str]:
-    """Returns the problems of both programs, as lines."""
+    """Returns the problems of all three crates, as lines."""
     found = []
-    for folder, check in (("broker/src", broker_problems), ("sidecar/src", sidecar_problems)):
+    for folder, check in (
+        ("broker/src", broker_problems),
+        ("sidecar/src", sidecar_problems),
+        ("crates/store/src", store_problems),
+    ):
         source = ROOT / folder
         crate = Crate(
             {path.relative_to(source).as_posix(): path.read_text() for path in source.rglob("*.rs")}

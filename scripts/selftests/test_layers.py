@@ -19,6 +19,13 @@ BROKER = {
     "core/state/b.rs": "use super::a::A;\npub struct B;",
     "core/state/a.rs": "pub struct A;",
 }
+STORE = {
+    "lib.rs": "pub use api::Store;",
+    "api/mod.rs": "use crate::engine::Shared;\npub struct Store(Shared);\nimpl Store {}",
+    "engine/mod.rs": "pub struct Shared;",
+    "log/scan.rs": "use super::segment::Segment;\npub struct Scanner;",
+    "log/segment.rs": "pub struct Segment;",
+}
 
 
 def broker(file: str, text: str) -> str:
@@ -27,6 +34,10 @@ def broker(file: str, text: str) -> str:
 
 def sidecar(file: str, text: str) -> str:
     return "\n".join(layers.sidecar_problems(Crate({"lib.rs": "pub use tonic::Code;", file: text})))
+
+
+def store(file: str, text: str) -> str:
+    return "\n".join(layers.store_problems(Crate({**STORE, file: text})))
 
 
 class Broker(unittest.TestCase):
@@ -111,3 +122,23 @@ class Sidecar(unittest.TestCase):
         ]:
             with self.subTest(text):
                 self.assertIn("belongs in the gRPC adapter", sidecar("clients/mod.rs", text))
+
+
+class Store(unittest.TestCase):
+    def test_a_lower_layer_and_another_type_of_the_same_name_pass(self) -> None:
+        self.assertEqual(store("tools/import.rs", "use crate::Store;"), "")
+        self.assertEqual(store("bucket/client.rs", "struct Shared;\nimpl Shared {}"), "")
+
+    def test_each_kind_of_violation_fails(self) -> None:
+        for file, text, problem in [
+            ("keys/find.rs", "use crate::Store;", "keys/ may not use api/"),
+            ("engine/state.rs", "use crate::objects::link::Link;", "may not use objects/"),
+            ("bucket/client.rs", "use crate::rows::Entry;", "may not use rows/"),
+            ("log/writer.rs", "use crate::*;", "above all layers"),
+            ("helpers.rs", "", "in no layer"),
+            ("tools/import.rs", "use crate::Store;\nimpl Store {}", "impl Store belongs in api/"),
+            ("api/read.rs", "impl crate::engine::Shared {}", "impl Shared belongs in engine/"),
+            ("log/segment.rs", "use super::scan::Scanner;", "imports itself"),
+        ]:
+            with self.subTest(file):
+                self.assertIn(problem, store(file, text))
