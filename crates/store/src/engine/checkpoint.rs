@@ -17,6 +17,9 @@ use crate::keys::checkpoint::Runs;
 use crate::options::{Flush, Options};
 use crate::rows::{self, Keyspace};
 
+/// The name that released versions log under, and that users have in their filters.
+const LOG_TARGET: &str = "waybill_store::checkpoint";
+
 /// Wakes the checkpoint thread.
 #[derive(Debug, Default)]
 pub(crate) struct Alarm {
@@ -86,7 +89,7 @@ pub(crate) fn run(shared: &Shared) -> Result<(), IndexError> {
         }
         if let Err(error) = result {
             shared.counters.failed_checkpoints.add(1);
-            warn!(?error, "index checkpoint failed, retrying");
+            warn!(target: LOG_TARGET, ?error, "index checkpoint failed, retrying");
             failed = snapshot;
             recover(shared);
         }
@@ -138,11 +141,14 @@ fn remove_segments(shared: &Shared, until: u64) {
     while let Some(removed) = shared.segments.remove_first(until, &*shared.options.disk) {
         match removed {
             Ok(segment) => {
-                info!(base = segment.base, bytes = segment.size, "removed a log segment");
+                info!(
+                    target: LOG_TARGET,
+                    base = segment.base, bytes = segment.size, "removed a log segment"
+                );
                 shared.space.retry_now();
             }
             Err(error) => {
-                warn!(%error, "cannot remove a log segment, retrying");
+                warn!(target: LOG_TARGET, %error, "cannot remove a log segment, retrying");
                 return;
             }
         }
@@ -173,12 +179,12 @@ fn attempt(shared: &Shared, snapshot: &Snapshot) -> Result<(), IndexError> {
     shared.guard_volume_if_needed();
     shared.counters.checkpoints.add(1);
     if let Err(error) = shared.index.compact() {
-        warn!(?error, "index compaction failed, retrying");
+        warn!(target: LOG_TARGET, ?error, "index compaction failed, retrying");
         recover(shared);
     }
     let took = started.elapsed();
     shared.counters.last_checkpoint_nanos.set(took.as_nanos() as u64);
-    debug!(position = snapshot.applied.position, ?took, "checkpoint");
+    debug!(target: LOG_TARGET, position = snapshot.applied.position, ?took, "checkpoint");
     Ok(())
 }
 
@@ -199,7 +205,7 @@ fn recover(shared: &Shared) {
     if shared.index.is_damaged() {
         shared.fail("the index is damaged; it will be rebuilt when the store is reopened");
     } else if let Err(error) = shared.index.reopen() {
-        warn!(?error, "cannot reopen the index, retrying");
+        warn!(target: LOG_TARGET, ?error, "cannot reopen the index, retrying");
     }
 }
 

@@ -11,6 +11,9 @@ use crate::rows::index::user_key;
 use crate::rows::version::FormatVersion;
 use crate::rows::{Keyspace, moved};
 
+/// The name that released versions log under, and that users have in their filters.
+const LOG_TARGET: &str = "waybill_store::format::guard";
+
 impl Shared {
     /// Returns the version of the rows in the index.
     pub(crate) fn indexed_format(&self) -> FormatVersion {
@@ -42,7 +45,10 @@ impl Shared {
             && version > FormatVersion::V1
             && let Err(error) = segment::write_guard(&self.options.log_dir(), version)
         {
-            warn!(%error, "cannot write the file that keeps older releases out of the store");
+            warn!(
+                target: LOG_TARGET,
+                %error, "cannot write the file that keeps older releases out of the store"
+            );
         }
     }
 }

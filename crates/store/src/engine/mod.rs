@@ -39,6 +39,9 @@ use crate::log::space::Space;
 use crate::log::writer::Writer;
 use crate::options::{Drive, Options};
 
+/// The name that released versions log under, and that users have in their filters.
+const LOG_TARGET: &str = "waybill_store::shared";
+
 /// The part of the log that the index covers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct IndexCoverage {
@@ -137,13 +140,19 @@ impl Shared {
 
     /// Fails the store, which rejects all further changes.
     pub(crate) fn fail(&self, reason: &str) {
-        tracing::error!(reason, "the store has failed and rejects changes until it is reopened");
+        tracing::error!(
+            target: LOG_TARGET,
+            reason, "the store has failed and rejects changes until it is reopened"
+        );
         self.stop(StoreError::Failed(reason.into()));
     }
 
     /// Fails the store for good, because another broker has sealed its epoch.
     pub(crate) fn fence(&self) {
-        tracing::warn!(dir = %self.options.dir.display(), "another broker has taken over the log");
+        tracing::warn!(
+            target: LOG_TARGET,
+            dir = %self.options.dir.display(), "another broker has taken over the log"
+        );
         self.stop(StoreError::Fenced);
     }
 

@@ -39,6 +39,9 @@ use crate::rows::index::AppliedPosition;
 use crate::rows::parked::ParkedMessage;
 use crate::{keys, rows};
 
+/// The name that released versions log under, and that users have in their filters.
+const LOG_TARGET: &str = "waybill_store::recovery";
+
 /// Recovers the store in a locked directory that has the whole log.
 pub(crate) fn recover_volume(options: Options) -> Result<(Shared, Writer), StoreError> {
     let dir = options.dir.clone();
@@ -46,19 +49,26 @@ pub(crate) fn recover_volume(options: Options) -> Result<(Shared, Writer), Store
     let confirmed = Confirmed::read(&dir, &*options.disk)
         .map_err(|error| io_error("reading", &dir.join(confirmed::FILE), error))?;
     if confirmed.is_damaged {
-        warn!(file = %dir.join(confirmed::FILE).display(), "the file is damaged, writing it anew");
+        warn!(
+            target: LOG_TARGET,
+            file = %dir.join(confirmed::FILE).display(), "the file is damaged, writing it anew"
+        );
     }
     let (shared, writer) = volume_segments(&options, confirmed)
         .and_then(|segments| recover(options, segments, KnownEnd::AtLeast(confirmed)))
         .map_err(|error| refusal::with_advice(error, &dir))?;
     if confirmed.written > writer.end() {
         let (from, to) = (writer.end(), confirmed.written);
-        warn!(from, to, "a crash of the machine has lost confirmed changes that were not synced");
+        warn!(
+            target: LOG_TARGET,
+            from, to, "a crash of the machine has lost confirmed changes that were not synced"
+        );
     }
     match ConfirmedFile::open(&dir, &*shared.options.disk, writer.end(), confirmed) {
         Ok(file) => shared.flusher.report_to(file),
         // A store must open on a full disk, too.
         Err(error) => warn!(
+            target: LOG_TARGET,
             %error,
             file = %dir.join(confirmed::FILE).display(),
             "cannot write the file; until the next start, a lost end of the log may go unnoticed"
@@ -151,7 +161,10 @@ fn recover(
             .map_err(|error| io_error("repairing", &log_dir, error))?;
     }
     if end.position > start.applied.position {
-        info!(from = start.applied.position, to = end.position, "replaying the log");
+        info!(
+            target: LOG_TARGET,
+            from = start.applied.position, to = end.position, "replaying the log"
+        );
     }
 
     let (index, queues, segment_stats, delayed, keys) = match valid {
@@ -261,7 +274,7 @@ fn open_index(
         Ok(loaded) => loaded,
         Err(IndexError::Io(error)) => return Err(io_error("opening the index in", dir, error)),
         Err(IndexError::Damaged(reason)) => {
-            warn!(reason, "the index is damaged, rebuilding it from the log");
+            warn!(target: LOG_TARGET, reason, "the index is damaged, rebuilding it from the log");
             return Ok((None, 0));
         }
         Err(IndexError::Closed) => return Err(StoreError::Closed),
@@ -277,7 +290,10 @@ fn open_index(
         }
     };
     if start.is_none() {
-        warn!(?applied, "the index does not match the log, verifying the whole log");
+        warn!(
+            target: LOG_TARGET,
+            ?applied, "the index does not match the log, verifying the whole log"
+        );
     }
     let (indexed, log_start) = applied.map_or((0, 0), |(applied, start)| (applied.position, start));
     let valid =
@@ -293,7 +309,7 @@ fn recount_if_uncertain(state: &RwLock<State>, index: &Index) -> Result<(), Stor
     let counted = count_delayed(&state.read(), index)?;
     let messages: u64 = counted.all().map(|(_, messages)| messages).sum();
     if messages > 0 {
-        info!(messages, "delayed messages counted");
+        info!(target: LOG_TARGET, messages, "delayed messages counted");
     }
     state.write().delayed = counted;
     Ok(())
@@ -406,8 +422,14 @@ fn check(
     let End { position, reason, .. } = end;
     match (survey.written.is_empty(), required.is_exact) {
         (true, _) => {}
-        (false, true) => info!(position, reason, "removing an unconfirmed write from the log"),
-        (false, false) => warn!(position, reason, "removing an incomplete write from the log"),
+        (false, true) => info!(
+            target: LOG_TARGET,
+            position, reason, "removing an unconfirmed write from the log"
+        ),
+        (false, false) => warn!(
+            target: LOG_TARGET,
+            position, reason, "removing an incomplete write from the log"
+        ),
     }
     Ok(ScannedLog { end, durable, torn: survey.written, log_start })
 }

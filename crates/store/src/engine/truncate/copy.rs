@@ -20,6 +20,9 @@ use crate::rows::parked::ParkedMessage;
 use crate::rows::version::FormatVersion;
 use crate::rows::{self, Keyspace, QueueKey};
 
+/// The name that released versions log under, and that users have in their filters.
+const LOG_TARGET: &str = "waybill_store::moving::copy";
+
 /// The size at which a batch of copies ends. Small segments lower this limit.
 const BATCH_BYTES: u64 = 4 * 1024 * 1024;
 /// The most copies in a batch, which bounds the committer's lookups.
@@ -146,7 +149,10 @@ fn intact_payload(
 ) -> Result<Option<Bytes>, StoreError> {
     match read {
         Err(error @ (StoreError::NotFound(_) | StoreError::Corrupt { .. })) => {
-            error!(position = message.origin, %error, "a pinned message is damaged");
+            error!(
+                target: LOG_TARGET,
+                position = message.origin, %error, "a pinned message is damaged"
+            );
             Ok(None)
         }
         read => read.map(Some),

@@ -30,6 +30,9 @@ use crate::objects::{epochs, names};
 use crate::options::Options;
 use crate::rows::version::FormatVersion;
 
+/// The name that released versions log under, and that users have in their filters.
+const LOG_TARGET: &str = "waybill_store::objects::open::moving";
+
 /// Ships the volume, which may be empty, as `origin`. Claiming the next epoch completes the move.
 ///
 /// `moved_out` is the claim with which the log left this object store, if it was there before.
@@ -91,7 +94,10 @@ impl VolumeSnapshot {
                 parts.extend(same);
                 continue;
             }
-            info!(segment = at + 1, of = segments.len(), "moving the log into the object store");
+            info!(
+                target: LOG_TARGET,
+                segment = at + 1, of = segments.len(), "moving the log into the object store"
+            );
             let puts = ranges.into_iter().map(|range| put_part(client, epoch, segment, range));
             parts.extend(concurrently(UPLOADS, puts).try_collect::<Vec<_>>().await?);
         }

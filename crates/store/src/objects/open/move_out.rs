@@ -18,6 +18,9 @@ use crate::objects::tasks::blocking;
 use crate::options::Options;
 use crate::options::objects::ObjectOptions;
 
+/// The name that released versions log under, and that users have in their filters.
+const LOG_TARGET: &str = "waybill_store::objects::open::moving";
+
 /// Turns the directory into a volume with the whole log, and ends the log in the object store.
 pub(crate) async fn move_out(store: Options, options: ObjectOptions) -> Result<(), StoreError> {
     let client = Client::new(options.objects.clone(), options.request_timeout);
@@ -58,7 +61,7 @@ pub(crate) async fn move_out(store: Options, options: ObjectOptions) -> Result<(
         return Err(StoreError::Fenced);
     }
     blocking(|| marker::remove(&store))?;
-    info!(dir = %store.dir.display(), "moved the log out of the object store");
+    info!(target: LOG_TARGET, dir = %store.dir.display(), "moved the log out of the object store");
     Ok(())
 }
 

@@ -11,6 +11,9 @@ use crate::keys;
 use crate::objects::format::SegmentId;
 use crate::rows::version::FormatVersion;
 
+/// The name that released versions log under, and that users have in their filters.
+const LOG_TARGET: &str = "waybill_store::objects::write::ship";
+
 /// The index as a local checkpoint left it.
 #[derive(Debug)]
 pub(crate) struct IndexSnapshot {
@@ -42,7 +45,7 @@ pub(crate) fn report_failure(shared: &Shared, error: &StoreError) {
     if matches!(error, StoreError::Index(_)) {
         shared.fail(&error.to_string());
     } else {
-        warn!(%error, "cannot ship a checkpoint, retrying");
+        warn!(target: LOG_TARGET, %error, "cannot ship a checkpoint, retrying");
     }
 }
 
