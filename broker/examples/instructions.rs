@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use waybill_broker::core::ledger::{
-    ChangedBy, DeliveryRef, Facts, HolderLoad, LeaseChange, LeaseTerms, Ledger, LedgerChange,
+    DeliveryRef, Facts, HolderLoad, LeaseChange, LeaseEvent, LeaseTerms, Ledger, LedgerChange,
     MessageReader, Mode, PickRequest, Precedence, Verdict,
 };
 use waybill_broker::{Broker, BrokerConfig, FlushDiskType, Peer};
@@ -258,7 +258,11 @@ fn ledger_change() {
     let mut leases = pops(&mut ledger).into_iter();
     repeated(|| {
         changes.clear();
-        let args = LeaseChange::new(leases.next().unwrap(), 2 * INVISIBLE_MS, ChangedBy::Unknown);
+        let args = LeaseChange::new(
+            leases.next().unwrap(),
+            2 * INVISIBLE_MS,
+            LeaseEvent::Change { counts: true },
+        );
         black_box(ledger.change(NOW_MS, args, &mut changes));
     });
 }

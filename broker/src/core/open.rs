@@ -72,7 +72,7 @@ impl Core {
                 continue;
             }
             holders.insert(row.lease.holder);
-            of_ledger.leases.push((row.queue, row.offset, row.lease));
+            of_ledger.leases.push((row.queue, row.offset, Lease::restore(row.lease)));
         }
         for (key, value) in store.scan(Keyspace::Lane, &[])? {
             let ([group, topic, queue], row) = read_lane(&key, &value)

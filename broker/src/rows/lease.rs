@@ -20,6 +20,9 @@
 //! - If flagged, the hash of the attempt id: u32 big-endian.
 //! - If flagged, the number of deaths: varint.
 //!
+//! A row has no field for the [`LeaseState`]. The flag *uncounted* says that the state spares the
+//! attempt, and reading infers the state from that flag and the last change.
+//!
 //! # `Progress`: one row per queue that a group has read
 //!
 //! The key is group u32, topic u32, queue u32. The value has at most 18 bytes:
@@ -30,6 +33,8 @@
 
 use thiserror::Error;
 use waybill_protocol::remoting::ChangedBy;
+
+use super::lease_state::{Blame, LeaseState, ReleaseCause};
 
 /// Maximum size of a lease's value in bytes.
 pub const LEASE_VALUE_MAX: usize = 51;
@@ -67,7 +72,9 @@ pub const MAX_COUNT: u32 = (1 << 28) - 1;
 
 /// An open row: the latest delivery of an unfinished message, or a deferred message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lease {
+pub struct LeaseRecord {
+    /// The state, of which the bytes keep only a part.
+    pub state: LeaseState,
     /// Delivery time, which identifies the delivery together with queue and offset. Extensions keep
     /// it.
     pub pop_time_ms: i64,
@@ -87,8 +94,8 @@ pub struct Lease {
     pub holder: u32,
     /// Number of the message group; `None` if leased while consumption was unordered.
     pub order_group: Option<u32>,
-    /// Whether a redelivery repeats this attempt number (`suspend`).
-    pub uncounted: bool,
+    /// Number of earlier holders that stopped cleanly. In memory only.
+    pub stops: u8,
     /// Hash of the receive's attempt id; 0 if it had none.
     pub attempt_id_hash: u32,
     /// Number of holders that died. Deaths count as attempts only if the message is `lethal`.
@@ -98,6 +105,27 @@ pub struct Lease {
     /// Whether the client chose the invisible duration, in which case silence does not end the
     /// lease.
     pub client_chose_duration: bool,
+}
+
+impl LeaseRecord {
+    /// The row of a message that was never delivered.
+    pub const DEFERRED: Self = Self {
+        state: LeaseState::Deferred,
+        pop_time_ms: 0,
+        invisible_ms: 0,
+        first_pop_ms: 0,
+        attempts: 0,
+        changes: 0,
+        renewals: 0,
+        changed_by: ChangedBy::Unknown,
+        holder: 0,
+        order_group: None,
+        stops: 0,
+        attempt_id_hash: 0,
+        deaths: 0,
+        lethal: false,
+        client_chose_duration: false,
+    };
 }
 
 /// A group's position in a queue.
@@ -135,7 +163,7 @@ pub struct LeaseRow {
     /// Offset in the queue.
     pub offset: u64,
     /// The lease.
-    pub lease: Lease,
+    pub lease: LeaseRecord,
 }
 
 /// A row of keyspace `Progress`.
@@ -200,7 +228,8 @@ pub fn read_lease(key: &[u8], value: &[u8]) -> Result<LeaseRow, RowError> {
     let pop_time = value.varint(MAX_POP_MS)?;
     let invisible = value.varint(4 * MAX_POP_MS)?;
     let since_first = value.varint(pop_time)?;
-    let mut lease = Lease {
+    let mut lease = LeaseRecord {
+        state: LeaseState::Deferred,
         pop_time_ms: pop_time.cast_signed(),
         invisible_ms: (invisible >> 1).cast_signed() ^ -(invisible & 1).cast_signed(),
         first_pop_ms: (pop_time - since_first).cast_signed(),
@@ -210,7 +239,7 @@ pub fn read_lease(key: &[u8], value: &[u8]) -> Result<LeaseRow, RowError> {
         changed_by: ChangedBy::Unknown,
         holder: value.small(u32::MAX)?,
         order_group: if head & GROUPED != 0 { Some(value.u32()?) } else { None },
-        uncounted: head & UNCOUNTED != 0,
+        stops: 0,
         attempt_id_hash: 0,
         deaths: 0,
         lethal: further & FURTHER_LETHAL != 0,
@@ -236,7 +265,32 @@ pub fn read_lease(key: &[u8], value: &[u8]) -> Result<LeaseRow, RowError> {
         }
     }
     value.end()?;
+    lease.state = infer_state(&lease, head & UNCOUNTED != 0);
     Ok(LeaseRow { group, topic, queue, offset, lease })
+}
+
+/// Returns the likeliest of the states that give this row. All of them cost the same attempts.
+fn infer_state(lease: &LeaseRecord, uncounted: bool) -> LeaseState {
+    use LeaseState::*;
+    // In a later delivery, the deaths may all be those of earlier holders.
+    let is_own_death = lease.deaths == 1 && lease.pop_time_ms == lease.first_pop_ms;
+    match lease.changed_by {
+        ChangedBy::Unknown if lease.changes == 0 && uncounted => InDoubt,
+        ChangedBy::Unknown if lease.changes == 0 && lease.attempts == 0 => Deferred,
+        ChangedBy::Unknown if lease.changes == 0 => Unconfirmed,
+        ChangedBy::Unknown | ChangedBy::Renewal | ChangedBy::Extension | ChangedBy::Operator => {
+            Running { counts: !uncounted }
+        }
+        ChangedBy::Client if uncounted => Released(ReleaseCause::Snoozed),
+        ChangedBy::Client => Released(ReleaseCause::Failed),
+        ChangedBy::Return | ChangedBy::Broker => match (uncounted, lease.lethal) {
+            (true, false) if is_own_death => PresumedDead(Blame::Shared),
+            (true, false) if lease.deaths > 0 => PresumedDead(Blame::Inferred),
+            (true, _) => Released(ReleaseCause::Undelivered),
+            (false, true) if is_own_death => PresumedDead(Blame::Sole),
+            (false, _) => Released(ReleaseCause::Abandoned),
+        },
+    }
 }
 
 /// Reads a row of keyspace `Progress`.
@@ -260,10 +314,10 @@ pub fn read_progress(key: &[u8], value: &[u8]) -> Result<ProgressRow, RowError> 
 }
 
 /// Appends a lease's value to `out`.
-pub fn write_lease(lease: &Lease, out: &mut Vec<u8>) {
+pub fn write_lease(lease: &LeaseRecord, out: &mut Vec<u8>) {
     let flag = |set, flag| if set { flag } else { 0 };
     let known = is_change_known(lease);
-    let flags = flag(lease.uncounted, UNCOUNTED)
+    let flags = flag(lease.state.spares_attempt(), UNCOUNTED)
         | flag(lease.order_group.is_some(), GROUPED)
         | flag(known, CHANGED);
     let flags = flags | flag(lease.attempt_id_hash != 0, ATTEMPT);
@@ -295,7 +349,7 @@ pub fn write_lease(lease: &Lease, out: &mut Vec<u8>) {
     }
 }
 
-fn is_change_known(lease: &Lease) -> bool {
+fn is_change_known(lease: &LeaseRecord) -> bool {
     lease.changed_by != ChangedBy::Unknown || lease.renewals > 0
 }
 

@@ -11,6 +11,7 @@ pub mod group;
 pub(crate) mod holder;
 pub mod lane;
 pub mod lease;
+pub mod lease_state;
 pub(crate) mod limits;
 pub(crate) mod lite;
 pub(crate) mod meta;

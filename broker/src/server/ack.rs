@@ -16,7 +16,7 @@ use waybill_protocol::remoting::{
 use super::pop::number;
 use super::{HandlerResult, ok, ok_json, ok_with};
 use crate::Broker;
-use crate::core::ledger::LeaseChange;
+use crate::core::ledger::{LeaseChange, LeaseEvent};
 use crate::core::{DeliveryRef, Effect};
 use crate::error::BrokerError;
 use crate::limits;
@@ -38,15 +38,15 @@ pub(super) async fn ack(broker: &Broker, command: &Command) -> HandlerResult {
 pub(super) async fn change(broker: &Broker, command: &Command) -> HandlerResult {
     let header: ChangeInvisibleTimeRequestHeader = command.header()?;
     check_invisible(header.invisible_time)?;
+    let by = ChangedBy::of_request(command.ext.get(CHANGED_BY));
+    let died_with = number(command.ext.get(HOLDER_DIED_WITH));
+    let works_on = command.ext.get(HOLDER_WORKS_ON).and_then(|said| said.parse().ok());
     let entry = LeaseChange {
         lease: parse(broker, &header.extra_info, header.queue_id, header.offset)?,
         invisible_ms: header.invisible_time,
-        count: header.suspend != Some(true),
-        by: ChangedBy::of_request(command.ext.get(CHANGED_BY)),
+        event: decode_event(by, header.suspend == Some(true), died_with, works_on),
+        by,
         client_chose_duration: command.ext.get(NAMED_BY_CLIENT).map(|said| said == "true"),
-        died_with: number(command.ext.get(HOLDER_DIED_WITH)),
-        works_on: command.ext.get(HOLDER_WORKS_ON) == Some("true"),
-        has_stopped: command.ext.get(HOLDER_WORKS_ON) == Some("false"),
     };
     let effects =
         broker.core().settle.change(&header.consumer_group, &header.topic, &[entry]).await?;
@@ -235,16 +235,39 @@ fn change_entry(
         ));
     }
     check_invisible(entry.invisible_time)?;
+    let by = ChangedBy::of_request(entry.changed_by.as_deref());
     Ok(LeaseChange {
         lease: parse(broker, &entry.extra_info, entry.queue_id, entry.offset)?,
         invisible_ms: entry.invisible_time,
-        count: !entry.suspend,
-        by: ChangedBy::of_request(entry.changed_by.as_deref()),
+        event: decode_event(by, entry.suspend, entry.holder_died_with, entry.holder_works_on),
+        by,
         client_chose_duration: entry.named_by_client,
-        died_with: entry.holder_died_with,
-        works_on: entry.holder_works_on == Some(true),
-        has_stopped: entry.holder_works_on == Some(false),
     })
+}
+
+/// Returns the event that the fields of a change describe.
+fn decode_event(
+    by: ChangedBy,
+    suspend: bool,
+    died_with: Option<u32>,
+    works_on: Option<bool>,
+) -> LeaseEvent {
+    if let Some(leases) = died_with {
+        return LeaseEvent::HolderDeath { leases };
+    }
+    match (works_on, by) {
+        (Some(true), _) => LeaseEvent::Timeout,
+        (Some(false), ChangedBy::Client) => LeaseEvent::Interrupt,
+        (Some(false), _) => LeaseEvent::Stop,
+        (None, ChangedBy::Client) if suspend => LeaseEvent::Snooze,
+        (None, ChangedBy::Client) => LeaseEvent::Nack,
+        (None, ChangedBy::Return) if suspend => LeaseEvent::Undelivered,
+        (None, ChangedBy::Return) => LeaseEvent::Abandon,
+        (None, ChangedBy::Extension) => LeaseEvent::Extend { counts: !suspend },
+        (None, ChangedBy::Renewal) if !suspend => LeaseEvent::Renew,
+        (None, ChangedBy::Operator) if !suspend => LeaseEvent::Reschedule,
+        (None, _) => LeaseEvent::Change { counts: !suspend },
+    }
 }
 
 fn check_invisible(ms: i64) -> Result<(), BrokerError> {

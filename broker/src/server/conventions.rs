@@ -111,9 +111,9 @@ async fn route_retry(
         send.topic.strip_prefix(RETRY_PREFIX).and_then(|name| core.state.catalog().group(name));
     let Some(group) = group else { return Ok(()) };
     // Orderly consumers retry locally, and some do not count the last attempt.
-    let uncounted = i32::from(broker.clients().locks.has_any(group.id));
+    let unreported = i32::from(broker.clients().locks.has_any(group.id));
     let retries = retries.filter(|max| *max >= 0).unwrap_or(group.config.retry_max_times);
-    if send.reconsume_times.saturating_add(uncounted) <= retries {
+    if send.reconsume_times.saturating_add(unreported) <= retries {
         return core.state.create_future_topic(&send.topic).await;
     }
     let name = &group.config.group_name;

@@ -119,7 +119,7 @@ impl Broker {
             self.metrics.transaction_checks(checked.len() as u64);
             self.metrics.checks_postponed(postponed.len() as u64);
             sent += checked.len() as u64;
-            // Only checks that were sent count. A crash at this point leaves one check uncounted.
+            // Only checks that were sent count. A crash at this point loses the count of one check.
             core.append.record_checks(&checked, &postponed).await?;
         }
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::types::{ChangedBy, Lease, MAX_MS};
+use super::types::{Lease, MAX_MS};
 
 /// Rows per block. A page reads at most about one block for each of its rows.
 const BLOCK_ROWS: usize = 128;
@@ -157,7 +157,7 @@ impl Census {
             return i64::MAX;
         }
         let deadline = lease.deadline_ms();
-        if !lease.is_released() && lease.changed_by != ChangedBy::Renewal {
+        if !lease.is_released() && !lease.is_adoptable() {
             let soon = deadline - lease.invisible_ms / 10 + 1;
             if self.at_ms < soon {
                 return soon.min(deadline);
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn a_census_of_only_deferred_rows_is_replaced_beyond_the_budget() {
-        let delivered = Lease { attempts: 1, ..Lease::DEFERRED };
+        let delivered = Lease::next(&Lease::DEFERRED, &Default::default(), 0, 0);
         for (row, is_replaced) in [(Lease::DEFERRED, true), (delivered, false)] {
             let mut cached = CachedCensus::count(std::iter::once((0, &row)), 0, 3);
             cached.valid_until_ms = 0;

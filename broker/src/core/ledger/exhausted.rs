@@ -10,8 +10,7 @@ const RETRY_MS: i64 = 1_000;
 impl LeasedMessage {
     /// Describes a dead letter. Deaths are reported only if they are the reason for it.
     pub(super) fn dead(queue: u32, offset: u64, lease: &Lease, max_attempts: u32) -> Self {
-        let by_deaths = lease.lethal || lease.counted() < max_attempts.max(1);
-        Self { deaths: if by_deaths { lease.deaths } else { 0 }, ..Self::new(queue, offset, lease) }
+        Self { deaths: lease.fatal_deaths(max_attempts), ..Self::new(queue, offset, lease) }
     }
 }
 

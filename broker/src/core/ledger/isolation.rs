@@ -2,50 +2,23 @@
 //!
 //! Any message leased to a dead client may have crashed it. None is charged an attempt, but all
 //! become suspects. With each death, a suspect's holder may lease fewer other messages, so the
-//! culprit soon ends up alone while the others complete. A message whose holder died with no other
-//! lease is *lethal*, and all its deaths count as attempts.
+//! culprit soon ends up alone while the others complete. Once a holder dies with only that message,
+//! all its deaths count as attempts.
 
 use std::collections::BTreeMap;
 
 use super::Ledger;
 use super::queue::Queue;
-use super::types::{DeliveryRef, HolderLoad, Lease, MAX_COUNT};
+use super::types::{DeliveryRef, HolderLoad, Lease};
 
 /// Time that a suspect waits for a lightly loaded holder before one is reserved for it.
 const WAIT_MS: i64 = 60_000;
-/// Clean stops that cost a message no attempt. After so many, the message may be their cause.
-const SPARED_STOPS: u32 = 8;
-
-impl Queue {
-    /// Records that the holder of `lease` has stopped cleanly. Returns whether that is uncounted.
-    #[cold]
-    pub(super) fn spares_stop(&mut self, offset: u64, lease: &Lease) -> bool {
-        if lease.is_released() {
-            // This is a retry after a lost response.
-            return lease.uncounted;
-        }
-        // Finished messages are forgotten here, so that acks need not.
-        if self.stops.len() > 2 * self.open_len() {
-            let mut stops = std::mem::take(&mut self.stops);
-            stops.retain(|offset, _| self.get(*offset).is_some());
-            self.stops = stops;
-        }
-        let stops = self.stops.entry(offset).or_default();
-        *stops = stops.saturating_add(1);
-        *stops <= SPARED_STOPS
-    }
-}
 
 impl Lease {
     /// Returns whether a holder of this message has died.
     #[must_use]
     pub fn is_suspect(&self) -> bool {
         self.deaths > 0
-    }
-
-    /// Returns whether a client has the message and has not released it.
-    pub(in crate::core) fn is_leased(&self, now_ms: i64) -> bool {
-        self.is_live(now_ms) && !self.is_released() && !self.is_deferred()
     }
 
     /// Returns the most leases that the next holder of this message may have.
@@ -73,8 +46,8 @@ impl Lease {
             3 => 2,
             _ => 1,
         };
-        // Isolate the message while attempts remain. A lethal message's deaths are already counted.
-        let failed = if self.lethal { failed } else { failed.saturating_add(self.deaths) };
+        // Isolate the message while attempts remain.
+        let failed = failed.saturating_add(self.uncharged_deaths());
         let by_attempts = match max_attempts.saturating_sub(failed) {
             0 | 1 => 1,
             2 => 4,
@@ -82,16 +55,6 @@ impl Lease {
             _ => usize::MAX,
         };
         by_deaths.min(by_attempts)
-    }
-
-    /// Records the death of a holder that had `leased` messages in total.
-    pub(super) fn record_death(&mut self, leased: u32) {
-        if leased <= 1 && !self.lethal {
-            self.lethal = true;
-            self.attempts = self.attempts.saturating_add(self.deaths).min(MAX_COUNT);
-        }
-        self.deaths = (self.deaths + 1).min(MAX_COUNT);
-        self.uncounted = !self.lethal;
     }
 }
 

@@ -5,6 +5,7 @@
 //!
 //! - this file: acknowledge, extend, reset, count
 //! - `sources` → `admission` → `pick`, `picker` → `lease`: from a waiting message to its delivery
+//! - `lease`: the state machine of a delivery
 //! - `explain`, `survey`: the reasons for which messages wait, from the same admission
 //! - `shares`, `fairness`: the ranking of fairness keys
 //! - `paces`: slow rates, and the rates of keys
@@ -219,7 +220,7 @@ impl Ledger {
         leases.iter().map(|lease| self.ack(now_ms, *lease, changes)).collect()
     }
 
-    /// Moves a live lease's deadline to now + `invisible_ms`. Its pop time and handles stay valid.
+    /// Applies an event to a lease, as if attempts had no limit. Its handles stay valid.
     ///
     /// The caller must wake waiting polls if the new deadline precedes their timer.
     pub fn change(
@@ -228,47 +229,35 @@ impl Ledger {
         args: LeaseChange,
         changes: &mut Vec<LedgerChange>,
     ) -> ChangeOutcome {
+        self.change_and(now_ms, &args, u32::MAX, changes, |_| {})
+    }
+
+    /// Applies an event like [`Ledger::change`], and shows the transition to `observe`.
+    pub(in crate::core) fn change_and(
+        &mut self,
+        now_ms: i64,
+        args: &LeaseChange,
+        max_attempts: u32,
+        changes: &mut Vec<LedgerChange>,
+        observe: impl FnOnce(&Transition),
+    ) -> ChangeOutcome {
         let now = self.tick(now_ms);
         let DeliveryRef { queue: id, offset, .. } = args.lease;
         let Some(queue) = self.queues.get_mut(&id) else { return ChangeOutcome::Unknown };
         queue.advance(now);
-        let mut lease = match find(queue, args.lease) {
-            Lookup::Open(lease) if lease.is_live(now) => lease,
-            Lookup::Open(_) => return ChangeOutcome::Expired,
+        let before = match find(queue, args.lease) {
+            Lookup::Open(lease) => lease,
             Lookup::Stale => return ChangeOutcome::Stale,
             Lookup::Done => return ChangeOutcome::AlreadyDone,
             Lookup::Unknown => return ChangeOutcome::Unknown,
         };
-        // The sidecar that renews a lease does not see a nack that goes through another one.
-        if args.by == ChangedBy::Renewal && lease.changed_by == ChangedBy::Client {
+        let Some(transition) = before.step(args, now, max_attempts) else {
             return ChangeOutcome::Expired;
-        }
-        if args.by == ChangedBy::Client && lease.is_adoptable() {
+        };
+        observe(&transition);
+        let lease = transition.lease;
+        if lease.changed_by == ChangedBy::Client && before.is_adoptable() {
             self.completions.record(lease.holder, now);
-        }
-        lease.invisible_ms = now + args.invisible_ms.clamp(0, MAX_MS) - lease.pop_time_ms;
-        if args.by == ChangedBy::Renewal && lease.is_released() && lease.uncounted {
-            // Another sidecar still has the holder, and will report its death if it is one.
-            lease.deaths = lease.deaths.saturating_sub(u32::from(!lease.lethal));
-        }
-        match args.died_with {
-            // A crash may have swallowed the delivery, so this message is no suspect.
-            Some(_) if lease.uncounted && lease.changes == 0 && !lease.is_adoptable() => {}
-            Some(leased) if !lease.is_released() => lease.record_death(leased),
-            // This is a retry after a lost response; the death is already recorded.
-            Some(_) => {}
-            None if args.has_stopped => lease.uncounted = queue.spares_stop(offset, &lease),
-            None => lease.uncounted = !args.count,
-        }
-        lease.changes = (lease.changes + 1).min(MAX_COUNT);
-        lease.changed_by = args.by;
-        lease.client_chose_duration = args.client_chose_duration.unwrap_or(match args.by {
-            ChangedBy::Extension => true,
-            ChangedBy::Unknown | ChangedBy::Operator => lease.client_chose_duration,
-            ChangedBy::Renewal | ChangedBy::Client | ChangedBy::Return | ChangedBy::Broker => false,
-        });
-        if args.by == ChangedBy::Renewal {
-            lease.renewals = lease.renewals.saturating_add(1);
         }
         queue.put(offset, lease);
         changes.push(LedgerChange::Put(id, offset, lease));
@@ -300,10 +289,9 @@ impl Ledger {
         self.iter()
             .filter(|(_, _, lease)| lease.deadline_ms() > until && lease.is_leased(now))
             .filter_map(|(queue, offset, lease)| {
-                let died_with = Some(died_with(lease)?);
+                let death = LeaseEvent::HolderDeath { leases: died_with(lease)? };
                 let delivery = DeliveryRef { queue, offset, pop_time_ms: lease.pop_time_ms };
-                let release = LeaseChange::new(delivery, invisible_ms, ChangedBy::Broker);
-                Some(LeaseChange { died_with, ..release })
+                Some(LeaseChange::new(delivery, invisible_ms, death))
             })
             .collect()
     }

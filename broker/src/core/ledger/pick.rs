@@ -226,9 +226,8 @@ impl Ledger {
                 self.groupless = std::iter::once((id, offset)).chain(rows).collect();
                 return;
             }
-            if let Some((mut lease, _)) = queue.remove(offset) {
-                lease.order_group = Some(group);
-                queue.put(offset, lease);
+            if let Some((lease, _)) = queue.remove(offset) {
+                queue.put(offset, lease.with_order_group(Some(group)));
             }
         }
     }

@@ -322,7 +322,7 @@ impl<'a> Picker<'a> {
         }
         let permit = self.admit(queue, Candidate::Repeated)?;
         if self.examine(id, offset) == Verdict::Deliver {
-            self.lease(permit, id, queue, offset, &Lease { uncounted: true, ..lease });
+            self.lease(permit, id, queue, offset, &lease.unreceived());
         }
         Ok(())
     }
@@ -345,7 +345,13 @@ impl<'a> Picker<'a> {
             Verdict::Filtered | Verdict::Gone => {}
             Verdict::Deliver => {
                 let order_group = queue.order().map(|_| lane.order_group);
-                self.lease(permit, id, queue, offset, &Lease { order_group, ..Lease::DEFERRED });
+                self.lease(
+                    permit,
+                    id,
+                    queue,
+                    offset,
+                    &Lease::DEFERRED.with_order_group(order_group),
+                );
             }
         }
         queue.pass_lane_head(id, lane, self.reader);
@@ -362,8 +368,7 @@ impl<'a> Picker<'a> {
         }
         for (id, offset, mut lease) in self.leases {
             if lease.pop_time_ms != batch.pop_time_ms {
-                lease.pop_time_ms = batch.pop_time_ms;
-                lease.invisible_ms = batch.invisible_ms;
+                lease.set_pop_time(batch.pop_time_ms);
                 if let Some(queue) = queues.get_mut(&id) {
                     queue.last_pop_ms = queue.last_pop_ms.max(batch.pop_time_ms);
                     queue.put(offset, lease);

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use waybill_protocol::remoting::Seniority;
 
+use super::lease::Lease;
 use crate::rows::lane::Lane;
-use crate::rows::lease::Lease;
 
 /// The action to take on a candidate message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

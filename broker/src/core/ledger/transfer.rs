@@ -113,7 +113,7 @@ impl TransferScan<'_> {
                     let is_ordered = queue.order().is_some();
                     let order_group = is_ordered
                         .then(|| queue.order_group_of(self.args.queue, offset, self.reader));
-                    let lease = Lease { order_group, ..Lease::DEFERRED };
+                    let lease = Lease::DEFERRED.with_order_group(order_group);
                     if !self.block(queue, offset, lease) {
                         self.lease(queue, offset, lease);
                     } else if queue.get(offset).is_none() {
@@ -156,7 +156,7 @@ impl TransferScan<'_> {
 
     fn next_lease(&self, queue: &Queue, before: Lease) -> Lease {
         let TransferArgs { now_ms, holder, invisible_ms, .. } = self.args;
-        let terms = LeaseTerms { invisible_ms, holder, uncounted: true, ..LeaseTerms::default() };
+        let terms = LeaseTerms { invisible_ms, holder, is_transfer: true, ..LeaseTerms::default() };
         Lease::next(&before, &terms, now_ms, queue.progress.pop_floor_ms)
     }
 

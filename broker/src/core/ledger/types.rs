@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::remoting::Seniority;
 
+pub use super::lease::{DeliveryRef, Ending, Lease, LeaseChange, LeaseEvent, Transition};
 pub use crate::rows::lane::{Lane, LaneId, LaneRow, PropertyName};
-pub use crate::rows::lease::{Lease, MAX_COUNT, MAX_MS, Progress};
+pub use crate::rows::lease::{MAX_COUNT, MAX_MS, Progress};
+pub use crate::rows::lease_state::{Blame, LeaseState, ReleaseCause};
 pub use waybill_protocol::remoting::ChangedBy;
 
 /// The order group of messages that have no message group.
@@ -36,17 +38,6 @@ pub struct MessageRef {
     pub offset: u64,
 }
 
-/// Names one delivery of one message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DeliveryRef {
-    /// Queue id.
-    pub queue: u32,
-    /// Offset in the queue.
-    pub offset: u64,
-    /// Pop time of the delivery.
-    pub pop_time_ms: i64,
-}
-
 /// The outcome of an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AckOutcome {
@@ -73,7 +64,7 @@ pub enum ChangeOutcome {
         /// New invisible duration, counted from the pop time.
         invisible_ms: i64,
     },
-    /// The lease has already expired.
+    /// The lease has already expired, or its state rules the event out.
     Expired,
     /// The handle does not match the message's current delivery.
     Stale,
@@ -81,50 +72,6 @@ pub enum ChangeOutcome {
     AlreadyDone,
     /// The message was never delivered.
     Unknown,
-}
-
-/// A new deadline for one lease, from the wire to the ledger.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaseChange {
-    /// The delivery to change.
-    pub lease: DeliveryRef,
-    /// New duration from now, clamped to 0..=[`MAX_MS`]. 0 releases the message immediately.
-    pub invisible_ms: i64,
-    /// If `false`, the next delivery repeats this attempt number (`suspend`).
-    pub count: bool,
-    /// The initiator of the change.
-    pub by: ChangedBy,
-    /// Whether the client chose the duration itself; `None` if the request does not say.
-    pub client_chose_duration: Option<bool>,
-    /// If the holder died, its total number of leases including this one. Overrides `count`.
-    pub died_with: Option<u32>,
-    /// Whether the limit on work ends the lease while its holder keeps working.
-    pub works_on: bool,
-    /// Whether the holder has stopped cleanly, which counts as an attempt only if it keeps happening.
-    pub has_stopped: bool,
-}
-
-impl LeaseChange {
-    /// Creates a change that counts the attempt and says nothing about the holder.
-    #[must_use]
-    pub fn new(lease: DeliveryRef, invisible_ms: i64, by: ChangedBy) -> Self {
-        Self {
-            lease,
-            invisible_ms,
-            count: true,
-            by,
-            client_chose_duration: None,
-            died_with: None,
-            works_on: false,
-            has_stopped: false,
-        }
-    }
-
-    /// Creates the immediate release of a message that nobody received.
-    #[must_use]
-    pub fn undelivered(lease: DeliveryRef) -> Self {
-        Self { count: false, ..Self::new(lease, 0, ChangedBy::Return) }
-    }
 }
 
 /// A group's fair shares on one topic.
@@ -166,7 +113,7 @@ pub struct LeasedMessage {
 
 impl LeasedMessage {
     pub(super) fn new(queue: u32, offset: u64, lease: &Lease) -> Self {
-        let Lease { attempts, first_pop_ms, .. } = *lease;
+        let (attempts, first_pop_ms) = (lease.attempts, lease.first_pop_ms);
         Self { queue, offset, attempts, first_pop_ms, deaths: 0 }
     }
 }

@@ -5,7 +5,7 @@ use waybill_store::{Admit, QueueKey};
 
 use super::Manager;
 use super::selection::{Conditions, PAGE_MAX, count};
-use crate::core::ledger::{ChangedBy, DeliveryRef, Lease, LeaseChange};
+use crate::core::ledger::{DeliveryRef, Lease, LeaseChange, LeaseEvent};
 use crate::core::settle::outcome::Outcome;
 use crate::core::state::group_topic::GroupTopic;
 use crate::error::BrokerError;
@@ -79,10 +79,9 @@ impl Manager {
                 let lease = ledger.get(queue, offset).filter(|lease| awaits_retry(lease, now_ms));
                 let Some(lease) = lease else { continue };
                 let delivery = DeliveryRef { queue, offset, pop_time_ms: lease.pop_time_ms };
-                let change = LeaseChange::new(delivery, 0, ChangedBy::Operator);
-                changes.push(LeaseChange { count: !lease.uncounted, ..change });
+                changes.push(LeaseChange::new(delivery, 0, LeaseEvent::Reschedule));
             }
-            self.settle.apply(of, ledger, now_ms, changes.into_iter().map(Outcome::Retry))
+            self.settle.apply(of, ledger, now_ms, changes.into_iter().map(Outcome::Change))
         };
         self.settle.complete(of, &mut settlement).await?;
         Ok(settlement.applied)

@@ -53,7 +53,7 @@ impl Settler {
             return Ok(smallvec![Effect::Unknown; entries.len()]);
         };
         self.state.store.admit(Admit::State)?;
-        let outcomes = entries.iter().map(|it| Outcome::from(*it));
+        let outcomes = entries.iter().map(|it| Outcome::Change(*it));
         let mut settlement = match group_topic.open_ledger() {
             Some(ledger) => self.apply(&group_topic, ledger, self.state.now(), outcomes),
             None => return Ok(smallvec![Effect::Unknown; entries.len()]),

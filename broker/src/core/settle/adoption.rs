@@ -7,7 +7,7 @@ use waybill_protocol::remoting::{AdoptableLease, ConfirmedDeliveries, GroupOverr
 
 use super::Settler;
 use crate::clients::liveness::MovedClient;
-use crate::core::ledger::{DeliveryRef, Lease};
+use crate::core::ledger::{DeliveryRef, Lease, LeaseChange, LeaseEvent};
 use crate::core::state::group_topic::GroupTopic;
 use crate::error::BrokerError;
 use crate::limits;
@@ -31,9 +31,14 @@ impl Settler {
         };
         self.state.store.admit(Admit::State)?;
         let commit = group_topic.open_ledger().and_then(|mut ledger| {
-            let mut changes = Vec::new();
+            let (now, mut changes) = (self.state.now(), Vec::new());
             for &(queue, offset, pop_time_ms) in &body.deliveries {
-                ledger.confirm(DeliveryRef { queue, offset, pop_time_ms }, &mut changes);
+                let delivery = DeliveryRef { queue, offset, pop_time_ms };
+                ledger.change(
+                    now,
+                    LeaseChange::new(delivery, 0, LeaseEvent::Confirm),
+                    &mut changes,
+                );
             }
             self.submit_if_any(&group_topic, &changes)
         });

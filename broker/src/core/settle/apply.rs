@@ -9,9 +9,11 @@ use super::Settler;
 use super::dead_letters::{DeadLetter, PendingCommit};
 use super::ends::Ends;
 use super::outcome::{Effect, Effects, Outcome};
-use crate::core::ledger::{AckOutcome, ChangedBy, DeliveryRef, LeaseChange, Ledger, LedgerChange};
+use crate::core::ledger::{
+    AckOutcome, DeliveryRef, Ending, LeaseChange, LeaseEvent, LeaseState, Ledger, LedgerChange,
+    Transition,
+};
 use crate::core::state::group_topic::GroupTopic;
-use crate::core::state::job_stats::Ending;
 use crate::core::state::journal::EndCause;
 use crate::core::state::queues::TopicQueues;
 use crate::core::state::record::record_changes;
@@ -94,17 +96,9 @@ impl Settler {
                         Some(Ending::Succeeded),
                     ));
                 }
-                Outcome::Extend(change) => {
+                Outcome::Change(change) => {
                     let late = if has_notes { edit.after_outcome(&change) } else { None };
-                    effects.push(if let Some(late) = late {
-                        late
-                    } else {
-                        edit.move_deadline(change)
-                    });
-                }
-                Outcome::Retry(change) => {
-                    let late = if has_notes { edit.after_outcome(&change) } else { None };
-                    effects.push(if let Some(late) = late { late } else { edit.retry(change) });
+                    effects.push(if let Some(late) = late { late } else { edit.change(change) });
                 }
                 Outcome::Fail { delivery, position, payload } => {
                     let letter =
@@ -277,23 +271,6 @@ impl Edit<'_> {
         outcome.into()
     }
 
-    fn retry(&mut self, change: LeaseChange) -> Effect {
-        self.release(adapt(self.ledger, change, self.max_attempts()))
-    }
-
-    pub(super) fn release(&mut self, mut change: LeaseChange) -> Effect {
-        if change.died_with.is_some() && self.is_holder_evicted(change.lease) {
-            change.died_with = None;
-            change.has_stopped = true;
-        }
-        self.has_releases = true;
-        if !matches!(change.by, ChangedBy::Unknown | ChangedBy::Extension) {
-            let lease = self.ledger.get(change.lease.queue, change.lease.offset);
-            self.group_topic.stats.count_release(lease, &change, self.now_ms);
-        }
-        self.move_deadline(change)
-    }
-
     #[cold]
     fn is_holder_evicted(&self, delivery: DeliveryRef) -> bool {
         let state = &self.settler.state;
@@ -302,36 +279,26 @@ impl Edit<'_> {
         holder.is_some_and(|client| state.drains.is_evicted(self.group_topic.group, &client))
     }
 
-    pub(super) fn move_deadline(&mut self, change: LeaseChange) -> Effect {
-        if change.works_on {
-            self.settler.allow_late_ack(self.group_topic, self.ledger, change.lease);
+    /// Applies an event to a lease, and notes what to count and to wake.
+    pub(super) fn change(&mut self, mut change: LeaseChange) -> Effect {
+        match change.event {
+            LeaseEvent::HolderDeath { .. } if self.is_holder_evicted(change.lease) => {
+                change.event = LeaseEvent::Stop;
+            }
+            LeaseEvent::Timeout => {
+                self.settler.allow_late_ack(self.group_topic, self.ledger, change.lease);
+            }
+            _ => {}
         }
-        self.has_deaths |= change.died_with.is_some();
-        let effect = self.ledger.change(self.now_ms, change, self.changes).into();
-        if let Effect::Changed { pop_time_ms, invisible_ms } = effect {
-            let deadline_ms = pop_time_ms.saturating_add(invisible_ms);
-            self.earliest_ms = Some(self.earliest_ms.unwrap_or(i64::MAX).min(deadline_ms));
-        }
-        effect
-    }
-}
-
-/// Adapts a requested change to the state of its lease.
-#[inline]
-fn adapt(ledger: &Ledger, change: LeaseChange, max_attempts: u32) -> LeaseChange {
-    let LeaseChange { lease, count, by, died_with, .. } = change;
-    if !matches!(by, ChangedBy::Client | ChangedBy::Return) || !count || died_with.is_some() {
-        return change;
-    }
-    match ledger.get(lease.queue, lease.offset) {
-        // A sidecar without the client's settings cannot tell an extension from a nack.
-        Some(lease) if lease.client_chose_duration && by == ChangedBy::Client => {
-            LeaseChange { by: ChangedBy::Extension, ..change }
-        }
-        // A message is not redelivered after its last failure, so the retry delay is skipped.
-        Some(lease) if lease.is_exhausted(max_attempts) => {
-            LeaseChange { invisible_ms: 0, ..change }
-        }
-        _ => change,
+        let (now_ms, max_attempts) = (self.now_ms, self.max_attempts());
+        let observe = |Transition { lease, ending, may_free_slot }: &Transition| {
+            if let Some(ending) = *ending {
+                self.group_topic.stats.count_release(ending, lease, now_ms);
+            }
+            self.has_releases |= may_free_slot;
+            self.has_deaths |= matches!(lease.state, LeaseState::PresumedDead(_));
+            self.earliest_ms = Some(self.earliest_ms.unwrap_or(i64::MAX).min(lease.deadline_ms()));
+        };
+        self.ledger.change_and(now_ms, &change, max_attempts, self.changes, observe).into()
     }
 }

@@ -7,13 +7,14 @@
 //! Pausing the lease clock instead would leave it behind the date for good, and remoting clients
 //! compare the times in receipt handles with their own clock.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::warn;
 
 use super::Settler;
-use crate::core::ledger::Lease;
+use crate::core::ledger::{Lease, LeaseChange, LeaseEvent, Ledger};
 use crate::core::state::group_topic::lock_all;
 use waybill_store::Admit;
 
@@ -40,18 +41,66 @@ pub(crate) struct OutageWatch {
     outage_since_ms: Option<i64>,
 }
 
+/// A time in which holders could not extend their leases, in lease time.
+#[derive(Debug, Default)]
+struct Outage {
+    since_ms: i64,
+    /// A date that has gone back hides the outage, so the step stands in for its length.
+    hidden_ms: i64,
+    /// During an outage, rows would pile up, so only its end writes them.
+    is_over: bool,
+    /// A crash may have swallowed the deliveries after this time.
+    saved_ms: Option<i64>,
+    /// Holders that must reconnect to their sidecar, and the time by which they have done so.
+    reconnects: Option<(HashSet<u32>, i64)>,
+}
+
+impl Outage {
+    /// Returns the events for the leases that were live when the outage began.
+    fn events(&self, ledger: &Ledger, now_ms: i64) -> Vec<LeaseChange> {
+        let mut events = Vec::new();
+        for (delivery, lease) in ledger.expiring(self.since_ms, i64::MAX) {
+            if let Some(deadline_ms) = self.new_deadline_ms(lease, now_ms) {
+                events.push(LeaseChange::new(delivery, deadline_ms - now_ms, LeaseEvent::Outage));
+            }
+            if self.saved_ms.is_some_and(|saved_ms| lease.pop_time_ms > saved_ms) {
+                events.push(LeaseChange::new(delivery, 0, LeaseEvent::Crash));
+            }
+        }
+        events
+    }
+
+    /// Returns the end of a lease's grace period, or `None` if the lease needs none.
+    fn new_deadline_ms(&self, lease: &Lease, now_ms: i64) -> Option<i64> {
+        let grace_ms = if lease.is_managed() { MANAGED_GRACE_MS } else { PLAIN_GRACE_MS };
+        let least_ms = (now_ms / STEP_MS + 1) * STEP_MS + grace_ms;
+        // A quick restart must not hold back what is about to be redelivered.
+        let added_max_ms = (now_ms - self.since_ms).max(self.hidden_ms).saturating_mul(2);
+        let old_ms = lease.deadline_ms();
+        let mut new_ms = old_ms + (least_ms - old_ms).clamp(0, added_max_ms);
+        if let Some((holders, until_ms)) = &self.reconnects
+            && lease.is_managed()
+            && holders.contains(&lease.holder)
+        {
+            // The lease outlasts the wait, so that a dead holder's is released as such.
+            new_ms = new_ms.max(until_ms + PLAIN_GRACE_MS);
+        }
+        // An earlier pass may have set this very deadline, in memory only.
+        let may_be_unsaved = self.is_over && old_ms == least_ms;
+        (new_ms != old_ms || may_be_unsaved).then_some(new_ms)
+    }
+}
+
 impl Settler {
     /// Gives a grace period to the leases that were live when the log was last served.
     pub(in crate::core) fn prolong_restored_leases(&self) {
-        let (served_ms, saved_ms) =
-            (self.state.lease_clock.served_ms, self.state.lease_clock.saved_ms);
-        // A date that has gone back hides the outage, so the step stands in for its length.
-        let hidden_ms = self.state.lease_clock.behind_ms;
-        self.amend_leases(served_ms.min(self.state.now()), hidden_ms, true, |lease| {
-            // A crash may have swallowed the response. The next change counts the attempt again.
-            let may_be_undelivered =
-                lease.pop_time_ms > saved_ms && is_managed(lease) && !lease.is_adoptable();
-            lease.uncounted |= may_be_undelivered;
+        let clock = &self.state.lease_clock;
+        self.prolong_leases(&Outage {
+            since_ms: clock.served_ms.min(self.state.now()),
+            hidden_ms: clock.behind_ms,
+            is_over: true,
+            saved_ms: Some(clock.saved_ms),
+            reconnects: None,
         });
     }
 
@@ -64,12 +113,11 @@ impl Settler {
         let pause_ms = ((now - served_ms) / 4 * 3).min(RECONNECT_PAUSE_MAX_MS);
         let until_ms = now + pause_ms + RESUME_MS;
         if pause_ms + RESUME_MS > MANAGED_GRACE_MS && !holders.is_empty() {
-            self.amend_leases(served_ms, 0, true, |lease| {
-                if is_managed(lease) && holders.contains(&lease.holder) {
-                    // The lease outlasts the wait, so that a dead holder's is released as such.
-                    let least_ms = until_ms + PLAIN_GRACE_MS - lease.pop_time_ms;
-                    lease.invisible_ms = lease.invisible_ms.max(least_ms);
-                }
+            self.prolong_leases(&Outage {
+                since_ms: served_ms,
+                is_over: true,
+                reconnects: Some((holders, until_ms)),
+                ..Outage::default()
             });
             return until_ms;
         }
@@ -96,59 +144,33 @@ impl Settler {
         }
         let Some(since_ms) = watch.outage_since_ms else { return false };
         let is_over = blocked_ms < BLOCKED_MS && watch.rejected_since_ms.is_none();
-        self.amend_leases(since_ms, 0, is_over, |_| {});
+        self.prolong_leases(&Outage { since_ms, is_over, ..Outage::default() });
         if is_over {
             watch.outage_since_ms = None;
         }
         is_over
     }
 
-    /// Prolongs and amends the leases that were live at `since_ms` and were not redelivered.
-    ///
-    /// During an outage, rows would pile up, so only the call that ends it is `durable`.
-    fn amend_leases(
-        &self,
-        since_ms: i64,
-        hidden_ms: i64,
-        durable: bool,
-        amend: impl Fn(&mut Lease),
-    ) {
+    /// Prolongs the leases that were live when an outage began, and were not redelivered.
+    fn prolong_leases(&self, outage: &Outage) {
         let mut group_topics: Vec<_> = self.state.ledgers.read().values().cloned().collect();
         group_topics.sort_by_key(|group_topic| (group_topic.group, group_topic.topic));
         // A clock that has stopped catches up here, so no ledger sees the time before its grace.
         let mut slots = lock_all(&group_topics);
         self.state.lease_clock.catch_up();
         let now = self.state.now();
-        let from_ms = (now / STEP_MS + 1) * STEP_MS;
-        // A quick restart must not hold back what is about to be redelivered.
-        let added_max_ms = (now - since_ms).max(hidden_ms).saturating_mul(2);
-        let amended = |before: &Lease| {
-            let grace_ms = if is_managed(before) { MANAGED_GRACE_MS } else { PLAIN_GRACE_MS };
-            let least_ms = from_ms + grace_ms;
-            let mut lease = *before;
-            lease.invisible_ms += (least_ms - before.deadline_ms()).clamp(0, added_max_ms);
-            amend(&mut lease);
-            // An earlier pass may have set this very deadline, in memory only.
-            let may_be_unsaved = durable && before.deadline_ms() == least_ms;
-            (lease != *before || may_be_unsaved).then_some(lease)
-        };
         // A full disk keeps its last space for acks.
         let has_space = self.state.store.admit(Admit::Append).is_ok();
         for (group_topic, slot) in group_topics.iter().zip(&mut slots) {
             if slot.closed {
                 continue;
             }
-            let changes = slot.ledger.amend_leased(since_ms, amended);
-            if durable && has_space {
+            let (events, mut changes) = (outage.events(&slot.ledger, now), Vec::new());
+            slot.ledger.change_many(now, &events, &mut changes);
+            if outage.is_over && has_space {
                 // No need to wait: without these rows, the next start prolongs the same leases.
                 drop(self.submit_if_any(group_topic, &changes));
             }
         }
     }
-}
-
-/// Returns whether a sidecar has chosen the lease's duration, and looks after it.
-fn is_managed(lease: &Lease) -> bool {
-    let is_as_delivered = lease.holder != 0 && lease.changes == 0;
-    !lease.client_chose_duration && (lease.is_adoptable() || is_as_delivered)
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use waybill_protocol::job::Report;
 
-use crate::core::ledger::{AckOutcome, ChangeOutcome, ChangedBy, DeliveryRef, LeaseChange};
+use crate::core::ledger::{AckOutcome, ChangeOutcome, DeliveryRef, LeaseChange};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::notes::Job;
 use crate::core::state::positions::Match;
@@ -13,10 +13,8 @@ use crate::core::state::positions::Match;
 pub(in crate::core) enum Outcome<'a, 'log> {
     /// The consumer has finished the job.
     Done(DeliveryRef),
-    /// The holder works on until a new deadline.
-    Extend(LeaseChange),
-    /// The message is redelivered at a new deadline, if it has attempts left.
-    Retry(LeaseChange),
+    /// The job stays unfinished, and its lease gets a new state or deadline.
+    Change(LeaseChange),
     /// The message becomes a dead letter at once. `position` is that of `payload` in the log.
     Fail { delivery: DeliveryRef, position: u64, payload: &'a Bytes },
     /// The worker says what becomes of the delivery, with facts about the job.
@@ -44,17 +42,6 @@ pub(in crate::core) struct Statement<'a> {
     pub(super) report: &'a Report,
     /// The job's message, if a dead letter or a result needs it.
     pub(super) message: Option<Match>,
-}
-
-impl From<LeaseChange> for Outcome<'_, '_> {
-    #[inline]
-    fn from(change: LeaseChange) -> Self {
-        if matches!(change.by, ChangedBy::Renewal | ChangedBy::Extension) {
-            Self::Extend(change)
-        } else {
-            Self::Retry(change)
-        }
-    }
 }
 
 /// The effect of a request on one lease.

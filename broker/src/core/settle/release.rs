@@ -8,7 +8,7 @@ use parking_lot::MappedMutexGuard;
 use super::Settler;
 use super::outcome::Outcome;
 use crate::clients::liveness::{ExpiredClients, Expiry};
-use crate::core::ledger::{ChangedBy, DeliveryRef, Lease, LeaseChange, Ledger};
+use crate::core::ledger::{DeliveryRef, Lease, LeaseChange, LeaseEvent, Ledger};
 use crate::core::state::group_topic::GroupTopic;
 use crate::error::BrokerError;
 use waybill_store::{Admit, Commit};
@@ -73,8 +73,7 @@ impl Settler {
             if !left.is_empty() {
                 for (delivery, lease) in ledger.expiring(now, i64::MAX) {
                     if left.contains(&lease.holder) && is_over(lease) {
-                        let release = LeaseChange::new(delivery, 0, ChangedBy::Broker);
-                        releases.push(LeaseChange { has_stopped: true, ..release });
+                        releases.push(LeaseChange::new(delivery, 0, LeaseEvent::Stop));
                     }
                 }
             }
@@ -87,7 +86,7 @@ impl Settler {
     /// Records a death on the expiring leases of disconnected clients, keeping their deadlines.
     ///
     /// A lease shorter than `clientGoneAfter` would otherwise expire as an ordinary failure, and a
-    /// lethal message would use up the attempts of its whole batch. A client that comes back can
+    /// poison message would use up the attempts of its whole batch. A client that comes back can
     /// still acknowledge and extend.
     pub(crate) fn record_likely_deaths(&self, cut_off: &[Arc<str>]) {
         let holders = self.state.holders.numbers(cut_off);
@@ -117,10 +116,10 @@ impl Settler {
             let deaths: Vec<_> = ledger
                 .expiring(now, now + EXPIRING_MS)
                 .filter_map(|(delivery, lease)| {
+                    let death = LeaseEvent::HolderDeath { leases: *loads.get(&lease.holder)? };
                     Some(LeaseChange {
                         client_chose_duration: Some(lease.client_chose_duration),
-                        died_with: Some(*loads.get(&lease.holder)?),
-                        ..LeaseChange::new(delivery, lease.deadline_ms() - now, ChangedBy::Broker)
+                        ..LeaseChange::new(delivery, lease.deadline_ms() - now, death)
                     })
                 })
                 .collect();
@@ -164,6 +163,7 @@ impl Settler {
         now_ms: i64,
         releases: &[LeaseChange],
     ) -> Option<Commit> {
-        self.apply(group_topic, ledger, now_ms, releases.iter().copied().map(Outcome::Retry)).commit
+        self.apply(group_topic, ledger, now_ms, releases.iter().copied().map(Outcome::Change))
+            .commit
     }
 }

@@ -15,7 +15,7 @@ use super::outcome::Effect;
 use crate::core::append::deduplication::copies::leave_window;
 use crate::core::append::delay::{level_ms, leveled, note_timer};
 use crate::core::append::request::{OutgoingMessage, Send};
-use crate::core::ledger::{ChangedBy, LeaseChange};
+use crate::core::ledger::{LeaseChange, LeaseEvent};
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 
@@ -51,7 +51,7 @@ impl Settler {
         let lease = group_topic.and_then(|group_topic| {
             group_topic.open_ledger()?.get(handle.queue, handle.offset).copied()
         });
-        let attempts = lease.map_or(1, |lease| lease.counted());
+        let attempts = lease.map_or(1, |lease| lease.delivered_attempt());
         if attempts > retries {
             return self.forward_to_dead_letters(&back.forward).await;
         }
@@ -59,7 +59,7 @@ impl Settler {
             0 => RetrySchedule::of(&group.config).delay_ms(attempts),
             level => level_ms(&self.state.config.load().message_delay_level, level).1,
         };
-        let entry = LeaseChange::new(handle, invisible_ms, ChangedBy::Client);
+        let entry = LeaseChange::new(handle, invisible_ms, LeaseEvent::Nack);
         let effects = self.change(&back.forward.group, &back.forward.topic, &[entry]).await?;
         match effects.first() {
             Some(Effect::Changed { .. } | Effect::AlreadyDone) => Ok(()),

@@ -9,8 +9,7 @@ use super::apply::Edit;
 use super::dead_letters::{DeadLetter, LetterCause};
 use super::outcome::{Effect, ForcedEnd, Statement};
 use super::results::JobResult;
-use crate::core::ledger::{ChangedBy, DeliveryRef, LeaseChange};
-use crate::core::state::job_stats::Ending;
+use crate::core::ledger::{DeliveryRef, Ending, Lease, LeaseChange, LeaseEvent};
 use crate::core::state::journal::EndCause;
 use crate::core::state::notes::Job;
 use crate::core::state::positions::Match;
@@ -61,7 +60,7 @@ impl Edit<'_> {
         }
         let Self { settler, group_topic: of, .. } = *self;
         let job = (delivery.queue, delivery.offset);
-        let attempts = self.ledger.get(job.0, job.1).map_or(0, |lease| lease.attempts);
+        let attempts = self.ledger.get(job.0, job.1).map_or(0, Lease::delivered_attempt);
         let effect = self.end(delivery, Some(EndCause::Acked), Some(Ending::Succeeded));
         let has_ended = effect == Effect::Ended
             || (effect == Effect::AlreadyDone && settler.withdraw_dead_letter(of, delivery));
@@ -81,7 +80,7 @@ impl Edit<'_> {
             return Effect::AlreadyDone;
         }
         let DeliveryRef { queue, offset, pop_time_ms } = delivery;
-        let attempts = self.ledger.get(queue, offset).map_or(0, |lease| lease.attempts);
+        let attempts = self.ledger.get(queue, offset).map_or(0, Lease::delivered_attempt);
         let effect = self.end(delivery, Some(EndCause::Forwarded), Some(Ending::Failed));
         if effect == Effect::Ended {
             let (job, pop_time_ms) = (Some(self.group_topic.job(queue, offset)), Some(pop_time_ms));
@@ -157,20 +156,21 @@ impl Edit<'_> {
 
     /// Returns the answer to a change that comes after the outcome of its delivery.
     #[cold]
-    pub(super) fn after_outcome(&mut self, change: &LeaseChange) -> Option<Effect> {
+    pub(super) fn after_outcome(&self, change: &LeaseChange) -> Option<Effect> {
         let DeliveryRef { queue, offset, pop_time_ms } = change.lease;
         let lease = self.ledger.get(queue, offset).copied();
         let notes = &self.group_topic.notes;
-        let is_late = match change.by {
-            // An administrator may move the delay, but a snooze stays uncounted.
-            ChangedBy::Operator if self.is_put_off(change.lease) => {
-                let count = change.count && lease.is_none_or(|lease| !lease.uncounted);
-                return Some(self.release(LeaseChange { count, ..*change }));
-            }
-            ChangedBy::Operator | ChangedBy::Broker => false,
-            ChangedBy::Renewal => return self.is_put_off(change.lease).then_some(Effect::Expired),
+        let is_late = match change.event {
+            // An administrator may move the delay.
+            LeaseEvent::Reschedule => false,
+            LeaseEvent::Renew => return self.is_put_off(change.lease).then_some(Effect::Expired),
             // A job that has ended leaves no note, so the group's setting has to decide.
-            ChangedBy::Client | ChangedBy::Unknown if lease.is_none() => {
+            LeaseEvent::Nack
+            | LeaseEvent::Snooze
+            | LeaseEvent::Interrupt
+            | LeaseEvent::Change { .. }
+                if lease.is_none() =>
+            {
                 notes.has_tokens()
                     && !notes.is_skipped(queue, offset)
                     && self.ledger.next(queue).is_some_and(|next| offset < next)
@@ -196,22 +196,15 @@ impl Edit<'_> {
         if lease.pop_time_ms != pop_time_ms || lease.is_deferred() {
             return Effect::Stale;
         }
-        match outcome {
-            JobOutcome::Extend { .. } if lease.is_released() => Effect::Expired,
-            JobOutcome::Extend { invisible_ms } => {
-                self.move_deadline(LeaseChange::new(delivery, invisible_ms, ChangedBy::Extension))
-            }
-            JobOutcome::Retry { delay_ms } | JobOutcome::Snooze { delay_ms } => {
-                let count = matches!(outcome, JobOutcome::Retry { .. });
-                let of_group = || self.settler.retry_delay_ms(self.group_topic, lease.attempts);
-                let is_last = count && lease.is_exhausted(self.max_attempts());
-                let delay_ms = if is_last { 0 } else { delay_ms.unwrap_or_else(of_group) };
-                let change = LeaseChange::new(delivery, delay_ms, ChangedBy::Client);
-                self.release(LeaseChange { count, ..change })
-            }
+        let (event, delay_ms) = match outcome {
+            JobOutcome::Extend { invisible_ms } => (LeaseEvent::Heartbeat, Some(invisible_ms)),
+            JobOutcome::Retry { delay_ms } => (LeaseEvent::Fail, delay_ms),
+            JobOutcome::Snooze { delay_ms } => (LeaseEvent::Snooze, delay_ms),
             // Until a redelivery, no other worker's checkpoint can be overwritten.
-            _ => Effect::Changed { pop_time_ms, invisible_ms: lease.invisible_ms },
-        }
+            _ => return Effect::Changed { pop_time_ms, invisible_ms: lease.invisible_ms },
+        };
+        let of_group = || self.settler.retry_delay_ms(self.group_topic, lease.delivered_attempt());
+        self.change(LeaseChange::new(delivery, delay_ms.unwrap_or_else(of_group), event))
     }
 
     /// Stores the facts of a report that has taken effect.

@@ -15,11 +15,12 @@ use super::filter::Filter;
 use super::floor::RetentionFloor;
 use super::group_topic::GroupTopic;
 use super::job_message::is_job_of;
-use super::job_stats::Ending;
 use super::journal::EndCause;
 use super::notes::JobNotes;
 use super::queues::queues;
-use crate::core::ledger::{Arrival, Lane, Lease, Ledger, MessageReader, NextOfKey, Verdict};
+use crate::core::ledger::{
+    Arrival, Ending, Lane, Lease, Ledger, MessageReader, NextOfKey, Verdict,
+};
 use crate::error::BrokerError;
 use crate::limits;
 use crate::metrics::Metrics;

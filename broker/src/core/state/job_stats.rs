@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::{Mutex, MutexGuard};
 use waybill_protocol::blocked::RecentLoss;
 
-use crate::core::ledger::{ChangedBy, Lease, LeaseChange};
+use crate::core::ledger::{Ending, Lease};
 
 /// The upper bounds of the histograms' buckets: from a tenth of a second to a day.
 const BOUNDS_MS: [u64; 10] =
@@ -43,27 +43,9 @@ struct Losses {
     successes: u64,
 }
 
-/// The end of an attempt or, from `Dead` on, of a job that has not succeeded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
-    Succeeded,
-    Failed,
-    /// The holder died.
-    Lost,
-    /// The lease expired, or the limit on work ended it.
-    TimedOut,
-    /// The job was put off, or its holder stopped cleanly.
-    Released,
-    Dead,
-    Cancelled,
-    Expired,
-}
-
-impl Ending {
-    /// The values of the label `outcome`, in the order of the variants.
-    const LABELS: [&str; 8] =
-        ["succeeded", "failed", "lost", "timed_out", "released", "dead", "cancelled", "expired"];
-}
+/// The values of the label `outcome`, in the order of the variants of [`Ending`].
+const ENDING_LABELS: [&str; 8] =
+    ["succeeded", "failed", "lost", "timed_out", "released", "dead", "cancelled", "expired"];
 
 /// A histogram of durations.
 #[derive(Debug, Default)]
@@ -96,7 +78,7 @@ impl Durations {
 /// The counters of one group on one topic, since the store was opened.
 #[derive(Debug, Default)]
 pub(crate) struct JobStats {
-    endings: [AtomicU64; Ending::LABELS.len()],
+    endings: [AtomicU64; ENDING_LABELS.len()],
     /// From a job's arrival in its queue to its first delivery.
     pub(crate) waits: Durations,
     /// From a delivery to its success or failure.
@@ -119,29 +101,16 @@ impl JobStats {
         self.runs.observe(now_ms - lease.pop_time_ms);
     }
 
-    /// Counts the attempt that a change is about to end, if it ends one.
-    pub(in crate::core) fn count_release(
-        &self,
-        lease: Option<&Lease>,
-        change: &LeaseChange,
-        now_ms: i64,
-    ) {
-        let is_running =
-            |it: &&Lease| it.pop_time_ms == change.lease.pop_time_ms && it.is_live(now_ms);
-        let Some(lease) = lease.filter(is_running).filter(|it| !it.is_released()) else { return };
-        if !matches!(change.by, ChangedBy::Client | ChangedBy::Return | ChangedBy::Broker) {
-            return;
-        }
-        if change.died_with.is_some() {
-            self.count(Ending::Lost, 1);
-            let deaths = &mut self.losses().deaths;
-            deaths.add(now_ms, u64::from(now_ms - deaths.last_ms >= ONE_DEATH_MS));
-        } else if change.works_on {
-            self.count(Ending::TimedOut, 1);
-        } else if change.has_stopped || !change.count {
-            self.count(Ending::Released, 1);
-        } else {
-            self.count_attempt(Ending::Failed, lease, now_ms);
+    /// Counts an attempt that has left its job unfinished.
+    pub(in crate::core) fn count_release(&self, ending: Ending, lease: &Lease, now_ms: i64) {
+        match ending {
+            Ending::Failed => self.count_attempt(ending, lease, now_ms),
+            Ending::Lost => {
+                self.count(ending, 1);
+                let deaths = &mut self.losses().deaths;
+                deaths.add(now_ms, u64::from(now_ms - deaths.last_ms >= ONE_DEATH_MS));
+            }
+            _ => self.count(ending, 1),
         }
     }
 
@@ -180,6 +149,6 @@ impl JobStats {
     /// Returns the label and the count of each ending.
     pub(crate) fn endings(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let counts = self.endings.iter().map(|count| count.load(Ordering::Relaxed));
-        Ending::LABELS.into_iter().zip(counts)
+        ENDING_LABELS.into_iter().zip(counts)
     }
 }

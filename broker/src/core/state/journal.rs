@@ -61,7 +61,7 @@ impl Ring {
         {
             self.since_ms = self.since_ms.max(oldest.end_ms);
         }
-        let Lease { holder, attempts: attempt, pop_time_ms, .. } = *lease;
+        let (holder, attempt, pop_time_ms) = (lease.holder, lease.attempts, lease.pop_time_ms);
         self.entries.push_back(EndedDelivery {
             group,
             queue,

@@ -1,6 +1,7 @@
 //! Which message a consumer gets, for how long, and how often.
 
 mod fairness;
+mod false_deaths;
 mod filters;
 mod jobs;
 mod leases;

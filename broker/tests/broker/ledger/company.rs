@@ -2,7 +2,7 @@
 
 use crate::ledger::support::{Topic, World, attempts, offsets, refs};
 use proptest::prelude::*;
-use waybill_broker::core::ledger::{ChangedBy, DeliveryRef, LeaseChange};
+use waybill_broker::core::ledger::{DeliveryRef, LeaseChange, LeaseEvent};
 
 /// The outcome for the messages of one group.
 #[derive(Default)]
@@ -157,7 +157,7 @@ fn a_death_counts_once_although_another_sidecar_renews_in_between() {
     (w.args.max_attempts, w.args.invisible_ms, w.args.holder) = (2, 60_000, 1);
     let first = refs(&w.pop_max(2))[0];
     w.with(|w, changes| w.release_of_lost_holders(|_| Some(2), 1_000, changes));
-    let renewal = LeaseChange::new(first, 60_000, ChangedBy::Renewal);
+    let renewal = LeaseChange::new(first, 60_000, LeaseEvent::Renew);
     w.with(|w, changes| w.ledger.change(w.now, renewal, changes));
     w.with(|w, changes| w.release_of_lost_holders(|_| Some(1), 0, changes));
     w.now += 1;

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use proptest::prelude::*;
 use waybill_broker::core::ledger::{
-    ChangedBy, DeliveryRef, Fairness, GroupUsage, Lane, LeaseChange, Ledger, MessageReader,
+    DeliveryRef, Fairness, GroupUsage, Lane, LeaseChange, LeaseEvent, Ledger, MessageReader,
     NextOfKey, PropertyName, Verdict, admit,
 };
 
@@ -161,7 +161,7 @@ impl Rig {
     }
 
     fn nack(&mut self, lease: DeliveryRef, invisible_ms: i64) {
-        let args = LeaseChange::new(lease, invisible_ms, ChangedBy::Client);
+        let args = LeaseChange::new(lease, invisible_ms, LeaseEvent::Nack);
         let mut changes = Vec::new();
         self.ledger.change(self.args.now_ms, args, &mut changes);
         self.rows.apply(&changes);

@@ -3,6 +3,7 @@
 mod collisions;
 mod company;
 mod keys;
+mod machine;
 mod model;
 mod oracle;
 mod ordered;

@@ -4,7 +4,7 @@ use crate::ledger::oracle::Oracle;
 use crate::ledger::support::{Topic, World};
 use proptest::prelude::*;
 use waybill_broker::core::ledger::{
-    AckOutcome, ChangedBy, DeliveryRef, Lease, LeaseChange, LedgerChange, Verdict,
+    AckOutcome, DeliveryRef, Lease, LeaseChange, LeaseEvent, LedgerChange, Verdict,
 };
 
 #[derive(Clone, Debug)]
@@ -176,9 +176,9 @@ impl Life {
             Op::LedgerChange(entries) => {
                 let args: Vec<_> = entries
                     .iter()
-                    .map(|(handle, invisible_ms, count)| LeaseChange {
-                        count: *count,
-                        ..LeaseChange::new(self.lease(handle), *invisible_ms, ChangedBy::Extension)
+                    .map(|(handle, invisible_ms, count)| {
+                        let event = LeaseEvent::Extend { counts: *count };
+                        LeaseChange::new(self.lease(handle), *invisible_ms, event)
                     })
                     .collect();
                 self.change(&args);

@@ -6,7 +6,7 @@
 use crate::ledger::support::{PopArgs, Topic, lease_ref};
 use std::collections::{BTreeMap, BTreeSet};
 use waybill_broker::core::ledger::{
-    AckOutcome, ChangeOutcome, ChangedBy, DeliveryRef, LeaseChange, LeasedBatch, Ledger, MAX_MS,
+    AckOutcome, ChangeOutcome, DeliveryRef, LeaseChange, LeaseEvent, LeasedBatch, Ledger, MAX_MS,
     Verdict,
 };
 
@@ -26,6 +26,18 @@ pub(crate) struct ModelLease {
     /// The number of holders that died. `lethal` is true if one of them had no other lease.
     pub(crate) deaths: u32,
     pub(crate) lethal: bool,
+    /// Attempts, deaths and `lethal` without the death of this holder.
+    if_alive: (u32, u32, bool),
+    /// Whether this is the first delivery, and its pop time did not run ahead of the clock.
+    is_first: bool,
+}
+
+impl ModelLease {
+    /// Returns the lease after a sign of life.
+    fn alive(self) -> Self {
+        let (attempts, deaths, lethal) = self.if_alive;
+        Self { attempts, deaths, lethal, ..self }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -101,13 +113,13 @@ impl Oracle {
             Some(model_leases) if model_leases.deadline <= now => ChangeOutcome::Expired,
             Some(model_leases) => {
                 let deadline = now + args.invisible_ms.clamp(0, MAX_MS);
-                let heard = args.by == ChangedBy::Extension;
+                let heard = matches!(args.event, LeaseEvent::Extend { .. });
                 let changed = ModelLease {
                     deadline,
-                    uncounted: !args.count,
+                    uncounted: args.event == LeaseEvent::Extend { counts: false },
                     heard,
                     released: false,
-                    ..model_leases
+                    ..model_leases.alive()
                 };
                 self.states.insert(id, State::Open(changed));
                 ChangeOutcome::Changed {
@@ -147,6 +159,15 @@ impl Oracle {
     /// Forgets how far the pop times of finished messages ran ahead of the clock, as a restart
     /// does. No real restart is fast enough for this to matter.
     pub(crate) fn restart(&mut self, now: i64) {
+        for state in self.states.values_mut() {
+            // The row of a later delivery does not tell a counted death from a failure.
+            if let State::Open(lease) = state
+                && lease.lethal
+                && !lease.is_first
+            {
+                lease.if_alive = (lease.attempts, lease.deaths, true);
+            }
+        }
         for (id, latest) in &mut self.popped {
             if !matches!(self.states.get(id), Some(State::Open(_))) {
                 *latest = now.min(*latest);
@@ -222,11 +243,13 @@ impl Oracle {
         for taken in &popped.messages {
             let id = (taken.queue, taken.offset);
             assert_eq!(verdict(topic, id.0, id.1), Verdict::Deliver);
-            let held_before = before.model_leases(id.0, id.1);
+            let held_before =
+                before.model_leases(id.0, id.1).map(|it| if again { it.alive() } else { it });
+            let (deaths, lethal) = held_before.map_or((0, false), |it| (it.deaths, it.lethal));
             let attempts = match before.states[&id] {
                 State::Done => panic!("{id:?} was done"),
                 State::Fresh => 1,
-                State::Open(model_leases) if again => model_leases.attempts,
+                State::Open(model_leases) if again => model_leases.alive().attempts,
                 State::Open(model_leases) => {
                     assert!(model_leases.deadline <= now, "{id:?} is already leased");
                     assert!(!is_exhausted(&model_leases, args), "one attempt too many");
@@ -277,8 +300,10 @@ impl Oracle {
                 attempt: args.attempt,
                 heard: false,
                 released: false,
-                deaths: held_before.map_or(0, |model_leases| model_leases.deaths),
-                lethal: held_before.is_some_and(|model_leases| model_leases.lethal),
+                deaths,
+                lethal,
+                if_alive: (attempts, deaths, lethal),
+                is_first: held_before.is_none() && popped.pop_time_ms == now,
             };
             self.states.insert(id, State::Open(model_leases));
         }

@@ -2,7 +2,7 @@
 
 use crate::ledger::support::{Topic, World, attempts, offsets, refs};
 use waybill_broker::core::ledger::{
-    AckOutcome, ChangeOutcome, ChangedBy, Counts, DeliveryRef, LeaseChange, Verdict,
+    AckOutcome, ChangeOutcome, Counts, DeliveryRef, LeaseChange, LeaseEvent, Verdict,
 };
 
 const A: u32 = 11;
@@ -286,7 +286,7 @@ fn a_response_that_the_client_acted_on_is_not_repeated() {
     let mut w = world(&[A, B]);
     w.args.attempt = 7;
     let heard = w.pop();
-    let args = LeaseChange::new(refs(&heard)[0], 500, ChangedBy::Client);
+    let args = LeaseChange::new(refs(&heard)[0], 500, LeaseEvent::Nack);
     w.with(|w, changes| w.ledger.change(w.now, args, changes));
     assert!(w.pop().messages.is_empty());
 }

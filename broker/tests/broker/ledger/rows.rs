@@ -1,13 +1,13 @@
 //! Stored rows round-trip, and all other bytes are rejected.
 
 use proptest::prelude::*;
-use waybill_broker::core::ledger::{ChangedBy, Lease, MAX_COUNT, MAX_MS, Progress};
+use waybill_broker::core::ledger::{ChangedBy, LeaseState, MAX_COUNT, MAX_MS, Progress};
 use waybill_broker::rows::lease::{
-    LEASE_VALUE_MAX, RowError, lease_key, prefix, progress_key, read_lease, read_progress,
-    write_lease, write_progress,
+    LEASE_VALUE_MAX, LeaseRecord, RowError, lease_key, prefix, progress_key, read_lease,
+    read_progress, write_lease, write_progress,
 };
 
-fn lease() -> impl Strategy<Value = Lease> {
+fn lease() -> impl Strategy<Value = LeaseRecord> {
     let count = || prop_oneof![0..4_u32, 0..=MAX_COUNT];
     (
         0..=2 * MAX_MS - 1,
@@ -38,7 +38,7 @@ fn lease() -> impl Strategy<Value = Lease> {
                 by,
                 further,
             )| {
-                Lease {
+                LeaseRecord {
                     pop_time_ms,
                     invisible_ms,
                     first_pop_ms: (pop_time_ms - since).max(0),
@@ -48,7 +48,8 @@ fn lease() -> impl Strategy<Value = Lease> {
                     changed_by: ChangedBy::ALL[by.0],
                     holder,
                     order_group,
-                    uncounted,
+                    state: LeaseState::Running { counts: !uncounted },
+                    stops: 0,
                     attempt_id_hash: by.2,
                     deaths: further.0,
                     lethal: further.1.0,
@@ -58,13 +59,13 @@ fn lease() -> impl Strategy<Value = Lease> {
         )
 }
 
-fn value_of(lease: &Lease) -> Vec<u8> {
+fn value_of(lease: &LeaseRecord) -> Vec<u8> {
     let mut value = Vec::new();
     write_lease(lease, &mut value);
     value
 }
 
-const COMMON: Lease = Lease {
+const COMMON: LeaseRecord = LeaseRecord {
     pop_time_ms: 1_780_000_000_000,
     invisible_ms: 60_000,
     first_pop_ms: 1_780_000_000_000,
@@ -74,7 +75,8 @@ const COMMON: Lease = Lease {
     changed_by: ChangedBy::Unknown,
     holder: 300,
     order_group: None,
-    uncounted: false,
+    state: LeaseState::Unconfirmed,
+    stops: 0,
     attempt_id_hash: 0,
     deaths: 0,
     lethal: false,
@@ -91,7 +93,8 @@ proptest! {
         prop_assert!(key.starts_with(&prefix(group, topic)));
         let row = read_lease(&key, &value).unwrap();
         prop_assert_eq!((row.group, row.topic, row.queue, row.offset), ids);
-        prop_assert_eq!(row.lease, lease);
+        prop_assert_eq!(row.lease.state.spares_attempt(), lease.state.spares_attempt());
+        prop_assert_eq!(LeaseRecord { state: lease.state, ..row.lease }, lease);
     }
 
     #[test]
@@ -131,7 +134,7 @@ proptest! {
 /// The expected bytes are spelled out, so that the format on disk cannot change unnoticed.
 #[test]
 fn a_lease_has_this_form() {
-    let lease = Lease {
+    let lease = LeaseRecord {
         pop_time_ms: 1000,
         invisible_ms: -3,
         first_pop_ms: 872,
@@ -141,7 +144,8 @@ fn a_lease_has_this_form() {
         changed_by: ChangedBy::Unknown,
         holder: 300,
         order_group: Some(0x0102_0304),
-        uncounted: true,
+        state: LeaseState::Running { counts: false },
+        stops: 0,
         attempt_id_hash: 0,
         deaths: 0,
         lethal: false,
@@ -155,14 +159,14 @@ fn a_lease_has_this_form() {
     // The origin of a change adds two bytes. Its numbers must never change.
     let plain = value_of(&COMMON);
     for (number, by) in ChangedBy::ALL.into_iter().enumerate() {
-        let value = value_of(&Lease { changed_by: by, renewals: 7, ..COMMON });
+        let value = value_of(&LeaseRecord { changed_by: by, renewals: 7, ..COMMON });
         assert_eq!(
             (value[0], &value[1..15], &value[15..]),
             (0x14, &plain[1..], &[number as u8, 7][..])
         );
     }
     // The attempt id adds four bytes.
-    let named = value_of(&Lease { attempt_id_hash: 0x0a0b_0c0d, ..COMMON });
+    let named = value_of(&LeaseRecord { attempt_id_hash: 0x0a0b_0c0d, ..COMMON });
     assert_eq!(
         (named[0], &named[1..15], &named[15..]),
         (0x18, &plain[1..], &[0x0a, 0x0b, 0x0c, 0x0d][..])
@@ -181,10 +185,10 @@ fn a_lease_with_further_fields_has_this_form() {
     let plain = value_of(&COMMON);
     let key = lease_key(1, 2, 3, 4);
     for (lease, further, end) in [
-        (Lease { client_chose_duration: true, ..COMMON }, 1, &[][..]),
-        (Lease { deaths: 300, ..COMMON }, 2, &[0xac, 0x02]),
-        (Lease { lethal: true, ..COMMON }, 4, &[]),
-        (Lease { deaths: 1, lethal: true, client_chose_duration: true, ..COMMON }, 7, &[1]),
+        (LeaseRecord { client_chose_duration: true, ..COMMON }, 1, &[][..]),
+        (LeaseRecord { deaths: 300, ..COMMON }, 2, &[0xac, 0x02]),
+        (LeaseRecord { lethal: true, ..COMMON }, 4, &[]),
+        (LeaseRecord { deaths: 1, lethal: true, client_chose_duration: true, ..COMMON }, 7, &[1]),
     ] {
         let value = value_of(&lease);
         assert_eq!(value, [&[0x20, further], &plain[1..], end].concat());
@@ -207,7 +211,7 @@ fn progress_has_this_form() {
 #[test]
 fn sizes_are_exact() {
     let key = lease_key(1, 2, 3, 4);
-    let value = value_of(&Lease { order_group: Some(5), ..COMMON });
+    let value = value_of(&LeaseRecord { order_group: Some(5), ..COMMON });
     for size in 0..value.len() {
         assert_eq!(read_lease(&key, &value[..size]), Err(RowError::Value));
     }
@@ -255,7 +259,7 @@ fn other_versions_are_refused() {
 #[test]
 fn unknown_change_origins_are_rejected() {
     let key = lease_key(1, 2, 3, 4);
-    let mut value = value_of(&Lease { changed_by: ChangedBy::Broker, ..COMMON });
+    let mut value = value_of(&LeaseRecord { changed_by: ChangedBy::Broker, ..COMMON });
     for (number, expected) in [(6, true), (7, false), (255, false), (0, false)] {
         value[15] = number;
         assert_eq!(read_lease(&key, &value).is_ok(), expected, "{number}");
@@ -266,13 +270,13 @@ fn unknown_change_origins_are_rejected() {
 fn numbers_out_of_range_are_refused() {
     let key = lease_key(1, 2, 3, 4);
     for bad in [
-        Lease { pop_time_ms: 2 * MAX_MS, first_pop_ms: 2 * MAX_MS, ..COMMON },
-        Lease { pop_time_ms: -1, first_pop_ms: -1, ..COMMON },
-        Lease { first_pop_ms: COMMON.pop_time_ms + 1, ..COMMON },
-        Lease { first_pop_ms: -1, ..COMMON },
-        Lease { attempts: MAX_COUNT + 1, ..COMMON },
-        Lease { changes: u32::MAX, ..COMMON },
-        Lease { invisible_ms: i64::MIN, ..COMMON },
+        LeaseRecord { pop_time_ms: 2 * MAX_MS, first_pop_ms: 2 * MAX_MS, ..COMMON },
+        LeaseRecord { pop_time_ms: -1, first_pop_ms: -1, ..COMMON },
+        LeaseRecord { first_pop_ms: COMMON.pop_time_ms + 1, ..COMMON },
+        LeaseRecord { first_pop_ms: -1, ..COMMON },
+        LeaseRecord { attempts: MAX_COUNT + 1, ..COMMON },
+        LeaseRecord { changes: u32::MAX, ..COMMON },
+        LeaseRecord { invisible_ms: i64::MIN, ..COMMON },
     ] {
         assert_eq!(read_lease(&key, &value_of(&bad)), Err(RowError::Value), "{bad:?}");
     }

@@ -2,7 +2,8 @@
 
 use crate::ledger::support::{Topic, World, attempts, offsets, refs};
 use waybill_broker::core::ledger::{
-    AckOutcome, ChangeOutcome, ChangedBy, Counts, DeliveryRef, LeaseChange, Ledger, MAX_MS, Verdict,
+    AckOutcome, ChangeOutcome, Counts, DeliveryRef, LeaseChange, LeaseEvent, Ledger, MAX_MS,
+    Verdict,
 };
 
 const ACKED: AckOutcome = AckOutcome::Acked { wake: false };
@@ -417,7 +418,9 @@ fn batches_answer_each_entry_as_single_calls_would() {
         [ACKED, AckOutcome::Stale, ACKED, AckOutcome::AlreadyDone, AckOutcome::Unknown]
     );
 
-    let change = |lease, invisible_ms| LeaseChange::new(lease, invisible_ms, ChangedBy::Unknown);
+    let change = |lease, invisible_ms| {
+        LeaseChange::new(lease, invisible_ms, LeaseEvent::Change { counts: true })
+    };
     let entries = [
         change(handles[0], 300),
         change(handles[1], 300),
@@ -481,7 +484,7 @@ fn all_leases_of_a_lost_client_are_released_together() {
 fn a_nacked_message_keeps_its_delay_when_the_client_is_lost() {
     let mut w = world(2);
     let mine = refs(&w.pop());
-    let args = LeaseChange::new(mine[0], 500, ChangedBy::Client);
+    let args = LeaseChange::new(mine[0], 500, LeaseEvent::Nack);
     w.with(|w, changes| w.ledger.change(w.now, args, changes));
     assert_eq!(w.with(|w, changes| w.release_of_lost_holders(|_| Some(1), 0, changes)), 1);
     let released = w.pop();

@@ -4,13 +4,13 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use waybill_broker::core::ledger::{
-    Allowance, ChangedBy, DeliveryRef, Facts, HolderLoad, Lease, LeaseChange, LeaseTerms,
-    LeasedBatch, LeasedMessage, Ledger, LedgerChange, MessageReader, Mode, PickRequest, Precedence,
-    Verdict,
+    Allowance, DeliveryRef, Facts, HolderLoad, Lease, LeaseChange, LeaseEvent, LeaseState,
+    LeaseTerms, LeasedBatch, LeasedMessage, Ledger, LedgerChange, MessageReader, Mode, PickRequest,
+    Precedence, Verdict,
 };
 use waybill_broker::rows::lane::{lane_key, read_lane, write_lane, write_property};
 use waybill_broker::rows::lease::{
-    lease_key, progress_key, read_lease, read_progress, write_lease, write_progress,
+    LeaseRecord, lease_key, progress_key, read_lease, read_progress, write_lease, write_progress,
 };
 
 /// A message of the fake topic.
@@ -132,7 +132,7 @@ impl Rows {
         let leases = self.leases.iter().map(|(key, value)| {
             let row = read_lease(key, value).unwrap();
             assert_eq!((row.group, row.topic), (7, 8));
-            (row.queue, row.offset, row.lease)
+            (row.queue, row.offset, Lease::restore(row.lease))
         });
         let lanes = self.lanes.iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| {
             let ([.., queue], row) = read_lane(key, value).unwrap();
@@ -175,7 +175,7 @@ impl PopArgs {
                 holder,
                 attempt,
                 client_chose_duration: self.named,
-                uncounted: false,
+                is_transfer: false,
             },
             holder_elsewhere: self.elsewhere,
             precedence: Precedence::default(),
@@ -229,7 +229,7 @@ impl World {
         self.rows.apply(&changes);
         let restored = self.rows.restore(self.ledger.is_ordered());
         assert!(
-            restored.iter().eq(self.ledger.iter()),
+            restored.iter().map(stored).eq(self.ledger.iter().map(stored)),
             "rows {:?}\nlive {:?}",
             restored,
             self.ledger
@@ -279,7 +279,7 @@ impl World {
         lease: DeliveryRef,
         invisible_ms: i64,
     ) -> waybill_broker::core::ledger::ChangeOutcome {
-        let args = LeaseChange::new(lease, invisible_ms, ChangedBy::Unknown);
+        let args = LeaseChange::new(lease, invisible_ms, LeaseEvent::Change { counts: true });
         self.with(|world, changes| world.ledger.change(world.now, args, changes))
     }
 
@@ -288,10 +288,7 @@ impl World {
         lease: DeliveryRef,
         invisible_ms: i64,
     ) -> waybill_broker::core::ledger::ChangeOutcome {
-        let args = LeaseChange {
-            count: false,
-            ..LeaseChange::new(lease, invisible_ms, ChangedBy::Unknown)
-        };
+        let args = LeaseChange::new(lease, invisible_ms, LeaseEvent::Change { counts: false });
         self.with(|world, changes| world.ledger.change(world.now, args, changes))
     }
 
@@ -310,6 +307,12 @@ impl World {
         let releases = self.ledger.releases_of_lost_holders(self.now, died_with, invisible_ms);
         self.ledger.change_many(self.now, &releases, changes).len()
     }
+}
+
+/// Returns the part of an open row that a restart must keep.
+fn stored((queue, offset, lease): (u32, u64, &Lease)) -> impl PartialEq {
+    let fields = LeaseRecord { state: LeaseState::Deferred, stops: 0, ..**lease };
+    (queue, offset, fields, lease.counted(), lease.is_released())
 }
 
 /// The handles of a pop.

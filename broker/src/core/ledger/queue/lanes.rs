@@ -298,7 +298,7 @@ impl Queue {
             if reader.is_waiting() {
                 return None;
             }
-            let lease = Lease { order_group, ..Lease::DEFERRED };
+            let lease = Lease::DEFERRED.with_order_group(order_group);
             self.put(from, lease);
             changes.push(LedgerChange::Put(queue, from, lease));
             self.pass_lane_head(queue, id, reader);

@@ -54,8 +54,6 @@ pub(in crate::core) struct Queue {
     pub(super) census: CachedCensus,
     /// Offset and pop time of the deliveries whose ack counts even after a redelivery.
     pub(super) late_acks: BTreeSet<(u64, i64)>,
-    /// The number of holders that stopped cleanly with a message, by offset. In memory only.
-    pub(super) stops: BTreeMap<u64, u32>,
     pub(super) lanes: Lanes,
     /// Unread messages below this offset are read one by one to learn their keys.
     pub(super) no_jump_before: u64,
@@ -92,7 +90,6 @@ impl Queue {
             pull: PullState::default(),
             census: CachedCensus::default(),
             late_acks: BTreeSet::new(),
-            stops: BTreeMap::new(),
             lanes: Lanes::default(),
             no_jump_before: 0,
             changed: None,

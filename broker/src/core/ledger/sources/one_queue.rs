@@ -72,7 +72,7 @@ fn lease_or_defer(
     let mut row = Lease::DEFERRED;
     if queue.order().is_some() {
         let group = queue.order_group_of(id, offset, picker.reader);
-        row.order_group = Some(group);
+        row = row.with_order_group(Some(group));
         if !picker.is_in_order(queue, row.order_group, Successor::Unread) {
             if !add_to_lane(picker, id, queue, offset, group) {
                 queue.put(offset, row);

@@ -41,7 +41,7 @@ impl Manager {
             client: Some(TRANSFER_HOLDER),
             max: limits::POP_MAX_MESSAGES,
             bytes_max,
-            terms: LeaseTerms { invisible_ms, uncounted: true, ..LeaseTerms::default() },
+            terms: LeaseTerms { invisible_ms, is_transfer: true, ..LeaseTerms::default() },
             reads_all_lite: true,
             ..Demand::question()
         };

@@ -102,7 +102,7 @@ impl Manager {
                 if has_arrived {
                     Outcome::Transferred(lease)
                 } else {
-                    Outcome::Retry(LeaseChange::undelivered(lease))
+                    Outcome::Change(LeaseChange::undelivered(lease))
                 }
             });
             self.settle.apply(group_topic, ledger, self.state.now(), outcomes)

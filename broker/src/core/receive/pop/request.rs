@@ -71,7 +71,7 @@ impl Pop {
             holder: 0,
             attempt: attempt_hash(self.attempt_id.as_deref()),
             client_chose_duration: self.named,
-            uncounted: false,
+            is_transfer: false,
         }
     }
 }

@@ -1,0 +1,109 @@
+//! A lease and the questions about it. Only this folder can write its fields.
+
+mod event;
+mod machine;
+
+use std::ops::Deref;
+
+use waybill_protocol::remoting::ChangedBy;
+
+pub use self::event::{DeliveryRef, Ending, LeaseChange, LeaseEvent};
+pub use self::machine::Transition;
+use crate::rows::lease::LeaseRecord;
+use crate::rows::lease_state::LeaseState;
+
+/// The terms of a delivery.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaseTerms {
+    /// Duration from now. A pick clamps it to 1..=[`MAX_MS`](crate::rows::lease::MAX_MS).
+    pub invisible_ms: i64,
+    /// The receiving client's number; 0 if unknown.
+    pub holder: u32,
+    /// Hash of the attempt id, or 0. A holder that repeats it gets the same attempts again.
+    pub attempt: u32,
+    /// Whether the client chose `invisible_ms` itself.
+    pub client_chose_duration: bool,
+    /// Whether the message goes to another broker instead of a consumer.
+    pub is_transfer: bool,
+}
+
+/// An open row whose fields are read-only: [`Lease::next`] and [`Lease::step`] change its state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease(LeaseRecord);
+
+impl Deref for Lease {
+    type Target = LeaseRecord;
+
+    #[inline]
+    fn deref(&self) -> &LeaseRecord {
+        &self.0
+    }
+}
+
+impl Lease {
+    /// The row of a message that was never delivered.
+    pub const DEFERRED: Self = Self(LeaseRecord::DEFERRED);
+
+    /// Returns the lease of a stored row.
+    #[must_use]
+    pub fn restore(record: LeaseRecord) -> Self {
+        Self(record)
+    }
+
+    /// Assigns the row to a message group.
+    pub(super) fn with_order_group(self, order_group: Option<u32>) -> Self {
+        Self(LeaseRecord { order_group, ..self.0 })
+    }
+
+    /// Gives a new delivery the pop time of its batch. The deadline stays.
+    pub(super) fn set_pop_time(&mut self, pop_time_ms: i64) {
+        self.0.invisible_ms = self.deadline_ms() - pop_time_ms;
+        self.0.pop_time_ms = pop_time_ms;
+    }
+
+    /// Returns the time from which the message can be redelivered.
+    #[must_use]
+    pub fn deadline_ms(&self) -> i64 {
+        self.pop_time_ms.saturating_add(self.invisible_ms)
+    }
+
+    /// Returns whether the lease has not yet expired at `now_ms`.
+    #[must_use]
+    pub fn is_live(&self, now_ms: i64) -> bool {
+        self.deadline_ms() > now_ms
+    }
+
+    /// Returns whether the message was released, so that its deadline is only a retry delay.
+    #[must_use]
+    pub fn is_released(&self) -> bool {
+        matches!(self.state, LeaseState::PresumedDead(_) | LeaseState::Released(_))
+    }
+
+    /// Returns whether the message still waits for its predecessors and was never delivered.
+    #[must_use]
+    pub fn is_deferred(&self) -> bool {
+        self.attempts == 0
+    }
+
+    /// Returns whether a client has the message and has not released it.
+    pub(in crate::core) fn is_leased(&self, now_ms: i64) -> bool {
+        self.is_live(now_ms) && !self.is_released() && !self.is_deferred()
+    }
+
+    /// Returns whether a sidecar has confirmed or renewed the lease, and nothing changed it since.
+    #[must_use]
+    pub fn is_adoptable(&self) -> bool {
+        self.changed_by == ChangedBy::Renewal
+    }
+
+    /// Returns whether a sidecar has chosen the lease's duration, and renews it.
+    pub(in crate::core) fn is_managed(&self) -> bool {
+        let is_as_delivered = self.holder != 0 && self.changes == 0;
+        !self.client_chose_duration && (self.is_adoptable() || is_as_delivered)
+    }
+
+    /// Returns whether an earlier delivery failed.
+    pub(super) fn has_failed(&self) -> bool {
+        self.counted() > 0 || self.deaths > 0
+    }
+}
