@@ -1,6 +1,9 @@
 //! The state of [`MessageService`] and the basic call to one broker.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use waybill_net::remoting::{Transport, TransportError};
 use waybill_ops::{clock::Clock, config::Live};
@@ -19,6 +22,7 @@ use crate::{
     batching::{Batcher, core::Limits},
     config::Config,
     limits,
+    receipts::Releaser,
     slots::SlotTable,
 };
 
@@ -45,6 +49,8 @@ pub(super) struct Inner {
     pub(super) open_sends: OpenSends,
     /// Queued acks and lease changes.
     pub(super) batcher: Batcher<PendingLease>,
+    /// Set by the receipt manager that uses this service.
+    pub(super) releaser: OnceLock<Releaser>,
 }
 
 /// A request that got no response.
@@ -81,6 +87,7 @@ impl MessageService {
             slots: SlotTable::new(metrics.waiting_for_slots()),
             turns: PopPermitState::default(),
             open_sends: OpenSends::default(),
+            releaser: OnceLock::new(),
             batcher: Batcher::new(Limits {
                 per_broker: limits::LEASES_WAITING_PER_BROKER,
                 total: limits::LEASES_WAITING,

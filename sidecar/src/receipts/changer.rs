@@ -5,6 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use waybill_protocol::handle::ReceiptHandle;
 
+use super::releaser::Releaser;
 use crate::batching::LeaseChange;
 
 /// The reason a lease was not changed.
@@ -73,6 +74,9 @@ pub trait Changer: Send + Sync + 'static {
     ) -> Vec<Result<(), ChangeError>> {
         vec![Err(ChangeError::Refused); handles.len()]
     }
+
+    /// Called when a manager starts, with the means to release the messages of abandoned pops.
+    fn attach(&self, _releaser: Releaser) {}
 
     /// Returns whether a broker prolongs leases after an outage. Must be a cheap lookup.
     fn has_grace(&self, _broker: &str) -> bool {

@@ -15,6 +15,7 @@ use super::{
     core::{DropReason, Intent, Lookup, NEVER, ReceiptTable},
     driver, outlived_log, overload_log,
     policy::Policy,
+    releaser::Releaser,
     scrape::Scrape,
     shared::Shared,
     ticket::{AckTicket, ChangeTicket, Ticket},
@@ -41,6 +42,7 @@ impl Receipts {
     #[must_use]
     pub fn start(policy: Policy, changer: Arc<dyn Changer>, stop: CancellationToken) -> Self {
         let shared = Arc::new(Shared::new(policy));
+        changer.attach(Releaser(Arc::downgrade(&shared)));
         tokio::spawn(overload_log::run(shared.clone(), stop.clone()));
         tokio::spawn(outlived_log::run(shared.clone(), changer.clone(), stop.clone()));
         tokio::spawn(driver::run(shared.clone(), changer.clone(), stop));

@@ -9,6 +9,7 @@ mod metrics;
 mod outlived_log;
 mod overload_log;
 mod policy;
+mod releaser;
 mod scrape;
 mod shared;
 mod ticket;
@@ -21,6 +22,7 @@ pub use self::{
         DEFAULT_MAX_HANDLES, DEFAULT_MAX_HANDLES_PER_CLIENT, LeaseSettings, MAX_HANDLES,
         MAX_REQUESTS_PER_BROKER, Policy, group_lease_ms, initial_lease,
     },
+    releaser::Releaser,
     ticket::{AckTicket, ChangeTicket},
     types::*,
 };

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use waybill_admin::leases;
 use waybill_ops::clock::{self, SystemClock};
 use waybill_ops::config::Live;
@@ -24,6 +25,7 @@ use waybill_sidecar::backend::{
 };
 use waybill_sidecar::batching::{Cause, LeaseChange};
 use waybill_sidecar::config::Config;
+use waybill_sidecar::receipts::{Policy, Receipts};
 
 use super::foreign::{self, OWN_NAME};
 use super::load::CallFailure;
@@ -54,6 +56,8 @@ pub(crate) struct DirectClient {
     address: String,
     /// Sends and pops during setup.
     service: MessageService,
+    /// Stops the receipt manager, which releases the messages of a pop that was given up.
+    _receipts: DropGuard,
     topic: String,
     group: String,
     ids: MessageIds,
@@ -97,7 +101,10 @@ impl DirectClient {
         };
         let (topic, group) = (load.topic.clone(), load.group.clone());
         let body = Bytes::from(vec![b'x'; load.size as usize]);
-        Ok(Self { links, address, service, topic, group, ids: MessageIds::new(), body })
+        let stop = CancellationToken::new();
+        drop(Receipts::start(Policy::default(), Arc::new(service.clone()), stop.clone()));
+        let _receipts = stop.drop_guard();
+        Ok(Self { links, address, service, _receipts, topic, group, ids: MessageIds::new(), body })
     }
 
     /// Sends `count` messages and receives them. Empties the topic first, which also creates the

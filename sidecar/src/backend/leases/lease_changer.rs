@@ -14,7 +14,7 @@ use crate::backend::service::MessageService;
 use crate::backend::types::LeaseRef;
 use crate::{
     batching::{LeaseAction, LeaseChange, SendMode},
-    receipts::{ChangeError, Changer, MAX_REQUESTS_PER_BROKER},
+    receipts::{ChangeError, Changer, MAX_REQUESTS_PER_BROKER, Releaser},
 };
 
 #[async_trait]
@@ -38,6 +38,10 @@ impl Changer for MessageService {
         let lease = |handle| LeaseRef { group: group.clone(), topic: topic.clone(), handle };
         let results = self.ack(handles.into_iter().map(lease).collect()).await;
         results.into_iter().map(|result| result.map_err(to_change_error)).collect()
+    }
+
+    fn attach(&self, releaser: Releaser) {
+        self.inner.releaser.get_or_init(|| releaser);
     }
 
     fn has_grace(&self, broker: &str) -> bool {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{
     sync::oneshot,
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
 use waybill_protocol::remoting::{
     CLIENT_LEASES, CLIENT_SLOTS, Command, NAMED_BY_CLIENT, PopMessageRequestHeader, SLOT_EPOCH,
@@ -18,7 +18,7 @@ use crate::backend::error::{BackendError, Subject, from_response};
 use crate::backend::routes::TopicRoute;
 use crate::backend::service::{MessageService, NoResponse, millis};
 use crate::backend::types::{PopRequest, PopResult};
-use crate::batching::{Cause, LeaseChange};
+use crate::receipts::Holder;
 
 /// Lets the broker choose among all its queues.
 pub(crate) const ALL_QUEUES: i32 = -1;
@@ -31,9 +31,6 @@ pub(crate) const BORN_NOW: i64 = 0;
 /// Extra time to wait for a response after the client has timed out. A stalled broker may still
 /// lease messages, which would otherwise stay invisible until their leases expire.
 const LATE_ANSWER: Duration = Duration::from_secs(120);
-/// A lease outlasts its broker's outage, so the release of an unwanted message is repeated.
-const RELEASE_PAUSE: Duration = Duration::from_secs(4);
-const RELEASE_TIME_MAX: Duration = Duration::from_secs(3_600);
 
 pub(crate) type PopAnswer = Result<PopResult, BackendError>;
 
@@ -47,8 +44,8 @@ struct PopGuard {
 impl MessageService {
     /// Pops messages from one broker, waiting up to the request's `poll_ms`.
     ///
-    /// Cancellation safe: messages that arrive after a drop or timeout are released at once and do
-    /// not count as an attempt.
+    /// Cancellation safe: the receipt manager releases messages that arrive after a drop or
+    /// timeout, and they do not count as an attempt.
     ///
     /// # Errors
     /// `TopicNotFound`, `GroupNotFound`, `NoPermission` (no readable queue, or the group may not
@@ -98,7 +95,7 @@ impl MessageService {
         let popping = Box::pin(popping);
         tokio::spawn(async move {
             if let Err(unwanted) = sender.send(popping.await) {
-                Box::pin(service.release_undelivered(&asked, unwanted)).await;
+                service.release_unwanted(&asked, unwanted);
             }
         });
         waiting.receive()
@@ -210,39 +207,19 @@ impl MessageService {
     }
 
     /// Makes unwanted messages visible at once, without counting an attempt.
-    async fn release_undelivered(&self, request: &PopRequest, unwanted: PopAnswer) {
+    fn release_unwanted(&self, request: &PopRequest, unwanted: PopAnswer) {
         let Ok(PopResult { messages, .. }) = unwanted else { return };
         if messages.is_empty() {
             return;
         }
         self.inner.metrics.count_released(messages.len());
-        let (group, topic): (Arc<str>, Arc<str>) =
-            (request.group.as_str().into(), request.topic.as_str().into());
-        let release = |handle| LeaseChange { handle, invisible_ms: 0, cause: Cause::Unwanted };
-        let mut changes: Vec<_> = messages.into_iter().map(|it| release(it.handle)).collect();
-        let (end, mut failed) = (Instant::now() + RELEASE_TIME_MAX, 0);
-        loop {
-            let results = self.change_leases(&group, &topic, changes.clone()).await;
-            for (change, result) in std::mem::take(&mut changes).into_iter().zip(results) {
-                // Apache's broker gives a repeated receive the same handle, which must stay valid.
-                let may_repeat = Instant::now() < end
-                    && !self.inner.features.is_apache(&change.handle.broker_name);
-                match result {
-                    Ok(_) => {}
-                    Err(error) if error.is_retryable() && may_repeat => changes.push(change),
-                    Err(_) => failed += 1,
-                }
-            }
-            if changes.is_empty() {
-                break;
-            }
-            sleep(RELEASE_PAUSE).await;
-        }
-        if failed > 0 {
+        let holder =
+            Holder { client: &request.client_id, group: &request.group, topic: &request.topic };
+        let handles = messages.into_iter().map(|message| message.handle).collect();
+        if !self.inner.releaser.get().is_some_and(|releaser| releaser.release(holder, handles)) {
             tracing::warn!(
                 group = request.group,
                 topic = request.topic,
-                failed,
                 "cannot release messages; they are redelivered when their leases expire"
             );
         }
@@ -263,8 +240,7 @@ impl Drop for PopGuard {
         // The response may have arrived since the last poll.
         self.answer.close();
         if let Ok(unwanted) = self.answer.try_recv() {
-            let (service, request) = (self.service.clone(), Arc::clone(&self.request));
-            tokio::spawn(async move { service.release_undelivered(&request, unwanted).await });
+            self.service.release_unwanted(&self.request, unwanted);
         }
     }
 }

@@ -62,6 +62,16 @@ impl DueAction {
     }
 }
 
+/// Whether the client has got the message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DeliveryState {
+    Delivered,
+    /// The response could not be written, or the client rejected it.
+    Undelivered,
+    /// The receive had ended before the message arrived.
+    Unwanted,
+}
+
 /// The queue of the schedule that contains an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum QueueState {
@@ -119,8 +129,7 @@ pub(super) struct TrackedLease {
     pub(super) action: DueAction,
     pub(super) queue_state: QueueState,
     pub(super) in_flight: bool,
-    /// The client never got the message.
-    pub(super) undelivered: bool,
+    pub(super) delivery: DeliveryState,
     /// The entry is eligible for shedding.
     pub(super) may_be_shed: bool,
 }
@@ -163,7 +172,7 @@ impl TrackedLease {
             action: DueAction::of(mode),
             queue_state: QueueState::Unscheduled,
             in_flight: false,
-            undelivered: false,
+            delivery: DeliveryState::Delivered,
             may_be_shed: false,
         };
         entry.set_handle(handle);

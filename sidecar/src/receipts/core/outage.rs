@@ -12,6 +12,12 @@ const RETRY_MAX_MS: i64 = 4_000;
 const OUTAGE_MAX_MS: i64 = 24 * 3_600_000;
 
 impl ReceiptTable {
+    /// Returns whether an entry's broker prolongs leases after an outage, as only Waybill's does.
+    pub(super) fn has_grace(&self, slot: u32) -> bool {
+        let target = self.entries.get(slot).and_then(|entry| self.names.targets.get(entry.target));
+        target.is_some_and(|target| self.schedule.has_grace(target.lane))
+    }
+
     /// Returns whether an entry has a request to make that its broker may accept after an outage.
     pub(super) fn outlasts_outage(&self, now: i64, slot: u32) -> bool {
         let Some(entry) = self.entries.get(slot) else { return false };
@@ -19,10 +25,9 @@ impl ReceiptTable {
             DueAction::Renew | DueAction::Release | DueAction::Nack => true,
             DueAction::Keep | DueAction::RenewalFailed | DueAction::Relinquished => false,
         };
-        let lane = self.names.targets.get(entry.target).map(|target| target.lane);
         has_request
             && self.draining.is_none()
-            && lane.is_some_and(|lane| self.schedule.has_grace(lane))
+            && self.has_grace(slot)
             && now < entry.deadline.saturating_add(OUTAGE_MAX_MS)
     }
 

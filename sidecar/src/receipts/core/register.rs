@@ -4,7 +4,7 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     DropReason, ReceiptTable,
-    entry::{DueAction, NONE, Target, TrackedLease},
+    entry::{DeliveryState, DueAction, NONE, Target, TrackedLease},
 };
 use crate::receipts::types::{DrainPolicy, Holder, Mode, ReceivedLease, Registration, RenewalRule};
 
@@ -76,7 +76,7 @@ impl ReceiptTable {
         entry.reconsume_times = i16::try_from(item.reconsume_times).unwrap_or(i16::MAX);
         if returned {
             entry.action = DueAction::Release;
-            entry.undelivered = true;
+            entry.delivery = DeliveryState::Undelivered;
         }
         self.insert(entry)
     }
@@ -129,7 +129,7 @@ impl ReceiptTable {
     fn receive_again(&mut self, now: i64, slot: u32, handle: &ReceiptHandle, mode: Mode) {
         let Some(entry) = self.entries.get_mut(slot) else { return };
         if entry.is_delivery(handle.pop_time) && entry.action == DueAction::Release {
-            entry.undelivered = false;
+            entry.delivery = DeliveryState::Delivered;
             entry.retries = 0;
             entry.mode = mode;
             self.set_action(slot, DueAction::of(mode));

@@ -6,7 +6,7 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     Id, Lookup, ReceiptTable,
-    entry::{DueAction, NONE},
+    entry::{DeliveryState, DueAction, NONE},
 };
 use crate::receipts::types::{DrainPolicy, Holder, Mode, ReceivedLease, RenewalRule};
 
@@ -71,7 +71,7 @@ impl ReceiptTable {
         for id in self.entries_of(&owners) {
             let Some(slot) = self.slot_of(id) else { continue };
             let Some(entry) = self.entries.get_mut(slot) else { continue };
-            if entry.action == DueAction::Release && !entry.undelivered {
+            if entry.action == DueAction::Release && entry.delivery == DeliveryState::Delivered {
                 entry.retries = 0;
                 let action = DueAction::of(entry.mode);
                 self.set_action(slot, action);
@@ -92,21 +92,31 @@ impl ReceiptTable {
             if let Some(id) = self.find_delivery(holder, &handle).and_then(|slot| self.id_of(slot))
             {
                 self.start_release(now, id, true);
-            } else if self.supersede(holder, &handle).is_err() {
-                // This delivery or a newer one is already tracked.
-            } else if !self.can_track_release(holder) {
-                self.counters.refused += 1;
-            } else {
-                let item = ReceivedLease {
-                    handle,
-                    message_id: String::new(),
-                    reconsume_times: 0,
-                    mode: Mode::Keep,
-                };
-                let slot = self.track(now, holder, rule, &item, true);
-                self.schedule(now, slot);
+            } else if let Some(slot) = self.track_for_release(now, holder, rule, &handle) {
+                self.release_new(now, slot, DeliveryState::Undelivered);
             }
         }
+    }
+
+    /// Releases the messages of a pop that nobody waits for, with no delay.
+    ///
+    /// A delivery that is already tracked stays: a repeated receive has got the same handle.
+    pub fn release_unwanted(&mut self, now: i64, holder: Holder<'_>, handles: Vec<ReceiptHandle>) {
+        for handle in handles {
+            if let Some(slot) =
+                self.track_for_release(now, holder, RenewalRule::Configured, &handle)
+            {
+                self.release_new(now, slot, DeliveryState::Unwanted);
+            }
+        }
+    }
+
+    fn release_new(&mut self, now: i64, slot: u32, delivery: DeliveryState) {
+        if let Some(entry) = self.entries.get_mut(slot) {
+            entry.delivery = delivery;
+        }
+        self.set_action(slot, DueAction::Release);
+        self.schedule(now, slot);
     }
 
     /// Like [`Self::release_undelivered`], but counts the attempt and delays it until `visible_at`.
@@ -119,10 +129,10 @@ impl ReceiptTable {
         visible_at: i64,
     ) {
         for handle in handles {
-            self.track_for_nack(now, holder, rule, &handle);
+            self.track_for_release(now, holder, rule, &handle);
             let slot = self.find_delivery(holder, &handle);
             if let Some(entry) = slot.and_then(|slot| self.entries.get_mut(slot)) {
-                entry.undelivered = true;
+                entry.delivery = DeliveryState::Undelivered;
             }
             self.nack_found(now, holder, Lookup::Handle(&handle), visible_at);
         }
@@ -136,7 +146,7 @@ impl ReceiptTable {
         handle: &ReceiptHandle,
         visible_at: i64,
     ) {
-        let slot = self.track_for_nack(now, holder, RenewalRule::Configured, handle);
+        let slot = self.track_for_release(now, holder, RenewalRule::Configured, handle);
         if let Some(entry) = slot.and_then(|slot| self.entries.get_mut(slot)) {
             // The handle does not show renewals, so retry for as long as they can last.
             entry.deadline = entry.deadline.max(now.saturating_add(self.policy.renew_max_time_ms));
@@ -146,7 +156,7 @@ impl ReceiptTable {
     }
 
     /// Adds an unscheduled entry, unless this delivery or a newer one is already tracked.
-    fn track_for_nack(
+    fn track_for_release(
         &mut self,
         now: i64,
         holder: Holder<'_>,
@@ -191,7 +201,9 @@ impl ReceiptTable {
     fn start_release(&mut self, now: i64, id: Id, undelivered: bool) {
         let Some(slot) = self.slot_of(id) else { return };
         let Some(entry) = self.entries.get_mut(slot) else { return };
-        entry.undelivered |= undelivered;
+        if undelivered {
+            entry.delivery = DeliveryState::Undelivered;
+        }
         match entry.action {
             // The lease is already being released, possibly with the client's own backoff.
             DueAction::Release | DueAction::Relinquished | DueAction::Nack => return,

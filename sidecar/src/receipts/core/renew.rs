@@ -6,7 +6,7 @@ use waybill_protocol::handle::ReceiptHandle;
 
 use super::{
     DropReason, NEVER, ReceiptTable, RequestId,
-    entry::{DueAction, QueueState},
+    entry::{DeliveryState, DueAction, QueueState},
     schedule::HandleStability,
 };
 use crate::batching::Cause;
@@ -314,6 +314,10 @@ impl ReceiptTable {
             (ChangeError::Refused, DueAction::Release | DueAction::Nack) => {
                 return self.drop_entry(slot, DropReason::ReleaseRefused);
             }
+            // Apache's broker gives a repeated receive the same handle, which must stay valid.
+            _ if cause == Cause::Unwanted && !self.has_grace(slot) => {
+                return self.drop_entry(slot, DropReason::ReleaseRefused);
+            }
             (_, DueAction::Release | DueAction::Nack) => {
                 let delay = RELEASE_RETRY_FIRST_MS << (retries - 1).min(8);
                 return self.retry_at(
@@ -461,8 +465,12 @@ impl ReceiptTable {
     fn item(&mut self, now: i64, slot: u32, action: DueAction) -> Option<BatchItem> {
         self.keep_from_shedding(slot);
         let (id, handle) = (self.id_of(slot)?, self.handle_of(slot)?);
-        let undelivered = self.entries.get(slot)?.undelivered;
+        let delivery = self.entries.get(slot)?.delivery;
+        let undelivered = delivery != DeliveryState::Delivered;
         let (cause, invisibility) = match action {
+            DueAction::Release if delivery == DeliveryState::Unwanted => {
+                (Cause::Unwanted, Invisibility::For(0))
+            }
             DueAction::Release => {
                 let cause = if undelivered { Cause::Undelivered } else { self.release_cause(slot) };
                 (cause, Invisibility::For(self.policy.clear_invisible_ms.max(0)))

@@ -5,16 +5,20 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use bytes::BytesMut;
 use futures::FutureExt;
 use tokio::sync::{Notify, Semaphore};
+use tokio_util::sync::CancellationToken;
 use waybill_protocol::remoting::{
-    Command, DEFAULT_MAX_FRAME,
+    Command, DEFAULT_MAX_FRAME, Language,
     codes::{request, response},
     decode,
 };
 use waybill_sidecar::backend::{
     BackendError, Filter, FilterKind, PopRequest, PopStatus, TransportError,
 };
+use waybill_sidecar::receipts::{Policy, Receipts};
 
-use crate::backend::scripted::{Scripted, ok, popped, refuse, route, service, stored, two_brokers};
+use crate::backend::scripted::{
+    Scripted, Setup, ok, popped, refuse, route, service, stored, two_brokers,
+};
 use crate::backend::soon;
 
 pub(crate) fn pop_request() -> PopRequest {
@@ -308,14 +312,15 @@ struct SlowBroker {
 }
 
 impl SlowBroker {
-    fn new() -> Self {
+    /// The broker answers every release with `code`.
+    fn new(language: Language, code: i32) -> Self {
         let (asked, go, returned) =
             (Arc::new(Notify::new()), Arc::new(Notify::new()), Arc::new(Semaphore::new(0)));
         let (said, wait, back) = (Arc::clone(&asked), Arc::clone(&go), Arc::clone(&returned));
         let transport = Scripted::waiting(move |_, command| {
             let (said, wait, back) = (Arc::clone(&said), Arc::clone(&wait), Arc::clone(&back));
             async move {
-                match command.code {
+                let answer = match command.code {
                     request::GET_ROUTEINFO_BY_TOPIC => route(&["a"], 1),
                     request::POP_MESSAGE => {
                         said.notify_one();
@@ -328,13 +333,21 @@ impl SlowBroker {
                     }
                     _ => {
                         back.add_permits(1);
-                        refuse(response::NO_MESSAGE, "")
+                        refuse(code, "")
                     }
-                }
+                };
+                answer.map(|answer| Command { language, ..answer })
             }
             .boxed()
         });
         Self { transport, asked, go, returned }
+    }
+
+    fn sidecar(&self) -> Setup {
+        let setup = service(self.transport.clone(), |_| {});
+        let changer = Arc::new(setup.service.clone());
+        drop(Receipts::start(Policy::default(), changer, CancellationToken::new()));
+        setup
     }
 
     /// Answers the pop and checks that both messages are released at once without counting an
@@ -356,8 +369,8 @@ impl SlowBroker {
 
 #[tokio::test]
 async fn messages_for_a_lost_client_are_released() {
-    let broker = SlowBroker::new();
-    let setup = service(broker.transport.clone(), |_| {});
+    let broker = SlowBroker::new(Language::Rust, response::NO_MESSAGE);
+    let setup = broker.sidecar();
     {
         let pop = setup.service.pop(pop_request());
         tokio::select! {
@@ -372,9 +385,25 @@ async fn messages_for_a_lost_client_are_released() {
 /// expiry.
 #[tokio::test(start_paused = true)]
 async fn messages_of_an_answer_that_comes_too_late_are_released() {
-    let broker = SlowBroker::new();
-    let setup = service(broker.transport.clone(), |_| {});
+    let broker = SlowBroker::new(Language::Rust, response::NO_MESSAGE);
+    let setup = broker.sidecar();
     let late = setup.service.pop(pop_request()).await;
     assert!(matches!(late, Err(BackendError::Timeout)), "{late:?}");
     broker.answer_and_get_both_back().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_release_of_unwanted_messages_outlasts_hours_of_outage_except_at_apache() {
+    for language in [Language::Rust, Language::Java] {
+        let broker = SlowBroker::new(language, response::SYSTEM_BUSY);
+        assert!(broker.sidecar().service.pop(pop_request()).await.is_err());
+        broker.answer_and_get_both_back().await;
+        if language == Language::Rust {
+            tokio::time::advance(Duration::from_secs(7_200)).await;
+            tokio::time::sleep(Duration::from_secs(60)).await;
+            broker.returned.forget_permits(usize::MAX);
+        }
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert_eq!(broker.returned.available_permits() > 0, language == Language::Rust);
+    }
 }

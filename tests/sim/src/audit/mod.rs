@@ -367,7 +367,7 @@ impl Audit {
     }
 
     /// Whether a broker may have attributed the end of a lease to the death of its holder.
-    pub(super) fn may_count_as_death(&self, broker: &str, delivery: &Delivery) -> bool {
+    fn may_count_as_death(&self, broker: &str, delivery: &Delivery) -> bool {
         let liveness = self.brokers.get(broker);
         let cut_off = delivery.holder.as_ref().and_then(|holder| liveness?.cut_off.get(holder));
         delivery.holder_died

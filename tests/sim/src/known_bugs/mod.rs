@@ -27,7 +27,7 @@ use waybill_protocol::remoting::{
 };
 use waybill_sidecar::backend::MessageService;
 use waybill_sidecar::config::Config;
-use waybill_sidecar::receipts::{Cause, ChangeError, Changer, LeaseChange};
+use waybill_sidecar::receipts::{Cause, ChangeError, Changer, LeaseChange, Releaser};
 
 use crate::plan::RENEW_MAX_MS;
 
@@ -472,6 +472,10 @@ impl FaultyChanger {
 
 #[async_trait]
 impl Changer for FaultyChanger {
+    fn attach(&self, releaser: Releaser) {
+        self.real.attach(releaser);
+    }
+
     async fn change_invisible(
         &self,
         group: &Arc<str>,

@@ -11,9 +11,7 @@ use waybill_protocol::remoting::codes::request;
 use waybill_sidecar::backend::{MessageService, PoppedMessage, Transport, TransportError};
 use waybill_sidecar::receipts::{Holder, Mode, Policy, Receipts, ReceivedLease, RenewalRule};
 
-use super::rig::{
-    BrokerRig, introduce, pop_of, pop_request, send, send_to, take, take_of, until, waiting,
-};
+use super::rig::{BrokerRig, introduce, pop_of, pop_request, send, send_to, take, take_of, until};
 
 const COUNT: usize = 1_000;
 const MOST: usize = 256;
@@ -202,10 +200,12 @@ async fn messages_of_abandoned_pops_are_released_in_batches() {
     let [changes, came] = [0; 2].map(Semaphore::new);
     let late =
         Arc::new(DelayingTransport { to: rig.remote(), answers: Semaphore::new(1), changes, came });
-    let (service, metrics) = rig.counted_service(late.clone(), |config| {
+    let service = rig.service(late.clone(), |config| {
         config.enable_batch_change_invisible_time = true;
         config.batch_change_invisible_time_max_num = MOST as i64;
     });
+    let policy = Policy { max_batch: MOST, max_requests_per_broker: 4, ..Policy::default() };
+    let receipts = Receipts::start(policy, Arc::new(service.clone()), CancellationToken::new());
     send(&service, 1).await;
     let early = take(&service, "c", 1, 600_000).await;
     service.ack(early.into_iter().map(lease).collect()).await;
@@ -230,7 +230,7 @@ async fn messages_of_abandoned_pops_are_released_in_batches() {
         late.came.acquire().await.expect("open").forget();
     }
     late.answers.add_permits(10_000);
-    until("all others have gathered", || waiting(&metrics) >= GATHERED).await;
+    until("all others have gathered", || receipts.stats().tracked as usize == COUNT).await;
     late.changes.add_permits(10_000);
     let again = take(&service, "d", COUNT, 600_000).await;
     assert!(again.iter().all(|message| message.message.reconsume_times == 0), "nobody had them");

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use prometheus_client::encoding::text::encode;
-use prometheus_client::registry::Registry;
 use waybill_ops::clock::SystemClock;
 use waybill_ops::config::Live;
 use waybill_protocol::message::properties;
@@ -64,33 +62,11 @@ impl BrokerRig {
         transport: Arc<dyn Transport>,
         change: impl FnOnce(&mut Config),
     ) -> MessageService {
-        self.counted_service(transport, change).0
-    }
-
-    /// Returns a service and its metrics.
-    pub(crate) fn counted_service(
-        &self,
-        transport: Arc<dyn Transport>,
-        change: impl FnOnce(&mut Config),
-    ) -> (MessageService, BackendMetrics) {
         let mut config = self.config();
         change(&mut config);
         let (live, metrics) = (Arc::new(Live::fixed(config)), BackendMetrics::default());
-        (
-            MessageService::new(transport, live, Arc::new(SystemClock::new()), metrics.clone()),
-            metrics,
-        )
+        MessageService::new(transport, live, Arc::new(SystemClock::new()), metrics)
     }
-}
-
-/// Returns the number of lease changes queued in the sidecar.
-pub(crate) fn waiting(metrics: &BackendMetrics) -> usize {
-    let mut registry = Registry::default();
-    metrics.register(&mut registry);
-    let mut text = String::new();
-    encode(&mut text, &registry).expect("metrics");
-    let value = text.lines().find_map(|line| line.strip_prefix("waybill_sidecar_leases_waiting "));
-    value.and_then(|value| value.parse().ok()).expect("the number of leases that wait")
 }
 
 /// Waits until the condition is true.
