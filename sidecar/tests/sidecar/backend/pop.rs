@@ -354,7 +354,7 @@ impl SlowBroker {
     /// attempt.
     async fn answer_and_get_both_back(&self) {
         self.go.notify_one();
-        let _both = soon(self.returned.acquire_many(2)).await.expect("open");
+        soon(self.returned.acquire_many(2)).await.expect("open").forget();
         let changes = self.transport.asked(request::CHANGE_MESSAGE_INVISIBLETIME);
         let said: Vec<_> = changes
             .iter()
