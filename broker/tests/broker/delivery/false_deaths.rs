@@ -40,7 +40,7 @@ async fn change(rig: &Rig, got: &Got, by: &str, fields: &[(&'static str, &str)])
     let mut command = Command::request(request::CHANGE_MESSAGE_INVISIBLETIME).with_header(&header);
     command.ext.set(CHANGED_BY, by);
     for (name, value) in fields {
-        command.ext.set(*name, *value);
+        command.ext.set(name, *value);
     }
     rig.ok(command).await;
 }
