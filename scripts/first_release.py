@@ -19,7 +19,7 @@ def replace_in(path: pathlib.Path, old: str, new: str) -> None:
 
 
 def share_dependencies(tree: pathlib.Path) -> None:
-    """Gives a tree today's unoptimised profile, and a copy of the libraries compiled with it."""
+    """Gives a tree today's development profile, and a copy of the libraries compiled with it."""
     old, new = (DEV_PROFILE.findall((it / "Cargo.toml").read_text())[0] for it in (tree, ROOT))
     replace_in(tree / "Cargo.toml", old, new)
 
