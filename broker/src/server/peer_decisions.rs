@@ -36,15 +36,21 @@ pub(super) async fn forward(
     };
     let request = route::for_one_broker(command)
         .ok_or_else(|| BrokerError::InvalidParameter("too many header fields".into()))?;
-    let _permit = broker.forwarded_decisions.try_acquire().map_err(|_| {
-        undelivered(format!("{} others are waiting", limits::FORWARDED_DECISIONS_MAX))
-    })?;
+    let mut waiting = None;
     let deadline_ms = broker.now() + limits::FORWARD_DECISION_MS;
     loop {
+        // A burst waits here. The bound on a connection's requests then slows its sender down.
+        let calling = broker.forwarded_decisions.acquire().await;
         let reason = match peers::call(broker, name, &request).await {
             Ok(answer) => return Ok(answer),
             Err(reason) => reason,
         };
+        drop(calling);
+        waiting = waiting.or_else(|| broker.waiting_decisions.try_acquire().ok());
+        if waiting.is_none() {
+            let others = limits::WAITING_DECISIONS_MAX;
+            return Err(undelivered(format!("{reason}, and {others} others are waiting")));
+        }
         let is_stopping = broker.core().receive.polls_stopped().now_or_never().is_some();
         if is_stopping || broker.now() >= deadline_ms {
             return Err(undelivered(reason));

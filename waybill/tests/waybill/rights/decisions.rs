@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt};
 use waybill_broker::Peer;
 use waybill_net::remoting::Transport;
 use waybill_ops::access::remoting::Credentials;
@@ -89,6 +90,33 @@ async fn a_decision_outlasts_a_crash_of_its_broker() {
     let owner = Standalone::start_again(&address, dir.path());
     assert_eq!(deciding.await.unwrap().code, SUCCESS);
     assert!(owner.get("/metrics").contains("rocketmq_commit_messages_total{part=\"broker\"} 1\n"));
+}
+
+#[tokio::test]
+async fn a_burst_of_decisions_reaches_its_broker_beside_those_for_a_dead_one() {
+    const BURST: usize = 2_100;
+    let (dead, owner) = (reserve("127.0.0.1:0"), BrokerRig::named("owner").await);
+    let clock = Arc::new(ManualClock::new(1_000_000));
+    let front = BrokerRig::with_clock("127.0.0.1:0", clock, |config| {
+        config.cluster_brokers = format!("{};{}", dead.local_addr().unwrap(), owner.address);
+    })
+    .await;
+    let peer = Peer::local();
+    let burst = |name| {
+        let decide = |_| front.broker.handle_boxed(&peer, commit(name, 0));
+        (0..BURST).map(decide).collect::<FuturesUnordered<_>>()
+    };
+    let mut waiting = burst("dead");
+    tokio::select! {
+        biased;
+        answer = waiting.next() => panic!("a decision did not wait: {answer:?}"),
+        answers = burst("owner").collect::<Vec<_>>() => for answer in answers {
+            // Only the owner can say that it has no such transaction.
+            let answer = answer.unwrap();
+            assert_eq!(answer.code, QUERY_NOT_FOUND, "{answer:?}");
+            assert!(!answer.remark.unwrap().contains("clusterBrokers"));
+        },
+    }
 }
 
 #[tokio::test]
