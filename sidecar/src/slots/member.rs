@@ -80,6 +80,8 @@ enum JobRole {
     Follower,
     /// A follower whose predecessors have ended.
     Successor,
+    /// It came through another sidecar, at an unknown time, and so proves nothing.
+    Inherited,
 }
 
 /// One consumer in one group.
@@ -244,15 +246,16 @@ impl Member {
         self.polls.is_empty() && now - self.polled_ms >= limit_ms
     }
 
-    /// Records that the consumer may have been at another sidecar. Only exact slots depend on it.
+    /// Records that the consumer may have been at another sidecar.
     pub fn arrive(&mut self) {
-        self.arrival = matches!(self.demand.slots, Slots::Exact(_)).then(|| self.number());
+        self.arrival = (self.demand.slots != Slots::Unlimited).then(|| self.number());
     }
 
     /// Returns the lowest epoch that can win, if the next count must bid one.
     #[must_use]
     pub fn least_bid(&self) -> Option<u64> {
-        self.arrival.map(|_| self.highest_epoch.saturating_add(1))
+        let must_bid = self.is_arriving() && matches!(self.demand.slots, Slots::Exact(_));
+        must_bid.then(|| self.highest_epoch.saturating_add(1))
     }
 
     /// Records that a count has bid an epoch, and the `highest` that the brokers had before.
@@ -282,7 +285,10 @@ impl Member {
 
     /// Puts a poll in line and returns its id.
     pub fn open(&mut self, now: i64, demand: Demand) -> u64 {
-        let was_absent = self.polls.is_empty() && now - self.polled_ms >= ABSENT_MS;
+        // Under `auto` a count can be long, and a consumer with a full buffer often pauses.
+        let was_absent = demand.slots != Slots::Auto
+            && self.polls.is_empty()
+            && now - self.polled_ms >= ABSENT_MS;
         if std::mem::replace(&mut self.demand, demand).slots != demand.slots || was_absent {
             self.arrive();
         }
@@ -427,6 +433,7 @@ impl Member {
         }
         match job.role {
             JobRole::Parallel => {}
+            JobRole::Inherited => return,
             JobRole::First => self.pace.record_job(took_ms),
             // Its time includes that of its predecessors, and says nothing about threads.
             JobRole::Follower | JobRole::Successor => return self.window.count_end(now),
@@ -434,7 +441,9 @@ impl Member {
         if self.demand.slots == Slots::Auto {
             let older = self.jobs.range(..number).take(THREADS_MAX);
             let older = older.take_while(|(_, job)| now - job.delivered_ms >= LONG_MS);
-            let older = older.filter(|(_, job)| job.role != JobRole::Follower).count();
+            let older = older
+                .filter(|(_, job)| !matches!(job.role, JobRole::Follower | JobRole::Inherited))
+                .count();
             let finished = FinishedJob { took_ms, older, open, base: job.base };
             self.window.finish(now, finished);
             if job.deadline_ms.is_some() {
@@ -519,13 +528,13 @@ impl Member {
                 self.lingering.push_back(job.key);
                 self.lingering_ms = now;
             }
-            // An expiry is no sign that the consumer can take more.
-            if self.demand.buffer_lease_ms().is_none() {
+            // Neither an expiry nor an end at some earlier time shows that it can take more.
+            if recount.arrival.is_none() && self.demand.buffer_lease_ms().is_none() {
                 self.window.count_end(now);
             }
         }
         for (key, deadline_ms) in live.iter().filter(|_| recount.arrival.is_some()) {
-            has_changed |= self.insert(now, *key, Some(*deadline_ms), JobRole::Parallel);
+            has_changed |= self.insert(now, *key, Some(*deadline_ms), JobRole::Inherited);
         }
         self.arrival.take_if(|arrival| Some(*arrival) == recount.arrival);
         self.is_recounting = false;

@@ -250,9 +250,10 @@ impl SlotPoll {
             }
             self.waiting.inc();
             let _waiting = WaitGuard(&self.waiting);
-            let (due, slots, wake_ms, least_bid) = self.member.with(|member, now| {
+            let (due, slots, wake_ms, least_bid, is_arriving) = self.member.with(|member, now| {
                 let due = member.begin_recount(now);
-                (due, member.slots(now), member.next_wake(now), member.least_bid())
+                let (slots, wake_ms) = (member.slots(now), member.next_wake(now));
+                (due, slots, wake_ms, member.least_bid(), member.is_arriving())
             });
             if let Some(due) = due {
                 recount(PendingRecount {
@@ -263,7 +264,7 @@ impl SlotPoll {
                 });
             }
             // Even a poll that must not wait for messages needs the count.
-            if least_bid.is_some() {
+            if is_arriving {
                 if Instant::now() >= count_end {
                     return None;
                 }

@@ -136,7 +136,7 @@ impl Pool {
             while self.running.peek().is_some_and(|Reverse((at, _))| *at <= self.now) {
                 self.member.finish(self.now, key(self.running.pop().unwrap().0.1));
             }
-            let poll = self.member.open(self.now, demand(Slots::Auto, 0));
+            let poll = arrive(&mut self.member, self.now, demand(Slots::Auto, 0), &[]);
             let count = self.member.reserve(self.now, poll).map_or(0, |grant| grant.messages);
             let keys: Vec<_> = (self.next..).take(count).map(key).collect();
             self.member.deliver(self.now, poll, &keys, None);

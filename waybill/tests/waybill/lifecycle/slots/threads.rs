@@ -112,6 +112,26 @@ async fn with_renewal_off_auto_gives_one_job_from_all_brokers_until_it_knows_the
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn auto_counts_the_jobs_that_a_worker_brings_from_another_sidecar() {
+    for (renew, most) in [("true", 64), ("false", 1)] {
+        let rig = BrokerRig::with_slots("a", "auto").await;
+        rig.set(RENEW.key, renew).await;
+        let (one, two) = (rig.sidecar("1", "").await, rig.sidecar("2", "").await);
+        rig.fill("t", 2 * most + 9).await;
+        let at_one = Client::new(&one.endpoint, "c", "g").await;
+        let mut handles = Vec::new();
+        while handles.len() < most {
+            handles.extend(served(poll(&at_one, "t", "a")).await);
+        }
+        let mut at_two = Client::new(&two.endpoint, "c", "g").await;
+        let waiting = poll(&at_two, "t", "a");
+        assert_waiting(&[&waiting]).await;
+        at_two.ack_all(&handles).await;
+        assert!((1..=most).contains(&served(waiting).await.len()), "renewal: {renew}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_slot_of_an_ordered_group_gets_another_message_group() {
     for slots in ["3", "auto"] {
         let rig = BrokerRig::with_slots("a", slots).await;
