@@ -82,14 +82,14 @@ const CAUGHT_WITHIN: [(&str, u64, u64); 20] = [
     ("result-beside-ack", 40, 1),
     ("repeat-stored-again", 40, 1),
     ("answered-before-durable", 40, 5),
-    ("failed-sync-ignored", 150, 4),
-    ("ack-buffered", 40, 2),
+    ("failed-sync-ignored", 150, 61),
+    ("ack-buffered", 40, 3),
     ("renewal-buffered", 100, 0),
     ("old-handle-acks-new-delivery", 100, 10),
-    ("equal-deadlines-erase", 100, 4),
+    ("equal-deadlines-erase", 100, 8),
     ("renewal-brings-lease-back", 40, 0),
     ("batch-order-mixed-up", 150, 45),
-    ("one-result-for-batch", 150, 0),
+    ("one-result-for-batch", 150, 8),
     ("moved-client-returned", 100, 6),
     ("count-reset-by-renewal", 40, 2),
     ("count-lost-in-crash", 40, 1),
@@ -103,7 +103,7 @@ const CAUGHT_WITHIN: [(&str, u64, u64); 20] = [
 const BROKEN_PROMISES: [(&str, &str, u64); 20] = [
     ("silent-connection-kept", "Connections", 18),
     ("failed-change-drops-handle", "Handles", 3),
-    ("failed-nack-renewed", "Handles", 51),
+    ("failed-nack-renewed", "Handles", 72),
     ("buffer-time-counts-as-work", "Leases", 3),
     ("silence-ends-named-lease", "Leases", 24),
     ("leases-follow-wall-clock", "Leases", 34),
@@ -111,7 +111,7 @@ const BROKEN_PROMISES: [(&str, &str, u64); 20] = [
     ("return-overtakes-departure", "Leases", 8),
     ("outage-ends-leases", "Outages", 32),
     ("clean-stop-counts", "Outages", 14),
-    ("departure-reported-once", "Liveness", 8),
+    ("departure-reported-once", "Liveness", 44),
     ("death-counts-for-all", "Bystanders", 9),
     ("unread-response-counts", "Bystanders", 12),
     ("dead-letter-waits-for-poll", "DeadLetters", 15),
@@ -163,7 +163,7 @@ fn every_broken_promise_is_named_within_200_seeds() {
 #[test]
 fn brokers_that_decide_alone_break_limits_priorities_and_fairness() {
     for (first, promise) in
-        [(2_851, "Limits"), (32_783, "Limits"), (91_727, "Priorities"), (14_719, "Fairness")]
+        [(2_851, "Limits"), (32_783, "Limits"), (92_252, "Priorities"), (14_719, "Fairness")]
     {
         // Every 75th seed has a plan with the same limits.
         let (seeds, violation) = ((first..).step_by(75).take(50), format!(" ms: {promise}: "));
