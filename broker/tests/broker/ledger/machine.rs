@@ -214,10 +214,10 @@ fn a_withdrawn_death_leaves_no_trace() {
 }
 
 #[test]
-fn only_failures_and_deaths_cost_an_attempt() {
+fn only_failures_deaths_and_administrators_cost_an_attempt() {
     for history in histories() {
         let lease = &history.lease;
-        for event in [Confirm, Reschedule, Outage] {
+        for event in [Confirm, Outage] {
             assert_eq!(tally(&after(lease, event)), tally(lease), "{event:?} {history:#?}");
         }
         let free = cost(&lease.unreceived());
@@ -227,8 +227,11 @@ fn only_failures_and_deaths_cost_an_attempt() {
             }
         }
         if lease.is_released() {
+            assert_eq!(tally(&after(lease, Reschedule)), tally(lease), "{history:#?}");
             continue;
         }
+        let moved = if lease.changed_by == Reschedule.initiator() { cost(lease) } else { free + 1 };
+        assert_eq!(cost(&after(lease, Reschedule)), moved, "{history:#?}");
         let stop = u32::from(lease.stops >= 8);
         let failures = [Fail, Timeout, Abandon].map(|event| (event, 1));
         let others = [(Snooze, 0), (Undelivered, 0), (Stop, stop), (Interrupt, stop)];

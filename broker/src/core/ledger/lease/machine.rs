@@ -143,8 +143,10 @@ impl Lease {
             (_, E::HolderDeath { leases: 0 | 1 }) => PresumedDead(Blame::Sole),
             (_, E::HolderDeath { .. }) => PresumedDead(Blame::Shared),
 
-            (Unconfirmed, E::Reschedule) => Running { counts: true },
-            (_, E::Reschedule) => state,
+            (Released(_) | PresumedDead(_), E::Reschedule) => state,
+            // After a restart, a snooze that an administrator has moved looks like a running job.
+            (Running { .. }, E::Reschedule) if self.changed_by == ChangedBy::Operator => state,
+            (_, E::Reschedule) => Running { counts: true },
         })
     }
 
