@@ -79,7 +79,7 @@ impl Demand {
 pub struct Grant {
     /// The most messages to pop; at least 1.
     pub messages: usize,
-    /// The consumer's [load](Member::load).
+    /// The consumer's [load](super::Member::load).
     pub leases: usize,
     /// The consumer's slots.
     pub slots: usize,
