@@ -32,6 +32,10 @@ pub const REQUESTS_PER_CONNECTION_MAX: usize = 32_768;
 pub const RESPONSE_BYTES_PER_CONNECTION_MAX: usize = 64 * 1024 * 1024;
 /// Clients in the registry (HEART_BEAT).
 pub const CLIENTS_MAX: usize = 100_000;
+/// Estimated memory of the members that sidecars list. Those of a further list are inferred.
+pub const MEMBER_BYTES_MAX: usize = 64 << 20;
+/// Bounds of the silence after which a sidecar's members are dropped: three of its reports.
+pub const MEMBER_LIST_MS: std::ops::RangeInclusive<u64> = 3_000..=30_000;
 /// Clients per VOUCH_FOR_CLIENTS request.
 pub const VOUCHES_PER_REQUEST_MAX: usize = 10_000;
 /// Clients watched for liveness. Further clients keep their leases until they expire.

@@ -86,6 +86,8 @@ pub const OTHER_ANSWERS: Duration = Duration::from_millis(400);
 pub const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 /// Interval between confirmations of deliveries, which let other sidecars adopt their leases.
 pub const CONFIRM_PERIOD: Duration = Duration::from_millis(250);
+/// Interval between samples of the members' states. It shares its wake-ups with the confirmations.
+pub const MEMBER_SAMPLE_PERIOD: Duration = CONFIRM_PERIOD;
 /// Maximum deliveries per confirmation.
 pub const DELIVERIES_PER_CONFIRMATION: usize = 4_096;
 /// Maximum clients per liveness request; brokers accept 10,000.

@@ -3,6 +3,7 @@
 
 use tracing::warn;
 use waybill_ops::access::remoting::Principal;
+use waybill_protocol::internal::members::{MEMBERS_VERSION, SidecarReport};
 use waybill_protocol::names::retry_topic_of_group;
 use waybill_protocol::remoting::inspect::WORK_LIMIT;
 use waybill_protocol::remoting::{
@@ -14,6 +15,7 @@ use waybill_protocol::remoting::{
 use super::{HandlerResult, Peer, bounded_body, is_from_rocketmq, ok, ok_json};
 use crate::Broker;
 use crate::clients::registry::{Client, Clients, is_broadcasting};
+use crate::core::state::members::Reporter;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -108,7 +110,8 @@ pub(super) fn consumers(broker: &Broker, peer: &Peer, command: &Command) -> Hand
 }
 
 pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
-    let VouchRequest { clients: body, addresses } = command.json()?;
+    let SidecarReport { liveness, member_list } = command.json()?;
+    let VouchRequest { clients: body, addresses } = liveness;
     if body.sidecar_id.is_empty() {
         return Err(BrokerError::InvalidParameter("sidecarId is empty".into()));
     }
@@ -127,7 +130,15 @@ pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerR
     }
     let client_gone_after = i64::try_from(broker.config().client_gone_after).unwrap_or(i64::MAX);
     let answer = VouchAnswer { elsewhere, client_gone_after };
-    Ok(ok_json(&Handover { answer, ..broker.leases_to_adopt(&body) }))
+    let from = Reporter { sidecar: &body.sidecar_id, connection: peer.connection };
+    let version =
+        broker.core().state.members.lock().reported.record(broker.now(), from, member_list);
+    let mut response = ok_json(&Handover { answer, ..broker.leases_to_adopt(&body) });
+    match version {
+        Some(version) => response.ext.set_number(MEMBERS_VERSION, version),
+        None => warn!(sidecar = from.sidecar, "too many members; inferring them from their pops"),
+    }
+    Ok(response)
 }
 
 pub(super) async fn confirm_deliveries(broker: &Broker, command: &Command) -> HandlerResult {

@@ -1,6 +1,6 @@
 //! Requests of tools about connected clients, and requests that are relayed to them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 use waybill_net::remoting::TransportError;
@@ -24,15 +24,6 @@ fn connection(client: &Client) -> Value {
     })
 }
 
-/// Returns the members that receive through a sidecar, and so send no heartbeat to the broker.
-fn grpc_members(broker: &Broker, group: &str) -> BTreeSet<String> {
-    let mut ids = broker.core().inspect.popping_members(group, &|id| broker.is_watched(id));
-    for id in broker.clients().consumers(group) {
-        ids.remove(&id);
-    }
-    ids
-}
-
 fn grpc_subscriptions(broker: &Broker, group: &str) -> Vec<SubscriptionData> {
     let subscription = |(topic, filter): (String, String)| {
         let (kind, text) =
@@ -52,7 +43,12 @@ fn grpc_subscriptions(broker: &Broker, group: &str) -> Vec<SubscriptionData> {
 /// GET_CONSUMER_RUNNING_INFO. Of a gRPC consumer, the broker knows only the subscriptions.
 pub(super) async fn running_info(broker: &Broker, command: &Command) -> HandlerResult {
     let group = required_field(command, "consumerGroup")?;
-    if !grpc_members(broker, group).contains(required_field(command, "clientId")?) {
+    if !broker
+        .core()
+        .inspect
+        .grpc_members(group, broker)
+        .contains(required_field(command, "clientId")?)
+    {
         return relay(broker, command.clone()).await;
     }
     // mqadmin fails without these two properties.
@@ -70,7 +66,8 @@ pub(super) fn consumers(broker: &Broker, command: &Command) -> HandlerResult {
             "clientId": id, "clientAddr": "sidecar", "language": "OTHER", "version": VERSION,
         })
     };
-    let through_sidecars = grpc_members(broker, group).into_iter().map(describe);
+    let through_sidecars =
+        broker.core().inspect.grpc_members(group, broker).into_iter().map(describe);
     let subscription_data_set = grpc_subscriptions(broker, group);
     let grpc = ConsumerData { subscription_data_set, ..ConsumerData::default() };
     let clients = broker.clients();

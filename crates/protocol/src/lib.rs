@@ -8,6 +8,8 @@ pub mod filter;
 pub mod group_settings;
 pub mod grpc;
 pub mod handle;
+#[doc(hidden)]
+pub mod internal;
 pub mod job;
 pub mod lite;
 pub mod message;

@@ -1,5 +1,6 @@
 //! Tracks the implementation, clock and supported features of each broker.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::{collections::HashMap, time::Duration};
 
 use parking_lot::RwLock;
@@ -17,6 +18,8 @@ pub(super) enum Feature {
     BatchAckResults,
     /// VOUCH_FOR_CLIENTS.
     HolderLiveness,
+    /// The list of members in VOUCH_FOR_CLIENTS.
+    MemberList,
     /// CONFIRM_DELIVERIES.
     Confirmation,
     /// GET_MANAGED_USERS.
@@ -56,6 +59,7 @@ pub(super) struct BrokerFeatures {
     failures: RwLock<HashMap<String, Instant>>,
     /// The language of each broker's latest response, which outlasts its connection.
     languages: RwLock<HashMap<String, Language>>,
+    generation: AtomicU64,
 }
 
 impl BrokerFeatures {
@@ -72,6 +76,12 @@ impl BrokerFeatures {
         };
         self.known.write().insert(broker.to_owned(), peer);
         self.languages.write().insert(broker.to_owned(), language);
+        self.generation.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns a number that rises whenever a broker first responds, also after a failure.
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Relaxed)
     }
 
     /// Returns whether the broker's latest response, however old, came from Waybill.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::join_all;
 use tokio::time::timeout;
+use waybill_protocol::internal::members::{MEMBERS_VERSION, SidecarReport};
 use waybill_protocol::remoting::inspect::WORK_LIMIT;
 use waybill_protocol::remoting::{
     Command, ConfirmedDeliveries, Handover, JsonBody, SILENT, VouchBody, VouchRequest,
@@ -13,8 +14,11 @@ use waybill_protocol::remoting::{
 };
 
 use super::{broker_features::Feature, service::MessageService};
-use crate::clients::{LivenessAnswer, LivenessReport, Vouch};
+use crate::clients::{LivenessAnswer, LivenessReport, SlotUsage, Vouch};
 use crate::limits;
+
+/// A broker's answer, and the version of its list of members.
+type Response = (Handover, Option<u64>);
 
 /// Vouches for clients under the name of this process.
 pub struct Voucher {
@@ -36,18 +40,16 @@ impl Voucher {
     async fn report(
         &self,
         broker: &str,
-        part: &(VouchRequest, bool),
-    ) -> Result<Option<Handover>, ()> {
-        let VouchBody { gone, left, .. } = &part.0.clients;
+        part: &(SidecarReport, bool),
+    ) -> Result<Option<Response>, ()> {
+        let VouchBody { gone, left, .. } = &part.0.liveness.clients;
         if (gone.is_empty() && left.is_empty())
             || !self.messages.inner.features.failed_recently(broker)
         {
             return self.send_report(broker, part).await;
         }
         // An empty report shows whether the failure lasts.
-        let clients = VouchBody { sidecar_id: self.sidecar_id.clone(), ..VouchBody::default() };
-        let empty = VouchRequest { clients, addresses: Default::default() };
-        self.send_report(broker, &(empty, false)).await.and(Err(()))
+        self.send_report(broker, &(empty_body(&self.sidecar_id), false)).await.and(Err(()))
     }
 
     /// Sends one report. Returns `None` if the response has no usable answer.
@@ -57,8 +59,8 @@ impl Voucher {
     async fn send_report(
         &self,
         broker: &str,
-        (body, silent): &(VouchRequest, bool),
-    ) -> Result<Option<Handover>, ()> {
+        (body, silent): &(SidecarReport, bool),
+    ) -> Result<Option<Response>, ()> {
         let mut request = Command::request(own::VOUCH_FOR_CLIENTS).with_json(body);
         request.ext.set_number(WORK_LIMIT, self.messages.inner.config.get().renew_max_time_ms);
         if *silent {
@@ -67,7 +69,10 @@ impl Voucher {
         let timeout = self.messages.request_timeout().min(limits::VOUCH_TIMEOUT);
         match self.messages.call(broker, "", request, timeout).await {
             Ok(answer) if answer.code == response::SUCCESS => {
-                Ok(Handover::from_json(&answer.body).ok())
+                let version = answer.ext.get(MEMBERS_VERSION).and_then(|it| it.parse().ok());
+                let entries = if version.is_some() { usize::MAX } else { 0 };
+                self.messages.record_max_entries(broker, Feature::MemberList, entries);
+                Ok(Handover::from_json(&answer.body).ok().map(|handover| (handover, version)))
             }
             Ok(answer) if answer.code == response::REQUEST_CODE_NOT_SUPPORTED => {
                 self.messages.record_unsupported(broker);
@@ -166,9 +171,13 @@ impl Vouch for Voucher {
         }
         // The parts name different clients, so their order does not matter.
         let bodies = bodies(&self.sidecar_id, report);
-        for part in join_all(bodies.iter().map(|body| self.report(broker, body))).await {
+        let parts = join_all(bodies.iter().map(|body| self.report(broker, body))).await;
+        if let Some(Ok(Some((_, version)))) = parts.first() {
+            combined.members_version = *version;
+        }
+        for part in parts {
             combined.failed |= part.is_err();
-            let Ok(Some(Handover { answer, leases, busy_ms })) = part else { continue };
+            let Ok(Some((Handover { answer, leases, busy_ms }, _))) = part else { continue };
             combined.leases.extend(leases);
             combined.busy_ms.extend(busy_ms);
             combined.elsewhere.extend(answer.elsewhere);
@@ -183,12 +192,32 @@ impl Vouch for Voucher {
         });
         join_all(requests).await;
     }
+
+    fn connection(&self, broker: &str) -> u64 {
+        let inner = &self.messages.inner;
+        inner.routes.known(broker, true).map_or(0, |address| inner.transport.connection(&address))
+    }
+
+    fn slot_usage(&self, client: &str, group: &str) -> Option<SlotUsage> {
+        let (slots, leases) = self.messages.slots().usage(client, group)?;
+        Some(SlotUsage { slots, leases })
+    }
+}
+
+fn empty_body(sidecar_id: &str) -> SidecarReport {
+    let clients = VouchBody { sidecar_id: sidecar_id.to_owned(), ..VouchBody::default() };
+    SidecarReport { liveness: VouchRequest { clients, addresses: [].into() }, member_list: None }
 }
 
 /// Splits a report into bodies within the size limit, each flagged if its `gone` clients are merely
-/// silent.
-fn bodies(sidecar_id: &str, mut report: LivenessReport) -> Vec<(VouchRequest, bool)> {
+/// silent. The first has the members.
+fn bodies(sidecar_id: &str, mut report: LivenessReport) -> Vec<(SidecarReport, bool)> {
     let mut bodies = Vec::new();
+    // Departures may have to wait, so the members do not travel with them.
+    if report.alive.is_empty() && (report.members.is_some() || report == LivenessReport::default())
+    {
+        bodies.push((empty_body(sidecar_id), false));
+    }
     type ListField = fn(&mut VouchBody) -> &mut Vec<String>;
     let lists: [(Vec<String>, bool, ListField); 4] = [
         (report.alive, false, |body| &mut body.alive),
@@ -198,12 +227,15 @@ fn bodies(sidecar_id: &str, mut report: LivenessReport) -> Vec<(VouchRequest, bo
     ];
     for (list, silent, field) in lists {
         for part in list.chunks(limits::CLIENTS_PER_VOUCH) {
-            let mut body = VouchBody { sidecar_id: sidecar_id.to_owned(), ..VouchBody::default() };
-            *field(&mut body) = part.to_vec();
-            let addresses =
+            let mut body = empty_body(sidecar_id);
+            *field(&mut body.liveness.clients) = part.to_vec();
+            body.liveness.addresses =
                 part.iter().filter_map(|id| report.addresses.remove_entry(id)).collect();
-            bodies.push((VouchRequest { clients: body, addresses }, silent));
+            bodies.push((body, silent));
         }
+    }
+    if let Some((first, _)) = bodies.first_mut() {
+        first.member_list = report.members.map(Arc::unwrap_or_clone);
     }
     bodies
 }
@@ -221,7 +253,8 @@ mod tests {
         let bodies = bodies("s", report);
         let sizes: Vec<_> = bodies
             .iter()
-            .map(|(body, silent)| (body.clients.alive.len(), body.clients.gone.len(), *silent))
+            .map(|(body, silent)| (&body.liveness.clients, *silent))
+            .map(|(clients, silent)| (clients.alive.len(), clients.gone.len(), silent))
             .collect();
         let max_entries = limits::CLIENTS_PER_VOUCH;
         assert_eq!(

@@ -3,6 +3,7 @@
 //! A client may keep a stream open, such as gRPC's telemetry. Its end is a sign of departure.
 
 mod ignored;
+mod members;
 mod profile;
 mod report;
 mod reporter;
@@ -18,9 +19,12 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use waybill_ops::{clock::Clock, config::Live};
+use waybill_protocol::remoting::Slots;
 
 use self::ignored::IgnoredDeliveries;
 pub use self::ignored::WrittenMessage;
+pub use self::members::SlotUsage;
+pub(crate) use self::members::{ClientKind, MemberTerms, Members, OpenReceive};
 pub use self::profile::{AdapterState, GroupRules, Profile};
 pub use self::report::{LivenessAnswer, LivenessReport, Vouch};
 pub use self::table::RegistryFull;
@@ -41,6 +45,8 @@ struct Inner {
     table: Mutex<ClientTable<AdapterState>>,
     /// Locked after `table`.
     ignored: Mutex<IgnoredDeliveries>,
+    /// Locked after `table`.
+    members: Members,
     vouch: Arc<dyn Vouch>,
     receipts: Receipts,
     config: Arc<Live<Config>>,
@@ -68,6 +74,7 @@ impl Sessions {
         let inner = Inner {
             table: Mutex::default(),
             ignored: Mutex::default(),
+            members: Members::new(Arc::clone(&clock)),
             vouch,
             receipts,
             config,
@@ -79,6 +86,11 @@ impl Sessions {
             reported: Notify::new(),
         };
         Self { inner: Arc::new(inner) }
+    }
+
+    /// Returns the consumers of all protocols, registered or not.
+    pub(crate) fn members(&self) -> &Members {
+        &self.inner.members
     }
 
     /// Returns a unique number for a new telemetry stream.
@@ -101,7 +113,7 @@ impl Sessions {
         let consumes = profile.group.is_some();
         let (now_ms, mut table) = (self.inner.clock.steady_ms(), self.inner.table.lock());
         table.register(now_ms, client_id, profile, Some((stream, sender)))?;
-        self.arrived(client_id);
+        self.arrived(&table, client_id);
         if !consumes {
             self.inner.producers.notify_one();
         }
@@ -109,8 +121,16 @@ impl Sessions {
         Ok(())
     }
 
-    /// Passes on a client's arrival or return. The table must be locked.
-    fn arrived(&self, client_id: &str) {
+    /// Passes on a client's arrival or return.
+    fn arrived(&self, table: &ClientTable<AdapterState>, client_id: &str) {
+        if let Some(Profile { group: Some(group), subscribed, concurrency, .. }) =
+            &table.profile(client_id)
+        {
+            // Its first receive adds the group's setting.
+            let slots = concurrency.map_or(Slots::Unlimited, |it| Slots::Exact(it.into()));
+            let terms = MemberTerms { client: client_id, group, subscribed, slots };
+            self.inner.members.join(ClientKind::Session, terms);
+        }
         self.inner.receipts.client_returned(client_id);
         self.inner.changed.send_replace(());
     }
@@ -146,7 +166,7 @@ impl Sessions {
     pub fn record_activity_on(&self, client_id: &str, link: Option<&Arc<Link>>) {
         let (now_ms, mut table) = (self.inner.clock.steady_ms(), self.inner.table.lock());
         if table.record_activity(now_ms, client_id, link) {
-            self.arrived(client_id);
+            self.arrived(&table, client_id);
         }
     }
 
@@ -165,7 +185,7 @@ impl Sessions {
                 now_ms.saturating_sub(first_ms) >= limits::IMPLICIT_SETTINGS_AFTER_MS
             }
             UnconfiguredCall::First => {
-                self.arrived(client_id);
+                self.arrived(&table, client_id);
                 false
             }
             UnconfiguredCall::Late => false,
@@ -179,7 +199,7 @@ impl Sessions {
     pub fn register_inferred(&self, client_id: &str, profile: Profile) -> Result<(), RegistryFull> {
         let (now_ms, mut table) = (self.inner.clock.steady_ms(), self.inner.table.lock());
         table.register(now_ms, client_id, profile, None)?;
-        self.arrived(client_id);
+        self.arrived(&table, client_id);
         Ok(())
     }
 
@@ -245,6 +265,7 @@ impl Sessions {
         let (now_ms, mut table) = (self.inner.clock.steady_ms(), self.inner.table.lock());
         let known = table.terminate(now_ms, client_id);
         if known {
+            self.inner.members.leave(client_id);
             self.inner.producers.notify_one();
             self.inner.receipts.client_stopped(client_id);
             self.inner.changed.send_replace(());
@@ -287,6 +308,7 @@ impl Sessions {
         let (now_ms, mut table) = (self.inner.clock.steady_ms(), self.inner.table.lock());
         let (departures, has_brokers) =
             (table.sweep(now_ms, expired_ms), !table.brokers().is_empty());
+        departures.iter().for_each(|departed| self.inner.members.leave(&departed.client_id));
         drop(table);
         self.inner.ignored.lock().sweep(now_ms);
         for DepartedClient { client_id, forgotten, consumes, silent } in departures {
@@ -319,6 +341,7 @@ impl Sessions {
             () = stop.cancelled() => {}
             () = every(scan, || async { self.scan(&scanned_ms) }) => {}
             () = every(limits::CONFIRM_PERIOD, confirm) => {}
+            () = self.sample_members() => {}
             () = self.report() => {}
         }
     }

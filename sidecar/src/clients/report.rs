@@ -5,7 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use waybill_protocol::internal::members::MemberList;
 use waybill_protocol::remoting::{AdoptableLease, ConfirmedDeliveries};
+
+use super::members::SlotUsage;
 
 /// The state of a client at this sidecar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +32,8 @@ pub struct LivenessReport {
     pub left: Vec<String>,
     /// The known addresses of the clients in `alive`.
     pub addresses: BTreeMap<String, SocketAddr>,
+    /// All members, unless the broker has this list already.
+    pub members: Option<Arc<MemberList>>,
 }
 
 impl LivenessReport {
@@ -66,6 +71,8 @@ pub struct LivenessAnswer {
     pub leases: Vec<AdoptableLease>,
     /// By client, the milliseconds for which it has finished none of this broker's messages.
     pub busy_ms: BTreeMap<String, i64>,
+    /// The version of the broker's list of members; `None` if the broker keeps no lists.
+    pub members_version: Option<u64>,
 }
 
 /// The interface to brokers.
@@ -79,4 +86,14 @@ pub trait Vouch: Send + Sync {
 
     /// Confirms deliveries to their brokers. After a failure, the first renewal confirms them.
     async fn confirm(&self, _deliveries: Vec<(Arc<str>, ConfirmedDeliveries)>) {}
+
+    /// Returns the number of the latest connection over which a broker can be reached, or 0.
+    fn connection(&self, _broker: &str) -> u64 {
+        0
+    }
+
+    /// Returns the slots of a consumer that has received under a limit.
+    fn slot_usage(&self, _client: &str, _group: &str) -> Option<SlotUsage> {
+        None
+    }
 }

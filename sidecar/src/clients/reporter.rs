@@ -1,4 +1,4 @@
-//! Reports clients to brokers, so that brokers can release the leases of lost ones.
+//! Reports clients to brokers, which list the members and release the leases of lost clients.
 //!
 //! Each broker has its own reporter, with one report in flight. So reports cannot cross, and a
 //! silent broker delays no other. Only that broker's answer releases the leases on it.
@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 use waybill_protocol::remoting::AdoptableLease;
 
 use super::report::{LivenessAnswer, LivenessReport};
 use super::table::DepartureOutcome;
-use super::{Sessions, WrittenMessage};
+use super::{Inner, Sessions, WrittenMessage};
 use crate::limits;
 use crate::receipts::{Holder, RenewalRule};
 
@@ -25,7 +25,7 @@ impl Sessions {
         let mut changes = self.inner.changed.subscribe();
         loop {
             // A sidecar without consumers asks brokers nothing.
-            if self.inner.table.lock().needs_brokers() {
+            if self.inner.members.list().version != 0 || self.inner.table.lock().needs_brokers() {
                 let brokers = self.inner.vouch.brokers().await;
                 let brokers: Vec<Arc<str>> = brokers.into_iter().map(Arc::from).collect();
                 reporters.retain(|known, _| brokers.contains(known));
@@ -46,18 +46,44 @@ impl Sessions {
         }
     }
 
+    /// Wakes the reporters when the members or the connections change, until it is dropped.
+    pub(super) async fn sample_members(&self) {
+        let Inner { members, vouch, table, changed, .. } = &*self.inner;
+        let mut ticks = interval(limits::MEMBER_SAMPLE_PERIOD);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut known = Vec::new();
+        loop {
+            ticks.tick().await;
+            let brokers = table.lock().brokers();
+            let connections: Vec<_> = brokers.iter().map(|it| vouch.connection(it)).collect();
+            if members.sample(|client, group| vouch.slot_usage(client, group))
+                || connections != known
+            {
+                changed.send_replace(());
+            }
+            known = connections;
+        }
+    }
+
     /// Reports changes at once, and all present consumers periodically.
     async fn report_to(self, broker: Arc<str>) {
         let mut changes = self.inner.changed.subscribe();
         let mut period = limits::VOUCH_PERIOD_MAX;
         let mut full_at = Instant::now();
+        let (mut connection, mut members_version) = (0, Some(0));
         loop {
             // Measure from the start, so that a slow round does not delay the next.
             let began = Instant::now();
-            let is_full = began >= full_at;
-            let report = self.inner.table.lock().take_report(&broker, is_full);
+            // A new connection may lead to a broker that has restarted.
+            let is_reconnected = ![0, connection].contains(&self.inner.vouch.connection(&broker));
+            let is_full = began >= full_at || is_reconnected;
+            let mut report = self.inner.table.lock().take_report(&broker, is_full);
+            let list = self.inner.members.list();
+            let lacks_list = |known: Option<u64>| known.is_some_and(|it| it != list.version);
+            report.members = lacks_list(members_version).then(|| Arc::clone(&list));
             let mut pause = period;
-            if report != LivenessReport::default() {
+            // Even an empty report keeps the list alive.
+            if report != LivenessReport::default() || (is_full && list.version != 0) {
                 self.inner.reported.notify_one();
                 let answer = self.inner.vouch.vouch(&broker, report.clone()).await;
                 if let Some(ms) = answer.gone_after_ms {
@@ -70,6 +96,13 @@ impl Sessions {
                     (true, None) => period.min(limits::VOUCH_RETRY),
                     (true, Some(_)) => limits::VOUCH_PERIOD_MIN,
                 };
+                connection = self.inner.vouch.connection(&broker);
+                if !answer.failed || answer.members_version.is_some() {
+                    members_version = answer.members_version;
+                    if report.members.is_none() && lacks_list(members_version) {
+                        changes.mark_changed();
+                    }
+                }
                 self.answered(&broker, report, answer);
             }
             full_at = if is_full { began + pause } else { full_at.min(began + pause) };

@@ -65,7 +65,7 @@ impl Vouch for RecordingVoucher {
     }
 }
 
-fn sessions() -> (Sessions, Receipts) {
+pub(super) fn sessions() -> (Sessions, Receipts) {
     sessions_with(Arc::new(IdleBackend))
 }
 

@@ -89,6 +89,7 @@ impl Messaging {
         let subscription = subscription_of(token);
         self.access.authorize(&caller.identity, subscription.needs())?;
         subscription.validate()?;
+        self.sessions.members().record_call(&caller.client_id, subscription.group);
         report.check()?;
         if let Some(ms) = report.outcome.duration_ms() {
             rules::change_invisible_ms(ms, &self.config.get())?;

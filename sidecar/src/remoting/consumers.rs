@@ -3,6 +3,7 @@
 //! The requests stay the client's own, and the responses the broker's.
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,15 +13,16 @@ use tokio::time::Instant;
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
-    CLIENT_LEASES, ChangeInvisibleTimeResponseHeader, Command, NotificationResponseHeader,
-    PopMessageRequestHeader,
+    CLIENT_LEASES, ChangeInvisibleTimeResponseHeader, Command, HeartbeatData,
+    NotificationResponseHeader, PopMessageRequestHeader, Slots,
 };
 
 use crate::backend::{BackendError, LeaseRef, LeaseResult};
 use crate::batching::Cause;
+use crate::clients::{ClientKind, MemberTerms, Members};
 use crate::limits;
 use crate::messaging::{LeaseUpdate, Messaging, PopRelay, RelayTerms, RelayedReceive};
-use crate::receipts::{Holder, Receipts};
+use crate::receipts::Holder;
 
 /// Time limit of a request to one broker or client. It exceeds the clients' own, which decide.
 pub(super) const RELAY_TIMEOUT: Duration = Duration::from_secs(35);
@@ -36,11 +38,33 @@ static NEXT_HOLDER: AtomicU64 = AtomicU64::new(1);
 
 pub(super) type Response = Result<Command, BackendError>;
 
-/// The holders of one connection, by group. Their ids are the sidecar's own, since pops have none.
-#[derive(Default)]
-pub(super) struct Consumers(Mutex<HashMap<String, Arc<str>>>);
+/// The consumers of one connection.
+pub(super) struct Consumers {
+    /// The holders by group. Their ids are the sidecar's own, since pops have none.
+    holders: Mutex<HashMap<String, Arc<str>>>,
+    /// The client id from the heartbeats, or until the first one the client's address.
+    name: Mutex<Arc<str>>,
+}
 
 impl Consumers {
+    pub(super) fn new(address: SocketAddr) -> Self {
+        Self { holders: Mutex::default(), name: Mutex::new(format!("{address}@remoting").into()) }
+    }
+
+    /// Names the members after a heartbeat that the brokers have accepted.
+    pub(super) fn record_heartbeat(&self, members: &Members, heartbeat: &Command) {
+        let Ok(data) = HeartbeatData::from_any_client(&heartbeat.body) else { return };
+        if (1..=limits::CLIENT_ID_BYTES).contains(&data.client_id.len()) {
+            *self.name.lock() = data.client_id.into();
+            self.holders.lock().iter().for_each(|(group, id)| self.join(members, id, group));
+        }
+    }
+
+    fn join(&self, members: &Members, client: &str, group: &str) {
+        let kind = ClientKind::Remoting(Arc::clone(&self.name.lock()));
+        members.join(kind, MemberTerms { client, group, subscribed: "", slots: Slots::Unlimited });
+    }
+
     /// Passes a request to `forward`, and tracks the leases that it starts or ends.
     pub(super) async fn relay<F: Future<Output = Response>>(
         &self,
@@ -51,7 +75,9 @@ impl Consumers {
         if command.code == request::POP_MESSAGE {
             core.check_delivering()?;
         }
-        let Some(client) = self.holder(&command) else { return forward(command).await };
+        let Some(client) = self.holder(core.sessions.members(), &command) else {
+            return forward(command).await;
+        };
         let fields = command.ext.clone();
         let field = |name: &str| fields.get(name).unwrap_or_default();
         let holder =
@@ -79,9 +105,9 @@ impl Consumers {
     }
 
     /// Returns the holder that a request concerns. A pop adds it, and an unregistration removes it.
-    fn holder(&self, command: &Command) -> Option<Arc<str>> {
+    fn holder(&self, members: &Members, command: &Command) -> Option<Arc<str>> {
         let group = command.ext.get("consumerGroup")?;
-        let mut holders = self.0.lock();
+        let mut holders = self.holders.lock();
         match command.code {
             request::POP_MESSAGE => {
                 if !holders.contains_key(group)
@@ -90,6 +116,7 @@ impl Consumers {
                 {
                     // No gRPC client can claim this id, because metadata is ASCII.
                     let id = format!("remoting·{}", NEXT_HOLDER.fetch_add(1, Ordering::Relaxed));
+                    self.join(members, &id, group);
                     holders.insert(group.to_owned(), id.into());
                 }
                 holders.get(group).cloned()
@@ -97,14 +124,15 @@ impl Consumers {
             request::ACK_MESSAGE | request::CHANGE_MESSAGE_INVISIBLETIME => {
                 holders.get(group).cloned()
             }
-            request::UNREGISTER_CLIENT => holders.remove(group),
+            request::UNREGISTER_CLIENT => holders.remove(group).inspect(|id| members.leave(id)),
             _ => None,
         }
     }
 
-    pub(super) fn release_all(&self, receipts: &Receipts) {
-        for (_, client) in self.0.lock().drain() {
-            receipts.client_lost(&client, None);
+    pub(super) fn release_all(&self, core: &Messaging) {
+        for (_, client) in self.holders.lock().drain() {
+            core.sessions.members().leave(&client);
+            core.receipts.client_lost(&client, None);
         }
     }
 }

@@ -82,7 +82,7 @@ impl Handler for Relay {
     fn on_close(&self, _peer: &Peer, _by_peer: bool) {
         // When the sidecar stops, `shutdownPolicy` decides.
         if !self.port.core.stop.is_cancelled() {
-            self.consumers.release_all(&self.port.core.receipts);
+            self.consumers.release_all(&self.port.core);
         }
     }
 
@@ -107,7 +107,7 @@ impl Relay {
             client: Mutex::default(),
             heartbeat: Mutex::default(),
             checks: Mutex::default(),
-            consumers: Consumers::default(),
+            consumers: Consumers::new(address),
         });
         let weak: Weak<Self> = Arc::downgrade(&relay);
         relay.brokers.on_request(Arc::new(move |broker, request| {
@@ -131,6 +131,7 @@ impl Relay {
         let answer = self.respond(peer, request.clone()).await?;
         match (request.code, answer.code) {
             (request::HEART_BEAT, response::SUCCESS) => {
+                self.consumers.record_heartbeat(self.port.core.sessions.members(), request);
                 let fits = request.body.len() <= KEPT_HEARTBEAT_BYTES;
                 *self.heartbeat.lock() = fits.then(|| request.clone());
             }

@@ -120,6 +120,13 @@ impl SlotTable {
         self.find(client, group).map_or(Slots::Unlimited, |shared| shared.state.lock().0.setting())
     }
 
+    /// Returns the numbers of a consumer's slots and leases.
+    pub(crate) fn usage(&self, client: &str, group: &str) -> Option<(usize, usize)> {
+        let shared = self.find(client, group)?;
+        let (member, _) = &*shared.state.lock();
+        Some((member.slots(elapsed_ms(self.started)), member.leases()))
+    }
+
     /// Records that a consumer has connected, possibly after receiving through another sidecar.
     pub(crate) fn arrive(&self, client: &str, group: &str) {
         if let Some(shared) = self.find(client, group) {

@@ -47,6 +47,7 @@ fn a_job_that_reaches_an_abandoned_poll_is_released_after_an_outage() {
 #[test]
 fn a_consumer_that_joins_a_watch_counts_as_a_member() {
     assert_script_passes("joined-watch");
+    assert_script_passes("joined-watch-unlisted");
 }
 
 #[test]

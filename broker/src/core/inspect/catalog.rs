@@ -8,6 +8,7 @@ use waybill_protocol::remoting::inspect::{
     TopicPage, TopicsQuery,
 };
 
+use super::members::ClientDirectory;
 use super::{Inspector, PAGE_MAX};
 use crate::core::ledger::census::{RecountBudget, Tally};
 use crate::core::state::group_topic::max_attempts;
@@ -66,11 +67,11 @@ impl Inspector {
         })
     }
 
-    /// Lists the clients that poll for a group or have its leases.
+    /// Lists the members of a group, and the other clients that have its leases.
     pub(crate) fn group_detail(
         &self,
         name: &str,
-        alive: &dyn Fn(&str) -> bool,
+        directory: &dyn ClientDirectory,
     ) -> Result<GroupDetail, BrokerError> {
         let (group, now) = (self.state.group(name)?, self.state.now());
         let (max_attempts, mut budget) = (max_attempts(&group), RecountBudget::PAGE);
@@ -96,22 +97,22 @@ impl Inspector {
         for (holder, tally) in holders.into_iter().take(PAGE_MAX) {
             let id = self.state.holders.name(holder).map(|id| id.to_string()).unwrap_or_default();
             let client = GroupClient {
-                member: alive(&id),
+                member: directory.is_alive(&id),
                 leases: tally.live - tally.waiting,
                 oldest_lease: tally.oldest_ms,
                 ..GroupClient::default()
             };
             clients.insert(id, client);
         }
-        let subscribed = self.state.subscribed.lock().get(&group.id).cloned();
-        for (id, member) in subscribed.iter().flat_map(|members| members.last_polls(now, alive)) {
-            let client = clients.entry(id).or_default();
+        let members = self.members_of(&group, directory);
+        for (id, member) in &members {
+            let client = clients.entry(id.clone()).or_default();
             client.member = true;
             client.last_seen = Some(member.seen_ms);
-            client.slots = member.slots;
+            client.slots = member.slots.map(|slots| slots as usize);
         }
         let ordered = group.config.consume_message_orderly;
-        let advice = self.receive.slots_advice(&group, &clients);
+        let advice = self.receive.slots_advice(&group, &clients, &members);
         let detail = GroupDetail {
             bypassed: self.receive.bypassed_settings(&group),
             config: None,

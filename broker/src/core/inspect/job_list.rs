@@ -10,7 +10,7 @@ use waybill_protocol::remoting::admin::DescribeAnswer;
 
 use super::Inspector;
 use super::lease_page::oldest_running;
-use super::waiting::ClientDirectory;
+use super::members::ClientDirectory;
 use crate::core::settle::results::keeps_results;
 use crate::core::state::filter::tag_hash;
 use crate::core::state::group_topic::GroupTopic;

@@ -10,8 +10,8 @@ use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::names::dlq_topic;
 
 use super::Inspector;
+use super::members::ClientDirectory;
 use super::query::{MessageSelector, Query, QueryAnswer};
-use super::waiting::ClientDirectory;
 use crate::core::ledger::MessageRef;
 use crate::core::settle::origin;
 use crate::core::settle::results::key_of_id;

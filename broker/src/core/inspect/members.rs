@@ -1,8 +1,23 @@
 //! Reports on a group's members: their number, and whether their subscriptions differ.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use waybill_protocol::internal::members::MemberState;
+use waybill_protocol::remoting::Slots;
+
 use super::Inspector;
+use crate::core::state::members::{Member, MemberSource, PollEvidence};
+use crate::rows::group::GroupInfo;
+
+/// The broker's knowledge of clients, which the core lacks.
+pub(crate) trait ClientDirectory {
+    /// Returns whether a client is known to live, even if it is too busy to poll.
+    fn is_alive(&self, client: &str) -> bool;
+
+    /// Returns the remoting consumers that send heartbeats for a group, whether they pop or pull.
+    fn registered(&self, group: &str) -> Vec<String>;
+}
 
 impl Inspector {
     /// Returns (topic, group, number of filters) wherever members use different filters.
@@ -33,11 +48,52 @@ impl Inspector {
         named.collect()
     }
 
-    /// Counts a group's members: clients that polled recently, or earlier and are still `alive`.
-    pub(crate) fn members(&self, group: &str, alive: &dyn Fn(&str) -> bool) -> usize {
-        let Some(id) = self.state.catalog.group(group).map(|group| group.id) else { return 0 };
-        let subscribed = self.state.subscribed.lock().get(&id).cloned();
-        subscribed.map_or(0, |members| members.members(self.state.now(), alive))
+    /// Reads a group from the table of members, and applies its slots and drains.
+    pub(super) fn members_of(
+        &self,
+        group: &GroupInfo,
+        clients: &dyn ClientDirectory,
+    ) -> BTreeMap<String, Member> {
+        let (now_ms, name) = (self.state.now(), &group.config.group_name);
+        let mut awaited_topics = self.state.members.lock().inferred.polled_topics(now_ms, name);
+        awaited_topics.retain(|topic| self.receive.polling(name, topic).is_ok_and(|it| it > 0));
+        let evidence = PollEvidence { is_alive: &|id| clients.is_alive(id), awaited_topics };
+        let mut members = self.state.members.lock().of_group(now_ms, name, &evidence);
+        let most_slots = group_slots(group);
+        for (id, member) in &mut members {
+            // A sidecar learns the group's setting only at a receive, which a busy member lacks.
+            if let MemberSource::Report { .. } = member.source {
+                member.slots = member.slots.into_iter().chain(most_slots).min();
+            }
+            // A drain cannot stop pops that carry no client id.
+            if !is_remoting(member) && self.state.drains.find(group.id, Some(id)).is_some() {
+                member.state = MemberState::Draining;
+            }
+        }
+        members
+    }
+
+    /// Counts a group's members, including the remoting consumers that only send heartbeats.
+    pub(crate) fn count_members(&self, name: &str, clients: &dyn ClientDirectory) -> usize {
+        let group = self.state.catalog.group(name);
+        let members = group.map(|group| self.members_of(&group, clients)).unwrap_or_default();
+        let registered = clients.registered(name);
+        members.len() + registered.iter().filter(|id| !members.contains_key(*id)).count()
+    }
+
+    /// Returns the ids of the members that are no remoting consumers, and so send no heartbeat.
+    pub(crate) fn grpc_members(
+        &self,
+        name: &str,
+        clients: &dyn ClientDirectory,
+    ) -> BTreeSet<String> {
+        let Some(group) = self.state.catalog.group(name) else { return BTreeSet::new() };
+        let mut members = self.members_of(&group, clients);
+        members.retain(|_, member| !is_remoting(member));
+        for id in clients.registered(name) {
+            members.remove(&id);
+        }
+        members.into_keys().collect()
     }
 
     /// Returns (group, number of topic lists) wherever members subscribe to different topics.
@@ -60,5 +116,17 @@ impl Inspector {
             Some((group.config.group_name.clone(), lists))
         };
         differing.into_iter().filter_map(named).collect()
+    }
+}
+
+fn is_remoting(member: &Member) -> bool {
+    matches!(member.source, MemberSource::Report { is_remoting: true, .. })
+}
+
+/// Returns the group's slots if they are a number.
+pub(super) fn group_slots(group: &GroupInfo) -> Option<u32> {
+    match Slots::of(&group.config.attributes) {
+        Slots::Exact(slots) => slots.try_into().ok(),
+        Slots::Auto | Slots::Unlimited => None,
     }
 }

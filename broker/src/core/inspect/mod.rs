@@ -17,6 +17,7 @@ mod lease_page;
 pub(super) mod leases;
 pub(crate) mod lite;
 pub(super) mod lookup;
+mod member_loads;
 pub(crate) mod members;
 mod oldest;
 pub(super) mod query;

@@ -1,6 +1,6 @@
 //! The groups that read each topic, without locking a ledger.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::Inspector;
 
@@ -22,20 +22,6 @@ impl Inspector {
             }
         }
         all
-    }
-
-    /// Returns the ids of the members that receive with pops; see [`Inspector::members`].
-    pub(crate) fn popping_members(
-        &self,
-        group: &str,
-        alive: &dyn Fn(&str) -> bool,
-    ) -> BTreeSet<String> {
-        let group = self.state.catalog.group(group);
-        let members = group.and_then(|group| self.state.subscribed.lock().get(&group.id).cloned());
-        members
-            .into_iter()
-            .flat_map(|all| all.last_polls(self.state.now(), alive).into_keys())
-            .collect()
     }
 
     /// Returns (topic, filter) for each topic that the group has popped recently.

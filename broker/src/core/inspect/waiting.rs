@@ -1,74 +1,24 @@
 //! Why jobs wait: the verdict of admission, and then the members with their slots.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use waybill_protocol::blocked::{
-    Backlog, Blocked, BlockedKey, BlockedMessage, DrainingLoad, MemberInterest, MemberLoad,
-};
-use waybill_protocol::remoting::Slots;
+use waybill_protocol::blocked::{Backlog, Blocked, BlockedKey, BlockedMessage};
 use waybill_protocol::remoting::admin::MessageDescription;
-use waybill_store::KeyHash;
 
 use super::Inspector;
-use crate::core::ledger::census::RecountBudget;
+use super::member_loads::MemberLoads;
+use super::members::ClientDirectory;
 use crate::core::ledger::{Counts, MessageRef};
 use crate::core::receive::load::KeyExample;
-use crate::core::state::group_topic::{GroupTopic, max_attempts};
-use crate::core::state::member::Member;
-use crate::core::state::subscriptions::REMEMBERED_MS;
+use crate::core::state::group_topic::GroupTopic;
 use crate::rows::group::GroupInfo;
-
-/// A consumer with a free thread begins its next receive within this time.
-const RECEIVING_MS: i64 = 5_000;
-
-/// The broker's knowledge of clients, which the core lacks.
-pub(crate) trait ClientDirectory {
-    /// Returns whether a client is known to live, even if it is too busy to poll.
-    fn is_alive(&self, client: &str) -> bool;
-
-    /// Returns the remoting consumers that send heartbeats for a group, whether they pop or pull.
-    fn registered(&self, group: &str) -> Vec<String>;
-}
 
 /// The unfinished messages of one group.
 pub(crate) struct GroupBacklog {
     /// By topic. They are of the same moment as `backlog`, so that both add up.
     pub(crate) counts: BTreeMap<String, Counts>,
     pub(crate) backlog: Backlog,
-}
-
-/// The members and lease holders of one group, by client id.
-pub(super) struct Members {
-    loads: BTreeMap<Arc<str>, MemberLoad>,
-    interests: BTreeMap<u64, MemberInterest>,
-    missing_topics: BTreeSet<String>,
-    /// The time since the last poll of each member that has polled.
-    silent_ms: BTreeMap<Arc<str>, i64>,
-}
-
-impl Members {
-    /// Returns the free members that have polled of late, or else the last of them to do so.
-    ///
-    /// One that hangs would have room for every job, and hide that suspects keep the others from it.
-    fn with_free_slot(&self) -> Vec<Arc<str>> {
-        let is_free = |member: &MemberLoad| {
-            member.is_connected && member.slots.is_none_or(|slots| member.leases < slots.into())
-        };
-        let free = || self.loads.iter().filter(|(_, member)| is_free(member)).map(|(id, _)| id);
-        let least_ms = free().filter_map(|id| self.silent_ms.get(id)).min();
-        let most_ms = least_ms.max(Some(&RECEIVING_MS));
-        free().filter(|id| self.silent_ms.get(*id) <= most_ms).cloned().collect()
-    }
-
-    fn empty_backlog(&self) -> Backlog {
-        let mut backlog = Backlog::default();
-        backlog.members =
-            self.loads.iter().map(|(id, member)| (KeyHash::of(id).0, *member)).collect();
-        backlog.interests.clone_from(&self.interests);
-        backlog.missing_topics.clone_from(&self.missing_topics);
-        backlog
-    }
 }
 
 impl Inspector {
@@ -151,9 +101,9 @@ impl Inspector {
         clients: &dyn ClientDirectory,
     ) -> GroupBacklog {
         let members = self.member_loads(group, group_topics, clients);
-        let admitted = self.receive.explain(group, group_topics, &members.with_free_slot());
+        let admitted = self.receive.explain(group, group_topics, &members.receiving);
         let mut counts = BTreeMap::new();
-        let mut backlog = members.empty_backlog();
+        let mut backlog = members.backlog.clone();
         backlog.limits = admitted.limits;
         backlog.draining = self.draining_loads(group, group_topics, &members);
         for part in admitted.topics {
@@ -165,146 +115,18 @@ impl Inspector {
         GroupBacklog { counts, backlog }
     }
 
-    fn draining_loads(
-        &self,
-        group: &GroupInfo,
-        group_topics: &[Arc<GroupTopic>],
-        members: &Members,
-    ) -> BTreeMap<u64, DrainingLoad> {
-        let drains = &self.state.drains;
-        let mut loads: BTreeMap<u64, DrainingLoad> = BTreeMap::new();
-        for drain in drains.replicas(group.id) {
-            loads.entry(drain.replica).or_default().is_terminating = drain.is_terminating;
-        }
-        if loads.is_empty() {
-            return loads;
-        }
-        for id in members.loads.keys() {
-            if let Some(drain) = drains.find(group.id, Some(id)) {
-                loads.entry(drain.replica).or_default().members.insert(KeyHash::of(id).0);
-            }
-        }
-        for group_topic in group_topics {
-            let Some(topic) = self.state.catalog.topic_by_id(group_topic.topic) else { continue };
-            for (holder, leases) in self.leases_by_holder(group, std::slice::from_ref(group_topic))
-            {
-                if let Some(drain) =
-                    drains.find(group.id, self.state.holders.name(holder).as_deref())
-                {
-                    let load = loads.entry(drain.replica).or_default();
-                    *load.leases.entry(topic.config.topic_name.clone()).or_default() += leases;
-                }
-            }
-        }
-        loads
-    }
-
     pub(super) fn reason_of(
         &self,
         group: &Arc<GroupInfo>,
-        members: &Members,
+        members: &MemberLoads,
         topic: &str,
         MessageRef { queue, offset }: MessageRef,
     ) -> Option<Blocked> {
         let id = self.state.catalog.topic(topic)?.id;
-        let waiting =
-            self.receive.explain_message(group, id, queue, offset, &members.with_free_slot());
-        let mut backlog = members.empty_backlog();
+        let waiting = self.receive.explain_message(group, id, queue, offset, &members.receiving);
+        let mut backlog = members.backlog.clone();
         backlog.topics.insert(topic.to_owned(), waiting);
         backlog.apply_members();
         backlog.waiting().reasons().first().map(|jobs| jobs.reason.clone())
-    }
-
-    pub(super) fn member_loads(
-        &self,
-        group: &GroupInfo,
-        group_topics: &[Arc<GroupTopic>],
-        clients: &dyn ClientDirectory,
-    ) -> Members {
-        // A busy worker has not reported its slots if the broker has started since its last poll.
-        let group_slots = match Slots::of(&group.config.attributes) {
-            Slots::Exact(slots) => u32::try_from(slots).ok(),
-            Slots::Auto | Slots::Unlimited => None,
-        };
-        let mut members = BTreeMap::new();
-        let mut interests = BTreeMap::new();
-        let mut missing_topics = BTreeSet::new();
-        let mut silent_ms = BTreeMap::new();
-        // Remoting consumers pop without their ids, so they count together, as one member.
-        let mut unnamed = MemberLoad::default();
-        for (holder, leases) in self.leases_by_holder(group, group_topics) {
-            if let Some(id) = self.state.holders.name(holder) {
-                let is_connected = clients.is_alive(&id);
-                interests.insert(KeyHash::of(&id).0, MemberInterest::default());
-                members.insert(id, MemberLoad { is_connected, slots: group_slots, leases });
-            } else {
-                unnamed.leases += leases;
-            }
-        }
-        let subscribed = self.state.subscribed.lock().get(&group.id).cloned();
-        if let Some(subscribed) = subscribed {
-            let polls = subscribed.last_polls(self.state.now(), &|id| clients.is_alive(id));
-            for (id, known) in polls {
-                let mut interest = self.interest(group, &known);
-                interest.is_receiving &= self.state.drains.find(group.id, Some(&id)).is_none();
-                interests.insert(KeyHash::of(&id).0, interest);
-                let polled = known.polled_since(self.state.now() - REMEMBERED_MS);
-                let missing = polled.filter(|name| self.state.catalog.topic(name).is_none());
-                missing_topics.extend(missing.map(str::to_owned));
-                let id: Arc<str> = id.into();
-                silent_ms.insert(Arc::clone(&id), self.state.now() - known.seen_ms);
-                let member = members.entry(id).or_default();
-                member.is_connected = true;
-                member.slots = known.slots.and_then(|slots| u32::try_from(slots).ok());
-            }
-        }
-        let mut unnamed_slots: u32 = 0;
-        for id in clients.registered(&group.config.group_name) {
-            if let Some(member) = members.get_mut(id.as_str()) {
-                member.is_connected = true;
-            } else {
-                unnamed.is_connected = true;
-                unnamed_slots = unnamed_slots.saturating_add(group_slots.unwrap_or(0));
-            }
-        }
-        // Without leases they may pull, and with more than their slots they bypass the sidecar.
-        if (1..=u64::from(unnamed_slots)).contains(&unnamed.leases) {
-            unnamed.slots = Some(unnamed_slots);
-        }
-        if unnamed != MemberLoad::default() {
-            members.insert("".into(), unnamed);
-        }
-        Members { loads: members, interests, missing_topics, silent_ms }
-    }
-
-    fn interest(&self, group: &GroupInfo, member: &Member) -> MemberInterest {
-        let now_ms = self.state.now();
-        let has_polls = |topic| {
-            self.receive.polling(&group.config.group_name, topic).is_ok_and(|polls| polls > 0)
-        };
-        let mut interest = MemberInterest::default();
-        interest.topics = member.topics();
-        interest.is_receiving = member.polled_since(now_ms - RECEIVING_MS).next().is_some()
-            || member.polled_since(now_ms - REMEMBERED_MS).any(has_polls);
-        interest
-    }
-
-    fn leases_by_holder(
-        &self,
-        group: &GroupInfo,
-        group_topics: &[Arc<GroupTopic>],
-    ) -> BTreeMap<u32, u64> {
-        let mut leases = BTreeMap::new();
-        let mut budget = RecountBudget::PAGE;
-        for mut ledger in group_topics.iter().filter_map(|it| it.open_ledger()) {
-            for (_, census) in ledger.censuses(self.state.now(), max_attempts(group), &mut budget) {
-                for (holder, tally) in &census.by_holder {
-                    if tally.live > tally.waiting {
-                        *leases.entry(*holder).or_default() += tally.live - tally.waiting;
-                    }
-                }
-            }
-        }
-        leases
     }
 }

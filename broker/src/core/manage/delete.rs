@@ -142,6 +142,7 @@ impl Manager {
         self.forget_late(|group_topic| group_topic.group == group.id);
         let topics: Vec<_> = self.state.catalog.topics();
         self.state.subscribed.lock().remove(&group.id);
+        self.state.members.lock().inferred.forget_group(&group.config.group_name);
         self.receive.limits_changed(group.id, GroupLimits::default());
         self.state
             .metrics

@@ -8,6 +8,7 @@ use waybill_protocol::remoting::{BufferHarm, Opening, Slots};
 
 use super::Receiver;
 use super::pop::request::Pop;
+use crate::core::state::members::{Member, MemberSource};
 use crate::core::state::queues::has_levels;
 use crate::rows::group::GroupInfo;
 
@@ -31,7 +32,7 @@ impl Receiver {
         }
         let client = pop.client_id.as_deref().unwrap_or_default();
         if registered > usize::from(client.is_empty())
-            || self.state.subscribed_by(group.id).has_other_member(self.state.now(), client)
+            || self.state.members.lock().has_other(self.state.now(), &pop.group, client)
         {
             Opening::Shared
         } else {
@@ -44,16 +45,19 @@ impl Receiver {
         &self,
         group: &GroupInfo,
         clients: &BTreeMap<String, GroupClient>,
+        members: &BTreeMap<String, Member>,
     ) -> Option<String> {
         if Slots::of(&group.config.attributes) != Slots::Auto {
             return None;
         }
         let name = &group.config.group_name;
-        // Only a consumer with a number has an epoch, and one without slots has no buffer.
-        let is_guessed = |(id, client): (&String, &GroupClient)| {
-            id.is_empty() || (client.slots.is_some() && !self.limits.epochs.knows(name, id))
+        let is_guessed = |id: &String| match members.get(id) {
+            Some(Member { source: MemberSource::Report { is_auto, .. }, .. }) => *is_auto,
+            // Only a consumer with a number has an epoch, and one without slots has no buffer.
+            Some(member) => member.slots.is_some() && !self.limits.epochs.knows(name, id),
+            None => id.is_empty(),
         };
-        if !clients.is_empty() && !clients.iter().any(is_guessed) {
+        if !clients.is_empty() && !clients.keys().any(is_guessed) {
             return None;
         }
         let priorities = || self.reads_priorities(group).then_some(BufferHarm::Priorities);

@@ -1,4 +1,4 @@
-//! Records a group's members and their subscriptions.
+//! Records what pops reveal about a group's members and their subscriptions.
 
 use tracing::{info, warn};
 
@@ -6,8 +6,7 @@ use super::Receiver;
 use super::pop::request::Pop;
 use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::lite::check_plain;
-use crate::core::state::member::MemberPoll;
-use crate::core::state::subscriptions::Subscriptions;
+use crate::core::state::members::MemberPoll;
 use crate::core::state::subscriptions::text;
 
 impl Receiver {
@@ -17,12 +16,7 @@ impl Receiver {
             return;
         };
         let group = &resolved.group.config.group_name;
-        resolved.group_topic.topics.note_member(
-            self.state.now(),
-            client,
-            pop.client_slots,
-            Some(member_poll(pop)),
-        );
+        self.note_member(group, member_poll(client, pop));
         if let Some(topics) = &pop.subscribed_topics
             && let Some((differ, topics)) =
                 resolved.group_topic.topics.record(self.state.now(), client, topics)
@@ -68,35 +62,31 @@ impl Receiver {
             let _opened = self.state.open_group_topic(&group, &topic);
         }
         if let Some(client) = pop.client_id.as_deref().filter(|client| !client.is_empty()) {
-            let members = self.state.subscribed_by(group.id);
-            members.note_member(self.state.now(), client, pop.client_slots, Some(member_poll(pop)));
+            self.note_member(&pop.group, member_poll(client, pop));
         }
     }
 
     /// Records a member that does not poll because all its slots are occupied.
     pub(crate) fn note_full_member(&self, group: &str, client: &str, slots: usize) {
-        if let Some(group) = self.state.catalog.group(group) {
-            self.state.subscribed_by(group.id).note_member(
-                self.state.now(),
-                client,
-                Some(slots),
-                None,
+        if self.state.catalog.group(group).is_some() {
+            self.note_member(
+                group,
+                MemberPoll { client, slots: Some(slots), ..Default::default() },
             );
         }
     }
 
-    /// Removes clients that have left or are lost from the members of all groups.
-    pub(crate) fn forget_members(&self, clients: &[&str]) {
-        if !clients.is_empty() {
-            let groups: Vec<_> = self.state.subscribed.lock().values().cloned().collect();
-            Subscriptions::forget_members(&groups, clients);
-        }
+    fn note_member(&self, group: &str, poll: MemberPoll<'_>) {
+        let now_ms = self.state.now();
+        self.state.members.lock().inferred.record(now_ms, group, poll);
     }
 }
 
-fn member_poll(pop: &Pop) -> MemberPoll<'_> {
+fn member_poll<'a>(client: &'a str, pop: &'a Pop) -> MemberPoll<'a> {
     MemberPoll {
-        topic: &pop.topic,
+        client,
+        slots: pop.client_slots,
+        topic: Some(&pop.topic),
         subscribed: pop.subscribed_topics.as_deref().unwrap_or_default(),
     }
 }

@@ -6,7 +6,7 @@
 //! - `create`, `implicit`, `named`: topics, groups and ledgers that appear on first use
 //! - `tables`, `queues`, `group_topic`, `lite`: the state of a topic, and of a group on it
 //! - `waiters`, `line`, `limit_waiters`: waiting polls, and their wake-ups
-//! - `holders`, `suspects`, `subscriptions`, `member`, `drains`: the consumers
+//! - `holders`, `suspects`, `subscriptions`, `members`, `drains`: the consumers
 //! - `job_stats`: counters of outcomes and times
 //! - `notes`, `journal`, `redrive_marks`, `group_copies`: facts about single messages
 //! - `candidates`, `filter`, `positions`, `job_message`, `objects`, `floor`: reading messages
@@ -31,7 +31,7 @@ pub(crate) mod lease_clock;
 pub(crate) mod limit_waiters;
 pub(crate) mod line;
 pub(crate) mod lite;
-pub(crate) mod member;
+pub(crate) mod members;
 pub(crate) mod named;
 pub(crate) mod notes;
 pub(crate) mod objects;
@@ -68,6 +68,7 @@ use holders::Holders;
 use journal::Journal;
 use lease_clock::LeaseClock;
 use limit_waiters::LimitWaiters;
+use members::MemberTable;
 use notes::AllNotes;
 use queues::TopicQueues;
 use redrive_marks::RedriveMarks;
@@ -88,6 +89,7 @@ pub struct State {
     pub(super) ledgers: RwLock<BTreeMap<(u32, u32), Arc<GroupTopic>>>,
     /// Subscribed topics by group id.
     pub(super) subscribed: Mutex<HashMap<u32, Arc<Subscriptions>>>,
+    pub(crate) members: Mutex<MemberTable>,
     pub(super) holders: Holders,
     pub(super) journal: Journal,
     pub(super) notes: AllNotes,
@@ -142,6 +144,7 @@ impl State {
             topics: RwLock::default(),
             ledgers: RwLock::default(),
             subscribed: Mutex::default(),
+            members: Mutex::default(),
             suspects: Suspects::default(),
             drains: Drains::default(),
             group_copies: GroupCopies::default(),

@@ -5,24 +5,19 @@
 //! topic than expected. Both cases are reported but not rejected.
 
 use std::borrow::Cow;
-use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use super::filter::Filter;
-use super::member::{Member, MemberPoll};
 
 /// Maximum number of distinct filters tracked.
 const FILTERS_MAX: usize = 8;
 /// Time for which a filter stays in use after its last poll; longer than a poll waits.
-pub(in crate::core) const REMEMBERED_MS: i64 = 60_000;
+const REMEMBERED_MS: i64 = 60_000;
 /// Time for which a group counts as scaled after an autoscaler has asked about it.
 const SCALED_MS: i64 = 600_000;
 /// Clients tracked per filter. With two, the filter stays in use when one of them switches.
 const CLIENTS_MAX: usize = 2;
-/// Maximum number of members counted per group.
-const MEMBERS_MAX: usize = 1_024;
 /// Filters and client ids are truncated to this length.
 const TEXT_BYTES_MAX: usize = 512;
 
@@ -37,9 +32,7 @@ struct FilterUsage {
 struct State {
     seen: Vec<FilterUsage>,
     differ: bool,
-    /// By client id. Used only in the group-wide instance.
-    members: HashMap<String, Member>,
-    /// The time of an autoscaler's last question. Likewise group-wide.
+    /// The time of an autoscaler's last question. Used only in the group-wide instance.
     scaled_ms: Option<i64>,
 }
 
@@ -96,45 +89,6 @@ impl Subscriptions {
         Some((differ, state.seen.iter().map(|seen| seen.filter.clone()).collect()))
     }
 
-    /// Records a client as a member.
-    pub(in crate::core) fn note_member(
-        &self,
-        now_ms: i64,
-        client: &str,
-        slots: Option<usize>,
-        poll: Option<MemberPoll<'_>>,
-    ) {
-        let note = |member: &mut Member| {
-            member.seen_ms = now_ms;
-            member.slots = slots;
-            if let Some(poll) = poll {
-                member.note_poll(now_ms, poll);
-            }
-        };
-        let client = truncate(client);
-        let members = &mut self.0.lock().members;
-        if let Some(known) = members.get_mut(client) {
-            note(known);
-            return;
-        }
-        if members.len() >= MEMBERS_MAX {
-            members.retain(|_, member| is_fresh(member.seen_ms, now_ms));
-        }
-        if members.len() < MEMBERS_MAX {
-            note(members.entry(client.to_owned()).or_default());
-        }
-    }
-
-    /// Returns whether any member but `client` has polled recently.
-    pub(in crate::core) fn has_other_member(&self, now_ms: i64, client: &str) -> bool {
-        let client = truncate(client);
-        self.0
-            .lock()
-            .members
-            .iter()
-            .any(|(id, member)| id != client && is_fresh(member.seen_ms, now_ms))
-    }
-
     /// Records an autoscaler's question.
     pub(in crate::core) fn note_scaler(&self, now_ms: i64) {
         self.0.lock().scaled_ms = Some(now_ms);
@@ -143,39 +97,6 @@ impl Subscriptions {
     /// Returns whether an autoscaler has asked recently.
     pub(in crate::core) fn is_scaled(&self, now_ms: i64) -> bool {
         self.0.lock().scaled_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) < SCALED_MS)
-    }
-
-    /// Forgets these members of each group, until they poll again.
-    pub(in crate::core) fn forget_members(groups: &[Arc<Self>], clients: &[&str]) {
-        let clients: HashSet<&str> = clients.iter().map(|client| truncate(client)).collect();
-        for group in groups {
-            let members = &mut group.0.lock().members;
-            // Walks the shorter list, or the cost would be groups times clients.
-            if members.len() < clients.len() {
-                members.retain(|id, _| !clients.contains(id.as_str()));
-            } else {
-                for client in &clients {
-                    members.remove(*client);
-                }
-            }
-        }
-    }
-
-    /// Counts the clients that polled recently or are `alive`, and forgets the others.
-    pub(in crate::core) fn members(&self, now_ms: i64, alive: &dyn Fn(&str) -> bool) -> usize {
-        let members = &mut self.0.lock().members;
-        members.retain(|client, member| is_fresh(member.seen_ms, now_ms) || alive(client));
-        members.len()
-    }
-
-    /// Returns the members with the times of their last polls, and their slots.
-    pub(in crate::core) fn last_polls(
-        &self,
-        now_ms: i64,
-        alive: &dyn Fn(&str) -> bool,
-    ) -> HashMap<String, Member> {
-        self.members(now_ms, alive);
-        self.0.lock().members.clone()
     }
 
     /// Returns the filters in use.
@@ -221,11 +142,11 @@ pub(in crate::core) fn text<'a>(filter: &Filter, expression: Option<&str>) -> Co
     }
 }
 
-fn is_fresh(at_ms: i64, now_ms: i64) -> bool {
+pub(super) fn is_fresh(at_ms: i64, now_ms: i64) -> bool {
     now_ms.saturating_sub(at_ms) < REMEMBERED_MS
 }
 
-fn truncate(text: &str) -> &str {
+pub(super) fn truncate(text: &str) -> &str {
     let mut end = text.len().min(TEXT_BYTES_MAX);
     while !text.is_char_boundary(end) {
         end -= 1;
@@ -265,29 +186,11 @@ mod tests {
     }
 
     #[test]
-    fn members_are_recent_callers_and_later_live_clients() {
-        let group = Subscriptions::default();
-        group.note_member(0, "a", None, None);
-        group.note_member(0, "b", None, None);
-        group.note_member(50_000, "b", None, None);
-        let nobody: &dyn Fn(&str) -> bool = &|_| false;
-        let a: &dyn Fn(&str) -> bool = &|client| client == "a";
-        assert_eq!(group.members(59_999, nobody), 2);
-        assert_eq!(group.members(60_000, a), 2, "it works on what it got");
-        assert_eq!(group.members(60_000, nobody), 1);
-        assert_eq!(group.members(60_000, a), 1, "who was forgotten comes back by asking");
-    }
-
-    #[test]
     fn what_is_kept_is_bounded() {
         let group = Subscriptions::default();
         for n in 0..100 {
             group.record(0, &format!("client {n}"), &format!("{n}{}", "ü".repeat(10_000)));
         }
-        for n in 0..2 * MEMBERS_MAX {
-            group.note_member(0, &format!("client {n}"), None, None);
-        }
-        assert_eq!(group.members(0, &|_| false), MEMBERS_MAX);
         let kept = group.now(0);
         assert_eq!(kept.len(), FILTERS_MAX);
         assert!(kept.iter().all(|filter| filter.len() <= TEXT_BYTES_MAX));

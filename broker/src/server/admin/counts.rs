@@ -45,10 +45,8 @@ pub(crate) fn messages(broker: &Broker, command: &Command) -> HandlerResult {
         rows <= limits::COUNTS_MAX
     });
     let truncated = groups.len() < all;
-    let alive = |client: &str| broker.is_watched(client);
     let groups = groups.into_iter().map(|counts| {
-        let members = broker.core().inspect.members(&counts.group, &alive)
-            + broker.clients().consumers(&counts.group).len();
+        let members = broker.core().inspect.count_members(&counts.group, broker);
         GroupCounts { members, ..counts }
     });
     let answer = CountAnswer { groups: groups.collect(), truncated };

@@ -121,15 +121,11 @@ fn summary(broker: &Broker) -> Result<Summary, BrokerError> {
         broker.clients().shared_ids().take(SHARED_IDS_MAX).map(owned).collect();
     let (mut groups_left, mut clients_left) = (SUMMARY_GROUPS_MAX, SUMMARY_CLIENTS_MAX);
     for group in &mut summary.groups {
-        // A remoting client may both poll and send heartbeats.
-        let registered = broker.clients().consumers(&group.group).len();
-        group.members =
-            core.inspect.members(&group.group, &|id| broker.is_watched(id)).max(registered);
+        group.members = core.inspect.count_members(&group.group, broker);
         if groups_left > 0
             && clients_left > 0
             && group.topics.iter().any(|row| row.counts.in_flight > 0)
-            && let Ok(mut detail) =
-                core.inspect.group_detail(&group.group, &|id| broker.is_watched(id))
+            && let Ok(mut detail) = core.inspect.group_detail(&group.group, broker)
         {
             if SUMMARY_GROUPS_MAX - groups_left < SUMMARY_GROUPS_WITH_JOBS {
                 detail.jobs = core.inspect.oldest_jobs(&group.group, SUMMARY_JOBS_MAX);
@@ -143,7 +139,7 @@ fn summary(broker: &Broker) -> Result<Summary, BrokerError> {
 }
 
 fn group(broker: &Broker, name: &str) -> Result<GroupDetail, BrokerError> {
-    let mut detail = broker.core().inspect.group_detail(name, &|id| broker.is_watched(id))?;
+    let mut detail = broker.core().inspect.group_detail(name, broker)?;
     detail.jobs = broker.core().inspect.oldest_jobs(name, GROUP_JOBS_MAX);
     add_work_limits(broker, &mut detail.jobs);
     detail.lite = broker.core().inspect.lite_group(name, None).ok().map(|mut lite| {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backlog::Backlog;
 use super::reasons::Blocked;
+use crate::internal::members::MemberState;
 
 /// The jobs that a member asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,10 +15,20 @@ use super::reasons::Blocked;
 pub struct MemberInterest {
     /// Its topics; empty if they are unknown.
     pub topics: BTreeSet<String>,
-    /// Whether it began a receive in the last few seconds.
-    ///
-    /// An older receive cannot still be waiting beside a job that may begin.
+    /// Whether it asks for jobs, or will once a slot is free.
     pub is_receiving: bool,
+    /// Its state, if its sidecar has reported one. That outweighs `is_receiving`.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<MemberState>,
+}
+
+impl MemberInterest {
+    fn state(&self) -> MemberState {
+        let inferred =
+            if self.is_receiving { MemberState::Receiving } else { MemberState::NotReceiving };
+        self.state.unwrap_or(inferred)
+    }
 }
 
 /// The sum over some members.
@@ -28,6 +39,7 @@ struct Capacity {
     /// The free slots of those that receive.
     free: u64,
     has_unused_slots: bool,
+    is_beside_suspect: bool,
 }
 
 impl Capacity {
@@ -35,6 +47,8 @@ impl Capacity {
     fn reason(&self) -> Blocked {
         if self.members == 0 {
             Blocked::NoSubscriber
+        } else if self.is_beside_suspect {
+            Blocked::Suspect
         } else if self.has_unused_slots {
             Blocked::NotReceiving
         } else {
@@ -97,10 +111,13 @@ impl Backlog {
             };
             sum.members += 1;
             sum.slots = sum.slots.saturating_add(member.slots.unwrap_or(0));
-            if interest.is_none_or(|interest| interest.is_receiving) {
-                sum.free = sum.free.saturating_add(free);
-            } else {
-                sum.has_unused_slots |= free > 0;
+            match interest.map_or(MemberState::Receiving, MemberInterest::state) {
+                MemberState::Receiving => sum.free = sum.free.saturating_add(free),
+                MemberState::BesideSuspect => sum.is_beside_suspect = true,
+                MemberState::Full => {}
+                MemberState::Draining | MemberState::NotReceiving => {
+                    sum.has_unused_slots |= free > 0;
+                }
             }
         }
         sum
@@ -114,6 +131,7 @@ pub(super) fn merge_interests(parts: &[Backlog]) -> BTreeMap<u64, MemberInterest
         let sum = all.entry(*id).or_default();
         sum.topics.extend(interest.topics.iter().cloned());
         sum.is_receiving |= interest.is_receiving;
+        sum.state = sum.state.into_iter().chain(interest.state).min();
     }
     for part in parts {
         for (id, member) in &part.members {

@@ -207,7 +207,7 @@ impl MessageService {
     }
 
     /// Makes unwanted messages visible at once, without counting an attempt.
-    fn release_unwanted(&self, request: &PopRequest, unwanted: PopAnswer) {
+    pub(super) fn release_unwanted(&self, request: &PopRequest, unwanted: PopAnswer) {
         let Ok(PopResult { messages, .. }) = unwanted else { return };
         if messages.is_empty() {
             return;

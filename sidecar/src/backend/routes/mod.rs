@@ -209,7 +209,7 @@ impl Routes {
         self.inner.topics.suspect(topic);
     }
 
-    fn known(&self, name: &str, even_suspect: bool) -> Option<String> {
+    pub(crate) fn known(&self, name: &str, even_suspect: bool) -> Option<String> {
         let brokers = self.inner.brokers.read();
         brokers
             .get(name)

@@ -5,7 +5,7 @@
 //! sits on a broker while a receive waits.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashMap,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -17,14 +17,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::backend::error::BackendError;
-use crate::slots::hash;
 
 /// The pause after the second false alarm in a row; each further one doubles it.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// Short enough to deliver a message that arrives during the pause within a second.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// Beyond this many clients, all introduce themselves again.
-const INTRODUCED_MAX: usize = 16_384;
 
 /// Consumer group, topic and, since lite consumers read different messages, such a client.
 type Key = (String, String, Option<String>);
@@ -40,22 +37,6 @@ struct Arrivals {
     receives: AtomicUsize,
     wakeup: Notify,
     brokers: Mutex<HashMap<String, BrokerState>>,
-    /// The hashes of the clients that have asked a broker in their own name.
-    introduced: Mutex<HashSet<u64>>,
-}
-
-impl Arrivals {
-    fn has_failed(&self, broker: &str) -> bool {
-        self.brokers.lock().get(broker).is_some_and(|state| state.failure.is_some())
-    }
-
-    fn record_response(&self, state: &mut BrokerState, failure: Option<BackendError>) {
-        // A broker that restarts forgets its members.
-        if failure.is_none() && state.failure.is_some() {
-            self.introduced.lock().clear();
-        }
-        state.failure = failure;
-    }
 }
 
 #[derive(Default)]
@@ -128,15 +109,6 @@ impl Receiver {
         from.iter().chain(before).find(|name| !known.get(*name).is_some_and(|state| state.watched))
     }
 
-    /// Records that a client is about to pop. Returns whether that is its first time.
-    pub(crate) fn introduce(&self, client: &str) -> bool {
-        let mut introduced = self.0.arrivals.introduced.lock();
-        if introduced.len() >= INTRODUCED_MAX {
-            introduced.clear();
-        }
-        introduced.insert(hash(client))
-    }
-
     /// Wakes the next waiting receive, provided that a broker may have messages.
     pub(crate) fn pass_wakeup(&self) {
         if self.0.arrivals.brokers.lock().values().any(|state| !state.watched) {
@@ -146,7 +118,7 @@ impl Receiver {
 
     /// Returns whether the last request to `broker` failed.
     pub(crate) fn has_failed(&self, broker: &str) -> bool {
-        self.0.arrivals.has_failed(broker)
+        self.0.arrivals.brokers.lock().get(broker).is_some_and(|state| state.failure.is_some())
     }
 
     /// Returns an error if all of `brokers` have failed.
@@ -184,7 +156,7 @@ impl Receiver {
         let pause = {
             let mut known = self.0.arrivals.brokers.lock();
             let state = known.entry(broker.to_owned()).or_default();
-            self.0.arrivals.record_response(state, None);
+            state.failure = None;
             pause(state.false_alarms)
         };
         self.listen(broker, pause)
@@ -243,7 +215,7 @@ impl Listener {
     /// Records the result of a request to the broker.
     pub(crate) fn record_response(&self, failure: Option<BackendError>) {
         if let Some(state) = self.share.arrivals.brokers.lock().get_mut(&self.broker) {
-            self.share.arrivals.record_response(state, failure);
+            state.failure = failure;
         }
     }
 
@@ -296,21 +268,6 @@ mod tests {
         assert_eq!(all.0.lock().len(), 1, "somebody listens to a still");
         drop(other);
         assert_eq!(all.0.lock().len(), 0);
-    }
-
-    #[test]
-    fn a_client_is_introduced_once_and_again_after_an_outage() {
-        let receiver = AllArrivals::default().receive("g", "t", None);
-        let listener = receiver.nothing("a").expect("nobody listens yet");
-        assert!(receiver.introduce("one") && receiver.introduce("two"));
-        listener.record_response(None);
-        listener.record_response(Some(BackendError::Timeout));
-        assert!(!receiver.introduce("one"));
-        listener.record_response(None);
-        assert!(receiver.introduce("one"));
-        listener.record_response(Some(BackendError::Timeout));
-        assert!(receiver.nothing("a").is_none());
-        assert!(receiver.introduce("one"), "a pop may be the first to get an answer");
     }
 
     #[test]

@@ -35,7 +35,7 @@ use self::terms::ReceiveTerms;
 pub(crate) use self::terms::max_attempts;
 use super::{Caller, Messaging, Permit, Problem, Subscription, lite, permissions, rules};
 use crate::backend::{BackendError, Filter, PopRequest, PopResult, PopStatus};
-use crate::clients::{GroupRules, Profile};
+use crate::clients::{ClientKind, GroupRules, MemberTerms, OpenReceive, Profile};
 use crate::slots::{Demand, Intake, hash};
 
 /// The interval at which a waiting receive checks for changed terms.
@@ -176,6 +176,8 @@ impl Messaging {
         });
 
         let _waiting = self.metrics.track_receive();
+        let mut member = self.begin_receive(&pop, profile, terms.slots);
+        let generation = self.messages.introduce(&self.sessions, &member, &pop);
         let demand = demand(&pop, profile, terms, receive.intake, receive.anywhere);
         let mut poll = LongPoll::open(&self.messages, pop.holder(), demand, terms.limits, deadline);
         let mut source = RoutedSource::new(self, &pop, receive.anywhere);
@@ -184,6 +186,7 @@ impl Messaging {
         let answer = tokio::select! {
             biased;
             () = self.draining.cancelled() => {
+                member.drain();
                 // Wait out the poll, or the client would retry in a tight loop.
                 let _stopped = timeout_at(deadline.end, self.stop.cancelled()).await;
                 return Err(Problem::NoNewMessage);
@@ -196,6 +199,7 @@ impl Messaging {
         drop(source);
         drop(call);
         let popped = self.check_answer(caller, answer, deadline).await?;
+        member.popped_in = Some(generation);
         let is_watched = receive.discards_while_stopping && !singly && terms.lease.mode.is_some();
         let sorter = MessageSorter {
             context: self,
@@ -210,7 +214,14 @@ impl Messaging {
             },
             end: deadline.end,
         };
-        sorter.sort(popped, poll.slots, alive).await
+        sorter.sort(popped, poll.slots, alive, member).await
+    }
+
+    fn begin_receive(&self, pop: &PopRequest, profile: &Profile, slots: Slots) -> OpenReceive<'_> {
+        let PopRequest { client_id: client, group, topic, .. } = pop;
+        let terms = MemberTerms { client, group, subscribed: &profile.subscribed, slots };
+        let kind = profile.settings.is_none().then_some(ClientKind::Stateless);
+        self.sessions.members().begin_receive(kind, terms, topic)
     }
 
     /// Fetches the group's settings. On a temporary failure, uses those that the consumer had last.

@@ -13,6 +13,7 @@ use super::poll::{Deadline, LongPoll, PollStep, PopSource};
 use crate::backend::BackendError;
 use crate::backend::receive::pop_response::{is_at_limit, usage_after_pop};
 use crate::backend::receive::turns::PopPermit;
+use crate::clients::MemberTerms;
 use crate::messaging::Messaging;
 use crate::receipts::{Holder, Mode, Offer, RenewalRule};
 use crate::slots::{Demand, Grant, LeaseKey, PendingRecount, hash, stated};
@@ -92,6 +93,9 @@ impl Messaging {
                 (self.messages.slots().setting(holder.client, holder.group), GroupLimits::default())
             }
         };
+        let member =
+            MemberTerms { client: holder.client, group: holder.group, subscribed: "", slots };
+        let _receive = self.sessions.members().begin_receive(None, member, holder.topic);
         let source = hash((holder.topic, broker, receive.queue_id));
         let terms =
             LeaseTerms { rule: RenewalRule::Always, mode, invisible_ms: receive.invisible_ms };

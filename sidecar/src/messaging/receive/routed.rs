@@ -239,19 +239,10 @@ impl BrokerSearch {
         };
         let in_order = brokers.get(self.first.wrapping_add(self.attempts) % brokers.len().max(1));
         let next = in_order.filter(must_ask).or_else(|| self.receiver.next(brokers, self.first));
-        let to_join = in_order.filter(|broker| {
-            self.attempts == 0 && !poll.takes_turns && self.joins_at(broker, request)
-        });
-        let Some(broker) = next.or(to_join) else { return Ok(PollStep::Watch) };
+        let Some(broker) = next else { return Ok(PollStep::Watch) };
         self.chosen.clone_from(broker);
         self.attempts += 1;
         Ok(PollStep::PopAtOnce)
-    }
-
-    /// Returns true once for each client. Only a pop makes it a member of its group, so it has to
-    /// make one even if no broker has messages.
-    fn joins_at(&self, broker: &str, request: &PopRequest) -> bool {
-        !self.receiver.has_failed(broker) && self.receiver.introduce(&request.client_id)
     }
 
     async fn pop_chosen(
@@ -294,15 +285,8 @@ impl BrokerSearch {
         let factor = poll.limits.priority_factor.unwrap_or(100) as usize;
         let by_priority = permit.is_among(factor);
         let rotated = brokers.iter().cycle().skip(permit.first_of(brokers.len()));
-        let mut pops = plan(&permit.loads, rotated.take(brokers.len()), &poll.limits, by_priority);
+        let pops = plan(&permit.loads, rotated.take(brokers.len()), &poll.limits, by_priority);
         let has_offers = !pops.is_empty();
-        if !has_offers
-            && !permit.is_full(&poll.limits)
-            && let Some(broker) = brokers.iter().find(|it| permit.loads.answers.contains_key(*it))
-            && self.joins_at(broker, request)
-        {
-            pops.push((broker, permit.loads.elsewhere(broker)));
-        }
         let mut refusal = None;
         for (broker, elsewhere) in pops {
             permit.record(broker, permit.messages);
@@ -334,7 +318,7 @@ impl BrokerSearch {
             }
             permit.record(broker, 0);
         }
-        if let Some(refusal) = refusal.filter(|_| has_offers) {
+        if let Some(refusal) = refusal {
             self.reroute(&request.topic, refusal).await?;
         }
         permit.is_limited |= has_offers;

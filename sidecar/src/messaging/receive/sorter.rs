@@ -7,7 +7,7 @@ use waybill_protocol::message::properties;
 
 use super::delivery::{Delivery, LeaseTerms};
 use crate::backend::{ForwardRequest, LeaseRef, PopRequest, PopResult, PoppedMessage};
-use crate::clients::{WaitingCall, WrittenMessage};
+use crate::clients::{OpenReceive, WaitingCall, WrittenMessage};
 use crate::messaging::{Messaging, Problem, rules};
 use crate::receipts::Offer;
 use crate::slots::SlotPoll;
@@ -34,6 +34,7 @@ impl MessageSorter<'_> {
         result: PopResult,
         slots: Option<SlotPoll>,
         alive: WaitingCall,
+        mut member: OpenReceive<'_>,
     ) -> Result<Delivery, Problem> {
         let (messages, rejected) = self.split(result.messages);
         if !rejected.is_empty() {
@@ -73,6 +74,7 @@ impl MessageSorter<'_> {
                 let handles = messages.iter().map(|message| message.handle.clone()).collect();
                 self.context.metrics.undelivered(messages.len());
                 self.context.receipts.release_undelivered(holder, self.lease.rule, handles);
+                member.wait_beside_suspect();
                 self.wait_for_admission(offer).await;
             }
         }

@@ -191,8 +191,6 @@ pub struct Audit {
     unconfirmed_messages: u64,
     /// The receive of each consumer that waits.
     receives: BTreeMap<String, PendingReceive>,
-    /// The true time of the latest pop of each group and client.
-    popped_at: BTreeMap<(String, String), i64>,
     /// The true time until which a disk is or was slow.
     slow_until: i64,
     /// The true time until which a sidecar may wait for a long poll that the network dropped.
@@ -241,7 +239,6 @@ impl Audit {
             stored_at: BTreeMap::new(),
             unconfirmed_messages: 0,
             receives: BTreeMap::new(),
-            popped_at: BTreeMap::new(),
             slow_until: i64::MIN,
             lost_poll_until: i64::MIN,
             reported_overdue: BTreeSet::new(),

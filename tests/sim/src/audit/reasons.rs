@@ -8,8 +8,8 @@ use super::timeliness::PendingReceive;
 use super::{Audit, MessageLocation, Promise};
 use crate::plan::{TOPIC, tenant_of};
 
-/// A broker takes a consumer to be receiving for this long after its pop.
-const RECEIVING_MS: i64 = 5_000;
+/// The time in which a sidecar reports that a consumer has stopped asking.
+const REPORT_MS: i64 = 750;
 
 /// The waiting jobs of a group, as all brokers explained them at one moment.
 #[derive(Debug)]
@@ -63,13 +63,9 @@ impl Audit {
         if waiting.total() < undelivered {
             return Some(format!("{undelivered} jobs wait and {} are explained", waiting.total()));
         }
-        // Over several brokers it is the sidecar that isolates a suspect, by not receiving.
-        let is_held_back = self.may_isolate(receive)
-            && (self.plan.brokers > 1 || self.has_unnoticed_absence(group, since));
-        if deliverable_since.is_some_and(|at| at < since)
-            && !self.was_served(group, since)
-            && !is_held_back
-        {
+        let is_overdue =
+            deliverable_since.is_some_and(|at| at.max(receive.since) + REPORT_MS < since);
+        if is_overdue && !self.was_served(group, since) {
             return Some(format!("{} jobs wait without a reason", waiting.deliverable));
         }
         let mut passing = waiting.total();
@@ -80,13 +76,6 @@ impl Audit {
             }
         }
         None
-    }
-
-    /// Whether a consumer has died or paused so recently that brokers still expect its next pop.
-    fn has_unnoticed_absence(&self, group: &str, since: i64) -> bool {
-        self.popped_at.iter().any(|((its_group, client), at)| {
-            its_group == group && *at + RECEIVING_MS >= since && !self.receives.contains_key(client)
-        })
     }
 
     /// Returns the most jobs to which a reason can have applied from `since` on.
@@ -125,13 +114,8 @@ impl Audit {
                     && (passing > 0 || self.may_be_limited(location, group, since))
             }
             Blocked::Suspect => self.may_isolate(receive),
-            // The free slot leaves one job deliverable. But only the broker counts the leases that
-            // a fault has orphaned, and with a suspect among them it delivers no more.
-            Blocked::Slots { busy } => {
-                let may_be_full = self.may_isolate(receive)
-                    && self.most_leases(group, None, since) >= u64::from(busy);
-                self.slots_of(group) != Slots::Unlimited && (passing > 0 || may_be_full)
-            }
+            // The free slot leaves one job deliverable.
+            Blocked::Slots { .. } => self.slots_of(group) != Slots::Unlimited && passing > 0,
             // These count as deliverable, and must not stay so.
             Blocked::NotReceiving => true,
             // A consumer is connected, and no run gives cause for the other reasons.

@@ -23,7 +23,7 @@ const POLL_RETRY_MS: i64 = 3_000;
 pub(super) struct PendingReceive {
     pub(super) group: &'static str,
     pub(super) sidecar: String,
-    since: i64,
+    pub(super) since: i64,
     /// The true time at which its first pop reached a broker.
     pub(super) first_pop_at: Option<i64>,
 }

@@ -46,7 +46,6 @@ impl Audit {
             RequestKind::Pop { group, client, .. } => {
                 let _ = write!(line, " {group} {}", client.as_deref().unwrap_or("?"));
                 self.heard(broker, clock, client.iter().map(String::as_str));
-                self.popped_at.extend(client.clone().map(|it| ((group.clone(), it), self.now)));
                 if let Some(receive) = client.as_ref().and_then(|it| self.receives.get_mut(it)) {
                     receive.first_pop_at.get_or_insert(self.now);
                 }

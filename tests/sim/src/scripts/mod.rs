@@ -38,6 +38,8 @@ pub enum Script {
     AbandonedPoll,
     /// A consumer begins to wait where another's watch covers every broker.
     JoinedWatch,
+    /// The same with brokers that keep no lists of members.
+    JoinedWatchUnlisted,
     /// A sidecar is offered the new lease of a client that has left it, and shuts down.
     FormerSidecar,
     /// A broker leaves a key's delivery to another topic, and another broker has a lower level.
@@ -59,6 +61,7 @@ impl Script {
             Self::FormerSidecar => {
                 Plan { brokers: 1, sidecars: 2, gone_after_ms: 4_000, lease_ms: 20_000, ..plan }
             }
+            Self::JoinedWatchUnlisted => Plan { gone_after_ms: 0, ..plan },
             _ => plan,
         }
     }
@@ -82,7 +85,7 @@ impl Script {
         match self {
             Self::EndDuringRedelivery => job_life::end_during_redelivery(cluster).await,
             Self::AbandonedPoll => leases::abandoned_poll(cluster).await,
-            Self::JoinedWatch => members::joined_watch(cluster).await,
+            Self::JoinedWatch | Self::JoinedWatchUnlisted => members::joined_watch(cluster).await,
             Self::FormerSidecar => leases::former_sidecar(cluster).await,
             Self::KeyLeftToTopic => order::key_left_to_topic(cluster).await,
             Self::RateBehindKey => order::rate_behind_key(cluster).await,

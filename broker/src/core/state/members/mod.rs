@@ -1,0 +1,65 @@
+//! The one table of the groups' members, which views, scaler and `auto` read. Pure.
+//!
+//! - `reported`: the members that sidecars list
+//! - `inferred`: the members that only their pops reveal, which a report replaces
+
+mod inferred;
+mod reported;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use waybill_protocol::internal::members::MemberState;
+
+use self::inferred::InferredMembers;
+pub(in crate::core) use self::inferred::{MemberPoll, PollEvidence};
+use self::reported::ReportedMembers;
+pub(crate) use self::reported::Reporter;
+
+/// One client in one group.
+#[derive(Clone, Debug)]
+pub(in crate::core) struct Member {
+    /// Empty if they are unknown or too many.
+    pub(in crate::core) topics: BTreeSet<String>,
+    pub(in crate::core) slots: Option<u32>,
+    pub(in crate::core) state: MemberState,
+    pub(in crate::core) source: MemberSource,
+    /// The lease time of the last news of it.
+    pub(in crate::core) seen_ms: i64,
+}
+
+/// The origin of the broker's knowledge of a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::core) enum MemberSource {
+    /// A sidecar's list. The fields are those of the report.
+    Report { is_auto: bool, is_remoting: bool },
+    /// A pop of the last few seconds.
+    RecentPop,
+    /// An older pop, so the member may hang.
+    OldPop,
+}
+
+/// The members of all groups, by the group's name: a sidecar may list a group before it exists here.
+#[derive(Debug, Default)]
+pub(crate) struct MemberTable {
+    pub(crate) reported: ReportedMembers,
+    pub(crate) inferred: InferredMembers,
+}
+
+impl MemberTable {
+    /// Returns a group's members by client id.
+    pub(in crate::core) fn of_group(
+        &mut self,
+        now_ms: i64,
+        group: &str,
+        evidence: &PollEvidence<'_>,
+    ) -> BTreeMap<String, Member> {
+        let mut members = self.inferred.of_group(now_ms, group, evidence);
+        members.append(&mut self.reported.of_group(group));
+        members
+    }
+
+    /// Returns whether a group has any member but `client`, which is empty for a remoting consumer.
+    pub(in crate::core) fn has_other(&self, now_ms: i64, group: &str, client: &str) -> bool {
+        self.reported.has_other(group, client) || self.inferred.has_other(now_ms, group, client)
+    }
+}

@@ -1,0 +1,132 @@
+//! The members that sidecars list. A list lasts while its sidecar keeps reporting.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use waybill_protocol::internal::members::{MemberList, MemberReport};
+
+use super::{Member, MemberSource};
+use crate::limits;
+
+/// The sender of a report.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reporter<'a> {
+    pub(crate) sidecar: &'a str,
+    pub(crate) connection: u64,
+}
+
+#[derive(Debug)]
+struct Sidecar {
+    version: u64,
+    connection: u64,
+    heard_ms: i64,
+    groups: BTreeSet<String>,
+    bytes: usize,
+}
+
+/// The lists of all sidecars.
+#[derive(Debug, Default)]
+pub(crate) struct ReportedMembers {
+    sidecars: BTreeMap<Arc<str>, Sidecar>,
+    /// By group, and then by sidecar.
+    groups: BTreeMap<String, BTreeMap<Arc<str>, Vec<MemberReport>>>,
+    bytes: usize,
+}
+
+impl ReportedMembers {
+    /// Records a report, with or without a new list. Returns the version of the list that is kept.
+    ///
+    /// Returns `None` if the list does not fit, so that its members have to be inferred.
+    pub(crate) fn record(
+        &mut self,
+        now_ms: i64,
+        from: Reporter<'_>,
+        list: Option<MemberList>,
+    ) -> Option<u64> {
+        let Reporter { sidecar, connection } = from;
+        let Some(MemberList { version, members }) = list else {
+            let Some(known) = self.sidecars.get_mut(sidecar) else { return Some(0) };
+            (known.connection, known.heard_ms) = (connection, now_ms);
+            return Some(known.version);
+        };
+        self.remove(sidecar);
+        if members.is_empty() {
+            return Some(0);
+        }
+        let bytes = sidecar.len() + members.iter().map(estimated_bytes).sum::<usize>();
+        if self.bytes + bytes > limits::MEMBER_BYTES_MAX {
+            return None;
+        }
+        self.bytes += bytes;
+        let sidecar: Arc<str> = sidecar.into();
+        let groups = members.iter().map(|member| member.group.clone()).collect();
+        for member in members {
+            let group = self.groups.entry(member.group.clone()).or_default();
+            group.entry(Arc::clone(&sidecar)).or_default().push(member);
+        }
+        let known = Sidecar { version, connection, heard_ms: now_ms, groups, bytes };
+        self.sidecars.insert(sidecar, known);
+        Some(version)
+    }
+
+    /// Drops the list that was last confirmed over this connection.
+    pub(crate) fn connection_ended(&mut self, connection: u64) {
+        self.remove_if(|sidecar| sidecar.connection == connection);
+    }
+
+    /// Drops the lists of the sidecars that have not reported after `oldest_ms`.
+    pub(crate) fn expire(&mut self, oldest_ms: i64) {
+        self.remove_if(|sidecar| sidecar.heard_ms <= oldest_ms);
+    }
+
+    fn remove_if(&mut self, is_over: impl Fn(&Sidecar) -> bool) {
+        let over = self.sidecars.iter().filter(|(_, sidecar)| is_over(sidecar));
+        for id in over.map(|(id, _)| Arc::clone(id)).collect::<Vec<_>>() {
+            self.remove(&id);
+        }
+    }
+
+    fn remove(&mut self, sidecar: &str) {
+        let Some(old) = self.sidecars.remove(sidecar) else { return };
+        self.bytes -= old.bytes;
+        for name in &old.groups {
+            let Some(group) = self.groups.get_mut(name) else { continue };
+            group.remove(sidecar);
+            if group.is_empty() {
+                self.groups.remove(name);
+            }
+        }
+    }
+
+    /// A client at several sidecars reads the topics of all, and has the best of its states.
+    pub(super) fn of_group(&self, group: &str) -> BTreeMap<String, Member> {
+        let mut members = BTreeMap::new();
+        for (sidecar, reports) in self.groups.get(group).into_iter().flatten() {
+            let seen_ms = self.sidecars.get(sidecar).map_or(0, |sidecar| sidecar.heard_ms);
+            for report in reports {
+                let &MemberReport { slots, state, is_auto, is_remoting, .. } = report;
+                let source = MemberSource::Report { is_auto, is_remoting };
+                let first = Member { topics: BTreeSet::new(), slots, state, source, seen_ms };
+                let member = members.entry(report.client.clone()).or_insert(first);
+                member.topics.extend(report.topics.iter().cloned());
+                if state < member.state {
+                    (member.slots, member.state, member.source) = (slots, state, source);
+                }
+            }
+        }
+        members
+    }
+
+    pub(super) fn has_other(&self, group: &str, client: &str) -> bool {
+        let mut reports = self.groups.get(group).into_iter().flat_map(|it| it.values().flatten());
+        let Some(first) = reports.next() else { return false };
+        let is_own = first.client == client || (client.is_empty() && first.is_remoting);
+        !is_own || reports.any(|other| other.client != first.client)
+    }
+}
+
+fn estimated_bytes(member: &MemberReport) -> usize {
+    const ENTRY_BYTES: usize = 512;
+    let topics = member.topics.iter().map(|topic| topic.len() + size_of::<String>());
+    ENTRY_BYTES + member.client.len() + 3 * member.group.len() + topics.sum::<usize>()
+}

@@ -1,0 +1,84 @@
+//! The members that a sidecar lists in VOUCH_FOR_CLIENTS.
+
+use serde::{Deserialize, Serialize};
+
+use crate::remoting::{JsonBody, VouchRequest};
+
+/// Ext field of the response: the version of the sidecar's list that the broker has, or 0.
+///
+/// A broker that ignores lists does not send it.
+pub const MEMBERS_VERSION: &str = "membersVersion";
+/// Ext field of the request: the milliseconds since the sidecar started.
+pub const UPTIME_MS: &str = "uptimeMs";
+/// Ext field of the response to LIST_LEASES for one client: the lease time at which the client
+/// returned from an outage so long that it may have stopped retrying its acks.
+pub const LONG_OUTAGE_END: &str = "longOutageEnd";
+/// The most members in one list.
+pub const MEMBERS_MAX: usize = 40_000;
+/// A member with more topics lists none, and is assumed to read all of its group's.
+pub const TOPICS_MAX: usize = 16;
+
+/// Whether a member can take a job. If sidecars disagree, the earliest variant applies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum MemberState {
+    /// It asks for jobs, and has a free slot.
+    Receiving,
+    /// It asks for jobs, but its sidecar withholds them to isolate a suspect.
+    BesideSuspect,
+    /// All its slots are busy.
+    Full,
+    /// It gets no new job, because its pod or its sidecar is stopping.
+    Draining,
+    /// It asks for no job. A state of a later release reads as this one.
+    #[default]
+    #[serde(other)]
+    NotReceiving,
+}
+
+/// One client in one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct MemberReport {
+    /// The client id.
+    pub client: String,
+    /// The consumer group.
+    pub group: String,
+    /// Its topics; empty if they are unknown or too many.
+    pub topics: Vec<String>,
+    /// Its slots, if they are limited.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slots: Option<u32>,
+    /// Whether `auto` has chosen that number.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_auto: bool,
+    /// Whether it is a remoting consumer, whose pops and leases carry no client id.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_remoting: bool,
+    /// Its state.
+    pub state: MemberState,
+}
+
+/// All members of one sidecar. It replaces that sidecar's previous list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberList {
+    /// Changes with the content; 0 for the empty list.
+    pub version: u64,
+    /// The members.
+    pub members: Vec<MemberReport>,
+}
+
+/// The whole body of VOUCH_FOR_CLIENTS.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SidecarReport {
+    /// The part that every release reads.
+    #[serde(flatten)]
+    pub liveness: VouchRequest,
+    /// Absent if the broker has the current list.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member_list: Option<MemberList>,
+}
+
+impl JsonBody for SidecarReport {}
