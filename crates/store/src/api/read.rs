@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::Store;
 use crate::error::StoreError;
-use crate::rows::{Entry, Keyspace, QueueKey};
+use crate::rows::{Entry, Keyspace, QueueKey, Rows};
 
 /// Bytes that are read at first if a payload's length is unknown. Most payloads are shorter.
 const USUAL_PAYLOAD: u32 = 2048;
@@ -24,11 +24,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Index`], [`StoreError::Closed`].
-    pub fn scan(
-        &self,
-        keyspace: Keyspace,
-        prefix: &[u8],
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    pub fn scan(&self, keyspace: Keyspace, prefix: &[u8]) -> Result<Rows, StoreError> {
         self.shared().scan(keyspace, prefix)
     }
 
@@ -45,7 +41,7 @@ impl Store {
         from: &[u8],
         to: &[u8],
         max: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    ) -> Result<Rows, StoreError> {
         self.shared().range(keyspace, from, to, max)
     }
 
@@ -59,7 +55,7 @@ impl Store {
         &self,
         keyspace: Keyspace,
         size: usize,
-    ) -> impl Iterator<Item = Result<Vec<(Bytes, Bytes)>, StoreError>> {
+    ) -> impl Iterator<Item = Result<Rows, StoreError>> {
         self.shared().pages(keyspace, size)
     }
 

@@ -5,6 +5,9 @@ pub(crate) mod moved;
 pub mod parked;
 pub(crate) mod version;
 
+/// Keys with their values, in the order of the keys.
+pub type Rows = Vec<(bytes::Bytes, bytes::Bytes)>;
+
 /// A separately ordered set of keys. The numbers are stored on disk and must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::Shared;
 use crate::error::StoreError;
 use crate::index::IndexError;
-use crate::rows::{self, Keyspace, after};
+use crate::rows::{self, Keyspace, Rows, after};
 
 impl Shared {
     /// Returns the committed value of a key.
@@ -22,11 +22,7 @@ impl Shared {
     }
 
     /// Returns all committed rows whose keys start with `prefix`, in order.
-    pub(crate) fn scan(
-        &self,
-        keyspace: Keyspace,
-        prefix: &[u8],
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    pub(crate) fn scan(&self, keyspace: Keyspace, prefix: &[u8]) -> Result<Rows, StoreError> {
         self.check_open()?;
         // Keep the lock throughout, so that newer changes cannot reach the index during the scan.
         let state = self.state.read();
@@ -55,7 +51,7 @@ impl Shared {
         from: &[u8],
         to: &[u8],
         max: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    ) -> Result<Rows, StoreError> {
         self.check_open()?;
         self.check_index(range::read(&self.state, &self.index, keyspace, (from, to), max))
     }
@@ -65,7 +61,7 @@ impl Shared {
         &self,
         keyspace: Keyspace,
         size: usize,
-    ) -> impl Iterator<Item = Result<Vec<(Bytes, Bytes)>, StoreError>> {
+    ) -> impl Iterator<Item = Result<Rows, StoreError>> {
         let mut next = Some(Vec::new());
         std::iter::from_fn(move || {
             let from = next.take()?;
