@@ -100,6 +100,7 @@ class Cluster:
         self.folder, self.host, self.password = folder, host, secrets.token_hex(16)
         self.certificate = folder / "server.crt"
         self.primary, self.standby = (Server(self, port) for port in free_ports(2))
+        self.on_promotion: list[Callable[[], None]] = []
         self.hosts = f"{host}:{self.standby.port},{host}:{self.primary.port}"
         self.url = f"postgres://{USER}@{self.hosts}/{USER}"
         variables = {"PGHOST": str(folder), "PGUSER": ADMIN, "PGPASSWORD": self.password}
@@ -158,6 +159,8 @@ class Cluster:
             self.standby.start()
         self.standby.sql("SELECT pg_promote()")
         self.primary, self.standby = self.standby, self.primary
+        for follow in self.on_promotion:
+            follow()
 
     def fail_over(self) -> None:
         """Loses the primary with its disk, promotes the standby, and gives it a standby."""

@@ -30,6 +30,9 @@ spec:
   retention:
     # 4 GiB for each log. Brokers cannot see how full the database's disk is.
     logBytesMax: 4294967296
+  configuration:
+    # Sends stop at 28 GiB, which leaves the rest of the disk to acks and the WAL.
+    postgresBytesMax: 30064771072
   storage:
     objects:
       url: postgres://log-rw/app?sslmode=verify-full

@@ -80,6 +80,7 @@ impl BucketArgs {
             credentials,
             ca_path: self.bucket_ca.clone(),
             replication: Replication::from_name(self.bucket_replication.as_deref().unwrap_or("")),
+            limits: Default::default(),
         };
         open_objects(&options).map_err(|invalid| {
             Failure::usage(with_options(url, &format!("{}: {}", invalid.key, invalid.reason)))

@@ -37,6 +37,12 @@ pub(super) fn request(code: i32, log: &str) -> Command {
 impl Host {
     /// Takes the own log, retrying while the object store is unreachable.
     pub(super) async fn start(self: &Arc<Self>) -> Result<(), HostError> {
+        if self.config.load().can_fill_database() {
+            warn!(
+                "the log has no limit, so a backlog can fill the database's disk; set logBytesMax \
+                 and postgresBytesMax"
+            );
+        }
         let mut lost_races = 0;
         loop {
             match self.try_start().await {

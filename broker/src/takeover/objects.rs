@@ -10,8 +10,8 @@ use super::HostError;
 use crate::config::BrokerConfig;
 use crate::core::store_options;
 use waybill_store::{
-    BucketCredentials, BucketOptions, ObjectOptions, Objects, Options, Replication, Store,
-    open_objects,
+    BucketCredentials, BucketOptions, DatabaseLimits, ObjectOptions, Objects, Options, Replication,
+    Store, open_objects,
 };
 
 /// The room that each log keeps in its bucket, for acks and deletions at a full quota.
@@ -37,6 +37,10 @@ pub(crate) fn bucket(config: &BrokerConfig) -> Result<ObjectSource, Invalid> {
         },
         ca_path: (!authorities.as_os_str().is_empty()).then_some(authorities),
         replication: Replication::from_name(&config.object_store_replication),
+        limits: DatabaseLimits {
+            connections: config.postgres_connections,
+            bytes_max: config.postgres_bytes_max,
+        },
     })?;
     Ok(Arc::new(move |log| bucket.folder(log)))
 }

@@ -62,7 +62,7 @@ pub use bucket::interface::{
 };
 pub use bucket::memory::MemoryObjects;
 pub use bucket::open::open_objects;
-pub use bucket::options::{BucketCredentials, BucketOptions, Replication};
+pub use bucket::options::{BucketCredentials, BucketOptions, DatabaseLimits, Replication};
 pub use disk::calls::{Disk, DiskUsage, RealDisk};
 pub use engine::admission::Admit;
 pub use engine::commit::{Commit, Committed};
@@ -87,7 +87,7 @@ pub use options::objects::{ObjectOptions, Ownership};
 pub use options::{Drive, Flush, Options};
 pub use rows::parked::ParkedMessage;
 pub use rows::version::FormatVersion;
-pub use rows::{Entry, Keyspace, QueueKey};
+pub use rows::{Entry, Keyspace, QueueKey, Rows};
 pub use tools::import::Import;
 pub use tools::objects::ObjectProblem;
 pub use tools::objects::inspect::LogInspection;

@@ -11,7 +11,7 @@ from servers import BIN
 from stores import Store
 
 # Of one broker process: its pool, and one that looks for a new primary.
-CONNECTIONS_MAX = 12
+CONNECTIONS_MAX = 6
 BACKENDS = f"FROM pg_stat_activity WHERE usename = '{postgres.USER}'"
 
 
@@ -59,10 +59,11 @@ class Site(Deployment):
     def sql(self, script: str) -> str:
         return self.cluster.primary.sql(script)
 
-    def command(self, code: int, text: str, *words: object) -> None:
+    def command(self, code: int, text: str, *words: object) -> str:
         """Runs `waybill` with the Secret. It must end with the code, and mention the text."""
         command = [BIN / "waybill", *map(str, words), "--bucket-credentials", self.secret]
         done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S)
         said = done.stdout + done.stderr
         expect(done.returncode == code and text in said, f"{words}: {done.returncode} {said}")
         expect(self.cluster.password not in said, "the output shows the password")
+        return said

@@ -1,18 +1,22 @@
 """Checks brokers with their log in PostgreSQL. See README.md."""
 
+import dataclasses
 import shutil
 from collections.abc import Callable
 from functools import partial
 
 import failovers
+import hosted
 import minio
 import postgres
 import pytest
+import scarcity
 import setups
 import takeovers
 import volumes
 import waits
 from database import Site
+from pooler import Pooler
 
 Check = Callable[[Site], str]
 QUICK: dict[str, Check] = {
@@ -20,6 +24,7 @@ QUICK: dict[str, Check] = {
     "wait-cancelled": partial(waits.broken_wait, disturb=waits.cancel),
     "wait-terminated": partial(waits.broken_wait, disturb=waits.terminate),
     "wait-restarted": partial(waits.broken_wait, disturb=waits.restart),
+    "schemas": hosted.schemas,
 }
 # The longest come first.
 SOAK: dict[str, Check] = {
@@ -37,6 +42,16 @@ SOAK: dict[str, Check] = {
     "repair": volumes.repair,
     "backup": setups.backup,
     "like-cloudnative-pg": setups.like_cloudnative_pg,
+    "login-storm": scarcity.login_storm,
+    "full-disk": scarcity.full_disk,
+    "table-limit": scarcity.table_limit,
+    "few-connections": scarcity.few_connections,
+    "forgetful-proxy": scarcity.forgetful_proxy,
+    "wrong-standbys": hosted.wrong_standbys,
+    "misplaced": hosted.misplaced,
+    "providers": hosted.providers,
+    "silent-address": hosted.silent_address,
+    "change-capture": hosted.change_capture,
 }
 CHECKS = QUICK | SOAK
 
@@ -59,4 +74,13 @@ def site(folder):
     "name", [*QUICK, *(pytest.param(name, marks=pytest.mark.soak) for name in SOAK)]
 )
 def test_database(site, name):
+    print(CHECKS[name](site), end="")
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("mode", ["session", "transaction"])
+@pytest.mark.parametrize("name", ["history", "wait-cancelled", "wait-terminated", "wait-restarted"])
+def test_pgbouncer(site, name, mode):
+    url = site.store.url.replace(site.cluster.url, Pooler(site, mode).url)
+    site.use(dataclasses.replace(site.store, url=url))
     print(CHECKS[name](site), end="")

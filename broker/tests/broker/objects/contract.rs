@@ -53,6 +53,7 @@ async fn each_folder_of_a_bucket_keeps_the_contract() {
         credentials: BucketCredentials::Path(dir.path().into()),
         ca_path: None,
         replication: Default::default(),
+        limits: Default::default(),
     });
     let bucket = bucket.unwrap();
     keeps_the_contract(bucket.folder("one")).await;
@@ -71,6 +72,7 @@ async fn each_folder_of_a_database_keeps_the_contract() {
         credentials: BucketCredentials::Path(password.into()),
         ca_path: None,
         replication: Default::default(),
+        limits: Default::default(),
     });
     let database = database.unwrap();
     // Both find the table missing.

@@ -67,6 +67,7 @@ impl Site {
             credentials: BucketCredentials::Path(dir),
             ca_path: None,
             replication: Default::default(),
+            limits: Default::default(),
         }
     }
 

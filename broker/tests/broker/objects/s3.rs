@@ -24,6 +24,7 @@ fn setup() -> (S3Server, TempDir, BucketOptions) {
         credentials: BucketCredentials::Path(dir.path().into()),
         ca_path: None,
         replication: Default::default(),
+        limits: Default::default(),
     };
     (server, dir, options)
 }

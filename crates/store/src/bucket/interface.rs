@@ -27,7 +27,6 @@ pub trait Objects: Debug + Send + Sync {
         Tuning {
             checkpoint_chunks: 500,
             removals: 8,
-            removal_frees_space: true,
             has_quick_puts: false,
             bulk_delays_chunks: false,
         }
@@ -35,6 +34,21 @@ pub trait Objects: Debug + Send + Sync {
 
     /// Measures the table, if the objects are in a database.
     fn table_stats(&self) -> Option<ObjectFuture<'_, TableStats>> {
+        None
+    }
+
+    /// Measures whether the store is larger than it may be, if it has a limit.
+    fn exceeds_limit(&self) -> Option<ObjectFuture<'_, bool>> {
+        None
+    }
+
+    /// Returns the reason why requests get no response, if it is known.
+    fn stall_cause(&self) -> Option<String> {
+        None
+    }
+
+    /// Returns an explanation if requests have found the objects elsewhere than the URL says.
+    fn misplacement(&self) -> Option<String> {
         None
     }
 
@@ -58,8 +72,6 @@ pub struct Tuning {
     pub checkpoint_chunks: u64,
     /// The most objects that are removed at a time.
     pub removals: usize,
-    /// Whether a removal makes room in a full store at once. If not, a reserve is of no use.
-    pub removal_frees_space: bool,
     /// Whether a put is so quick that waking a thread adds noticeably to it.
     pub has_quick_puts: bool,
     /// Whether chunks queue behind parts and removals, as in the one WAL of a database.

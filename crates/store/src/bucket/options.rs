@@ -56,6 +56,21 @@ impl Replication {
     }
 }
 
+/// The share of a database that a process may use.
+#[derive(Debug, Clone, Copy)]
+pub struct DatabaseLimits {
+    /// The most connections, from 3. Default: 6.
+    pub connections: usize,
+    /// The size of the table above which logs reject new messages. Default: 0, for no limit.
+    pub bytes_max: u64,
+}
+
+impl Default for DatabaseLimits {
+    fn default() -> Self {
+        Self { connections: 6, bytes_max: 0 }
+    }
+}
+
 /// The location of a bucket and the means to access it.
 #[derive(Debug, Clone)]
 pub struct BucketOptions {
@@ -74,6 +89,8 @@ pub struct BucketOptions {
     pub ca_path: Option<PathBuf>,
     /// Only a database takes another value than the default.
     pub replication: Replication,
+    /// A bucket ignores them.
+    pub limits: DatabaseLimits,
 }
 
 /// The checked location of a bucket.
@@ -285,6 +302,7 @@ mod tests {
             credentials,
             ca_path: None,
             replication: Replication::Standby,
+            limits: DatabaseLimits::default(),
         }
         .target()
     }

@@ -91,9 +91,13 @@ impl Client {
     pub(crate) fn unavailable(&self) -> StoreError {
         let cause = match &*self.reported.lock() {
             Some((error, at)) if at.elapsed() < 2 * WARN_INTERVAL => error.to_string(),
-            _ => "no response".to_owned(),
+            _ => self.stall_cause(),
         };
         StoreError::ObjectStore(format!("{}: {cause}", self.objects.location()).into())
+    }
+
+    fn stall_cause(&self) -> String {
+        self.objects.stall_cause().unwrap_or_else(|| "no response".to_owned())
     }
 
     /// Returns the error for a send while the object store rejects puts.
@@ -300,7 +304,7 @@ impl Client {
                     if request.verb == "list" {
                         limit = limit.max(ATTEMPT_TIMEOUT.min(2 * limit));
                     }
-                    ObjectError::Unavailable("no response".into())
+                    ObjectError::Unavailable(self.stall_cause())
                 }
             };
             let is_rejection = !matches!(error, ObjectError::Unavailable(_));

@@ -32,6 +32,8 @@ const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 const TAIL_BYTES_MAX: u64 = 8 * CHECKPOINT_BYTES;
 /// The most extents that are fetched at a time.
 pub(crate) const DOWNLOADS: usize = 16;
+pub(crate) const OVER_LIMIT: &str = "the table has reached postgresBytesMax; delete topics, lower \
+    logBytesMax, end any transaction that holds back vacuum, or raise the limit";
 
 /// A fetch in progress. It continues if nobody waits for it.
 pub(crate) type Download = future::Shared<BoxFuture<'static, Result<(), StoreError>>>;
@@ -123,7 +125,8 @@ impl Link {
 
     /// Returns true while new messages are rejected, because the object store has no room.
     pub(crate) fn is_full(&self) -> bool {
-        self.progress().full
+        let progress = self.progress();
+        progress.full || progress.over_limit
     }
 
     /// Returns the reason if chunks have waited or been slow for `patience`, or checkpoints lag.
@@ -151,7 +154,7 @@ impl Link {
             stalled_for: progress.stalled_for(),
             tail_bytes: progress.tail_bytes(),
             cache_bytes,
-            is_full: progress.full,
+            is_full: self.is_full(),
             ..*self.client.stats()
         }
     }
@@ -162,6 +165,8 @@ impl RemoteLog for Link {
         let progress = self.progress();
         if kind == Admit::Append && progress.full {
             Err(self.client.puts_rejected())
+        } else if kind == Admit::Append && progress.over_limit {
+            Err(StoreError::PutsRejected(OVER_LIMIT.into()))
         } else if progress.stalled_for() > self.options.stall_limit {
             Err(self.client.unavailable())
         } else if kind == Admit::Append && progress.tail_bytes() > TAIL_BYTES_MAX {

@@ -12,7 +12,7 @@ use super::open::acquire::{AcquiredLog, acquire};
 use super::tasks::{Tasks, blocking};
 use super::write::pipeline::Pipeline;
 use super::write::ship::Shipper;
-use super::write::{audit, clean, reserve};
+use super::write::{audit, clean, limit, reserve};
 use crate::disk::lock::DirLock;
 use crate::engine::{Shared, recovery};
 use crate::error::StoreError;
@@ -64,6 +64,7 @@ impl Session {
         link.tasks.spawn(clean::run(link.clone(), shipped));
         link.tasks.spawn(audit::run(shared.clone(), link.clone()));
         link.tasks.spawn(reserve::run(link.clone()));
+        link.tasks.spawn(limit::run(link.clone()));
         link.chunk_tasks.spawn(relay_progress(shared.clone(), link.clone()));
         link.tasks.spawn(limit_cache(shared.clone(), link.clone()));
         if matches!(shared.options.drive, Drive::Threads) {

@@ -17,7 +17,7 @@ use crate::bucket::{BucketArgs, reword};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
-// Seven short steps and two long ones end within a minute.
+// Seven short steps and two long ones end in about a minute.
 const SHORT_STEP: Duration = Duration::from_secs(5);
 const LONG_STEP: Duration = Duration::from_secs(11);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -97,7 +97,16 @@ impl Args {
 impl Report {
     async fn examine(&mut self, fenced: &Arc<dyn ObjectFolder>, folder: &str) {
         let bucket = &*fenced.for_locked_writer();
-        let written = repeat(SHORT_STEP, || bucket.create(FIRST, SMALL.into())).await;
+        // A database may have a silent address before the right one, or have to wake up.
+        let limit = if PostgresUrl::has_scheme(&self.url) { LONG_STEP } else { SHORT_STEP };
+        let mut written = repeat(limit, || bucket.create(FIRST, SMALL.into())).await;
+        if let (Err(ObjectError::Unavailable(problem)), Some(cause)) =
+            (&mut written, bucket.stall_cause())
+        {
+            *problem = cause;
+        }
+        self.remarks
+            .extend(bucket.misplacement().map(|it| reword("--bucket", &format!("Warning: {it}."))));
         self.is_unreachable = matches!(written, Err(ObjectError::Unavailable(_)));
         let lacks_right =
             matches!(&written, Err(ObjectError::Rejected(why)) if why.contains("grant "));

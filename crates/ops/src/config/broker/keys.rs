@@ -145,6 +145,13 @@ keys! {
     /// standby. `storage`: its disk is replicated. `none`: it is one machine, without failover.
     object_store_replication: String = "objectStoreReplication",
         "standby".into(), OneOf(&["standby", "storage", "none"]), "", Restart;
+    /// Most connections of the process to PostgreSQL. Unless set, it grows with
+    /// `objectPutsInFlight`, up to 10.
+    postgres_connections: usize = "postgresConnections", 6, Number(3, 64), "", Restart;
+    /// Size of the table in PostgreSQL, with all its logs and dead rows, above which sends are
+    /// rejected. 0: no limit.
+    postgres_bytes_max: u64 = "postgresBytesMax",
+        0, ZeroOr(32 * MIB, LOG_BYTES_MAX), "bytes", Restart;
     /// Time between two puts of a log, below 5 MB/s. Less lowers latency and raises the bill.
     /// With PostgreSQL, the default is 0.
     object_put_interval: u64 = "objectPutInterval", 50, Number(0, SECOND), "ms", Restart;

@@ -117,6 +117,9 @@ impl Validate for BrokerConfig {
         if !is_set("objectPutsInFlight") {
             self.object_puts_in_flight = 2;
         }
+        if !is_set("postgresConnections") {
+            self.postgres_connections = 4 + self.object_puts_in_flight.clamp(2, 6);
+        }
     }
 
     fn validate(&self) -> Result<(), Invalid> {

@@ -11,6 +11,14 @@ impl BrokerConfig {
         !self.object_store_url.is_empty()
     }
 
+    /// Returns whether the log is in a database, and nothing limits its size.
+    #[must_use]
+    pub fn can_fill_database(&self) -> bool {
+        PostgresUrl::has_scheme(&self.object_store_url)
+            && self.log_bytes_max == 0
+            && self.postgres_bytes_max == 0
+    }
+
     /// Returns the names and addresses in `takeoverPeers`, in their order.
     #[must_use]
     pub fn peers(&self) -> Vec<(&str, &str)> {

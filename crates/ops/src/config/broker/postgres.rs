@@ -10,9 +10,13 @@ const URL_BYTES_MAX: usize = 512;
 const FORM: &str = "use postgres://user@host:port/database, with commas between several hosts";
 const HAS_PASSWORD: &str = "has a password, which would be shown; remove it, and name a file \
                             that has it in objectStoreCredentialsPath";
-const PARAMETERS: &str = "sslmode, sslrootcert, channel_binding, host, port, user, dbname, \
-                          options, application_name, connect_timeout, target_session_attrs or \
-                          prefix";
+const PARAMETERS: &str = "sslmode, sslrootcert, sslcert, sslkey, channel_binding, host, hostaddr, \
+                          port, user, dbname, options, application_name, connect_timeout, \
+                          target_session_attrs, schema or prefix";
+/// Settings of other drivers that change neither where the data is nor how it is protected.
+const IGNORED: &str = "keepalives keepalives_idle keepalives_interval keepalives_count \
+    tcp_user_timeout client_encoding fallback_application_name load_balance_hosts sslcompression \
+    sslnegotiation sslsni uselibpqcompat pgbouncer connection_limit pool_timeout supa";
 
 /// The protection of a connection, as libpq's `sslmode`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,12 +56,20 @@ impl PostgresHost {
 pub struct PostgresUrl {
     /// At least one server.
     pub hosts: Vec<PostgresHost>,
+    /// `hostaddr`: the address of the only host, whose name then serves only TLS.
+    pub host_address: Option<IpAddr>,
     /// The role.
     pub user: String,
     /// The database.
     pub database: String,
     /// Separates the clusters that share a database. libpq has no such parameter.
     pub prefix: String,
+    /// The exact name of the table's schema. libpq has no such parameter.
+    pub schema: String,
+    /// `sslcert`: a PEM file with the client's certificate.
+    pub certificate: String,
+    /// `sslkey`: a PEM file with its key.
+    pub key: String,
     /// `sslmode`.
     pub ssl_mode: Option<SslMode>,
     /// `sslrootcert`: a PEM file, or `system`.
@@ -113,7 +125,46 @@ impl PostgresUrl {
             }
         }
         url.hosts = hosts.split(',').map(|it| parse_host(it, port)).collect::<Result<_, _>>()?;
+        let is_one_name = matches!(&url.hosts[..], [host] if !host.name.starts_with('/'));
+        if url.host_address.is_some() && !is_one_name {
+            return Err("has a hostaddr for several hosts or for a socket; remove it".to_owned());
+        }
+        if url.certificate.is_empty() != url.key.is_empty() {
+            return Err("has only one of \"sslcert\" and \"sslkey\"; name both files".to_owned());
+        }
         Ok(url)
+    }
+
+    /// Returns the beginning of the names of all objects: nothing, or `prefix` and a slash.
+    #[must_use]
+    pub fn name_prefix(&self) -> String {
+        if self.prefix.is_empty() { String::new() } else { format!("{}/", self.prefix) }
+    }
+
+    /// Returns the schemas that `schema` or else `options` names, as a value of `search_path`.
+    #[must_use]
+    pub fn search_path(&self) -> Option<String> {
+        if !self.schema.is_empty() {
+            return Some(format!("\"{}\"", self.schema.replace('"', "\"\"")));
+        }
+        split_options(&self.options).iter().rev().find_map(|word| {
+            let setting = word.strip_prefix("-c").or(word.strip_prefix("--")).unwrap_or(word);
+            let (name, value) = setting.split_once('=')?;
+            name.replace('-', "_").eq_ignore_ascii_case("search_path").then(|| value.to_owned())
+        })
+    }
+
+    /// Returns whether `next` names the same rows, perhaps on another server or by another login.
+    ///
+    /// A path in `options` may never have reached the server, so any `schema` may replace it.
+    #[must_use]
+    pub fn can_become(&self, next: &Self) -> bool {
+        let states_schema =
+            self.schema.is_empty() && self.search_path().is_some() && !next.schema.is_empty();
+        // A database without a name may be that of the user.
+        (&self.database, &self.prefix) == (&next.database, &next.prefix)
+            && (!self.database.is_empty() || self.user == next.user)
+            && (states_schema || self.search_path() == next.search_path())
     }
 
     fn set(&mut self, name: &str, value: String) -> Result<(), String> {
@@ -124,8 +175,19 @@ impl PostgresUrl {
             ("options", _) => self.options = value,
             ("application_name", _) => self.application_name = value,
             ("sslrootcert", _) => self.root_certificate = value,
+            ("sslcert", _) => self.certificate = value,
+            ("sslkey", _) => self.key = value,
+            ("schema", "") => return invalid("the name of a schema"),
+            ("schema", _) => self.schema = value,
+            ("hostaddr", address) => match address.parse() {
+                Ok(address) => self.host_address = Some(address),
+                Err(_) => return invalid("one IP address"),
+            },
+            ("gssencmode", "disable" | "prefer") => {}
+            ("gssencmode", _) => return invalid("disable, and sslmode for encryption"),
+            ("ssl", "true") => self.ssl_mode = self.ssl_mode.or(Some(SslMode::Require)),
             ("sslmode", "disable") => self.ssl_mode = Some(SslMode::Disable),
-            ("sslmode", "prefer") => self.ssl_mode = Some(SslMode::Prefer),
+            ("sslmode", "allow" | "prefer") => self.ssl_mode = Some(SslMode::Prefer),
             ("sslmode", "require") => self.ssl_mode = Some(SslMode::Require),
             ("sslmode", "verify-ca") => self.ssl_mode = Some(SslMode::VerifyCa),
             ("sslmode", "verify-full") => self.ssl_mode = Some(SslMode::VerifyFull),
@@ -137,18 +199,37 @@ impl PostgresUrl {
             ("target_session_attrs", _) => return invalid("read-write"),
             ("connect_timeout", seconds) => match seconds.parse::<u64>() {
                 Ok(seconds @ 1..=60) => self.connect_timeout_seconds = Some(seconds),
-                _ => return invalid("1 to 60 seconds"),
+                // libpq takes 0 for no limit.
+                Ok(_) => self.connect_timeout_seconds = Some(60),
+                Err(_) => return invalid("1 to 60 seconds"),
             },
             ("prefix", path) if path.split('/').all(is_segment) => self.prefix = value,
             ("prefix", _) => return invalid("letters, digits, -, _ and ., with / between names"),
+            _ if IGNORED.split(' ').any(|ignored| ignored == name) => {}
             _ => return Err(format!("has the unsupported parameter {name:?}; use {PARAMETERS}")),
         }
         Ok(())
     }
 }
 
+/// Splits at spaces as the server does, where a backslash protects the next character.
+fn split_options(options: &str) -> Vec<String> {
+    let (mut words, mut word, mut characters) = (Vec::new(), String::new(), options.chars());
+    while let Some(character) = characters.next() {
+        match character {
+            ' ' => words.push(std::mem::take(&mut word)),
+            '\\' => word.extend(characters.next()),
+            _ => word.push(character),
+        }
+    }
+    words.push(word);
+    words
+}
+
 fn parse_host(text: &str, default_port: u16) -> Result<PostgresHost, String> {
     let (name, port) = match text.rsplit_once(':') {
+        // The directory of Cloud SQL's socket has colons.
+        Some((_, end)) if text.starts_with('/') && parse_port(end).is_err() => (text, default_port),
         Some((name, port)) if !text.ends_with(']') => (name, parse_port(port)?),
         _ => (text, default_port),
     };

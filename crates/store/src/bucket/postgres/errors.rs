@@ -12,6 +12,8 @@ use crate::bucket::interface::ObjectError;
 const CHECK_LOGIN: &str =
     "check the user, the password in objectStoreCredentialsPath, and the server's pg_hba.conf";
 
+const MAKE_ROOM: &str = "enlarge the database's disk, and set logBytesMax and postgresBytesMax";
+
 pub(super) fn classify(error: Error) -> ObjectError {
     if let Some(error) = error.as_db_error() {
         return of_server(error);
@@ -43,13 +45,21 @@ fn of_server(error: &DbError) -> ObjectError {
              waybill_objects, and EXECUTE on pg_logical_emit_message"
         }
         "42P01" => "the table is gone, so check that this is the right database and search_path",
-        "53100" => "enlarge the database's disk, and set logBytesMax",
+        "53100" => MAKE_ROOM,
+        // PgBouncer has one code for all its errors.
+        "08P01" if text.contains("unsupported startup parameter") => {
+            "remove options from objectStoreUrl, and name any schema with schema=NAME"
+        }
         _ if code.starts_with("42") => {
             "compare the server's version and waybill_objects with docs/postgres.md"
         }
         _ => return ObjectError::Unavailable(text),
     };
     ObjectError::Rejected(format!("{text}; {remedy}"))
+}
+
+pub(super) fn is_disk_full(error: &ObjectError) -> bool {
+    matches!(error, ObjectError::Rejected(text) if text.ends_with(MAKE_ROOM))
 }
 
 pub(super) fn unavailable(text: &str) -> ObjectError {

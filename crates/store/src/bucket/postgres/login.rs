@@ -1,16 +1,22 @@
 //! The settings of a connection. Each new connection reads the password and the authorities again.
 
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustls::sign::CertifiedKey;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
 use tokio_postgres::config::{self, ChannelBinding, Config};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use waybill_ops::config::Invalid;
 use waybill_ops::config::broker::{PostgresHost, PostgresUrl, SslMode};
 
+use super::errors::unavailable;
 use super::tls;
 use crate::bucket::connection::system_authorities;
 use crate::bucket::credentials::read_text;
+use crate::bucket::interface::ObjectError;
 use crate::bucket::options::{
     BucketCredentials, BucketOptions, CA_KEY, CREDENTIALS_KEY, Replication, URL_KEY,
 };
@@ -22,6 +28,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 const SECRET_BYTES_MAX: u64 = 64 * 1024;
 /// The value of `sslrootcert` that names no file.
 const SYSTEM: &str = "system";
+
+/// One address of a host. A Unix socket has no `ip`.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Endpoint {
+    pub(super) host: PostgresHost,
+    ip: Option<IpAddr>,
+}
 
 pub(super) struct Login {
     pub(super) url: PostgresUrl,
@@ -52,7 +65,7 @@ impl Login {
             return Err(Invalid::new(CA_KEY, "is not used with sslmode=disable; remove one"));
         }
         for host in &login.url.hosts {
-            login.settings(host)?;
+            login.settings(&Endpoint { host: host.clone(), ip: None })?;
         }
         Ok(login)
     }
@@ -66,12 +79,28 @@ impl Login {
         Duration::from_secs(self.url.connect_timeout_seconds.unwrap_or(CONNECT_TIMEOUT_SECONDS))
     }
 
+    /// The driver would try the addresses itself, but let a silent one use up the time of all.
+    pub(super) async fn resolve(&self, host: &PostgresHost) -> Result<Vec<Endpoint>, ObjectError> {
+        let endpoint = |ip| Endpoint { host: host.clone(), ip };
+        if host.name.starts_with('/') || self.url.host_address.is_some() {
+            return Ok(vec![endpoint(self.url.host_address)]);
+        }
+        match timeout(self.connect_timeout(), lookup_host((&*host.name, host.port))).await {
+            Ok(Ok(found)) => Ok(found.map(|address| endpoint(Some(address.ip()))).collect()),
+            Ok(Err(error)) => Err(unavailable(&format!("error connecting to server: {error}"))),
+            Err(_) => Err(unavailable("the host's name was not resolved in time")),
+        }
+    }
+
     pub(super) fn settings(
         &self,
-        host: &PostgresHost,
+        Endpoint { host, ip }: &Endpoint,
     ) -> Result<(Config, MakeRustlsConnect), Invalid> {
         let (url, mode, mut config) = (&self.url, self.ssl_mode(host), Config::new());
         config.host(&host.name).port(host.port);
+        if let Some(ip) = ip {
+            config.hostaddr(*ip);
+        }
         config.keepalives_idle(KEEP_ALIVE).keepalives_interval(KEEP_ALIVE);
         config.tcp_user_timeout(SILENCE_MAX);
         config.application_name(given(&url.application_name).unwrap_or("waybill"));
@@ -89,7 +118,8 @@ impl Login {
             _ => ChannelBinding::Prefer,
         });
         self.add_credentials(&mut config)?;
-        Ok((config, self.connector(mode).map_err(|why| Invalid::new(CA_KEY, why))?))
+        let identity = self.identity().map_err(|why| Invalid::new(URL_KEY, why))?;
+        Ok((config, self.connector(mode, identity).map_err(|why| Invalid::new(CA_KEY, why))?))
     }
 
     fn has_authorities(&self) -> bool {
@@ -98,15 +128,27 @@ impl Login {
 
     /// Unlike libpq's, the default never sends plain text beyond this machine.
     fn ssl_mode(&self, host: &PostgresHost) -> SslMode {
+        let is_local = self.url.host_address.map_or(host.is_local(), |ip| ip.is_loopback());
+        let has_files = self.has_authorities() || !self.url.certificate.is_empty();
         match self.url.ssl_mode {
             _ if host.name.starts_with('/') => SslMode::Disable,
             Some(mode) => mode,
-            None if host.is_local() && !self.has_authorities() => SslMode::Disable,
+            None if is_local && !has_files => SslMode::Disable,
             None => SslMode::VerifyFull,
         }
     }
 
-    fn connector(&self, mode: SslMode) -> Result<MakeRustlsConnect, String> {
+    fn identity(&self) -> Result<Option<CertifiedKey>, String> {
+        let Some(certificate) = given(&self.url.certificate) else { return Ok(None) };
+        let read = |path: &str| read_text(Path::new(path));
+        tls::identity(&read(certificate)?, &read(&self.url.key)?).map(Some)
+    }
+
+    fn connector(
+        &self,
+        mode: SslMode,
+        identity: Option<CertifiedKey>,
+    ) -> Result<MakeRustlsConnect, String> {
         // Anyone can get a certificate from the system's authorities, so the name must count.
         let checks_name = mode == SslMode::VerifyFull || self.url.root_certificate == SYSTEM;
         let missing = "must name a PEM file with the authority of the database's certificate";
@@ -116,7 +158,7 @@ impl Login {
             None if mode == SslMode::VerifyCa => return Err(missing.to_owned()),
             None => None,
         };
-        tls::connector(authorities.as_deref(), checks_name)
+        tls::connector(authorities.as_deref(), checks_name, identity)
     }
 
     fn add_credentials(&self, config: &mut Config) -> Result<(), Invalid> {
@@ -129,7 +171,10 @@ impl Login {
         }
         if let Some(path) = &self.credentials_path {
             let file = if path.is_dir() { path.join("password") } else { path.clone() };
-            config.password(read_line(&file)?);
+            // A client certificate may be all that the Secret has.
+            if self.url.certificate.is_empty() || file.exists() {
+                config.password(read_line(&file)?);
+            }
         }
         Ok(())
     }

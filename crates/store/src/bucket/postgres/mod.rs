@@ -12,15 +12,19 @@
 
 mod combine;
 mod errors;
+mod facts;
 mod login;
 mod pool;
 mod primary;
 mod session;
+mod sessions;
 mod statements;
+mod table;
 mod tls;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -35,11 +39,13 @@ use self::statements::{Call, column, first_column};
 use super::interface::{
     Creation, ObjectError, ObjectFolder, ObjectFuture, ObjectInfo, Objects, TableStats, Tuning,
 };
-use super::options::{BucketOptions, Replication};
+use super::options::BucketOptions;
 use super::prefixes;
 
 /// Measuring reads every row's header, so the logs of a process share a result for this long.
 const SIZES_AGE_MAX: Duration = Duration::from_secs(25);
+/// While calls hang, facts are renewed more often than this.
+const FACTS_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The objects below a prefix. All folders of a URL share their connections.
 #[derive(Clone)]
@@ -50,18 +56,24 @@ pub(super) struct Database {
     chunk_reads: Arc<Combiner>,
     removals: Arc<Combiner>,
     sizes: Arc<Mutex<Option<(Instant, TableStats)>>>,
+    bytes_max: u64,
+    is_over_limit: Arc<AtomicBool>,
+    /// Until a put has succeeded, nothing can be promised about commits.
+    has_stored: Arc<AtomicBool>,
 }
 
 impl Database {
     pub(super) fn new(options: &BucketOptions) -> Result<Self, Invalid> {
         let login = Login::new(options)?;
-        let prefix = &login.url.prefix;
         Ok(Self {
-            prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
-            pool: Arc::new(Pool::new(login)?),
+            prefix: login.url.name_prefix(),
+            pool: Arc::new(Pool::new(login, options.limits.connections)?),
             chunk_reads: Combiner::new(Lane::Queries, Call::Read),
             removals: Combiner::new(Lane::Bulk, Call::Remove),
             sizes: Arc::default(),
+            bytes_max: options.limits.bytes_max,
+            is_over_limit: Arc::default(),
+            has_stored: Arc::default(),
         })
     }
 
@@ -106,7 +118,7 @@ fn lane_of(name: &str) -> Lane {
 
 impl Objects for Database {
     fn location(&self) -> String {
-        let root = self.pool.primary.login.location();
+        let root = self.pool.primary().login.location();
         match self.prefix.strip_suffix('/') {
             Some(prefix) => format!("{root}?prefix={prefix}"),
             None => root,
@@ -122,7 +134,6 @@ impl Objects for Database {
         Tuning {
             checkpoint_chunks: 10_000,
             removals: 256,
-            removal_frees_space: false,
             has_quick_puts: true,
             bulk_delays_chunks: true,
         }
@@ -130,8 +141,15 @@ impl Objects for Database {
 
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> ObjectFuture<'a, Creation> {
         Box::pin(async move {
-            let call = Call::Create { path: self.path(name), bytes };
+            // Once large objects have taken the disk, the other files cannot grow, and chunks need
+            // the room that the padding has left.
+            let is_padded = name.starts_with(prefixes::RESERVE) && !self.pool.table.has_been_full();
+            let call = match self.path(name) {
+                path if is_padded => Call::CreatePadded { path, bytes },
+                path => Call::Create { path, bytes },
+            };
             let rows = self.pool.call(lane_of(name), call).await?;
+            self.has_stored.store(true, Ordering::Relaxed);
             Ok(if first_column(&rows, "is_new")? { Creation::Created } else { Creation::Exists })
         })
     }
@@ -155,13 +173,42 @@ impl Objects for Database {
     }
 
     fn remove<'a>(&'a self, name: &'a str) -> ObjectFuture<'a, ()> {
-        Box::pin(async move { self.removals.call(&self.pool, self.path(name)).await.map(drop) })
+        Box::pin(async move {
+            let path = self.path(name);
+            if name.starts_with(prefixes::RESERVE) {
+                return self.pool.call(Lane::Queries, Call::RemovePadded(path)).await.map(drop);
+            }
+            self.removals.call(&self.pool, path).await.map(drop)
+        })
+    }
+
+    fn stall_cause(&self) -> Option<String> {
+        let facts = self.pool.primary().facts().filter(|it| it.asked_at.elapsed() < FACTS_AGE_MAX);
+        let problem = facts.and_then(|facts| facts.standby_problem()).map(str::to_owned);
+        problem.or_else(|| Some(self.pool.sessions.login_error()?.to_string()))
+    }
+
+    fn misplacement(&self) -> Option<String> {
+        self.pool.table.misplacement()
+    }
+
+    fn exceeds_limit(&self) -> Option<ObjectFuture<'_, bool>> {
+        if self.bytes_max == 0 {
+            return None;
+        }
+        Some(Box::pin(async move {
+            let vacuums = self.is_over_limit.load(Ordering::Relaxed);
+            let rows = self.pool.call(Lane::Queries, Call::Estimate { vacuums }).await?;
+            let is_over = first_column::<i64>(&rows, "used_bytes")?.unsigned_abs() > self.bytes_max;
+            self.is_over_limit.store(is_over, Ordering::Relaxed);
+            Ok(is_over)
+        }))
     }
 
     fn table_stats(&self) -> Option<ObjectFuture<'_, TableStats>> {
         Some(Box::pin(async move {
             let sizes = self.sizes().await?;
-            Ok(TableStats { failovers: self.pool.primary.failovers(), ..sizes })
+            Ok(TableStats { failovers: self.pool.primary().failovers(), ..sizes })
         }))
     }
 }
@@ -176,27 +223,18 @@ impl ObjectFolder for Database {
     }
 
     fn advice(&self) -> Vec<&'static str> {
-        let Some(facts) = self.pool.primary.facts() else { return Vec::new() };
-        let guarantee = if facts.lacks_standby() {
-            "The server waits for a synchronous standby, but none is connected: start one."
-        } else if facts.is_synchronous {
-            "Each commit waits for a synchronous standby. Confirmed messages survive the loss of \
-             the primary, if a failover promotes a standby that has every commit."
-        } else if self.pool.primary.login.replication == Replication::Storage {
-            "No commit waits for a standby. Confirmed messages are as safe as the storage below \
-             the server, which cannot be tested from here."
-        } else {
-            "No commit waits for a standby. Confirmed messages survive a restart of the server, \
-             but neither the loss of its disk nor a failover."
-        };
-        let mut advice = vec![guarantee];
-        if facts.is_synchronous && facts.standbys == 1 {
-            advice.push("Only one standby is connected, so the loss of either server stops sends.");
+        let primary = self.pool.primary();
+        match primary.facts() {
+            Some(facts) if facts.lacks_standby() => {
+                vec![
+                    "The server waits for a synchronous standby, but none is connected: start one.",
+                ]
+            }
+            Some(facts) if self.has_stored.load(Ordering::Relaxed) => {
+                facts.advice(primary.login.replication)
+            }
+            _ => Vec::new(),
         }
-        if !facts.has_autovacuum {
-            advice.push("autovacuum is off, so the table will grow without limit: turn it on.");
-        }
-        advice
     }
 }
 

@@ -1,32 +1,39 @@
-//! A bounded set of connections. A call runs as a task, which outlives a caller that leaves.
+//! Shares a few connections. A call runs as a task, which outlives a caller that leaves.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::sleep;
 use tokio_postgres::Row;
 use waybill_ops::config::Invalid;
 
-use super::errors::unavailable;
+use super::errors::{is_disk_full, unavailable};
+use super::facts::Facts;
 use super::login::Login;
 use super::primary::Primary;
 use super::session::Session;
+use super::sessions::{Loan, Sessions};
 use super::statements::Call;
+use super::table::Table;
 use crate::bucket::interface::ObjectError;
 use crate::bucket::options::URL_KEY;
 use crate::bucket::runtime::{chunk_runtime, shared_runtime};
 use crate::error::StoreError;
 
-/// Longer than the time between checkpoints, which would otherwise connect anew each time.
-const IDLE_MAX: Duration = Duration::from_secs(90);
-/// A call that waits for a connection reports a missing standby after this time.
-const EXPLAIN_AFTER: Duration = Duration::from_secs(1);
+/// After this time, a new connection looks for the reason why a call has no response.
+const HANGS_AFTER: Duration = Duration::from_secs(2);
+/// After this time, only a wait for a standby or a lock explains that.
+const LOST_AFTER: Duration = Duration::from_secs(120);
+/// A younger connection survives a rejection, so waiting calls learn of it without a login each.
+const REJECTING_AGE_MAX: Duration = Duration::from_secs(5);
+/// The slowest link on which a large call is not taken for a lost one.
+const BYTES_PER_MS: usize = 128;
+/// The part of a large response that may be on its way after the backend has finished.
+const BUFFERED_BYTES: usize = 4 * 1024 * 1024;
 
-/// A share of the connections, so that no other work keeps a send waiting for one.
+/// A kind of work. None may take all connections.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Lane {
     /// Puts of chunks and seals.
@@ -37,49 +44,47 @@ pub(super) enum Lane {
     Bulk,
 }
 
-struct Connections {
-    permits: Semaphore,
-    /// The most recently used comes last.
-    idle: Mutex<Vec<Session>>,
-}
-
-impl Connections {
-    fn new(count: usize) -> Self {
-        Self { permits: Semaphore::new(count), idle: Mutex::default() }
-    }
-}
-
-/// The right to use one connection of a lane.
+/// A connection for one call.
 pub(super) struct Reservation<'a> {
-    connections: &'a Connections,
-    _permit: SemaphorePermit<'a>,
+    lane: Lane,
+    session: Session,
+    loan: Loan<'a>,
+    _permits: Vec<SemaphorePermit<'a>>,
 }
 
 pub(super) struct Pool {
-    pub(super) primary: Primary,
-    /// Owns the sockets. A caller's runtime may be blocked, or end before the pool.
+    pub(super) sessions: Arc<Sessions>,
+    pub(super) table: Table,
     pub(super) runtime: Handle,
-    /// Owns those of `chunks` instead, so that a put stays on its caller's thread.
+    /// Runs the puts of chunks, which so stay on their caller's thread.
     chunk_runtime: Handle,
-    chunks: Connections,
-    queries: Connections,
-    bulk: Connections,
-    /// A table that vanishes is not made again: a running log must not go on in an empty database.
-    has_seen_table: AtomicBool,
+    calls: Semaphore,
+    chunks: Semaphore,
+    /// Covers queries and bulk together.
+    others: Semaphore,
+    bulk: Semaphore,
 }
 
 impl Pool {
-    pub(super) fn new(login: Login) -> Result<Self, Invalid> {
+    pub(super) fn new(login: Login, connections: usize) -> Result<Self, Invalid> {
         let invalid = |error: StoreError| Invalid::new(URL_KEY, error.to_string());
+        let chunk_runtime = chunk_runtime().map_err(invalid)?;
+        // One connection is for finding out why all others hang.
+        let leaving = |count: usize| connections.saturating_sub(1 + count).max(1);
         Ok(Self {
-            primary: Primary::new(login),
+            table: Table::new(&login.url),
+            sessions: Sessions::new(Primary::new(login), chunk_runtime.clone()),
             runtime: shared_runtime().map_err(invalid)?,
-            chunk_runtime: chunk_runtime().map_err(invalid)?,
-            chunks: Connections::new(6),
-            queries: Connections::new(3),
-            bulk: Connections::new(2),
-            has_seen_table: AtomicBool::new(false),
+            chunk_runtime,
+            calls: Semaphore::new(leaving(0)),
+            chunks: Semaphore::new(leaving(1)),
+            others: Semaphore::new(leaving(2)),
+            bulk: Semaphore::new(leaving(3).min(2)),
         })
+    }
+
+    pub(super) fn primary(&self) -> &Primary {
+        &self.sessions.primary
     }
 
     pub(super) async fn call(
@@ -106,70 +111,70 @@ impl Pool {
     }
 
     pub(super) async fn reserve(&self, lane: Lane) -> Result<Reservation<'_>, ObjectError> {
-        let connections = match lane {
-            Lane::Chunks => &self.chunks,
-            Lane::Queries => &self.queries,
-            Lane::Bulk => &self.bulk,
+        let limits: &[&Semaphore] = match lane {
+            Lane::Chunks => &[&self.chunks, &self.calls],
+            Lane::Queries => &[&self.others, &self.calls],
+            Lane::Bulk => &[&self.bulk, &self.others, &self.calls],
         };
-        let lacks_standby = async {
-            sleep(EXPLAIN_AFTER).await;
-            self.primary.facts().is_some_and(|facts| facts.lacks_standby())
-        };
-        tokio::select! {
-            biased;
-            permit = connections.permits.acquire() => {
-                let permit = permit.map_err(|_| unavailable("the connections are closed"))?;
-                Ok(Reservation { connections, _permit: permit })
-            }
-            true = lacks_standby => {
-                Err(unavailable("commits wait for a synchronous standby, but none is connected"))
-            }
+        let mut permits = Vec::new();
+        for limit in limits {
+            permits.push(limit.acquire().await.map_err(|_| unavailable("the pool is closed"))?);
         }
+        let (session, loan) = self.sessions.borrow().await?;
+        Ok(Reservation { lane, session, loan, _permits: permits })
     }
 
-    /// Runs a call to its end. A failure closes the connection, whose backend waits no longer.
+    /// Runs a call to its end. Most failures close the connection: another server may do better.
     pub(super) async fn run(
         &self,
         reservation: Reservation<'_>,
         call: &Call,
     ) -> Result<Vec<Row>, ObjectError> {
-        let mut session = match self.take_idle(reservation.connections) {
-            Some(session) => session,
-            None => Box::pin(self.primary.connect()).await?,
+        let Reservation { lane, _permits, loan, mut session } = reservation;
+        let bytes = match (lane, call) {
+            (Lane::Bulk, Call::Read(_)) => BUFFERED_BYTES,
+            _ => call.body().len(),
         };
-        let history = session.facts.history;
-        let lacks_table = !session.facts.has_table && !self.has_seen_table.load(Ordering::Relaxed);
-        let finds_nothing = lacks_table && matches!(call, Call::Read(_) | Call::List { .. });
-        let work = async {
-            if lacks_table {
-                session.refuse_hidden_table().await?;
-                if finds_nothing {
-                    return session.call(&Call::Barrier).await;
-                }
-                session.create_table().await?;
-            }
-            session.call(call).await
-        };
-        let rows = tokio::select! {
+        let own = session.facts.clone();
+        let result = tokio::select! {
             biased;
-            rows = work => rows?,
-            error = self.primary.wait_until_futile(history) => return Err(error),
+            result = self.table.call(&mut session, call) => result,
+            error = self.wait_until_futile(&own, bytes) => Err(error),
         };
-        // Only a new connection would notice that another process has created the table.
-        if !finds_nothing {
-            self.has_seen_table.store(true, Ordering::Relaxed);
-            reservation.connections.idle.lock().push(session);
+        let is_sound = result.as_ref().err().is_none_or(is_disk_full);
+        if is_sound && std::mem::take(&mut session.is_new) {
+            self.sessions.reset_pause();
         }
-        Ok(rows)
+        let is_rejected = matches!(result, Err(ObjectError::Rejected(_)));
+        if is_sound || (is_rejected && own.asked_at.elapsed() < REJECTING_AGE_MAX) {
+            session.used_at = Instant::now();
+            loan.give_back(session);
+        }
+        result
     }
 
-    fn take_idle(&self, connections: &Connections) -> Option<Session> {
-        let mut idle = connections.idle.lock();
-        idle.retain(|session| session.used_at.elapsed() < IDLE_MAX);
+    /// Completes when a call that begins now can be abandoned without burdening the primary.
+    ///
+    /// A deposed server or a proxy may keep its connections open, and never answer.
+    async fn wait_until_futile(&self, own: &Facts, bytes: usize) -> ObjectError {
+        let began = Instant::now();
+        let arrival = HANGS_AFTER + Duration::from_millis((bytes / BYTES_PER_MS) as u64);
         loop {
-            let mut session = idle.pop()?;
-            if self.primary.is_current(session.facts.history) && session.is_open() {
-                return Some(session);
+            sleep(HANGS_AFTER / 8).await;
+            if !self.primary().is_current(own) {
+                return unavailable("the server has restarted, or another has become the primary");
+            }
+            if began.elapsed() >= HANGS_AFTER {
+                self.sessions.refresh_facts();
+            }
+            let Some(newest) = self.primary().facts() else { continue };
+            let age = newest.asked_at.saturating_duration_since(began);
+            if (age >= arrival && newest.lacks_call_of(own))
+                || (age >= LOST_AFTER && !newest.has_waiters)
+            {
+                // The idle connections have come the same way.
+                self.sessions.close_unused_since(newest.asked_at);
+                return unavailable("a call was lost on its way to the server or back");
             }
         }
     }

@@ -1,129 +1,104 @@
 //! Finds the primary among the hosts of the URL, and notices when another has replaced it.
 
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::info;
-use waybill_ops::config::broker::PostgresHost;
 
 use super::errors::unavailable;
-use super::login::{Login, address};
-use super::session::{Facts, History, Session};
+use super::facts::Facts;
+use super::login::{Endpoint, Login, address};
+use super::session::Session;
 use crate::bucket::interface::ObjectError;
-
-/// The interval between searches for another primary while calls hang.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
-/// After this time, a call that no backend is waiting for was lost on its way, as in a proxy.
-const LOST_AFTER: Duration = Duration::from_secs(120);
 
 pub(super) struct Primary {
     pub(super) login: Login,
     known: Mutex<Known>,
-    /// The end of the last search. The lock keeps searches to one connection.
-    searched_at: tokio::sync::Mutex<Instant>,
 }
 
 /// The findings of the newest connection.
 #[derive(Default)]
 struct Known {
-    /// The position of its host in the URL.
-    host: usize,
-    facts: Option<Facts>,
+    endpoint: Option<Endpoint>,
+    facts: Option<Arc<Facts>>,
     failovers: u64,
 }
 
 impl Primary {
     pub(super) fn new(login: Login) -> Self {
-        Self { login, known: Mutex::default(), searched_at: Instant::now().into() }
+        Self { login, known: Mutex::default() }
     }
 
-    pub(super) fn facts(&self) -> Option<Facts> {
-        self.known.lock().facts
+    pub(super) fn facts(&self) -> Option<Arc<Facts>> {
+        self.known.lock().facts.clone()
     }
 
     pub(super) fn failovers(&self) -> u64 {
         self.known.lock().failovers
     }
 
-    pub(super) fn is_current(&self, history: Option<History>) -> bool {
-        self.facts().is_some_and(|facts| facts.history == history)
+    /// Returns whether the newest connection has found the same running server as an earlier one.
+    pub(super) fn is_current(&self, old: &Facts) -> bool {
+        self.facts().is_some_and(|new| (new.history, new.started) == (old.history, old.started))
     }
 
-    /// Tries each host, beginning with the last primary.
+    /// Tries each address of each host, beginning with the last primary.
     pub(super) async fn connect(&self) -> Result<Session, ObjectError> {
-        let (hosts, first) = (&self.login.url.hosts, self.known.lock().host);
-        let (mut found, mut failures, mut is_rejected) = (None, Vec::new(), false);
-        for (position, host) in hosts.iter().enumerate().cycle().skip(first).take(hosts.len()) {
-            match self.connect_to(position, host).await {
-                // It may have been deposed, so another host may be better.
-                Ok(session) if session.facts.lacks_standby() => found = Some(session),
-                Ok(session) => return Ok(session),
-                Err(error) if hosts.len() == 1 => return Err(error),
-                Err(error) => {
-                    is_rejected |= matches!(error, ObjectError::Rejected(_));
-                    failures.push(format!("{}: {error}", address(host)));
+        let last = self.known.lock().endpoint.clone();
+        let mut hosts = Vec::from_iter(&self.login.url.hosts);
+        hosts.sort_by_key(|host| last.as_ref().is_none_or(|last| last.host != **host));
+        let (mut found, mut failures) = (None, Vec::new());
+        for host in hosts {
+            let mut endpoints = self.login.resolve(host).await.unwrap_or_else(|error| {
+                failures.push((address(host), error));
+                Vec::new()
+            });
+            endpoints.sort_by_key(|endpoint| Some(endpoint) != last.as_ref());
+            for endpoint in endpoints {
+                match self.connect_to(endpoint).await {
+                    // It may have been deposed, so another host may be better.
+                    Ok(session) if session.facts.lacks_standby() => {
+                        found = Some(session);
+                        break;
+                    }
+                    Ok(session) => return Ok(session),
+                    Err(error) => failures.push((address(host), error)),
                 }
             }
         }
-        match found {
-            Some(session) => Ok(session),
-            None if is_rejected => Err(ObjectError::Rejected(failures.join(". "))),
-            None => Err(ObjectError::Unavailable(failures.join(". "))),
-        }
+        found.ok_or_else(|| join(failures))
     }
 
-    async fn connect_to(
-        &self,
-        position: usize,
-        host: &PostgresHost,
-    ) -> Result<Session, ObjectError> {
-        let opening = timeout(self.login.connect_timeout(), Session::open(&self.login, host));
+    async fn connect_to(&self, endpoint: Endpoint) -> Result<Session, ObjectError> {
+        let opening = timeout(self.login.connect_timeout(), Session::open(&self.login, &endpoint));
         let session = opening.await.map_err(|_| unavailable("no connection in time"))??;
         let mut known = self.known.lock();
         if let (Some(old), Some(new)) =
-            (known.facts.and_then(|it| it.history), session.facts.history)
+            (known.facts.as_ref().and_then(|it| it.history), session.facts.history)
             && old != new
         {
             if new.system == old.system && new.timeline < old.timeline {
                 return Err(unavailable("the server was deposed: another has a later timeline"));
             }
-            info!(host = address(host), timeline = new.timeline, "the database has a new primary");
+            let host = address(&endpoint.host);
+            info!(host, timeline = new.timeline, "the database has a new primary");
             known.failovers += 1;
         }
-        known.host = position;
-        known.facts = Some(session.facts);
+        known.endpoint = Some(endpoint);
+        known.facts = Some(session.facts.clone());
         Ok(session)
     }
+}
 
-    /// Completes when a call that begins now can be abandoned without burdening the primary.
-    ///
-    /// A deposed or frozen server may keep its connections open, and never answer.
-    pub(super) async fn wait_until_futile(&self, history: Option<History>) -> ObjectError {
-        let began = Instant::now();
-        loop {
-            sleep(SEARCH_INTERVAL / 4).await;
-            if began.elapsed() >= SEARCH_INTERVAL
-                && let Some(facts) = Box::pin(self.search()).await
-                && began.elapsed() >= LOST_AFTER
-                && !facts.has_waiters
-            {
-                return unavailable("no response");
-            }
-            if !self.is_current(history) {
-                return unavailable("another server has become the primary");
-            }
-        }
-    }
-
-    /// Connects once more, unless another call has just done so.
-    async fn search(&self) -> Option<Facts> {
-        let mut searched_at = self.searched_at.try_lock().ok()?;
-        if searched_at.elapsed() < SEARCH_INTERVAL {
-            return None;
-        }
-        let session = self.connect().await;
-        *searched_at = Instant::now();
-        Some(session.ok()?.facts)
+/// Makes one error of those of several hosts.
+fn join(mut failures: Vec<(String, ObjectError)>) -> ObjectError {
+    failures.dedup();
+    let texts = Vec::from_iter(failures.iter().map(|(host, error)| format!("{host}: {error}")));
+    let is_rejected = failures.iter().any(|(_, error)| matches!(error, ObjectError::Rejected(_)));
+    match failures.as_slice() {
+        [(_, only)] => only.clone(),
+        _ if is_rejected => ObjectError::Rejected(texts.join(". ")),
+        _ => ObjectError::Unavailable(texts.join(". ")),
     }
 }

@@ -1,51 +1,27 @@
 //! One connection. It runs one call at a time, so that each warning belongs to a known call.
 
 use std::future::poll_fn;
+use std::hash::{BuildHasher, RandomState};
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::tls::MakeTlsConnect;
+use tokio_postgres::types::Type;
 use tokio_postgres::{AsyncMessage, Client, Connection, Error, Row, Socket, Statement};
 use tokio_postgres_rustls::MakeRustlsConnect;
-use waybill_ops::config::broker::PostgresHost;
 
 use super::errors::{classify, rejected, unavailable};
-use super::login::Login;
-use super::statements::{CREATE_TABLE, Call, FACTS, HIDDEN_TABLE, HISTORY, first_column};
+use super::facts::{FACTS, Facts, HISTORY, History};
+use super::login::{Endpoint, Login};
+use super::statements::{Call, Parameter, first_column};
 use crate::bucket::interface::ObjectError;
 use crate::bucket::options::Replication;
 
 /// A call that took this long may have waited for a standby that was then given up.
 const SUSPECT_WAIT: Duration = Duration::from_millis(250);
-
-/// The state of a server when a connection was opened.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Facts {
-    /// `None` if the server withholds it.
-    pub(super) history: Option<History>,
-    pub(super) is_synchronous: bool,
-    /// The connected standbys. An ordinary role cannot see which are synchronous.
-    pub(super) standbys: i64,
-    /// Whether a backend of this role waits for a standby or a lock.
-    pub(super) has_waiters: bool,
-    pub(super) has_autovacuum: bool,
-    pub(super) has_table: bool,
-}
-
-impl Facts {
-    pub(super) fn lacks_standby(&self) -> bool {
-        self.is_synchronous && self.standbys == 0
-    }
-}
-
-/// Names a primary: its cluster, and the number that each promotion raises.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct History {
-    pub(super) system: i64,
-    pub(super) timeline: i64,
-}
 
 pub(super) struct Session {
     // Dropped before `wire`, which then takes its leave of the server.
@@ -53,26 +29,34 @@ pub(super) struct Session {
     wire: Wire,
     /// Only puts are prepared. A plan that reads would outlive the table's size that it suits.
     put: Option<Statement>,
+    /// Behind a pooler, the name of a statement may mean another client's, for another table.
     can_prepare: bool,
     replication: Replication,
-    pub(super) facts: Facts,
+    pub(super) facts: Arc<Facts>,
+    pub(super) is_new: bool,
+    pub(super) has_checked_table: bool,
     pub(super) used_at: Instant,
 }
 
 impl Session {
     /// Connects to a server, and refuses it unless it is a primary that keeps what it confirms.
-    pub(super) async fn open(login: &Login, host: &PostgresHost) -> Result<Self, ObjectError> {
+    pub(super) async fn open(login: &Login, endpoint: &Endpoint) -> Result<Self, ObjectError> {
         let (config, tls) = login
-            .settings(host)
+            .settings(endpoint)
             .map_err(|it| ObjectError::Rejected(format!("{}: {}", it.key, it.reason)))?;
         let (client, connection) = config.connect(tls).await.map_err(classify)?;
         let mut wire = Wire { connection, warning: None, has_ended: false };
-        let rows = wire.drive(client.query_typed(FACTS, &[])).await?.map_err(classify)?;
+        let tag = format!("/* waybill {:016x} */", RandomState::new().hash_one(0));
+        let (text, asked_at) = (format!("{tag}{FACTS}"), Instant::now());
+        let name = config.get_application_name();
+        let rows = wire
+            .drive(client.query_typed(&text, &[(&name, Type::TEXT)]))
+            .await?
+            .map_err(classify)?;
         if first_column(&rows, "is_read_only")? {
             return Err(unavailable("the server is a standby, or read-only"));
         }
         check_durability(&rows, login.replication)?;
-        check_table(&rows)?;
         let history = match wire.drive(client.query_typed(HISTORY, &[])).await? {
             Ok(rows) => Some(History {
                 system: first_column(&rows, "system_identifier")?,
@@ -81,16 +65,17 @@ impl Session {
             Err(error) if is_withheld(&error) => None,
             Err(error) => return Err(classify(error)),
         };
-        let facts = Facts {
-            history,
-            is_synchronous: first_column(&rows, "is_synchronous")?,
-            standbys: first_column(&rows, "standbys")?,
-            has_waiters: first_column(&rows, "has_waiters")?,
-            has_autovacuum: first_column(&rows, "has_autovacuum")?,
-            has_table: first_column(&rows, "has_table")?,
-        };
-        let (replication, used_at) = (login.replication, Instant::now());
-        Ok(Self { client, wire, put: None, can_prepare: true, replication, facts, used_at })
+        Ok(Self {
+            client,
+            wire,
+            put: None,
+            can_prepare: first_column(&rows, "is_direct")?,
+            replication: login.replication,
+            facts: Arc::new(Facts::read(&rows, history, tag, asked_at)?),
+            is_new: true,
+            has_checked_table: false,
+            used_at: Instant::now(),
+        })
     }
 
     /// Returns false if the server has closed the idle connection.
@@ -99,45 +84,39 @@ impl Session {
         !self.wire.has_ended
     }
 
-    /// Fails if the table only seems to be missing.
-    pub(super) async fn refuse_hidden_table(&mut self) -> Result<(), ObjectError> {
-        // A second table would begin an empty log, and could not fence the owner of the first.
-        let hidden = self.wire.drive(self.client.query_typed(HIDDEN_TABLE, &[])).await?;
-        let hidden = hidden.map_err(classify)?;
-        if !hidden.is_empty() {
-            let name: &str = first_column(&hidden, "name")?;
-            return Err(ObjectError::Rejected(format!(
-                "the table {name} exists, but the role's search_path does not reach it; restore \
-                 that path and USAGE on the schema, or choose a schema with \
-                 options=-csearch_path%3DSCHEMA in objectStoreUrl"
-            )));
-        }
-        Ok(())
+    /// Runs a query, without any check of its commit.
+    pub(super) async fn ask(
+        &mut self,
+        text: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, ObjectError> {
+        let text = format!("{}{text}", self.facts.tag);
+        self.wire.drive(self.client.query_typed(&text, parameters)).await?.map_err(classify)
     }
 
-    /// Needs no fence, because that of the next call covers it.
-    pub(super) async fn create_table(&mut self) -> Result<(), ObjectError> {
-        match self.wire.drive(self.client.batch_execute(CREATE_TABLE)).await? {
+    /// Runs a script likewise. It is no error if another process has created a table first.
+    pub(super) async fn execute(&mut self, script: &str) -> Result<(), ObjectError> {
+        let script = format!("{}{script}", self.facts.tag);
+        match self.wire.drive(self.client.batch_execute(&script)).await? {
             Err(error) if error.code() != Some(&SqlState::DUPLICATE_TABLE) => Err(classify(error)),
             _ => Ok(()),
         }
     }
 
     /// Returns the rows of a call once its commit is as safe as the configuration demands.
-    pub(super) async fn call(&mut self, call: &Call) -> Result<Vec<Row>, ObjectError> {
+    pub(super) async fn call(&mut self, table: &str, call: &Call) -> Result<Vec<Row>, ObjectError> {
         let began = Instant::now();
-        let rows = self.commit(call).await?;
+        let rows = self.commit(table, call).await?;
         // Emptying synchronous_standby_names ends all waits silently. Only a later call sees it.
         if began.elapsed() >= SUSPECT_WAIT && self.replication == Replication::Standby {
-            self.commit(&Call::Barrier).await?;
+            self.commit(table, &Call::Barrier).await?;
         }
-        self.used_at = Instant::now();
         Ok(rows)
     }
 
-    async fn commit(&mut self, call: &Call) -> Result<Vec<Row>, ObjectError> {
+    async fn commit(&mut self, table: &str, call: &Call) -> Result<Vec<Row>, ObjectError> {
         self.wire.warning = None;
-        let rows = self.query(call).await?;
+        let rows = self.query(table, call).await?;
         if let Some(warning) = self.wire.warning.take() {
             let text = format!("the commit may not have reached a standby: {warning}");
             return Err(ObjectError::Unavailable(text));
@@ -147,15 +126,23 @@ impl Session {
     }
 
     /// Rows arrive before the commit. Both ways of querying return only after it.
-    async fn query(&mut self, call: &Call) -> Result<Vec<Row>, ObjectError> {
-        let (Self { client, wire, put, can_prepare, .. }, body) = (self, call.body());
-        let parameters = call.parameters(&body);
+    pub(super) async fn query(
+        &mut self,
+        table: &str,
+        call: &Call,
+    ) -> Result<Vec<Row>, ObjectError> {
+        let (Self { client, wire, put, can_prepare, facts, .. }, body) = (&mut *self, call.body());
+        let parameters = call.parameters(&table, &body);
         if *can_prepare && matches!(call, Call::Create { .. }) {
             let (values, types): (Vec<_>, Vec<_>) = parameters.iter().cloned().unzip();
             let prepared = async {
                 let statement = match put.take() {
                     Some(statement) => statement,
-                    None => client.prepare_typed(call.text(), &types).await?,
+                    None => {
+                        client
+                            .prepare_typed(&(facts.tag.clone() + &call.text(table)), &types)
+                            .await?
+                    }
                 };
                 client.query(&*put.insert(statement), &values).await
             };
@@ -164,7 +151,7 @@ impl Session {
                 result => return result.map_err(classify),
             }
         }
-        wire.drive(client.query_typed(call.text(), &parameters)).await?.map_err(classify)
+        self.ask(&call.text(table), &parameters).await
     }
 }
 
@@ -180,7 +167,8 @@ fn is_withheld(error: &Error) -> bool {
 }
 
 fn check_durability(rows: &[Row], replication: Replication) -> Result<(), ObjectError> {
-    if !first_column::<bool>(rows, "has_fsync")? {
+    // Neon runs without fsync, because a commit waits for its storage servers instead.
+    if replication != Replication::Storage && !first_column::<bool>(rows, "has_fsync")? {
         return Err(rejected("fsync is off, so a crash would lose confirmed messages; turn it on"));
     }
     if replication == Replication::Standby && !first_column::<bool>(rows, "is_synchronous")? {
@@ -188,22 +176,6 @@ fn check_durability(rows: &[Row], replication: Replication) -> Result<(), Object
             "the server has no synchronous standby, so a failover would lose confirmed messages; \
              set synchronous_standby_names, or set objectStoreReplication to storage if its disk \
              is replicated, or to none if it is one machine",
-        ));
-    }
-    Ok(())
-}
-
-fn check_table(rows: &[Row]) -> Result<(), ObjectError> {
-    if first_column(rows, "is_unlogged")? {
-        return Err(rejected(
-            "the table is unlogged, so a crash would empty it; run ALTER TABLE waybill_objects \
-             SET LOGGED",
-        ));
-    }
-    if first_column(rows, "is_missorted")? {
-        return Err(rejected(
-            "the table does not sort names by bytes; run ALTER TABLE waybill_objects ALTER name \
-             TYPE text COLLATE \"C\"",
         ));
     }
     Ok(())

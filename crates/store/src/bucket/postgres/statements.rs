@@ -8,9 +8,12 @@ use crate::bucket::interface::ObjectError;
 
 /// Chunks live for seconds, so vacuum must not wait for a share of a large table to be dead.
 /// Truncation is off because it locks the table. The advisory lock's number spells "waybill".
-pub(super) const CREATE_TABLE: &str = r#"
+/// The rows give the first vacuum something to free.
+pub(super) fn create_table(table: &str) -> String {
+    format!(
+        r#"
 SELECT pg_advisory_xact_lock(33602696198581356);
-CREATE TABLE waybill_objects (
+CREATE TABLE {table} (
   name text COLLATE "C" PRIMARY KEY,
   bytes bytea NOT NULL,
   created timestamptz NOT NULL DEFAULT clock_timestamp()
@@ -20,66 +23,63 @@ CREATE TABLE waybill_objects (
   autovacuum_vacuum_cost_delay = 0, toast.autovacuum_vacuum_cost_delay = 0,
   vacuum_truncate = false, toast.vacuum_truncate = false
 );
-ALTER TABLE waybill_objects ALTER bytes SET STORAGE EXTERNAL, ALTER bytes SET STATISTICS 0"#;
+ALTER TABLE {table} ALTER bytes SET STORAGE EXTERNAL, ALTER bytes SET STATISTICS 0;
+INSERT INTO {table}
+  SELECT rpad(n::text, 400), repeat('0', 16000)::bytea FROM generate_series(1, 100) n;
+DELETE FROM {table}"#
+    )
+}
 
-/// Finds a table that the role may have used before its `search_path` changed. A path that comes
-/// from the URL is deliberate.
-pub(super) const HIDDEN_TABLE: &str = "
-SELECT oid::regclass::text AS name FROM pg_class
-WHERE relname = 'waybill_objects' AND NOT pg_table_is_visible(oid)
-  AND has_table_privilege(oid, 'INSERT')
-  AND (SELECT source FROM pg_settings WHERE name = 'search_path') <> 'client'
-LIMIT 1";
-
-/// Commits nothing, so it is answered without a standby too.
-pub(super) const FACTS: &str = "
-SELECT current_setting('transaction_read_only')::bool AS is_read_only,
-  current_setting('synchronous_standby_names') <> '' AS is_synchronous,
-  current_setting('fsync')::bool AS has_fsync,
-  current_setting('autovacuum')::bool AS has_autovacuum,
-  (SELECT count(*) FROM pg_stat_replication) AS standbys,
-  EXISTS (SELECT FROM pg_stat_activity WHERE usename = session_user
-    AND (wait_event = 'SyncRep' OR wait_event_type = 'Lock')) AS has_waiters,
-  to_regclass('waybill_objects') IS NOT NULL AS has_table,
-  EXISTS (SELECT FROM pg_class WHERE oid = to_regclass('waybill_objects')
-    AND relpersistence <> 'p') AS is_unlogged,
-  EXISTS (SELECT FROM pg_attribute JOIN pg_collation c ON c.oid = attcollation
-    WHERE attrelid = to_regclass('waybill_objects') AND attname = 'name'
-    AND collname <> 'C') AS is_missorted";
-
-pub(super) const HISTORY: &str = "
-SELECT system_identifier,
-  ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int8 AS timeline
-FROM pg_control_system()";
+/// Estimates the space that the table `$1` cannot reuse. Its files never shrink, so this counts
+/// live and dead rows, of which at least four fit a page. A crash resets `n_live_tup`.
+const USED_BYTES: &str = "
+SELECT sum(least(pg_relation_size(c.oid) + pg_indexes_size(c.oid),
+  (greatest(n_live_tup, c.reltuples::int8) + n_dead_tup) * 2100))::int8 AS used_bytes
+FROM pg_class t JOIN pg_class c ON c.oid IN (t.oid, t.reltoastrelid)
+  JOIN pg_stat_all_tables ON relid = c.oid
+WHERE t.oid = $1::regclass";
 
 /// Makes a statement wait for the standby, and report a broken wait, whatever the role's settings.
-///
-/// A commit waits only if its transaction has an id and has written WAL. The empty message brings
-/// both, and leaves no row to vacuum.
-macro_rules! fenced {
-    ($rest:literal) => {
-        concat!(
-            "WITH fence AS MATERIALIZED (SELECT
-               set_config('synchronous_commit', 'on', true),
-               set_config('client_min_messages', 'warning', true),
-               pg_logical_emit_message(true, 'waybill', ''),
-               current_setting('synchronous_standby_names') <> '' AS is_synchronous,
-               current_setting('fsync')::bool AS has_fsync) ",
-            $rest
-        )
-    };
-}
+const FENCE: &str = "set_config('synchronous_commit', 'on', true),
+  set_config('client_min_messages', 'warning', true),
+  current_setting('synchronous_standby_names') <> '' AS is_synchronous,
+  current_setting('fsync')::bool AS has_fsync";
+
+/// A commit waits only if its transaction has an id and has written WAL. This brings both, and
+/// leaves no row to vacuum. Change capture sees it, so a put that adds a row does without.
+const MESSAGE: &str = "pg_logical_emit_message(true, 'waybill', '')";
+
+/// Large objects lie in a file of their own, so removing one makes no room for an ack. These rows
+/// take room in the files of small objects and of names.
+const PADDING: &str = "UNION ALL SELECT rpad($1 || '/' || n, length($1) + 400, '-'),
+  repeat('0', 1000)::bytea FROM generate_series(1, 200) n";
 
 /// A parameter of a statement.
 pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
-/// One round trip. Each returns at least one row, with `is_synchronous` and `has_fsync`.
+/// One round trip. Each but `Estimate` returns some rows, with `is_synchronous` and `has_fsync`.
 pub(super) enum Call {
-    Create { path: String, bytes: Bytes },
+    Create {
+        path: String,
+        bytes: Bytes,
+    },
+    CreatePadded {
+        path: String,
+        bytes: Bytes,
+    },
     Read(Vec<String>),
-    List { from: String, after: String, before: Option<String> },
+    List {
+        from: String,
+        after: String,
+        before: Option<String>,
+    },
     Remove(Vec<String>),
+    RemovePadded(String),
     Measure,
+    /// Confirms nothing, and so needs no fence.
+    Estimate {
+        vacuums: bool,
+    },
     Barrier,
 }
 
@@ -90,55 +90,80 @@ impl Call {
         Self::List { from: prefix, after, before: next.map(|next| format!("{stem}{next}")) }
     }
 
-    pub(super) fn text(&self) -> &'static str {
-        match self {
-            Self::Create { .. } => fenced!(
-                ", put AS (INSERT INTO waybill_objects (name, bytes) VALUES ($1, $2)
-                   ON CONFLICT (name) DO NOTHING RETURNING 1)
-                 SELECT is_synchronous, has_fsync, EXISTS (TABLE put) AS is_new FROM fence"
-            ),
-            Self::Read(_) => fenced!(
+    pub(super) fn text(&self, table: &str) -> String {
+        let put = |more: &str| {
+            format!(
+                "WITH fence AS MATERIALIZED (SELECT {FENCE}),
+                 put AS (INSERT INTO {table} (name, bytes) SELECT $1, $2 {more}
+                   ON CONFLICT (name) DO NOTHING RETURNING name)
+                 SELECT is_synchronous, has_fsync, name IS NOT NULL AS is_new,
+                   CASE WHEN name IS NULL THEN {MESSAGE}::text END
+                 FROM fence LEFT JOIN put ON name = $1"
+            )
+        };
+        let remove = |condition: &str| {
+            format!(
+                ", gone AS (DELETE FROM {table} WHERE {condition})
+                 SELECT is_synchronous, has_fsync, NULL::text AS name FROM fence"
+            )
+        };
+        let rest = match self {
+            Self::Create { .. } => return put(""),
+            Self::CreatePadded { .. } => return put(PADDING),
+            Self::Estimate { .. } => return USED_BYTES.to_owned(),
+            Self::Read(_) => format!(
                 "SELECT is_synchronous, has_fsync, name, bytes
-                 FROM fence LEFT JOIN waybill_objects ON name = ANY ($1)"
+                 FROM fence LEFT JOIN {table} ON name = ANY ($1)"
             ),
-            Self::List { .. } => fenced!(
+            Self::List { .. } => format!(
                 "SELECT is_synchronous, has_fsync, name, octet_length(bytes)::int8 AS size,
                    (date_part('epoch', created) * 1000)::int8 AS created_ms
-                 FROM fence LEFT JOIN waybill_objects
+                 FROM fence LEFT JOIN {table}
                    ON name >= $1 AND name > $2 AND ($3 IS NULL OR name < $3)"
             ),
-            Self::Remove(_) => fenced!(
-                ", gone AS (DELETE FROM waybill_objects WHERE name = ANY ($1))
-                 SELECT is_synchronous, has_fsync, NULL::text AS name FROM fence"
-            ),
-            Self::Measure => fenced!(
+            Self::Remove(_) => remove("name = ANY ($1)"),
+            Self::RemovePadded(_) => remove("name = $1 OR name > $1 || '/' AND name < $1 || '0'"),
+            Self::Measure => format!(
                 "SELECT is_synchronous, has_fsync,
-                   pg_total_relation_size('waybill_objects') AS table_bytes,
-                   (SELECT coalesce(sum(octet_length(bytes)), 0) FROM waybill_objects) AS live_bytes
+                   pg_total_relation_size($1::regclass) AS table_bytes,
+                   (SELECT coalesce(sum(octet_length(bytes)), 0) FROM {table}) AS live_bytes
                  FROM fence"
             ),
             // Its row is also that of a read or a listing that finds nothing.
-            Self::Barrier => fenced!(
+            Self::Barrier => String::from(
                 "SELECT is_synchronous, has_fsync, NULL::text AS name, NULL::bytea AS bytes
-                 FROM fence"
+                 FROM fence",
             ),
-        }
+        };
+        format!("WITH fence AS MATERIALIZED (SELECT {FENCE}, {MESSAGE}) {rest}")
     }
 
     /// Returns the contents of a put, in the form that the driver takes.
     pub(super) fn body(&self) -> &[u8] {
-        if let Self::Create { bytes, .. } = self { bytes } else { &[] }
+        if let Self::Create { bytes, .. } | Self::CreatePadded { bytes, .. } = self {
+            bytes
+        } else {
+            &[]
+        }
     }
 
     /// `body` is [`Call::body`], which must outlive the result.
-    pub(super) fn parameters<'a>(&'a self, body: &'a &'a [u8]) -> Vec<Parameter<'a>> {
+    pub(super) fn parameters<'a>(
+        &'a self,
+        table: &'a &'a str,
+        body: &'a &'a [u8],
+    ) -> Vec<Parameter<'a>> {
         match self {
-            Self::Create { path, .. } => vec![(path, Type::TEXT), (body, Type::BYTEA)],
+            Self::Create { path, .. } | Self::CreatePadded { path, .. } => {
+                vec![(path, Type::TEXT), (body, Type::BYTEA)]
+            }
             Self::Read(paths) | Self::Remove(paths) => vec![(paths, Type::TEXT_ARRAY)],
             Self::List { from, after, before } => {
                 vec![(from, Type::TEXT), (after, Type::TEXT), (before, Type::TEXT)]
             }
-            Self::Measure | Self::Barrier => Vec::new(),
+            Self::RemovePadded(path) => vec![(path, Type::TEXT)],
+            Self::Measure | Self::Estimate { .. } => vec![(table, Type::TEXT)],
+            Self::Barrier => Vec::new(),
         }
     }
 }

@@ -4,10 +4,15 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{
+    CertificateDer, PrivateKeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
+};
 use rustls::server::ParsedCertificate;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
@@ -19,6 +24,7 @@ use crate::bucket::http::parse_authorities;
 pub(super) fn connector(
     authorities: Option<&str>,
     checks_name: bool,
+    identity: Option<CertifiedKey>,
 ) -> Result<MakeRustlsConnect, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let listed = CertificateDer::pem_slice_iter(authorities.unwrap_or_default().as_bytes());
@@ -32,15 +38,37 @@ pub(super) fn connector(
         .with_safe_default_protocol_versions()
         .map_err(|error| error.to_string())?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier))
-        .with_no_client_auth();
-    Ok(MakeRustlsConnect::new(config))
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    Ok(MakeRustlsConnect::new(match identity {
+        Some(key) => config.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
+        None => config.with_no_client_auth(),
+    }))
+}
+
+/// Reads a client certificate and its key. The server judges them, so version 1 works too.
+pub(super) fn identity(certificate: &str, key: &str) -> Result<CertifiedKey, String> {
+    let chain = Vec::from_iter(CertificateDer::pem_slice_iter(certificate.as_bytes()).flatten());
+    if chain.is_empty() {
+        return Err("has an sslcert without a certificate; name a PEM file".to_owned());
+    }
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).ok();
+    let key = key.and_then(|key| rustls::crypto::ring::sign::any_supported_type(&key).ok());
+    let key = key.ok_or("has an unusable sslkey; name a PEM file without a passphrase")?;
+    Ok(CertifiedKey::new(chain, key))
+}
+
+/// Only the parser of authorities reads X.509 version 1. Nothing is trusted by this.
+fn public_key(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
+    let parsed = webpki::anchor_from_trusted_cert(certificate);
+    Ok(webpki::spki_for_anchor(&parsed.map_err(|_| CertificateError::BadEncoding)?))
 }
 
 /// Says what to do about a failed handshake.
 pub(super) fn remedy(error: &Error) -> &'static str {
     if has_cause(error, "UnsupportedCertVersion") {
         "the server's certificate is of X.509 version 1, so issue it again with a subjectAltName"
+    } else if matches!(error, Error::AlertReceived(_)) {
+        "check the server's log, and any sslcert and sslkey in objectStoreUrl"
     } else if is_authority(error) {
         "put the server's self-signed certificate itself in objectStoreCaPath"
     } else {
@@ -77,6 +105,9 @@ impl ServerCertVerifier for Verifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        if self.roots.is_none() && !self.checks_name {
+            return Ok(ServerCertVerified::assertion());
+        }
         let (parsed, algorithms) = (ParsedCertificate::try_from(certificate)?, self.algorithms.all);
         if let Some(roots) = &self.roots {
             match verify_server_cert_signed_by_trust_anchor(&parsed, roots, chain, now, algorithms)
@@ -99,7 +130,19 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        if self.roots.is_some() {
+            return verify_tls12_signature(message, certificate, signature, &self.algorithms);
+        }
+        // Channel binding relies on this signature even if any certificate is accepted.
+        let key = public_key(certificate)?;
+        let key = webpki::RawPublicKeyEntity::try_from(&key)
+            .map_err(|_| CertificateError::BadEncoding)?;
+        let schemes = self.algorithms.mapping.iter().filter(|it| it.0 == signature.scheme);
+        schemes
+            .flat_map(|it| it.1)
+            .any(|it| key.verify_signature(*it, message, signature.signature()).is_ok())
+            .then(HandshakeSignatureValid::assertion)
+            .ok_or(CertificateError::BadSignature.into())
     }
 
     fn verify_tls13_signature(
@@ -108,7 +151,8 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        let key = public_key(certificate)?;
+        verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

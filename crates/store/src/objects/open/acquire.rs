@@ -36,6 +36,8 @@ use crate::options::objects::{ObjectOptions, Ownership};
 const SEALS: usize = 32;
 /// Each round of sealing waits this much longer, in case a pending put blocks a number.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
+/// The claims among which a broker looks for its own address.
+const RECENT_CLAIMS: usize = 64;
 
 /// A log that this process owns, with its index and its tail in the directory.
 pub(crate) struct AcquiredLog {
@@ -208,6 +210,7 @@ impl Claimant<'_> {
         if let Some(newest) = &newest {
             self.check_succession(newest, writer)?;
             self.check_identity(newest, directory)?;
+            self.check_misplaced(newest, directory).await?;
         }
         let epoch = newest.as_ref().map_or(0, |newest| newest.epoch);
         let unclaimed = if let Some(newest) = newest.as_ref().filter(|newest| !newest.moved_out) {
@@ -273,6 +276,28 @@ impl Claimant<'_> {
             ),
             Directory::Empty | Directory::Cache(_) | Directory::UnknownCache => return Ok(()),
         };
+        Err(self.client.unusable(&reason))
+    }
+
+    /// A log that lies elsewhere than the URL says may be another installation's. A broker takes
+    /// it only from a peer, with its directory, or at an address that has served it before.
+    async fn check_misplaced(
+        &self,
+        newest: &Claim,
+        directory: Directory,
+    ) -> Result<(), StoreError> {
+        let ObjectOptions { objects, create, address, .. } = self.options;
+        let is_own = !create || matches!(directory, Directory::Cache(_) | Directory::Volume);
+        let Some(reason) = objects.misplacement().filter(|_| !is_own) else { return Ok(()) };
+        // Every machine has these addresses.
+        if !["127.0.0.1:", "[::1]:", "localhost:"].iter().any(|it| address.starts_with(it)) {
+            for name in (1..=newest.epoch).rev().take(RECENT_CLAIMS).map(names::claim) {
+                let bytes = self.client.read(&name, 0).await?.unwrap_or_default();
+                if Claim::decode(&name, &bytes).is_ok_and(|claim| claim.address == *address) {
+                    return Ok(());
+                }
+            }
+        }
         Err(self.client.unusable(&reason))
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 pub(crate) mod clean;
 mod gentle;
+pub(crate) mod limit;
 pub(crate) mod outbox;
 mod pace;
 pub(crate) mod pipeline;

@@ -28,7 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// Keeps the reserve until the epoch ends.
 pub(crate) async fn run(link: Arc<Link>) {
     let (client, pieces) = (&link.client, link.options.reserve_bytes.div_ceil(PIECE_BYTES));
-    if pieces == 0 || !client.tuning().removal_frees_space {
+    if pieces == 0 {
         return;
     }
     // The last owner may have left the bucket full.

@@ -65,7 +65,10 @@ pub(crate) async fn run(link: Arc<Link>) {
             // Times in rows refer to the clock of the last owner that wrote records.
             let time_ms = if has_records { options.clock.now_ms() } else { 0 };
             let chunk = begin(&link, draft.unwrap_or_default(), now, time_ms);
-            puts.push_back(put(&client, chunk, hedge_after(&durations)));
+            // In the one WAL of a database, an early duplicate would only take a connection.
+            let is_serial = client.tuning().bulk_delays_chunks;
+            let hedge_after = if is_serial { HEDGE_AFTER } else { hedge_after(&durations) };
+            puts.push_back(put(&client, chunk, hedge_after));
             continue;
         }
         tokio::select! {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use tokio_postgres::{Config, NoTls};
+use waybill_ops::config::broker::PostgresUrl;
 use waybill_store::{
     BucketCredentials, BucketOptions, ObjectFolder, Objects, Replication, open_objects,
 };
@@ -29,6 +30,7 @@ fn options(url: &str) -> BucketOptions {
         credentials: BucketCredentials::Path(PathBuf::new()),
         ca_path: None,
         replication: Replication::Standby,
+        limits: Default::default(),
     }
 }
 
@@ -80,6 +82,34 @@ fn urls_are_read_as_libpq_reads_them() {
 }
 
 #[test]
+fn urls_are_read_as_providers_print_them() {
+    for (rest, host, port) in [
+        ("u@/d?host=/cloudsql/shop:europe-west1:db", "/cloudsql/shop:europe-west1:db", 5432),
+        ("u@/d?host=/run/postgresql:5433", "/run/postgresql", 5433),
+        ("u@db.example/d?hostaddr=127.0.0.1&sslcert=a&sslkey=b", "db.example", 5432),
+        ("u@ep-1.example/d?channel_binding=require&options=endpoint%3Dep-1", "ep-1.example", 5432),
+        ("postgres.ref@db.example:6543/d?pgbouncer=true&supa=base-pooler.x", "db.example", 6543),
+        ("u%40db@db.example/d?ssl=true&connect_timeout=0&keepalives=1", "db.example", 5432),
+    ] {
+        let url = PostgresUrl::parse(&format!("postgresql://{rest}")).unwrap();
+        assert_eq!((&*url.hosts[0].name, url.hosts[0].port, url.search_path()), (host, port, None));
+    }
+}
+
+#[test]
+fn the_schema_is_found_in_every_spelling() {
+    for (query, path) in [
+        ("options=-csearch_path%3Da", "a"),
+        ("options=-c%20SEARCH_PATH=a,%5C%20b%20-cwork_mem=1MB", "a, b"),
+        ("options=-csearch_path=a%20--search-path=b", "b"),
+        ("schema=A%22b&options=-csearch_path=a", r#""A""b""#),
+    ] {
+        let url = PostgresUrl::parse(&format!("postgres://localhost/d?{query}")).unwrap();
+        assert_eq!(url.search_path().as_deref(), Some(path));
+    }
+}
+
+#[test]
 fn a_bad_url_is_explained_without_its_password() {
     for (rest, reason) in [
         ("u:hush@localhost/d", "has a password"),
@@ -97,6 +127,10 @@ fn a_bad_url_is_explained_without_its_password() {
         ("u@localhost/d?sslmode=verify-ca", "PEM file"),
         ("u@localhost/d?sslmode=disable&sslrootcert=ca", "not used"),
         ("u@localhost/d?sslkey=hush", "\"sslkey\""),
+        ("u@localhost/d?sslcert=/absent&sslkey=/absent", "/absent"),
+        ("u@localhost/d?gssencmode=require", "sslmode"),
+        ("u@localhost/d?sslcrl=list", "unsupported"),
+        ("u@a,b/d?hostaddr=127.0.0.1", "several hosts"),
         ("u@localhost/d?target_session_attrs=standby", "read-write"),
     ] {
         let said = open_objects(&options(&format!("postgres://{rest}"))).unwrap_err().reason;
