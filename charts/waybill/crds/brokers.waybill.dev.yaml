@@ -577,7 +577,7 @@ spec:
                           nullable: true
                           type: string
                         url:
-                          description: "`s3://bucket`, `gs://bucket`, `az://account/container`, `oss://bucket` or\n`cos://bucket-appid`, with an optional `/prefix`; or `postgres://host/database`.\nCannot be changed while logs are stored there."
+                          description: "`s3://bucket`, `gs://bucket`, `az://account/container`, `oss://bucket` or\n`cos://bucket-appid`, with an optional `/prefix`; or `postgres://host/database`.\nCannot be changed while logs are stored there, except for how PostgreSQL is reached: its\ndatabase, schema and prefix must stay."
                           maxLength: 512
                           pattern: "^((s3|gs|oss|cos):/|az://[^/]+)/[^/]+(/[^/]+)*/?$|^postgres(ql)?://.+$"
                           type: string
@@ -921,7 +921,7 @@ spec:
               rule: "!has(oldSelf.status) || !has(oldSelf.status.volumeSize) || quantity(self.spec.storage.size).compareTo(quantity(oldSelf.status.volumeSize)) >= 0"
             - fieldPath: .spec.storage.objects
               message: "the logs are stored at this url: set moveOut and wait until status.storage is Volumes"
-              rule: "!has(oldSelf.status) || !has(oldSelf.status.objectStoreUrl) || (has(self.spec.storage.objects) && self.spec.storage.objects.url == oldSelf.status.objectStoreUrl)"
+              rule: "!has(oldSelf.status) || !has(oldSelf.status.objectStoreUrl) || (has(self.spec.storage.objects) && (self.spec.storage.objects.url == oldSelf.status.objectStoreUrl || (self.spec.storage.objects.url.startsWith('postgres') && oldSelf.status.objectStoreUrl.startsWith('postgres'))))"
       served: true
       storage: true
       subresources:

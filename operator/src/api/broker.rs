@@ -27,7 +27,8 @@ use super::{
     // Compares with the actual volumes, so a size that the storage class rejected can be reverted.
     validation = Rule::new("!has(oldSelf.status) || !has(oldSelf.status.volumeSize) || quantity(self.spec.storage.size).compareTo(quantity(oldSelf.status.volumeSize)) >= 0")
         .message("size cannot be made smaller than the volumes are").field_path(".spec.storage.size"),
-    validation = Rule::new("!has(oldSelf.status) || !has(oldSelf.status.objectStoreUrl) || (has(self.spec.storage.objects) && self.spec.storage.objects.url == oldSelf.status.objectStoreUrl)")
+    // The operator judges a change between two URLs of PostgreSQL, which takes a parser.
+    validation = Rule::new("!has(oldSelf.status) || !has(oldSelf.status.objectStoreUrl) || (has(self.spec.storage.objects) && (self.spec.storage.objects.url == oldSelf.status.objectStoreUrl || (self.spec.storage.objects.url.startsWith('postgres') && oldSelf.status.objectStoreUrl.startsWith('postgres'))))")
         .message("the logs are stored at this url: set moveOut and wait until status.storage is Volumes").field_path(".spec.storage.objects"),
     scale(
         spec_replicas_path = ".spec.replicas",

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 pub struct ObjectStore {
     /// `s3://bucket`, `gs://bucket`, `az://account/container`, `oss://bucket` or
     /// `cos://bucket-appid`, with an optional `/prefix`; or `postgres://host/database`.
-    /// Cannot be changed while logs are stored there.
+    /// Cannot be changed while logs are stored there, except for how PostgreSQL is reached: its
+    /// database, schema and prefix must stay.
     #[schemars(
         length(max = 512),
         regex(pattern = r"^((s3|gs|oss|cos):/|az://[^/]+)/[^/]+(/[^/]+)*/?$|^postgres(ql)?://.+$")

@@ -1,6 +1,7 @@
 //! Where a Broker's logs are, and which move its spec requests.
 
 use serde::{Deserialize, Serialize};
+use waybill_ops::config::broker::PostgresUrl;
 
 use super::InvalidSpec;
 use crate::api::{Broker, StorageMode};
@@ -31,10 +32,21 @@ impl StorageState {
         use StorageMode::{MovingIn, MovingOut, Objects, Volumes};
         let refuse = |reason: String| Err(InvalidSpec::new("spec.storage.objects", reason));
         let (objects, url) = (broker.spec.storage.objects.as_ref(), &self.url);
-        let is_same = objects.is_some_and(|objects| objects.url == *url);
+        let next = objects.map(|objects| objects.url.as_str());
+        let is_same = match (PostgresUrl::parse(url), next.filter(|it| PostgresUrl::has_scheme(it)))
+        {
+            // A restored database is usually another server.
+            (Ok(old), Some(next)) => old.can_become(
+                &PostgresUrl::parse(next)
+                    .map_err(|why| InvalidSpec::new("spec.storage.objects.url", why))?,
+            ),
+            _ => next == Some(url),
+        };
         if !is_same && self.stored_at().is_some() {
+            let part =
+                if PostgresUrl::has_scheme(url) { "database, schema and prefix of" } else { "url" };
             return refuse(format!(
-                "must have the url {url}, where the logs are: restore it, set moveOut, and wait \
+                "must have the {part} {url}, where the logs are: restore it, set moveOut, and wait \
                  until status.storage is Volumes"
             ));
         }

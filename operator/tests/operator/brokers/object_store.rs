@@ -112,6 +112,22 @@ async fn a_database_reaches_the_brokers_configuration() {
 }
 
 #[tokio::test]
+async fn a_database_may_change_its_host_but_not_its_rows() {
+    let at = |rest: &str| with_objects(json!({ "url": format!("postgres://{rest}") }));
+    let rig = settled(at("old/app?prefix=a&schema=s")).await;
+    let template = spec_of(&rig, "statefulsets")["template"].clone();
+    for other in ["old/shop?prefix=a&schema=s", "old/app?schema=s", "old/app?prefix=a&schema=t"] {
+        assert_eq!(change(&rig, at(other)).await, Reason::InvalidSpec, "{other}");
+        assert_eq!(spec_of(&rig, "statefulsets")["template"], template);
+    }
+    let restored = "me@new:6432/app?sslmode=require&schema=s&prefix=a";
+    assert_eq!(change(&rig, at(restored)).await, Reason::PodsReady);
+    assert_eq!(status(&rig)["objectStoreUrl"], format!("postgres://{restored}"));
+    assert!(file(&rig, "objects.yaml").object_store_url.ends_with(restored));
+    assert_ne!(spec_of(&rig, "statefulsets")["template"], template, "the pods restart");
+}
+
+#[tokio::test]
 async fn tls_and_access_control_cover_the_peers() {
     let rig = settled(spec(json!({ "tls": { "mode": "Enforcing" }, "accessControl": {} }))).await;
     let config = json!(file(&rig, "objects.yaml"));
