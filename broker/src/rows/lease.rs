@@ -126,6 +126,11 @@ impl LeaseRecord {
         lethal: false,
         client_chose_duration: false,
     };
+
+    /// Returns whether the deaths may all be those of earlier holders.
+    pub(crate) fn may_have_earlier_deaths(&self) -> bool {
+        self.deaths > 0 && self.pop_time_ms != self.first_pop_ms
+    }
 }
 
 /// A group's position in a queue.
@@ -272,8 +277,8 @@ pub fn read_lease(key: &[u8], value: &[u8]) -> Result<LeaseRow, RowError> {
 /// Returns the likeliest of the states that give this row. All of them cost the same attempts.
 fn infer_state(lease: &LeaseRecord, uncounted: bool) -> LeaseState {
     use LeaseState::*;
-    // In a later delivery, the deaths may all be those of earlier holders.
-    let is_own_death = lease.deaths == 1 && lease.pop_time_ms == lease.first_pop_ms;
+    let is_own_death = lease.deaths > 0
+        && (lease.changed_by == ChangedBy::Broker || !lease.may_have_earlier_deaths());
     match lease.changed_by {
         ChangedBy::Unknown if lease.changes == 0 && uncounted => InDoubt,
         ChangedBy::Unknown if lease.changes == 0 && lease.attempts == 0 => Deferred,
@@ -285,9 +290,9 @@ fn infer_state(lease: &LeaseRecord, uncounted: bool) -> LeaseState {
         ChangedBy::Client => Released(ReleaseCause::Failed),
         ChangedBy::Return | ChangedBy::Broker => match (uncounted, lease.lethal) {
             (true, false) if is_own_death => PresumedDead(Blame::Shared),
-            (true, false) if lease.deaths > 0 => PresumedDead(Blame::Inferred),
             (true, _) => Released(ReleaseCause::Undelivered),
-            (false, true) if is_own_death => PresumedDead(Blame::Sole),
+            (false, true) if is_own_death && lease.deaths == 1 => PresumedDead(Blame::Sole),
+            (false, true) if is_own_death => PresumedDead(Blame::Repeated),
             (false, _) => Released(ReleaseCause::Abandoned),
         },
     }

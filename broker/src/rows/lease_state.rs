@@ -34,8 +34,6 @@ pub enum Blame {
     Sole,
     /// An earlier holder had already died with only this message.
     Repeated,
-    /// Like `Shared`, but read from a row that may also mean a release after an earlier death.
-    Inferred,
 }
 
 /// The reason why a delivery is over although its message is unfinished.
@@ -71,7 +69,7 @@ impl LeaseState {
         match self {
             Self::InDoubt
             | Self::Transferring
-            | Self::PresumedDead(Blame::Shared | Blame::Inferred)
+            | Self::PresumedDead(Blame::Shared)
             | Self::Released(Snoozed | Undelivered) => true,
             Self::Deferred
             | Self::Unconfirmed

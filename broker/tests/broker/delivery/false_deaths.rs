@@ -83,13 +83,21 @@ async fn every_sign_of_life_withdraws_a_death() {
 }
 
 #[tokio::test]
-async fn a_renewal_after_a_clean_stop_keeps_the_death_of_an_earlier_holder() {
-    let (rig, first) = with_job(1).await;
-    change(&rig, &first, "return", &[(HOLDER_DIED_WITH, "2")]).await;
-    let second = next_delivery(&rig).await.unwrap();
-    change(&rig, &second, "return", &[("suspend", "true"), (HOLDER_WORKS_ON, "false")]).await;
-    change(&rig, &second, "renewal", &[]).await;
-    assert_eq!(die_until_dead_letter(&rig, second).await, (1, 2));
+async fn a_sign_of_life_keeps_the_death_of_an_earlier_holder() {
+    let stop = [("suspend", "true"), (HOLDER_WORKS_ON, "false")];
+    for release in [&stop[..], &[(HOLDER_DIED_WITH, "2")]] {
+        for (sign, restarts) in [("renewal", false), ("renewal", true), ("extension", true)] {
+            let (mut rig, first) = with_job(1).await;
+            change(&rig, &first, "return", &[(HOLDER_DIED_WITH, "2")]).await;
+            let second = next_delivery(&rig).await.unwrap();
+            change(&rig, &second, "return", release).await;
+            if restarts {
+                rig = rig.reopen();
+            }
+            change(&rig, &second, sign, &[]).await;
+            assert_eq!(die_until_dead_letter(&rig, second).await, (1, 2), "{release:?}, {sign}");
+        }
+    }
 }
 
 #[tokio::test]

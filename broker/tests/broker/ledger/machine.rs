@@ -90,13 +90,11 @@ struct History {
     /// The current delivery as it began.
     delivered: Lease,
     lease: Lease,
-    /// Whether the broker has restarted during this delivery.
-    has_restarted: bool,
 }
 
 impl History {
     fn new(delivered: Lease) -> Self {
-        Self { steps: Vec::new(), delivered, lease: delivered, has_restarted: false }
+        Self { steps: Vec::new(), delivered, lease: delivered }
     }
 
     fn then(&self, step: Step) -> Self {
@@ -104,14 +102,10 @@ impl History {
         let lease = &self.lease;
         match step {
             Step::Event(event) => Self { steps, lease: after(lease, event), ..*self },
-            Step::Restart => Self { steps, lease: restarted(lease), has_restarted: true, ..*self },
+            Step::Restart => Self { steps, lease: restarted(lease), ..*self },
             Step::Redeliver => Self { steps, ..Self::new(deliver(lease, terms())) },
             Step::Repeat => Self { steps, ..Self::new(deliver(&lease.unreceived(), terms())) },
         }
-    }
-
-    fn is_first_delivery(&self) -> bool {
-        self.lease.pop_time_ms == self.lease.first_pop_ms
     }
 }
 
@@ -136,8 +130,8 @@ fn histories() -> Vec<History> {
     let (mut all, mut seen, mut walked) = (beginnings(), HashSet::new(), 0);
     while let Some(history) = all.get(walked).filter(|it| it.steps.len() < DEPTH).cloned() {
         all.extend(steps.iter().map(|step| history.then(*step)).filter(|it| {
-            let History { lease, delivered, has_restarted, .. } = it;
-            seen.insert((bytes(lease), lease.state, lease.stops, tally(delivered), *has_restarted))
+            let History { lease, delivered, .. } = it;
+            seen.insert((bytes(lease), lease.state, lease.stops, tally(delivered)))
         }));
         walked += 1;
     }
@@ -147,14 +141,12 @@ fn histories() -> Vec<History> {
 #[test]
 fn a_delivery_costs_at_most_one_attempt() {
     for history in histories() {
-        let History { delivered, lease, has_restarted, .. } = &history;
+        let History { delivered, lease, .. } = &history;
         let earlier = cost(&delivered.unreceived());
         assert!(cost(lease) <= earlier + 1, "{history:#?}");
-        if !has_restarted || history.is_first_delivery() {
-            assert!(cost(lease) >= earlier, "an earlier attempt is forgotten: {history:#?}");
-            let is_dead = matches!(lease.state, LeaseState::PresumedDead(_));
-            assert_eq!(lease.deaths, delivered.deaths + u32::from(is_dead), "{history:#?}");
-        }
+        assert!(cost(lease) >= earlier, "an earlier attempt is forgotten: {history:#?}");
+        let is_dead = matches!(lease.state, LeaseState::PresumedDead(_));
+        assert_eq!(lease.deaths, delivered.deaths + u32::from(is_dead), "{history:#?}");
         assert!(deliver(lease, terms()).stops <= delivered.stops + 1, "{history:#?}");
         assert_eq!(tally(&restarted(lease)), tally(lease), "{history:#?}");
     }
@@ -197,15 +189,15 @@ fn a_withdrawn_death_leaves_no_trace() {
             assert_eq!(dead.deaths, alive.deaths + 1);
             assert_eq!(dead.delivered_attempt(), alive.attempts);
             assert_eq!(tally(&dead.unreceived()), tally(&alive.unreceived()));
-            let is_shared = dead.state == LeaseState::PresumedDead(Blame::Shared);
+            let is_sole = dead.state == LeaseState::PresumedDead(Blame::Sole);
             for event in SIGNS_OF_LIFE.into_iter().chain(ALIBIS) {
                 let check = |dead: &Lease, alive: &Lease| {
                     let [found, wanted] = [dead, alive].map(|it| unnumbered(after(it, event)));
                     assert_eq!(found, wanted, "{death:?} {event:?} {history:#?}");
                 };
                 check(&dead, alive);
-                // In the other cases, the row may as well be that of a release.
-                if history.is_first_delivery() || (is_shared && !ALIBIS.contains(&event)) {
+                // A row does not say which of several deaths has made the message lethal.
+                if !is_sole || alive.deaths == 0 {
                     check(&restarted(&dead), &restarted(alive));
                 }
             }

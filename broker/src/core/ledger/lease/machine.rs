@@ -131,8 +131,7 @@ impl Lease {
             // Among reports about the holder the first stands, so a repeat changes nothing. A death
             // gives way to a report that the holder lives, or that it never had the message.
             (Released(_) | PresumedDead(_), E::HolderDeath { .. } | E::Abandon)
-            | (Released(_) | PresumedDead(Blame::Inferred), E::Stop | E::Timeout)
-            | (PresumedDead(Blame::Inferred), E::Undelivered) => state,
+            | (Released(_), E::Stop | E::Timeout) => state,
             (_, E::Stop) => Released(Stopped { counts: stop_counts }),
             (_, E::Timeout) => Released(TimedOut),
             (_, E::Abandon) => Released(Abandoned),
@@ -193,9 +192,16 @@ impl Lease {
             LeaseState::Released(_) => lease.state == before && change.event != Reschedule,
             _ => false,
         };
-        if !keeps_initiator {
-            lease.changed_by = change.by;
+        if keeps_initiator {
+            return;
         }
+        lease.changed_by = match (change.by, lease.state) {
+            (by, _) if !lease.may_have_earlier_deaths() => by,
+            // Only the initiator tells a restart whether the last death is this holder's.
+            (_, LeaseState::PresumedDead(_)) => ChangedBy::Broker,
+            (ChangedBy::Broker, _) => ChangedBy::Return,
+            (by, _) => by,
+        };
     }
 
     /// Ends a delivery whose holder repeats the receive, and so lives and has no message.
