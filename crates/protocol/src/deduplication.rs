@@ -31,6 +31,10 @@ pub const REPEATS: &str = "repeats";
 pub const REPEAT_INDEXES: &str = "repeatIndexes";
 /// The message of the status of a repeat's entry in a gRPC response. Its code is OK.
 pub const REPEAT_STATUS: &str = "REPEAT";
+/// The field of a send's response that is `true` if a broker could not be asked for repeats.
+pub const UNCHECKED: &str = "unchecked";
+/// Like [`REPEAT_STATUS`], for a message that was stored [`UNCHECKED`].
+pub const UNCHECKED_STATUS: &str = "UNCHECKED";
 
 /// What makes two messages the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

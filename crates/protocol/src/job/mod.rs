@@ -2,11 +2,15 @@
 //!
 //! A job is one message in one consumer group.
 
+mod errors;
+mod record;
 mod report;
 pub mod results;
 mod status;
 mod token;
 
+pub use errors::{ERROR_BYTES_MAX, error_line, shorten_error};
+pub use record::{Attempt, JobRecord, SKIPPED, UNKNOWN, WITH_MESSAGE};
 pub use report::{
     CHECKPOINT_BYTES_MAX, JobOutcome, PROGRESS_TEXT_BYTES_MAX, Progress, RESULT_BYTES_MAX, Report,
     ReportAnswer, ReportAnswers, ReportBatch, ReportEntry, ReportError,
@@ -22,6 +26,10 @@ pub const CHECKPOINT: &str = "WAYBILL_CHECKPOINT";
 pub const CAUSE: &str = "WAYBILL_CAUSE";
 /// The [`CAUSE`] after [`JobOutcome::Fail`].
 pub const FAILED_FOR_GOOD: &str = "failed for good";
+/// The header and the user property with a W3C trace context.
+pub const TRACEPARENT: &str = "traceparent";
+/// The header and the user property with the vendors' part of that context.
+pub const TRACESTATE: &str = "tracestate";
 
 /// Optional bytes as a string of JSON.
 mod base64_bytes {

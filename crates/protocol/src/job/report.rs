@@ -76,7 +76,7 @@ pub struct Progress {
 pub struct Report {
     /// What becomes of the delivery.
     pub outcome: JobOutcome,
-    /// Why the attempt has failed. The last 2,560 bytes are kept.
+    /// Why the attempt has failed. A long one is [shortened](super::shorten_error).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// The text for later deliveries. An empty one removes the checkpoint.

@@ -17,6 +17,14 @@ pub const ATTEMPTS: &str = "WAYBILL_ATTEMPTS";
 pub const STORED_AT: &str = "WAYBILL_STORED_AT";
 /// The property with the start of the delivery that ended the job, if one did.
 pub const STARTED_AT: &str = "WAYBILL_STARTED_AT";
+/// The property with the job's tag.
+pub const JOB_TAG: &str = "WAYBILL_JOB_TAG";
+/// The property with the job's priority.
+pub const JOB_PRIORITY: &str = "WAYBILL_JOB_PRIORITY";
+/// The property with the last [`Attempt`](super::Attempt)s, as a JSON array.
+pub const HISTORY: &str = "WAYBILL_HISTORY";
+/// The property with the pop times of the deliveries whose outcomes were accepted, as a JSON array.
+pub const REPORTED: &str = "WAYBILL_REPORTED";
 
 /// Returns a group's result topic: `%RESULT%group`, or `namespace%%RESULT%group`.
 ///

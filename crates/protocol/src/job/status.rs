@@ -28,7 +28,7 @@ pub enum JobState {
     Retrying,
     /// Its worker has finished it, and the group keeps results.
     Succeeded,
-    /// It became a dead letter.
+    /// It became a dead letter, or a group with results has skipped it.
     Failed,
     /// It was cancelled.
     Cancelled,
