@@ -76,6 +76,12 @@ impl Aftermath {
     }
 }
 
+/// Returns the row that tells a broker that a result of an older job may have been lost.
+#[must_use]
+pub fn repair_mark(date_ms: i64) -> (Keyspace, Vec<u8>, Vec<u8>) {
+    (Keyspace::Meta, super::meta::REPAIRED.to_vec(), date_ms.to_string().into_bytes())
+}
+
 #[derive(Debug, Default)]
 struct Replay {
     /// The number of gaps so far.

@@ -2,6 +2,7 @@
 //!
 //! - Key: the name, UTF-8.
 //! - Value: [`GroupInfo`] as JSON, `{"id":u32,"createdMs":i64,"config":{…as on the wire}}`.
+//!   Versions that do not know the optional `resultsSinceMs` ignore it.
 
 use serde::{Deserialize, Serialize};
 use waybill_protocol::remoting::SubscriptionGroupConfig;
@@ -16,6 +17,9 @@ pub struct GroupInfo {
     pub id: u32,
     /// Creation time in milliseconds since 1970.
     pub created_ms: i64,
+    /// The time at which results were last switched on, if they have ever been off.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub results_since_ms: Option<i64>,
     /// The settings.
     pub config: SubscriptionGroupConfig,
 }

@@ -6,6 +6,7 @@
 pub mod aftermath;
 pub(crate) mod clients;
 pub mod decision;
+pub(crate) mod end;
 pub(crate) mod format;
 pub mod group;
 pub(crate) mod holder;

@@ -8,6 +8,7 @@
 //! A row with a checkpoint or `put_off_pops` raises the format version.
 
 use serde::{Deserialize, Serialize};
+use waybill_protocol::job::Attempt;
 use waybill_store::QueueKey;
 
 pub(crate) const NOTES: &[u8] = b"note/";
@@ -41,12 +42,32 @@ pub(crate) struct JobNote {
     /// The latest error that a consumer reported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error: Option<String>,
-    /// The pop times of the deliveries that the limit on work ended, whose acks still count.
+    /// The pop times of the deliveries that ended without their workers' word, whose acks count.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) late_pops: Vec<i64>,
     /// The topic id and offset of the dead letter that such an ack withdraws.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) dead_letter: Option<(u32, u64)>,
+    /// The last attempts, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) history: Vec<NotedAttempt>,
+    /// The number of an attempt that was interrupted, and so may go on after the job's deadline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) interrupted: Option<u32>,
+    /// Whether the job has changed brokers, so that its note may precede its first lease.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_transferred: bool,
+}
+
+/// An attempt with the pop time that names it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct NotedAttempt {
+    pub(crate) pop: i64,
+    pub(crate) facts: Attempt,
+    /// Whether the limit on work has ended it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_timed_out: bool,
 }
 
 impl JobNote {
@@ -67,13 +88,13 @@ impl JobNote {
 }
 
 impl JobKey {
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self, prefix: &[u8]) -> Vec<u8> {
         let numbers = [self.group, self.queue.topic, self.queue.queue].map(u32::to_be_bytes);
-        [NOTES, numbers.as_flattened(), &self.offset.to_be_bytes()].concat()
+        [prefix, numbers.as_flattened(), &self.offset.to_be_bytes()].concat()
     }
 
-    pub(crate) fn decode(key: &[u8]) -> Option<Self> {
-        let (group, rest) = key.strip_prefix(NOTES)?.split_first_chunk()?;
+    pub(crate) fn decode(prefix: &[u8], key: &[u8]) -> Option<Self> {
+        let (group, rest) = key.strip_prefix(prefix)?.split_first_chunk()?;
         let (topic, rest) = rest.split_first_chunk()?;
         let (queue, offset) = rest.split_first_chunk()?;
         let [group, topic, queue] = [*group, *topic, *queue].map(u32::from_be_bytes);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use waybill_protocol::job::{
     JobName, JobState, LIST_MAX, Report, ReportAnswer, ReportAnswers, ReportBatch, ReportEntry,
-    WAIT_MS_MAX,
+    WAIT_MS_MAX, WITH_MESSAGE,
 };
 use waybill_protocol::remoting::Command;
 
@@ -60,7 +60,17 @@ async fn apply(
 ) -> Result<Vec<Result<ReportAnswer, BrokerError>>, BrokerError> {
     let group = required_field(command, "consumerGroup")?;
     let core = broker.core();
-    let effects = core.settle.report(group, required_field(command, "topic")?, reports).await?;
+    let topic = required_field(command, "topic")?;
+    let mut effects = core.settle.report(group, topic, reports).await?;
+    for (effect, (delivery, report)) in effects.iter_mut().zip(reports) {
+        // Only the repeat of an accepted outcome succeeds without an effect.
+        if matches!(effect, Ok(Effect::AlreadyDone))
+            && (!report.outcome.ends_delivery()
+                || Box::pin(core.inspect.has_ended_without((group, topic), *delivery)).await?)
+        {
+            *effect = Err(BrokerError::StaleHandle("too late, the job has already ended".into()));
+        }
+    }
     let answers = effects.into_iter().zip(reports).map(|(effect, (_, report))| match effect? {
         Effect::Changed { pop_time_ms, invisible_ms } => Ok(ReportAnswer {
             invisible_time: Some(invisible_ms),
@@ -87,6 +97,7 @@ pub(super) async fn status(broker: &Broker, peer: &Peer, command: &Command) -> H
         topic: required_field(command, "topic")?,
         name,
         wait: Duration::from_millis(wait_ms.clamp(0, WAIT_MS_MAX).unsigned_abs()),
+        with_message: command.ext.get(WITH_MESSAGE) == Some("true"),
     };
     Ok(ok_json(&broker.core().inspect.job_status(&query, broker, &peer.closed).await?))
 }

@@ -102,7 +102,7 @@ pub(super) async fn send(
         match send_once::claim_new(broker, &core, command, window, &mut send) {
             Ok(new) => claim = Some(new),
             Err(keys) => {
-                let once = send_once::send(broker, command, window, (send, keys), half_of);
+                let once = send_once::send(broker, command, &info, (send, keys), half_of);
                 return Box::pin(once).await;
             }
         }

@@ -2,7 +2,6 @@
 
 use crate::support::Rig;
 use futures::FutureExt;
-use waybill_broker::core::Redrive;
 use waybill_protocol::deduplication::{REPEAT_INDEXES, REPEATS, Receipts};
 use waybill_protocol::message::{BatchItem, encode_batch, properties, sys_flag};
 use waybill_protocol::remoting::codes::{request, response};
@@ -73,8 +72,7 @@ async fn neither_a_dead_letter_nor_its_redrive_opens_or_prolongs_a_window() {
         rig.clock.advance(age_ms);
         assert!(rig.pop("strict", "t", 1, 1_000).await.is_empty());
         let letters = rig.pop("g", "%DLQ%strict", 1, 1_000).await;
-        let redrive = Redrive { group: "strict".into(), max: 1, ..Redrive::default() };
-        assert_eq!(rig.broker.core().manage.redrive(&redrive).await.unwrap().moved.len(), 1);
+        assert_eq!(rig.redrive("strict").await.moved.len(), 1);
         if age_ms < 60_000 {
             assert_eq!(send(&rig, "repeat", &[("KEYS", "k")]).await, first);
             rig.clock.advance(1_000);

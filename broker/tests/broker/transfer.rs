@@ -8,14 +8,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use waybill_broker::{BrokerConfig, Peer};
+use waybill_protocol::job::JobOutcome;
 use waybill_protocol::message::{properties, sys_flag};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
     self, Command, SendMessageRequestHeader, SubscriptionGroupConfig,
 };
 
-use crate::job_rules;
 use crate::support::{Got, Rig, START_MS};
+use crate::{job_rules, jobs};
 
 const NONE: [&str; 0] = [];
 const HOUR_MS: i64 = 3_600_000;
@@ -136,6 +137,24 @@ impl Pair {
     }
 }
 
+/// Drains a broker, and returns the one that has taken over.
+pub(crate) async fn scale_down(source: Rig, group: SubscriptionGroupConfig) -> Rig {
+    let pair = Pair { source, ..Pair::new().await };
+    pair.target.topic("t", 1).await;
+    pair.target.group_with(group).await;
+    pair.target.clock.advance(pair.source.clock_now() - START_MS);
+    let left = jobs::command(own::COUNT_LEFT, &[("transfers", "true")]);
+    let is_empty = async || {
+        pair.source.ok(left.clone()).await.json::<remoting::LeftBody>().unwrap().is_nothing()
+    };
+    // Like the operator, which asks first.
+    if !is_empty().await {
+        pair.transfer().await;
+        assert!(is_empty().await);
+    }
+    pair.target
+}
+
 async fn send_with(rig: &Rig, id: &str, sys_flag: i32, name: &str, value: &str) {
     let plain = Rig::send_command("t", id, None, id);
     let header = SendMessageRequestHeader::decode_v2(&plain.ext).unwrap();
@@ -161,6 +180,18 @@ async fn a_transfer_neither_prolongs_a_deadline_nor_revives_a_cancelled_delayed_
     pair.target.clock.advance(HOUR_MS);
     pair.target.broker.deliver_due().await.unwrap();
     assert_eq!(pair.target.drain_ids("g", "t").await, ["delayed"]);
+}
+
+#[tokio::test]
+async fn a_success_after_the_transfer_of_its_job_is_too_late() {
+    let pair = Pair::new().await;
+    pair.group("g", false, 16).await;
+    pair.source.send("t", "job").await;
+    let got = pair.source.pop("g", "t", 1, HOUR_MS).await.remove(0);
+    pair.source.clock.advance(HOUR_MS);
+    assert_eq!(pair.transfer().await, 1);
+    let late = jobs::try_report(&pair.source, &got, JobOutcome::Succeed.into()).await;
+    assert_eq!(late.code, response::NO_MESSAGE);
 }
 
 #[tokio::test]

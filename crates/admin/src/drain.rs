@@ -7,8 +7,10 @@ use crate::request::{field, with_fields};
 use crate::{Error, Request};
 
 /// Counts the messages that removing the broker would lose.
-pub fn report() -> Request<LeftBody> {
-    Request::json(Command::request(own::COUNT_LEFT))
+///
+/// If a drain `transfers`, results count even after a next step has read them.
+pub fn report(transfers: bool) -> Request<LeftBody> {
+    Request::json(with_fields(own::COUNT_LEFT, &[("transfers", field(transfers))]))
 }
 
 /// Tells a broker of the groups that read elsewhere, and lists those that read at it.

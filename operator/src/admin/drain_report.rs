@@ -31,8 +31,11 @@ pub(crate) fn summary(report: &LeftBody) -> String {
 ///
 /// # Errors
 /// The broker is unreachable, or its version does not support the request.
-pub(crate) async fn drain_report(broker: &mut Connection) -> Result<LeftBody, AdminError> {
-    broker.ask(drain::report()).await
+pub(crate) async fn drain_report(
+    broker: &mut Connection,
+    transfers: bool,
+) -> Result<LeftBody, AdminError> {
+    broker.ask(drain::report(transfers)).await
 }
 
 /// Tells a broker of `others`, and returns the groups that read at it.

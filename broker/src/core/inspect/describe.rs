@@ -178,6 +178,9 @@ impl Inspector {
                     let raw = peek_properties(&letter.payload).unwrap_or_default();
                     state.state = "DLQ".to_owned();
                     state.dead_letter_offset = Some(letter.entry.offset);
+                    state.attempts =
+                        waybill_protocol::message::peek_reconsume_times(&letter.payload)
+                            .map_or(0, i32::unsigned_abs);
                     state.error = properties::get(raw, properties::LAST_ERROR).map(str::to_owned);
                 }
             }

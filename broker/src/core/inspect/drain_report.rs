@@ -71,4 +71,20 @@ impl Inspector {
         left.topics.truncate(limits::LEFT_TOPICS_MAX);
         left
     }
+
+    /// Adds the results that only a status still needs. Nothing but a transfer removes them.
+    pub(crate) fn add_read_results(&self, left: &mut LeftBody) {
+        for topic in self.state.catalog.topics().iter().filter(|it| self.state.is_result_topic(it))
+        {
+            let (min, end) = self.state.store.bounds(QueueKey { topic: topic.id, queue: 0 });
+            let name = &topic.config.topic_name;
+            if end > min
+                && left.topics.len() < limits::LEFT_TOPICS_MAX
+                && !left.topics.contains(name)
+            {
+                left.unread += end - min;
+                left.topics.push(name.clone());
+            }
+        }
+    }
 }

@@ -9,20 +9,17 @@ use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::admin::DescribeAnswer;
 
 use super::Inspector;
-use super::lease_page::oldest_running;
+use super::lease_page::oldest_leases;
 use super::members::ClientDirectory;
-use crate::core::settle::results::keeps_results;
 use crate::core::state::filter::tag_hash;
 use crate::core::state::group_topic::GroupTopic;
-use crate::core::state::notes::Job;
+use crate::core::state::notes::{Job, keeps_results};
 use crate::core::state::positions::{CHUNK, Match};
 use crate::core::state::queues::queues;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use waybill_store::{Keyspace, QueueKey};
 
-/// The most leases of a topic that are looked at.
-const LEASES_MAX: usize = 262_144;
 /// The most entries of queues that are looked at.
 const ENTRIES_MAX: usize = 50_000;
 /// The most bytes of messages that are read.
@@ -77,7 +74,6 @@ impl Inspector {
                 return Err(BrokerError::InvalidParameter(reason.into()));
             }
             JobState::Scheduled => listing.add_scheduled(&read).await?,
-            JobState::Running => listing.add_running(&read).await?,
             JobState::Failed => listing.add_ends(EndTopic::DeadLetters).await?,
             JobState::Succeeded => listing.add_ends(EndTopic::Results).await?,
             JobState::Cancelled | JobState::Expired if has_results => {
@@ -86,10 +82,11 @@ impl Inspector {
             JobState::Expired => {
                 listing.add_ends(EndTopic::DeadLetters).await?;
                 if listing.list.jobs.is_empty() {
-                    listing.add_queued(&read).await?;
+                    listing.add_skipped(&read).await?;
                 }
             }
-            _ => listing.add_queued(&read).await?,
+            JobState::Cancelled => listing.add_skipped(&read).await?,
+            _ => listing.add_unfinished(&read).await?,
         }
         let Listing { group, mut list, .. } = listing;
         list.jobs.sort_by_key(|job| Reverse(job.ended_at));
@@ -126,7 +123,11 @@ impl Listing<'_> {
             |job: &JobStatus| job.state == state && topic.is_none_or(|it| it == job.topic);
         if let Some(mut job) = job.filter(is_wanted) {
             job.keys.truncate(KEYS_MAX);
-            self.list.jobs.push(JobStatus { checkpoint: None, result: None, ..job });
+            let job = JobStatus { checkpoint: None, result: None, ..job };
+            // A transfer copies a result for each group that has yet to read it.
+            if !self.list.jobs.contains(&job) {
+                self.list.jobs.push(job);
+            }
         }
     }
 
@@ -157,36 +158,30 @@ impl Listing<'_> {
         Ok(())
     }
 
-    async fn add_running(&mut self, read: &[Arc<GroupTopic>]) -> Result<(), BrokerError> {
-        // One more than can be read, so that the list knows whether it is complete.
-        let max = BYTES_MAX / READ_BYTES_MIN + 1;
-        let (cursors, truncated) = oldest_running(read, self.inspector.state.now(), max);
-        self.list.truncated = truncated;
+    async fn add_unfinished(&mut self, read: &[Arc<GroupTopic>]) -> Result<(), BrokerError> {
+        let (state, max, now) = (self.query.state, self.query.max, self.inspector.state.now());
+        let (cursors, is_cut) = oldest_leases(read, state, now, max + 1);
+        self.list.truncated = is_cut || cursors.len() > max;
         let mut candidates = Vec::with_capacity(cursors.len());
-        for [rank, _, _, topic, queue, offset] in cursors {
+        for [pop_time_ms, _, _, topic, queue, offset] in cursors {
             let job = (queue as u32, offset.cast_unsigned());
-            candidates.push(Candidate { rank, topic: topic as u32, job });
+            // Negative, because these are older than all unread messages.
+            candidates.push(Candidate { rank: pop_time_ms - now, topic: topic as u32, job });
+        }
+        if state == JobState::Waiting {
+            for of in read {
+                self.find_unread(of, &mut candidates).await?;
+            }
         }
         self.add_by_rank(candidates).await
     }
 
-    async fn add_queued(&mut self, read: &[Arc<GroupTopic>]) -> Result<(), BrokerError> {
+    async fn add_skipped(&mut self, read: &[Arc<GroupTopic>]) -> Result<(), BrokerError> {
         let mut candidates = Vec::new();
         for of in read {
-            if self.query.state.has_ended() {
-                let jobs = of.notes.last_skipped(ENTRIES_MAX).into_iter();
-                let topic = of.topic;
-                candidates.extend(jobs.map(|job| Candidate {
-                    rank: -job.1.cast_signed(),
-                    topic,
-                    job,
-                }));
-            } else {
-                self.find_leases(of, &mut candidates);
-            }
-            if self.query.state == JobState::Waiting {
-                self.find_unread(of, &mut candidates).await?;
-            }
+            let candidate =
+                |job: Job| Candidate { rank: -job.1.cast_signed(), topic: of.topic, job };
+            candidates.extend(of.notes.last_skipped(ENTRIES_MAX).into_iter().map(candidate));
         }
         self.add_by_rank(candidates).await
     }
@@ -210,24 +205,6 @@ impl Listing<'_> {
         Ok(())
     }
 
-    fn find_leases(&mut self, of: &GroupTopic, candidates: &mut Vec<Candidate>) {
-        let Some(ledger) = of.open_ledger() else { return };
-        let now = self.inspector.state.now();
-        let mut leases = ledger.iter();
-        for (queue, offset, lease) in leases.by_ref().take(LEASES_MAX) {
-            let is_wanted = match self.query.state {
-                JobState::Retrying => lease.is_live(now) && lease.is_released(),
-                _ => !lease.is_live(now),
-            };
-            if is_wanted {
-                // Negative, because these are older than all unread messages.
-                let rank = lease.pop_time_ms - now;
-                candidates.push(Candidate { rank, topic: of.topic, job: (queue, offset) });
-            }
-        }
-        self.list.truncated |= leases.next().is_some();
-    }
-
     async fn find_unread(
         &mut self,
         of: &GroupTopic,
@@ -240,6 +217,11 @@ impl Listing<'_> {
             let first = of.open_ledger().map(|ledger| ledger.first_unread(queue));
             let mut next = first.filter(|_| !state.reads_lite_topics(of)).unwrap_or(0).max(min);
             let enough = candidates.len() + self.query.max;
+            if let Some(ledger) = of.open_ledger() {
+                let candidate =
+                    |offset| Candidate { rank: 0, topic: of.topic, job: (queue, offset) };
+                candidates.extend(ledger.deferred(queue).take(self.query.max + 1).map(candidate));
+            }
             while next < end && candidates.len() <= enough && self.may_scan() {
                 tokio::task::yield_now().await;
                 let entries = state.store.entries(key, next, CHUNK as usize)?;

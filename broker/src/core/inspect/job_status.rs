@@ -1,20 +1,17 @@
-//! The status of one job, from its lease, its note, its result or its dead letter.
+//! The status of one job, from its message, its lease and its note. `job_end` adds its end.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::blocked::Blocked;
-use waybill_protocol::job::{CAUSE, CHECKPOINT, JobName, JobState, JobStatus, results};
+use waybill_protocol::job::{CHECKPOINT, JobName, JobRecord, JobState, JobStatus};
 use waybill_protocol::message::{StoredMessage, properties};
-use waybill_protocol::names::dlq_topic;
 
 use super::Inspector;
 use super::members::ClientDirectory;
 use super::query::{MessageSelector, Query, QueryAnswer};
 use crate::core::ledger::MessageRef;
-use crate::core::settle::origin;
-use crate::core::settle::results::key_of_id;
 use crate::core::state::job_message::is_job_of;
 use crate::core::state::notes::Job;
 use crate::core::state::positions::Match;
@@ -34,6 +31,8 @@ pub(crate) struct StatusQuery<'a> {
     pub(crate) name: JobName<'a>,
     /// The longest wait for the job's end.
     pub(crate) wait: Duration,
+    /// Whether to add the job's message.
+    pub(crate) with_message: bool,
 }
 
 impl Inspector {
@@ -43,15 +42,19 @@ impl Inspector {
         query: &StatusQuery<'_>,
         clients: &(dyn ClientDirectory + Sync),
         gone: &CancellationToken,
-    ) -> Result<JobStatus, BrokerError> {
+    ) -> Result<JobRecord, BrokerError> {
         let deadline = tokio::time::Instant::now() + query.wait;
         let mut may_wait = !query.wait.is_zero();
         loop {
             let topic = self.state.topic(query.topic)?;
-            let (group, mut status) = self.find_job(query, &topic).await?;
+            let (group, mut job) = self.find_job(query, &topic).await?;
+            let status = &mut job.status;
             if status.state.has_ended() || !may_wait {
-                self.add_reasons(&group, std::slice::from_mut(&mut status), clients);
-                return Ok(status);
+                self.add_reasons(&group, std::slice::from_mut(status), clients);
+                if let Some(position) = status.position.filter(|_| query.with_message) {
+                    job.stored_message = self.state.search_body(position, &mut 0).await?;
+                }
+                return Ok(job);
             }
             may_wait = tokio::select! {
                 biased;
@@ -90,7 +93,7 @@ impl Inspector {
         &self,
         query: &StatusQuery<'_>,
         topic: &TopicInfo,
-    ) -> Result<(Arc<GroupInfo>, JobStatus), BrokerError> {
+    ) -> Result<(Arc<GroupInfo>, JobRecord), BrokerError> {
         let not_found = || {
             BrokerError::NotFound(format!("topic {} has no such job on this broker", query.topic))
         };
@@ -103,7 +106,9 @@ impl Inspector {
             && !found.is_scan
         {
             let is_open = |queue, offset| self.is_open(group.id, topic.id, (queue, offset));
-            found.matches.extend(self.pick_by_key(topic.id, key, MATCHES_MAX, is_open).await?.0);
+            let among = self.unfinished_positions(group.id, topic, key).await?;
+            let open = self.pick_by_key(topic.id, key, among.as_deref(), MATCHES_MAX, is_open);
+            found.matches.extend(open.await?.0);
         }
         let mut jobs = Vec::new();
         for queued in &found.matches {
@@ -115,12 +120,23 @@ impl Inspector {
                 |due_ms| self.scheduled_status(&group, &parked.row, &parked.payload, due_ms);
             jobs.extend(parked.due_ms.and_then(status));
         }
-        let mut status = JobStatus::choose(jobs);
-        if status.as_ref().is_none_or(|status| status.state.has_ended()) {
-            status = self.ended_status(query, status).await?;
-        }
-        match status {
-            Some(status) => Ok((group, status)),
+        // Of two jobs that were stored in one millisecond, the later in the log is the newer.
+        jobs.sort_by_key(|job| job.position);
+        let job = match JobStatus::choose(jobs) {
+            Some(status) if !status.state.has_ended() => {
+                Some(self.with_history(group.id, topic.id, status)?)
+            }
+            status => self.find_end(&group, topic, query.name, status).await?,
+        };
+        match job {
+            Some(mut job) => {
+                let own =
+                    found.matches.iter().find(|it| Some(it.entry.position) == job.status.position);
+                if let Some(own) = own.filter(|_| job.status.state.has_ended()) {
+                    job.key_held_by = self.append.key_holders(topic, own);
+                }
+                Ok((group, job))
+            }
             None if found.cut_at.is_some() => {
                 Err(BrokerError::Busy("older messages are still being indexed, retry".into()))
             }
@@ -128,52 +144,35 @@ impl Inspector {
         }
     }
 
-    /// Finds out how a job has ended. Its result and its dead letter may outlive its message.
-    async fn ended_status(
+    /// Adds the attempts of an unfinished job.
+    fn with_history(
         &self,
-        query: &StatusQuery<'_>,
-        known: Option<JobStatus>,
-    ) -> Result<Option<JobStatus>, BrokerError> {
-        // Memory is ahead of the log, in which the result is looked for.
-        self.state.store.barrier().await?;
-        let name = known.as_ref().map_or(query.name, |known| JobName::Id(&known.message_id));
-        let since_ms = known.as_ref().map_or(0, |known| known.stored_at);
-        let is_it = |end: &JobStatus| {
-            let is_named = match name {
-                JobName::Id(id) => end.message_id == id,
-                JobName::Key(key) => end.keys.iter().any(|own| own == key),
-            };
-            is_named && end.topic == query.topic && end.stored_at >= since_ms
-        };
-        let (JobName::Id(text) | JobName::Key(text)) = name;
-        let found =
-            self.named(&results::topic(query.group), JobName::Key(&key_of_id(text))).await?;
-        let mut end = found.matches.iter().filter_map(|it| self.result_status(it)).find(is_it);
-        if end.as_ref().is_none_or(|end| matches!(end.state, JobState::Failed | JobState::Expired))
-        {
-            let found = self.named(&dlq_topic(query.group), name).await?;
-            let mut letters =
-                found.matches.iter().filter_map(|it| self.letter_status(query.group, it));
-            end = match (end, letters.find(is_it)) {
-                (Some(end), Some(letter)) => Some(JobStatus {
-                    checkpoint: letter.checkpoint,
-                    error: end.error.or(letter.error),
-                    ..end
-                }),
-                (end, letter) => end.or(letter),
-            };
-        }
-        Ok(match (end, known) {
-            (Some(end), Some(known)) if [JobState::Finished, end.state].contains(&known.state) => {
-                let JobStatus { queue_id, offset, position, stored_at, .. } = known;
-                Some(JobStatus { queue_id, offset, position, stored_at, ..end })
+        group: u32,
+        topic: u32,
+        status: JobStatus,
+    ) -> Result<JobRecord, BrokerError> {
+        let known =
+            self.state.find_group_topic(group, topic).zip(status.queue_id.zip(status.offset));
+        let mut record = JobRecord::from(status);
+        let Some((of, job)) = known else { return Ok(record) };
+        let mut note = of.notes.read(&self.state.store, job)?;
+        match of.open_ledger().and_then(|ledger| ledger.get(job.0, job.1).copied()) {
+            Some(lease) if lease.is_leased(self.state.now()) => {
+                self.state.note_attempt(&mut note, &lease, None);
             }
-            (end, known) => known.or(end),
-        })
+            Some(lease) => self.state.note_unacknowledged(&mut note, &lease),
+            None => {}
+        }
+        record.history = note.attempts();
+        Ok(record)
     }
 
     /// Searches a topic, if it exists. The newest match comes first.
-    async fn named(&self, topic: &str, name: JobName<'_>) -> Result<QueryAnswer, BrokerError> {
+    pub(super) async fn named(
+        &self,
+        topic: &str,
+        name: JobName<'_>,
+    ) -> Result<QueryAnswer, BrokerError> {
         let wanted = match name {
             JobName::Id(id) => MessageSelector::Id(id.to_owned()),
             JobName::Key(key) => MessageSelector::Key(key.to_owned()),
@@ -191,7 +190,7 @@ impl Inspector {
     }
 
     /// Returns the facts that a message has itself.
-    fn stored_status(&self, message: &StoredMessage, position: u64) -> JobStatus {
+    pub(super) fn stored_status(&self, message: &StoredMessage, position: u64) -> JobStatus {
         let keys = properties::get(&message.properties, properties::KEYS).unwrap_or_default();
         JobStatus {
             message_id: self.state.job_id(&message.properties, position),
@@ -277,44 +276,6 @@ impl Inspector {
         Ok(Some(status))
     }
 
-    pub(super) fn result_status(&self, found: &Match) -> Option<JobStatus> {
-        let message = StoredMessage::decode(&mut found.payload.clone()).ok()?;
-        let own = self.stored_status(&message, found.entry.position);
-        let state = JobState::of_word(&property::<String>(&message, properties::TAGS)?);
-        Some(JobStatus {
-            state: state.filter(|state| state.has_ended())?,
-            message_id: property(&message, results::JOB_ID)?,
-            topic: property(&message, results::JOB_TOPIC)?,
-            keys: own.keys.into_iter().skip(1).collect(),
-            attempts: property(&message, results::ATTEMPTS)?,
-            broker: own.broker,
-            stored_at: property(&message, results::STORED_AT)?,
-            started_at: property(&message, results::STARTED_AT),
-            ended_at: Some(message.born_timestamp),
-            error: property(&message, properties::LAST_ERROR),
-            result: Some(message.body).filter(|body| !body.is_empty()),
-            ..JobStatus::default()
-        })
-    }
-
-    pub(super) fn letter_status(&self, group: &str, found: &Match) -> Option<JobStatus> {
-        let message = StoredMessage::decode(&mut found.payload.clone()).ok()?;
-        let cause = properties::get(&message.properties, CAUSE);
-        let has_expired = cause == Some(JobState::Expired.word());
-        let mut error = property(&message, properties::LAST_ERROR);
-        if error.is_none() && cause.is_none() {
-            error = Some(unreported_failure(property(&message, properties::HOLDER_DEATHS)));
-        }
-        Some(JobStatus {
-            state: if has_expired { JobState::Expired } else { JobState::Failed },
-            topic: origin::of_dead_letter(&message.properties, group)?,
-            attempts: message.reconsume_times.unsigned_abs(),
-            ended_at: Some(message.store_timestamp),
-            error,
-            ..self.stored_status(&message, found.entry.position)
-        })
-    }
-
     /// Says why the waiting jobs wait.
     pub(super) fn add_reasons(
         &self,
@@ -339,14 +300,6 @@ impl Inspector {
     }
 }
 
-/// Explains a job that has used up its attempts without an error from any worker.
-fn unreported_failure(deaths: Option<u32>) -> String {
-    match deaths {
-        Some(deaths) => format!("no attempt is left; workers that died with the job: {deaths}"),
-        None => "no attempt is left; each timed out, or failed without a reason".to_owned(),
-    }
-}
-
-fn property<T: std::str::FromStr>(message: &StoredMessage, name: &str) -> Option<T> {
+pub(super) fn property<T: std::str::FromStr>(message: &StoredMessage, name: &str) -> Option<T> {
     properties::get(&message.properties, name)?.parse().ok()
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use waybill_protocol::group_settings::RENEW_MAX_TIME;
+use waybill_protocol::job::JobState;
 use waybill_protocol::remoting::ChangedBy;
 use waybill_protocol::remoting::inspect::{LeaseCursor, LeasePage, LeaseRow, LeasesQuery};
 
@@ -39,6 +40,8 @@ struct LeaseSearch<'a> {
     now: i64,
     order: LeaseOrder,
     holder: Option<u32>,
+    /// Leaves out the leases of jobs in other states.
+    state: Option<JobState>,
     max: usize,
     budget: RecountBudget,
     tally: Tally,
@@ -58,6 +61,7 @@ impl<'a> LeaseSearch<'a> {
                 _ => LeaseOrder::Deadline,
             },
             holder,
+            state: query.running.then_some(JobState::Running),
             max,
             budget: RecountBudget::PAGE,
             tally: Tally::default(),
@@ -74,7 +78,7 @@ impl<'a> LeaseSearch<'a> {
 
     fn wants(&self, lease: &Lease) -> bool {
         !lease.is_deferred()
-            && (!self.query.running || lease.is_leased(self.now))
+            && self.state.is_none_or(|state| state == job_state(lease, self.now))
             && self.holder.is_none_or(|holder| holder == lease.holder)
     }
 
@@ -125,7 +129,7 @@ impl<'a> LeaseSearch<'a> {
             });
             let Some(tally) = tally else { continue };
             self.tally.add(tally);
-            if self.order == LeaseOrder::Deadline && self.holder.is_none() && !self.query.running {
+            if self.order == LeaseOrder::Deadline && self.holder.is_none() && self.state.is_none() {
                 let from = self.resume_at(of, queue);
                 ledger.walk_deadlines(queue, now, from, |row| {
                     self.offer(self.cursor(of, queue, row))
@@ -167,18 +171,27 @@ impl<'a> LeaseSearch<'a> {
     }
 }
 
-fn running_by_age() -> LeasesQuery {
-    LeasesQuery { order: "age".to_owned(), running: true, ..LeasesQuery::default() }
+fn job_state(lease: &Lease, now: i64) -> JobState {
+    match (lease.is_live(now), lease.is_released()) {
+        (false, _) => JobState::Waiting,
+        (true, false) => JobState::Running,
+        (true, true) => JobState::Retrying,
+    }
 }
 
-/// Returns the `max` oldest running jobs, unsorted, and whether the scan limit cut the search.
-pub(super) fn oldest_running(
+fn by_age() -> LeasesQuery {
+    LeasesQuery { order: "age".to_owned(), ..LeasesQuery::default() }
+}
+
+/// Returns the `max` oldest leases in a state, unsorted, and whether the scan limit cut the search.
+pub(super) fn oldest_leases(
     ledgers: &[Arc<GroupTopic>],
+    state: JobState,
     now: i64,
     max: usize,
 ) -> (Vec<LeaseCursor>, bool) {
-    let query = running_by_age();
-    let mut search = LeaseSearch::new(&query, now, None, max);
+    let query = by_age();
+    let mut search = LeaseSearch { state: Some(state), ..LeaseSearch::new(&query, now, None, max) };
     let truncated = !search.run(ledgers);
     (search.found.into_vec(), truncated)
 }
@@ -207,7 +220,7 @@ impl Inspector {
 
     /// Returns a group's running jobs that were delivered first.
     pub(crate) fn oldest_jobs(&self, group: &str, max: usize) -> Vec<LeaseRow> {
-        let query = LeasesQuery { group: group.to_owned(), max, ..running_by_age() };
+        let query = LeasesQuery { group: group.to_owned(), max, running: true, ..by_age() };
         self.lease_page(&query).map(|page| page.leases).unwrap_or_default()
     }
 

@@ -124,22 +124,32 @@ impl Inspector {
     /// and the newest in any case. Also returns whether older ones were left out.
     ///
     /// The topic must be indexed. Unwanted messages are not read, so that many can be passed.
+    /// With `among`, a sorted list of log positions, all others are left out unseen.
     pub(in crate::core) async fn pick_by_key(
         &self,
         topic: u32,
         key: &str,
+        among: Option<&[u64]>,
         max: usize,
         is_wanted: impl Fn(u32, u64) -> bool,
     ) -> Result<(Vec<Match>, bool), BrokerError> {
         let (lookup, selector) = (Lookup::Key { topic, key }, MessageSelector::Key(key.to_owned()));
         let (mut found, mut end, mut bytes) = (Vec::new(), u64::MAX, 0);
         for _ in 0..limits::QUERY_ENTRIES_MAX / CHUNK {
+            if let Some(among) = among {
+                let below = among.get(..among.partition_point(|position| *position < end));
+                let Some(next) = below.and_then(<[u64]>::last) else { return Ok((found, false)) };
+                end = next + 1;
+            }
             let chunk = self.state.store.find(lookup, 0..end, CHUNK)?;
             for &position in &chunk {
                 if found.len() >= max || bytes >= limits::QUERY_BYTES_MAX {
                     return Ok((found, true));
                 }
                 end = position;
+                if among.is_some_and(|among| among.binary_search(&position).is_err()) {
+                    continue;
+                }
                 tokio::task::coop::consume_budget().await;
                 let mut location = self.state.store.locate(position);
                 if let Err(StoreError::Away(_)) = location {

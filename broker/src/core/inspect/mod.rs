@@ -10,6 +10,7 @@ pub(super) mod describe;
 pub(super) mod drain_report;
 mod find_id;
 mod history;
+mod job_end;
 pub(crate) mod job_list;
 pub(super) mod job_names;
 pub(crate) mod job_status;
@@ -24,6 +25,7 @@ pub(super) mod query;
 mod readers;
 mod summary;
 mod trouble;
+mod unfinished;
 pub(super) mod waiting;
 
 use std::sync::Arc;

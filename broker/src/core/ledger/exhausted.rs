@@ -45,7 +45,8 @@ impl Ledger {
             // Keep the order in which the messages were sent.
             due.sort_unstable_by_key(|taken| taken.offset);
             for taken in due {
-                match reader.examine(*id, taken.offset) {
+                let Some(row) = queue.get(taken.offset) else { continue };
+                match reader.examine_row(*id, taken.offset, row) {
                     Verdict::Stop => {
                         // The batch is full, or nothing can be read now.
                         let next = if ended.dead.is_empty() { now + RETRY_MS } else { now };

@@ -57,7 +57,8 @@ fn sweep_rows(
     let idle = queue.rows(args.from..u64::MAX).filter(|(_, row)| !row.is_leased(args.now_ms));
     let offsets: Vec<u64> = idle.map(|(offset, _)| offset).take(args.scan_max + 1).collect();
     for &offset in offsets.iter().take(args.scan_max) {
-        match reader.examine(args.queue, offset) {
+        let Some(row) = queue.get(offset) else { continue };
+        match reader.examine_row(args.queue, offset, row) {
             Verdict::Stop => return Some(offset),
             Verdict::Deliver => {}
             Verdict::Filtered | Verdict::Gone => {

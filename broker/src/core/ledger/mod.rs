@@ -210,6 +210,18 @@ impl Ledger {
         }
     }
 
+    /// Ends a message that waits in a row behind its message group. No handle names such a row.
+    pub(in crate::core) fn end_deferred(
+        &mut self,
+        id: u32,
+        offset: u64,
+        changes: &mut Vec<LedgerChange>,
+    ) {
+        if self.queues.get_mut(&id).and_then(|queue| queue.remove(offset)).is_some() {
+            changes.push(LedgerChange::Delete(id, offset));
+        }
+    }
+
     /// Acknowledges several deliveries in order and returns one outcome each.
     pub fn ack_many(
         &mut self,

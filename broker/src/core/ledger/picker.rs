@@ -235,10 +235,15 @@ impl<'a> Picker<'a> {
     /// Reads an admitted candidate.
     #[inline]
     pub(in crate::core) fn examine(&mut self, id: u32, offset: u64) -> Verdict {
+        self.read(|reader| reader.examine(id, offset))
+    }
+
+    #[inline]
+    fn read(&mut self, examine: impl FnOnce(&mut dyn MessageReader) -> Verdict) -> Verdict {
         if !self.spend_step() {
             return Verdict::Stop;
         }
-        let verdict = self.reader.examine(id, offset);
+        let verdict = examine(self.reader);
         if matches!(verdict, Verdict::Stop) {
             self.stop();
         }
@@ -289,7 +294,7 @@ impl<'a> Picker<'a> {
         }
         let permit = self.admit(queue, Candidate::Row(&lease))?;
         let max_attempts = self.allowance.facts.max_attempts;
-        match self.examine(id, offset) {
+        match self.read(|reader| reader.examine_row(id, offset, &lease)) {
             Verdict::Stop => return Err(Refusal::Queue),
             Verdict::Deliver if lease.is_exhausted(max_attempts) => {
                 self.reader.failed(self.now_ms, id, offset, &lease);
@@ -321,8 +326,9 @@ impl<'a> Picker<'a> {
             return Err(Refusal::Message);
         }
         let permit = self.admit(queue, Candidate::Repeated)?;
-        if self.examine(id, offset) == Verdict::Deliver {
-            self.lease(permit, id, queue, offset, &lease.unreceived());
+        let before = lease.unreceived();
+        if self.read(|reader| reader.examine_row(id, offset, &before)) == Verdict::Deliver {
+            self.lease(permit, id, queue, offset, &before);
         }
         Ok(())
     }

@@ -48,6 +48,10 @@ pub trait MessageReader {
     fn start(&mut self, queue: u32) -> u64;
     /// Examines a candidate. A pop may call this twice for a message that it defers at first.
     fn examine(&mut self, queue: u32, offset: u64) -> Verdict;
+    /// Examines a candidate that has an open row.
+    fn examine_row(&mut self, queue: u32, offset: u64, _lease: &Lease) -> Verdict {
+        self.examine(queue, offset)
+    }
     /// Observes an unacknowledged delivery as its message is redelivered or dead-lettered.
     fn failed(&mut self, _now_ms: i64, _queue: u32, _offset: u64, _lease: &Lease) {}
     /// Observes the row of a message that is done because of its verdict.

@@ -36,6 +36,13 @@ impl Ledger {
         self.queues.get(&id)
     }
 
+    /// Returns whether a pull consumer may have a message, of which the ledger then has no row.
+    pub(in crate::core) fn may_be_pulled(&self, queue: u32, offset: u64) -> bool {
+        self.queues
+            .get(&queue)
+            .is_some_and(|it| it.pull.cursor.is_some() && offset < it.pull.reached)
+    }
+
     /// Returns the census of each queue that has open rows.
     pub(in crate::core) fn censuses(
         &mut self,
@@ -77,6 +84,12 @@ impl Ledger {
         offsets: Range<u64>,
     ) -> impl Iterator<Item = (u64, &Lease)> {
         self.queues.get(&queue).map(|queue| queue.rows(offsets)).into_iter().flatten()
+    }
+
+    /// Returns the offsets of the rows that wait behind their message groups, in order.
+    pub(in crate::core) fn deferred(&self, queue: u32) -> impl Iterator<Item = u64> {
+        let rows = self.queues.get(&queue).into_iter().flat_map(|queue| queue.deadlines((0, 0)));
+        rows.take_while(|(deadline, _)| *deadline == 0).map(|(_, offset)| offset)
     }
 
     /// Visits (rank, offset) in deadline order, starting at `from`, while `visit` returns true.

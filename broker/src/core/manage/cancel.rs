@@ -295,7 +295,7 @@ impl Manager {
             {
                 let found;
                 (found, is_cut) =
-                    self.inspect.pick_by_key(topic_id, &key, MATCHES_MAX, is_wanted).await?;
+                    self.inspect.pick_by_key(topic_id, &key, None, MATCHES_MAX, is_wanted).await?;
                 jobs.extend(found.iter().map(|it| job(it.queue, it.entry.offset, &it.payload)));
             }
             JobSelector::Search(wanted) => {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tracing::info;
+use waybill_protocol::job::shorten_error;
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::removal::{DeadLetter, DeadLetterPage};
@@ -123,7 +124,9 @@ fn describe(payload: Option<Bytes>, group: &str) -> DeadLetter {
     };
     let deaths = property(properties::HOLDER_DEATHS)
         .map(|deaths| format!("consumers that died with it: {deaths}"));
-    let causes = [property(waybill_protocol::job::CAUSE), property(properties::LAST_ERROR), deaths];
+    let error = properties::get(&message.properties, properties::LAST_ERROR);
+    let error = error.map(|error| shorten_error(error, TEXT_CHARS_MAX));
+    let causes = [property(waybill_protocol::job::CAUSE), error, deaths];
     let causes: Vec<String> = causes.into_iter().flatten().collect();
     // A dead letter counts its last attempt too, unless an earlier version wrote it.
     let lacks_last = property(properties::ORIGIN_MESSAGE_ID).is_none();

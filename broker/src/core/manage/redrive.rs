@@ -15,8 +15,9 @@ use waybill_protocol::remoting::admin::{RedriveAnswer, RedrivenMessage};
 use waybill_protocol::topic::perm;
 
 use super::Manager;
+use crate::core::append::deduplication::claims::Claim;
 use crate::core::append::deduplication::copies::leave_window;
-use crate::core::append::deduplication::retake_key;
+use crate::core::append::deduplication::{Digest, retake_key};
 use crate::core::append::lite::Quota;
 use crate::core::append::send::{EncodedMessage, check_queue, encode};
 use crate::core::settle::origin;
@@ -48,46 +49,98 @@ struct RedriveCandidate {
     letter: RedrivenMessage,
     message: StoredMessage,
     topic: Arc<TopicInfo>,
+    /// Its key, if those of the topic are unique.
+    key: Option<Digest>,
+}
+
+/// The dead letters of one request, while their unique keys are checked.
+#[derive(Default)]
+pub(crate) struct RedrivePlan {
+    dead: Option<Arc<TopicInfo>>,
+    ready: Vec<RedriveCandidate>,
+    answer: RedriveAnswer,
+    claims: Vec<Claim>,
+}
+
+impl RedrivePlan {
+    /// Returns the unique keys by topic, in an order in which two redrives can claim them.
+    pub(crate) fn unique_keys(&self) -> Vec<(Arc<TopicInfo>, Vec<Option<Digest>>)> {
+        let mut by_topic = BTreeMap::new();
+        for RedriveCandidate { topic, key, .. } in self.ready.iter().filter(|it| it.key.is_some()) {
+            by_topic
+                .entry(topic.id)
+                .or_insert_with(|| (Arc::clone(topic), Vec::new()))
+                .1
+                .push(*key);
+        }
+        by_topic.into_values().collect()
+    }
+
+    /// Leaves one dead letter for each free key of a topic. `refusals` has one entry for each key.
+    pub(crate) fn apply_keys(&mut self, topic: u32, claim: Claim, refusals: Vec<Option<String>>) {
+        self.claims.push(claim);
+        let (mut refusals, mut firsts) = (refusals.into_iter(), HashMap::new());
+        self.ready.retain(|RedriveCandidate { letter, key, topic: own, .. }| {
+            let Some(key) = key.filter(|_| own.id == topic) else { return true };
+            let twin = firsts.get(&key).map(|id: &String| key_taken_by(id));
+            let Some(reason) = refusals.next().flatten().or(twin) else {
+                firsts.insert(key, letter.message_id.clone());
+                return true;
+            };
+            self.answer.refused.push(letter.clone().refuse(reason));
+            false
+        });
+    }
+}
+
+/// Returns the reason why a dead letter stays while the job `id` is unfinished.
+pub(crate) fn key_taken_by(id: &str) -> String {
+    format!("the unfinished job {id} has its unique key; redrive it later, or dismiss it")
 }
 
 impl Manager {
-    /// Durably redrives dead letters, up to the limits of one request.
-    ///
-    /// # Errors
-    /// [`BrokerError::GroupNotFound`], the disk is full, or the store cannot be read or written.
-    pub async fn redrive(&self, redrive: &Redrive) -> Result<RedriveAnswer, BrokerError> {
-        let group = self.state.group(&redrive.group)?;
-        let Some(dead) = self.state.catalog.topic(&dlq_topic(&redrive.group)) else {
-            return Ok(RedriveAnswer { now: self.state.date(), ..RedriveAnswer::default() });
-        };
-        if !redrive.dry_run {
-            self.state.store.admit(Admit::Append)?;
-        }
-        let (mut away, mut fetches) = (None, 0);
-        let (answer, sent) = loop {
-            if let Some(position) = away {
-                self.state.refetch_body(position, &mut fetches).await?;
+    /// Selects the dead letters to redrive, up to the limits of one request.
+    pub(crate) async fn plan_redrive(&self, redrive: &Redrive) -> Result<RedrivePlan, BrokerError> {
+        self.state.group(&redrive.group)?;
+        let mut fetches = 0;
+        loop {
+            let mut plan = RedrivePlan::default();
+            plan.answer.now = self.state.date();
+            plan.dead = self.state.catalog.topic(&dlq_topic(&redrive.group));
+            let Some(dead) = &plan.dead else { return Ok(plan) };
+            match self.dead_letters_for(redrive, dead, &mut plan.answer) {
+                Err(StoreError::Away(position)) => {
+                    self.state.refetch_body(position, &mut fetches).await?
+                }
+                ready => return Ok(RedrivePlan { ready: ready?, ..plan }),
             }
+        }
+    }
+
+    /// Durably redrives the dead letters of a plan.
+    pub(crate) async fn redrive(
+        &self,
+        redrive: &Redrive,
+        RedrivePlan { dead, mut ready, mut answer, mut claims }: RedrivePlan,
+    ) -> Result<RedriveAnswer, BrokerError> {
+        let group = self.state.group(&redrive.group)?;
+        let Some(dead) = dead.filter(|_| !redrive.dry_run && !ready.is_empty()) else {
+            answer.moved = ready.into_iter().map(|ready| ready.letter).collect();
+            return Ok(answer);
+        };
+        self.state.store.admit(Admit::Append)?;
+        claims.iter_mut().for_each(|claim| claim.pending_in = Some(self.state.store.clone()));
+        let (commit, arrivals) = {
             // Keep the lock until the batch is submitted, so that two redrives cannot move the same
             // message.
             let mut marks = self.state.redrive_marks.0.lock();
-            let mut answer = RedriveAnswer { now: self.state.date(), ..RedriveAnswer::default() };
-            let ready = match self.dead_letters_for(redrive, &dead, &marks, &mut answer) {
-                Err(StoreError::Away(position)) => {
-                    away = Some(position);
-                    continue;
-                }
-                ready => ready?,
-            };
-            if redrive.dry_run || ready.is_empty() {
-                answer.moved = ready.into_iter().map(|ready| ready.letter).collect();
-                return Ok(answer);
-            }
-            let sent = self.submit_redrive(group.id, ready, &dead, &mut marks, &mut answer);
-            break (answer, sent);
+            ready.retain(|RedriveCandidate { letter, .. }| {
+                !marks.has(QueueKey { topic: dead.id, queue: letter.queue_id }, letter.offset)
+            });
+            self.submit_redrive(group.id, ready, &dead, &mut marks, &mut answer)
         };
-        let (commit, arrivals) = sent;
         commit.await?;
+        claims.into_iter().for_each(Claim::end);
         for (topic, queue) in arrivals {
             self.state.announce_lite(topic);
             self.state.topic_queues(topic).arrived(queue);
@@ -102,7 +155,6 @@ impl Manager {
         &self,
         redrive: &Redrive,
         dead: &TopicInfo,
-        marks: &MarkTable,
         answer: &mut RedriveAnswer,
     ) -> Result<Vec<RedriveCandidate>, StoreError> {
         let (mut ready, mut bytes) = (Vec::new(), 0);
@@ -129,7 +181,7 @@ impl Manager {
                     answer.looked_at += 1;
                     let too_young =
                         redrive.stored_until_ms.is_some_and(|until| entry.store_time_ms > until);
-                    if too_young || marks.has(key, entry.offset) {
+                    if too_young || self.state.redrive_marks.0.lock().has(key, entry.offset) {
                         continue;
                     }
                     let payload = match self.state.store.read(entry.position) {
@@ -204,11 +256,11 @@ impl Manager {
             Some(topic) if topic.config.perm & perm::WRITE == 0 => {
                 Err(letter.refuse(format!("topic {origin} is not writable")))
             }
-            Some(topic) => Ok(RedriveCandidate {
-                message: restore_message(message, group, &topic),
-                letter,
-                topic,
-            }),
+            Some(topic) => {
+                let mut message = restore_message(message, group, &topic);
+                let key = retake_key(&topic, &mut message.properties);
+                Ok(RedriveCandidate { letter, message, topic, key })
+            }
         }
     }
 
@@ -225,7 +277,7 @@ impl Manager {
         let mut by_queue: BTreeMap<(u32, u32), Vec<(RedrivenMessage, EncodedMessage)>> =
             BTreeMap::new();
         let mut topics: HashMap<u32, Arc<TopicInfo>> = HashMap::new();
-        for RedriveCandidate { letter, mut message, topic } in ready {
+        for RedriveCandidate { letter, mut message, topic, .. } in ready {
             let queue = self.queue_for(&message, &topic);
             message.queue_id = queue.cast_signed();
             message.store_timestamp = now;
@@ -337,7 +389,6 @@ fn restore_message(mut message: StoredMessage, group: &str, topic: &TopicInfo) -
         properties::remove(&mut message.properties, properties::RETRY_TOPIC);
     }
     properties::set(&mut message.properties, properties::ORIGIN_GROUP, group);
-    retake_key(topic, &mut message.properties);
     message.sys_flag |= sys_flag::FOR_ONE_GROUP;
     message.reconsume_times = 0;
     message

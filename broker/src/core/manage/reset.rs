@@ -92,6 +92,9 @@ impl Manager {
             }
             let commit = self.submit_reset(&group_topic, first, &changes);
             self.state.forget_reset_notes(&group_topic, &ledger);
+            for (queue, offset) in &offsets {
+                self.state.replay_ends(group_topic.job(*queue, *offset))?;
+            }
             (offsets, commit)
         };
         commit.await?;

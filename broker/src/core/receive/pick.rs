@@ -178,6 +178,12 @@ impl Receiver {
         if pick.batch.messages.is_empty() {
             pick.next_deadline_ms = ledger.next_deadline(request.now_ms, request.queues);
         } else if group_topic.notes.is_used() {
+            self.settle.note_redeliveries(
+                group_topic,
+                &mut ledger,
+                &reader.unacknowledged,
+                &mut rows,
+            );
             for message in &pick.batch.messages {
                 let note = group_topic.notes.read(&state.store, (message.queue, message.offset));
                 pick.checkpoints.push(note.map(|note| note.checkpoint));

@@ -223,6 +223,7 @@ impl Retention<'_> {
             return Ok(0);
         }
         retainer.state.forget_notes().await;
+        retainer.state.forget_ends().await?;
         let messages = retainer.apply_topic_retention(&self.uptime(retainer)).await?;
         retainer.expire_lite(&self.uptime(retainer)).await?;
         if messages > 0 {

@@ -1,5 +1,6 @@
 //! Acks and changes of the invisible duration. One request is one batch in the log.
 
+use bytes::Bytes;
 use smallvec::smallvec;
 
 use super::Settler;
@@ -34,6 +35,13 @@ impl Settler {
         };
         self.complete(&group_topic, &mut settlement).await?;
         let rejected = handles.len() - settlement.applied;
+        if rejected > 0 {
+            for (handle, effect) in handles.iter().zip(&settlement.effects) {
+                if *effect == Effect::AlreadyDone {
+                    Box::pin(self.succeed_late(&group_topic, *handle, Bytes::new())).await?;
+                }
+            }
+        }
         self.state.metrics.acked(settlement.applied as u64, rejected as u64);
         Ok(settlement.effects)
     }

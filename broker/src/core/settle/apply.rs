@@ -99,6 +99,12 @@ impl Settler {
                 Outcome::Change(change) => {
                     let late = if has_notes { edit.after_outcome(&change) } else { None };
                     effects.push(if let Some(late) = late { late } else { edit.change(change) });
+                    if change.event == LeaseEvent::Timeout
+                        || (edit.has_releases
+                            && (has_notes || group_topic.expires.load(Ordering::Relaxed)))
+                    {
+                        edit.note_release(&change);
+                    }
                 }
                 Outcome::Fail { delivery, position, payload } => {
                     let letter =
@@ -107,13 +113,7 @@ impl Settler {
                 }
                 Outcome::Report(statement) => effects.push(edit.report(statement)),
                 Outcome::Force { job, message, end } => effects.push(edit.force(job, message, end)),
-                Outcome::Transferred(delivery) => {
-                    let effect = edit.end(delivery, None, None);
-                    if effect == Effect::Ended {
-                        edit.forget(delivery);
-                    }
-                    effects.push(effect);
-                }
+                Outcome::Transferred(delivery) => effects.push(edit.hand_over(delivery)),
                 Outcome::Exhausted(source) => {
                     let letters =
                         self.end_exhausted(group_topic, edit.ledger, now_ms, source, edit.changes);
@@ -271,6 +271,14 @@ impl Edit<'_> {
         outcome.into()
     }
 
+    /// Ends a job that waits in a row behind its message group.
+    pub(super) fn end_deferred(&mut self, queue: u32, offset: u64) {
+        self.ledger.end_deferred(queue, offset, self.changes);
+        if !self.unblocked.contains(&queue) {
+            self.unblocked.push(queue);
+        }
+    }
+
     #[cold]
     fn is_holder_evicted(&self, delivery: DeliveryRef) -> bool {
         let state = &self.settler.state;
@@ -281,14 +289,10 @@ impl Edit<'_> {
 
     /// Applies an event to a lease, and notes what to count and to wake.
     pub(super) fn change(&mut self, mut change: LeaseChange) -> Effect {
-        match change.event {
-            LeaseEvent::HolderDeath { .. } if self.is_holder_evicted(change.lease) => {
-                change.event = LeaseEvent::Stop;
-            }
-            LeaseEvent::Timeout => {
-                self.settler.allow_late_ack(self.group_topic, self.ledger, change.lease);
-            }
-            _ => {}
+        if matches!(change.event, LeaseEvent::HolderDeath { .. })
+            && self.is_holder_evicted(change.lease)
+        {
+            change.event = LeaseEvent::Stop;
         }
         let (now_ms, max_attempts) = (self.now_ms, self.max_attempts());
         let observe = |Transition { lease, ending, may_free_slot }: &Transition| {

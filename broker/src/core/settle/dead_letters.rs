@@ -14,7 +14,7 @@ use waybill_protocol::names::{RETRY_PREFIX, dlq_topic};
 use super::Settler;
 use crate::core::append::deduplication::copies::leave_window;
 use crate::core::append::send::{EncodedMessage, encode};
-use crate::core::ledger::LeasedMessage;
+use crate::core::ledger::{Lease, LeasedMessage};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::job_message::set_if_it_fits;
 use crate::core::state::queues::TopicQueues;
@@ -33,6 +33,8 @@ pub(in crate::core) struct DeadLetter {
     pub(in crate::core) deaths: u32,
     /// The job that ends with it, if it had a lease.
     pub(in crate::core) job: Option<JobKey>,
+    /// The job's last delivery.
+    pub(in crate::core) lease: Option<Lease>,
     pub(in crate::core) cause: LetterCause,
     /// The pop time of the delivery that has asked for it.
     pub(in crate::core) pop_time_ms: Option<i64>,
@@ -77,7 +79,10 @@ pub(in crate::core) fn letters(
 ) -> Vec<DeadLetter> {
     let letter = |taken: &LeasedMessage| {
         let (entry, payload) = source.take(taken.queue, taken.offset)?;
+        let last =
+            source.unacknowledged.iter().find(|(job, _)| *job == (taken.queue, taken.offset));
         Some(DeadLetter {
+            lease: last.map(|(_, lease)| *lease),
             payload,
             position: entry.position,
             attempts: taken.attempts,

@@ -1,7 +1,6 @@
 //! Writes the ends of jobs: one batch has the lease, the note, the dead letter and the result.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use tracing::{info, warn};
@@ -11,16 +10,17 @@ use waybill_protocol::names::dlq_topic;
 use super::Settler;
 use super::dead_letters::{DeadLetter, LetterCause, PendingCommit};
 use super::outcome::{Effect, ForcedEnd, Outcome};
-use super::results::{JobResult, keeps_results};
+use super::results::JobResult;
 use crate::core::append::send::EncodedMessage;
 use crate::core::ledger::Ending;
 use crate::core::state::catalog::Writer;
 use crate::core::state::create::topic_config;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::job_message::is_job_of;
-use crate::core::state::notes::{Job, JobNotes, NOTE_BYTES_MAX};
+use crate::core::state::notes::{Job, NOTE_BYTES_MAX, keeps_results};
 use crate::core::state::positions::Match;
 use crate::error::BrokerError;
+use crate::rows::end::JobEnd;
 use crate::rows::note::{JobKey, JobNote};
 use waybill_store::{Admit, Batch, QueueKey};
 
@@ -35,18 +35,8 @@ pub(super) struct Ends {
     pub(super) results: Vec<JobResult>,
 }
 
-/// A dead letter or a result.
-struct EndMessage {
-    message: EncodedMessage,
-    /// The note that gets its offset, because a late ack may withdraw it.
-    late: Option<LateNote>,
-}
-
-struct LateNote {
-    notes: Arc<JobNotes>,
-    job: Job,
-    note: JobNote,
-}
+/// A result, or a dead letter with the end that gets its offset.
+type EndMessage = (EncodedMessage, Option<(JobKey, JobEnd)>);
 
 impl Settler {
     /// Durably ends those of the jobs that are unfinished, and returns their number.
@@ -143,16 +133,26 @@ impl Settler {
             self.state.catalog.group(group).is_some_and(|it| keeps_results(&it.config));
         let mut letters = Vec::with_capacity(dead.len());
         for letter in dead {
-            let (note, late) = self.close_note(&letter, has_results, &mut rows);
+            let note = self.close_note(&letter, has_results, &mut rows);
+            let mut explained = note.clone();
+            if letter.cause == LetterCause::Attempts {
+                explained.error.get_or_insert_with(|| unreported_failure(letter.deaths, &note));
+            }
+            let end = letter.job.map(|job| {
+                let (state, attempts) = (Some(letter.cause.state()), letter.attempts);
+                let (ended_at, note) = (self.state.date(), explained.clone());
+                (job, JobEnd { state, attempts, ended_at, note })
+            });
             if letter.cause != LetterCause::ExpiredAndDropped {
-                let message = self.dead_letter(group, &letter, &note);
-                letters.extend(message.map(|message| EndMessage { message, late }));
+                letters.extend(self.dead_letter(group, &letter, &note).map(|it| (it, end)));
+            } else if let Some((job, end)) = end.filter(|_| has_results) {
+                end.put(job, &mut rows);
             }
             let DeadLetter {
                 payload, position, attempts, cause, result: body, pop_time_ms, ..
             } = letter;
-            let (state, error) = (cause.state(), note.error);
-            ended.push(JobResult { state, payload, position, attempts, pop_time_ms, body, error });
+            let (state, note) = (cause.state(), explained);
+            ended.push(JobResult { state, payload, position, attempts, pop_time_ms, body, note });
         }
         let mut by_topic = Vec::new();
         if !letters.is_empty() {
@@ -163,55 +163,54 @@ impl Settler {
         if has_results && !ended.is_empty() {
             let topic = results::topic(group);
             let encoded = ended.into_iter().filter_map(|end| self.encode_result(&topic, end));
-            let messages = encoded.map(|message| EndMessage { message, late: None }).collect();
+            let messages = encoded.map(|message| (message, None)).collect();
             by_topic.push((topic, messages));
         }
-        self.append_and_submit(by_topic, rows)
+        self.append_and_submit(&mut self.state.catalog.writer(), by_topic, rows)
     }
 
-    /// Counts a letter's job as ended. Returns its note, and what a late ack needs of it.
-    fn close_note(
-        &self,
-        letter: &DeadLetter,
-        has_results: bool,
-        rows: &mut Batch,
-    ) -> (JobNote, Option<LateNote>) {
+    /// Counts a letter's job as ended. Returns its note, with its last delivery.
+    fn close_note(&self, letter: &DeadLetter, has_results: bool, rows: &mut Batch) -> JobNote {
         let of = letter.job.and_then(|job| self.state.find_group_topic(job.group, job.queue.topic));
         let (Some(of), Some(JobKey { queue, offset, .. })) = (of, letter.job) else {
-            return (JobNote::default(), None);
+            return JobNote::default();
         };
         let is_expired = letter.cause.state() == JobState::Expired;
         of.stats.count(if is_expired { Ending::Expired } else { Ending::Dead }, 1);
         let job = (queue.queue, offset);
-        let note = of.notes.get(&self.state.store, job);
+        let mut note = of.notes.get(&self.state.store, job);
         let mut rest = JobNote { cancelled_ms: note.cancelled_ms, ..JobNote::default() };
         // Nothing else would tell such a job from one that has succeeded.
         if letter.cause == LetterCause::ExpiredAndDropped && !has_results {
             rest.cancelled_ms = Some(self.state.now());
         }
         rest.is_expired = is_expired && rest.cancelled_ms.is_some();
-        let late = (rest.cancelled_ms.is_none() && !note.late_pops.is_empty()).then(|| LateNote {
-            notes: Arc::clone(&of.notes),
-            job,
-            note: JobNote { error: None, checkpoint: None, ..note.clone() },
-        });
+        if let Some(lease) = &letter.lease {
+            self.state.note_unacknowledged(&mut note, lease);
+        }
+        if let Some(pop_time_ms) = letter.pop_time_ms {
+            note.add_outcome(pop_time_ms);
+        }
+        if letter.cause == LetterCause::FailedForGood || rest.cancelled_ms.is_some() {
+            note.late_pops.clear();
+        }
         of.notes.put(job, rest, rows);
         of.notes.announce_end(job);
-        (note, late)
+        note
     }
 
     /// Appends messages to the first queue of their topics, which are created if needed.
-    fn append_and_submit(
+    ///
+    /// The writer is kept until the batch is submitted, so that no message precedes its topic.
+    pub(super) fn append_and_submit(
         &self,
+        writer: &mut Writer<'_>,
         by_name: Vec<(String, Vec<EndMessage>)>,
         mut batch: Batch,
     ) -> PendingCommit {
-        // Keep the writer until the batch is submitted, so that no message precedes its topic in
-        // the log.
-        let mut writer = self.state.catalog.writer();
         let mut by_id = BTreeMap::new();
         for (name, messages) in by_name {
-            match self.topic_of_group(&mut writer, &name, &mut batch) {
+            match self.topic_of_group(writer, &name, &mut batch) {
                 Ok(topic) => drop(by_id.insert(topic, messages)),
                 Err(error) => {
                     self.state.metrics.damaged_message();
@@ -224,11 +223,11 @@ impl Settler {
             topics.iter().map(|it| it.next_offset(0, &self.state.store)).collect();
         let mut offsets: Vec<_> = counters.iter().map(|counter| counter.lock()).collect();
         for ((topic, messages), next) in by_id.into_iter().zip(&mut offsets) {
-            for EndMessage { message, late } in messages {
+            for (message, end) in messages {
                 batch.append(QueueKey { topic, queue: 0 }, **next, message.meta, &message.payload);
-                if let Some(LateNote { notes, job, note }) = late {
-                    let note = JobNote { dead_letter: Some((topic, **next)), ..note };
-                    notes.put(job, note, &mut batch);
+                if let Some((job, mut end)) = end {
+                    end.note.dead_letter = Some((topic, **next));
+                    end.put(job, &mut batch);
                 }
                 **next += 1;
             }
@@ -257,4 +256,13 @@ pub(super) fn bytes_of_end(of: &GroupTopic, message: Option<&Match>) -> usize {
     let len = message.map_or(0, |message| message.payload.len());
     // The job may get a note before the ledger is locked.
     len + NOTE_BYTES_MAX + of.notes.result_bytes(len)
+}
+
+/// Explains a job that has used up its attempts without an error from any worker.
+pub(in crate::core) fn unreported_failure(deaths: u32, note: &JobNote) -> String {
+    match note.history.last().and_then(|last| last.facts.error.as_deref()) {
+        _ if deaths > 0 => format!("no attempt is left; workers that died with the job: {deaths}"),
+        Some(cause) => format!("no attempt is left; {cause}"),
+        None => "no attempt is left; each timed out, or failed without a reason".to_owned(),
+    }
 }

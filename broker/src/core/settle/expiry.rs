@@ -49,6 +49,7 @@ pub(in crate::core) fn expired_letters(
             payload,
             position: entry.position,
             attempts: lease.attempts,
+            lease: Some(lease),
             job: Some(of.job(queue, entry.offset)),
             cause,
             ..DeadLetter::default()

@@ -1,51 +1,74 @@
-//! Acks of holders that worked on after the limit on work had ended their lease.
+//! The success of a worker whose job has become a dead letter while it worked on.
+
+use bytes::Bytes;
+use waybill_protocol::job::{JobState, results};
+use waybill_store::Batch;
 
 use super::Settler;
-use crate::core::ledger::{DeliveryRef, Ledger};
+use super::results::JobResult;
+use crate::core::ledger::DeliveryRef;
 use crate::core::state::group_topic::GroupTopic;
-use waybill_store::{Batch, QueueKey};
-
-/// The most late deliveries of a job.
-const LATE_POPS_MAX: usize = 32;
+use crate::error::BrokerError;
+use crate::rows::end::JobEnd;
 
 impl Settler {
-    /// Lets the ack of a current delivery finish its message later, even after a restart.
-    #[cold]
-    pub(in crate::core) fn allow_late_ack(
+    /// Lets the ack of a job that has ended count, if that end has left room for it.
+    ///
+    /// One write withdraws the dead letter, as a redrive would, and stores the result.
+    pub(super) async fn succeed_late(
         &self,
         of: &GroupTopic,
-        ledger: &mut Ledger,
-        delivery: DeliveryRef,
-    ) {
-        let DeliveryRef { queue, offset, pop_time_ms } = delivery;
-        if ledger.get(queue, offset).is_none_or(|lease| lease.pop_time_ms != pop_time_ms) {
-            return;
+        DeliveryRef { queue, offset, pop_time_ms }: DeliveryRef,
+        body: Bytes,
+    ) -> Result<(), BrokerError> {
+        let (state, job) = (&*self.state, (queue, offset));
+        // Up to 0.3.0, the job's note stayed for this.
+        let of_note = || JobEnd { note: of.notes.get(&state.store, job), ..JobEnd::default() };
+        let end = state.job_end(of.notes.key(job))?.unwrap_or_else(of_note);
+        let letter = state.open_letter(&end).filter(|_| end.note.late_pops.contains(&pop_time_ms));
+        let Some((letters, letter)) = letter else { return Ok(()) };
+        let mut messages = Vec::new();
+        if of.notes.keeps_results() {
+            let Some(found) = state.job_message(of.topic, job).await? else { return Ok(()) };
+            let mut note = end.note;
+            note.set_succeeded(pop_time_ms, state.date());
+            let result = JobResult {
+                state: JobState::Succeeded,
+                payload: found.payload,
+                position: found.entry.position,
+                attempts: end.attempts,
+                pop_time_ms: Some(pop_time_ms),
+                body,
+                note,
+            };
+            let topic = results::topic(&of.group_name);
+            let result = self.encode_result(&topic, result);
+            messages.extend(result.map(|result| (topic, vec![(result, None)])));
         }
-        ledger.allow_late_ack(delivery);
-        let mut batch = Batch::new();
-        let mut note = of.notes.get(&self.state.store, (queue, offset));
-        note.late_pops.retain(|earlier| *earlier != pop_time_ms);
-        note.late_pops.insert(0, pop_time_ms);
-        note.late_pops.truncate(LATE_POPS_MAX);
-        of.notes.put((queue, offset), note, &mut batch);
-        // The change of the lease follows in the log, and is awaited.
-        drop(self.state.store.submit(batch));
-    }
-
-    /// Withdraws the dead letter of a late ack, as a redrive would. Returns whether it has one.
-    ///
-    /// The caller has locked the ledger, and awaits the removal of the note, which follows.
-    #[cold]
-    pub(super) fn withdraw_dead_letter(&self, of: &GroupTopic, delivery: DeliveryRef) -> bool {
-        let note = of.notes.get(&self.state.store, (delivery.queue, delivery.offset));
-        let letter = note.dead_letter.filter(|_| note.late_pops.contains(&delivery.pop_time_ms));
-        let Some((topic, offset)) = letter else { return false };
-        let queue = QueueKey { topic, queue: 0 };
-        let mut batch = Batch::new();
-        let mut marks = self.state.redrive_marks.0.lock();
-        marks.mark(queue, self.state.store.bounds(queue).0, &[offset], &mut batch);
-        tracing::info!(group = of.group_name, offset, "a late ack has withdrawn a dead letter");
-        drop(self.state.store.submit(batch));
-        true
+        let commit = {
+            let Some(ledger) = of.open_ledger() else { return Ok(()) };
+            let is_replayed = state.is_unfinished(of, &ledger, queue, offset);
+            let mut writer = state.catalog.writer();
+            let mut marks = state.redrive_marks.0.lock();
+            if is_replayed || marks.has(letters, letter) {
+                None
+            } else {
+                let mut batch = Batch::new();
+                marks.mark(letters, state.store.bounds(letters).0, &[letter], &mut batch);
+                JobEnd::default().put(of.notes.key(job), &mut batch);
+                of.notes.remove(job, &mut batch);
+                Some(self.append_and_submit(&mut writer, messages, batch))
+            }
+        };
+        match commit {
+            Some(commit) => {
+                commit.done().await?;
+                let group = &of.group_name;
+                tracing::info!(group, offset = letter, "a late ack has withdrawn a dead letter");
+            }
+            // The mark may be that of the same ack, sent twice.
+            None => _ = state.store.barrier().await?,
+        }
+        Ok(())
     }
 }

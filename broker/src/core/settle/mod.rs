@@ -4,13 +4,15 @@
 //!
 //! - `outcome`, `apply`, `statements`: what can become of a lease, and the function that does it
 //! - `ack`, `reports`, `forward`, `send_back`, `release`, `last_attempts`: choose outcomes
-//! - `ends`, `dead_letters`, `results`, `origin`, `late_acks`: the other rows that an outcome writes
+//! - `ends`, `dead_letters`, `results`, `origin`, `attempts`: the other rows that an outcome writes
+//! - `late_acks`: successes that withdraw a dead letter
 //! - `expiry`: jobs that have not begun by their deadline
 //! - `grace`, `adoption`: keep leases alive through an outage, or a change of sidecar
 
 mod ack;
 mod adoption;
 pub(crate) mod apply;
+mod attempts;
 pub(crate) mod dead_letters;
 pub(crate) mod ends;
 pub(crate) mod expiry;

@@ -80,7 +80,7 @@ impl Settler {
     ) -> Result<Option<Match>, BrokerError> {
         let job = (delivery.queue, delivery.offset);
         self.check_report(of, report)?;
-        // As ever, a plain ack of a cancelled job succeeds.
+        // RocketMQ's ack of a cancelled job succeeds.
         if of.notes.is_skipped(job.0, job.1) && *report != JobOutcome::Succeed.into() {
             return Err(BrokerError::StaleHandle("the job was cancelled or has expired".into()));
         }
@@ -175,6 +175,14 @@ impl Settler {
         // Progress promises nothing, so it need not pay for a proof of ownership.
         if !is_only_progress {
             self.complete(of, &mut settlement).await?;
+        }
+        for (Statement { delivery, report, .. }, effect) in
+            statements.iter().zip(&settlement.effects)
+        {
+            if *effect == Effect::AlreadyDone && report.outcome == JobOutcome::Succeed {
+                let body = report.result.clone().unwrap_or_default();
+                Box::pin(self.succeed_late(of, *delivery, body)).await?;
+            }
         }
         Ok(settlement.effects)
     }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use waybill_protocol::group_settings::RESULTS;
 use waybill_protocol::job::{JobState, results};
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::names::validate_topic;
@@ -13,9 +12,11 @@ use waybill_protocol::topic::MessageType;
 use super::Settler;
 use crate::core::append::send::{EncodedMessage, encode};
 use crate::core::state::create::topic_config;
-use crate::core::state::job_message::set_if_it_fits;
+use crate::core::state::job_message::{add_if_it_fits, set_if_it_fits};
+use crate::core::state::notes::keeps_results;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
+use crate::rows::note::JobNote;
 use waybill_store::KeyHash;
 
 /// The end of a job.
@@ -29,11 +30,8 @@ pub(super) struct JobResult {
     /// The pop time of the delivery that has ended the job.
     pub(super) pop_time_ms: Option<i64>,
     pub(super) body: Bytes,
-    pub(super) error: Option<String>,
-}
-
-pub(in crate::core) fn keeps_results(group: &SubscriptionGroupConfig) -> bool {
-    RESULTS.switch(&group.attributes) == Some(true)
+    /// Has the error and the attempts.
+    pub(super) note: JobNote,
 }
 
 /// Returns the key under which the results of a job are found. Spaces separate keys.
@@ -93,7 +91,7 @@ impl Settler {
         let started_ms = end.pop_time_ms.map(|ms| ms + self.state.date_shift());
         let hash = KeyHash::of(&format!("{topic} {job_id} {state} {started_ms:?}")).0;
         let own_id = format!("{hash:016X}{now:012X}{:014X}", end.position);
-        let mut raw = String::with_capacity(512);
+        let mut raw = String::with_capacity(768);
         properties::add(&mut raw, properties::UNIQ_KEY, &own_id);
         properties::add(&mut raw, properties::TAGS, state);
         properties::add(&mut raw, results::JOB_TOPIC, &job.topic);
@@ -106,11 +104,18 @@ impl Settler {
         if let Some(own) = properties::get(&job.properties, properties::KEYS) {
             keys.extend([" ", own]);
         }
-        let trace = properties::get(&job.properties, properties::TRACE_CONTEXT);
         set_if_it_fits(&mut raw, results::JOB_ID, Some(&job_id));
         set_if_it_fits(&mut raw, properties::KEYS, Some(&keys));
-        set_if_it_fits(&mut raw, properties::LAST_ERROR, end.error.as_deref());
-        set_if_it_fits(&mut raw, properties::TRACE_CONTEXT, trace);
+        set_if_it_fits(&mut raw, properties::LAST_ERROR, end.note.error.as_deref());
+        let reported = serde_json::to_string(&end.note.put_off_pops).unwrap_or_default();
+        add_if_it_fits(&mut raw, results::REPORTED, &reported);
+        for (name, value) in properties::iter(&job.properties) {
+            if let Some(name) = name_in_result(name) {
+                add_if_it_fits(&mut raw, name, value);
+            }
+        }
+        let history = serde_json::to_string(&end.note.attempts()).unwrap_or_default();
+        add_if_it_fits(&mut raw, results::HISTORY, &history);
         let host = self.state.store_host();
         let message = StoredMessage {
             topic: topic.to_owned(),
@@ -129,5 +134,23 @@ impl Settler {
             properties: raw,
         };
         encode(&message).ok()
+    }
+}
+
+/// Returns the name under which a result carries a property of its job.
+///
+/// Properties that steer a delivery, such as a deadline, must not steer the next step.
+fn name_in_result(name: &str) -> Option<&str> {
+    use properties::*;
+    match name {
+        TAGS => Some(results::JOB_TAG),
+        PRIORITY => Some(results::JOB_PRIORITY),
+        CHECK_IMMUNITY_TIME_IN_SECONDS
+        | TRANSACTION_CHECK_TIMES
+        | FORWARD_QUEUE_ID
+        | REDIRECT
+        | HOLDER_DEATHS => None,
+        _ if ["WAYBILL_", "INNER_", "__"].iter().any(|own| name.starts_with(own)) => None,
+        _ => Some(name).filter(|name| !is_reserved(name)),
     }
 }

@@ -13,12 +13,8 @@ use crate::core::ledger::{DeliveryRef, Ending, Lease, LeaseChange, LeaseEvent};
 use crate::core::state::journal::EndCause;
 use crate::core::state::notes::Job;
 use crate::core::state::positions::Match;
+use crate::rows::end::JobEnd;
 use crate::rows::note::JobNote;
-
-/// The most bytes of an error. Its end is kept.
-const ERROR_BYTES_MAX: usize = 2_560;
-/// The deliveries of a job that are remembered as put off.
-const PUT_OFF_MAX: usize = 16;
 
 impl Edit<'_> {
     pub(super) fn report(&mut self, statement: &Statement<'_>) -> Effect {
@@ -37,6 +33,7 @@ impl Edit<'_> {
             let result = JobResult { payload, position, body, ..JobResult::default() };
             return self.succeed(delivery, message.is_some().then_some(result));
         }
+        let lease = self.ledger.get(delivery.queue, delivery.offset).copied();
         let effect = if report.outcome == JobOutcome::Fail {
             let cause = LetterCause::FailedForGood;
             self.fail(
@@ -46,8 +43,8 @@ impl Edit<'_> {
         } else {
             self.go_on(delivery, report.outcome)
         };
-        if matches!(effect, Effect::Ended | Effect::Changed { .. }) {
-            self.note(delivery, report);
+        if let (Effect::Ended | Effect::Changed { .. }, Some(lease)) = (effect, lease) {
+            self.note(delivery, &lease, report);
         }
         effect
     }
@@ -60,17 +57,18 @@ impl Edit<'_> {
         }
         let Self { settler, group_topic: of, .. } = *self;
         let job = (delivery.queue, delivery.offset);
-        let attempts = self.ledger.get(job.0, job.1).map_or(0, Lease::delivered_attempt);
+        let lease = self.ledger.get(job.0, job.1).copied();
         let effect = self.end(delivery, Some(EndCause::Acked), Some(Ending::Succeeded));
-        let has_ended = effect == Effect::Ended
-            || (effect == Effect::AlreadyDone && settler.withdraw_dead_letter(of, delivery));
-        if has_ended {
-            self.has_ends = true;
-            self.forget(delivery);
+        let (Effect::Ended, Some(lease)) = (effect, lease) else { return effect };
+        if let Some(result) = result {
+            let mut note = of.notes.get(&settler.state.store, job);
+            settler.state.note_attempt(&mut note, &lease, Some(self.now_ms));
+            note.set_succeeded(delivery.pop_time_ms, settler.state.date());
             let (state, pop_time_ms) = (JobState::Succeeded, Some(delivery.pop_time_ms));
-            let result = result.map(|result| JobResult { state, attempts, pop_time_ms, ..result });
-            self.ends().results.extend(result);
+            let attempts = lease.delivered_attempt();
+            self.ends().results.push(JobResult { state, attempts, pop_time_ms, note, ..result });
         }
+        self.forget(delivery);
         effect
     }
 
@@ -80,11 +78,18 @@ impl Edit<'_> {
             return Effect::AlreadyDone;
         }
         let DeliveryRef { queue, offset, pop_time_ms } = delivery;
-        let attempts = self.ledger.get(queue, offset).map_or(0, Lease::delivered_attempt);
+        let lease = self.ledger.get(queue, offset).copied();
+        // Only a success may overtake the delivery that has followed.
+        if lease.is_some_and(|lease| lease.pop_time_ms != pop_time_ms)
+            && self.group_topic.notes.keeps_results()
+        {
+            return Effect::Stale;
+        }
+        let attempts = lease.as_ref().map_or(0, Lease::delivered_attempt);
         let effect = self.end(delivery, Some(EndCause::Forwarded), Some(Ending::Failed));
         if effect == Effect::Ended {
             let (job, pop_time_ms) = (Some(self.group_topic.job(queue, offset)), Some(pop_time_ms));
-            self.ends().dead.push(DeadLetter { attempts, job, pop_time_ms, ..letter });
+            self.ends().dead.push(DeadLetter { attempts, job, lease, pop_time_ms, ..letter });
         }
         effect
     }
@@ -100,7 +105,9 @@ impl Edit<'_> {
         {
             return Effect::AlreadyDone;
         }
-        if let Some(lease) = lease {
+        if lease.is_some_and(|lease| lease.is_deferred()) {
+            self.end_deferred(queue, offset);
+        } else if let Some(lease) = lease {
             let delivery = DeliveryRef { queue, offset, pop_time_ms: lease.pop_time_ms };
             let cause = (end == ForcedEnd::Cancel).then_some(EndCause::Acked);
             self.end(delivery, cause, None);
@@ -111,7 +118,10 @@ impl Edit<'_> {
         }
         self.has_ends = true;
         let attempts = lease.map_or(0, |lease| lease.attempts);
-        let note = of.notes.get(&settler.state.store, job);
+        let mut note = of.notes.get(&settler.state.store, job);
+        if let Some(lease) = &lease {
+            settler.state.note_unacknowledged(&mut note, lease);
+        }
         let payload = message.map(|it| it.payload.clone()).unwrap_or_default();
         let position = message.map_or(0, |it| it.entry.position);
         let ends = self.ends();
@@ -134,21 +144,40 @@ impl Edit<'_> {
         of.notes.announce_end(job);
         of.stats.count(Ending::Cancelled, 1);
         if message.is_some() {
-            let (state, error) = (JobState::Cancelled, note.error);
+            let state = JobState::Cancelled;
             ends.results.push(JobResult {
                 state,
                 payload,
                 position,
                 attempts,
-                error,
+                note,
                 ..JobResult::default()
             });
         }
         Effect::Ended
     }
 
+    /// Ends a job that another broker has stored. Its earlier workers then come too late.
+    pub(super) fn hand_over(&mut self, delivery: DeliveryRef) -> Effect {
+        let Self { settler, group_topic: of, .. } = *self;
+        let job @ (queue, offset) = (delivery.queue, delivery.offset);
+        let was_delivered =
+            self.ledger.get(queue, offset).is_some_and(|it| it.first_pop_ms != it.pop_time_ms);
+        let effect = self.end(delivery, None, None);
+        if effect != Effect::Ended {
+            return effect;
+        }
+        if was_delivered {
+            let put_off_pops = of.notes.get(&settler.state.store, job).put_off_pops;
+            let note = JobNote { put_off_pops, is_transferred: true, ..JobNote::default() };
+            JobEnd { note, ..JobEnd::default() }.put(of.notes.key(job), &mut self.ends().rows);
+        }
+        self.forget(delivery);
+        effect
+    }
+
     /// Removes the note of a job that has ended.
-    pub(super) fn forget(&mut self, DeliveryRef { queue, offset, .. }: DeliveryRef) {
+    fn forget(&mut self, DeliveryRef { queue, offset, .. }: DeliveryRef) {
         let notes = &self.group_topic.notes;
         notes.remove((queue, offset), &mut self.ends().rows);
         notes.announce_end((queue, offset));
@@ -208,7 +237,7 @@ impl Edit<'_> {
     }
 
     /// Stores the facts of a report that has taken effect.
-    fn note(&mut self, delivery: DeliveryRef, report: &Report) {
+    fn note(&mut self, delivery: DeliveryRef, lease: &Lease, report: &Report) {
         let notes = &self.group_topic.notes;
         let ends_delivery = report.outcome.ends_delivery();
         if let Some(progress) = report.progress.as_ref().filter(|_| !ends_delivery) {
@@ -219,20 +248,18 @@ impl Edit<'_> {
         }
         let job = (delivery.queue, delivery.offset);
         let mut note = notes.get(&self.settler.state.store, job);
-        note.error = report.error.as_deref().map(storable).or(note.error);
+        let is_snooze = matches!(report.outcome, JobOutcome::Snooze { .. });
+        if report.error.is_some() || (ends_delivery && !is_snooze) {
+            self.settler.state.note_attempt(&mut note, lease, ends_delivery.then_some(self.now_ms));
+        }
+        if let Some(error) = &report.error {
+            note.set_error(delivery.pop_time_ms, error);
+        }
         note.checkpoint = report.checkpoint.clone().or(note.checkpoint);
         if ends_delivery {
-            note.put_off_pops.insert(0, delivery.pop_time_ms);
-            note.put_off_pops.truncate(PUT_OFF_MAX);
+            note.add_outcome(delivery.pop_time_ms);
+            note.interrupted = None;
         }
         notes.put(job, note, &mut self.ends().rows);
     }
-}
-
-/// Returns the end of an error, without the control characters that delimit properties.
-fn storable(error: &str) -> String {
-    let end =
-        (error.len().saturating_sub(ERROR_BYTES_MAX)..error.len()).find_map(|at| error.get(at..));
-    let is_unwanted = |c: char| c.is_control() && c != '\n' && c != '\t';
-    end.unwrap_or_default().replace(is_unwanted, " ")
 }

@@ -16,7 +16,7 @@ use super::floor::RetentionFloor;
 use super::group_topic::GroupTopic;
 use super::job_message::is_job_of;
 use super::journal::EndCause;
-use super::notes::JobNotes;
+use super::notes::{Job, JobNotes};
 use super::queues::queues;
 use crate::core::ledger::{
     Arrival, Ending, Lane, Lease, Ledger, MessageReader, NextOfKey, Verdict,
@@ -94,6 +94,8 @@ pub(in crate::core) struct LogCandidates<'a> {
     away: Option<u64>,
     /// If set, expired messages are passed, and collected here for the caller to end.
     pub(in crate::core) expired: Option<Box<ExpiredJobs>>,
+    /// The deliveries that this scan has replaced with another, or with a dead letter.
+    pub(in crate::core) unacknowledged: Vec<(Job, Lease)>,
 }
 
 impl<'a> LogCandidates<'a> {
@@ -134,6 +136,7 @@ impl<'a> LogCandidates<'a> {
             bytes_max,
             away: None,
             expired: None,
+            unacknowledged: Vec::new(),
         }
     }
 
@@ -186,6 +189,11 @@ impl<'a> LogCandidates<'a> {
     #[cold]
     fn is_cancelled(&self, queue: u32, offset: u64) -> bool {
         self.notes().is_some_and(|notes| notes.is_skipped(queue, offset))
+    }
+
+    #[cold]
+    fn resumes(&self, job: Job, row: &Lease) -> bool {
+        self.notes().is_some_and(|notes| notes.get(self.store, job).resumes(row))
     }
 
     /// Returns the bytes that a job's note and result may add to an answer or a batch.
@@ -288,8 +296,10 @@ impl<'a> LogCandidates<'a> {
             return Ok(Verdict::Filtered);
         }
         self.bytes += len;
-        if let Some(expired) = &mut self.expired
+        if let Some(expired) = &self.expired
             && expired.is_expired(&entry, &payload)
+            && !self.resumes((queue, offset), &expired.row)
+            && let Some(expired) = &mut self.expired
         {
             if !expired.has_space {
                 return Ok(Verdict::Stop);
@@ -352,7 +362,18 @@ impl MessageReader for LogCandidates<'_> {
         }
     }
 
+    fn examine_row(&mut self, queue: u32, offset: u64, lease: &Lease) -> Verdict {
+        self.expired.iter_mut().for_each(|expired| expired.row = *lease);
+        let verdict = self.examine(queue, offset);
+        self.expired.iter_mut().for_each(|expired| expired.row = Lease::DEFERRED);
+        if verdict == Verdict::Deliver && !lease.is_deferred() {
+            self.bytes += END_BYTES;
+        }
+        verdict
+    }
+
     fn failed(&mut self, now_ms: i64, queue: u32, offset: u64, lease: &Lease) {
+        self.unacknowledged.push(((queue, offset), *lease));
         let Some(group) = self.state.catalog.group(self.group) else { return };
         let (end_ms, outcome) = match lease.is_live(now_ms) {
             true => (now_ms, EndCause::Repeated),

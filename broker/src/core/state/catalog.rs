@@ -15,6 +15,7 @@ use waybill_protocol::names::DLQ_PREFIX;
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
 pub use super::attributes::{apply_attributes, message_type, reserved_hours};
+use super::notes::keeps_results;
 pub use super::validate::QUEUES_MAX;
 pub use waybill_protocol::topic::MESSAGE_TYPE;
 
@@ -173,10 +174,19 @@ impl Writer<'_> {
         validate::group(&config)?;
         let info = match self.catalog.group(&config.group_name) {
             Some(old) if old.config == config => return Ok(old),
-            Some(old) => GroupInfo { id: old.id, created_ms: old.created_ms, config },
+            Some(old) => {
+                let begins = keeps_results(&config) && !keeps_results(&old.config);
+                let results_since_ms = begins.then_some(now_ms).or(old.results_since_ms);
+                GroupInfo { id: old.id, created_ms: old.created_ms, results_since_ms, config }
+            }
             None => {
                 validate::count("consumer groups", self.catalog.groups.read().len(), GROUPS_MAX)?;
-                GroupInfo { id: self.free_id()?, created_ms: now_ms, config }
+                GroupInfo {
+                    id: self.free_id()?,
+                    created_ms: now_ms,
+                    results_since_ms: None,
+                    config,
+                }
             }
         };
         let row = to_row(&info)?;

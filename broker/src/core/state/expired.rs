@@ -29,6 +29,8 @@ pub(in crate::core) struct ExpiredJobs {
     pub(in crate::core) jobs: Vec<ExpiredJob>,
     /// The dead letters of a whole backlog must not use up the disk's reserve.
     pub(super) has_space: bool,
+    /// The row of the job that is being examined.
+    pub(super) row: Lease,
     date_ms: i64,
 }
 
@@ -46,7 +48,13 @@ impl ExpiredJobs {
         }
         let expiry = Expiry::of(&group.config.attributes)?;
         let has_space = !expiry.dead_letters || state.store.admit(Admit::Append).is_ok();
-        Some(Box::new(Self { expiry, jobs: Vec::new(), has_space, date_ms: state.date() }))
+        Some(Box::new(Self {
+            expiry,
+            jobs: Vec::new(),
+            has_space,
+            row: Lease::DEFERRED,
+            date_ms: state.date(),
+        }))
     }
 
     #[inline(never)]

@@ -1,7 +1,7 @@
 //! The message of a job: reads it, and adds the job's facts to a copy.
 
 use bytes::{Bytes, BytesMut};
-use waybill_protocol::job::{CHECKPOINT, DELIVERY};
+use waybill_protocol::job::{CHECKPOINT, DELIVERY, results};
 use waybill_protocol::message::{
     StoredMessage, offset_msg_id, peek_properties, peek_sys_flag, properties, sys_flag,
 };
@@ -10,6 +10,7 @@ use super::State;
 use super::notes::Job;
 use super::positions::Match;
 use crate::limits;
+use crate::rows::topic::TopicInfo;
 use waybill_store::{QueueKey, StoreError};
 
 impl State {
@@ -25,6 +26,14 @@ impl State {
             Err(StoreError::NotFound(_) | StoreError::Corrupt { .. }) => Ok(None),
             read => Ok(Some(Match { queue, entry, payload: read? })),
         }
+    }
+
+    /// Returns whether a topic has the results of a group that exists.
+    pub(in crate::core) fn is_result_topic(&self, topic: &TopicInfo) -> bool {
+        let parts = topic.config.topic_name.split_once(results::PREFIX);
+        parts.is_some_and(|(namespace, bare)| {
+            self.catalog.group(&[namespace, bare].concat()).is_some()
+        })
     }
 
     /// Returns the id by which consumers know a message: its producer's, or else its position.
@@ -56,6 +65,11 @@ pub(in crate::core) fn with_facts(
 pub(in crate::core) fn set_if_it_fits(raw: &mut String, name: &str, value: Option<&str>) {
     let Some(value) = value else { return };
     properties::remove(raw, name);
+    add_if_it_fits(raw, name, value);
+}
+
+/// Like [`set_if_it_fits`], for a property that `raw` does not have yet.
+pub(in crate::core) fn add_if_it_fits(raw: &mut String, name: &str, value: &str) {
     if !value.is_empty() && raw.len() + name.len() + value.len() + 3 <= limits::PROPERTIES_BYTES_MAX
     {
         properties::add(raw, name, value);

@@ -62,8 +62,13 @@ fn unfinished_groups(broker: &Broker) -> Command {
 }
 
 /// COUNT_LEFT, a Waybill request that the operator sends before it removes a broker.
-pub(crate) fn drain_report(broker: &Broker) -> Command {
-    ok_json(&broker.core().inspect.drain_report())
+pub(crate) fn drain_report(broker: &Broker, command: &Command) -> Command {
+    let inspect = &broker.core().inspect;
+    let mut left = inspect.drain_report();
+    if command.ext.get("transfers") == Some("true") {
+        inspect.add_read_results(&mut left);
+    }
+    ok_json(&left)
 }
 
 /// GET_CONSUME_STATS.

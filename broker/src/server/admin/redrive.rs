@@ -7,12 +7,28 @@ use waybill_protocol::remoting::codes::{canonical, own};
 use super::counts::json_body;
 use crate::Broker;
 use crate::core::Redrive;
+use crate::core::append::deduplication::KeyOrigin;
+use crate::core::manage::redrive::key_taken_by;
 use crate::error::BrokerError;
 use crate::limits;
+use crate::server::send_once::{Firsts, find_firsts};
 use crate::server::{HandlerResult, optional_number};
 
 pub(crate) async fn redrive(broker: &Broker, command: &Command) -> HandlerResult {
-    json_body(&broker.core().manage.redrive(&selection(command)?).await?)
+    let (core, selection) = (broker.core(), selection(command)?);
+    let mut plan = core.manage.plan_redrive(&selection).await?;
+    let origin = KeyOrigin { sender: None, redriver: Some(&selection.group) };
+    for (topic, keys) in plan.unique_keys() {
+        let Firsts { claim, receipts, unchecked } =
+            find_firsts(broker, &core, &topic, (&keys, &[]), origin).await?;
+        let doubt = "a broker that may have a job with its unique key does not answer; retry";
+        let refusals = receipts.iter().map(|first| match first {
+            Some(first) => Some(key_taken_by(&first.message_id)),
+            None => (unchecked > 0).then(|| doubt.to_owned()),
+        });
+        plan.apply_keys(topic.id, claim, refusals.collect());
+    }
+    json_body(&core.manage.redrive(&selection, plan).await?)
 }
 
 /// LIST_DEAD_LETTERS and DISMISS_DEAD_LETTERS.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use waybill_protocol::deduplication::{
-    Deduplication, REPEAT_INDEXES, REPEATS, Receipt, Receipts, SENDER,
+    Deduplication, REPEAT_INDEXES, REPEATS, Receipt, Receipts, SENDER, UNCHECKED,
 };
 use waybill_protocol::message::{java_hash, offset_msg_id, properties};
 use waybill_protocol::remoting::codes::own;
@@ -17,7 +17,7 @@ use waybill_protocol::remoting::{Command, JsonBody, SendMessageResponseHeader};
 
 use super::{HandlerResult, conventions, is_from_rocketmq, ok_json, peers, send};
 use crate::core::append::deduplication;
-use crate::core::append::deduplication::{Digest, DigestText};
+use crate::core::append::deduplication::{Digest, DigestText, KeyOrigin};
 use crate::core::{Claim, Core, Send};
 use crate::error::BrokerError;
 use crate::rows::topic::TopicInfo;
@@ -39,6 +39,8 @@ struct FirstSendsQuery {
     ids: Vec<String>,
     /// The user who sends, if known.
     sender: Option<String>,
+    /// The group that redrives, if this is no send.
+    redriver: Option<String>,
 }
 
 /// The response to FIND_FIRST_SENDS.
@@ -85,15 +87,17 @@ pub(super) fn claim_new(
 pub(super) async fn send(
     broker: &Broker,
     command: &Command,
-    (topic, policy): (&TopicInfo, Deduplication<'_>),
+    topic: &TopicInfo,
     (mut send, keys): (Send, Vec<Option<Digest>>),
     half_of: Option<&str>,
 ) -> HandlerResult {
     let core = broker.core();
     core.append.check_messages(&send)?;
-    let sender = command.ext.get(SENDER);
-    let (claim, mut receipts) =
-        find_firsts(broker, &core, (topic, policy), &send, &keys, sender).await?;
+    let origin = KeyOrigin { sender: command.ext.get(SENDER), redriver: None };
+    let ids = send.messages.iter().map(|it| properties::get(&it.properties, properties::UNIQ_KEY));
+    let ids: Vec<_> = ids.map(Option::unwrap_or_default).collect();
+    let Firsts { claim, mut receipts, unchecked } =
+        find_firsts(broker, &core, topic, (&keys, &ids), origin).await?;
 
     // A batch may repeat itself. `firsts` has the index of the first message with each key.
     let (mut seen, mut firsts, mut ids) = (BTreeMap::new(), Vec::new(), Vec::new());
@@ -140,7 +144,12 @@ pub(super) async fn send(
         0 => receipts.into_iter().flatten().collect(),
         _ => firsts.iter().filter_map(|first| receipts.get(*first)?.clone()).collect(),
     };
-    Ok(answer(broker, command, receipts, &repeats))
+    let mut answer = answer(broker, command, receipts, &repeats);
+    if unchecked > 0 {
+        broker.metrics.unchecked_sends(name, unchecked);
+        answer.ext.set(UNCHECKED, "true");
+    }
+    Ok(answer)
 }
 
 /// Builds the response. `repeats` are the indexes of the messages that were not stored.
@@ -172,35 +181,38 @@ fn answer(
     if is_own { answer.with_json(&Receipts { receipts }) } else { answer }
 }
 
-/// Claims the keys, and returns for each the answer to its first send, if any broker has one.
-async fn find_firsts(
+/// What the brokers know of some keys.
+pub(super) struct Firsts {
+    pub(super) claim: Claim,
+    /// For each key, the answer to its first send, if any broker has one.
+    pub(super) receipts: Vec<Option<Receipt>>,
+    /// The number of the other keys, if a broker could not be asked.
+    pub(super) unchecked: usize,
+}
+
+/// Claims the keys, and asks all brokers for them. `ids` are those of their messages.
+pub(super) async fn find_firsts(
     broker: &Broker,
     core: &Core,
-    (topic, policy): (&TopicInfo, Deduplication<'_>),
-    send: &Send,
-    keys: &[Option<Digest>],
-    sender: Option<&str>,
-) -> Result<(Claim, Vec<Option<Receipt>>), BrokerError> {
+    topic: &TopicInfo,
+    (keys, ids): (&[Option<Digest>], &[&str]),
+    origin: KeyOrigin<'_>,
+) -> Result<Firsts, BrokerError> {
     let name = &topic.config.topic_name;
-    let id = |at: usize| {
-        let raw = send.messages.get(at).map_or("", |message| message.properties.as_str());
-        properties::get(raw, properties::UNIQ_KEY).unwrap_or_default()
-    };
+    let id = |at: usize| ids.get(at).copied().unwrap_or_default();
     for round in 0..ROUNDS {
         let claim = core.append.claim(topic, keys).await;
         let (mut receipts, mut unknown) = (Vec::with_capacity(keys.len()), Vec::new());
         for (at, key) in keys.iter().enumerate() {
             let first = match key {
-                Some(key) => {
-                    core.append.first_send(topic, policy.window_ms, *key, id(at), sender).await?
-                }
+                Some(key) => core.append.first_send(topic, *key, id(at), origin).await?,
                 None => None,
             };
             unknown.extend(key.filter(|_| first.is_none()).map(|key| (at, key)));
             receipts.push(first);
         }
         if unknown.is_empty() || !peers::has_any(broker) {
-            return Ok((claim, receipts));
+            return Ok(Firsts { claim, receipts, unchecked: 0 });
         }
         let keys =
             unknown.iter().map(|(_, key)| DigestText::of(*key).as_str().to_owned()).collect();
@@ -209,7 +221,8 @@ async fn find_firsts(
             topic: name.clone(),
             keys,
             ids: unknown.iter().map(|(at, _)| id(*at).to_owned()).collect(),
-            sender: sender.map(str::to_owned),
+            sender: origin.sender.map(str::to_owned),
+            redriver: origin.redriver.map(str::to_owned),
         };
         let request = Command::request(own::FIND_FIRST_SENDS).with_json(&query);
         let (answers, are_all) = Box::pin(peers::ask::<FirstSends>(broker, &request)).await;
@@ -221,10 +234,7 @@ async fn find_firsts(
         }
         let new = unknown.iter().filter(|(at, _)| receipts.get(*at) == Some(&None)).count();
         if new == 0 || !is_pending {
-            if !are_all {
-                broker.metrics.unchecked_sends(name, new);
-            }
-            return Ok((claim, receipts));
+            return Ok(Firsts { claim, receipts, unchecked: if are_all { 0 } else { new } });
         }
         drop(claim);
         // Two brokers that step back for each other must not return together.
@@ -247,13 +257,13 @@ pub(super) async fn first_sends(broker: &Broker, command: &Command) -> HandlerRe
     let topic =
         core.append.deduplicated_topic(&query.topic).filter(|_| query.from != broker.name());
     let Some(topic) = topic else { return Ok(ok_json(&answer)) };
-    let window_ms = Deduplication::of(&topic.config.attributes).map_or(0, |it| it.window_ms);
+    let origin = KeyOrigin { sender: query.sender.as_deref(), redriver: query.redriver.as_deref() };
     for (index, key) in query.keys.iter().enumerate() {
         let key = Digest::from_str_radix(key, 16)
             .map_err(|_| BrokerError::InvalidParameter("a key is no digest".into()))?;
         let is_claimed = core.append.is_claimed(&topic, key);
         let id = query.ids.get(index).map_or("", String::as_str);
-        match core.append.first_send(&topic, window_ms, key, id, query.sender.as_deref()).await? {
+        match core.append.first_send(&topic, key, id, origin).await? {
             Some(receipt) => answer.found.push((index, receipt)),
             None => answer.pending |= is_claimed,
         }

@@ -160,9 +160,9 @@ async fn a_late_ack_withdraws_its_dead_letter() {
         assert_eq!(rig.ack("g", "t", &got.handle).await, response::SUCCESS);
     }
     let rig = rig.reopen();
-    assert_eq!(rig.broker.core().inspect.dead_letters("g"), 2);
+    assert_eq!(rig.broker.core().inspect.dead_letters("g"), 1);
     rig.ok(command(own::REDRIVE_DEAD_LETTERS, &[])).await;
     let mut redriven = rig.drain_ids("g", "t").await;
     redriven.sort();
-    assert_eq!(redriven, ["expires", "hangs"]);
+    assert_eq!(redriven, ["hangs"]);
 }

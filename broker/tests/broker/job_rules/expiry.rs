@@ -1,12 +1,15 @@
 //! No attempt of a job begins after its deadline.
 
-use waybill_broker::core::Redrive;
 use waybill_protocol::expiry::DEADLINE;
-use waybill_protocol::remoting::{PopMessageRequestHeader, SubscriptionGroupConfig};
+use waybill_protocol::remoting::{
+    HOLDER_DIED_WITH, HOLDER_WORKS_ON, PopMessageRequestHeader, SubscriptionGroupConfig,
+};
 
 use super::{DELAYED, HOUR, MINUTE, NONE, group, lag, nack, pop_one, read, rig_with, send};
+use crate::jobs::release;
 use crate::remoting::{messages, pull};
 use crate::support::{Rig, START_MS};
+use crate::transfer::scale_down;
 
 const AFTER_A_MINUTE: (&str, &str) = ("expire.after", "60000");
 
@@ -49,8 +52,7 @@ async fn a_deadline_counts_where_a_group_opts_in_and_a_redrive_clears_it() {
     assert_eq!(rig.drain_ids("g", "t").await, ["a", "z"]);
     assert_eq!(rig.drain_ids("plain", "t").await, ["a", "late", "z"]);
     assert_eq!(read(&rig, "%DLQ%g", waybill_protocol::job::CAUSE).await, ["expired"]);
-    let redrive = Redrive { group: "g".into(), max: 9, ..Redrive::default() };
-    rig.broker.core().manage.redrive(&redrive).await.unwrap();
+    rig.redrive("g").await;
     assert_eq!(rig.drain_ids("g", "t").await, ["late"]);
 }
 
@@ -110,4 +112,30 @@ async fn a_message_that_the_filter_skips_is_no_expired_job() {
     assert_eq!(sweep(&rig).await, 1);
     assert_eq!(read(&rig, "%DLQ%g", "UNIQ_KEY").await, ["mine"]);
     assert_eq!(rig.drain_ids("g", "t").await, NONE);
+}
+
+#[tokio::test]
+async fn an_interrupted_job_resumes_after_its_deadline_until_it_fails_or_snoozes() {
+    let (stops, itself) = ((HOLDER_WORKS_ON, "false"), ("changedBy", "client"));
+    for scales_down in [false, true] {
+        let rig = rig_with(&[AFTER_A_MINUTE]).await;
+        for interruption in [&[stops][..], &[stops, itself], &[(HOLDER_DIED_WITH, "2")]] {
+            send(&rig, "job", &[]).await;
+            let later = [interruption, &[("invisibleTime", "1000")]].concat();
+            release(&rig, &pop_one(&rig).await, &later).await;
+        }
+        send(&rig, "never begun", &[]).await;
+        rig.clock.advance(HOUR);
+        let mut rig = rig.reopen();
+        if scales_down {
+            rig = scale_down(rig, group("g", &[AFTER_A_MINUTE])).await;
+        }
+        sweep(&rig).await;
+        let resumed = rig.pop("g", "t", 9, HOUR).await;
+        assert_eq!(Vec::from_iter(resumed.iter().map(|it| it.id())), ["job"; 3]);
+        nack(&rig, &resumed[0]).await;
+        release(&rig, &resumed[1], &[itself, ("suspend", "true")]).await;
+        release(&rig, &resumed[2], &[("suspend", "true")]).await;
+        assert_eq!((sweep(&rig).await, lag(&rig)), (2, 1), "only the undelivered one stays");
+    }
 }

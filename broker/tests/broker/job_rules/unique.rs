@@ -1,10 +1,12 @@
 //! One job for a key until it has ended.
 
-use waybill_broker::core::Redrive;
+use waybill_protocol::expiry::DEADLINE;
+use waybill_protocol::job::JobOutcome;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{Command, CreateTopicRequestHeader};
 
 use super::{DELAYED, HOUR, cancel, group, nack, pop_one, send};
+use crate::jobs::{record, report};
 use crate::support::Rig;
 
 const KEY: (&str, &str) = ("KEYS", "k");
@@ -32,6 +34,7 @@ async fn a_key_is_taken_until_every_group_has_finished_its_job() {
     assert!(!send(&rig, "much later", &[KEY]).await);
     assert_eq!(rig.drain_in_order("g", "t").await, ["first"]);
     assert!(!send(&rig, "one group left", &[KEY]).await);
+    assert_eq!(record(&rig, "first").await.key_held_by, ["slow"]);
     assert_eq!(rig.drain_in_order("slow", "t").await, ["first"]);
     assert!(!send(&rig, "first", &[KEY]).await, "a retry of the same send");
     let twins = ["x", "y", "z"].map(|id| send(&rig, id, &[KEY]));
@@ -60,8 +63,7 @@ async fn a_redriven_job_holds_its_key_but_opens_no_window() {
     assert!(send(&rig, "first", &[KEY]).await);
     rig.clock.advance(2 * HOUR);
     rig.broker.core().settle.expire_jobs().await.unwrap();
-    let redrive = Redrive { group: "g".into(), max: 9, ..Redrive::default() };
-    rig.broker.core().manage.redrive(&redrive).await.unwrap();
+    rig.redrive("g").await;
     assert!(!send(&rig, "twin", &[KEY]).await);
     assert_eq!(rig.drain_in_order("g", "t").await, ["first"]);
     assert!(send(&rig, "next", &[KEY]).await);
@@ -88,4 +90,42 @@ async fn a_cancellation_for_the_wrong_group_blocks_no_key() {
         assert_eq!(rig.call(cancel("key", "k")).await.code, response::ILLEGAL_OPERATION);
         assert_eq!(rig.drain_in_order("reader", "t").await, [id]);
     }
+}
+
+#[tokio::test]
+async fn a_redrive_returns_one_job_for_a_free_key_and_none_for_a_taken_one() {
+    let rig = unique(0).await;
+    rig.group_with(group("g", &[])).await;
+    for id in ["monday", "tuesday"] {
+        send(&rig, id, &[KEY]).await;
+        report(&rig, &pop_one(&rig).await, JobOutcome::Fail.into()).await;
+    }
+    send(&rig, "today", &[KEY]).await;
+    // Its jobs are no twins of those of `g`.
+    rig.group_with(group("idle", &[])).await;
+    for (running, left) in [("today", 2), ("monday", 1), ("tuesday", 0)] {
+        let refused = rig.redrive("g").await.refused;
+        assert_eq!(format!("{refused:?}").matches(&format!("job {running} has")).count(), left);
+        assert_eq!(rig.drain_in_order("g", "t").await, [running]);
+    }
+}
+
+#[tokio::test]
+async fn a_job_that_cannot_run_any_more_takes_the_place_of_no_other() {
+    let rig = unique(0).await;
+    rig.group_with(group("g", &[("expire.action", "dead-letter")])).await;
+    send(&rig, "backlog", &[]).await;
+    for more in [&[KEY, DELAYED][..], &[KEY], &[KEY]] {
+        assert!(send(&rig, "moved", more).await);
+        assert!(!send(&rig, "moved", more).await);
+        rig.ok(cancel("messageId", "moved")).await;
+    }
+    for (id, runs) in [("overdue", false), ("running", true)] {
+        assert!(send(&rig, id, &[KEY, (DEADLINE, &(rig.clock_now() + 1).to_string())]).await);
+        if runs {
+            assert_eq!(rig.drain_ids("g", "t").await, ["backlog", "running"]);
+        }
+        rig.clock.advance(1);
+    }
+    assert!(!send(&rig, "twin", &[KEY]).await);
 }

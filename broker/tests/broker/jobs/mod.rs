@@ -1,13 +1,16 @@
 //! The life of a job: reports, notes, results and status.
 
 mod costs;
+mod ends;
+mod model;
 mod notes;
 mod reports;
 mod status;
 
+use waybill_broker::core::{DeliveryStep, Reset, ResetTo};
 use waybill_protocol::group_settings::{DELIVERY_TOKEN, RESULTS, Setting};
 use waybill_protocol::job::{
-    CHECKPOINT, JobList, JobName, JobOutcome, JobState, JobStatus, Report, ReportAnswer,
+    CHECKPOINT, JobList, JobName, JobOutcome, JobRecord, JobState, JobStatus, Report, ReportAnswer,
     ReportAnswers, ReportBatch, ReportEntry, results, status_request,
 };
 use waybill_protocol::message::properties;
@@ -77,7 +80,7 @@ fn codes(answer: &Command) -> Vec<i32> {
     answer.json::<ReportAnswers>().unwrap().entries.iter().map(|entry| entry.code).collect()
 }
 
-async fn try_report(rig: &Rig, got: &Got, report: Report) -> ReportAnswer {
+pub(crate) async fn try_report(rig: &Rig, got: &Got, report: Report) -> ReportAnswer {
     let mut request = reports([(got, report)]);
     request.ext.set("topic", &got.message.topic);
     rig.ok(request).await.json::<ReportAnswers>().unwrap().entries.remove(0)
@@ -113,6 +116,41 @@ pub(crate) async fn status(rig: &Rig, id: &str) -> JobStatus {
     rig.ok(status_request("g", "t", JobName::Id(id), 0)).await.json().unwrap()
 }
 
+pub(crate) async fn record(rig: &Rig, id: &str) -> JobRecord {
+    rig.ok(status_request("g", "t", JobName::Id(id), 0)).await.json().unwrap()
+}
+
+async fn reset(rig: &Rig, to: ResetTo) {
+    let reset = Reset { group: "g".into(), topic: "t".into(), queue: None, to };
+    rig.broker.core().manage.reset(&reset).await.unwrap();
+}
+
+/// Drops a topic's messages, if it exists, and what retention then drops with them.
+async fn purge(rig: &Rig, topic: &str) {
+    rig.call(command(own::PURGE_TOPIC, &[("topic", topic)])).await;
+    rig.broker.apply_topic_retention().await.unwrap();
+}
+
+/// Moves the clock, and dead-letters the jobs whose last attempt is then over.
+async fn pass(rig: &Rig, ms: i64) {
+    rig.clock.advance(ms);
+    while let DeliveryStep::Moved(_) = rig.broker.core().settle.end_last_attempts().await.unwrap() {
+    }
+}
+
+/// Releases a delivery at once, as a sidecar does.
+pub(crate) async fn release(rig: &Rig, got: &Got, fields: &[(&str, &str)]) {
+    let (handle, offset) = (got.handle.to_string(), got.handle.offset.to_string());
+    let own = [
+        ("extraInfo", handle.as_str()),
+        ("queueId", "0"),
+        ("offset", &offset),
+        ("invisibleTime", "0"),
+        ("changedBy", "return"),
+    ];
+    rig.ok(command(request::CHANGE_MESSAGE_INVISIBLETIME, &[&own, fields].concat())).await;
+}
+
 pub(crate) async fn list(rig: &Rig, state: JobState, max: usize) -> JobList {
     let request = command(own::LIST_JOBS, &[("state", state.word()), ("max", &max.to_string())]);
     rig.ok(request).await.json().unwrap()
@@ -125,5 +163,9 @@ async fn new_results(rig: &Rig) -> Vec<String> {
         format!("{id} {tag} {}", String::from_utf8_lossy(&got.message.body)).trim().to_owned()
     };
     rig.group("next-step").await;
-    rig.pop("next-step", "%RESULT%g", 32, 600 * MINUTE).await.iter().map(line).collect()
+    let all = rig.pop("next-step", "%RESULT%g", 32, MINUTE).await;
+    for got in &all {
+        rig.ack("next-step", "%RESULT%g", &got.handle).await;
+    }
+    all.iter().map(line).collect()
 }

@@ -1,14 +1,8 @@
 //! Checkpoints and cancellations last as long as their jobs, and no longer.
 
-use waybill_broker::core::{Reset, ResetTo};
 use waybill_store::{Batch, Keyspace};
 
 use super::*;
-
-async fn rewind(rig: &Rig) {
-    let reset = Reset { group: "g".into(), topic: "t".into(), queue: None, to: ResetTo::Offset(0) };
-    rig.broker.core().manage.reset(&reset).await.unwrap();
-}
 
 async fn rows(rig: &Rig) -> usize {
     let store = rig.broker.core().state.store().clone();
@@ -56,7 +50,7 @@ async fn a_cancellation_outlasts_restart_and_reset_and_a_checkpoint_does_not() {
         let got = next(&rig).await;
         assert_eq!((got.id().as_str(), property(&got, CHECKPOINT)), ("job", None));
         report(&rig, &got, checkpoint("half")).await;
-        rewind(&rig).await;
+        reset(&rig, ResetTo::Offset(0)).await;
     }
     rig.ok(command(own::PURGE_TOPIC, &[])).await;
     rig.broker.apply_topic_retention().await.unwrap();
@@ -84,7 +78,7 @@ async fn the_cancellations_of_an_older_store_hold_and_crowd_out_no_other_group()
     report(&rig, &next(&rig).await, Report { error: error.clone(), ..Report::default() }).await;
     assert_eq!(status(&rig, "job").await.error, error);
     rig.broker.apply_topic_retention().await.unwrap();
-    rewind(&rig).await;
+    reset(&rig, ResetTo::Offset(0)).await;
     assert_eq!(rig.drain_ids("g", "t").await, ["job", "last"]);
     assert_eq!(rig.drain_ids("crowd", "t").await, ["job"]);
 }

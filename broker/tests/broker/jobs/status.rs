@@ -85,6 +85,20 @@ async fn a_key_names_its_unfinished_job_behind_many_finished_ones() {
 }
 
 #[tokio::test]
+async fn a_key_names_a_delayed_job_that_has_joined_its_queue_behind_many_finished_ones() {
+    let rig = rig(&[], &[]).await;
+    let key = (properties::KEYS, "same");
+    rig.ok(send("delayed", &[key, (properties::TIMER_DELAY_SEC, "60")])).await;
+    futures::future::join_all((0..600).map(|id| rig.ok(send(&id.to_string(), &[key])))).await;
+    reset(&rig, ResetTo::Latest).await;
+    rig.ok(send("other", &[])).await;
+    rig.clock.advance(2 * MINUTE);
+    rig.broker.deliver_due().await.unwrap();
+    let job = rig.ok(status_request("g", "t", JobName::Key("same"), 0)).await;
+    assert_eq!(job.json::<JobStatus>().unwrap().message_id, "delayed");
+}
+
+#[tokio::test]
 async fn jobs_of_lite_topics_have_checkpoints_and_their_own_positions() {
     let rig = lite::prepared(Rig::new(), "", &[(RESULTS.key, "true")]).await;
     lite::subscribe(&rig, "c", &["b"]).await;

@@ -1,6 +1,5 @@
 //! Order, leases, attempts and long polls.
 
-use waybill_broker::core::Redrive;
 use waybill_protocol::group_settings::FAIRNESS_KEY;
 use waybill_protocol::lite::IS_LITE_CONSUMER;
 use waybill_protocol::remoting::{
@@ -97,8 +96,7 @@ async fn a_dead_letter_unblocks_its_lite_topic_and_a_redrive_appends_it_for_its_
     assert_eq!(ids(&pop(&rig, "c", 1).await), "");
     rig.broker.core().settle.end_last_attempts().await.unwrap();
     assert_eq!(drain(&rig, "c").await, "a1");
-    let redrive = Redrive { group: "g".into(), max: 10, ..Redrive::default() };
-    assert_eq!(rig.broker.core().manage.redrive(&redrive).await.unwrap().moved.len(), 1);
+    assert_eq!(rig.redrive("g").await.moved.len(), 1);
     assert_eq!(drain(&rig, "c").await, "a0");
     rig.group_with(lite_group("other", &[("lite.sub.wildcard", "*")])).await;
     let other = pop_with(&rig, rig.pop_command("other", "p", 32, LEASE_MS)).await;

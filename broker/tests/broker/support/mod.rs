@@ -22,7 +22,8 @@ use waybill_broker::{Broker, BrokerConfig, Peer};
 use waybill_ops::clock::ManualClock;
 use waybill_protocol::handle::{ReceiptHandle, TopicType};
 use waybill_protocol::message::{StoredMessage, properties};
-use waybill_protocol::remoting::codes::{request, response};
+use waybill_protocol::remoting::admin::RedriveAnswer;
+use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::pop_info::decode_msg_offsets;
 use waybill_protocol::remoting::{
     AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
@@ -294,6 +295,12 @@ impl Rig {
             invisible_time: header.invisible_time,
             ..handle.clone()
         })
+    }
+
+    pub async fn redrive(&self, group: &str) -> RedriveAnswer {
+        let mut command = Command::request(own::REDRIVE_DEAD_LETTERS);
+        command.ext.set("consumerGroup", group);
+        serde_json::from_slice(&self.ok(command).await.body).unwrap()
     }
 
     /// Receives and acknowledges messages one at a time.

@@ -146,15 +146,15 @@ async fn drain(
     context: &Context,
 ) -> Result<(LeftBody, Option<AdminError>), AdminError> {
     let mut connection = connect(broker, address, context).await?;
-    let report = drain_report(&mut connection).await?;
     let waits = broker.spec.scale_down == Some(ScaleDown::Wait) || broker.spec.replicas == 0;
+    let report = drain_report(&mut connection, !waits).await?;
     if waits || report.takes_more() || report.is_nothing() {
         return Ok((report, None));
     }
     let remaining = 0..broker.spec.replicas;
     let targets: Vec<String> = remaining.map(|number| (context.address)(broker, number)).collect();
     match transfer(&mut connection, &targets).await {
-        Ok(()) => Ok((drain_report(&mut connection).await?, None)),
+        Ok(()) => Ok((drain_report(&mut connection, true).await?, None)),
         Err(error) => Ok((report, Some(error))),
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct Claim {
     claims: Arc<Claims>,
     keys: Vec<(u32, Digest)>,
     /// Set while a batch with these keys may await its commit.
-    pub(super) pending_in: Option<Store>,
+    pub(in crate::core) pending_in: Option<Store>,
 }
 
 impl Claims {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use siphasher::sip128::{Hasher128, SipHasher13};
 use waybill_protocol::deduplication::{DedupBy, Deduplication, Receipt, is_unique};
-use waybill_protocol::message::{StoredMessage, offset_msg_id, properties};
+use waybill_protocol::message::{StoredMessage, offset_msg_id, properties, sys_flag};
 
 use super::Appender;
 use super::request::{OutgoingMessage, Send, SendOutcome};
@@ -27,6 +27,15 @@ const CANDIDATES_MAX: usize = 64;
 
 /// The hash of a deduplication key, so wide that no two keys have the same. It is stored.
 pub(crate) type Digest = u128;
+
+/// The origin of the messages whose keys are looked up.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct KeyOrigin<'a> {
+    /// The user who sends, if known.
+    pub(crate) sender: Option<&'a str>,
+    /// The group that redrives. Only its own unfinished jobs count then, and no window does.
+    pub(crate) redriver: Option<&'a str>,
+}
 
 /// A digest as its property has it. Formatting would cost a send more than the hash does.
 pub(crate) struct DigestText([u8; 32]);
@@ -68,14 +77,14 @@ pub(crate) fn stamp(by: DedupBy<'_>, message: &mut OutgoingMessage) -> Option<Di
 }
 
 /// Lets a redriven job hold its key again, if the topic's keys are unique. It opens no window.
-pub(in crate::core) fn retake_key(topic: &TopicInfo, raw: &mut String) {
+pub(in crate::core) fn retake_key(topic: &TopicInfo, raw: &mut String) -> Option<Digest> {
     let attributes = &topic.config.attributes;
-    if let Some(rule) = Deduplication::of(attributes).filter(|_| is_unique(attributes)) {
-        stamp_properties(rule.by, raw);
-        if raw.len() > limits::PROPERTIES_BYTES_MAX {
-            copies::leave_window(raw);
-        }
+    let rule = Deduplication::of(attributes).filter(|_| is_unique(attributes))?;
+    let digest = stamp_properties(rule.by, raw);
+    if raw.len() > limits::PROPERTIES_BYTES_MAX {
+        copies::leave_window(raw);
     }
+    digest
 }
 
 fn stamp_properties(by: DedupBy<'_>, raw: &mut String) -> Option<Digest> {
@@ -166,15 +175,16 @@ impl Appender {
     /// the fate of the other's message.
     ///
     /// With unique keys, an older message counts too if its job is unfinished, or if it has this
-    /// `id`: a job may end before its producer retries the send.
+    /// `id` and was not cancelled: a job may end before its producer retries the send.
     pub(crate) async fn first_send(
         &self,
         topic: &TopicInfo,
-        window_ms: i64,
         digest: Digest,
         id: &str,
-        sender: Option<&str>,
+        KeyOrigin { sender, redriver }: KeyOrigin<'_>,
     ) -> Result<Option<Receipt>, BrokerError> {
+        let rule = Deduplication::of(&topic.config.attributes).filter(|_| redriver.is_none());
+        let window_ms = rule.map_or(0, |rule| rule.window_ms);
         let text = DigestText::of(digest);
         let (key, window_start_ms) = (text.as_str(), self.state.date().saturating_sub(window_ms));
         let is_unique = is_unique(&topic.config.attributes);
@@ -209,8 +219,8 @@ impl Appender {
             };
             let has_id = !id.is_empty()
                 && properties::get(&message.properties, properties::UNIQ_KEY) == Some(id);
-            if !is_in_window && !has_id && !self.is_open_job(&message, location)? {
-                finished += 1;
+            if !is_in_window && !self.holds_key((&message, location), redriver, has_id)? {
+                finished += usize::from(!has_id && message.sys_flag & sys_flag::FOR_ONE_GROUP == 0);
                 if finished == unique::TWINS_MAX {
                     break;
                 }

@@ -1,36 +1,121 @@
 //! Unique while unfinished: a message also counts beyond the window, until its job has ended.
 
+use std::sync::Arc;
+
+use waybill_protocol::deduplication::is_unique;
+use waybill_protocol::expiry::Expiry;
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
-use waybill_store::Location;
+use waybill_store::{Location, QueueKey};
 
 use crate::core::append::Appender;
+use crate::core::ledger::Lease;
+use crate::core::state::group_topic::GroupTopic;
+use crate::core::state::positions::Match;
 use crate::error::BrokerError;
+use crate::rows::topic::TopicInfo;
 
-/// The newest stored messages with a key that may be unfinished. Each was stored only after those
-/// before it had ended, except for the copies of a transfer or a redrive.
+/// The newest sent messages with a key that may be unfinished. Each was stored only after those
+/// before it had ended, unless a broker could not be asked. Copies do not count.
 pub(super) const TWINS_MAX: usize = 8;
 
+/// What a message with a key is to one group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum KeyUse {
+    /// Its job runs, or can still run.
+    Open,
+    Cancelled,
+    Ended,
+}
+
 impl Appender {
-    /// Returns whether any group has yet to finish a message. Without a group, it waits for one.
-    pub(super) fn is_open_job(
+    /// Returns whether a message keeps another with its key from being stored.
+    ///
+    /// It does while its job can run in any group, or in `group`. With `is_same_send`, it does
+    /// until every group has cancelled it.
+    pub(super) fn holds_key(
         &self,
+        (message, location): (&StoredMessage, Location),
+        group: Option<&str>,
+        is_same_send: bool,
+    ) -> Result<bool, BrokerError> {
+        let mut readers = self.readers_of(message, location);
+        readers.retain(|of| group.is_none_or(|group| group == of.group_name));
+        if readers.is_empty() {
+            // It waits for its first group.
+            let first = self.state.floor.bounds(location.queue(), &self.state.store).0;
+            let is_dropped = matches!(location, Location::Queued(_, entry) if entry.offset < first);
+            return Ok(is_same_send || (only_group(message).is_none() && !is_dropped));
+        }
+        for of in readers {
+            match self.key_use(&of, message, location)? {
+                KeyUse::Open => return Ok(true),
+                KeyUse::Ended if is_same_send => return Ok(true),
+                KeyUse::Ended | KeyUse::Cancelled => {}
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the groups for whose sake a message keeps its unique key.
+    pub(in crate::core) fn key_holders(&self, topic: &TopicInfo, found: &Match) -> Vec<String> {
+        let message = StoredMessage::decode(&mut found.payload.clone()).ok().filter(|it| {
+            is_unique(&topic.config.attributes)
+                && properties::get(&it.properties, properties::DEDUP_KEY).is_some()
+        });
+        let Some(message) = message else { return Vec::new() };
+        let location =
+            Location::Queued(QueueKey { topic: topic.id, queue: found.queue }, found.entry);
+        let mut readers = self.readers_of(&message, location);
+        readers.retain(|of| matches!(self.key_use(of, &message, location), Ok(KeyUse::Open)));
+        readers.iter().map(|of| of.group_name.clone()).collect()
+    }
+
+    fn readers_of(&self, message: &StoredMessage, location: Location) -> Vec<Arc<GroupTopic>> {
+        let mut readers = self.state.topic_queues(location.queue().topic).group_topics();
+        readers.retain(|of| only_group(message).is_none_or(|only| only == of.group_name));
+        readers
+    }
+
+    fn key_use(
+        &self,
+        of: &GroupTopic,
         message: &StoredMessage,
         location: Location,
-    ) -> Result<bool, BrokerError> {
-        let (queue, offset) = match location {
-            Location::Parked(_, row) => return Ok(!self.state.is_cancelled_by_all(&row)?),
-            Location::Queued(queue, entry) => (queue, entry.offset),
+    ) -> Result<KeyUse, BrokerError> {
+        let state = &*self.state;
+        let queued_ms = match location {
+            Location::Parked(_, row) if state.is_cancelled_while_delayed(&row, of.group)? => {
+                return Ok(KeyUse::Cancelled);
+            }
+            Location::Parked(_, row) => row.time_ms.cast_signed().max(state.date()),
+            Location::Queued(QueueKey { queue, .. }, entry) => {
+                let Some(ledger) = of.open_ledger() else { return Ok(KeyUse::Ended) };
+                let note = of.notes.read(&state.store, (queue, entry.offset))?;
+                if !state.is_unfinished(of, &ledger, queue, entry.offset) {
+                    let is_cancelled = note.cancelled_ms.is_some() && !note.is_expired;
+                    return Ok(if is_cancelled { KeyUse::Cancelled } else { KeyUse::Ended });
+                }
+                let row = ledger.get(queue, entry.offset).unwrap_or(&Lease::DEFERRED);
+                if row.is_leased(state.now())
+                    || note.resumes(row)
+                    || ledger.may_be_pulled(queue, entry.offset)
+                {
+                    return Ok(KeyUse::Open);
+                }
+                entry.store_time_ms
+            }
         };
-        let mut readers = self.state.topic_queues(queue.topic).group_topics();
-        if message.sys_flag & sys_flag::FOR_ONE_GROUP != 0 {
-            let only = properties::get(&message.properties, properties::ORIGIN_GROUP);
-            readers.retain(|of| Some(of.group_name.as_str()) == only);
-        } else if readers.is_empty() {
-            return Ok(offset >= self.state.floor.bounds(queue, &self.state.store).0);
-        }
-        Ok(readers.iter().any(|of| {
-            of.open_ledger()
-                .is_some_and(|it| self.state.is_unfinished(of, &it, queue.queue, offset))
-        }))
+        // Behind a backlog, no scan has ended such a job yet.
+        let group = state.catalog.group(&of.group_name);
+        let expiry = group.and_then(|group| Expiry::of(&group.config.attributes));
+        let deadline_ms = expiry.and_then(|it| it.deadline_ms(queued_ms, &message.properties));
+        let is_overdue = deadline_ms.is_some_and(|ms| ms <= state.date());
+        Ok(if is_overdue { KeyUse::Ended } else { KeyUse::Open })
     }
+}
+
+fn only_group(message: &StoredMessage) -> Option<&str> {
+    let name =
+        || properties::get(&message.properties, properties::ORIGIN_GROUP).unwrap_or_default();
+    (message.sys_flag & sys_flag::FOR_ONE_GROUP != 0).then(name)
 }

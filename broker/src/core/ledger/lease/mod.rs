@@ -10,7 +10,7 @@ use waybill_protocol::remoting::ChangedBy;
 pub use self::event::{DeliveryRef, Ending, LeaseChange, LeaseEvent};
 pub use self::machine::Transition;
 use crate::rows::lease::LeaseRecord;
-use crate::rows::lease_state::LeaseState;
+use crate::rows::lease_state::{LeaseState, ReleaseCause};
 
 /// The terms of a delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -100,6 +100,25 @@ impl Lease {
     pub(in crate::core) fn is_managed(&self) -> bool {
         let is_as_delivered = self.holder != 0 && self.changes == 0;
         !self.client_chose_duration && (self.is_adoptable() || is_as_delivered)
+    }
+
+    /// Returns whether a worker may have the job, and has not said what became of it.
+    pub(in crate::core) fn may_still_succeed(&self) -> bool {
+        use {LeaseState::*, ReleaseCause::*};
+        !matches!(
+            self.state,
+            Deferred | Transferring | Released(Failed | Snoozed | Interrupted { .. } | Undelivered)
+        )
+    }
+
+    /// Returns whether a stop or an outage has cut the delivery short, at no cost of an attempt.
+    pub(in crate::core) fn is_interrupted(&self) -> bool {
+        use {LeaseState::*, ReleaseCause::*};
+        self.state.spares_attempt()
+            && !matches!(
+                self.state,
+                Transferring | Running { .. } | Released(Snoozed | Undelivered)
+            )
     }
 
     /// Returns whether an earlier delivery failed.

@@ -17,6 +17,9 @@ use crate::rows::group::GroupInfo;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Admit, Batch, Keyspace, QueueKey};
 
+/// The ids of groups begin at 1.
+const NO_GROUP: u32 = 0;
+
 /// Gives a copy the deadline of its original, or the group's time would begin anew.
 fn keep_deadline(message: &mut StoredMessage, expiry: Expiry) {
     let raw = &mut message.properties;
@@ -38,9 +41,9 @@ impl Manager {
         if body.is_empty() {
             return Ok(());
         }
-        let Shipment { destination: Destination { topic, queue, group }, messages } =
-            Shipment::decode(body)
-                .ok_or_else(|| BrokerError::InvalidParameter("the body is malformed".into()))?;
+        let Shipment { destination, messages } = Shipment::decode(body)
+            .ok_or_else(|| BrokerError::InvalidParameter("the body is malformed".into()))?;
+        let Destination { topic, queue, group, mut notes, are_records } = destination;
         let name = topic.topic_name.clone();
         let topic = match self.state.catalog.topic(&name) {
             Some(topic) => topic,
@@ -62,7 +65,9 @@ impl Manager {
         for (due_ms, payload) in messages {
             copies.push((due_ms, self.local_copy(payload, &name, key.queue, group.as_deref())?));
         }
-        self.append.check_size(copies.iter().map(|(_, copy)| copy.payload.len()).sum())?;
+        let sizes = copies.iter().map(|(_, copy)| copy.payload.len());
+        self.append
+            .check_size(sizes.chain(notes.values().map(|note| note.encode().len())).sum())?;
         if let Some(group) = &group {
             self.start_reading(group, &topic, key)?;
         }
@@ -83,7 +88,7 @@ impl Manager {
                 Quota::Waived,
                 &mut batch,
             )?;
-            for (due_ms, copy) in &copies {
+            for (index, (due_ms, copy)) in copies.iter().enumerate() {
                 if let Some(due_ms) = due_ms {
                     batch.park(Keyspace::Timer, *due_ms, key, copy.meta, &copy.payload);
                     continue;
@@ -91,6 +96,15 @@ impl Manager {
                 batch.append(key, *next, copy.meta, &copy.payload);
                 if let Some(group) = &group {
                     self.state.group_copies.add(key, *next, group.id);
+                    if let Some(note) = notes.remove(&index) {
+                        self.state.notes.open(group.id, topic.id).put(
+                            (key.queue, *next),
+                            note,
+                            &mut batch,
+                        );
+                    }
+                } else if are_records {
+                    self.state.group_copies.add(key, *next, NO_GROUP);
                 }
                 *next += 1;
             }

@@ -10,6 +10,7 @@
 //!   repeats one [`Shipment`], and loses nothing.
 //! - Each group gets its own copies of the messages that it has not finished. Delayed messages, and
 //!   those of topics that no group reads, are for all groups.
+//! - Results that all their readers have finished move as records, which no group receives.
 //! - A queue moves in offset order into one queue, which depends only on the list of targets.
 //! - Leased messages and open transactions stay until they end.
 
@@ -18,9 +19,15 @@ mod lite;
 mod outgoing;
 mod readers;
 
+use std::collections::BTreeMap;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
+
+use crate::rows::group::GroupInfo;
+use crate::rows::note::JobNote;
+use crate::rows::topic::TopicInfo;
 
 /// The client id in the leases of a transfer.
 pub(crate) const TRANSFER_HOLDER: &str = "waybill-transfer";
@@ -32,6 +39,19 @@ struct Destination {
     queue: u32,
     /// The only group that receives the messages.
     group: Option<SubscriptionGroupConfig>,
+    /// The notes of that group's jobs, by their index in the shipment.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    notes: BTreeMap<usize, JobNote>,
+    /// Whether the messages are results that only a status will read.
+    #[serde(default)]
+    are_records: bool,
+}
+
+impl Destination {
+    fn new(topic: &TopicInfo, queue: u32, group: Option<&GroupInfo>) -> Self {
+        let (topic, group) = (topic.config.clone(), group.map(|group| group.config.clone()));
+        Self { topic, queue, group, notes: BTreeMap::new(), are_records: false }
+    }
 }
 
 /// Messages of one queue: the body of STORE_TRANSFERRED.

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::future::join_all;
 use tokio::time::Instant;
 use tracing::{error, info};
 use waybill_net::remoting::Transport;
-use waybill_protocol::message::java_hash;
+use waybill_protocol::message::{StoredMessage, java_hash, properties, sys_flag};
 use waybill_protocol::names::is_system_topic;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{own, response};
@@ -29,6 +29,7 @@ use crate::core::state::record::record_changes;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::rows::group::GroupInfo;
+use crate::rows::note::JobNote;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Admit, Batch, Keyspace, ParkedMessage, QueueKey, StoreError};
 
@@ -112,6 +113,19 @@ impl Manager {
         Ok(())
     }
 
+    /// Returns the errors and attempts of a shipment's jobs. A checkpoint goes in its message.
+    fn notes_to_transfer(
+        &self,
+        of: &GroupTopic,
+        leases: &[DeliveryRef],
+    ) -> BTreeMap<usize, JobNote> {
+        let note = |(index, &DeliveryRef { queue, offset, .. })| {
+            let row = *of.open_ledger()?.get(queue, offset)?;
+            Some((index, of.notes.get(&self.state.store, (queue, offset)).for_transfer(&row)?))
+        };
+        leases.iter().enumerate().filter_map(note).collect()
+    }
+
     fn shipment_bytes_max(&self) -> usize {
         // Half, because the copies grow by the name of their group.
         (self.state.payload_bytes_max() / 2).min(limits::TRANSFER_BYTES_MAX)
@@ -151,12 +165,17 @@ impl<'a> Transfer<'a> {
         for queue in 0..queues::queues(topic) {
             while is_counted
                 && queues.group_topics().is_empty()
-                && self.move_unread(topic, queue).await?
+                && self.move_front(topic, queue, None).await?
             {}
             for group_topic in queues.group_topics() {
                 while self.move_unfinished(topic, queue, &group_topic).await? {
                     tokio::task::yield_now().await;
                 }
+            }
+            if self.manager.state.is_result_topic(topic) {
+                let finished = |of: &Arc<GroupTopic>| of.open_ledger()?.committed(queue);
+                let finished = queues.group_topics().iter().map(finished).min().flatten();
+                while finished.is_some() && self.move_front(topic, queue, finished).await? {}
             }
         }
         tokio::task::yield_now().await;
@@ -218,8 +237,8 @@ impl<'a> Transfer<'a> {
             })?;
             messages.push((None, with_facts(payload, note?.checkpoint.as_deref(), None)));
         }
-        let destination =
-            Destination { topic: topic.config.clone(), queue, group: Some(group.config.clone()) };
+        let mut destination = Destination::new(topic, queue, Some(&group));
+        destination.notes = manager.notes_to_transfer(group_topic, &leases);
         let has_arrived = self.ship(target, Shipment { destination, messages }).await;
         manager.end_transfer_leases(group_topic, &leases, has_arrived).await?;
         Ok(has_arrived)
@@ -240,8 +259,8 @@ impl<'a> Transfer<'a> {
         if share.leases.is_empty() {
             return Ok(share.scans_on);
         }
-        let group = Some(group.config.clone());
-        let destination = Destination { topic: topic.config.clone(), queue: LITE_QUEUE, group };
+        let mut destination = Destination::new(topic, LITE_QUEUE, Some(group));
+        destination.notes = manager.notes_to_transfer(group_topic, &share.leases);
         let messages = share.payloads.into_iter().map(|payload| (None, payload)).collect();
         let has_arrived = self.ship(target, Shipment { destination, messages }).await;
         manager.end_transfer_leases(group_topic, &share.leases, has_arrived).await?;
@@ -249,7 +268,14 @@ impl<'a> Transfer<'a> {
     }
 
     /// Moves the first messages of a queue that no group reads. Returns whether more may follow.
-    async fn move_unread(&mut self, topic: &TopicInfo, queue: u32) -> Result<bool, BrokerError> {
+    ///
+    /// With `finished`, it instead moves the results below that offset, as records.
+    async fn move_front(
+        &mut self,
+        topic: &TopicInfo,
+        queue: u32,
+        finished: Option<u64>,
+    ) -> Result<bool, BrokerError> {
         let (manager, key) = (self.manager, QueueKey { topic: topic.id, queue });
         let Some(target) = self.target(topic, queue) else { return Ok(false) };
         manager.state.store.admit(Admit::State)?;
@@ -257,16 +283,22 @@ impl<'a> Transfer<'a> {
         let (first, _) = manager.state.store.bounds(key);
         for entry in manager.state.store.entries(key, first, limits::TRANSFER_MESSAGES_MAX)? {
             bytes += entry.len as usize;
-            if end.is_some() && bytes > manager.shipment_bytes_max() {
+            if (end.is_some() && bytes > manager.shipment_bytes_max())
+                || finished.is_some_and(|finished| entry.offset >= finished)
+            {
                 break;
             }
             end = Some(entry.offset + 1);
             if !manager.state.redrive_marks.0.lock().has(key, entry.offset) {
-                messages.extend(self.read(entry.position).await?.map(|payload| (None, payload)));
+                let payload = self.read(entry.position).await?;
+                let payload =
+                    if finished.is_some() { payload.and_then(for_no_group) } else { payload };
+                messages.extend(payload.map(|payload| (None, payload)));
             }
         }
         let Some(end) = end else { return Ok(false) };
-        let destination = Destination { topic: topic.config.clone(), queue, group: None };
+        let mut destination = Destination::new(topic, queue, None);
+        destination.are_records = finished.is_some();
         if !self.ship(target, Shipment { destination, messages }).await {
             return Ok(false);
         }
@@ -325,7 +357,7 @@ impl<'a> Transfer<'a> {
         let message =
             |row: &ParkedMessage| Some((Some(row.time_ms), payloads.remove(&row.position)??));
         let messages = rows.iter().filter(|row| !is_cancelled(row)).filter_map(message).collect();
-        let destination = Destination { topic: topic.config.clone(), queue, group: None };
+        let destination = Destination::new(topic, queue, None);
         let has_arrived = self.ship(target, Shipment { destination, messages }).await;
         manager.append.end_claim(rows, has_arrived).await
     }
@@ -341,6 +373,15 @@ impl<'a> Transfer<'a> {
             read => read.map(Some),
         }
     }
+}
+
+/// Restricts a message to one group and names none, so that brokers of any version skip it.
+fn for_no_group(mut payload: Bytes) -> Option<Bytes> {
+    let mut message = StoredMessage::decode(&mut payload).ok()?;
+    message.sys_flag |= sys_flag::FOR_ONE_GROUP;
+    properties::remove(&mut message.properties, properties::ORIGIN_GROUP);
+    let mut copy = BytesMut::new();
+    message.encode(&mut copy).ok().map(|_| copy.freeze())
 }
 
 /// Sends STORE_TRANSFERRED, and returns the reason if it fails.

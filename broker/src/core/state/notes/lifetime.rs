@@ -49,7 +49,8 @@ impl State {
             from = [last.as_ref(), &[0]].concat();
             let mut orphans = Vec::new();
             for (row_key, value) in &page {
-                if let Some((key, note)) = JobKey::decode(row_key).zip(JobNote::decode(value))
+                if let Some((key, note)) =
+                    JobKey::decode(NOTES, row_key).zip(JobNote::decode(value))
                     && !self.restore_note(key, &note)
                 {
                     orphans.push(row_key);
@@ -61,7 +62,8 @@ impl State {
 
     /// Returns `false` for a note that has outlived its lease, as in an interrupted reset.
     fn restore_note(&self, JobKey { group, queue, offset }: JobKey, note: &JobNote) -> bool {
-        let mut matters = note.cancelled_ms.is_some() || note.dead_letter.is_some();
+        let mut matters =
+            note.cancelled_ms.is_some() || note.dead_letter.is_some() || note.is_transferred;
         if let Some(of) = self.find_group_topic(group, queue.topic)
             && let Some(mut ledger) = of.open_ledger()
         {
@@ -85,7 +87,7 @@ impl State {
         offset: u64,
     ) -> bool {
         if ledger.get(queue, offset).is_some() {
-            return true;
+            return !of.notes.is_skipped(queue, offset);
         }
         let key = QueueKey { topic: of.topic, queue };
         if of.notes.is_skipped(queue, offset)
@@ -188,8 +190,14 @@ impl State {
         } else if notes.is_skipped(queue, offset) {
             is_stored(notes.topic, queue, offset)
         } else {
-            let letter = notes.get(&self.store, (queue, offset)).dead_letter;
-            letter.is_some_and(|(topic, offset)| is_stored(topic, 0, offset))
+            let note = notes.get(&self.store, (queue, offset));
+            let waits = || {
+                let of = self.find_group_topic(notes.group, notes.topic).zip(ledger);
+                of.is_some_and(|(of, ledger)| self.is_unfinished(&of, ledger, queue, offset))
+            };
+            // A checkpoint in the note shows that the job had a lease, which a reset has dropped.
+            (note.is_transferred && note.checkpoint.is_none() && waits())
+                || note.dead_letter.is_some_and(|(topic, offset)| is_stored(topic, 0, offset))
         }
     }
 

@@ -4,9 +4,13 @@
 //! a note costs no read. A note changes under the lock of its ledger, so the log has the order of
 //! its changes.
 //!
+//! - `ends`: what remains of the note of a job that has failed
+//! - `history`: the attempts in a note
 //! - `job_set`: the bits
 //! - `lifetime`: whether a job is unfinished, and the removal of notes that no ack has removed
 
+mod ends;
+mod history;
 mod job_set;
 mod lifetime;
 
@@ -19,21 +23,26 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::Notify;
 use waybill_protocol::group_settings::{DELIVERY_TOKEN, RESULTS};
 use waybill_protocol::job::Progress;
+use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use self::job_set::JobSet;
 use crate::core::ledger::DeliveryRef;
 use crate::limits::PROPERTIES_BYTES_MAX;
 use crate::rows::group::GroupInfo;
-use crate::rows::note::{JobKey, JobNote};
+use crate::rows::note::{JobKey, JobNote, NOTES};
 use waybill_store::{Batch, Keyspace, QueueKey, Store, StoreError};
 
 /// The most that a note adds to a batch: as a row, in a dead letter and in a result.
-pub(in crate::core) const NOTE_BYTES_MAX: usize = 28 * 1024;
+pub(in crate::core) const NOTE_BYTES_MAX: usize = 44 * 1024;
 /// The most bytes of a result without id, keys, error and body.
-const RESULT_BYTES: usize = 768;
+const RESULT_BYTES: usize = 1_536;
 
 /// The queue and offset of a job.
 pub(in crate::core) type Job = (u32, u64);
+
+pub(in crate::core) fn keeps_results(group: &SubscriptionGroupConfig) -> bool {
+    RESULTS.switch(&group.attributes) == Some(true)
+}
 
 /// The notes of all groups, by group and topic. They may be older than a ledger.
 #[derive(Debug, Default)]
@@ -195,7 +204,7 @@ impl JobNotes {
                 return Ok(note.clone());
             }
         }
-        let row = store.get(Keyspace::Meta, &self.key(job).encode())?;
+        let row = store.get(Keyspace::Meta, &self.key(job).encode(NOTES))?;
         Ok(row.and_then(|row| JobNote::decode(&row)).unwrap_or_default())
     }
 
@@ -212,7 +221,7 @@ impl JobNotes {
         if note == JobNote::default() {
             return self.remove(job, batch);
         }
-        batch.put(Keyspace::Meta, &self.key(job).encode(), &note.encode());
+        batch.put(Keyspace::Meta, &self.key(job).encode(NOTES), &note.encode());
         if note.checkpoint.is_some() || !note.put_off_pops.is_empty() {
             batch.require_format();
         }
@@ -222,10 +231,26 @@ impl JobNotes {
         table.unwritten.insert(job, (table.writes, note));
     }
 
+    /// Edits a note, and adds its row to `batch` if it has changed.
+    pub(in crate::core) fn update(
+        &self,
+        store: &Store,
+        job: Job,
+        batch: &mut Batch,
+        edit: impl FnOnce(&mut JobNote),
+    ) {
+        let before = self.get(store, job);
+        let mut note = before.clone();
+        edit(&mut note);
+        if note != before {
+            self.put(job, note, batch);
+        }
+    }
+
     pub(in crate::core) fn remove(&self, job: Job, batch: &mut Batch) {
         let mut table = self.table.lock();
         if table.has(job) {
-            batch.delete(Keyspace::Meta, &self.key(job).encode());
+            batch.delete(Keyspace::Meta, &self.key(job).encode(NOTES));
             table.index(job, &JobNote::default());
             table.unwritten.remove(&job);
         }

@@ -1,0 +1,76 @@
+//! The end of a job that has failed, which lasts as long as its message.
+//!
+//! Its dead letter and its result may go sooner. Memory has nothing of these rows, so the other
+//! jobs do not pay for them, and a reader first waits for the commits before it.
+
+use waybill_store::{Admit, Batch, Keyspace, QueueKey, StoreError};
+
+use crate::core::state::State;
+use crate::rows::end::{ENDS, ENDS_END, JobEnd};
+use crate::rows::note::JobKey;
+
+/// Rows that are read at a time.
+const PAGE: usize = 64;
+
+impl State {
+    pub(in crate::core) fn job_end(&self, job: JobKey) -> Result<Option<JobEnd>, StoreError> {
+        Ok(self.store.get(Keyspace::Meta, &job.encode(ENDS))?.and_then(|row| JobEnd::decode(&row)))
+    }
+
+    /// Replaces the ends of a queue's jobs from `first` on, which a reset delivers again.
+    pub(in crate::core) fn replay_ends(&self, first: JobKey) -> Result<(), StoreError> {
+        let until = JobKey { offset: u64::MAX, ..first }.encode(ENDS);
+        let mut from = first.encode(ENDS);
+        loop {
+            let page = self.store.range(Keyspace::Meta, &from, &until, PAGE)?;
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            from = [last.as_ref(), &[0]].concat();
+            let mut batch = Batch::new();
+            for job in page.iter().filter_map(|(key, _)| JobKey::decode(ENDS, key)) {
+                JobEnd::default().put(job, &mut batch);
+            }
+            // The next deliveries of these jobs follow in the log, and are awaited.
+            drop(self.store.submit(batch));
+        }
+    }
+
+    /// Removes the ends of jobs whose message or group is gone.
+    pub(crate) async fn forget_ends(&self) -> Result<(), StoreError> {
+        let mut from = ENDS.to_vec();
+        while self.store.admit(Admit::State).is_ok() {
+            let page = self.store.range(Keyspace::Meta, &from, ENDS_END, PAGE)?;
+            if page.is_empty() {
+                break;
+            }
+            let mut gone = Vec::new();
+            for (key, value) in &page {
+                from = [key.as_ref(), &[0]].concat();
+                let Some(job) = JobKey::decode(ENDS, key) else { continue };
+                if self.find_group_topic(job.group, job.queue.topic).is_none() {
+                    gone.push(key);
+                } else if self.is_queued(job.queue, job.offset) {
+                    // So are the later jobs of this queue.
+                    from = JobKey { offset: u64::MAX, ..job }.encode(ENDS);
+                } else if self.entry_at(job.queue, job.offset)?.is_none()
+                    && JobEnd::decode(value).and_then(|end| self.open_letter(&end)).is_none()
+                {
+                    gone.push(key);
+                }
+            }
+            self.store.clean_up(Keyspace::Meta, gone);
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// Returns the dead letter of an end, if it is stored and a late success may withdraw it.
+    pub(in crate::core) fn open_letter(&self, end: &JobEnd) -> Option<(QueueKey, u64)> {
+        let (topic, offset) = end.note.dead_letter.filter(|_| !end.note.late_pops.is_empty())?;
+        let queue = QueueKey { topic, queue: 0 };
+        self.is_queued(queue, offset).then_some((queue, offset))
+    }
+
+    fn is_queued(&self, queue: QueueKey, offset: u64) -> bool {
+        offset >= self.store.bounds(queue).0 && self.catalog.topic_by_id(queue.topic).is_some()
+    }
+}

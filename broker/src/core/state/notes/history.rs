@@ -1,0 +1,150 @@
+//! The attempts in a note: who had the job and when, what ended each, and whose ack still counts.
+
+use waybill_protocol::job::{Attempt, ERROR_BYTES_MAX, shorten_error};
+
+use crate::core::ledger::Lease;
+use crate::core::state::State;
+use crate::rows::lease_state::{LeaseState, ReleaseCause};
+use crate::rows::note::{JobNote, NotedAttempt};
+
+/// The attempts that a note keeps, and the bytes of the error of each.
+const ATTEMPTS_MAX: usize = 5;
+const ATTEMPT_ERROR_BYTES: usize = 512;
+/// The deliveries of a job that are remembered as late, and as put off.
+const LATE_POPS_MAX: usize = 32;
+const PUT_OFF_MAX: usize = 16;
+const TIMED_OUT: &str = "the limit on work ended it; see --renew-max-time";
+
+impl JobNote {
+    pub(in crate::core) fn attempts(&self) -> Vec<Attempt> {
+        self.history.iter().map(|noted| noted.facts.clone()).collect()
+    }
+
+    fn attempt(&mut self, pop_time_ms: i64) -> Option<&mut NotedAttempt> {
+        self.history.iter_mut().rfind(|noted| noted.pop == pop_time_ms)
+    }
+
+    /// Stores a worker's error, without the control characters that delimit properties.
+    pub(in crate::core) fn set_error(&mut self, pop_time_ms: i64, error: &str) {
+        let is_unwanted = |c: char| c.is_control() && c != '\n' && c != '\t';
+        let mut error = error.replace(is_unwanted, " ");
+        if let Some(noted) = self.attempt(pop_time_ms) {
+            // The worker knows only that its lease is gone.
+            if noted.is_timed_out {
+                error = format!("{error}\n{TIMED_OUT}").trim_start().to_owned();
+            }
+            noted.facts.error = Some(shorten_error(&error, ATTEMPT_ERROR_BYTES));
+        }
+        self.error = Some(shorten_error(&error, ERROR_BYTES_MAX));
+    }
+
+    pub(in crate::core) fn set_timed_out(&mut self, pop_time_ms: i64) {
+        if let Some(noted) = self.attempt(pop_time_ms) {
+            noted.is_timed_out = true;
+            self.set_error(pop_time_ms, "");
+        }
+    }
+
+    /// Records a success, which replaces the end that others had presumed.
+    pub(in crate::core) fn set_succeeded(&mut self, pop_time_ms: i64, date_ms: i64) {
+        if let Some(noted) = self.attempt(pop_time_ms) {
+            (noted.facts.ended_at, noted.facts.error) = (Some(date_ms), None);
+        }
+        self.error = None;
+        self.add_outcome(pop_time_ms);
+    }
+
+    /// Records that a delivery's worker has said its outcome.
+    pub(in crate::core) fn add_outcome(&mut self, pop_time_ms: i64) {
+        self.late_pops.retain(|late| *late != pop_time_ms);
+        push_latest(&mut self.put_off_pops, pop_time_ms, PUT_OFF_MAX);
+    }
+
+    pub(in crate::core) fn allow_late_ack(&mut self, pop_time_ms: i64) {
+        if !self.put_off_pops.contains(&pop_time_ms) {
+            push_latest(&mut self.late_pops, pop_time_ms, LATE_POPS_MAX);
+        }
+    }
+
+    /// Returns whether the delivery after `row` would only continue an interrupted attempt.
+    pub(in crate::core) fn resumes(&self, row: &Lease) -> bool {
+        row.is_interrupted() || self.interrupted.is_some_and(|attempt| row.counted() < attempt)
+    }
+
+    /// Returns the note for a copy on another broker, where attempts and pop times begin anew.
+    pub(in crate::core) fn for_transfer(&self, row: &Lease) -> Option<Self> {
+        let unnamed = |noted: &NotedAttempt| NotedAttempt { pop: 0, ..noted.clone() };
+        let note = Self {
+            error: self.error.clone(),
+            history: self.history.iter().map(unnamed).collect(),
+            interrupted: self.resumes(row).then_some(1),
+            ..Self::default()
+        };
+        (note != Self::default()).then_some(Self { is_transferred: true, ..note })
+    }
+}
+
+fn push_latest(pops: &mut Vec<i64>, pop_time_ms: i64, max: usize) {
+    pops.retain(|earlier| *earlier != pop_time_ms);
+    pops.insert(0, pop_time_ms);
+    pops.truncate(max);
+}
+
+impl State {
+    /// Adds a delivery to a note, with the lease time of its end if it has none yet.
+    pub(in crate::core) fn note_attempt(
+        &self,
+        note: &mut JobNote,
+        lease: &Lease,
+        end_ms: Option<i64>,
+    ) {
+        let (pop, shift) = (lease.pop_time_ms, self.date_shift());
+        if note.attempt(pop).is_none() {
+            let worker = self.holders.name(lease.holder);
+            let facts = Attempt {
+                attempt: lease.delivered_attempt(),
+                worker: worker.map(|name| name.replace(char::is_control, " ")),
+                started_at: pop + shift,
+                ..Attempt::default()
+            };
+            note.history.push(NotedAttempt { pop, facts, is_timed_out: false });
+            note.history.drain(..note.history.len().saturating_sub(ATTEMPTS_MAX));
+        }
+        if let Some(NotedAttempt { facts, .. }) = note.attempt(pop) {
+            facts.ended_at = facts.ended_at.or(end_ms.map(|ms| ms.max(pop) + shift));
+        }
+    }
+
+    /// Adds a delivery that is over without an ack to a note.
+    pub(in crate::core) fn note_unacknowledged(&self, note: &mut JobNote, lease: &Lease) {
+        use {LeaseState::*, ReleaseCause::*};
+        let (pop, now_ms) = (lease.pop_time_ms, self.now());
+        if lease.may_still_succeed() {
+            note.allow_late_ack(pop);
+        }
+        let cause = match lease.state {
+            // These are no attempts, and must not push any out.
+            Deferred | Transferring | InDoubt | Released(Snoozed | Undelivered)
+                if note.attempt(pop).is_none() =>
+            {
+                return;
+            }
+            Unconfirmed | Running { .. } if !lease.is_live(now_ms) => Some(format!(
+                "its lease expired after {} s; see {}",
+                lease.invisible_ms / 1_000,
+                if lease.client_chose_duration {
+                    "the worker's invisible duration (invisibleMs)"
+                } else {
+                    "--invisible-duration and --consume-timeout"
+                }
+            )),
+            PresumedDead(_) => Some("its worker died".to_owned()),
+            Released(Stopped { .. } | Interrupted { .. }) => Some("its worker stopped".to_owned()),
+            _ => None,
+        };
+        self.note_attempt(note, lease, Some(lease.deadline_ms().min(now_ms)));
+        if let Some(NotedAttempt { facts, .. }) = note.attempt(pop) {
+            facts.error = facts.error.take().or(cause);
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! The ends of the jobs that have failed or expired, in keyspace `Meta`.
+//!
+//! ```text
+//! Key:   "end/" · group u32 · topic u32 · queue u32 · offset u64, big-endian
+//! Value: JobEnd as JSON
+//! ```
+//!
+//! Versions that do not know these rows ignore them, and go by the dead letters.
+
+use serde::{Deserialize, Serialize};
+use waybill_protocol::job::JobState;
+use waybill_store::{Batch, Keyspace};
+
+use super::note::{JobKey, JobNote};
+
+pub(crate) const ENDS: &[u8] = b"end/";
+/// The first key after all ends.
+pub(crate) const ENDS_END: &[u8] = b"end0";
+
+/// The end of a job. Without a state, it was replayed, has succeeded late or was transferred.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct JobEnd {
+    pub(crate) state: Option<JobState>,
+    pub(crate) attempts: u32,
+    /// In milliseconds since 1970.
+    pub(crate) ended_at: i64,
+    /// The job's last note, without its checkpoint.
+    pub(crate) note: JobNote,
+}
+
+impl JobEnd {
+    pub(crate) fn put(&self, job: JobKey, batch: &mut Batch) {
+        batch.put(Keyspace::Meta, &job.encode(ENDS), &serde_json::to_vec(self).unwrap_or_default());
+    }
+
+    pub(crate) fn decode(value: &[u8]) -> Option<Self> {
+        serde_json::from_slice(value).ok()
+    }
+}
