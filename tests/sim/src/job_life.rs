@@ -1,6 +1,7 @@
 //! Jobs with checkpoints and results, directly at one broker while the faults of the run hit it.
 //!
-//! Workers outlast their leases, abandon jobs and repeat reports, and some jobs are cancelled.
+//! Workers outlast their leases, abandon jobs and repeat reports, and some jobs are cancelled or
+//! filtered out.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +9,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use waybill_protocol::group_settings::RESULTS;
 use waybill_protocol::job::{
-    CHECKPOINT, JobOutcome, Report, ReportAnswers, ReportBatch, ReportEntry, results,
+    CHECKPOINT, JobName, JobOutcome, JobRecord, JobState, Report, ReportAnswers, ReportBatch,
+    ReportEntry, SKIPPED, UNKNOWN, results, status_request,
 };
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::remoting::codes::{own, request, response};
@@ -27,10 +29,14 @@ use crate::sim::Sim;
 const TOPIC: &str = "videos";
 const WORKERS: &str = "encoders";
 const READERS: &str = "publishers";
+const WANTED: &str = "video";
 /// Shorter than every `clientGoneAfter`, since no sidecar vouches for the workers.
 const INVISIBLE_MS: i64 = 2_000;
 /// The time after the faults within which every confirmed job must have its result.
 const SETTLE_MS: i64 = 60_000;
+
+/// A state with the body of its result, which names the delivery, or else with its cause.
+type End = (String, String);
 
 /// What is known of one job. A checkpoint is a number that grows with pop time and step.
 #[derive(Default)]
@@ -40,8 +46,14 @@ struct Fate {
     /// The last confirmed checkpoint of each delivery, by pop time.
     confirmed: BTreeMap<i64, i64>,
     is_cancelled: bool,
-    /// The tags of its results, by their offsets.
-    results: BTreeMap<i64, String>,
+    /// Whether it has a tag that the workers do not ask for.
+    is_filtered: bool,
+    /// The ends that workers have reported, and whether each was confirmed.
+    said: BTreeMap<End, bool>,
+    /// Its results, by their offsets.
+    results: BTreeMap<i64, End>,
+    /// The ends that its status has shown, in order.
+    shown: Vec<End>,
 }
 
 struct Delivery {
@@ -65,7 +77,15 @@ struct Jobs {
 
 /// Returns whether a run has such jobs.
 pub(crate) fn is_included(sim: &Sim, seed: u64) -> bool {
-    let fits_bug = matches!(sim.bug, None | Some(Bug::CheckpointThrottled | Bug::ResultBesideAck));
+    let fits_bug = matches!(
+        sim.bug,
+        None | Some(
+            Bug::CheckpointThrottled
+                | Bug::ResultBesideAck
+                | Bug::LateOutcomeOk
+                | Bug::SuccessInferred
+        )
+    );
     matches!(seed % 18, 1 | 16) && !sim.plan.moving && fits_bug
 }
 
@@ -79,6 +99,7 @@ pub(crate) async fn exercise(sim: Arc<Sim>, broker: Arc<BrokerNode>, seed: u64) 
         () = async { jobs.submit(seed).await; jobs.settle().await } => {}
         _never = workers => {}
         () = jobs.read_results() => {}
+        () = jobs.watch(seed) => {}
     }
     jobs.check();
 }
@@ -88,7 +109,8 @@ pub(crate) async fn end_during_redelivery(cluster: &Cluster) -> Verdict {
     let (sim, broker) = (&cluster.sim, &cluster.net.brokers()[0]);
     let jobs = Jobs { sim: sim.clone(), broker: broker.clone(), fates: Mutex::default() };
     jobs.prepare().await;
-    jobs.succeeds(send(TOPIC, properties::UNIQ_KEY, "video")).await;
+    jobs.succeeds(send(TOPIC, &[(properties::UNIQ_KEY, "video"), (properties::TAGS, WANTED)]))
+        .await;
     let first = jobs.receive(WORKERS, TOPIC).await;
     let progress = Report { checkpoint: Some("half".into()), ..Report::default() };
     reach(jobs.report(&first, progress).await, "the checkpoint is stored")?;
@@ -114,11 +136,11 @@ fn cancel(id: &str) -> Command {
     command
 }
 
-fn send(topic: &str, id_property: &str, id: &str) -> Command {
+fn send(topic: &str, own: &[(&str, &str)]) -> Command {
     let header = SendMessageRequestHeader {
         topic: topic.into(),
         queue_id: -1,
-        properties: properties::encode([(id_property, id)]).ok(),
+        properties: properties::encode(own.iter().copied()).ok(),
         ..Default::default()
     };
     Command::request(request::SEND_MESSAGE_V2).with_header(&header).with_body("body")
@@ -163,11 +185,16 @@ impl Jobs {
         let mut rng = Rng::new(seed);
         for number in (0..).take_while(|_| !self.sim.is_healed()) {
             let id = format!("video-{number}");
-            if self.succeeds(send(TOPIC, properties::UNIQ_KEY, &id)).await.is_some() {
-                self.record(&id, |_| ());
+            let is_filtered = number % 8 == 3;
+            let own = [
+                (properties::UNIQ_KEY, &*id),
+                (properties::TAGS, if is_filtered { "audio" } else { WANTED }),
+            ];
+            if self.succeeds(send(TOPIC, &own)).await.is_some() {
+                self.record(&id, |fate| fate.is_filtered = is_filtered);
             }
             self.sim.sleep(rng.within(1..=3_000)).await;
-            if rng.chance(200) && self.succeeds(cancel(&id)).await.is_some() {
+            if rng.chance(200) && !is_filtered && self.succeeds(cancel(&id)).await.is_some() {
                 self.record(&id, |fate| fate.is_cancelled = true);
             }
         }
@@ -181,6 +208,7 @@ impl Jobs {
             max_msg_nums: 1,
             invisible_time: INVISIBLE_MS,
             poll_time: 3_000,
+            exp: (group == WORKERS).then(|| WANTED.into()),
             ..Default::default()
         };
         loop {
@@ -225,17 +253,27 @@ impl Jobs {
                 }
             }
             let delay_ms = Some(rng.within(0..=500));
-            let report = match rng.within(0..=5) {
-                0 => JobOutcome::Retry { delay_ms }.into(),
-                1 => JobOutcome::Snooze { delay_ms }.into(),
-                2 => JobOutcome::Fail.into(),
-                _ => Report { result: Some("encoded".into()), ..JobOutcome::Succeed.into() },
+            let (outcome, state) = match rng.within(0..=5) {
+                0 => (JobOutcome::Retry { delay_ms }, None),
+                1 => (JobOutcome::Snooze { delay_ms }, None),
+                2 => (JobOutcome::Fail, Some(JobState::Failed)),
+                _ => (JobOutcome::Succeed, Some(JobState::Succeeded)),
+            };
+            let end = state.map(|state| (state.word().to_owned(), job.pop_time.to_string()));
+            let report =
+                Report { result: end.clone().map(|(_, body)| body.into()), ..outcome.into() };
+            let note = |is_confirmed: bool| {
+                let Some(end) = end.clone() else { return };
+                self.record(id, |fate| *fate.said.entry(end).or_default() |= is_confirmed);
             };
             // Without a report, the worker was killed.
             for repetition in 0..rng.within(0..=3) {
-                self.report(&job, report.clone()).await;
+                note(false);
+                note(
+                    self.report(&job, report.clone()).await || self.sim.has_bug(Bug::LateOutcomeOk),
+                );
                 if repetition > 0 && self.sim.has_bug(Bug::ResultBesideAck) {
-                    self.succeeds(send(&results::topic(WORKERS), results::JOB_ID, id)).await;
+                    self.succeeds(send(&results::topic(WORKERS), &[(results::JOB_ID, id)])).await;
                 }
             }
         }
@@ -246,15 +284,40 @@ impl Jobs {
             let result = self.receive(READERS, &results::topic(WORKERS)).await;
             let (offset, tag) = (result.message.queue_offset, result.property(properties::TAGS));
             self.record(result.property(results::JOB_ID), |it| {
-                it.results.insert(offset, tag.into())
+                it.results.insert(
+                    offset,
+                    (tag.into(), String::from_utf8_lossy(&result.message.body).into()),
+                )
             });
             self.report(&result, JobOutcome::Succeed.into()).await;
         }
     }
 
+    /// Asks for the status of one job after another.
+    async fn watch(&self, seed: u64) {
+        let mut rng = Rng::new(seed);
+        loop {
+            self.sim.sleep(500).await;
+            let id = format!("video-{}", rng.within(0..=self.fates.lock().len() as i64));
+            let answer = self.succeeds(status_request(WORKERS, TOPIC, JobName::Id(&id), 0)).await;
+            let Some(JobRecord { mut status, cause, .. }) = answer.and_then(|it| it.json().ok())
+            else {
+                continue;
+            };
+            if cause.is_some() && self.sim.has_bug(Bug::SuccessInferred) {
+                status.state = JobState::Succeeded;
+            }
+            let body = String::from_utf8_lossy(&status.result.unwrap_or_default()).into_owned();
+            if let Some(fate) = self.fates.lock().get_mut(&id).filter(|_| status.state.has_ended())
+            {
+                fate.shown.push((status.state.word().to_owned(), cause.unwrap_or(body)));
+            }
+        }
+    }
+
     async fn settle(&self) {
         let end = self.sim.now() + SETTLE_MS;
-        let is_open = || self.fates.lock().values().any(|fate| fate.results.is_empty());
+        let is_open = || self.fates.lock().values().any(|fate| fate.is_open());
         while is_open() && self.sim.now() < end {
             self.sim.sleep(2 * INVISIBLE_MS).await;
         }
@@ -262,7 +325,7 @@ impl Jobs {
 
     fn check(&self) {
         let mut audit = self.sim.audit();
-        for (id, Fate { resumed, confirmed, is_cancelled, results }) in &*self.fates.lock() {
+        for (id, fate @ Fate { resumed, confirmed, .. }) in &*self.fates.lock() {
             for (pop_time, resumed) in resumed {
                 let Some((_, last)) = confirmed.range(..*pop_time).next_back() else { continue };
                 audit.note("resumed_from_checkpoint");
@@ -270,10 +333,52 @@ impl Jobs {
                     audit.violation(format!("{id} resumes from checkpoint {resumed}, not {last}"));
                 }
             }
-            if results.len() != 1 || (*is_cancelled && results.values().any(|it| it != "cancelled"))
-            {
-                audit.violation(format!("{id} has the results {results:?} for its one end"));
+            if let Some(untruth) = fate.untruth() {
+                audit.violation(format!("{id} has the results {:?}, {untruth}", fate.results));
             }
+        }
+    }
+}
+
+impl Fate {
+    fn has_result(&self, end: &End) -> bool {
+        self.results.values().any(|it| it == end)
+    }
+
+    /// Returns whether a result has yet to arrive.
+    fn is_open(&self) -> bool {
+        !self.is_filtered && (self.results.is_empty() || self.untruth().is_some())
+    }
+
+    /// Returns what contradicts the job's results.
+    fn untruth(&self) -> Option<String> {
+        let ends: Vec<_> = self.results.values().map(|(tag, body)| (&**tag, &**body)).collect();
+        let has_one_end = match ends[..] {
+            [] => self.is_filtered,
+            [(tag, _)] => !self.is_cancelled || tag == "cancelled",
+            // A late success replaces a failure that no worker has declared final.
+            [("failed", ""), ("succeeded", _)] => !self.is_cancelled,
+            _ => false,
+        };
+        let is_invented = |end: &&End| end.0 == "succeeded" && !self.said.contains_key(*end);
+        let is_true = |end: &&End| match (&*end.0, &*end.1) {
+            ("failed", SKIPPED) => self.is_filtered,
+            // A step of the date can put a job before the start of its group's results.
+            ("finished", UNKNOWN) => self.is_filtered,
+            _ => self.has_result(end),
+        };
+        let mut confirmed = self.said.iter().filter(|(_, is_confirmed)| **is_confirmed);
+        if !has_one_end {
+            Some("for its one end".to_owned())
+        } else if let Some(end) = self.results.values().find(is_invented) {
+            Some(format!("but no worker has reported {end:?}"))
+        } else if let Some((end, _)) = confirmed.find(|(end, _)| !self.has_result(end)) {
+            Some(format!("but {end:?} was confirmed"))
+        } else {
+            self.shown
+                .iter()
+                .find(|end| !is_true(end))
+                .map(|end| format!("but its status was {end:?}"))
         }
     }
 }

@@ -77,10 +77,12 @@ fn a_broker_that_missed_a_delivery_keeps_the_rate_when_the_other_dies() {
 
 /// Each known bug, the number of seeds from 0 within which the auditor must detect it, and the seed
 /// to try first. That seed only saves time; the test prints the one that caught the bug.
-const CAUGHT_WITHIN: [(&str, u64, u64); 20] = [
+const CAUGHT_WITHIN: [(&str, u64, u64); 22] = [
     ("lite-subscriptions-lost", 100, 31),
     ("checkpoint-throttled", 40, 1),
     ("result-beside-ack", 40, 1),
+    ("late-outcome-ok", 40, 1),
+    ("success-inferred", 40, 1),
     ("repeat-stored-again", 40, 1),
     ("answered-before-durable", 40, 5),
     ("failed-sync-ignored", 150, 61),

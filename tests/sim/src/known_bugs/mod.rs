@@ -124,6 +124,10 @@ pub enum Bug {
     CheckpointThrottled,
     /// A result is sent beside its ack, so a repeated ack sends another.
     ResultBesideAck,
+    /// An outcome that has come too late is confirmed.
+    LateOutcomeOk,
+    /// A job without a result reads as a success.
+    SuccessInferred,
     /// With `--objects`: a put replaces a seal, as if a lifecycle rule had removed it.
     SealOverwritten,
     /// With `--objects`: a conflict is taken for the broker's own earlier put.
