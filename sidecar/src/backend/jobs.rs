@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use waybill_protocol::job::{
-    JobName, JobStatus, ReportAnswer, ReportAnswers, ReportBatch, status_request,
+    JobName, JobRecord, JobStatus, ReportAnswer, ReportAnswers, ReportBatch, WITH_MESSAGE,
+    status_request,
 };
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, JsonBody as _};
@@ -18,13 +19,14 @@ pub(crate) struct JobQuery<'a> {
     pub(crate) group: &'a str,
     pub(crate) topic: &'a str,
     pub(crate) name: JobName<'a>,
+    pub(crate) with_message: bool,
 }
 
 /// The answers of a topic's brokers to a [`JobQuery`].
 #[derive(Default)]
 pub(crate) struct FoundJobs {
     /// At most one for each broker.
-    pub(crate) jobs: Vec<JobStatus>,
+    pub(crate) jobs: Vec<JobRecord>,
     /// The error of a broker whose answer is missing.
     pub(crate) incomplete: Option<BackendError>,
 }
@@ -73,6 +75,10 @@ impl MessageService {
                 Err(error) => found.incomplete = Some(error),
             }
         }
+        // Of equal ends the last is chosen, and a drained broker keeps only the bare end.
+        found.jobs.sort_by_key(|JobRecord { status, .. }| {
+            (status.result.is_some(), status.checkpoint.is_some(), status.attempts)
+        });
         Ok(found)
     }
 
@@ -80,16 +86,19 @@ impl MessageService {
     pub(crate) async fn job_at(
         &self,
         broker: &str,
-        JobQuery { group, topic, name }: JobQuery<'_>,
+        JobQuery { group, topic, name, with_message }: JobQuery<'_>,
         wait: Duration,
-    ) -> Result<Option<JobStatus>, BackendError> {
+    ) -> Result<Option<JobRecord>, BackendError> {
         let wait_ms = i64::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(i64::MAX);
-        let request = status_request(group, topic, name, wait_ms);
+        let mut request = status_request(group, topic, name, wait_ms);
+        if with_message {
+            request.ext.set(WITH_MESSAGE, "true");
+        }
         let answer = self.call(broker, topic, request, self.request_timeout() + wait).await;
         let answer =
             answer.map_err(|silent| cannot_tell(&format!("{broker}: {}", silent.error)))?;
         match answer.code {
-            response::SUCCESS => JobStatus::from_json(&answer.body).map(Some).map_err(unreadable),
+            response::SUCCESS => JobRecord::from_json(&answer.body).map(Some).map_err(unreadable),
             response::QUERY_NOT_FOUND | response::TOPIC_NOT_EXIST => Ok(None),
             _ => Err(from_response(&answer, Subject { topic, group, by_handle: false })),
         }

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use waybill_protocol::group_settings::RESULTS;
 use waybill_protocol::remoting::{
     Command, GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, GroupOverrides,
     JsonBody, SubscriptionGroupConfig, TopicConfig,
@@ -97,6 +98,11 @@ impl MessageService {
     pub(super) fn work_limit_of_group(&self, group: &str) -> Option<i64> {
         let known = self.inner.groups.peek(group)?;
         Some(GroupOverrides::understood(&known.attributes).renew_max_ms.unwrap_or(0))
+    }
+
+    /// Returns whether the cached settings of a group have results on.
+    pub(crate) fn keeps_results(&self, group: &str) -> bool {
+        self.inner.groups.peek(group).is_some_and(|it| RESULTS.switch(&it.attributes) == Some(true))
     }
 
     /// Returns the cached consumer groups, sorted by name.

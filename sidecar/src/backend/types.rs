@@ -70,6 +70,8 @@ pub struct SendResult {
     pub recall_handle: Option<String>,
     /// One per message if any was a repeat, whose answer is that of its first send. Else empty.
     pub receipts: Vec<SendReceipt>,
+    /// Whether a broker could not be asked for repeats.
+    pub is_unchecked: bool,
 }
 
 /// The answer for one message of a send that had a repeat.

@@ -5,15 +5,17 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::Deserialize;
 use serde_json::Value;
-use waybill_protocol::job::{JobName, JobStatus};
+use waybill_protocol::job::{self, JobName, JobRecord};
+use waybill_protocol::message::StoredMessage;
 
 use super::body::parse;
 use super::call::Call;
 use super::errors::{Failure, Reply, json};
+use super::receive::add_content;
 use super::routes::decode;
-use super::wire::{Job, Progress};
+use super::wire::{Attempt, Job, JobMessage, Progress, ReceivedMessage};
 use crate::limits::HTTP_STATUS_WAIT_MS;
-use crate::messaging::Subscription;
+use crate::messaging::{StatusOptions, Subscription};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -46,16 +48,22 @@ impl JobPath {
 
 pub(super) async fn status(call: &Call<'_>) -> Reply {
     let path = JobPath::read(call)?;
-    let wait_ms = call.query()?.get("waitMs").and_then(Value::as_u64).unwrap_or(0);
+    let query = call.query()?;
+    let include = query.get("include");
+    if include.is_some_and(|part| part != "message") {
+        return Err(Failure::invalid("include can only be message"));
+    }
+    let wait_ms = query.get("waitMs").and_then(Value::as_u64).unwrap_or(0);
     if wait_ms > HTTP_STATUS_WAIT_MS {
         return Err(Failure::invalid(format!(
             "waitMs is at most {HTTP_STATUS_WAIT_MS}; repeat the call to wait longer"
         )));
     }
-    let wait = Duration::from_millis(wait_ms);
+    let options =
+        StatusOptions { wait: Duration::from_millis(wait_ms), with_message: include.is_some() };
     answer(
         call,
-        call.core.job_status(&call.caller(), path.subscription(), path.name(), wait).await?,
+        call.core.job_status(&call.caller(), path.subscription(), path.name(), options).await?,
     )
 }
 
@@ -64,11 +72,17 @@ pub(super) async fn cancel(call: &Call<'_>) -> Reply {
     answer(call, call.core.cancel_job(&call.caller(), path.subscription(), path.name()).await?)
 }
 
-fn answer(call: &Call<'_>, status: JobStatus) -> Reply {
+fn answer(call: &Call<'_>, job: JobRecord) -> Reply {
+    let JobRecord { status, cause, history, key_held_by, stored_message, .. } = job;
+    let stored = stored_message.and_then(|mut bytes| StoredMessage::decode(&mut bytes).ok());
     let result = status.result.as_deref();
     let is_hidden = !call.core.shows_details(&call.caller(), &call.group()?);
     Ok(json(&Job {
         state: status.state,
+        cause,
+        history: (!history.is_empty()).then(|| history.into_iter().map(attempt).collect()),
+        key_held_by: Some(key_held_by).filter(|groups| !groups.is_empty()),
+        message: stored.map(|stored| message(&stored, call.core.body_max())),
         message_id: status.message_id,
         topic: decode(call.target.topic)?.into_owned(),
         keys: status.keys,
@@ -93,4 +107,23 @@ fn answer(call: &Call<'_>, status: JobStatus) -> Reply {
         other_unfinished: status.other_unfinished,
         details_hidden: is_hidden.then_some(true),
     }))
+}
+
+fn attempt(job::Attempt { attempt, worker, started_at, ended_at, error }: job::Attempt) -> Attempt {
+    Attempt { attempt, worker, started_at, ended_at, error }
+}
+
+fn message(stored: &StoredMessage, body_max: usize) -> JobMessage {
+    let mut sent = ReceivedMessage::default();
+    add_content(&mut sent, stored, body_max);
+    JobMessage {
+        body: sent.body,
+        body_base64: sent.body_base64,
+        body_error: sent.body_error,
+        tag: sent.tag,
+        properties: sent.properties.into_iter().collect(),
+        message_group: sent.message_group,
+        priority: sent.priority,
+        traceparent: sent.traceparent,
+    }
 }

@@ -10,7 +10,7 @@ use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
 use tonic::body::Body;
 use waybill_protocol::job::{self, DeliveryToken};
-use waybill_protocol::message::{properties, sys_flag};
+use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 
 use super::body::{parse, signed};
 use super::call::{Call, WORKER_SEPARATOR};
@@ -140,20 +140,7 @@ impl AnswerWriter {
             invisible_until: self.invisible_until,
             ..ReceivedMessage::default()
         };
-        for (name, value) in properties::iter(&stored.properties) {
-            add_property(&mut message, name, value);
-        }
-        let mut body = stored.body.clone();
-        if stored.sys_flag & sys_flag::COMPRESSED != 0 {
-            match decompress::restored(&body, self.body_max) {
-                Ok(plain) => body = plain,
-                Err(error) => message.body_error = Some(error.to_string()),
-            }
-        }
-        match str::from_utf8(&body) {
-            Ok(text) => message.body = Some(text.to_owned()),
-            Err(_) => message.body_base64 = Some(BASE64_STANDARD.encode(&body)),
-        }
+        add_content(&mut message, stored, self.body_max);
         message
     }
 
@@ -169,6 +156,24 @@ pub(super) fn handle_text(token: &DeliveryToken, worker: Option<&str>) -> String
     match worker {
         Some(worker) => format!("{token}{WORKER_SEPARATOR}{worker}"),
         None => token.to_string(),
+    }
+}
+
+/// Fills in what the producer has sent.
+pub(super) fn add_content(message: &mut ReceivedMessage, stored: &StoredMessage, body_max: usize) {
+    for (name, value) in properties::iter(&stored.properties) {
+        add_property(message, name, value);
+    }
+    let mut body = stored.body.clone();
+    if stored.sys_flag & sys_flag::COMPRESSED != 0 {
+        match decompress::restored(&body, body_max) {
+            Ok(plain) => body = plain,
+            Err(error) => message.body_error = Some(error.to_string()),
+        }
+    }
+    match str::from_utf8(&body) {
+        Ok(text) => message.body = Some(text.to_owned()),
+        Err(_) => message.body_base64 = Some(BASE64_STANDARD.encode(&body)),
     }
 }
 

@@ -36,7 +36,7 @@ impl Operation {
     pub(super) fn parameters(self) -> &'static [(&'static str, ValueType)] {
         use ValueType::{Number, Text, Texts};
         match self {
-            Self::Status => &[("waitMs", Number)],
+            Self::Status => &[("waitMs", Number), ("include", Text)],
             Self::SendRaw => &[
                 ("tag", Text),
                 ("keys", Texts),
@@ -48,6 +48,7 @@ impl Operation {
                 ("expireAfterMs", Number),
                 ("expireAt", Number),
                 ("messageId", Text),
+                ("headers", Texts),
             ],
             _ => &[],
         }

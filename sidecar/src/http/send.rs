@@ -1,7 +1,9 @@
 //! Sends: one message, a list, or the body of the request as it is.
 
-use hyper::header::HeaderName;
+use hyper::header::{AUTHORIZATION, HeaderName, PROXY_AUTHORIZATION};
+use serde_json::Value;
 use waybill_protocol::expiry::{DEADLINE, parse_deadline};
+use waybill_protocol::job;
 
 use super::body::{explain, parse, signed, text_or_base64};
 use super::call::Call;
@@ -10,9 +12,11 @@ use super::message_ids::MessageIds;
 use super::wire::{Message, Messages, SendAnswer, SendAnswers};
 use crate::messaging::{NewMessage, Problem, SentMessage, rules};
 
-const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
+const TRACEPARENT: HeaderName = HeaderName::from_static(job::TRACEPARENT);
 /// A valid trace context has 55 bytes, and its standard says to ignore an invalid one.
 const TRACEPARENT_BYTES_MAX: usize = 128;
+/// The same standard asks to pass on this much of the vendors' part.
+const TRACESTATE_BYTES_MAX: usize = 512;
 
 pub(super) async fn one(call: &Call<'_>, ids: &MessageIds) -> Reply {
     // Lists have a path of their own only so that generated clients get one type for each call.
@@ -24,9 +28,30 @@ pub(super) async fn one(call: &Call<'_>, ids: &MessageIds) -> Reply {
 }
 
 pub(super) async fn raw(call: &Call<'_>, ids: &MessageIds) -> Reply {
-    let fields = serde_json::from_value(call.query()?.into()).map_err(|error| explain(&error))?;
-    let message = convert(call, ids, call.topic()?, fields)?;
+    let mut query = call.query()?;
+    let kept = query.remove("headers").unwrap_or_default();
+    let fields = serde_json::from_value(query.into()).map_err(|error| explain(&error))?;
+    let mut message = convert(call, ids, call.topic()?, fields)?;
+    for name in kept.as_array().into_iter().flatten().filter_map(Value::as_str) {
+        let name = name.parse::<HeaderName>().ok();
+        let Some(name) = name.filter(|name| name != AUTHORIZATION && name != PROXY_AUTHORIZATION)
+        else {
+            return Err(Failure::invalid(
+                "each headers names one header, and none with credentials",
+            ));
+        };
+        message
+            .user_properties
+            .extend(header(call, name.as_str()).map(|it| (name.to_string(), it)));
+    }
     store(call, vec![NewMessage { body: call.body.clone(), ..message }]).await
+}
+
+/// Returns the lines of a header as one value, unless that is empty.
+fn header(call: &Call<'_>, name: &str) -> Option<String> {
+    let lines = call.head.headers.get_all(name).iter();
+    let lines: Vec<_> = lines.map(|line| String::from_utf8_lossy(line.as_bytes())).collect();
+    Some(lines.join(",").replace('\t', " ")).filter(|value| !value.is_empty())
 }
 
 async fn store(call: &Call<'_>, one: Vec<NewMessage>) -> Reply {
@@ -75,6 +100,10 @@ fn convert(
         return Err(Failure::invalid("a key cannot be empty or contain a space"));
     }
     let trace = call.head.headers.get(TRACEPARENT).filter(|it| it.len() <= TRACEPARENT_BYTES_MAX);
+    let trace_state = trace.and_then(|_| header(call, job::TRACESTATE));
+    if let Some(state) = trace_state.filter(|it| it.len() <= TRACESTATE_BYTES_MAX) {
+        user_properties.entry(job::TRACESTATE.to_owned()).or_insert(state);
+    }
     Ok(NewMessage {
         topic,
         message_id: message.message_id.unwrap_or_else(|| ids.next(now_ms)),
@@ -112,6 +141,7 @@ fn answer(result: Result<SentMessage, Problem>) -> SendAnswer {
         Ok(sent) => SendAnswer {
             message_id: Some(sent.message_id),
             repeat: sent.is_repeat.then_some(true),
+            unchecked: sent.is_unchecked.then_some(true),
             recall_handle: sent.recall_handle,
             error: None,
         },

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use waybill_protocol::job::{JobName, JobState, JobStatus, results};
+use waybill_protocol::job::{JobName, JobRecord, JobState, results};
 
 use super::{Caller, Family, Messaging, Problem, Subscription, permissions};
 use crate::access::{Action, Need, Resource};
@@ -15,6 +15,15 @@ const BROKER_WAIT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The most bytes of an id or a key.
 const NAME_BYTES_MAX: usize = 16 * 1024;
+
+/// The options of [`Messaging::job_status`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StatusOptions {
+    /// The longest wait for the job's end.
+    pub wait: Duration,
+    /// Whether to add the job's message, which takes SUB on the topic.
+    pub with_message: bool,
+}
 
 impl Messaging {
     /// Returns the status of a job as soon as it has ended, and after `wait` at the latest.
@@ -29,16 +38,16 @@ impl Messaging {
         caller: &Caller,
         subscription: Subscription<'_>,
         name: JobName<'_>,
-        wait: Duration,
-    ) -> Result<JobStatus, Problem> {
+        StatusOptions { wait, with_message }: StatusOptions,
+    ) -> Result<JobRecord, Problem> {
         let _permit = if wait.is_zero() {
             self.call_limits.call(Family::Route)?
         } else {
             self.call_limits.receive()?
         };
-        let query = query(subscription, name)?;
-        let on_topic =
-            Need { resource: Resource::Topic(query.topic), any_of: &[Action::Pub, Action::Sub] };
+        let query = JobQuery { with_message, ..query(subscription, name)? };
+        let any_of: &[_] = if with_message { &[Action::Sub] } else { &[Action::Pub, Action::Sub] };
+        let on_topic = Need { resource: Resource::Topic(query.topic), any_of };
         self.access.authorize(&caller.identity, [on_topic])?;
         let status = tokio::select! {
             biased;
@@ -71,12 +80,13 @@ impl Messaging {
         caller: &Caller,
         subscription: Subscription<'_>,
         name: JobName<'_>,
-    ) -> Result<JobStatus, Problem> {
+    ) -> Result<JobRecord, Problem> {
         let _permit = self.call_limits.call(Family::Producer)?;
         self.access.authorize(&caller.identity, subscription.needs())?;
         let query = query(subscription, name)?;
         let found = self.messages.find_jobs(query).await?;
-        let status = choose(&found, query)?;
+        let before = choose(&found, query)?;
+        let status = &before.status;
         if status.state.has_ended() && status.state != JobState::Cancelled {
             let reason = format!("the job has already ended: {}", status.state.word());
             return Err(BackendError::TooLate(reason).into());
@@ -87,17 +97,22 @@ impl Messaging {
             return Err(BackendError::Illegal(reason).into());
         }
         // A repeated send may have left the job on several brokers.
-        for job in found.jobs.iter().filter(|job| !job.state.has_ended()) {
+        for job in found.jobs.iter().map(|job| &job.status).filter(|job| !job.state.has_ended()) {
             self.messages.cancel_job(query.group, job).await?;
         }
-        Ok(status)
+        Ok(before)
     }
 
-    async fn find_job(&self, query: JobQuery<'_>) -> Result<JobStatus, BackendError> {
+    async fn find_job(&self, query: JobQuery<'_>) -> Result<JobRecord, BackendError> {
+        let job = choose(&self.messages.find_jobs(query).await?, query)?;
+        if job.cause.is_none() {
+            return Ok(job);
+        }
+        // A transfer between the answers of two brokers hides the job from both.
         choose(&self.messages.find_jobs(query).await?, query)
     }
 
-    async fn await_end(&self, query: JobQuery<'_>, wait: Duration) -> Result<JobStatus, Problem> {
+    async fn await_end(&self, query: JobQuery<'_>, wait: Duration) -> Result<JobRecord, Problem> {
         let began = Instant::now();
         let mut awaited: Option<String> = None;
         loop {
@@ -105,28 +120,28 @@ impl Messaging {
             let mut status = self.find_job(query).await;
             // A later job with the same key must not take the place of the first one found.
             if let (JobName::Key(_), Some(id)) = (query.name, &awaited)
-                && !status.as_ref().is_ok_and(|status| status.message_id == *id)
+                && !status.as_ref().is_ok_and(|job| job.status.message_id == *id)
             {
                 status = self.find_job(JobQuery { name: JobName::Id(id), ..query }).await;
             }
             let rest = wait.saturating_sub(began.elapsed()).min(BROKER_WAIT);
             let may_change = match &status {
-                Ok(status) => !status.state.has_ended(),
+                Ok(job) => !job.status.state.has_ended(),
                 Err(error) => error.is_retryable(),
             };
             if !may_change || rest.is_zero() {
                 return Ok(status?);
             }
-            if let (JobName::Key(_), Ok(status)) = (query.name, &status) {
+            if let (JobName::Key(_), Ok(JobRecord { status, .. })) = (query.name, &status) {
                 awaited = Some(status.message_id.clone());
             }
             let name = awaited.as_deref().map_or(query.name, JobName::Id);
-            let query = JobQuery { name, ..query };
+            let query = JobQuery { name, with_message: false, ..query };
             let pause_end = Instant::now() + RETRY_PAUSE.min(rest);
             let change = async {
-                if let Ok(status) = &status
+                if let Ok(JobRecord { status, .. }) = &status
                     && let Ok(Some(later)) = self.messages.job_at(&status.broker, query, rest).await
-                    && later.state.has_ended()
+                    && later.status.state.has_ended()
                 {
                     return;
                 }
@@ -147,19 +162,28 @@ fn query<'a>(subscription: Subscription<'a>, name: JobName<'a>) -> Result<JobQue
         JobName::Id(text) | JobName::Key(text) if text.len() > NAME_BYTES_MAX => {
             Err(Problem::PropertiesTooLarge)
         }
-        _ => Ok(JobQuery { group: subscription.group, topic: subscription.topic, name }),
+        _ => Ok(JobQuery {
+            group: subscription.group,
+            topic: subscription.topic,
+            name,
+            with_message: false,
+        }),
     }
 }
 
-fn choose(found: &FoundJobs, query: JobQuery<'_>) -> Result<JobStatus, BackendError> {
+fn choose(found: &FoundJobs, query: JobQuery<'_>) -> Result<JobRecord, BackendError> {
     let is_key = matches!(query.name, JobName::Key(_));
-    match (JobStatus::choose(found.jobs.iter().cloned()), &found.incomplete) {
-        // The silent broker may have a newer job with the key.
-        (Some(job), Some(error)) if is_key && job.state.has_ended() => Err(error.clone()),
+    match (JobRecord::choose(&found.jobs), &found.incomplete) {
+        // The silent broker may have a newer job with the key, or this job's true end.
+        (Some(job), Some(error))
+            if (is_key && job.status.state.has_ended()) || job.cause.is_some() =>
+        {
+            Err(error.clone())
+        }
         (Some(job), _) => Ok(job),
         (None, Some(error)) => Err(error.clone()),
         (None, None) => Err(BackendError::MessageNotFound(format!(
-            "topic {} has no such job; it was never sent, or retention has dropped it",
+            "topic {} has no such job; it was never sent, or a purge or retention has dropped it",
             query.topic
         ))),
     }

@@ -41,6 +41,7 @@ use self::call_limits::CallLimits;
 pub(crate) use self::call_limits::{Family, Permit};
 pub use self::caller::{Caller, Subscription};
 use self::idle_groups::IdleGroups;
+pub use self::job_status::StatusOptions;
 pub use self::metrics::Metrics;
 pub use self::new_message::NewMessage;
 pub use self::problem::{Problem, ResourceKind};

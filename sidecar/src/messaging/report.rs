@@ -7,7 +7,8 @@ use std::future::ready;
 
 use futures::future::join_all;
 use waybill_protocol::job::{
-    DeliveryToken, JobOutcome, Report, ReportAnswer, ReportBatch, ReportEntry,
+    DeliveryToken, ERROR_BYTES_MAX, JobOutcome, Report, ReportAnswer, ReportBatch, ReportEntry,
+    shorten_error,
 };
 
 use super::{
@@ -18,9 +19,6 @@ use crate::backend::{BackendError, LeaseRef};
 use crate::batching::Cause;
 use crate::limits;
 use crate::receipts::Holder;
-
-/// The end of an error that is sent. Brokers keep less.
-const ERROR_BYTES_MAX: usize = 4_096;
 
 /// A report that has taken effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,11 +92,7 @@ impl Messaging {
         if let Some(ms) = report.outcome.duration_ms() {
             rules::change_invisible_ms(ms, &self.config.get())?;
         }
-        if let Some(error) = &mut report.error {
-            let mut starts = error.len().saturating_sub(ERROR_BYTES_MAX)..error.len();
-            let start = starts.find(|at| error.is_char_boundary(*at)).unwrap_or(0);
-            error.replace_range(..start, "");
-        }
+        report.error = report.error.map(|error| shorten_error(&error, ERROR_BYTES_MAX));
         let handle = &token.handle;
         let (Ok(queue_id), Ok(offset)) = (handle.queue_id.try_into(), handle.offset.try_into())
         else {
@@ -129,7 +123,12 @@ impl Messaging {
     ) -> Result<Vec<ReportResult>, Problem> {
         let Some(first) = tokens.first() else { return Ok(Vec::new()) };
         let plain_ack = Report::from(JobOutcome::Succeed);
-        if batch.entries.iter().all(|entry| entry.report == plain_ack) {
+        // RocketMQ's acks can be combined, but do not say that they came too late.
+        let now_ms = self.clock.now_ms();
+        if batch.entries.iter().all(|entry| entry.report == plain_ack)
+            && tokens.iter().all(|token| token.handle.next_visible_time() > now_ms)
+            && !self.messages.keeps_results(&first.group)
+        {
             return self.settle_tokens(caller, &tokens, Outcome::Done).await;
         }
         let names = (first.group.as_str(), first.topic.as_str());

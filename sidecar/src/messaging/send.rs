@@ -21,6 +21,8 @@ pub struct SentMessage {
     pub offset: i64,
     /// It repeats an earlier message, and was not stored again.
     pub is_repeat: bool,
+    /// It was stored although a broker that may have its key could not be asked.
+    pub is_unchecked: bool,
     /// The id that ends the transaction of a half message.
     pub transaction_id: Option<String>,
     /// The handle that recalls a delayed message.
@@ -213,6 +215,7 @@ fn sent_message(
         message_id,
         offset,
         is_repeat,
+        is_unchecked: result.is_unchecked && !is_repeat,
         transaction_id: if message.is_half { transaction_id(result, &message.topic) } else { None },
         recall_handle: result.recall_handle.clone(),
     })

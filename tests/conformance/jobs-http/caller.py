@@ -35,10 +35,14 @@ class Caller:
 class Cluster:
     """Brokers, and a first sidecar."""
 
-    def __init__(self, stack: contextlib.ExitStack, folder: Path, brokers: int = 1) -> None:
+    def __init__(
+        self, stack: contextlib.ExitStack, folder: Path, brokers: int = 1, **settings: Any
+    ) -> None:
         self.stack, self.folder, self.sidecars = stack, folder, 0
         names = [f"broker-{number}" for number in range(brokers)]
-        self.brokers = [Caller(stack, servers.broker(folder / it, brokerName=it)) for it in names]
+        self.brokers = [
+            Caller(stack, servers.broker(folder / it, brokerName=it, **settings)) for it in names
+        ]
         self.sidecar = self.add_sidecar()
 
     def add_sidecar(self, **settings: object) -> Caller:

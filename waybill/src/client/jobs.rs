@@ -8,7 +8,7 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use waybill_protocol::grpc::v2::Code;
-use waybill_protocol::job::{JobName, JobOutcome, JobStatus, Report};
+use waybill_protocol::job::{JobName, JobOutcome, JobRecord, Report};
 
 use super::{CALL_TIMEOUT, CallError, Client};
 
@@ -17,7 +17,10 @@ use super::{CALL_TIMEOUT, CallError, Client};
 #[serde(rename_all = "camelCase")]
 pub(crate) struct SeenJob {
     #[serde(flatten)]
-    pub(crate) status: JobStatus,
+    pub(crate) record: JobRecord,
+    /// What the producer has sent, on request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) message: Option<Value>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) details_hidden: bool,
 }
@@ -54,13 +57,15 @@ impl Client {
         group: &str,
         name: JobName<'_>,
         wait: Duration,
+        with_message: bool,
     ) -> Result<Option<SeenJob>, CallError> {
         let job = match name {
             JobName::Id(id) => format!("jobs/{}", segment(id)),
             JobName::Key(key) => format!("keys/{}", segment(key)),
         };
         let (topic, group, wait_ms) = (segment(topic), segment(group), wait.as_millis());
-        let path = format!("/v1/topics/{topic}/groups/{group}/{job}?waitMs={wait_ms}");
+        let include = if with_message { "&include=message" } else { "" };
+        let path = format!("/v1/topics/{topic}/groups/{group}/{job}?waitMs={wait_ms}{include}");
         match self.json(Method::GET, &path, Bytes::new(), wait).await {
             Ok(body) => serde_json::from_slice(&body).map(Some).map_err(|error| {
                 tonic::Status::data_loss(format!("the status is unreadable: {error}")).into()
@@ -72,7 +77,7 @@ impl Client {
 
     /// Fails if the server would refuse calls about a group's jobs, before a job depends on them.
     pub(crate) async fn check_job_calls(&self, topic: &str, group: &str) -> Result<(), CallError> {
-        match self.job_status(topic, group, JobName::Id("none"), Duration::ZERO).await {
+        match self.job_status(topic, group, JobName::Id("none"), Duration::ZERO, false).await {
             Err(error) if !error.is_outage() => Err(error),
             _ => Ok(()),
         }

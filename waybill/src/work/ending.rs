@@ -5,6 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use waybill_protocol::job::RESULT_BYTES_MAX;
 
+/// How much of a job's own output its error has.
+pub(super) const ERROR_BYTES: usize = 2_048;
+
 /// What becomes of a job's message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {

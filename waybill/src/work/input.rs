@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
 use waybill_protocol::grpc::v2;
-use waybill_protocol::job::{CHECKPOINT, DELIVERY};
+use waybill_protocol::job::{CHECKPOINT, DELIVERY, TRACEPARENT, TRACESTATE};
 
 use crate::client::{Delivery, PushConsumer};
 
@@ -68,6 +68,15 @@ impl Input {
         serde_json::to_string(&self.properties).unwrap_or_default()
     }
 
+    /// Returns the names and values of the job's W3C trace context, if it has one.
+    pub(super) fn trace(&self) -> Option<[(&'static str, &str); 2]> {
+        let is_printable = |text: &&String| text.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+        let parent = self.properties.get(TRACEPARENT).or(self.system.trace_context.as_ref());
+        let parent = parent.filter(is_printable).filter(|parent| !parent.is_empty())?;
+        let state = self.properties.get(TRACESTATE).filter(is_printable);
+        Some([(TRACEPARENT, parent), (TRACESTATE, state.map_or("", String::as_str))])
+    }
+
     /// Returns the variables of a program. Absent fields are empty, so none is inherited.
     pub(super) fn environment(&self) -> Vec<(String, String)> {
         let Self { system, properties, .. } = self;
@@ -92,7 +101,9 @@ impl Input {
         let variable = |(name, value): (String, String)| {
             (format!("WAYBILL_{name}"), value.replace('\0', "\u{fffd}"))
         };
-        fields.chain(singly).map(variable).collect()
+        let trace = self.trace().into_iter().flatten();
+        let trace = trace.map(|(name, value)| (name.to_ascii_uppercase(), value.to_owned()));
+        fields.chain(singly).map(variable).chain(trace).collect()
     }
 }
 

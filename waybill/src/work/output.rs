@@ -13,10 +13,12 @@ use rustix::fs::{FileType, fstat};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use waybill_protocol::job::RESULT_BYTES_MAX;
+use waybill_protocol::job::{RESULT_BYTES_MAX, shorten_error};
 
-/// How much of the end of a stream is kept.
-const TAIL_BYTES: usize = 2_048;
+use super::ending::ERROR_BYTES;
+
+/// How much of a stream is kept. It exceeds an error, so that shortening marks the gap.
+const KEPT_BYTES: usize = 4 * ERROR_BYTES;
 /// A pipe's capacity. A smaller read could cut a line, and let another job's output into it.
 const CHUNK_BYTES: usize = 65_536;
 /// How long a stream may stay open after the job's group has ended.
@@ -63,11 +65,11 @@ impl Destination {
 
 #[derive(Default)]
 struct Progress {
-    tail: VecDeque<u8>,
+    kept: VecDeque<u8>,
     is_writing: bool,
 }
 
-/// Copies one stream of a job, and keeps its end.
+/// Copies one stream of a job, and keeps its start and its end.
 pub(super) struct Relay(watch::Receiver<Progress>);
 
 impl Relay {
@@ -76,7 +78,7 @@ impl Relay {
         from: impl Read + Send + 'static,
         closed: CancellationToken,
     ) -> io::Result<Self> {
-        Self::start(from, TAIL_BYTES, move |chunk| {
+        Self::start(from, KEPT_BYTES, move |chunk| {
             let mut out = io::stdout().lock();
             if out.write_all(chunk).and_then(|()| out.flush()).is_err() {
                 closed.cancel();
@@ -86,7 +88,7 @@ impl Relay {
 
     /// Copies to standard error. A closed log stops nothing.
     pub(super) fn stderr(from: impl Read + Send + 'static) -> io::Result<Self> {
-        Self::start(from, TAIL_BYTES, |chunk| drop(io::stderr().write_all(chunk)))
+        Self::start(from, KEPT_BYTES, |chunk| drop(io::stderr().write_all(chunk)))
     }
 
     /// Copies nothing, and keeps enough to tell that a result is too large.
@@ -96,7 +98,7 @@ impl Relay {
 
     fn start(
         mut from: impl Read + Send + 'static,
-        tail_bytes: usize,
+        kept_bytes: usize,
         write: impl Fn(&[u8]) + Send + 'static,
     ) -> io::Result<Self> {
         let (sender, progress) = watch::channel(Progress::default());
@@ -108,9 +110,11 @@ impl Relay {
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                     Ok(_) | Err(_) => return,
                 };
-                sender.send_modify(|Progress { tail, is_writing }| {
-                    tail.extend(chunk);
-                    tail.drain(..tail.len().saturating_sub(tail_bytes));
+                sender.send_modify(|Progress { kept, is_writing }| {
+                    kept.extend(chunk);
+                    if let Some(surplus) = kept.len().checked_sub(kept_bytes) {
+                        kept.drain(ERROR_BYTES..ERROR_BYTES + surplus);
+                    }
                     *is_writing = true;
                 });
                 write(chunk);
@@ -135,13 +139,13 @@ impl Relay {
         }
     }
 
-    /// Returns the end of what has been read.
+    /// Returns what is kept.
     pub(super) fn bytes(&self) -> Bytes {
-        Vec::from(self.0.borrow().tail.clone()).into()
+        Vec::from(self.0.borrow().kept.clone()).into()
     }
 
-    /// Returns the same as text.
-    pub(super) fn tail(&self) -> String {
-        String::from_utf8_lossy(&self.bytes()).trim().to_owned()
+    /// Returns the same as the text of an error.
+    pub(super) fn text(&self) -> String {
+        shorten_error(String::from_utf8_lossy(&self.bytes()).trim(), ERROR_BYTES)
     }
 }

@@ -145,7 +145,7 @@ impl Process {
         self.has_ended = true;
         let Some(stderr) = &mut self.stderr else { return String::new() };
         stderr.closed().await;
-        stderr.tail()
+        stderr.text()
     }
 
     /// Waits until the worker has passed on the standard output of the ended group.

@@ -28,7 +28,8 @@ pub(super) async fn until_answered(
         let Err(error) = report(consumer, delivery, &ending).await else { return Ok(()) };
         if error.is(v2::Code::InvalidReceiptHandle) {
             if ending.outcome == Outcome::Succeeded {
-                tracing::warn!(message_id, "the job's lease was lost, so it may run again");
+                let reason = error.message();
+                tracing::warn!(message_id, reason, "the job's lease was lost, so it may run again");
             }
             return Ok(());
         }

@@ -9,6 +9,7 @@ pub(crate) mod transactions;
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use waybill_protocol::deduplication::UNCHECKED;
 use waybill_protocol::{
     deduplication::SENDER,
     message::{BatchItem, encode_batch, java_hash},
@@ -218,6 +219,7 @@ fn read_answer(
             .map_or(&queue.broker_name, |it| &it.first.broker_name)
             .clone(),
         receipts,
+        is_unchecked: answer.ext.get(UNCHECKED).is_some(),
         queue_id: header.queue_id,
         queue_offset: header.queue_offset,
         offset_msg_ids: header.msg_id.split(',').map(str::to_owned).collect(),

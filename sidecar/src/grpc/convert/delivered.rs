@@ -10,6 +10,7 @@ use md5::{Digest as _, Md5};
 use prost::Message as _;
 use waybill_protocol::grpc::v2::{DigestType, Encoding, Message, MessageType, Resource};
 use waybill_protocol::handle::ReceiptHandle;
+use waybill_protocol::job::TRACEPARENT;
 use waybill_protocol::message::{StoredMessage, host_text, properties, sys_flag};
 use waybill_protocol::names::without_namespace;
 
@@ -175,7 +176,14 @@ impl<'a> SystemFields<'a> {
                 properties::TAGS => known.tag = Some(value),
                 properties::KEYS => known.keys = value,
                 properties::SHARDING_KEY => known.message_group = Some(value),
-                properties::TRACE_CONTEXT => known.trace_context = Some(value),
+                properties::TRACE_CONTEXT => {
+                    known.trace_context = Some(value);
+                    // The published clients show their applications only the user properties.
+                    let is_w3c = value.split('-').map(str::len).eq([2, 32, 16, 2]);
+                    if is_w3c && properties::get(&stored.properties, TRACEPARENT).is_none() {
+                        of_user((TRACEPARENT, value));
+                    }
+                }
                 properties::LITE_TOPIC => known.lite_topic = Some(value),
                 properties::PRIORITY => known.priority = value.parse().ok(),
                 properties::INNER_MULTI_QUEUE_OFFSET => known.lite_offset = value.parse().ok(),

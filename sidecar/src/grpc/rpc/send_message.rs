@@ -1,6 +1,6 @@
 //! SendMessage: stores messages of one topic, with one result per message in request order.
 
-use waybill_protocol::deduplication::REPEAT_STATUS;
+use waybill_protocol::deduplication::{REPEAT_STATUS, UNCHECKED_STATUS};
 use waybill_protocol::grpc::v2::{
     Code, SendMessageRequest, SendMessageResponse, SendResultEntry, Status,
 };
@@ -42,6 +42,8 @@ pub(in crate::grpc) async fn answer(
 fn entry(sent: SentMessage) -> SendResultEntry {
     let status = if sent.is_repeat {
         Status { code: Code::Ok.into(), message: REPEAT_STATUS.to_owned() }
+    } else if sent.is_unchecked {
+        Status { code: Code::Ok.into(), message: UNCHECKED_STATUS.to_owned() }
     } else {
         errors::ok()
     };

@@ -1,5 +1,7 @@
 //! The answer about one job.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use waybill_protocol::blocked::Blocked;
@@ -14,6 +16,9 @@ pub struct Job {
     /// The state. In a group without results, an acknowledged job is `finished`.
     #[schemars(with = "String", extend("enum" = JobState::ALL))]
     pub state: JobState,
+    /// `skipped` if it has `failed` without an outcome; `unknown` if its result may be lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
     /// The id.
     pub message_id: String,
     /// The topic.
@@ -66,7 +71,64 @@ pub struct Job {
     pub result_base64: Option<String>,
     /// The number of further unfinished jobs with the same key.
     pub other_unfinished: u32,
+    /// The last five attempts, oldest first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub history: Option<Vec<Attempt>>,
+    /// Other groups that have yet to finish this job, and so keep its unique key taken.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_held_by: Option<Vec<String>>,
+    /// With `include=message`, the job itself, while it is stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message: Option<JobMessage>,
     /// True if the caller may not read worker, error, checkpoint and result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub details_hidden: Option<bool>,
+}
+
+/// One delivery of a job.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Attempt {
+    /// Its number. A delivery that uses no attempt shares it with the next.
+    pub attempt: u32,
+    /// The worker.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub worker: Option<String>,
+    /// The time of the delivery.
+    pub started_at: i64,
+    /// The time of its end.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ended_at: Option<i64>,
+    /// The worker's error, or else what has ended the delivery.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// What the producer of a job has sent.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct JobMessage {
+    /// The body, if it is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body: Option<String>,
+    /// Any other body, as Base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body_base64: Option<String>,
+    /// The reason why a compressed body could not be restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body_error: Option<String>,
+    /// The tag.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tag: Option<String>,
+    /// The user properties.
+    pub properties: BTreeMap<String, String>,
+    /// The message group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message_group: Option<String>,
+    /// The priority.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub priority: Option<i32>,
+    /// The W3C trace context.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub traceparent: Option<String>,
 }

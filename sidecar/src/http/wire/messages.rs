@@ -76,6 +76,9 @@ pub struct SendAnswer {
     /// True if the topic has recognised a repeat and stored nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repeat: Option<bool>,
+    /// True if it was stored although a broker that may have its key could not be asked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unchecked: Option<bool>,
     /// The handle that recalls a delayed message for all groups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recall_handle: Option<String>,

@@ -9,7 +9,7 @@ mod messages;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::jobs::Job;
+pub use self::jobs::{Attempt, Job, JobMessage};
 pub use self::leases::{Ack, Entries, Extend, LeaseAnswer, LeaseAnswers, Nack, Progress};
 pub use self::messages::{
     Message, Messages, Receive, ReceiveAnswer, ReceivedMessage, SendAnswer, SendAnswers,

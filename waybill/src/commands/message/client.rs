@@ -41,7 +41,8 @@ States: scheduled, waiting, running, retrying, succeeded, failed, cancelled, exp
 that keeps no results, a job that was acknowledged or skipped is finished.
 
 The exit code is 1 if there is no such job, and 69 if a broker that may have it does not answer.
-With --wait, it is 3 if the job has failed, was cancelled or has expired.
+With --wait, it is 3 if the job has failed, was cancelled or has expired. In a group with results,
+it is also 3 for a skipped job, and 1 if the job's result may have been dropped.
 
 Examples:
   waybill message status --topic videos --group encoders --key intro

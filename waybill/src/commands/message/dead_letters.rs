@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use clap::ArgGroup;
 use serde::Serialize;
 use waybill_admin::messages::{self, Redrive};
+use waybill_protocol::job::error_line;
 use waybill_protocol::remoting::removal::DeadLetter;
 
 use crate::broker::{Address, Broker};
@@ -18,7 +19,7 @@ use crate::{names, timestamp};
 const LISTED_MAX: usize = 100;
 /// The widths to which a table cuts texts.
 const KEYS_CHARS: usize = 30;
-const CAUSE_CHARS: usize = 80;
+const CAUSE_BYTES: usize = 165;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
@@ -188,17 +189,13 @@ fn listing(report: &Report) -> String {
 
 fn table(letters: &[DeadLetter]) -> String {
     let rows = letters.iter().map(|letter| {
-        // A failing program says last what matters most.
-        let cause = letter.cause.split_whitespace().collect::<Vec<_>>().join(" ");
-        let surplus = cause.chars().count().saturating_sub(CAUSE_CHARS);
-        let cut = (surplus > 0).then_some('…');
         [
             letter.message_id.clone(),
             letter.topic.clone(),
             crate::terminal::cut(&letter.keys.join(" "), KEYS_CHARS),
             timestamp::text(letter.died_at),
             letter.attempts.to_string(),
-            cut.into_iter().chain(cause.chars().skip(surplus)).collect(),
+            error_line(&letter.cause, CAUSE_BYTES),
         ]
     });
     output::table(["MESSAGE", "TOPIC", "KEYS", "DIED AT", "ATTEMPTS", "CAUSE"], rows)

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use waybill_ops::clock;
-use waybill_protocol::deduplication::REPEAT_STATUS;
+use waybill_protocol::deduplication::{REPEAT_STATUS, UNCHECKED_STATUS};
 use waybill_protocol::expiry::DEADLINE;
 use waybill_protocol::grpc::v2;
-use waybill_protocol::job::JobName;
+use waybill_protocol::job::{JobName, TRACESTATE};
 use waybill_protocol::recall::RecallHandle;
 
 use super::client::Endpoint;
@@ -116,13 +116,15 @@ pub(super) async fn send(args: SendArgs, format: Format) -> Result<(), Failure> 
     let Some(result) = results.into_iter().next() else {
         return Err(Failure::failed("the server answered OK, but without a message id"));
     };
+    note_unchecked("the message", &result);
     if is_repeat(&result, &id) {
         note_repeat("the message", &result, &args.topic);
     }
     if let Some(group) = &args.group {
         let (id, topic) = (&result.message_id, &args.topic);
         output::progress(format, &format!("sent {id} to {topic}, waiting for {group}"));
-        let query = JobQuery { client: &client, topic, group, name: JobName::Id(id) };
+        let query =
+            JobQuery { client: &client, topic, group, name: JobName::Id(id), with_message: false };
         return query.print_result(args.timeout, format).await;
     }
     if !result.recall_handle.is_empty() {
@@ -155,9 +157,25 @@ pub(super) fn is_repeat(result: &v2::SendResultEntry, id: &str) -> bool {
 /// Reports a repeat on standard error, because scripts rely on its output being the first one's.
 pub(super) fn note_repeat(subject: &str, result: &v2::SendResultEntry, topic: &str) {
     output::note(&format!(
-        "{subject} was not stored: it is a repeat of {} within the deduplication window of {topic}",
+        "{subject} was not stored: it is a repeat of {} within the deduplication window of \
+         {topic}, or while that job has its unique key",
         result.message_id
     ));
+}
+
+/// Warns if a message was stored without the word of every broker.
+pub(super) fn note_unchecked(subject: impl std::fmt::Display, result: &v2::SendResultEntry) {
+    if result.status.as_ref().is_some_and(|status| status.message == UNCHECKED_STATUS) {
+        output::note(&format!(
+            "{subject} was stored, but may be a repeat: a broker did not answer"
+        ));
+    }
+}
+
+/// Reads a part of the trace context that a job or a traced shell passes on.
+fn trace_variable(name: &str) -> Option<String> {
+    let is_valid = |it: &String| (1..=512).contains(&it.len()) && !it.contains(char::is_control);
+    std::env::var(name).ok().filter(is_valid)
 }
 
 pub(super) fn input(args: &SendArgs) -> Result<Box<dyn Read + Send>, Failure> {
@@ -214,7 +232,10 @@ pub(super) fn message(args: &SendArgs, content: Content, message_id: String) -> 
         let due_ms = now_ms.saturating_add(delay_ms.unwrap_or(0));
         (DEADLINE.to_owned(), due_ms.saturating_add(after_ms).to_string())
     });
-    let properties = args.properties.iter().cloned().chain(deadline);
+    let trace_context = trace_variable("TRACEPARENT");
+    let trace_state = trace_context.as_ref().and_then(|_| trace_variable("TRACESTATE"));
+    let trace_state = trace_state.map(|state| (TRACESTATE.to_owned(), state));
+    let properties = trace_state.into_iter().chain(args.properties.iter().cloned()).chain(deadline);
     v2::Message {
         topic: resource(&args.topic),
         user_properties: properties.chain(content.properties).collect(),
@@ -228,6 +249,7 @@ pub(super) fn message(args: &SendArgs, content: Content, message_id: String) -> 
             message_group,
             priority,
             lite_topic,
+            trace_context,
             delivery_timestamp: delay_ms.map(|delay_ms| timestamp(now_ms.saturating_add(delay_ms))),
             ..Default::default()
         }),

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use waybill_protocol::grpc::v2;
 
 use super::lines;
-use super::send::{SendArgs, input, is_repeat, message, note_repeat};
+use super::send::{SendArgs, input, is_repeat, message, note_repeat, note_unchecked};
 use crate::client::{CallError, Client, MessageIds, Session};
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -210,6 +210,8 @@ impl Sender<'_> {
         if let Some(repeat) = result.filter(|result| is_repeat(result, &line.id)) {
             note_repeat(&format!("line {}", line.number), repeat, &self.args.topic);
             self.repeats += 1;
+        } else if let Some(result) = result {
+            note_unchecked(format_args!("line {}", line.number), result);
         }
         self.sent += 1;
         self.last_line = line.number;

@@ -5,7 +5,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use waybill_ops::text::printable;
 use waybill_protocol::grpc::v2::Code;
-use waybill_protocol::job::{JobName, JobState, JobStatus, Progress, WAIT_MS_MAX};
+use waybill_protocol::job::{
+    Attempt, JobName, JobRecord, JobState, Progress, WAIT_MS_MAX, error_line,
+};
 
 use super::client::Endpoint;
 use crate::client::{CallError, Client, SeenJob};
@@ -18,6 +20,10 @@ const POLL_WAIT: Duration = Duration::from_millis(WAIT_MS_MAX.unsigned_abs());
 /// The least time from one call of a wait to the next.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const HIDDEN: &str = "result and error are hidden: they need the group, or SUB on its result topic";
+const UNKNOWN_END: &str = "the group is past the job and has no result for it: the job is older \
+                           than the results, or a purge or retention has dropped its result";
+/// The width of an attempt's error.
+const ERROR_BYTES: usize = 160;
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("job").required(true))]
@@ -45,6 +51,9 @@ pub(crate) struct StatusArgs {
     /// Print only the result, byte for byte
     #[arg(long, requires = "wait")]
     raw: bool,
+    /// Also print the job itself: body, tag and properties
+    #[arg(long, conflicts_with = "raw")]
+    message: bool,
 }
 
 pub(super) async fn status(args: StatusArgs, format: Format) -> Result<(), Failure> {
@@ -56,7 +65,13 @@ pub(super) async fn status(args: StatusArgs, format: Format) -> Result<(), Failu
         Some(id) => JobName::Id(id),
         None => JobName::Key(args.key.as_deref().unwrap_or_default()),
     };
-    let query = JobQuery { client: &client, topic: &args.topic, group: &args.group, name };
+    let query = JobQuery {
+        client: &client,
+        topic: &args.topic,
+        group: &args.group,
+        name,
+        with_message: args.message,
+    };
     if args.raw {
         return query.print_result(args.timeout, format).await;
     }
@@ -65,7 +80,7 @@ pub(super) async fn status(args: StatusArgs, format: Format) -> Result<(), Failu
     }
     let job = query.wait(args.timeout, format).await?;
     print(&job, query.group, format)?;
-    query.outcome(&job.status)
+    query.outcome(&job.record)
 }
 
 /// A question about one job.
@@ -75,6 +90,7 @@ pub(super) struct JobQuery<'a> {
     pub(super) topic: &'a str,
     pub(super) group: &'a str,
     pub(super) name: JobName<'a>,
+    pub(super) with_message: bool,
 }
 
 type Answer = Result<Option<SeenJob>, CallError>;
@@ -87,25 +103,21 @@ impl JobQuery<'_> {
         format: Format,
     ) -> Result<(), Failure> {
         let job = self.wait(limit, format).await?;
-        let status = &job.status;
+        let status = &job.record.status;
         if format == Format::Json {
             print(&job, self.group, format)?;
         } else if job.details_hidden {
             output::note(HIDDEN);
         } else if let Some(result) = &status.result {
             output::write_body(result)?;
-        } else if status.state == JobState::Finished {
-            output::note(&format!(
-                "the job was acknowledged or skipped; a result needs waybill group update {} \
-                 --results on",
-                self.group
-            ));
         }
-        self.outcome(status)
+        let notes = [unproven(&job.record, self.group), key_holders(&job.record)];
+        notes.iter().flatten().filter(|_| format != Format::Json).for_each(|it| output::note(it));
+        self.outcome(&job.record)
     }
 
     async fn ask(self, wait: Duration) -> Answer {
-        self.client.job_status(self.topic, self.group, self.name, wait).await
+        self.client.job_status(self.topic, self.group, self.name, wait, self.with_message).await
     }
 
     /// Returns the status at the job's end, or at the limit. Outages do not end the wait.
@@ -120,7 +132,9 @@ impl JobQuery<'_> {
             let pause = sleep(RETRY_PAUSE.min(left()));
             match query.ask(POLL_WAIT.min(left())).await {
                 answer if left().is_zero() => return self.found(answer),
-                Ok(Some(job)) if !job.status.state.has_ended() => id = Some(job.status.message_id),
+                Ok(Some(job)) if !job.record.status.state.has_ended() => {
+                    id = Some(job.record.status.message_id)
+                }
                 // The first worker may yet create the group.
                 Err(error) if error.is_outage() || error.is(Code::ConsumerGroupNotFound) => {
                     if !std::mem::replace(&mut has_warned, true) {
@@ -141,7 +155,7 @@ impl JobQuery<'_> {
         match answer {
             Ok(Some(status)) => Ok(status),
             Ok(None) => Err(Failure::failed(format!(
-                "{} has no {job}: it was never sent, or retention has dropped it",
+                "{} has no {job}: it was never sent, or a purge or retention has dropped it",
                 self.topic
             ))),
             Err(error) => {
@@ -150,9 +164,15 @@ impl JobQuery<'_> {
         }
     }
 
-    fn outcome(self, status: &JobStatus) -> Result<(), Failure> {
+    fn outcome(self, JobRecord { status, cause, .. }: &JobRecord) -> Result<(), Failure> {
         let (Self { topic, group, .. }, id) = (self, &status.message_id);
         let end = match (status.state, &status.error) {
+            (JobState::Finished, _) if cause.is_some() => {
+                return Err(Failure::failed(format!(
+                    "cannot tell how job {id} ended: {UNKNOWN_END}"
+                )));
+            }
+            (JobState::Failed, None) if cause.is_some() => "was skipped".to_owned(),
             (JobState::Succeeded | JobState::Finished, _) => return Ok(()),
             (JobState::Failed, Some(error)) => format!("has failed: {error}"),
             (JobState::Failed, None) => "has failed".to_owned(),
@@ -186,17 +206,18 @@ struct Printed<'a> {
 }
 
 fn print(job: &SeenJob, group: &str, format: Format) -> Result<(), Failure> {
-    let result = job.status.result.as_deref().and_then(|bytes| str::from_utf8(bytes).ok());
+    let result = job.record.status.result.as_deref().and_then(|bytes| str::from_utf8(bytes).ok());
     output::print(format, &Printed { job, result }, |printed| text(printed, group))
 }
 
 fn text(Printed { job, result }: &Printed<'_>, group: &str) -> String {
-    let status = &job.status;
+    let status = &job.record.status;
     let binary = |bytes: &[u8]| format!("{} bytes; --wait --raw prints them", bytes.len());
     let others = status.other_unfinished;
     // Without a result or a dead letter, the count has ended with the lease.
     let has_count = status.attempts > 0 || !status.state.has_ended();
     let fields = [
+        ("cause", job.record.cause.clone()),
         ("reason", status.reason.as_ref().map(ToString::to_string)),
         ("remedy", status.reason.as_ref().map(|reason| remedy_text(reason, Some(group)))),
         ("keys", Some(status.keys.join(", "))),
@@ -211,6 +232,10 @@ fn text(Printed { job, result }: &Printed<'_>, group: &str) -> String {
         ("checkpoint", status.checkpoint.clone()),
         ("error", status.error.clone()),
         ("result", result.map(str::to_owned).or_else(|| status.result.as_deref().map(binary))),
+        ("history", Some(job.record.history.iter().map(attempt_line).collect())),
+        ("message", job.message.as_ref().map(|message| format!("{message:#}"))),
+        ("note", unproven(&job.record, group)),
+        ("note", key_holders(&job.record)),
         ("note", job.details_hidden.then(|| HIDDEN.to_owned())),
     ];
     let mut out = format!("job {}: {}\n", printable(&status.message_id), status.state.word());
@@ -220,6 +245,30 @@ fn text(Printed { job, result }: &Printed<'_>, group: &str) -> String {
         }
     }
     out
+}
+
+/// Says what `finished` does not prove in a group without results.
+fn unproven(job: &JobRecord, group: &str) -> Option<String> {
+    (job.status.state == JobState::Finished && job.cause.is_none()).then(|| {
+        format!(
+            "the job was acknowledged or skipped, so this proves no success; a result needs \
+             waybill group update {group} --results on"
+        )
+    })
+}
+
+fn key_holders(job: &JobRecord) -> Option<String> {
+    let groups = job.key_held_by.join(", ");
+    (!groups.is_empty()).then(|| {
+        format!("its unique key stays taken until these groups finish it or are deleted: {groups}")
+    })
+}
+
+fn attempt_line(Attempt { attempt, worker, started_at, ended_at, error }: &Attempt) -> String {
+    let seconds = |end: i64| format!("{:.1} s", end.saturating_sub(*started_at) as f64 / 1e3);
+    let error = error.as_deref().map(|error| error_line(error, ERROR_BYTES));
+    let parts = [Some(timestamp::text(*started_at)), ended_at.map(seconds), worker.clone(), error];
+    format!("{attempt}. {}\n", printable(&Vec::from_iter(parts.into_iter().flatten()).join(", ")))
 }
 
 fn progress_text(Progress { fraction, text }: &Progress) -> String {

@@ -13,8 +13,6 @@ use crate::console::widgets::{ROWS, hidden, message_address, pager, table, time,
 
 /// Requests per page, each of which may meet only letters that were dealt with.
 const SCANS_MAX: usize = 16;
-/// A failing program says last what matters most. The message's page has the rest.
-const CAUSE_LINES: usize = 3;
 const HEADINGS: [&str; 5] = ["Job", "Origin", "Dead since", "Attempts", "Cause"];
 
 /// A queue and offset in the dead-letter topic of one broker.
@@ -118,7 +116,6 @@ fn list(visit: &Visit, group: &str, rows: Markup, next: Option<&str>) -> Markup 
 fn row(visit: &Visit, broker: &str, letter: &DeadLetter) -> Markup {
     let names = [letter.keys.join(" "), letter.message_id.clone(), "without an id".to_owned()];
     let job = printable(names.iter().find(|name| !name.is_empty()).map_or("", String::as_str));
-    let earlier = letter.cause.lines().count().saturating_sub(CAUSE_LINES);
     let address = message_address(broker, visit.get("topic"), letter.position);
     html! {
         tr {
@@ -134,7 +131,7 @@ fn row(visit: &Visit, broker: &str, letter: &DeadLetter) -> Markup {
             td.wide data-label="Dead since" { (time(letter.died_at)) }
             td data-label="Attempts" { (letter.attempts) }
             td.wide.cause data-label="Cause" {
-                div { @for line in letter.cause.lines().skip(earlier) { (printable(line)) "\n" } }
+                div { (super::job::listed_error(&letter.cause)) }
             }
         }
     }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use maud::{Markup, html};
 use waybill_admin::jobs;
-use waybill_protocol::job::{JobName, JobState, JobStatus, Progress, results};
+use waybill_protocol::job::{
+    JobName, JobRecord, JobState, JobStatus, Progress, error_line, results,
+};
 use waybill_protocol::remoting::admin::MessageDescription;
 
 use crate::broker::{Broker, body};
@@ -20,6 +22,8 @@ use crate::monitor::counted;
 const GROUPS_MAX: usize = 8;
 /// The start of a result that is shown.
 const RESULT_CHARS_MAX: usize = 2_000;
+/// The length of an error in a list. The job's page has the rest.
+const LISTED_ERROR_BYTES: usize = 280;
 
 /// Where a job is shown.
 pub(in crate::console) enum Location {
@@ -38,8 +42,8 @@ pub(in crate::console) async fn locate(visit: &Visit) -> Result<Location, Proble
     let broker = visit.broker(visit.get("broker"))?;
     let request = jobs::status(&group, &topic, JobName::Id(&id), 0).command();
     let answer = visit.call(&broker, request).await?;
-    let job: JobStatus = body(&answer.ok_or_else(|| visit.missing("job", &printable(&id)))?)?;
-    if let Some(position) = job.position.filter(|_| job.offset.is_some()) {
+    let job: JobRecord = body(&answer.ok_or_else(|| visit.missing("job", &printable(&id)))?)?;
+    if let Some(position) = job.status.position.filter(|_| job.status.offset.is_some()) {
         return Ok(Location::Message(message_address(&broker.address, &topic, position)));
     }
     Ok(Location::Alone(Page {
@@ -72,11 +76,13 @@ pub(super) async fn cards(
     Ok(html! { @for card in cards { (card) } })
 }
 
-fn card_of(broker: &str, group: &str, job: &JobStatus) -> Markup {
+fn card_of(broker: &str, group: &str, record: &JobRecord) -> Markup {
+    let job = &record.status;
     let times = [("Began", job.started_at), ("Due", job.next_at), ("Ended", job.ended_at)];
     let facts = html! {
         dl.facts {
             dt { "State" } dd { (badge(job.state)) }
+            @if let Some(cause) = &record.cause { dt { "Cause" } dd { (printable(cause)) } }
             @if job.attempts > 0 { dt { "Attempts" } dd { (job.attempts) } }
             @if let Some(worker) = &job.worker { dt { "Worker" } dd { (client_link(worker)) } }
             @for (label, at) in times { @if let Some(at) = at { dt { (label) } dd { (time(at)) } } }
@@ -84,6 +90,14 @@ fn card_of(broker: &str, group: &str, job: &JobStatus) -> Markup {
             @if let Some(text) = &job.checkpoint { dt { "Checkpoint" } dd { (lines(text)) } }
             @if let Some(text) = &job.error { dt { "Last error" } dd { (lines(text)) } }
             @if let Some(bytes) = &job.result { dt { "Result" } dd { (result(group, job, bytes)) } }
+            @for attempt in &record.history {
+                dt { "Attempt " (attempt.attempt) }
+                dd {
+                    (time(attempt.started_at))
+                    @if let Some(worker) = &attempt.worker { " by " (client_link(worker)) }
+                    @if let Some(error) = &attempt.error { (lines(error)) }
+                }
+            }
         }
     };
     card(&format!("Job of {group}"), buttons(broker, group, job), facts)
@@ -97,6 +111,10 @@ fn result(group: &str, job: &JobStatus, bytes: &[u8]) -> Markup {
         }
         a href=(address) { "Open the result (" (counted(bytes.len() as u64, "byte")) ")" }
     }
+}
+
+pub(super) fn listed_error(error: &str) -> String {
+    printable(&error_line(error, LISTED_ERROR_BYTES))
 }
 
 fn lines(text: &str) -> Markup {

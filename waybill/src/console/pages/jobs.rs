@@ -90,7 +90,7 @@ fn others(group: &str, state: JobState, mut rows: Vec<Row<'_>>) -> Markup {
                 td.wide data-label=(when) { (time(time_of(job))) }
                 td.wide.cause data-label="Reason" { div {
                     @if let Some(error) = job.error.as_ref().filter(|_| state != JobState::Waiting) {
-                        @for line in error.lines() { (printable(line)) "\n" }
+                        (job::listed_error(error))
                     } @else if let Some(reason) = &job.reason {
                         (waiting::sentence(reason))
                     }

@@ -16,7 +16,7 @@ use hyper::body::Incoming;
 use tokio::time::{Instant, sleep, timeout};
 use waybill_ops::clock;
 use waybill_ops::logs::LogLimiter;
-use waybill_protocol::job::RESULT_BYTES_MAX;
+use waybill_protocol::job::{RESULT_BYTES_MAX, shorten_error};
 
 use self::answer::Verdict;
 use self::connections::{Connection, Connections};
@@ -30,8 +30,8 @@ use crate::failure::Failure;
 
 /// The pause between attempts to connect to a handler that is not up.
 const PROBE_PAUSE: Duration = Duration::from_millis(200);
-/// How much of a failure's body is kept, and how long it may take to arrive.
-const ERROR_BYTES: usize = 2_048;
+/// How much of a failure's body is read, and how long it may take to arrive.
+const ERROR_BODY_BYTES: usize = 1024 * 1024;
 const ERROR_WAIT: Duration = Duration::from_secs(2);
 /// A reused connection that ends this soon may have been closed before the request arrived.
 const CLOSE_RACE: Duration = Duration::from_millis(100);
@@ -197,17 +197,17 @@ impl Handler {
         let mut bytes = Vec::new();
         if outcome != Outcome::Succeeded {
             // The outcome stands, whatever becomes of its explanation.
-            let read = timeout(ERROR_WAIT, read_body(&mut body, &mut bytes, ERROR_BYTES)).await;
-            if matches!(read, Ok(Ok(()))) && bytes.len() <= ERROR_BYTES {
+            let read =
+                timeout(ERROR_WAIT, read_body(&mut body, &mut bytes, ERROR_BODY_BYTES)).await;
+            if matches!(read, Ok(Ok(()))) && bytes.len() <= ERROR_BODY_BYTES {
                 self.connections.keep(connection);
             }
             if let Outcome::Snoozed(_) = outcome {
                 return Ok(Ending::new(outcome));
             }
-            bytes.truncate(ERROR_BYTES);
             let reason = format!("HTTP {}{remark}", head.status);
-            let text = String::from_utf8_lossy(&bytes);
-            return Ok(Ending { trouble, ..Ending::with_error(outcome, text.trim(), &reason) });
+            let text = shorten_error(String::from_utf8_lossy(&bytes).trim(), ending::ERROR_BYTES);
+            return Ok(Ending { trouble, ..Ending::with_error(outcome, &text, &reason) });
         }
         if context.keeps_result {
             read_body(&mut body, &mut bytes, RESULT_BYTES_MAX).await?;

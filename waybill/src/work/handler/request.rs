@@ -131,6 +131,9 @@ impl Template {
             headers.insert("waybill-properties", value(ascii_json(&input.properties_json())));
             ("application/octet-stream", input.body.clone())
         };
+        for (name, text) in input.trace().into_iter().flatten().filter(|(_, it)| !it.is_empty()) {
+            headers.insert(name, value(text.to_owned()));
+        }
         headers.insert(HOST, self.host.clone());
         headers.insert(USER_AGENT, HeaderValue::from_static("waybill"));
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
@@ -156,6 +159,7 @@ fn envelope(input: &Input) -> Bytes {
         "messageGroup": system.message_group,
         "priority": system.priority,
         "properties": input.properties,
+        "traceparent": input.trace().map(|[(_, parent), _]| parent),
         "body": text,
         "bodyBase64": text.is_none().then(|| BASE64_STANDARD.encode(&input.body)),
         "deliveryAttempt": system.delivery_attempt(),

@@ -11,7 +11,7 @@ use waybill_protocol::job::{
     CHECKPOINT, DELIVERY, JobName, JobOutcome, JobState, JobStatus, Report,
 };
 use waybill_sidecar::backend::BackendError;
-use waybill_sidecar::messaging::{Caller, Messaging, Problem, Subscription};
+use waybill_sidecar::messaging::{Caller, Messaging, Problem, StatusOptions, Subscription};
 
 use super::client::Client;
 use super::rig::{BrokerRig, Sidecar};
@@ -83,7 +83,8 @@ impl Rig {
 
     async fn status(&self, name: &str, wait: Duration) -> Result<JobStatus, Problem> {
         let core = &self.guarded.messaging;
-        core.job_status(&user(core, name), G, JobName::Id("M0"), wait).await
+        let options = StatusOptions { wait, with_message: false };
+        Ok(core.job_status(&user(core, name), G, JobName::Id("M0"), options).await?.status)
     }
 }
 
@@ -132,9 +133,16 @@ async fn each_user_sees_and_does_what_their_rights_allow() {
             (JobState::Running, sees, sees)
         );
     }
+    let ask = async |name, with_message| {
+        let options = StatusOptions { with_message, ..StatusOptions::default() };
+        core.job_status(&user(core, name), G, JobName::Id("M0"), options).await
+    };
+    assert_eq!(ask("sender", false).await.unwrap().history[0].worker, None);
+    assert!(matches!(ask("caller", true).await, Err(Problem::Access(_))));
+    assert!(ask("worker", true).await.unwrap().stored_message.is_some());
     assert!(matches!(rig.status("stranger", PATIENCE).await, Err(Problem::Access(_))));
     for before in [JobState::Running, JobState::Cancelled] {
-        assert_eq!(cancel("worker").await.unwrap().state, before);
+        assert_eq!(cancel("worker").await.unwrap().status.state, before);
     }
     assert!(
         rig.report("worker", &job, report).await.unwrap_err().to_string().contains("cancelled")
@@ -150,10 +158,10 @@ async fn not_found_needs_the_word_of_every_broker() {
     rig.broker.address = format!("{};{}", rig.broker.address, silent.local_addr().unwrap());
     let partial = rig.broker.sidecar("partial", "").await;
     let ask = async |core: &Messaging, id| {
-        core.job_status(&user(core, "sender"), G, JobName::Id(id), Duration::ZERO).await
+        core.job_status(&user(core, "sender"), G, JobName::Id(id), StatusOptions::default()).await
     };
     let denied = ask(&rig.guarded.messaging, "typo").await;
     assert!(matches!(denied, Err(Problem::Backend(BackendError::MessageNotFound(_)))));
     assert!(ask(&partial.messaging, "typo").await.unwrap_err().to_string().contains("cannot tell"));
-    assert_eq!(ask(&partial.messaging, "M0").await.unwrap().state, JobState::Waiting);
+    assert_eq!(ask(&partial.messaging, "M0").await.unwrap().status.state, JobState::Waiting);
 }

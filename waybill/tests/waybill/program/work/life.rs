@@ -83,7 +83,7 @@ fn a_job_that_fails_itself_is_shown_neither_as_a_success_nor_as_undelivered() {
     assert!(!worker.log().contains("job succeeded"));
     let describe = ["message", "describe", "--topic", "jobs", "--key", "a"];
     let shown = shop.waybill.admin(&describe).ok().out;
-    assert!(shown.contains("DLQ at offset 0  -"), "{shown}");
+    assert!(shown.contains("DLQ at offset 0  1"), "{shown}");
 }
 
 #[test]
