@@ -23,7 +23,12 @@ impl Broker {
     pub(crate) fn connection_closed(&self, peer: &Peer, cut: bool) {
         self.clients.lock().connection_closed(self.now(), peer.connection);
         if self.sidecar_connections.lock().remove(&peer.connection).is_some() {
-            self.core().state.members.lock().reported.connection_ended(peer.connection);
+            let (core, now_ms) = (self.core(), self.now());
+            let members =
+                core.state.members.lock().reported.connection_ended(now_ms, peer.connection);
+            // A worker over HTTP that calls seldom is in no list.
+            let was_last = self.sidecar_connections.lock().is_empty();
+            self.record_cut_off(&members, was_last.then_some(now_ms));
         }
         if let Some(liveness) = &self.liveness {
             liveness.lock().connection_ended(self.now(), peer.connection, cut);
@@ -84,6 +89,7 @@ impl Broker {
         let mut elsewhere = body.gone.clone();
         elsewhere.retain(|client| liveness.departed(now, &sidecar, client, presence));
         drop(liveness);
+        body.gone.iter().chain(&body.left).for_each(|id| self.cut_off.lock().remove(id));
         self.core().state.members.lock().inferred.forget(&left);
         Ok(elsewhere)
     }
@@ -97,16 +103,6 @@ impl Broker {
         let handover = self.core().settle.leases_to_adopt(&mut clients);
         liveness.lock().settle(&clients);
         handover
-    }
-
-    /// See [`crate::Node::wait_for_reconnects`].
-    pub fn wait_for_reconnects(&self, slow: &dyn Fn(&str) -> bool) {
-        let mut clients = self.core().settle.holders();
-        clients.retain(|client| slow(client));
-        let until_ms = self.core().settle.prolong_for_reconnects(&clients);
-        if let Some(liveness) = &self.liveness {
-            clients.iter().for_each(|client| liveness.lock().wait_for(client, until_ms));
-        }
     }
 
     /// Lets sidecars adopt again the leases that they gave up renewing during an outage.
@@ -127,6 +123,7 @@ impl Broker {
 
     /// Returns the clients that no sidecar vouches for any more. Call it once a second.
     pub fn expired_clients(&self) -> ExpiredClients {
+        self.watch_sidecar_outages();
         let Some(liveness) = &self.liveness else { return ExpiredClients::default() };
         let mut cut_off = liveness.lock().cut_off();
         cut_off.retain(|client| !liveness.lock().has_left(client));
@@ -134,7 +131,8 @@ impl Broker {
         self.core().state.members.lock().inferred.forget(&cut_off);
         let (least_ms, most_ms) = limits::MEMBER_LIST_MS.into_inner();
         let silence_ms = self.config.client_gone_after.clamp(least_ms, most_ms).cast_signed();
-        self.core().state.members.lock().reported.expire(self.now() - silence_ms);
+        let unlisted = self.core().state.members.lock().reported.expire(self.now() - silence_ms);
+        self.record_cut_off(&unlisted, None);
         liveness.lock().judge(self.now())
     }
 
@@ -147,6 +145,11 @@ impl Broker {
         if gone == ExpiredClients::default() {
             return Ok(0);
         }
+        let cut_off = |id: &Arc<str>| Some((Arc::clone(id), liveness.lock().last_vouch_ms(id)?));
+        self.record_cut_off(
+            &gone.lost.iter().chain(&gone.silent).filter_map(cut_off).collect(),
+            None,
+        );
         let release = self.core().settle.release_clients(
             &gone,
             |id, expiry| liveness.lock().is_expired(id, expiry),

@@ -12,12 +12,17 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use super::verdict::{Evidence, Presence, Testimony};
+use crate::core::settle::absence::RESUME_MS;
 use crate::limits;
 
 /// The normal interval between sweeps.
 const SWEEP_MS: i64 = 1_000;
 /// A longer gap between sweeps means that the broker was paused, which is not the clients' fault.
 const ASLEEP_MS: i64 = SWEEP_MS + SWEEP_MS / 2;
+/// A sidecar reports at least every ten seconds, so after this silence it is away.
+const OVERDUE_MS: i64 = 11_000;
+/// It renews ten seconds ahead, so from this silence on a lease may end before that is certain.
+const DOUBTFUL_MS: i64 = 7_000;
 
 /// A client's address, and that of its sidecar unless it is part of this process.
 pub(crate) type Location = (SocketAddr, Option<IpAddr>);
@@ -34,6 +39,22 @@ struct Client {
     shared_until_ms: Option<i64>,
     /// Until this time the client may still be reconnecting, unless a sidecar has reported on it.
     awaited_until_ms: i64,
+    long_outage_end_ms: Option<i64>,
+}
+
+impl Client {
+    /// Returns the time to which its leases must last, if its sidecar may be away.
+    fn unattended_until_ms(&self, now_ms: i64, gone_after_ms: i64) -> Option<i64> {
+        let evidence = &self.evidence;
+        if !(evidence.is_vouched() || (evidence.moved && evidence.testimonies.is_empty())) {
+            return None;
+        }
+        let (verdict, silent_ms) = (evidence.verdict(gone_after_ms), now_ms - evidence.last_ms);
+        if verdict.cut_off || silent_ms > OVERDUE_MS {
+            return Some(verdict.expires_ms.max(self.awaited_until_ms).saturating_add(RESUME_MS));
+        }
+        (silent_ms > DOUBTFUL_MS).then_some(evidence.last_ms + OVERDUE_MS + 2 * SWEEP_MS)
+    }
 }
 
 /// A report came over a connection that its sidecar has since replaced.
@@ -97,11 +118,49 @@ impl Liveness {
         self.watch(now_ms, client, true)
     }
 
-    /// Lets a watched client's first vouch take until `until_ms`.
+    /// Lets a watched client's next vouch take until `until_ms`.
     pub(crate) fn wait_for(&mut self, client: &str, until_ms: i64) {
         if let Some(known) = self.clients.get_mut(client) {
-            known.awaited_until_ms = until_ms;
+            known.awaited_until_ms = known.awaited_until_ms.max(until_ms);
         }
+    }
+
+    /// Watches a holder that is back from an outage, and offers its leases to its sidecar.
+    pub(crate) fn returned(&mut self, now_ms: i64, client: &str) {
+        self.holds(now_ms, client);
+        if let Some(known) = self.clients.get_mut(client) {
+            known.awaited_until_ms = i64::MIN;
+            known.evidence.moved = true;
+            known.evidence.testimonies.iter_mut().for_each(|it| it.is_new = true);
+        }
+    }
+
+    /// Records that a watched client has been without a sidecar for long.
+    pub(crate) fn end_long_outage(&mut self, now_ms: i64, client: &str) {
+        if let Some(known) = self.clients.get_mut(client) {
+            known.long_outage_end_ms = Some(now_ms);
+        }
+    }
+
+    /// Returns the time of the last [`Self::end_long_outage`].
+    pub(crate) fn long_outage_end_ms(&self, client: &str) -> Option<i64> {
+        self.clients.get(client)?.long_outage_end_ms
+    }
+
+    /// Returns whether the sidecar of any client may be away.
+    pub(crate) fn has_unattended(&self, now_ms: i64) -> bool {
+        self.clients.values().any(|it| it.unattended_until_ms(now_ms, self.gone_after_ms).is_some())
+    }
+
+    /// Returns the time to which a client's leases must last, if its sidecar may be away.
+    pub(crate) fn unattended_until_ms(&self, now_ms: i64, client: &str) -> Option<i64> {
+        self.clients.get(client)?.unattended_until_ms(now_ms, self.gone_after_ms)
+    }
+
+    /// Returns the time of the last news of a client whose sidecar vouched for it to the end.
+    pub(crate) fn last_vouch_ms(&self, client: &str) -> Option<i64> {
+        let evidence = &self.clients.get(client)?.evidence;
+        evidence.is_vouched().then_some(evidence.last_ms)
     }
 
     /// Puts clients back after a failed release, so that the next sweep returns them again.
@@ -134,6 +193,7 @@ impl Liveness {
             since_ms: now_ms,
             shared_until_ms: None,
             awaited_until_ms: i64::MIN,
+            long_outage_end_ms: None,
         };
         self.clients.insert(client.into(), new);
         true
@@ -197,6 +257,7 @@ impl Liveness {
         }
         let Some(known) = self.clients.get_mut(client) else { return false };
         known.evidence.record(now_ms, sidecar, presence);
+        known.awaited_until_ms = i64::MIN;
         let elsewhere = known.evidence.vouchers(oldest_ms) > 0;
         if elsewhere {
             known.shared_until_ms = Some(now_ms);
@@ -286,7 +347,7 @@ impl Liveness {
     }
 
     fn expiry(&self, client: &Client) -> Option<Expiry> {
-        if self.swept_ms < client.awaited_until_ms && client.evidence.testimonies.is_empty() {
+        if self.swept_ms < client.awaited_until_ms {
             return None;
         }
         let verdict = client.evidence.verdict(self.gone_after_ms);

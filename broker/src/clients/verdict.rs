@@ -111,6 +111,11 @@ impl Evidence {
         self.testimonies.last().is_some_and(|last| last.presence == Presence::Left)
     }
 
+    /// Returns whether the last report is a vouch, so that no sidecar has seen the client depart.
+    pub(super) fn is_vouched(&self) -> bool {
+        self.testimonies.last().is_some_and(|last| last.presence.vouches())
+    }
+
     /// Returns the number of sidecars that have vouched after `oldest_ms` and not withdrawn.
     pub(super) fn vouchers(&self, oldest_ms: i64) -> usize {
         self.testimonies.iter().filter(|it| it.vouches_since(oldest_ms)).count()

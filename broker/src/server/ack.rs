@@ -48,6 +48,7 @@ pub(super) async fn change(broker: &Broker, command: &Command) -> HandlerResult 
         by,
         client_chose_duration: command.ext.get(NAMED_BY_CLIENT).map(|said| said == "true"),
     };
+    record_work(broker, command, &[entry]);
     let effects =
         broker.core().settle.change(&header.consumer_group, &header.topic, &[entry]).await?;
     match effects.first() {
@@ -82,6 +83,7 @@ pub(super) async fn batch_change(broker: &Broker, command: &Command) -> HandlerR
         body.entries.iter().map(|entry| change_entry(broker, &header, entry)).collect();
     let good: Vec<LeaseChange> =
         parsed.iter().filter_map(|entry| entry.as_ref().ok()).copied().collect();
+    record_work(broker, command, &good);
     let effects = broker.core().settle.change(&header.consumer_group, &header.topic, &good).await?;
     let mut effects = effects.iter().copied();
     let entries = parsed
@@ -213,6 +215,13 @@ fn bounded<B: waybill_protocol::remoting::JsonBody>(command: &Command) -> Result
         )));
     }
     command.json().map_err(|error| BrokerError::Illegal(error.to_string()))
+}
+
+/// Treats the changes that a holder has asked for as signs of its life.
+fn record_work(broker: &Broker, command: &Command, changes: &[LeaseChange]) {
+    use ChangedBy::{Client, Extension, Renewal};
+    let own = changes.iter().filter(|it| matches!(it.by, Client | Extension | Renewal));
+    broker.record_work(command, own.map(|change| change.lease));
 }
 
 fn too_many(entries: usize, max: usize) -> BrokerError {

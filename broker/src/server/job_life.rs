@@ -30,6 +30,7 @@ pub(super) async fn report(broker: &Broker, command: &Command) -> HandlerResult 
     for ReportEntry { queue_id, offset, pop_time, report } in entries {
         reports.push((DeliveryRef { queue: queue_id, offset, pop_time_ms: pop_time }, report));
     }
+    broker.record_work(command, reports.iter().map(|(delivery, _)| *delivery));
     let rejection = |error: BrokerError| ReportAnswer {
         code: error.code(),
         remark: error.to_string(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use waybill_protocol::internal::members::{LONG_OUTAGE_END, UPTIME_MS};
 use waybill_protocol::remoting::admin::{GroupLeaseSettings, LeaseList};
 use waybill_protocol::remoting::{
     CLIENT_SLOTS, Command, DrainList, GroupOverrides, HOLDER_ENDS_IN_MS, JsonBody as _, SLOT_EPOCH,
@@ -9,7 +10,9 @@ use waybill_protocol::remoting::{
 
 use super::{HandlerResult, bounded_body, ok, ok_json, optional_number, selector_field};
 use crate::Broker;
+use crate::clients::outages::Contact;
 use crate::core::LeaseQuery;
+use crate::core::ledger::DeliveryRef;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -21,6 +24,16 @@ pub(super) fn drain_workers(broker: &Broker, command: &Command) -> HandlerResult
 pub(super) fn list(broker: &Broker, command: &Command) -> HandlerResult {
     let query = query(command)?;
     let core = broker.core();
+    // A sidecar asks on behalf of a worker, unlike a tool.
+    if command.ext.get(UPTIME_MS).is_some() {
+        broker.record_contact(command, query.client.as_slice(), Contact::Receive);
+        if let Some((queue, offset)) = query.queue.zip(query.offset)
+            && let Some(pop_time_ms) = optional_number(command, "popTime")?
+        {
+            broker
+                .record_work(command, std::iter::once(DeliveryRef { queue, offset, pop_time_ms }));
+        }
+    }
     // From here on, no pop of another sidecar adds a lease that the list lacks.
     let epoch = match (&query.group, &query.client, optional_number(command, SLOT_EPOCH)?) {
         (Some(group), Some(client), Some(bid)) => {
@@ -65,6 +78,8 @@ pub(super) fn list(broker: &Broker, command: &Command) -> HandlerResult {
     };
     let mut answer = ok_json(&answer);
     epoch.inspect(|epoch| answer.ext.set_number(SLOT_EPOCH, *epoch));
+    let back_ms = query.client.and_then(|client| broker.long_outage_end_ms(&client));
+    back_ms.inspect(|ms| answer.ext.set_number(LONG_OUTAGE_END, *ms));
     ends_in_ms.inspect(|ms| answer.ext.set_number(HOLDER_ENDS_IN_MS, *ms));
     Ok(answer)
 }

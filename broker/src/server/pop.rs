@@ -18,6 +18,7 @@ use waybill_protocol::remoting::{
 
 use super::{HandlerResult, Peer, is_from_rocketmq, ok_with};
 use crate::Broker;
+use crate::clients::outages::Contact;
 use crate::core::{Notice, Pop, PopAnswer};
 use crate::error::BrokerError;
 use crate::limits;
@@ -48,6 +49,7 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         elsewhere: Elsewhere::of(command).map(Box::new),
     };
     if let Some(client) = &pop.client_id {
+        broker.record_contact(command, &[client], Contact::Receive);
         broker.client_seen(client);
     }
     let answer = if is_from_rocketmq(command) && !pop.is_lite {

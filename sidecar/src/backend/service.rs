@@ -5,8 +5,10 @@ use std::{
     time::Duration,
 };
 
+use tokio::time::Instant;
 use waybill_net::remoting::{Transport, TransportError};
 use waybill_ops::{clock::Clock, config::Live};
+use waybill_protocol::internal::members::UPTIME_MS;
 use waybill_protocol::remoting::{Command, SubscriptionGroupConfig, TopicConfig};
 
 use super::broker_features::{BrokerFeatures, Feature};
@@ -51,6 +53,7 @@ pub(super) struct Inner {
     pub(super) batcher: Batcher<PendingLease>,
     /// Set by the receipt manager that uses this service.
     pub(super) releaser: OnceLock<Releaser>,
+    started: Instant,
 }
 
 /// A request that got no response.
@@ -88,6 +91,7 @@ impl MessageService {
             turns: PopPermitState::default(),
             open_sends: OpenSends::default(),
             releaser: OnceLock::new(),
+            started: Instant::now(),
             batcher: Batcher::new(Limits {
                 per_broker: limits::LEASES_WAITING_PER_BROKER,
                 total: limits::LEASES_WAITING,
@@ -197,6 +201,12 @@ impl MessageService {
         self.inner.features.learn(broker, feature, max_entries, probe, |address| {
             self.inner.transport.connection(address)
         })
+    }
+
+    /// Tells a broker when this sidecar started, and so when its clients' outage ended.
+    pub(super) fn add_uptime(&self, request: &mut Command) {
+        let uptime_ms = u64::try_from(self.inner.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        request.ext.set_number(UPTIME_MS, uptime_ms);
     }
 
     /// Returns the timeout of requests other than long polls.

@@ -63,6 +63,7 @@ impl Voucher {
     ) -> Result<Option<Response>, ()> {
         let mut request = Command::request(own::VOUCH_FOR_CLIENTS).with_json(body);
         request.ext.set_number(WORK_LIMIT, self.messages.inner.config.get().renew_max_time_ms);
+        self.messages.add_uptime(&mut request);
         if *silent {
             request.ext.set(SILENT, "true");
         }

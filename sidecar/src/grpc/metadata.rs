@@ -134,6 +134,8 @@ fn intake_of(language: &str, version: &str) -> Intake {
         Intake::Unbounded
     } else if is("java") && patch().is_some_and(|patch| patch < JAVA_DRAINS_SINCE_PATCH) {
         Intake::PoolWithoutDrain
+    } else if is("python") {
+        Intake::PoolWithLossyAcks
     } else {
         Intake::Pool
     }

@@ -150,7 +150,12 @@ async fn report_as(
 ) -> Result<Vec<LeaseResult>, Failure> {
     let goes_on = call.target.route.operation == Operation::Extend;
     let mut answers = Vec::with_capacity(reports.len());
-    for result in call.core.report(&call.holder(worker)?, reports).await? {
+    let caller = call.holder(worker)?;
+    for result in call.core.report(&caller, reports).await? {
+        // Without a name, the caller may be a handler that reports for `waybill work`.
+        if let (Ok(reported), Some(_), true) = (&result, worker, goes_on) {
+            call.core.join_stateless(&caller, &reported.token.group);
+        }
         answers.push(result.map_err(Failure::from).map(|reported| LeaseAnswer {
             invisible_until: reported.invisible_until_ms,
             receipt_handle: goes_on.then(|| handle_text(&reported.token, worker)),

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use waybill_protocol::remoting::GroupOverrides;
+use waybill_protocol::remoting::{GroupOverrides, Slots};
 
-use super::{Messaging, Problem, Subscription};
+use super::{Caller, Messaging, Problem, Subscription};
 use crate::backend::BackendError;
+use crate::clients::{ClientKind, MemberTerms};
 use crate::receipts;
 
 /// The start of the remark with which Waybill's and Apache's brokers refuse a paused group's pop.
@@ -19,6 +20,13 @@ impl Problem {
 }
 
 impl Messaging {
+    /// Makes the holder of a lease a member. It may have received through an earlier sidecar.
+    pub(crate) fn join_stateless(&self, caller: &Caller, group: &str) {
+        let client = &caller.client_id;
+        let terms = MemberTerms { client, group, subscribed: "", slots: Slots::Unlimited };
+        self.sessions.members().join(ClientKind::Stateless, terms);
+    }
+
     /// Returns the group's length of a lease that nobody renews.
     pub(crate) async fn group_lease_ms(&self, of: Subscription<'_>) -> Result<i64, Problem> {
         let group = self.messages.group_config(of.group, Some(of.topic)).await?;

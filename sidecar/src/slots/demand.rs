@@ -11,6 +11,8 @@ pub enum Intake {
     /// The same, but at shutdown it runs its buffer after it has disconnected. Those jobs are never
     /// acknowledged, and so run twice.
     PoolWithoutDrain,
+    /// A pool whose client stops retrying an ack after some minutes without a sidecar.
+    PoolWithLossyAcks,
     /// It begins all of them at once, so only its slots keep it from overload.
     Unbounded,
 }
@@ -70,7 +72,8 @@ impl Demand {
 
     /// Returns whether a high guess could do harm, whatever the broker says about the group.
     pub(super) fn needs_caution(&self) -> bool {
-        self.intake != Intake::Pool || self.unrenewed_ms.is_some()
+        matches!(self.intake, Intake::PoolWithoutDrain | Intake::Unbounded)
+            || self.unrenewed_ms.is_some()
     }
 }
 

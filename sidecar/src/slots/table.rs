@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::remoting::{Opening, Slots};
 
-use super::demand::{Demand, Grant, LeaseKey};
+use super::demand::{Demand, Grant, Intake, LeaseKey};
 use super::member::{Member, Recount};
 use super::window::DEFAULT_THREADS;
 use crate::receipts::Holder;
@@ -112,7 +112,7 @@ impl SlotTable {
         {
             group.threads = threads;
         }
-        SlotPoll { member, id, wakeup, waiting: self.waiting.clone() }
+        SlotPoll { member, id, intake: demand.intake, wakeup, waiting: self.waiting.clone() }
     }
 
     /// Returns the setting under which a consumer has last polled.
@@ -228,6 +228,7 @@ impl Drop for FinishGuard {
 pub(crate) struct SlotPoll {
     member: Arc<SharedMember>,
     id: u64,
+    intake: Intake,
     wakeup: Arc<Notify>,
     waiting: Gauge,
 }
@@ -266,6 +267,7 @@ impl SlotPoll {
                 recount(PendingRecount {
                     member: Arc::clone(&self.member),
                     recount: due,
+                    intake: self.intake,
                     slots,
                     least_bid,
                 });
@@ -342,6 +344,7 @@ impl Drop for SlotPoll {
 pub(crate) struct PendingRecount {
     member: Arc<SharedMember>,
     recount: Recount,
+    pub(crate) intake: Intake,
     /// The consumer's number of slots.
     pub(crate) slots: usize,
     /// The lowest epoch that can win, if this count must stop the pops of other sidecars.

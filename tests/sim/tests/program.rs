@@ -45,6 +45,12 @@ fn a_job_that_reaches_an_abandoned_poll_is_released_after_an_outage() {
 }
 
 #[test]
+fn living_workers_keep_their_jobs_through_any_outage() {
+    let (summary, passed) = sim(&["--script", "any-outage", "--seeds", "0..12"]);
+    assert!(passed, "{summary}");
+}
+
+#[test]
 fn a_consumer_that_joins_a_watch_counts_as_a_member() {
     assert_script_passes("joined-watch");
     assert_script_passes("joined-watch-unlisted");

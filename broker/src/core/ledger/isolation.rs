@@ -96,7 +96,8 @@ impl Ledger {
         until_ms: i64,
     ) -> impl Iterator<Item = (DeliveryRef, &Lease)> {
         self.queues.iter().flat_map(move |(id, queue)| {
-            let due = queue.by_deadline().take_while(move |(deadline, ..)| *deadline <= until_ms);
+            let due =
+                queue.due_after(now_ms).take_while(move |(deadline, ..)| *deadline <= until_ms);
             due.filter(move |(.., lease)| lease.is_leased(now_ms)).map(|(_, offset, lease)| {
                 (DeliveryRef { queue: *id, offset, pop_time_ms: lease.pop_time_ms }, lease)
             })

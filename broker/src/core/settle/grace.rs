@@ -1,14 +1,12 @@
 //! Keeps leases from expiring while their holders cannot extend them.
 //!
 //! An outage is any time in which the broker accepts no extension: it is down, its process stands
-//! still, or its store rejects or delays writes. Leases that were live when it began get a grace
-//! period from its end.
+//! still, or its store rejects or delays writes. Leases that were live when it began keep the
+//! time that they had left, and get at least a grace period from its end.
 //!
 //! Pausing the lease clock instead would leave it behind the date for good, and remoting clients
 //! compare the times in receipt handles with their own clock.
 
-use std::collections::HashSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::warn;
@@ -28,31 +26,33 @@ const PLAIN_GRACE_MS: i64 = 5_000;
 const STEP_MS: i64 = 1_000;
 /// Writes that are rejected or delayed for this long are an outage.
 const BLOCKED_MS: i64 = 2_000;
-
-/// gRPC's longest pause between two tries to connect, with its jitter.
-const RECONNECT_PAUSE_MAX_MS: i64 = 144_000;
-/// Time for a client that has reconnected to make a call, and for its sidecar to adopt its leases.
-const RESUME_MS: i64 = 10_000;
+/// The interval at which the time is saved while long jobs run.
+const SAVE_INTERVAL_MS: i64 = 10_000;
+/// The saved time lags by this, because a crash may still swallow the latest deliveries.
+const RESPONSE_MS: i64 = 3_000;
 
 /// The state between two calls of [`Settler::watch_outage`], in lease time.
 #[derive(Debug, Default)]
 pub(crate) struct OutageWatch {
     rejected_since_ms: Option<i64>,
     outage_since_ms: Option<i64>,
+    /// The time of the previous pass during this outage.
+    passed_ms: Option<i64>,
+    checked_ms: i64,
 }
 
 /// A time in which holders could not extend their leases, in lease time.
 #[derive(Debug, Default)]
 struct Outage {
     since_ms: i64,
+    /// The time up to which an earlier pass has moved the deadlines.
+    passed_ms: Option<i64>,
     /// A date that has gone back hides the outage, so the step stands in for its length.
     hidden_ms: i64,
     /// During an outage, rows would pile up, so only its end writes them.
     is_over: bool,
     /// A crash may have swallowed the deliveries after this time.
     saved_ms: Option<i64>,
-    /// Holders that must reconnect to their sidecar, and the time by which they have done so.
-    reconnects: Option<(HashSet<u32>, i64)>,
 }
 
 impl Outage {
@@ -70,23 +70,17 @@ impl Outage {
         events
     }
 
-    /// Returns the end of a lease's grace period, or `None` if the lease needs none.
+    /// Returns a lease's new deadline, or `None` if its row needs no change.
     fn new_deadline_ms(&self, lease: &Lease, now_ms: i64) -> Option<i64> {
         let grace_ms = if lease.is_managed() { MANAGED_GRACE_MS } else { PLAIN_GRACE_MS };
         let least_ms = (now_ms / STEP_MS + 1) * STEP_MS + grace_ms;
         // A quick restart must not hold back what is about to be redelivered.
         let added_max_ms = (now_ms - self.since_ms).max(self.hidden_ms).saturating_mul(2);
         let old_ms = lease.deadline_ms();
-        let mut new_ms = old_ms + (least_ms - old_ms).clamp(0, added_max_ms);
-        if let Some((holders, until_ms)) = &self.reconnects
-            && lease.is_managed()
-            && holders.contains(&lease.holder)
-        {
-            // The lease outlasts the wait, so that a dead holder's is released as such.
-            new_ms = new_ms.max(until_ms + PLAIN_GRACE_MS);
-        }
+        let lost_ms = now_ms - self.passed_ms.unwrap_or(self.since_ms).max(lease.pop_time_ms);
+        let new_ms = old_ms + (least_ms - old_ms).clamp(0, added_max_ms).max(lost_ms);
         // An earlier pass may have set this very deadline, in memory only.
-        let may_be_unsaved = self.is_over && old_ms == least_ms;
+        let may_be_unsaved = self.is_over && self.passed_ms.is_some();
         (new_ms != old_ms || may_be_unsaved).then_some(new_ms)
     }
 }
@@ -100,28 +94,8 @@ impl Settler {
             hidden_ms: clock.behind_ms,
             is_over: true,
             saved_ms: Some(clock.saved_ms),
-            reconnects: None,
+            passed_ms: None,
         });
-    }
-
-    /// Prolongs the restored leases of clients that must reconnect to their sidecar. Returns the
-    /// time by which they have done so.
-    pub(crate) fn prolong_for_reconnects(&self, clients: &[Arc<str>]) -> i64 {
-        let (now, holders) = (self.state.now(), self.state.holders.numbers(clients));
-        let served_ms = self.state.lease_clock.served_ms.min(now);
-        // gRPC's pauses grow by 1.6 with a jitter of a fifth, so each is below 3/4 of those before.
-        let pause_ms = ((now - served_ms) / 4 * 3).min(RECONNECT_PAUSE_MAX_MS);
-        let until_ms = now + pause_ms + RESUME_MS;
-        if pause_ms + RESUME_MS > MANAGED_GRACE_MS && !holders.is_empty() {
-            self.prolong_leases(&Outage {
-                since_ms: served_ms,
-                is_over: true,
-                reconnects: Some((holders, until_ms)),
-                ..Outage::default()
-            });
-            return until_ms;
-        }
-        now
     }
 
     /// Keeps leases alive through an outage of the running broker. Returns true at its end.
@@ -142,17 +116,37 @@ impl Settler {
         if blocked_ms >= BLOCKED_MS {
             watch.outage_since_ms.get_or_insert(now - blocked_ms);
         }
-        let Some(since_ms) = watch.outage_since_ms else { return false };
+        let Some(since_ms) = watch.outage_since_ms else {
+            self.record_service(watch, now);
+            return false;
+        };
         let is_over = blocked_ms < BLOCKED_MS && watch.rejected_since_ms.is_none();
-        self.prolong_leases(&Outage { since_ms, is_over, ..Outage::default() });
+        let outage = Outage { since_ms, passed_ms: watch.passed_ms, is_over, ..Outage::default() };
+        watch.passed_ms = Some(self.prolong_leases(&outage));
         if is_over {
-            watch.outage_since_ms = None;
+            *watch = OutageWatch::default();
         }
         is_over
     }
 
-    /// Prolongs the leases that were live when an outage began, and were not redelivered.
-    fn prolong_leases(&self, outage: &Outage) {
+    /// Saves the time while a long job runs, so that a start after a crash knows the time it had left.
+    fn record_service(&self, watch: &mut OutageWatch, now_ms: i64) {
+        if now_ms - watch.checked_ms < SAVE_INTERVAL_MS {
+            return;
+        }
+        watch.checked_ms = now_ms;
+        // The row of a recent delivery has a recent time itself.
+        let is_old = |lease: &Lease| now_ms - lease.pop_time_ms >= SAVE_INTERVAL_MS;
+        let group_topics: Vec<_> = self.state.ledgers.read().values().cloned().collect();
+        let mut ledgers = group_topics.iter().filter_map(|it| it.open_ledger());
+        if ledgers.any(|ledger| ledger.expiring(now_ms, i64::MAX).any(|(_, lease)| is_old(lease))) {
+            self.state.save_served_time(now_ms - RESPONSE_MS);
+        }
+    }
+
+    /// Prolongs the leases that were live when an outage began, and were not redelivered. Returns
+    /// the time up to which the outage is made up for.
+    fn prolong_leases(&self, outage: &Outage) -> i64 {
         let mut group_topics: Vec<_> = self.state.ledgers.read().values().cloned().collect();
         group_topics.sort_by_key(|group_topic| (group_topic.group, group_topic.topic));
         // A clock that has stopped catches up here, so no ledger sees the time before its grace.
@@ -161,6 +155,7 @@ impl Settler {
         let now = self.state.now();
         // A full disk keeps its last space for acks.
         let has_space = self.state.store.admit(Admit::Append).is_ok();
+        let mut has_written = false;
         for (group_topic, slot) in group_topics.iter().zip(&mut slots) {
             if slot.closed {
                 continue;
@@ -169,8 +164,13 @@ impl Settler {
             slot.ledger.change_many(now, &events, &mut changes);
             if outage.is_over && has_space {
                 // No need to wait: without these rows, the next start prolongs the same leases.
-                drop(self.submit_if_any(group_topic, &changes));
+                has_written |= self.submit_if_any(group_topic, &changes).is_some();
             }
         }
+        if has_written {
+            // Otherwise a crash would add this outage a second time.
+            self.state.save_served_time(now - 1);
+        }
+        now
     }
 }

@@ -7,8 +7,9 @@
 //! - `ends`, `dead_letters`, `results`, `origin`, `attempts`: the other rows that an outcome writes
 //! - `late_acks`: successes that withdraw a dead letter
 //! - `expiry`: jobs that have not begun by their deadline
-//! - `grace`, `adoption`: keep leases alive through an outage, or a change of sidecar
+//! - `grace`, `absence`, `adoption`: keep leases while the broker or a sidecar is away, and after
 
+pub(crate) mod absence;
 mod ack;
 mod adoption;
 pub(crate) mod apply;

@@ -156,7 +156,7 @@ impl Settler {
         drop(self.release(group_topic, ledger, self.state.now(), &releases));
     }
 
-    fn release(
+    pub(super) fn release(
         &self,
         group_topic: &GroupTopic,
         ledger: MappedMutexGuard<'_, Ledger>,

@@ -3,7 +3,7 @@
 //! Leases are small and numerous, while a client id takes about forty bytes. Each id is therefore
 //! stored once, in the batch of the first lease that refers to it.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -14,12 +14,15 @@ use waybill_store::{Batch, Keyspace, Store, StoreError};
 /// Limits on the length of a client id (longer ids are truncated) and on the number of ids.
 const NAME_BYTES_MAX: usize = 255;
 const NAMES_MAX: usize = 1_000_000;
+const IDLE_MAX: usize = 10_000;
 
 #[derive(Debug, Default)]
 struct Table {
     by_name: HashMap<Arc<str>, u32>,
     by_number: HashMap<u32, Arc<str>>,
     next: u32,
+    /// The newest clients that had no lease at the start.
+    idle: VecDeque<Arc<str>>,
 }
 
 /// The table of holders. Number 0 is "unknown".
@@ -47,7 +50,11 @@ impl Holders {
                     table.by_name.insert(Arc::clone(&name), number);
                     table.by_number.insert(number, name);
                 }
-                _ => forgotten.push(key),
+                name => {
+                    table.idle.truncate(IDLE_MAX - 1);
+                    table.idle.push_front(name.unwrap_or_default().into());
+                    forgotten.push(key);
+                }
             }
         }
         store.clean_up(Keyspace::Holder, forgotten);
@@ -85,6 +92,11 @@ impl Holders {
     pub(crate) fn numbers(&self, names: &[Arc<str>]) -> HashSet<u32> {
         let table = self.table.lock();
         names.iter().filter_map(|name| table.by_name.get(truncated(name)).copied()).collect()
+    }
+
+    /// Takes the ids of the clients from before the start that had no lease.
+    pub(crate) fn take_idle(&self) -> VecDeque<Arc<str>> {
+        std::mem::take(&mut self.table.lock().idle)
     }
 
     /// Returns all known client ids.

@@ -101,20 +101,20 @@ impl LeaseClock {
         self.stops_ms.fetch_max(self.elapsed().saturating_add(WOUND_MS), Ordering::Relaxed);
     }
 
-    /// Returns a row to write if the stored one is out of date or `force` is set.
-    fn row(&self, force: bool) -> Option<LeaseClockRow> {
+    /// Returns a row to write if the stored one is out of date or `seen_ms` is given.
+    fn row(&self, seen_ms: Option<i64>) -> Option<LeaseClockRow> {
         let row = LeaseClockRow {
             boot: self.clock.boot().to_owned(),
             anchor_ms: self.anchor_ms,
             ahead_ms: self.elapsed().saturating_sub(self.clock.wall_ms()),
-            seen_ms: self.now(),
+            seen_ms: seen_ms.unwrap_or_else(|| self.now()),
         };
         let mut written = self.written.lock();
         let is_current = written.as_ref().is_some_and(|written| {
             (&written.boot, written.anchor_ms) == (&row.boot, row.anchor_ms)
                 && written.ahead_ms.abs_diff(row.ahead_ms) <= DRIFT_MS.unsigned_abs()
         });
-        (force || !is_current).then(|| written.insert(row).clone())
+        (seen_ms.is_some() || !is_current).then(|| written.insert(row).clone())
     }
 }
 
@@ -144,10 +144,24 @@ impl State {
 
     /// Saves the lease clock if the stored row is out of date or `force` is set.
     pub(crate) fn save_lease_clock(&self, force: bool) {
+        self.write_lease_clock(force.then(|| self.now()));
+    }
+
+    /// Records that the log was served at this lease time.
+    pub(in crate::core) fn save_served_time(&self, served_ms: i64) {
+        self.write_lease_clock(Some(served_ms));
+    }
+
+    /// Returns the latest lease time at which the log is known to have been served before this start.
+    pub(crate) fn served_ms(&self) -> i64 {
+        self.lease_clock.served_ms.min(self.now())
+    }
+
+    fn write_lease_clock(&self, seen_ms: Option<i64>) {
         if self.store.admit(Admit::State).is_err() {
             return;
         }
-        let row = self.lease_clock.row(force).and_then(|row| serde_json::to_vec(&row).ok());
+        let row = self.lease_clock.row(seen_ms).and_then(|row| serde_json::to_vec(&row).ok());
         if let Some(row) = row {
             let mut batch = Batch::new();
             batch.put(Keyspace::Meta, LEASE_CLOCK, &row);

@@ -13,3 +13,4 @@ mod rates;
 mod redrive;
 mod reset;
 mod retry;
+mod sidecar_outages;

@@ -64,7 +64,7 @@ async fn leases_that_were_live_get_a_grace_period_after_a_stop_or_a_crash() {
         rig.clock.advance(20_000);
         let mut running = Vec::new();
         for _ in 0..3 {
-            running.push(begin(&rig, MINUTE).await);
+            running.push(begin(&rig, 10_000).await);
         }
         // A broker that starts and dies at once takes nothing away.
         let rig = restart(restart(rig, is_clean, HOUR), is_clean, HOUR);
@@ -79,14 +79,15 @@ async fn leases_that_were_live_get_a_grace_period_after_a_stop_or_a_crash() {
 }
 
 #[tokio::test]
-async fn a_duration_that_the_client_chose_gets_only_a_moment() {
+async fn a_duration_that_the_client_chose_keeps_the_time_that_it_had_left() {
     let rig = with_jobs(Rig::new(), &["extended", "idle"]).await;
     let header = rig.pop_command("g", "t", 2, MINUTE);
     let mut pop = Command::request(request::POP_MESSAGE).with_header(&header);
     pop.ext.set(NAMED_BY_CLIENT, "true");
     let got = rig.got(&rig.call(pop).await);
-    let rig = restart(rig, true, HOUR);
-    rig.clock.advance(4_000);
+    rig.clock.advance(20_000);
+    let rig = restart(restart(rig, true, HOUR), false, HOUR);
+    rig.clock.advance(39_000);
     assert!(can_renew(&rig, &got[0]).await);
     rig.clock.advance(2_000);
     assert!(!can_renew(&rig, &got[1]).await);

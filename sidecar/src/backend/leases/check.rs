@@ -23,6 +23,8 @@ impl MessageService {
         request.ext.set("topic", topic);
         request.ext.set_number("queueId", handle.queue_id);
         request.ext.set_number("offset", handle.offset);
+        request.ext.set_number("popTime", handle.pop_time);
+        self.add_uptime(&mut request);
         let answer =
             match self.call(&handle.broker_name, topic, request, self.request_timeout()).await {
                 Ok(answer) => answer,

@@ -166,6 +166,7 @@ impl MessageService {
         };
         let code = if request.is_lite { own::POP_LITE_TOPICS } else { request::POP_MESSAGE };
         let mut command = Command::request(code).with_header(&header);
+        self.add_uptime(&mut command);
         if request.named {
             command.ext.set(NAMED_BY_CLIENT, "true");
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use waybill_protocol::internal::members::LONG_OUTAGE_END;
 use waybill_protocol::remoting::admin::{LeaseList, LeaseView};
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{CLIENT_SLOTS, ChangedBy, Command, SLOT_EPOCH};
@@ -10,7 +11,7 @@ use waybill_protocol::remoting::{CLIENT_SLOTS, ChangedBy, Command, SLOT_EPOCH};
 use super::silence::ANSWER_TIMEOUT;
 use crate::backend::service::MessageService;
 use crate::backend::types::PopRequest;
-use crate::slots::{LeaseKey, PendingRecount, SlotTable, hash};
+use crate::slots::{Intake, LeaseKey, PendingRecount, SlotTable, hash};
 
 /// The time that a broker has to list a consumer's leases. Clients allow 3 s beyond a poll.
 const RECOUNT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,10 +31,12 @@ impl MessageService {
         // By the clock, a consumer's next sidecar outbids its last one at the first try.
         let bid = due.least_bid.map(|least| least.max(self.inner.clock.now_ms().unsigned_abs()));
         bid.inspect(|bid| command.ext.set_number(SLOT_EPOCH, *bid));
-        let service = self.clone();
+        self.add_uptime(&mut command);
+        let (service, intake) = (self.clone(), due.intake);
         tokio::spawn(async move {
             let brokers = service.watching_brokers().await;
-            let lists = brokers.iter().map(|broker| service.list_leases(broker, command.clone()));
+            let lists =
+                brokers.iter().map(|broker| service.list_leases(broker, command.clone(), intake));
             let (mut live, mut answered) = (Vec::new(), Vec::new());
             let mut highest = 0;
             for (broker, list) in brokers.iter().zip(join_all(lists).await) {
@@ -51,12 +54,26 @@ impl MessageService {
         });
     }
 
-    /// Returns the leases, and the highest epoch that the broker knew.
-    async fn list_leases(&self, broker: &str, command: Command) -> Option<(LeaseList, u64)> {
+    /// Returns the leases that may occupy a slot, and the highest epoch that the broker knew.
+    async fn list_leases(
+        &self,
+        broker: &str,
+        command: Command,
+        intake: Intake,
+    ) -> Option<(LeaseList, u64)> {
         let answer = self.ask(broker, command, RECOUNT_TIMEOUT - ANSWER_TIMEOUT).await.ok()?;
         let epoch = answer.ext.get(SLOT_EPOCH).and_then(|epoch| epoch.parse().ok()).unwrap_or(0);
         match answer.code {
-            response::SUCCESS => Some((answer.json().ok()?, epoch)),
+            response::SUCCESS => {
+                let mut list: LeaseList = answer.json().ok()?;
+                // These jobs may have ended, and would then block their slots until the job timeout.
+                if intake == Intake::PoolWithLossyAcks
+                    && let Some(Ok(end_ms)) = answer.ext.get(LONG_OUTAGE_END).map(str::parse::<i64>)
+                {
+                    list.leases.retain(|lease| lease.pop_time >= end_ms);
+                }
+                Some((list, epoch))
+            }
             response::SUBSCRIPTION_GROUP_NOT_EXIST => Some((LeaseList::default(), epoch)),
             _ => None,
         }

@@ -97,17 +97,18 @@ async fn only_a_state_that_lasts_is_reported() {
     let rig = Rig::start();
     let receive = rig.receive("g");
     for leases in [0, 1].repeat(20) {
+        drop(rig.receive("g"));
         rig.broker.lock().leases = leases;
         rig.pass(if leases == 0 { 300 } else { 200 }).await;
     }
     assert_eq!(rig.broker.lock().lists, 1);
-    rig.pass(600).await;
+    rig.pass(800).await;
     assert_eq!(rig.states(), [MemberState::Full]);
     rig.broker.lock().leases = 0;
     rig.pass(260).await;
     assert_eq!(rig.states(), [MemberState::Receiving]);
     drop(receive);
-    rig.pass(800).await;
+    rig.pass(1_010).await;
     assert_eq!(rig.states(), [MemberState::NotReceiving]);
 }
 

@@ -161,6 +161,7 @@ const NEVER_MS: i64 = 1 << 40;
 /// The period during which a fault has effects.
 #[derive(Debug)]
 struct FaultWindow {
+    since: i64,
     until: i64,
     /// The affected nodes. A link is named by both of its ends.
     hit: Vec<String>,
@@ -348,7 +349,12 @@ impl Audit {
 
     fn record_window(&mut self, hit: &[&str], for_ms: i64, ends_leases: bool) {
         let hit = hit.iter().map(|name| (*name).to_owned()).collect();
-        self.fault_windows.push(FaultWindow { until: self.now + for_ms, hit, ends_leases });
+        self.fault_windows.push(FaultWindow {
+            since: self.now,
+            until: self.now + for_ms,
+            hit,
+            ends_leases,
+        });
     }
 
     /// Whether a fault has affected the path between `parties` since `since`.

@@ -5,7 +5,9 @@ use super::lease::Delivery;
 use super::{Audit, MessageLocation, Promise};
 use crate::plan::{GROUPS, Scenario};
 
-/// The longest that a lease is prolonged beyond the end of an outage.
+/// The time by which a broker may date the start of an outage too early.
+const UNNOTICED_MS: i64 = 24_000;
+/// The longest grace period from the end of an outage.
 pub(super) const GRACE_MS: i64 = 31_000;
 
 impl Audit {
@@ -47,13 +49,19 @@ impl Audit {
         }
     }
 
-    /// Returns the latest deadline that a lease may have, with the grace after a broker's fault.
+    /// Returns the latest deadline that a lease may have, with the time that outages give back.
     pub(super) fn latest_end(&self, broker: &str, delivery: &Delivery) -> i64 {
-        let faults = self.fault_windows.iter().filter(|it| it.affects(delivery.alive, &[broker]));
         let ahead = self.lease_time(broker) - self.now;
-        faults
-            .map(|fault| fault.until.saturating_add(ahead + GRACE_MS))
-            .fold(delivery.latest_end(), i64::max)
+        let mut end = delivery.latest_end();
+        for fault in self.fault_windows.iter().filter(|it| it.until >= delivery.alive) {
+            let was_live = end >= fault.since + ahead - UNNOTICED_MS;
+            let hits_sidecar = fault.hit.iter().any(|name| name.starts_with("sidecar"));
+            if fault.affects(delivery.alive, &[broker]) || (was_live && hits_sidecar) {
+                let shifted = end.saturating_add(fault.until - fault.since + UNNOTICED_MS);
+                end = shifted.max(fault.until.saturating_add(ahead + GRACE_MS));
+            }
+        }
+        end
     }
 
     /// Whether a broker's crash may have kept a delivery from counting: nobody had changed it.

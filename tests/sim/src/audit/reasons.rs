@@ -95,7 +95,8 @@ impl Audit {
         let applies = |location: &MessageLocation, history: Option<&MessageHistory>| match *reason {
             Blocked::RetryDelay { .. } => {
                 history.and_then(|it| it.last.as_ref()).is_some_and(|last| {
-                    let left_ms = last.latest_end() - self.lease_time(&location.broker);
+                    let left_ms =
+                        self.latest_end(&location.broker, last) - self.lease_time(&location.broker);
                     // A broker that records a likely death keeps the deadline.
                     let may_rest =
                         !last.is_unchanged() || self.may_count_as_death(&location.broker, last);

@@ -205,7 +205,10 @@ impl Audit {
             return false;
         }
         let visible_at = match history.and_then(|history| history.last.as_ref()) {
-            Some(last) => self.now + last.latest_end() - self.lease_time(&location.broker),
+            Some(last) => {
+                self.now + self.latest_end(&location.broker, last)
+                    - self.lease_time(&location.broker)
+            }
             None => stored_at,
         };
         visible_at < since

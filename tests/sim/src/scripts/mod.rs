@@ -7,6 +7,7 @@ mod consumer;
 mod leases;
 mod members;
 mod order;
+mod outages;
 pub(crate) mod verdict;
 
 use std::path::Path;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use waybill_protocol::group_settings::{
-    FAIRNESS_KEY, MAX_KEY_LEASES, MAX_KEY_RATE, MAX_LEASES, MAX_RATE,
+    FAIRNESS_KEY, MAX_KEY_LEASES, MAX_KEY_RATE, MAX_LEASES, MAX_RATE, RENEW_MAX_TIME,
 };
 
 use self::verdict::{Failure, Verdict};
@@ -27,7 +28,7 @@ use crate::rng::Rng;
 use crate::sim::Sim;
 
 /// In simulated time.
-const RUN_TIME_MAX: Duration = Duration::from_secs(300);
+const RUN_TIME_MAX: Duration = Duration::from_secs(5_000);
 
 /// The scripted situations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -36,6 +37,8 @@ pub enum Script {
     EndDuringRedelivery,
     /// A broker answers an abandoned poll with a job, and stops.
     AbandonedPoll,
+    /// The sidecar, a broker or both are away for 3 s to an hour, while workers keep working.
+    AnyOutage,
     /// A consumer begins to wait where another's watch covers every broker.
     JoinedWatch,
     /// The same with brokers that keep no lists of members.
@@ -57,6 +60,12 @@ impl Script {
         let plan = Plan { brokers: 2, sidecars: 1, batch: true, renew_ahead_ms: 3_000, ..quiet };
         match self {
             Self::EndDuringRedelivery | Self::AbandonedPoll => Plan { brokers: 1, ..plan },
+            Self::AnyOutage => Plan {
+                brokers: quiet.brokers,
+                gone_after_ms: 30_000,
+                renew_ahead_ms: 10_000,
+                ..plan
+            },
             // Reports are frequent, and a broker offers such short leases in answer to each.
             Self::FormerSidecar => {
                 Plan { brokers: 1, sidecars: 2, gone_after_ms: 4_000, lease_ms: 20_000, ..plan }
@@ -73,6 +82,7 @@ impl Script {
             Self::RateBehindKey => {
                 (TopicType::Priority, vec![fair, (MAX_KEY_LEASES, "1"), (MAX_RATE, "1")])
             }
+            Self::AnyOutage => (TopicType::Normal, vec![(RENEW_MAX_TIME, "10800000")]),
             Self::EmptyTurns => (TopicType::Normal, vec![(MAX_LEASES, "1")]),
             Self::MissedDelivery => (TopicType::Normal, vec![fair, (MAX_KEY_RATE, "3/m")]),
             _ => (TopicType::Normal, Vec::new()),
@@ -85,6 +95,7 @@ impl Script {
         match self {
             Self::EndDuringRedelivery => job_life::end_during_redelivery(cluster).await,
             Self::AbandonedPoll => leases::abandoned_poll(cluster).await,
+            Self::AnyOutage => outages::any_outage(cluster).await,
             Self::JoinedWatch | Self::JoinedWatchUnlisted => members::joined_watch(cluster).await,
             Self::FormerSidecar => leases::former_sidecar(cluster).await,
             Self::KeyLeftToTopic => order::key_left_to_topic(cluster).await,

@@ -45,7 +45,7 @@ pub enum LeaseEvent {
     },
     /// An administrator moves the deadline.
     Reschedule,
-    /// The holder gets more time because the broker was away. The lease may have expired meanwhile.
+    /// The holder gets more time because the broker or its sidecar was away, even after the deadline.
     Outage,
     /// The broker crashed soon after the delivery. The deadline stays.
     Crash,

@@ -415,8 +415,13 @@ impl Queue {
 
     /// Returns the rows, earliest deadline first.
     pub(super) fn by_deadline(&self) -> impl Iterator<Item = (i64, u64, &Lease)> {
+        self.due_after(i64::MIN)
+    }
+
+    /// Like [`Self::by_deadline`], for the deadlines after `after_ms`.
+    pub(super) fn due_after(&self, after_ms: i64) -> impl Iterator<Item = (i64, u64, &Lease)> {
         self.due
-            .iter()
+            .range((Bound::Excluded((after_ms, u64::MAX)), Bound::Unbounded))
             .filter_map(|(deadline, offset)| Some((*deadline, *offset, self.open.get(offset)?)))
     }
 

@@ -24,6 +24,9 @@ struct Sidecar {
     bytes: usize,
 }
 
+/// The clients that only a lost sidecar listed, each with the time of the loss.
+type UnlistedClients = BTreeMap<Arc<str>, i64>;
+
 /// The lists of all sidecars.
 #[derive(Debug, Default)]
 pub(crate) struct ReportedMembers {
@@ -70,20 +73,30 @@ impl ReportedMembers {
     }
 
     /// Drops the list that was last confirmed over this connection.
-    pub(crate) fn connection_ended(&mut self, connection: u64) {
-        self.remove_if(|sidecar| sidecar.connection == connection);
+    pub(crate) fn connection_ended(&mut self, now_ms: i64, connection: u64) -> UnlistedClients {
+        self.remove_if(|sidecar| (sidecar.connection == connection).then_some(now_ms))
     }
 
     /// Drops the lists of the sidecars that have not reported after `oldest_ms`.
-    pub(crate) fn expire(&mut self, oldest_ms: i64) {
-        self.remove_if(|sidecar| sidecar.heard_ms <= oldest_ms);
+    pub(crate) fn expire(&mut self, oldest_ms: i64) -> UnlistedClients {
+        self.remove_if(|sidecar| Some(sidecar.heard_ms).filter(|ms| *ms <= oldest_ms))
     }
 
-    fn remove_if(&mut self, is_over: impl Fn(&Sidecar) -> bool) {
-        let over = self.sidecars.iter().filter(|(_, sidecar)| is_over(sidecar));
-        for id in over.map(|(id, _)| Arc::clone(id)).collect::<Vec<_>>() {
+    fn remove_if(&mut self, lost_ms: impl Fn(&Sidecar) -> Option<i64>) -> UnlistedClients {
+        let lost =
+            |(id, it): (_, &Sidecar)| Some((Arc::clone(id), lost_ms(it)?, it.groups.clone()));
+        let mut clients = UnlistedClients::new();
+        for (id, lost_ms, groups) in self.sidecars.iter().filter_map(lost).collect::<Vec<_>>() {
+            for lists in groups.iter().filter_map(|group| self.groups.get(group)) {
+                let own = lists.get(&id).into_iter().flatten();
+                clients.extend(own.map(|member| (member.client.as_str().into(), lost_ms)));
+                for member in lists.iter().filter(|(other, _)| **other != id).flat_map(|it| it.1) {
+                    clients.remove(member.client.as_str());
+                }
+            }
             self.remove(&id);
         }
+        clients
     }
 
     fn remove(&mut self, sidecar: &str) {
