@@ -222,7 +222,7 @@ fn pops(ledger: &mut Ledger) -> Vec<DeliveryRef> {
         max: POP,
         scan_max: 800,
         terms: LeaseTerms { invisible_ms: INVISIBLE_MS, holder: 1, ..LeaseTerms::default() },
-        holder_elsewhere: HolderLoad::ANY,
+        holder_outside: HolderLoad::ANY,
         precedence: Precedence::default(),
     };
     let allowance = Facts::default().into();

@@ -2,9 +2,10 @@
 
 use waybill_ops::config::Invalid;
 use waybill_protocol::blocked::Blocked;
+use waybill_protocol::internal::turns::GAVE_WAY;
 use waybill_protocol::remoting::codes::{own_response, response};
 use waybill_protocol::remoting::{Command, ENDS_TURN, SLOT_EPOCH};
-
+use waybill_schedule::Shortfall;
 use waybill_store::StoreError;
 
 /// The reason why a request was rejected or failed.
@@ -57,10 +58,7 @@ pub enum BrokerError {
     PollingTimeout,
     /// The same, although a message is due.
     #[error("no new message")]
-    Blocked(Blocked),
-    /// The same, and the worse job of another broker must not go in its place.
-    #[error("no new message")]
-    HeldBack(Blocked),
+    Blocked(Blocked, Shortfall),
     /// Another sidecar has counted the client's leases since this pop's did, in this epoch.
     #[error("the client also receives through another sidecar; count its leases again")]
     SlotsOutdated(u64),
@@ -117,10 +115,9 @@ impl BrokerError {
             Self::IllegalFilter(_) => response::SUBSCRIPTION_PARSE_FAILED,
             Self::LiteTopicQuota(_) => response::LMQ_QUOTA_EXCEEDED,
             Self::LiteSubscriptionQuota(_) => response::LITE_SUBSCRIPTION_QUOTA_EXCEEDED,
-            Self::PollingTimeout
-            | Self::Blocked(_)
-            | Self::HeldBack(_)
-            | Self::SlotsOutdated(_) => response::POLLING_TIMEOUT,
+            Self::PollingTimeout | Self::Blocked(..) | Self::SlotsOutdated(_) => {
+                response::POLLING_TIMEOUT
+            }
             Self::PollingFull(_) => response::POLLING_FULL,
             Self::DiskFull(_)
             | Self::SendsSuspended(_)
@@ -137,11 +134,13 @@ impl BrokerError {
         let mut response = Command::response(self.code(), self.to_string());
         if let Self::SlotsOutdated(epoch) = self {
             response.ext.set_number(SLOT_EPOCH, *epoch);
-        } else if let Self::Blocked(reason) = self {
+        } else if let Self::Blocked(reason, shortfall) = self {
             reason.add_to(&mut response);
-        } else if let Self::HeldBack(reason) = self {
-            reason.add_to(&mut response);
-            response.ext.set(ENDS_TURN, "true");
+            match shortfall {
+                Shortfall::Nothing => {}
+                Shortfall::GaveWay => response.ext.set(ENDS_TURN, GAVE_WAY),
+                Shortfall::AtLimit => response.ext.set(ENDS_TURN, "true"),
+            }
         }
         response
     }

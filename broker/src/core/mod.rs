@@ -49,6 +49,7 @@ pub use manage::reset::{Reset, ResetTo};
 pub(crate) use manage::transfer::TRANSFER_HOLDER;
 pub(crate) use open::store_options;
 pub use receive::Receiver;
+pub use receive::cluster::ClusterView;
 pub use receive::explain::{GroupWaiting, TopicWaiting};
 pub use receive::load::KeyExample;
 pub use receive::pop::Notice;

@@ -1,8 +1,8 @@
 //! What a group's limits must remember through a restart, in keyspace `Meta`.
 //!
 //! ```text
-//! Key:   "limits/" · group u32 · "g"                 Value: PaceRow as JSON
-//!        "limits/" · group u32 · "k" · key u64              PaceRow as JSON
+//! Key:   "limits/" · group u32 · "g"                 Value: RateRow as JSON
+//!        "limits/" · group u32 · "k" · key u64              RateRow as JSON
 //!        "limits/" · group u32 · "b" · broker name          PeerRow as JSON
 //! ```
 //!
@@ -17,14 +17,14 @@ pub(crate) const LIMITS: &[u8] = b"limits/";
 pub(crate) enum LimitKey {
     /// Another broker.
     Peer(String),
-    /// The pace of a fairness key, or of the group.
-    Pace(Option<u64>),
+    /// The throttle of a fairness key, or of the group.
+    Rate(Option<u64>),
 }
 
 /// The time until which deliveries take up a rate.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct PaceRow {
+pub(crate) struct RateRow {
     pub(crate) version: i64,
     pub(crate) until_us: i64,
 }
@@ -49,8 +49,8 @@ impl LimitKey {
         let mut key = group_prefix(group);
         match self {
             Self::Peer(name) => key.extend(b"b".iter().chain(name.as_bytes())),
-            Self::Pace(Some(hash)) => key.extend(b"k".iter().chain(&hash.to_be_bytes())),
-            Self::Pace(None) => key.push(b'g'),
+            Self::Rate(Some(hash)) => key.extend(b"k".iter().chain(&hash.to_be_bytes())),
+            Self::Rate(None) => key.push(b'g'),
         }
         key
     }
@@ -60,8 +60,8 @@ impl LimitKey {
         let (group, rest) = key.strip_prefix(LIMITS)?.split_first_chunk()?;
         let key = match rest.split_first()? {
             (b'b', name) => Self::Peer(String::from_utf8(name.to_vec()).ok()?),
-            (b'k', hash) => Self::Pace(Some(u64::from_be_bytes(hash.try_into().ok()?))),
-            (b'g', []) => Self::Pace(None),
+            (b'k', hash) => Self::Rate(Some(u64::from_be_bytes(hash.try_into().ok()?))),
+            (b'g', []) => Self::Rate(None),
             _ => return None,
         };
         Some((u32::from_be_bytes(*group), key))

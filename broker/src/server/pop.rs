@@ -8,7 +8,6 @@ use waybill_protocol::remoting::codes::{canonical, own, response};
 use waybill_protocol::remoting::pop_info::{
     MsgOffsets, StartOffset, encode_msg_offsets, encode_start_offsets,
 };
-use waybill_protocol::remoting::turns::Elsewhere;
 use waybill_protocol::remoting::{
     CLIENT_LEASES, CLIENT_SLOTS, Command, HELD_MAX, JsonBody, NAMED_BY_CLIENT,
     NotificationRequestHeader, NotificationResponseHeader, PopMessageRequestHeader,
@@ -16,6 +15,7 @@ use waybill_protocol::remoting::{
     USAGE_AFTER_POP,
 };
 
+use super::group_limits::cluster_view;
 use super::{HandlerResult, Peer, is_from_rocketmq, ok_with};
 use crate::Broker;
 use crate::clients::outages::Contact;
@@ -46,7 +46,7 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         client_leases: number(command.ext.get(CLIENT_LEASES)),
         client_slots: number(command.ext.get(CLIENT_SLOTS)),
         slot_epoch: number(command.ext.get(SLOT_EPOCH)),
-        elsewhere: Elsewhere::of(command).map(Box::new),
+        cluster: cluster_view(command),
     };
     if let Some(client) = &pop.client_id {
         broker.record_contact(command, &[client], Contact::Receive);
@@ -62,7 +62,7 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         let registered = broker.clients().members(&pop.group).take(2).count();
         response.ext.set(SLOT_OPENING, broker.core().receive.opening(&pop, registered).word());
     }
-    if pop.elsewhere.as_ref().is_some_and(|elsewhere| elsewhere.counted_ms.is_some())
+    if pop.cluster.as_ref().is_some_and(|cluster| cluster.counted_ms.is_some())
         && let Some(usage) = broker.core().receive.usage_after_pop(&pop.group)
     {
         response.ext.set(USAGE_AFTER_POP, String::from_utf8_lossy(&usage.to_json()));
@@ -109,7 +109,7 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
         client_leases: None,
         client_slots: None,
         slot_epoch: None,
-        elsewhere: None,
+        cluster: None,
     };
     let notice = broker.core().receive.notice(&pop, &peer.closed).await?;
     Ok(ok_with(&NotificationResponseHeader {

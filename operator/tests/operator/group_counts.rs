@@ -37,7 +37,7 @@ async fn receive(broker: &TestBroker) {
         client_leases: None,
         client_slots: None,
         slot_epoch: None,
-        elsewhere: None,
+        cluster: None,
         named: false,
     };
     let _one_or_none = broker.broker.core().receive.pop(&pop, &CancellationToken::new()).await;

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use waybill_protocol::remoting::Opening;
 use waybill_protocol::{deduplication::Receipt, handle::ReceiptHandle, message::StoredMessage};
+use waybill_schedule::Shortfall;
 
 use crate::receipts::Holder;
 use crate::slots::Grant;
@@ -192,8 +193,8 @@ pub struct PopResult {
     pub leases_max: Option<usize>,
     /// How far the client's slots may open under `auto`.
     pub opening: Opening,
-    /// Whether a limit of the whole group, or the claim of another topic, has left the pop empty.
-    pub is_at_limit: bool,
+    /// The reason for which the pop is empty.
+    pub shortfall: Shortfall,
     /// What the group uses of its limits on this broker now, if the pop had a turn.
     pub usage: Option<Box<waybill_protocol::remoting::turns::BrokerLeases>>,
 }
@@ -206,7 +207,7 @@ impl PopResult {
             rest: 0,
             leases_max: None,
             opening: Opening::Cautious,
-            is_at_limit: false,
+            shortfall: Shortfall::Nothing,
             usage: None,
         }
     }

@@ -45,7 +45,7 @@ pub use self::job_status::StatusOptions;
 pub use self::metrics::Metrics;
 pub use self::new_message::NewMessage;
 pub use self::problem::{Problem, ResourceKind};
-use self::receive::ProgressTable;
+use self::receive::BacklogTable;
 pub use self::receive::{Delivery, LeaseSource, Receive, ReceivePermit};
 pub(crate) use self::receive::{PopRelay, RelayTerms, RelayedReceive, max_attempts};
 use self::refusals::RefusalTimes;
@@ -101,7 +101,7 @@ pub struct Messaging {
     pub(crate) idle_groups: IdleGroups,
     pub(crate) last_answers: last_answers::LastAnswers,
     pub(crate) resets: StreamResets,
-    progress: ProgressTable,
+    backlogs: BacklogTable,
     refusal_times: Mutex<RefusalTimes>,
 }
 
@@ -123,7 +123,7 @@ impl Messaging {
             idle_groups: IdleGroups::default(),
             last_answers: last_answers::LastAnswers::default(),
             resets: StreamResets::default(),
-            progress: ProgressTable::default(),
+            backlogs: BacklogTable::default(),
             refusal_times: Mutex::default(),
         })
     }

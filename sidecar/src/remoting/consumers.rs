@@ -224,8 +224,8 @@ impl<F: Future<Output = Response>, C: Fn(Command) -> F> PopRelay for ClientPop<C
         if let Some(leases) = terms.leases {
             pop.ext.set_number(CLIENT_LEASES, leases);
         }
-        if let Some(elsewhere) = terms.elsewhere {
-            elsewhere.add_to(&mut pop);
+        if let Some(cluster) = terms.cluster {
+            cluster.add_to(&mut pop);
         }
         (self.forward)(pop).await
     }

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::blocked::Blocked;
-use waybill_protocol::remoting::Seniority;
 use waybill_protocol::remoting::turns::GroupLimits;
+use waybill_schedule::{Cutoff, LeaseLimits, Shortfall, Usage};
 
-use super::paces::{PaceView, burst};
 use super::queue::Queue;
+use super::rates::{RateView, limit_of};
 use super::types::{HolderLoad, Lease};
 
 /// The settings and circumstances of one attempt.
@@ -55,8 +55,8 @@ pub trait GroupUsage {
     /// Returns the leases of each fairness key outside the ledger of this attempt.
     fn key_leases(&mut self) -> BTreeMap<u64, u32>;
     /// Returns the use of the group's slow rate, and of its keys' rate.
-    fn paces(&mut self) -> PaceView {
-        PaceView::default()
+    fn rates(&mut self) -> RateView {
+        RateView::default()
     }
 }
 
@@ -65,7 +65,8 @@ pub fn admit(facts: Facts, usage: &mut dyn GroupUsage) -> Allowance {
     let Facts { limits, claimed, .. } = facts;
     let mut allowance = Allowance::from(facts);
     if let Some(max) = limits.max_leases {
-        let used = usage.leases().saturating_add(claimed);
+        allowance.usage.leases = usage.leases();
+        let used = allowance.usage.used();
         allowance.add(GroupRule { max, used, reason: Blocked::GroupLeases { max } });
     }
     if let Some(per_s) = limits.max_rate {
@@ -73,15 +74,15 @@ pub fn admit(facts: Facts, usage: &mut dyn GroupUsage) -> Allowance {
         allowance.add(GroupRule { max: per_s, used, reason: Blocked::GroupRate { per_s } });
     }
     if let Some(rate) = limits.slow_rate {
-        let max = burst(rate);
-        let used = max.saturating_sub(usage.paces().credit(None, rate)).saturating_add(claimed);
+        let max = limit_of(rate).burst();
+        let used = max.saturating_sub(usage.rates().credit(None, rate)).saturating_add(claimed);
         allowance.add(GroupRule { max, used, reason: Blocked::slow_rate(rate) });
     }
     if limits.key_rate.is_some() {
-        allowance.paces = Some(usage.paces());
+        allowance.rates = Some(usage.rates());
     }
     if limits.is_fair {
-        allowance.key_leases = usage.key_leases();
+        allowance.usage.add_key_leases(usage.key_leases());
     }
     allowance
 }
@@ -109,27 +110,26 @@ pub struct Allowance {
     pub(super) rules: Vec<GroupRule>,
     /// The most new leases that all of them allow.
     pub(super) messages: usize,
-    /// See [`GroupUsage::key_leases`].
-    pub(in crate::core) key_leases: BTreeMap<u64, u32>,
+    /// Its keys have only the leases of [`GroupUsage::key_leases`].
+    pub(in crate::core) usage: Usage,
     /// Present if the rate of keys applies.
-    pub(in crate::core) paces: Option<PaceView>,
-    /// The keys of the deliveries that are left to other topics.
-    reserved_keys: Vec<u64>,
-    /// The next job of each key on other brokers, which younger ones must not overtake.
-    pub(in crate::core) oldest_elsewhere: BTreeMap<u64, Seniority>,
+    pub(in crate::core) rates: Option<RateView>,
+    /// The jobs of other brokers at which the attempt stops.
+    pub(in crate::core) before: Cutoff,
 }
 
 impl From<Facts> for Allowance {
     /// Leaves out the rules about the whole group, for a caller that applies them or is exempt.
     fn from(facts: Facts) -> Self {
+        let limits =
+            LeaseLimits { group: facts.limits.max_leases, key: facts.limits.max_key_leases };
         Self {
+            usage: Usage { limits, leases: 0, claimed: facts.claimed, keys: BTreeMap::new() },
             facts,
             rules: Vec::new(),
             messages: usize::MAX,
-            key_leases: BTreeMap::new(),
-            paces: None,
-            reserved_keys: Vec::new(),
-            oldest_elsewhere: BTreeMap::new(),
+            rates: None,
+            before: Cutoff::default(),
         }
     }
 }
@@ -213,29 +213,27 @@ impl Allowance {
 
     /// Applies the rule about a fairness key that has `leases` in the whole group.
     pub(super) fn permits_key(&self, leases: u32) -> Result<(), Blocked> {
-        match self.facts.limits.max_key_leases {
-            Some(max) if leases.saturating_add(self.facts.claimed) >= max => {
-                Err(Blocked::KeyLeases { max })
-            }
-            // A sidecar closes a key for its whole turn in this way.
-            None if leases == u32::MAX => Err(Blocked::KeyRate),
-            _ => Ok(()),
+        self.usage.reached_key_limit(leases).map_or(Ok(()), |max| Err(Blocked::KeyLeases { max }))
+    }
+
+    /// Applies the other rules about a key, to which this attempt has made `granted` deliveries.
+    pub(super) fn permits_key_delivery(&self, key: u64, granted: usize) -> Result<(), Blocked> {
+        if self.usage.key(key).is_closed {
+            Err(self.usage.limits.key.map_or(Blocked::KeyRate, |max| Blocked::KeyLeases { max }))
+        } else if granted >= self.key_credit(key) as usize {
+            Err(Blocked::KeyRate)
+        } else {
+            Ok(())
         }
     }
 
     /// Returns the deliveries that the rate of a fairness key allows now.
-    pub(super) fn key_credit(&self, key: u64) -> u32 {
-        let (Some(paces), Some(rate)) = (&self.paces, self.facts.limits.key_rate) else {
+    pub(in crate::core) fn key_credit(&self, key: u64) -> u32 {
+        let (Some(rates), Some(rate)) = (&self.rates, self.facts.limits.key_rate) else {
             return u32::MAX;
         };
-        let reserved = self.reserved_keys.iter().filter(|it| **it == key).count() as u32;
-        paces.credit(Some(key), rate).saturating_sub(reserved.saturating_add(self.facts.claimed))
-    }
-
-    /// Like [`Self::leases_of_key`], but `None` if a limit allows the key no further lease.
-    pub(in crate::core) fn leases_of_permitted_key(&self, key: u64, here: u32) -> Option<u32> {
-        let leases = self.leases_of_key(key, here);
-        (self.permits_key(leases).is_ok() && self.key_credit(key) > 0).then_some(leases)
+        let promised = self.usage.key(key).reserved.saturating_add(self.usage.claimed);
+        rates.credit(Some(key), rate).saturating_sub(promised)
     }
 
     /// Returns whether `wanted` deliveries could use up a limit that still allows some.
@@ -243,13 +241,13 @@ impl Allowance {
         self.messages > 0 && (self.messages <= wanted || self.limits_keys())
     }
 
-    /// Returns whether the group is at a limit, or a delivery is left to another topic.
-    pub(in crate::core) fn holds_back(&self) -> bool {
-        self.messages == 0 || !self.reserved_keys.is_empty()
+    /// Explains an attempt whose message a limit has refused.
+    pub(in crate::core) fn shortfall(&self) -> Shortfall {
+        self.usage.shortfall(self.messages)
     }
 
     pub(super) fn limits_keys(&self) -> bool {
-        self.facts.limits.max_key_leases.is_some() || self.paces.is_some()
+        self.facts.limits.max_key_leases.is_some() || self.rates.is_some()
     }
 
     /// Leaves one delivery of a key to another topic.
@@ -258,14 +256,12 @@ impl Allowance {
             rule.used = rule.used.saturating_add(1);
             self.messages = self.messages.min(rule.messages());
         }
-        let leases = self.key_leases.entry(key).or_default();
-        *leases = leases.saturating_add(1);
-        self.reserved_keys.push(key);
+        self.usage.reserve(key);
     }
 
     /// Returns the leases of a fairness key in the whole group, given those in this ledger.
     pub(super) fn leases_of_key(&self, key: u64, here: u32) -> u32 {
-        here.saturating_add(self.key_leases.get(&key).copied().unwrap_or(0))
+        here.saturating_add(self.usage.key(key).leases)
     }
 }
 

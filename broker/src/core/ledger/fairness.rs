@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use waybill_protocol::remoting::KeyLoad;
-use waybill_protocol::remoting::turns::WaitingKey;
+use waybill_schedule::Head;
 
 use super::Ledger;
 use super::admission::Allowance;
@@ -67,24 +67,25 @@ impl Ledger {
         level: u32,
         allowance: &Allowance,
         reader: &mut dyn MessageReader,
-    ) -> Vec<WaitingKey> {
+    ) -> Vec<Head> {
         let Some(shares) = &mut self.shares else { return Vec::new() };
-        let permitted = shares
-            .ready(level)
-            .filter(|(_, key)| allowance.leases_of_permitted_key(*key, 0).is_some());
+        let permitted = shares.ready(level).filter(|(_, key)| {
+            allowance.permits_key(allowance.leases_of_key(*key, 0)).is_ok()
+                && allowance.permits_key_delivery(*key, 0).is_ok()
+        });
         let keys = permitted.take(OFFERED_KEYS_MAX).filter_map(|(_, key)| {
             let share = shares.get(key)?;
-            Some(WaitingKey { key, weight: share.weight, is_new: share.is_new, oldest: None })
+            Some(Head { key, weight: share.weight, is_new: share.is_new, age: None })
         });
         let mut keys: Vec<_> = keys.collect();
         let date_ms = reader.date_ms();
-        for WaitingKey { key, oldest, .. } in &mut keys {
-            *oldest = if let Some(row) = shares.next_row(*key, level, None) {
+        for Head { key, age, .. } in &mut keys {
+            *age = if let Some(row) = shares.next_row(*key, level, None) {
                 Some(of_retry(row.deadline_ms, row.offset, date_ms.saturating_sub(self.clock_ms)))
             } else {
                 let lanes = shares.lanes_at(*key, level).into_iter();
                 let arrivals = lanes.map(|id| shares.lane_arrival(&self.queues, id, *key, reader));
-                arrivals.map(|arrival| arrival.as_of(date_ms)).min().map(Arrival::seniority)
+                arrivals.map(|arrival| arrival.as_of(date_ms)).min().map(Arrival::age)
             };
         }
         keys

@@ -8,7 +8,7 @@
 //! - `lease`: the state machine of a delivery
 //! - `explain`, `survey`: the reasons for which messages wait, from the same admission
 //! - `shares`, `fairness`: the ranking of fairness keys
-//! - `paces`: slow rates, and the rates of keys
+//! - `rates`: slow rates, and the rates of keys
 //! - `pull`: pulls and committed offsets
 //! - `isolation`: messages whose holder died
 //! - `adoption`: leases that another sidecar may renew
@@ -39,11 +39,11 @@ mod fairness;
 mod isolation;
 mod lease;
 mod lite;
-pub(in crate::core) mod paces;
 mod pick;
 mod picker;
 mod pull;
 mod queue;
+pub(in crate::core) mod rates;
 mod reader;
 mod shares;
 mod sources;
@@ -55,17 +55,19 @@ mod views;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use waybill_schedule::Rotation;
+
 pub(in crate::core) use admission::Candidate;
 pub use admission::{Allowance, Facts, GroupUsage, admit};
 pub(in crate::core) use expiry::SweepArgs;
 pub(in crate::core) use explain::WorkView;
 pub use lease::LeaseTerms;
 pub(in crate::core) use lite::LITE_QUEUE;
-pub use paces::PaceView;
 pub(in crate::core) use pick::WorkSource;
 pub use picker::{Mode, PickRequest, Precedence};
 pub(in crate::core) use picker::{Picker, Refusal};
 pub use pull::{CLAIM_MS, PullArgs, PullOutcome, Puller, browse};
+pub use rates::RateView;
 pub use reader::{Arrival, MessageReader, NextOfKey, Verdict};
 pub(in crate::core) use survey::{Projection, Survey};
 pub(in crate::core) use transfer::TransferArgs;
@@ -73,7 +75,6 @@ pub use types::*;
 
 use adoption::Completions;
 use isolation::ReservedHolder;
-use pick::LevelRotation;
 use queue::Queue;
 use shares::Shares;
 
@@ -84,8 +85,6 @@ pub struct Ledger {
     queues: BTreeMap<u32, Queue>,
     pops: u64,
     is_popped: bool,
-    /// The pops in a row that have begun with a due row. Empty pops do not count.
-    retry_streak: u32,
     /// Whether a queue of the pick in progress had an expired row at its start.
     has_expired: bool,
     /// Rows leased while consumption was unordered. The next pop looks up their message groups.
@@ -93,7 +92,7 @@ pub struct Ledger {
     reserved_holder: Option<ReservedHolder>,
     completions: Completions,
     shares: Option<Box<Shares>>,
-    rotation: LevelRotation,
+    rotation: Rotation,
     clock_ms: i64,
 }
 
@@ -107,13 +106,12 @@ impl Ledger {
             queues,
             pops: 0,
             is_popped: false,
-            retry_streak: 0,
             has_expired: false,
             groupless,
             reserved_holder: None,
             completions: Completions::default(),
             shares: None,
-            rotation: LevelRotation::default(),
+            rotation: Rotation::default(),
             clock_ms: 0,
         }
     }

@@ -6,10 +6,11 @@
 use std::ops::Range;
 
 use waybill_protocol::blocked::Blocked;
+use waybill_schedule::{LevelOrder, Policy};
 
 use super::Ledger;
 use super::admission::Allowance;
-use super::picker::{Mode, PickRequest, Picker, Refusal};
+use super::picker::{Mode, PickRequest, Picker, Precedence, Refusal};
 use super::queue::Queue;
 use super::reader::MessageReader;
 use super::types::{ChangedBy, LeasedBatch, LedgerChange, MessageRef, Progress};
@@ -56,14 +57,6 @@ pub(in crate::core) trait WorkSource {
     }
 }
 
-/// Decides which pops leave the order of levels, and where they begin.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LevelRotation {
-    /// Percent of a pop that the lower levels are owed.
-    owed: u32,
-    next: u32,
-}
-
 impl Ledger {
     /// Leases up to `request.max` messages of a source under one pop time, or only looks for one.
     pub(in crate::core) fn pick_from(
@@ -104,22 +97,25 @@ impl Ledger {
     fn pick_new(&mut self, source: &mut dyn WorkSource, picker: &mut Picker<'_>) {
         let request = picker.request;
         let has_suspects = self.has_suspects();
-        if has_suspects || request.holder_elsewhere.max < usize::MAX {
+        if has_suspects || request.holder_outside.max < usize::MAX {
             let max_attempts = picker.allowance.facts.max_attempts;
             let here = self.load_of(picker.now_ms, request.terms.holder, max_attempts);
-            picker.load.holder = request.holder_elsewhere.and(here);
+            picker.load.holder = request.holder_outside.and(here);
             if self.is_reserved(source, picker) {
                 picker.batch.note(Blocked::Suspect);
                 return;
             }
         }
         source.prepare(self, picker);
-        let levels = Levels::of(request, self.rotation);
+        let levels = Levels::of(self, request);
         for index in 0..levels.count {
             if !picker.wants_more() {
                 return;
             }
             let (level, queues) = levels.get(index);
+            if levels.order.is_some_and(|order| !picker.allowance.before.reaches(order, level)) {
+                return;
+            }
             let is_first = picker.load.granted == 0;
             picker.level = level;
             if has_suspects {
@@ -127,8 +123,12 @@ impl Ledger {
                 self.offer_suspects(source, picker, queues.clone());
             }
             source.offer(self, picker, queues);
-            if is_first && picker.load.granted > 0 {
-                self.rotation = levels.rotation_after(level);
+            if let Some(order) = levels.order
+                && is_first
+                && picker.load.granted > 0
+            {
+                self.rotation.advance();
+                self.rotation.record_level(order, level);
             }
         }
     }
@@ -287,54 +287,37 @@ impl Ledger {
 struct Levels {
     queues: Range<u32>,
     count: u32,
-    order: LevelOrder,
-    /// The rotation, with the debt of this pop added.
-    rotation: LevelRotation,
-}
-
-enum LevelOrder {
-    /// All queues are one level.
-    Single,
-    HighestFirst,
-    /// Upwards from this level, and around. Such pops keep low levels from starving.
-    From(u32),
+    /// Absent if all queues are one level.
+    order: Option<LevelOrder>,
+    /// The first level of a pick that does not follow priority.
+    first: u32,
 }
 
 impl Levels {
-    fn of(request: &PickRequest, mut rotation: LevelRotation) -> Self {
+    fn of(ledger: &Ledger, request: &PickRequest) -> Self {
         let Range { start, end } = request.queues;
-        let queues = start..end;
-        let Some(factor) = request.precedence.priority_factor else {
-            return Self { queues, count: 1, order: LevelOrder::Single, rotation };
-        };
-        rotation.owed += 100 - factor.min(100);
-        if rotation.owed >= 100 {
-            let order = LevelOrder::From(rotation.next.clamp(start, end.max(start)));
-            Self { queues, count: end.saturating_sub(start), order, rotation }
-        } else {
-            let count = end.saturating_sub(start.max(request.precedence.rival_level));
-            Self { queues, count, order: LevelOrder::HighestFirst, rotation }
+        let Precedence { priority_factor, levels, .. } = request.precedence;
+        if priority_factor.is_none() {
+            return Self { queues: start..end, count: 1, order: None, first: 0 };
         }
+        let policy = Policy { priority_factor, is_fair: ledger.shares.is_some() };
+        let order = levels.unwrap_or_else(|| ledger.rotation.order(policy).levels);
+        let first = match order {
+            LevelOrder::From(first) => first,
+            LevelOrder::HighestFirst | LevelOrder::Separate => ledger.rotation.next_level(),
+        };
+        let first = first.clamp(start, end.max(start));
+        Self { queues: start..end, count: end.saturating_sub(start), order: Some(order), first }
     }
 
     /// Returns a level and its queues. `index` is below `count`.
     fn get(&self, index: u32) -> (u32, Range<u32>) {
         let Range { start, end } = self.queues;
         let level = match self.order {
-            LevelOrder::Single => return (0, start..end),
-            LevelOrder::HighestFirst => end - 1 - index,
-            LevelOrder::From(first) => start + (first - start + index) % self.count,
+            None => return (0, start..end),
+            Some(LevelOrder::HighestFirst) => end - 1 - index,
+            Some(_) => start + (self.first - start + index) % self.count,
         };
         (level, level..level + 1)
-    }
-
-    /// Returns the rotation after a pop whose first message is of `level`.
-    fn rotation_after(&self, level: u32) -> LevelRotation {
-        match self.order {
-            LevelOrder::From(_) => {
-                LevelRotation { owed: self.rotation.owed % 100, next: level + 1 }
-            }
-            LevelOrder::Single | LevelOrder::HighestFirst => self.rotation,
-        }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use waybill_protocol::blocked::Blocked;
-use waybill_protocol::remoting::Seniority;
+use waybill_schedule::{Age, LevelOrder};
 
 use super::admission::{Allowance, Candidate, Load, Successor, permits_order};
 use super::lease::LeaseTerms;
@@ -37,7 +37,7 @@ pub struct PickRequest {
     /// The terms of the new leases.
     pub terms: LeaseTerms,
     /// The holder's load outside this ledger.
-    pub holder_elsewhere: HolderLoad,
+    pub holder_outside: HolderLoad,
     /// The order among levels and keys.
     pub precedence: Precedence,
 }
@@ -47,10 +47,8 @@ pub struct PickRequest {
 pub struct Precedence {
     /// If queues are levels, the percentage of pops that begin with the highest.
     pub priority_factor: Option<u32>,
-    /// The highest level for which another broker has messages. Such a pop takes no lower one.
-    pub rival_level: u32,
-    /// The share of that broker's next key. A worse message can only be the first.
-    pub rival_share: Option<u64>,
+    /// The order of those levels, if a sidecar decides it for all brokers.
+    pub levels: Option<LevelOrder>,
     /// Whether to deliver although messages have yet to be assigned to their keys.
     pub is_hurried: bool,
     /// Whether unread messages go before due rows, if a sidecar decides that for all brokers.
@@ -135,22 +133,14 @@ impl<'a> Picker<'a> {
     }
 
     /// Returns the next job of a key on the other brokers, at the level that is being served.
-    pub(super) fn oldest_elsewhere(&self, key: u64) -> Option<Seniority> {
-        let oldest = &self.allowance.oldest_elsewhere;
-        if oldest.is_empty() || self.request.precedence.rival_level != self.level {
-            return None;
-        }
-        oldest.get(&key).copied()
+    pub(super) fn cutoff(&self, key: u64) -> Option<Age> {
+        self.allowance.before.age(self.level, key)
     }
 
-    /// Applies the rate of a fairness key to one more lease.
-    pub(super) fn permits_key_rate(&self, key: u64) -> Result<(), Blocked> {
+    /// Asks admission about one more delivery to a fairness key.
+    pub(super) fn permits_key_delivery(&self, key: u64) -> Result<(), Blocked> {
         let granted = self.batch.keys.iter().filter(|it| **it == key).count();
-        if granted < self.allowance.key_credit(key) as usize {
-            Ok(())
-        } else {
-            Err(Blocked::KeyRate)
-        }
+        self.allowance.permits_key_delivery(key, granted)
     }
 
     /// Counts a new lease against the rate of its key.

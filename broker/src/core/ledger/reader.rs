@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use waybill_protocol::remoting::Seniority;
+use waybill_schedule::Age;
 
 use super::lease::Lease;
 use crate::rows::lane::Lane;
@@ -35,8 +35,8 @@ impl Arrival {
         if self.stored_ms > date_ms { Self { stored_ms: 0, ..self } } else { self }
     }
 
-    pub(super) fn seniority(self) -> Seniority {
-        Seniority { is_retry: false, since_ms: self.stored_ms, position: self.position }
+    pub(super) fn age(self) -> Age {
+        Age { is_retry: false, since_ms: self.stored_ms, position: self.position }
     }
 }
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 
 use smallvec::SmallVec;
-use waybill_protocol::remoting::share_of;
+use waybill_schedule::share_of;
 
 use super::queue::{Queue, QueueChanges};
 use super::reader::{Arrival, MessageReader};

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use waybill_protocol::blocked::{Blocked, LimitShare, SharedLimit, Waiting};
 
 use super::admission::{Allowance, Candidate, Load};
-use super::paces::per_second;
 use super::queue::Queue;
+use super::rates::per_second;
 use super::reader::MessageReader;
 use super::types::HolderLoad;
 
@@ -46,7 +46,7 @@ impl Projection {
         }
         if let Some(max) = allowance.facts.limits.max_key_leases {
             let mut shares = BTreeMap::new();
-            for key in allowance.key_leases.keys().chain(self.by_key.keys()).take(SHARED_KEYS_MAX) {
+            for key in allowance.usage.keys.keys().chain(self.by_key.keys()).take(SHARED_KEYS_MAX) {
                 let used = allowance.leases_of_key(*key, 0).into();
                 let waiting = self.by_key.get(key).copied().unwrap_or(0).into();
                 shares.insert(*key, LimitShare { used, waiting });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::blocked::Blocked;
-use waybill_protocol::remoting::Seniority;
+use waybill_schedule::Age;
 
 pub use super::lease::{DeliveryRef, Ending, Lease, LeaseChange, LeaseEvent, Transition};
 pub use crate::rows::lane::{Lane, LaneId, LaneRow, PropertyName};
@@ -143,7 +143,7 @@ pub struct LeasedBatch {
     /// For a question, the level at which a pop would find a message.
     pub available_level: Option<u32>,
     /// For a question in a group without fair shares, the age of that message.
-    pub oldest: Option<Seniority>,
+    pub oldest: Option<Age>,
     /// The fairness key of each new lease, if keys have a rate.
     pub keys: Vec<u64>,
     /// Limit on the holder's total leases while it has these messages.

@@ -7,15 +7,17 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 use waybill_protocol::blocked::Blocked;
-use waybill_protocol::remoting::turns::{Elsewhere, GroupLimits};
+use waybill_protocol::remoting::turns::GroupLimits;
 use waybill_protocol::topic::perm;
+use waybill_schedule::RateLimit;
 use waybill_store::Admit;
 
 use super::Receiver;
+use super::cluster::ClusterView;
 use super::limits::Limiter;
 use super::limits::memory::LimitMemory;
 use super::pick::Pick;
-use crate::core::ledger::{Allowance, Facts, GroupUsage, PaceView};
+use crate::core::ledger::{Allowance, Facts, GroupUsage, RateView};
 use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
 use crate::core::state::lite::is_bound;
@@ -96,7 +98,7 @@ pub(super) struct LockedUsage<'a> {
     receiver: &'a Receiver,
     resolved: &'a ResolvedPop,
     limits: GroupLimits,
-    elsewhere: Option<&'a Elsewhere>,
+    cluster: Option<&'a ClusterView>,
     /// Outlives this struct, so that the lock can borrow from it.
     limiter: &'a OnceCell<Arc<Limiter>>,
     lock: Option<LimitLock<'a>>,
@@ -108,7 +110,7 @@ struct LimitLock<'a> {
     topics: Arc<[Arc<GroupTopic>]>,
     had_waiters: bool,
     /// The rate whose credit was asked for.
-    rate: Option<u32>,
+    rate: Option<RateLimit>,
 }
 
 impl<'a> LockedUsage<'a> {
@@ -116,10 +118,10 @@ impl<'a> LockedUsage<'a> {
         receiver: &'a Receiver,
         resolved: &'a ResolvedPop,
         limits: GroupLimits,
-        elsewhere: Option<&'a Elsewhere>,
+        cluster: Option<&'a ClusterView>,
         limiter: &'a OnceCell<Arc<Limiter>>,
     ) -> Self {
-        Self { receiver, resolved, limits, elsewhere, limiter, lock: None }
+        Self { receiver, resolved, limits, cluster, limiter, lock: None }
     }
 
     fn lock(&mut self) -> &mut LimitLock<'a> {
@@ -127,8 +129,8 @@ impl<'a> LockedUsage<'a> {
             let group = self.resolved.group.id;
             let limiter = self.limiter.get_or_init(|| self.receiver.limiter(group));
             let mut memory = limiter.memory.lock();
-            if let Some(elsewhere) = self.elsewhere {
-                memory.learn_paces(self.receiver.state.now(), &elsewhere.paces, &self.limits);
+            if let Some(cluster) = self.cluster {
+                memory.learn_rates(self.receiver.state.now(), &cluster.rates, &self.limits);
             }
             // Set before the count, so that a lease that ends right after it wakes the poll.
             let had_waiters = limiter.waiters.has_waiters.swap(true, Ordering::SeqCst);
@@ -137,21 +139,22 @@ impl<'a> LockedUsage<'a> {
         })
     }
 
-    /// Keeps a pop of `max` messages from taking what older jobs elsewhere are owed.
+    /// Keeps a pop of `max` messages from taking what other brokers and topics are owed.
     pub(super) fn give_way(&mut self, allowance: &mut Allowance, max: usize) {
-        let mut rivals = 0;
-        if let Some(elsewhere) = self.elsewhere {
-            allowance.oldest_elsewhere.extend(elsewhere.oldest.iter().copied());
-            rivals = elsewhere.rivals.len();
+        let mut others = 0;
+        if let Some(cluster) = self.cluster {
+            allowance.before.clone_from(&cluster.before);
+            allowance.usage.close(cluster.usage.blocked_keys());
+            others = cluster.other_topics.len();
         }
         let Some(LimitLock { memory, topics, .. }) = &mut self.lock else { return };
-        rivals += topics.len().saturating_sub(1);
-        if rivals > 0 && allowance.is_scarce(max + rivals) {
-            self.receiver.reserve_for_rivals(
+        others += topics.len().saturating_sub(1);
+        if others > 0 && allowance.is_scarce(max + others) {
+            self.receiver.reserve_for_other_topics(
                 self.resolved,
                 topics,
                 memory,
-                self.elsewhere,
+                self.cluster,
                 allowance,
             );
         }
@@ -164,28 +167,29 @@ impl<'a> LockedUsage<'a> {
         let mut credit_ms = None;
         if let Some(mut lock) = self.lock {
             if let Some(rate) = lock.rate {
-                lock.memory.bucket.take(u32::try_from(batch.messages.len()).unwrap_or(u32::MAX));
-                credit_ms = Some(lock.memory.bucket.next_ms(rate)).filter(|at| *at > state.now());
+                let delivered = u32::try_from(batch.messages.len()).unwrap_or(u32::MAX);
+                lock.memory.throttle.charge(state.now(), rate, delivered);
+                credit_ms = Some(lock.memory.throttle.next_ms()).filter(|at| *at > state.now());
             }
             if self.limits.is_paced() {
                 if !batch.messages.is_empty()
-                    && self.elsewhere.is_none_or(|it| it.counted_ms.is_none())
+                    && self.cluster.is_none_or(|it| it.counted_ms.is_none())
                 {
                     self.receiver.warn_of_split_rate(&self.resolved.group, &mut lock.memory);
                 }
                 let rows =
                     lock.memory.charge(state.now(), self.resolved.group.id, &self.limits, batch);
-                pick.paces_commit = state.submit_if_changed(rows);
-                let slow_ms = lock.memory.paces.group_credit_ms();
+                pick.rates_commit = state.submit_if_changed(rows);
+                let slow_ms = lock.memory.rates.group_credit_ms();
                 if slow_ms > state.now() {
                     credit_ms = Some(slow_ms);
                 }
             }
             let topic = &self.resolved.topic.config.topic_name;
             if !batch.messages.is_empty() {
-                lock.memory.contest.record_delivery(topic);
+                lock.memory.topic_order.record_delivery(topic);
             } else if batch.available_level.is_some() || batch.is_group_limited {
-                lock.memory.contest.record_demand(state.now(), topic);
+                lock.memory.topic_order.record_demand(state.now(), topic);
             }
             let waits_for_leases = batch.is_group_limited && credit_ms.is_none();
             if !waits_for_leases && !lock.had_waiters {
@@ -201,27 +205,27 @@ impl<'a> LockedUsage<'a> {
 impl GroupUsage for LockedUsage<'_> {
     fn leases(&mut self) -> u32 {
         let here = self.receiver.leases_of(&self.lock().topics);
-        here.saturating_add(self.elsewhere.map_or(0, |elsewhere| elsewhere.leases))
+        here.saturating_add(self.cluster.map_or(0, |cluster| cluster.usage.leases))
     }
 
     fn rate_credit(&mut self, per_s: u32) -> u32 {
         let state = &self.receiver.state;
         let lock = self.lock();
-        lock.rate = Some(per_s);
-        lock.memory.bucket.available(state.now(), per_s)
+        let rate = *lock.rate.insert(RateLimit::per_second(per_s));
+        lock.memory.throttle.credit(state.now(), rate)
     }
 
-    fn paces(&mut self) -> PaceView {
+    fn rates(&mut self) -> RateView {
         let state = &self.receiver.state;
-        self.lock().memory.paces.view(state.now())
+        self.lock().memory.rates.view(state.now())
     }
 
     fn key_leases(&mut self) -> BTreeMap<u64, u32> {
         let own = self.resolved.topic.id;
         let mut sums = self.receiver.key_leases_of(&self.lock().topics, Some(own));
-        for (key, leases) in self.elsewhere.iter().flat_map(|elsewhere| &elsewhere.key_leases) {
+        for (key, usage) in self.cluster.iter().flat_map(|cluster| &cluster.usage.keys) {
             let sum = sums.entry(*key).or_default();
-            *sum = sum.saturating_add(*leases);
+            *sum = sum.saturating_add(usage.leases);
         }
         sums
     }

@@ -15,7 +15,7 @@ use super::admission::ReadBan;
 use super::fairness::fairness;
 use super::lite::survey::LiteView;
 use crate::core::ledger::{
-    Allowance, Counts, Facts, GroupUsage, HolderLoad, Ledger, MessageRef, PaceView, Projection,
+    Allowance, Counts, Facts, GroupUsage, HolderLoad, Ledger, MessageRef, Projection, RateView,
     Survey, WorkView, admit,
 };
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
@@ -246,11 +246,11 @@ impl GroupUsage for GroupView<'_> {
 
     /// While the consumers leave credit unused, more of them would get a second's worth.
     fn rate_credit(&mut self, per_s: u32) -> u32 {
-        if self.receiver.has_rate_credit(self.group.id, per_s) { per_s } else { 0 }
+        if self.receiver.has_rate_credit(self.group.id) { per_s } else { 0 }
     }
 
-    fn paces(&mut self) -> PaceView {
-        self.receiver.pace_view(self.group.id)
+    fn rates(&mut self) -> RateView {
+        self.receiver.rate_view(self.group.id)
     }
 
     fn key_leases(&mut self) -> BTreeMap<u64, u32> {

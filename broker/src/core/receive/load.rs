@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use waybill_protocol::group_settings as settings;
-use waybill_protocol::remoting::turns::{
-    BrokerLeases, Elsewhere, GroupLimits, GroupLoad, LoadQuery,
-};
+use waybill_protocol::remoting::turns::{BrokerLeases, GroupLimits, LoadQuery};
 use waybill_protocol::remoting::{FairnessKeys, KeyLoad, Slots};
+use waybill_schedule::{Head, Offer};
 
 use super::Receiver;
+use super::cluster::{BrokerLoad, ClusterView};
 use super::fairness::fairness;
 use super::limits::REPORTED_KEYS_MAX;
 use super::limits::memory::LimitMemory;
@@ -27,8 +27,8 @@ use waybill_store::{Admit, Batch};
 
 /// The time that a request may spend assigning a backlog to its keys.
 const SORT_MS: i64 = 300;
-/// The most paces that one pop changes: for each message, that of its key and the group's.
-const POP_PACES_MAX: usize = 2 * crate::limits::POP_MAX_MESSAGES;
+/// The most throttles that one pop changes: for each message, that of its key and the group's.
+const POP_RATES_MAX: usize = 2 * crate::limits::POP_MAX_MESSAGES;
 /// The keys that the console can list.
 const LISTED_KEYS_MAX: usize = 100;
 /// The characters of a key that are listed.
@@ -49,38 +49,44 @@ impl Receiver {
     pub(crate) async fn group_load(
         &self,
         query: &LoadQuery,
-        elsewhere: Option<Elsewhere>,
-    ) -> Result<GroupLoad, BrokerError> {
-        let mut load = GroupLoad::default();
+        cluster: Option<&ClusterView>,
+    ) -> Result<BrokerLoad, BrokerError> {
+        let mut load = BrokerLoad::default();
         let Ok(group) = self.state.group_for_pop(&query.group).await else { return Ok(load) };
         let mut own = None;
         if let Ok(topic) = self.state.topic(&query.topic) {
             let group_topic = self.state.open_group_topic(&group, &topic)?;
             let resolved = ResolvedPop::unfiltered(&group, &topic, &group_topic);
             self.catch_up(&resolved).await?;
+            let holder = self.state.holders.find(query.client_id.as_deref());
+            let attempt = attempt_hash(query.attempt_id.as_deref());
+            load.is_repeated = holder != 0
+                && resolved.open_ledger()?.has_attempt(self.state.now(), holder, attempt);
             own = Some(resolved);
         }
         let limits = GroupLimits::of(&group.config.attributes);
+        load.limits = limits;
         // Such a turn only compares ages, and a limiter would cost each ack a lock.
         if !limits.has_limit() && !limits.is_fair && !query.asked.is_empty() {
-            return own.map_or(Ok(load), |own| self.next_messages(&own, query, None, &[]));
+            let offer = own.map_or(Ok(None), |own| self.next_jobs(&own, query, None, cluster))?;
+            return Ok(BrokerLoad { offer, ..load });
         }
         let limiter = self.limiter(group.id);
         let mut memory = limiter.memory.lock();
         let topics = self.topics_of(&limiter, group.id, own.as_ref().map(|it| &it.group_topic));
+        // Counted first: the offers lack the keys that are full, even if a lease ends meanwhile.
+        load.count = self.count_leases(&topics, &mut memory, limits.is_fair);
         if let Some(own) = &own {
-            let key_leases = elsewhere.unwrap_or_default().key_leases;
-            load = self.next_messages(own, query, Some(&memory), &key_leases)?;
+            load.offer = self.next_jobs(own, query, Some(&memory), cluster)?;
         }
         if limits.has_limit() {
             let own = own.map(|own| own.topic.id);
-            load.rivals = self.rival_offers(&group, own, &topics, &memory, &query.waiting_topics);
+            load.other_topics =
+                self.other_offers(&group, own, &topics, &memory, &query.waiting_topics);
             load.counted_ms = Some(self.state.steady_ms());
-            memory.witness(self.state.now(), query, &limits, &mut load);
+            memory.record_turn(self.state.now(), query, &limits, &mut load);
         }
-        let BrokerLeases { leases, key_leases, version, .. } =
-            self.count_leases(&topics, &mut memory, limits.is_fair);
-        Ok(GroupLoad { leases, key_leases, version, ..load })
+        Ok(load)
     }
 
     /// Returns what a group uses of its limits after a pop, for the other brokers to remember.
@@ -90,7 +96,7 @@ impl Receiver {
         let limiter = limits.has_limit().then(|| self.limiter(group.id))?;
         let mut memory = limiter.memory.lock();
         let topics = Arc::clone(&limiter.waiters.topics.lock());
-        let paces = memory.paces.latest(self.state.now(), POP_PACES_MAX);
+        let paces = memory.rates.latest(self.state.now(), POP_RATES_MAX);
         Some(BrokerLeases {
             paces,
             ..self.count_leases(&topics, &mut memory, limits.max_key_leases.is_some())
@@ -119,13 +125,13 @@ impl Receiver {
     }
 
     /// Asks the picker for the best level and its keys. The sidecar applies the group's limits.
-    pub(super) fn next_messages(
+    pub(super) fn next_jobs(
         &self,
         resolved: &ResolvedPop,
         query: &LoadQuery,
         memory: Option<&LimitMemory>,
-        key_leases: &[(u64, u32)],
-    ) -> Result<GroupLoad, BrokerError> {
+        cluster: Option<&ClusterView>,
+    ) -> Result<Option<Offer<String>>, BrokerError> {
         let ResolvedPop { group, topic, .. } = resolved;
         let client = query.client_id.as_deref();
         let mut demand = Demand::question();
@@ -133,26 +139,20 @@ impl Receiver {
         if is_bound(group, &query.topic) {
             demand.client = client;
         }
+        demand.precedence.levels = cluster.and_then(|cluster| cluster.levels);
         demand.precedence.new_first = query.new_first;
         let mut allowance = Allowance::from(self.facts(group, topic));
-        allowance.key_leases.extend(key_leases.iter().copied());
-        allowance.paces = memory.map(|memory| memory.paces.view(self.state.now()));
+        allowance.usage.keys = cluster.map(|it| it.usage.keys.clone()).unwrap_or_default();
+        allowance.rates = memory.map(|memory| memory.rates.view(self.state.now()));
         let pick = self.pick(resolved, &demand, &allowance)?;
         let may_find_more = pick.batch.more || pick.away.is_some();
-        let level = pick.batch.available_level.or(may_find_more.then_some(0));
-        let holder = self.state.holders.find(client);
-        let attempt = attempt_hash(query.attempt_id.as_deref());
+        let Some(level) = pick.batch.available_level.or(may_find_more.then_some(0)) else {
+            return Ok(None);
+        };
         let mut reader = LogCandidates::new(&self.state, resolved, 0);
-        let mut ledger = resolved.open_ledger()?;
-        Ok(GroupLoad {
-            level,
-            oldest: pick.batch.oldest,
-            waiting: level
-                .map(|level| ledger.waiting_keys(level, &allowance, &mut reader))
-                .unwrap_or_default(),
-            is_repeated: holder != 0 && ledger.has_attempt(self.state.now(), holder, attempt),
-            ..GroupLoad::default()
-        })
+        let mut heads = resolved.open_ledger()?.waiting_keys(level, &allowance, &mut reader);
+        heads.extend(pick.batch.oldest.map(Head::without_key));
+        Ok(Some(Offer { source: topic.config.topic_name.clone(), level, heads }))
     }
 
     /// Lists a group's busiest fairness keys on each topic, if it has fair shares.

@@ -4,24 +4,26 @@
 //!
 //! - `poll`, `waiter`: the loop in which a receive waits, and its signals
 //! - `pop`, `pull`: the attempts of that loop
-//! - `admission`, `fairness`, `limits`, `rivals`: the facts for the ledger's admission
+//! - `admission`, `fairness`, `limits`, `other_topics`: the facts for the ledger's admission
 //! - `pick`, `lite`: one run of the ledger's picker, and its work source for lite topics
+//! - `cluster`: the facts that brokers exchange through sidecars
 //! - `load`, `explain`: the questions of sidecars and of views
 //! - `members`, `buffers`: the clients that poll, and what their buffers would cost
 
 mod admission;
 mod buffers;
+pub(crate) mod cluster;
 pub(crate) mod explain;
 mod fairness;
 pub(crate) mod limits;
 pub(crate) mod lite;
 pub(crate) mod load;
 pub(crate) mod members;
+mod other_topics;
 pub(crate) mod pick;
 mod poll;
 pub(crate) mod pop;
 pub(crate) mod pull;
-mod rivals;
 mod waiter;
 
 use std::sync::Arc;

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tracing::warn;
+use waybill_schedule::Shortfall;
 use waybill_store::{Admit, Batch, Commit, Entry, StoreError};
 
 use super::Receiver;
@@ -78,14 +79,14 @@ pub(in crate::core) struct Pick {
     pub(super) next_deadline_ms: Option<i64>,
     /// The ledger's time, which a first delivery has as its first pop time.
     pub(super) now_ms: i64,
-    /// Whether a limit has refused what a sidecar's plan expected of this broker.
-    pub(super) is_held_back: bool,
+    /// The reason for which a pop in a turn got nothing.
+    pub(super) shortfall: Shortfall,
     has_expired: bool,
     commit: Option<PendingCommit>,
     /// The number of the last lite position in that commit.
     lite_writes: Option<u64>,
     /// The commit of what the leases take of a slow rate.
-    pub(super) paces_commit: Option<Commit>,
+    pub(super) rates_commit: Option<Commit>,
 }
 
 impl Pick {
@@ -99,7 +100,7 @@ impl Pick {
         if has_outcome || self.has_expired || self.lite_writes.is_some() {
             commit.done().await?;
         }
-        if let Some(commit) = self.paces_commit.take() {
+        if let Some(commit) = self.rates_commit.take() {
             commit.await?;
         }
         if let Some(writes) = self.lite_writes {
@@ -133,7 +134,7 @@ impl Receiver {
         if group_topic.expires.load(Ordering::Relaxed) && demand.mode == Mode::Lease {
             reader.expired = ExpiredJobs::new(state, group, topic);
         }
-        let holder_elsewhere = state.load_elsewhere(group_topic, demand.client);
+        let holder_outside = state.load_outside(group_topic, demand.client);
         let mut ledger = resolved.open_ledger()?;
         // Checked under the ledger's lock, so that a count of leases sees this pop or stops it.
         if let (Some(epoch), Some(client)) = (demand.slot_epoch, demand.client) {
@@ -141,7 +142,7 @@ impl Receiver {
         }
         let mut rows = Batch::new();
         let mut request = self.pick_request(resolved, demand, fairness.is_some());
-        request.holder_elsewhere = holder_elsewhere;
+        request.holder_outside = holder_outside;
         request.terms.holder = match (demand.mode, demand.client) {
             (Mode::Lease, Some(client)) => state.holders.number(client, &mut rows),
             _ => state.holders.find(demand.client),
@@ -225,7 +226,7 @@ impl Receiver {
             // Sorting by key may write a row for each message.
             scan_max: if is_fair { SCAN_MAX.min(self.state.rows_max()) } else { SCAN_MAX },
             terms: demand.terms,
-            holder_elsewhere: HolderLoad::ANY,
+            holder_outside: HolderLoad::ANY,
             precedence: demand.precedence,
         }
     }

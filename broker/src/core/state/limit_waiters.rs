@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::group_topic::GroupTopic;
 
@@ -15,6 +16,8 @@ pub(in crate::core) struct LimitedGroup {
     pub(in crate::core) topics: Mutex<Arc<[Arc<GroupTopic>]>>,
     /// Whether the end of a lease could let a poll go on.
     pub(in crate::core) has_waiters: AtomicBool,
+    /// Wakes the request that watches the leases of a full group.
+    pub(in crate::core) changed: Notify,
 }
 
 /// All such groups. Without any, an ack pays one atomic load.
@@ -48,6 +51,7 @@ impl LimitWaiters {
 
     fn wake(&self, group: u32) {
         let Some(limited) = self.groups.lock().get(&group).cloned() else { return };
+        limited.changed.notify_waiters();
         if limited.has_waiters.swap(false, Ordering::SeqCst) {
             let topics = Arc::clone(&limited.topics.lock());
             for group_topic in topics.iter() {

@@ -38,7 +38,7 @@ impl Suspects {
 
 impl State {
     /// Returns a client's load on the group's other topics.
-    pub(in crate::core) fn load_elsewhere(
+    pub(in crate::core) fn load_outside(
         &self,
         group_topic: &GroupTopic,
         client: Option<&str>,

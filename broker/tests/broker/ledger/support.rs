@@ -177,7 +177,7 @@ impl PopArgs {
                 client_chose_duration: self.named,
                 is_transfer: false,
             },
-            holder_elsewhere: self.elsewhere,
+            holder_outside: self.elsewhere,
             precedence: Precedence::default(),
         }
     }

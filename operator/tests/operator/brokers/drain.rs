@@ -94,7 +94,7 @@ impl DrainRig {
             client_leases: None,
             client_slots: None,
             slot_epoch: None,
-            elsewhere: None,
+            cluster: None,
             named: false,
         };
         let answer = self

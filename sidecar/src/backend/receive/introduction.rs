@@ -5,8 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use waybill_protocol::remoting::turns::Elsewhere;
-
+use super::loads::ClusterView;
 use crate::backend::broker_features::Feature;
 use crate::backend::service::MessageService;
 use crate::backend::types::PopRequest;
@@ -59,8 +58,7 @@ impl MessageService {
             PopRequest { max_messages: 1, poll_ms: 0, attempt_id: None, grant, ..request.clone() };
         let request = Arc::new(request);
         // A pop whose turn has expired gets no job. Only 0.2.0, which has no turns, may lease one.
-        let expired = Elsewhere { counted_ms: Some(i64::MIN), ..Elsewhere::default() };
-        let answer = self.pop_at_once(broker, &request, Some(expired)).await;
+        let answer = self.pop_at_once(broker, &request, Some(ClusterView::expired())).await;
         self.release_unwanted(&request, answer);
     }
 }

@@ -2,9 +2,10 @@
 
 mod introduction;
 pub(crate) mod loads;
+pub(crate) mod permit;
 mod pop;
 pub(crate) mod pop_response;
 mod recount;
 mod silence;
-pub(crate) mod turns;
+mod turns;
 pub(crate) mod watch;

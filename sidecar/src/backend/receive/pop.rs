@@ -10,9 +10,9 @@ use waybill_protocol::remoting::{
     CLIENT_LEASES, CLIENT_SLOTS, Command, NAMED_BY_CLIENT, PopMessageRequestHeader, SLOT_EPOCH,
     SUBSCRIBED_TOPICS,
     codes::{own, request, response},
-    turns::Elsewhere,
 };
 
+use super::loads::ClusterView;
 use super::pop_response::read_answer;
 use crate::backend::error::{BackendError, Subject, from_response};
 use crate::backend::routes::TopicRoute;
@@ -67,14 +67,14 @@ impl MessageService {
         &self,
         broker: &str,
         request: &Arc<PopRequest>,
-        elsewhere: Option<Elsewhere>,
+        cluster: Option<ClusterView>,
     ) -> PopAnswer {
         if self.is_silent(broker) {
             return Err(BackendError::Unavailable(format!("broker {broker} does not respond")));
         }
         let (service, name, asked) = (self.clone(), broker.to_owned(), Arc::clone(request));
         let popping = self.detached(request, async move {
-            service.pop_from(&name, &asked, elsewhere.as_ref()).await?
+            service.pop_from(&name, &asked, cluster.as_ref()).await?
         });
         timeout(self.request_timeout(), popping).await.unwrap_or_else(|_elapsed| {
             self.note_silence(broker);
@@ -147,7 +147,7 @@ impl MessageService {
         &self,
         broker: &str,
         request: &PopRequest,
-        elsewhere: Option<&Elsewhere>,
+        cluster: Option<&ClusterView>,
     ) -> Result<PopAnswer, NoResponse> {
         let header = PopMessageRequestHeader {
             consumer_group: request.group.clone(),
@@ -178,7 +178,7 @@ impl MessageService {
             command.ext.set_number(CLIENT_SLOTS, grant.slots);
             grant.epoch.inspect(|epoch| command.ext.set_number(SLOT_EPOCH, *epoch));
         }
-        elsewhere.inspect(|elsewhere| elsewhere.add_to(&mut command));
+        cluster.inspect(|cluster| cluster.add_to(&mut command));
         let timeout = self.poll_timeout(request.poll_ms).saturating_add(LATE_ANSWER);
         let answer = self.call(broker, &request.topic, command, timeout).await?;
         if answer.code == response::POLLING_TIMEOUT

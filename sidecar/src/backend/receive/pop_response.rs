@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use waybill_protocol::{
     blocked::Blocked,
     handle::{ReceiptHandle, TopicType},
+    internal::turns::GAVE_WAY,
     message::{StoredMessage, offset_msg_id, properties},
     remoting::{
         Command, ENDS_TURN, HELD_MAX, JsonBody, Opening, PopMessageResponseHeader, USAGE_AFTER_POP,
@@ -13,6 +14,7 @@ use waybill_protocol::{
         turns::BrokerLeases,
     },
 };
+use waybill_schedule::Shortfall;
 
 use crate::backend::error::{BackendError, unreadable};
 use crate::backend::metrics::BackendMetrics;
@@ -65,16 +67,22 @@ pub(crate) fn read_answer(
             if Blocked::of(&answer) == Some(Blocked::NotReceiving) {
                 return Some(Ok(PopResult::empty(PopStatus::Draining)));
             }
-            let is_at_limit = is_at_limit(&answer) || answer.ext.get(ENDS_TURN).is_some();
-            Some(Ok(PopResult { is_at_limit, ..PopResult::empty(PopStatus::NoNewMessage) }))
+            let shortfall = shortfall(&answer);
+            Some(Ok(PopResult { shortfall, ..PopResult::empty(PopStatus::NoNewMessage) }))
         }
         _ => None,
     }
 }
 
-/// Returns whether a limit of the whole group has left a pop empty.
-pub(crate) fn is_at_limit(answer: &Command) -> bool {
-    Blocked::of(answer).is_some_and(|why| matches!(why.label(), "group_leases" | "group_rate"))
+/// Returns the reason for which a pop is empty.
+pub(crate) fn shortfall(answer: &Command) -> Shortfall {
+    // Brokers up to 0.3.0 do not always set the field.
+    let is_of_group = |why: Blocked| matches!(why.label(), "group_leases" | "group_rate");
+    match answer.ext.get(ENDS_TURN) {
+        Some(GAVE_WAY) => Shortfall::GaveWay,
+        None if !Blocked::of(answer).is_some_and(is_of_group) => Shortfall::Nothing,
+        _ => Shortfall::AtLimit,
+    }
 }
 
 fn read_messages(
@@ -121,7 +129,7 @@ fn read_messages(
         rest: u64::try_from(header.rest_num).unwrap_or(0),
         leases_max,
         opening,
-        is_at_limit: false,
+        shortfall: Shortfall::Nothing,
         usage,
     })
 }

@@ -1,40 +1,34 @@
 //! What a sidecar remembers from one turn to pop to the next.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
+use waybill_schedule::Rotations;
 
 use crate::slots::hash;
 
-/// Beyond this many pairs of group and topic, all count from the start again.
-const COUNTS_MAX: usize = 65_536;
+/// Locked by the receive that is first in it.
+type Line = Arc<tokio::sync::Mutex<()>>;
 
 /// The state that all turns of a sidecar share.
 #[derive(Default)]
 pub(crate) struct PopPermitState {
     /// The brokers that have failed, and are being probed.
     pub(crate) silent: Mutex<HashSet<String>>,
-    /// By group and topic. With one count, two that alternate would each keep to one broker.
-    counts: Mutex<HashMap<(u64, u64), usize>>,
+    pub(crate) rotations: Mutex<Rotations>,
+    /// By the hash of group and topic.
+    lines: Mutex<HashMap<u64, Line>>,
 }
 
 impl PopPermitState {
-    /// Numbers the turns that deliver, for rotation and percentages.
-    pub(crate) fn take_number(&self, group: &str, topic: &str) -> usize {
-        let mut counts = self.counts.lock();
-        if counts.len() >= COUNTS_MAX {
-            counts.clear();
+    /// Returns the line of the receives that have waited long for a turn.
+    pub(crate) fn line(&self, group: &str, topic: &str) -> Line {
+        let mut lines = self.lines.lock();
+        // So the table grows only with the receives that wait.
+        if lines.len() == lines.capacity() {
+            lines.retain(|_, line| Arc::strong_count(line) > 1);
         }
-        let count = counts.entry((hash(group), hash(topic))).or_default();
-        std::mem::replace(count, count.wrapping_add(1))
-    }
-
-    /// Leaves the number of an empty turn to the next one, unless that has begun.
-    pub(crate) fn return_number(&self, group: &str, topic: &str, number: usize) {
-        if let Some(count) = self.counts.lock().get_mut(&(hash(group), hash(topic)))
-            && *count == number.wrapping_add(1)
-        {
-            *count = number;
-        }
+        Arc::clone(lines.entry(hash((group, topic))).or_default())
     }
 }

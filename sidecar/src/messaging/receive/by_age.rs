@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::timeout;
-use waybill_protocol::remoting::{Seniority, turns::Elsewhere};
+use waybill_schedule::{Backlogs, OlderBacklog};
 
-use super::progress::{OlderBacklog, Progress};
+use crate::backend::receive::loads::ClusterView;
 use crate::backend::{PopRequest, PopResult, PopStatus, PoppedMessage};
 use crate::messaging::Messaging;
 use crate::slots::hash;
@@ -38,10 +38,10 @@ impl<V: Default> RecentMap<V> {
     }
 }
 
-/// The progress of all readers of topics that have several brokers.
+/// The backlogs of all readers of topics that have several brokers.
 #[derive(Default)]
-pub(crate) struct ProgressTable {
-    readers: Mutex<RecentMap<Progress>>,
+pub(crate) struct BacklogTable {
+    readers: Mutex<RecentMap<Backlogs>>,
     /// The broker that has served a receive in place of its own, by client and attempt id.
     detours: Mutex<RecentMap<String>>,
 }
@@ -59,12 +59,12 @@ impl<'a> AgeOrder<'a> {
         Self { core, key: hash((reader, topic)) }
     }
 
-    pub(super) fn with<R>(self, event: impl FnOnce(&mut Progress) -> R) -> R {
-        event(self.core.progress.readers.lock().entry(self.key))
+    pub(super) fn with<R>(self, event: impl FnOnce(&mut Backlogs) -> R) -> R {
+        event(self.core.backlogs.readers.lock().entry(self.key))
     }
 
     pub(super) fn older_than(self, broker: &str) -> Option<OlderBacklog> {
-        self.with(|progress| progress.older_than(self.core.clock.steady_ms(), broker))
+        self.with(|backlogs| backlogs.older_than(self.core.clock.steady_ms(), broker))
     }
 
     /// Records the messages of a pop, after which its broker had about `rest` more.
@@ -73,7 +73,7 @@ impl<'a> AgeOrder<'a> {
         let new = messages.iter().filter(|it| it.message.reconsume_times == 0);
         let arrival_ms = new.map(|it| it.message.store_timestamp).max();
         let now = self.core.clock.steady_ms();
-        self.with(|progress| progress.deliver(now, &first.handle.broker_name, arrival_ms, rest));
+        self.with(|backlogs| backlogs.deliver(now, &first.handle.broker_name, arrival_ms, rest));
     }
 
     /// Returns the jobs that go before the new ones of `broker`, or `None` if it may deliver those.
@@ -84,7 +84,7 @@ impl<'a> AgeOrder<'a> {
         broker: &str,
         request: &Arc<PopRequest>,
     ) -> Option<PopResult> {
-        let detours = &self.core.progress.detours;
+        let detours = &self.core.backlogs.detours;
         let attempt = request.attempt_id.as_ref().map(|id| hash((&request.client_id, id)));
         // Only that broker has the messages which the client has missed.
         let earlier = attempt.and_then(|attempt| detours.lock().get(attempt).cloned());
@@ -93,7 +93,7 @@ impl<'a> AgeOrder<'a> {
         {
             return Some(popped);
         }
-        let behind = self.older_than(broker)?.restrict(Elsewhere::default());
+        let behind = ClusterView::default().before(self.older_than(broker)?.cutoff());
         if let Some(retries) = self.pop(broker, request, Some(behind)).await {
             return Some(retries);
         }
@@ -105,7 +105,7 @@ impl<'a> AgeOrder<'a> {
                 }
                 return Some(popped);
             }
-            self.with(|progress| progress.end_backlog(&older.broker));
+            self.with(|backlogs| backlogs.end_backlog(&older.broker));
             if answer.is_err() {
                 break;
             }
@@ -117,19 +117,11 @@ impl<'a> AgeOrder<'a> {
         self,
         broker: &str,
         request: &Arc<PopRequest>,
-        elsewhere: Option<Elsewhere>,
+        cluster: Option<ClusterView>,
     ) -> Option<PopResult> {
-        let popped = self.core.messages.pop_at_once(broker, request, elsewhere).await.ok()?;
+        let popped = self.core.messages.pop_at_once(broker, request, cluster).await.ok()?;
         self.record(&popped.messages, popped.rest);
         // The refusal of a draining consumer says nothing about the backlog of the others.
         matches!(popped.status, PopStatus::Found | PopStatus::Draining).then_some(popped)
-    }
-}
-
-impl OlderBacklog {
-    /// Limits a pop at another broker to retries, repeats, and jobs as old as this backlog.
-    pub(super) fn restrict(&self, elsewhere: Elsewhere) -> Elsewhere {
-        let job = Seniority { is_retry: false, since_ms: self.since_ms, position: 0 };
-        Elsewhere { oldest: vec![(0, job)], new_first: Some(false), ..elsewhere }
     }
 }

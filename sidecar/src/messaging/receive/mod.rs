@@ -3,15 +3,12 @@
 //! - `terms`: lease, slots and limits of one receive (pure)
 //! - `poll`: the one loop that waits, under one deadline
 //! - `routed`, `relayed`: the brokers in that loop, chosen by the sidecar or named by the client
-//! - `plan`: the order of brokers for a group that takes turns (pure)
-//! - `by_age`, `progress`: their order for all other receives, and its rule (pure)
+//! - `by_age`: the order of brokers for receives that take no turns
 //! - `sorter`, `delivery`: from the broker's answer to the client
 
 mod by_age;
 mod delivery;
-mod plan;
 mod poll;
-mod progress;
 mod relayed;
 mod routed;
 mod sorter;
@@ -24,7 +21,7 @@ use tokio::time::{sleep, timeout_at};
 use waybill_protocol::lite::parent_of;
 use waybill_protocol::remoting::{Slots, SubscriptionGroupConfig};
 
-pub(super) use self::by_age::ProgressTable;
+pub(super) use self::by_age::BacklogTable;
 pub use self::delivery::Delivery;
 use self::poll::{Deadline, LongPoll};
 pub(crate) use self::relayed::{PopRelay, RelayTerms, RelayedReceive};

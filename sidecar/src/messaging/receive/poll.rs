@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout_at};
 use waybill_protocol::remoting::Slots;
 use waybill_protocol::remoting::turns::{GroupLimits, LoadQuery};
 
-use crate::backend::receive::turns::PopPermit;
+use crate::backend::receive::permit::PopPermit;
 use crate::backend::{BackendError, MessageService};
 use crate::receipts::Holder;
 use crate::slots::{Demand, Grant, PendingRecount, SlotPoll};
@@ -103,6 +103,8 @@ pub(super) struct LongPoll<'a> {
     pub(super) slots: Option<SlotPoll>,
     /// Each pop follows a look at all brokers.
     pub(super) takes_turns: bool,
+    /// Its latest wait for a turn has ended without one.
+    has_waited: bool,
 }
 
 impl<'a> LongPoll<'a> {
@@ -117,7 +119,7 @@ impl<'a> LongPoll<'a> {
             Slots::Unlimited => None,
             Slots::Auto | Slots::Exact(_) => Some(service.slots().open(holder, demand)),
         };
-        Self { service, deadline, limits, demand, slots, takes_turns: false }
+        Self { service, deadline, limits, demand, slots, takes_turns: false, has_waited: false }
     }
 
     /// Returns whether a pop that waited at one broker could keep a turn, or slots, from the
@@ -198,7 +200,7 @@ impl<'a> LongPoll<'a> {
 
     /// Takes a turn if the group needs one, and pops.
     async fn pop_at_once<S: PopSource>(
-        &self,
+        &mut self,
         source: &mut S,
         grant: Option<Grant>,
     ) -> Result<Option<S::Answer>, BackendError> {
@@ -206,8 +208,11 @@ impl<'a> LongPoll<'a> {
         if self.takes_turns {
             let query = source.load_query();
             let wanted = self.max_messages(grant);
-            permit = self.service.take_turn(query, &self.limits, wanted, self.deadline.end).await;
-            if permit.is_none() {
+            let end = self.deadline.end;
+            permit =
+                self.service.take_turn(query, &self.limits, wanted, end, self.has_waited).await;
+            self.has_waited = permit.is_none();
+            if self.has_waited {
                 return Ok(None);
             }
         }

@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 use waybill_protocol::remoting::codes::response;
-use waybill_protocol::remoting::turns::{Elsewhere, GroupLimits, LoadQuery};
+use waybill_protocol::remoting::turns::{GroupLimits, LoadQuery};
 use waybill_protocol::remoting::{Command, Opening, Slots};
+use waybill_schedule::Shortfall;
 
 use super::by_age::AgeOrder;
 use super::delivery::LeaseTerms;
 use super::poll::{Deadline, LongPoll, PollStep, PopSource};
 use crate::backend::BackendError;
-use crate::backend::receive::pop_response::{is_at_limit, usage_after_pop};
-use crate::backend::receive::turns::PopPermit;
+use crate::backend::receive::loads::ClusterView;
+use crate::backend::receive::permit::PopPermit;
+use crate::backend::receive::pop_response::{shortfall, usage_after_pop};
 use crate::clients::MemberTerms;
 use crate::messaging::Messaging;
 use crate::receipts::{Holder, Mode, Offer, RenewalRule};
@@ -38,7 +40,7 @@ pub(crate) struct RelayTerms {
     /// The consumer's leases, if it has slots.
     pub(crate) leases: Option<usize>,
     /// The group's state on the other brokers, if it takes turns.
-    pub(crate) elsewhere: Option<Elsewhere>,
+    pub(crate) cluster: Option<ClusterView>,
 }
 
 /// What the core must know of a relayed pop.
@@ -162,7 +164,7 @@ struct RelayedSource<'a, R> {
 
 fn relay_terms(poll: &LongPoll<'_>, grant: Option<Grant>, end: Instant) -> RelayTerms {
     let leases = grant.map(|grant| grant.leases);
-    RelayTerms { max_messages: poll.max_messages(grant), end, leases, elsewhere: None }
+    RelayTerms { max_messages: poll.max_messages(grant), end, leases, cluster: None }
 }
 
 impl<R: PopRelay> PopSource for RelayedSource<'_, R> {
@@ -207,7 +209,7 @@ impl<R: PopRelay> PopSource for RelayedSource<'_, R> {
     async fn next_step(&mut self, poll: &LongPoll<'_>) -> Result<PollStep, BackendError> {
         // A pop that waited would hide the end of its broker's backlog from those that give way.
         let concerns_others = |ages: AgeOrder<'_>| {
-            ages.with(|progress| progress.has_backlog(self.broker))
+            ages.with(|backlogs| backlogs.has_backlog(self.broker))
                 || ages.older_than(self.broker).is_some()
         };
         if !poll.is_contended() && !self.ages.is_some_and(concerns_others) {
@@ -237,33 +239,27 @@ impl<R: PopRelay> PopSource for RelayedSource<'_, R> {
         let mut terms = relay_terms(poll, grant, Instant::now());
         if let Some(permit) = &mut permit {
             terms.max_messages = permit.messages;
-            terms.elsewhere = Some(permit.loads.elsewhere(self.broker));
-            permit.record(self.broker, permit.messages);
+            terms.cluster = Some(permit.loads.view_for(self.broker));
+            permit.record_request(self.broker);
         }
         let older = self.ages.and_then(|ages| ages.older_than(self.broker));
         if let Some(older) = &older {
-            terms.elsewhere = Some(older.restrict(terms.elsewhere.unwrap_or_default()));
+            terms.cluster = Some(terms.cluster.unwrap_or_default().before(older.cutoff()));
         }
         let answer = self.relay.pop(Some(terms)).await?;
-        // At a limit, an empty answer says nothing about any backlog.
-        if let Some(ages) = self.ages
-            && answer.body.is_empty()
-            && !is_at_limit(&answer)
-            && !permit.as_ref().is_some_and(|permit| permit.is_full(&poll.limits))
-        {
-            ages.with(|progress| match &older {
-                Some(older) => progress.yield_to(&older.broker),
-                None => progress.end_backlog(self.broker),
-            });
-        }
-        if let Some(permit) = &mut permit {
+        if answer.body.is_empty() {
+            let is_full = permit.as_ref().is_some_and(PopPermit::is_full);
+            let why = if is_full { Shortfall::AtLimit } else { shortfall(&answer) };
+            if let Some(ages) = self.ages {
+                ages.with(|backlogs| backlogs.record_empty(self.broker, older.as_ref(), why));
+            }
+            if let Some(permit) = &mut permit {
+                permit.record_empty(why);
+            }
+        } else if let Some(permit) = &mut permit {
             let leased =
                 self.core.messages.relayed_messages(answer.clone(), self.broker, self.holder.topic);
-            permit.record(self.broker, u32::try_from(leased.len()).unwrap_or(u32::MAX));
-            permit.usage = usage_after_pop(&answer);
-            // The claims of other turns count against every key. Unless turns then go one by one,
-            // each keeps the others empty. A pop that gives way must not slow the others, though.
-            permit.is_limited |= leased.is_empty() && permit.loads.claimed > 0 && older.is_none();
+            permit.record_delivery(leased.len(), usage_after_pop(&answer));
         }
         Ok(if Self::is_empty(&answer) { None } else { Some(answer) })
     }

@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 use waybill_protocol::remoting::Slots;
 use waybill_protocol::remoting::turns::LoadQuery;
+use waybill_schedule::{Shortfall, Step};
 
 use super::by_age::AgeOrder;
-use super::plan::plan;
 use super::poll::{LongPoll, PollStep, PopSource};
-use crate::backend::receive::{turns::PopPermit, watch::RETRY};
+use crate::backend::receive::{permit::PopPermit, watch::RETRY};
 use crate::backend::routes::TopicRoute;
 use crate::backend::{BackendError, MessageService, PopRequest, PopResult, PopStatus, Receiver};
 use crate::messaging::Messaging;
@@ -282,29 +282,25 @@ impl BrokerSearch {
     ) -> Result<Option<PopResult>, BackendError> {
         let route = Arc::clone(&self.route);
         let brokers = route.readable_brokers();
-        let factor = poll.limits.priority_factor.unwrap_or(100) as usize;
-        let by_priority = permit.is_among(factor);
-        let rotated = brokers.iter().cycle().skip(permit.first_of(brokers.len()));
-        let pops = plan(&permit.loads, rotated.take(brokers.len()), &poll.limits, by_priority);
-        let has_offers = !pops.is_empty();
+        let order = permit.order();
         let mut refusal = None;
-        for (broker, elsewhere) in pops {
-            permit.record(broker, permit.messages);
-            let answer = self.service.pop_at_once(broker, request, Some(elsewhere)).await;
+        for Step { source: broker, before } in permit.loads.steps(brokers, order) {
+            let cluster = permit.loads.view_for(broker).in_order(order).before(before);
+            permit.record_request(broker);
+            let answer = self.service.pop_at_once(broker, request, Some(cluster)).await;
             self.record_answer(broker, request, &answer);
             match answer {
                 Ok(mut popped) if popped.status == PopStatus::Found => {
-                    permit.usage = popped.usage.take();
-                    permit.record(broker, u32::try_from(popped.messages.len()).unwrap_or(u32::MAX));
+                    permit.record_delivery(popped.messages.len(), popped.usage.take());
                     return Ok(Some(popped));
                 }
                 Ok(popped) if popped.status == PopStatus::Draining => {
-                    permit.record(broker, 0);
+                    permit.record_empty(Shortfall::Nothing);
                     return Ok(Some(popped));
                 }
                 // The next broker may find the limit lifted, and deliver a worse job.
-                Ok(popped) if popped.is_at_limit => {
-                    permit.record(broker, 0);
+                Ok(popped) if popped.shortfall.ends_turn() => {
+                    permit.record_empty(popped.shortfall);
                     break;
                 }
                 Ok(_) => {}
@@ -316,18 +312,17 @@ impl BrokerSearch {
                 }
                 Err(error) => refusal = Some(error),
             }
-            permit.record(broker, 0);
+            permit.record_empty(Shortfall::Nothing);
         }
         if let Some(refusal) = refusal {
             self.reroute(&request.topic, refusal).await?;
         }
-        permit.is_limited |= has_offers;
-        let is_full = permit.is_full(&poll.limits);
+        let is_full = permit.is_full();
         for broker in brokers {
             let silent = || BackendError::Unavailable(format!("broker {broker} does not respond"));
-            let listener = match permit.loads.answers.get(broker) {
-                // It stays unwatched: only the next turn shows whether a lease has ended.
-                Some(load) if is_full && load.level.is_some() => None,
+            let listener = match permit.loads.has_jobs(broker) {
+                // It stays unwatched: the receive waits for its next turn instead.
+                Some(true) if is_full => None,
                 Some(_) => self.receiver.nothing(broker),
                 None => self.receiver.failed(broker, silent(), RETRY),
             };

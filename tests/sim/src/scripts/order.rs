@@ -26,7 +26,7 @@ pub(super) async fn key_left_to_topic(cluster: &Cluster) -> Verdict {
     let Cluster { sim, net, .. } = cluster;
     let holder = Consumer::join(cluster, "holder").await?;
     let worker = Consumer::join(cluster, "worker").await?;
-    let rival = Consumer::join_at(cluster, "rival", 0, TOPICS[1]).await?;
+    let other = Consumer::join_at(cluster, "other", 0, TOPICS[1]).await?;
     cluster.send("running", ON_FIRST).await;
     let running = holder.receive().await?;
     cluster.send("oldest", Placement { topic: 1, level: 1, ..ON_FIRST }).await;
@@ -34,7 +34,7 @@ pub(super) async fn key_left_to_topic(cluster: &Cluster) -> Verdict {
     cluster.send("urgent", Placement { level: 1, ..ON_FIRST }).await;
     cluster.send("low", ON_SECOND).await;
 
-    // The rival hears late that the key is free, so the worker has the first turn.
+    // The other topic's worker hears late that the key is free, so the worker has the first turn.
     let _late = net.taps.delay(150, |it| {
         it.request.code == request::NOTIFICATION && it.request.ext.get("topic") == Some(TOPICS[1])
     });
@@ -44,10 +44,13 @@ pub(super) async fn key_left_to_topic(cluster: &Cluster) -> Verdict {
         worker.receive().await
     };
     let refusals = net.taps.observe(is_refusal);
-    let compete = async { rival.ack(&rival.receive().await?).await };
+    let compete = async { other.ack(&other.receive().await?).await };
     let check = async {
         let job = work.await?;
-        reach(refusals.count() > 0, "the broker of the urgent job leaves the key to the rival")?;
+        reach(
+            refusals.count() > 0,
+            "the broker of the urgent job leaves the key to another topic",
+        )?;
         ensure(job.body == "urgent", "a lower level overtakes the urgent job")
     };
     try_join!(compete, check).map(drop)
@@ -99,16 +102,19 @@ pub(super) async fn empty_turns(cluster: &Cluster) -> Verdict {
 
     let mut job = workers[0].receive().await?;
     let mut kinds = job.body.clone();
+    let mut empty = 0;
     for number in 1..DELIVERIES {
         let work = async {
-            let turns = net.taps.observe(|it| it.request.code == own::TAKE_TURN);
-            sim.sleep_within(200..=700).await;
-            reach(turns.count() > 0, "a receive has a turn while the group is full")?;
+            let queries = net.taps.observe(|it| it.request.code == own::QUERY_LOAD);
+            // A full group has a turn every few seconds.
+            sim.sleep_within(200..=9_000).await;
+            empty += usize::from(queries.count() > 0);
             workers[(number - 1) % 2].ack(&job).await
         };
         job = try_join!(workers[number % 2].receive(), work)?.0;
         kinds.push_str(&job.body);
     }
+    reach(empty >= DELIVERIES / 4, "receives have turns while the group is full")?;
     let is_even = !kinds.contains("nn") && !kinds.contains("rrrrrr");
     let is_quarter = kinds.matches('n').count().abs_diff(DELIVERIES / 4) <= 2;
     ensure(is_even && is_quarter, format!("retries and new jobs came as {kinds}"))
@@ -119,7 +125,7 @@ pub(super) async fn missed_delivery(cluster: &Cluster) -> Verdict {
     /// The interval, less the burst and the delays of network and disk.
     const GAP_MS_MIN: i64 = 19_800;
     let Cluster { sim, net, .. } = cluster;
-    let (witness, absentee) = (&net.brokers()[0], &net.brokers()[1]);
+    let (survivor, absentee) = (&net.brokers()[0], &net.brokers()[1]);
     let worker = Consumer::join(cluster, "worker").await?;
     worker.poll(1_000).await?;
     cluster.send("first", ON_FIRST).await;
@@ -137,7 +143,7 @@ pub(super) async fn missed_delivery(cluster: &Cluster) -> Verdict {
     ensure(worker.poll(5_000).await?.is_none(), "the returned broker ignores the key's rate")?;
     reach(queries.count() > 0, "the returned broker takes part in a turn")?;
     reach(pops.count() == 0, "no pop tells the returned broker of the delivery")?;
-    witness.kill().await;
+    survivor.kill().await;
 
     worker.receive().await?;
     let gap_ms = sim.now() - first_ms;

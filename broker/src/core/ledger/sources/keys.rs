@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use waybill_protocol::blocked::Blocked;
-use waybill_protocol::remoting::share_of;
+use waybill_schedule::share_of;
 
 use super::oldest::of_retry;
 use super::sorting::has_unsorted;
@@ -70,7 +70,7 @@ impl WorkSource for KeySource {
         let queue = ledger.queues.get_mut(&row.queue).ok_or(Refusal::Queue)?;
         let key = shares.key_of(row.queue, row.offset).ok_or(Refusal::Message)?;
         picker.load.key = Some(picker.allowance.leases_of_key(key, shares.leases(key)));
-        if let Err(reason) = picker.permits_key_rate(key) {
+        if let Err(reason) = picker.permits_key_delivery(key) {
             picker.batch.note(reason);
             return Err(Refusal::Message);
         }
@@ -85,17 +85,23 @@ impl WorkSource for KeySource {
 
     fn offer(&mut self, ledger: &mut Ledger, picker: &mut Picker<'_>, _queues: Range<u32>) {
         let Some(shares) = ledger.shares.as_deref_mut() else { return };
-        let precedence = picker.request.precedence;
-        let rival_share = precedence.rival_share.filter(|_| precedence.rival_level == picker.level);
+        let mut served = BTreeMap::new();
         let mut passed = BTreeSet::new();
         while picker.wants_more()
             && passed.len() < picker.request.scan_max
             && let Some(NextKey { key, share }) = next_key(shares, picker, &passed)
         {
-            if picker.load.granted > 0 && rival_share.is_some_and(|rival| rival < share) {
+            if picker.load.granted > 0
+                && picker.allowance.before.ends_batch(picker.level, share, &served)
+            {
                 picker.stop();
             } else if !offer_key(&mut ledger.queues, shares, picker, key) {
                 passed.insert(key);
+            } else if picker.cutoff(key).is_some()
+                && let Some(here) = shares.get(key)
+            {
+                let leases = picker.allowance.leases_of_key(key, here.leases);
+                served.insert(key, share_of(leases, here.weight));
             }
         }
         // The ranking leaves out the keys that have reached their limit in this ledger alone.
@@ -153,19 +159,20 @@ impl WorkView for KeySource {
     }
 }
 
-/// Returns the key that is next at the picker's level, counting its leases elsewhere.
+/// Returns the key that is next at the picker's level, counting its leases in the whole group.
 fn next_key(shares: &Shares, picker: &mut Picker<'_>, passed: &BTreeSet<u64>) -> Option<NextKey> {
     let mut best: Option<NextKey> = None;
     let mut refusal = None;
     for (share_here, key) in shares.ready(picker.level) {
-        // Leases elsewhere only add to a share.
+        // Leases outside this ledger only add to a share.
         if best.is_some_and(|best| best.share <= share_here) {
             break;
         }
         let Some(here) = shares.get(key).filter(|_| !passed.contains(&key)) else { continue };
         let leases = picker.allowance.leases_of_key(key, here.leases);
         let share = share_of(leases, here.weight);
-        if let Err(reason) = picker.allowance.permits_key(leases).and(picker.permits_key_rate(key))
+        if let Err(reason) =
+            picker.allowance.permits_key(leases).and(picker.permits_key_delivery(key))
         {
             refusal = Some(reason);
         } else if best.is_none_or(|best| share < best.share) {
@@ -187,7 +194,7 @@ fn offer_key(
 ) -> bool {
     let Some(share) = shares.get(key) else { return false };
     picker.load.key = Some(picker.allowance.leases_of_key(key, share.leases));
-    let rival = picker.oldest_elsewhere(key);
+    let cutoff = picker.cutoff(key);
     let date_ms = picker.reader.date_ms();
     let mut cursor = None;
     while picker.wants_more()
@@ -195,7 +202,7 @@ fn offer_key(
     {
         cursor = Some(row);
         let own = of_retry(row.deadline_ms, row.offset, date_ms.saturating_sub(picker.now_ms));
-        if rival.is_some_and(|rival| own.must_follow(rival, false)) {
+        if cutoff.is_some_and(|cutoff| own.must_follow(cutoff, false)) {
             return false;
         }
         if offer_one(queues, shares, picker, key, row.queue, Some(row.offset)) {
@@ -207,9 +214,9 @@ fn offer_key(
         shares.lane_arrival(queues, *id, key, picker.reader).as_of(date_ms)
     });
     for id in lanes {
-        if let Some(rival) = rival {
+        if let Some(cutoff) = cutoff {
             let own = shares.lane_arrival(queues, id, key, picker.reader).as_of(date_ms);
-            if own.seniority().must_follow(rival, false) {
+            if own.age().must_follow(cutoff, false) {
                 return false;
             }
         }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::ops::Range;
 
-use waybill_protocol::remoting::{OVERTAKING_MS, Seniority};
+use waybill_schedule::{Age, NO_KEY, OVERTAKING_MS};
 
 use super::one_queue::{offer_group, offer_unread};
 use crate::core::ledger::Ledger;
@@ -17,8 +17,6 @@ use crate::core::ledger::reader::Arrival;
 const EXACT_POP_MAX: usize = 8;
 /// The length of a run once a pop has met a message that it skips.
 const SKIPPING_RUN: u64 = 32;
-/// The key of all messages in a group without fair shares.
-const NO_KEY: u64 = 0;
 
 /// Offers the rows or message groups that are due, longest-waiting first.
 pub(super) fn offer_due(
@@ -31,14 +29,14 @@ pub(super) fn offer_due(
     for (id, queue) in ledger.range(queues) {
         heads.extend(next_due(queue, None).map(|(due_ms, name)| Reverse((due_ms, *id, name))));
     }
-    let rival = picker.oldest_elsewhere(NO_KEY);
+    let cutoff = picker.cutoff(NO_KEY);
     let wall_offset_ms = picker.reader.date_ms().saturating_sub(picker.now_ms);
     while picker.wants_more()
         && let Some(Reverse((due_ms, id, name))) = heads.pop()
         && let Some(queue) = ledger.queues.get_mut(&id)
     {
-        let seniority = of_retry(due_ms, name, wall_offset_ms);
-        if rival.is_some_and(|rival| seniority.must_follow(rival, new_first)) {
+        let age = of_retry(due_ms, name, wall_offset_ms);
+        if cutoff.is_some_and(|cutoff| age.must_follow(cutoff, new_first)) {
             return;
         }
         let offered = if queue.order().is_some() {
@@ -47,7 +45,7 @@ pub(super) fn offer_due(
             picker.offer_row(id, queue, name)
         };
         if picker.batch.available_level.is_some() {
-            picker.batch.oldest = Some(seniority);
+            picker.batch.oldest = Some(age);
         } else if offered != Err(Refusal::Queue)
             && let Some((due_ms, name)) = next_due(queue, Some((due_ms, name)))
         {
@@ -56,10 +54,10 @@ pub(super) fn offer_due(
     }
 }
 
-/// Returns the seniority of a row that has been due since `due_ms` of lease time.
-pub(in crate::core::ledger) fn of_retry(due_ms: i64, name: u64, wall_offset_ms: i64) -> Seniority {
+/// Returns the age of a row that has been due since `due_ms` of lease time.
+pub(in crate::core::ledger) fn of_retry(due_ms: i64, name: u64, wall_offset_ms: i64) -> Age {
     let position = due_ms.unsigned_abs().wrapping_add(name);
-    Seniority { is_retry: true, since_ms: due_ms.saturating_add(wall_offset_ms), position }
+    Age { is_retry: true, since_ms: due_ms.saturating_add(wall_offset_ms), position }
 }
 
 /// Returns the time and offset of the next due row, or the time and number of a message group.
@@ -76,7 +74,7 @@ pub(super) fn offer_new(
     queues: Range<u32>,
     new_first: bool,
 ) {
-    let rival = picker.oldest_elsewhere(NO_KEY);
+    let cutoff = picker.cutoff(NO_KEY);
     let date_ms = picker.reader.date_ms();
     let mut refused = BTreeSet::new();
     let mut has_skipped = false;
@@ -84,17 +82,18 @@ pub(super) fn offer_new(
         && let Some(OldestQueue { id, queue, runner_up_ms }) =
             oldest_queue(ledger, picker, queues.clone(), &refused, date_ms)
     {
-        let mut seniority = None;
-        if rival.is_some() || picker.request.mode == Mode::Notify {
-            let own = head(picker, id, queue, date_ms).seniority();
-            if rival.is_some_and(|rival| own.must_follow(rival, new_first)) {
+        let mut age = None;
+        if cutoff.is_some() || picker.request.mode == Mode::Notify {
+            let own = head(picker, id, queue, date_ms).age();
+            if cutoff.is_some_and(|cutoff| own.must_follow(cutoff, new_first)) {
                 return;
             }
-            seniority = Some(own);
+            age = Some(own);
         }
         let is_exact = picker.request.max <= EXACT_POP_MAX && !has_skipped;
-        let rival_ms = rival.filter(|it| !it.is_retry).map_or(i64::MAX, |it| it.since_ms);
-        let limit_ms = runner_up_ms.unwrap_or(i64::MAX).min(rival_ms).saturating_add(OVERTAKING_MS);
+        let cutoff_ms = cutoff.filter(|it| !it.is_retry).map_or(i64::MAX, |it| it.since_ms);
+        let limit_ms =
+            runner_up_ms.unwrap_or(i64::MAX).min(cutoff_ms).saturating_add(OVERTAKING_MS);
         let run = if is_exact && runner_up_ms.is_some() {
             1
         } else if limit_ms >= date_ms {
@@ -107,7 +106,7 @@ pub(super) fn offer_new(
         let offered = offer_unread(picker, id, queue, run);
         has_skipped |= picker.granted() == granted;
         if picker.batch.available_level.is_some() {
-            picker.batch.oldest = seniority;
+            picker.batch.oldest = age;
         } else if offered.is_err() && picker.wants_more() {
             // One look at all queues, rather than one search for each that is full.
             refused.insert(id);

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::message::properties::SHARDING_KEY;
+use waybill_schedule::{Policy, Rotation};
 
 use super::oldest::{offer_due, offer_new};
 use crate::core::ledger::Ledger;
@@ -15,9 +16,6 @@ use crate::core::ledger::picker::{Picker, Refusal};
 use crate::core::ledger::queue::Queue;
 use crate::core::ledger::survey::Survey;
 use crate::core::ledger::types::{LaneId, MessageRef, NO_GROUP};
-
-/// After this many pops that began with a due row, one tries unread messages first.
-const RETRY_STREAK_MAX: u32 = 3;
 
 /// The source of a group without fair shares.
 pub(super) struct QueueSource;
@@ -38,23 +36,31 @@ impl WorkSource for QueueSource {
             return;
         }
         let precedence = &picker.request.precedence;
-        let new_first = precedence.priority_factor.is_none()
-            && precedence.new_first.unwrap_or(ledger.retry_streak >= RETRY_STREAK_MAX);
-        let mut streak = 0;
-        if ledger.has_expired || ledger.ordered {
+        let has_levels = precedence.priority_factor.is_some();
+        let has_rows = ledger.has_expired || ledger.ordered;
+        let new_first = match precedence.new_first {
+            _ if has_levels => false,
+            Some(new_first) => new_first,
+            None => has_rows && ledger.rotation.order(Policy::default()).new_first,
+        };
+        let mut begins_with_row = false;
+        if has_rows {
             if new_first {
                 offer_new(ledger, picker, queues.clone(), new_first);
             }
             let is_first = picker.granted() == 0;
             offer_due(ledger, picker, queues.clone(), new_first);
-            if is_first && picker.granted() > 0 {
-                streak = (ledger.retry_streak + 1) % (RETRY_STREAK_MAX + 1);
-            }
+            begins_with_row = is_first && picker.granted() > 0;
         }
         // Unread messages always come last: dead letters may have lifted the in-flight limit.
         offer_new(ledger, picker, queues.clone(), new_first);
-        if picker.granted() > 0 {
-            ledger.retry_streak = streak;
+        if !has_levels && picker.granted() > 0 {
+            if begins_with_row {
+                ledger.rotation.advance();
+            } else {
+                // New messages have had their turn, so the next retry need not wait for one.
+                ledger.rotation = Rotation::default();
+            }
         }
         if ledger.ordered
             && picker.load.granted == 0

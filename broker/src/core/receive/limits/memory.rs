@@ -3,31 +3,31 @@
 use std::collections::{BTreeSet, HashMap};
 
 use waybill_ops::config::sidecar::addresses;
-use waybill_protocol::remoting::Pace;
-use waybill_protocol::remoting::turns::{BrokerLeases, GroupLimits, GroupLoad, LoadQuery};
+use waybill_protocol::remoting::turns::{BrokerLeases, GroupLimits, LoadQuery};
+use waybill_schedule::{Throttle, TopicOrder};
 use waybill_store::{Admit, Batch, Keyspace, StoreError};
 
-use super::bucket::Bucket;
-use super::contest::Contest;
 use super::peers::Peers;
 use crate::core::ledger::LeasedBatch;
-use crate::core::ledger::paces::{PaceRow, Paces, RECENT_PACES_MAX, rate_of};
+use crate::core::ledger::rates::{RECENT_RATES_MAX, RateReport, RateRow, RateTable, rate_of};
 use crate::core::receive::Receiver;
+use crate::core::receive::cluster::BrokerLoad;
 use crate::rows::group::GroupInfo;
 use crate::rows::limits::{LIMITS, LimitKey, group_prefix};
 
-/// A restart takes longer than the interval of a faster rate, whose paces need no rows.
+/// A restart takes longer than the interval of a faster rate, whose throttles need no rows.
 const STORED_INTERVAL_US: i64 = 1_000_000;
 const WARN_EVERY_MS: i64 = 600_000;
 const TRIM_EVERY_MS: i64 = 10_000;
 
 #[derive(Debug)]
 pub(in crate::core::receive) struct LimitMemory {
-    pub(in crate::core::receive) bucket: Bucket,
-    pub(in crate::core::receive) paces: Paces,
-    pub(in crate::core::receive) contest: Contest,
+    /// For a whole number of deliveries a second, which needs no rows.
+    pub(in crate::core::receive) throttle: Throttle,
+    pub(in crate::core::receive) rates: RateTable,
+    pub(in crate::core::receive) topic_order: TopicOrder,
     pub(super) peers: Peers,
-    /// The settings under which the paces have last changed.
+    /// The settings under which the throttles have last changed.
     limits: GroupLimits,
     version: i64,
     unsaved: BTreeSet<LimitKey>,
@@ -42,9 +42,9 @@ fn is_stored(limits: &GroupLimits, key: Option<u64>) -> bool {
 impl LimitMemory {
     pub(super) fn new(now_ms: i64) -> Self {
         Self {
-            bucket: Bucket::new(now_ms),
-            paces: Paces::default(),
-            contest: Contest::default(),
+            throttle: Throttle::new(now_ms),
+            rates: RateTable::default(),
+            topic_order: TopicOrder::default(),
             peers: Peers::default(),
             limits: GroupLimits::default(),
             version: 0,
@@ -60,7 +60,7 @@ impl LimitMemory {
         self.version
     }
 
-    /// Counts deliveries against the paces. Returns the rows that must be durable with them.
+    /// Counts deliveries against the throttles. Returns the rows that must be durable with them.
     pub(in crate::core::receive) fn charge(
         &mut self,
         now_ms: i64,
@@ -73,24 +73,24 @@ impl LimitMemory {
         let of_group = leased.messages.iter().map(|_| None);
         for key in leased.keys.iter().copied().map(Some).chain(of_group) {
             let Some(rate) = rate_of(limits, key) else { continue };
-            self.paces.charge(now_ms, key, rate);
+            self.rates.charge(now_ms, key, rate);
             if is_stored(limits, key) {
-                self.write(group, &LimitKey::Pace(key), 0, &mut rows);
+                self.write(group, &LimitKey::Rate(key), 0, &mut rows);
             }
         }
         rows
     }
 
-    pub(in crate::core::receive) fn learn_paces(
+    pub(in crate::core::receive) fn learn_rates(
         &mut self,
         now_ms: i64,
-        paces: &[Pace],
+        rates: &[RateReport],
         limits: &GroupLimits,
     ) {
         self.limits = *limits;
-        for pace in paces {
-            if self.paces.learn(now_ms, *pace, limits) && is_stored(limits, pace.key) {
-                self.unsaved.insert(LimitKey::Pace(pace.key));
+        for report in rates {
+            if self.rates.learn(now_ms, *report, limits) && is_stored(limits, report.key) {
+                self.unsaved.insert(LimitKey::Rate(report.key));
             }
         }
     }
@@ -98,7 +98,7 @@ impl LimitMemory {
     pub(super) fn learn(&mut self, now_ms: i64, known: &[BrokerLeases], limits: &GroupLimits) {
         let limits_leases = limits.max_leases.is_some() || limits.max_key_leases.is_some();
         for count in known {
-            self.learn_paces(now_ms, &count.paces, limits);
+            self.learn_rates(now_ms, &count.paces, limits);
             if self.peers.learn(now_ms, count) && limits_leases {
                 self.unsaved.insert(LimitKey::Peer(count.broker.clone()));
             }
@@ -106,29 +106,29 @@ impl LimitMemory {
     }
 
     /// Records the turn of a query, and adds to the load what the turn could miss.
-    pub(in crate::core::receive) fn witness(
+    pub(in crate::core::receive) fn record_turn(
         &mut self,
         now_ms: i64,
         query: &LoadQuery,
         limits: &GroupLimits,
-        load: &mut GroupLoad,
+        load: &mut BrokerLoad,
     ) {
         // An older sidecar passes counts on only in its queries.
         let Some(claim) = query.claim else { return self.learn(now_ms, &query.known, limits) };
         load.claimed = self.peers.open(now_ms, claim);
-        load.paces = self.paces.latest(now_ms, RECENT_PACES_MAX);
+        load.rates = self.rates.latest(now_ms, RECENT_RATES_MAX);
         let had_leases = self.peers.with_leases();
-        load.known = self.peers.silent(now_ms, &query.asked);
+        load.silent = self.peers.silent(now_ms, &query.asked);
         if self.peers.with_leases() < had_leases {
-            self.unsaved.extend(load.known.iter().map(|it| LimitKey::Peer(it.broker.clone())));
+            self.unsaved.extend(load.silent.iter().map(|it| LimitKey::Peer(it.broker.clone())));
         }
     }
 
-    /// Applies new settings to the paces, and forgets those that have ended.
+    /// Applies new settings to the throttles, and forgets those that have ended.
     pub(super) fn trim(&mut self, now_ms: i64, limits: GroupLimits) {
-        for key in self.paces.trim(now_ms, &limits) {
+        for key in self.rates.trim(now_ms, &limits) {
             if is_stored(&self.limits, key) {
-                self.unsaved.insert(LimitKey::Pace(key));
+                self.unsaved.insert(LimitKey::Rate(key));
             }
         }
         self.limits = limits;
@@ -137,7 +137,7 @@ impl LimitMemory {
 
     fn write(&self, group: u32, key: &LimitKey, keys_max: usize, rows: &mut Batch) {
         let value = match key {
-            LimitKey::Pace(key) => self.paces.get(*key).map(|row| serde_json::to_vec(&row)),
+            LimitKey::Rate(key) => self.rates.get(*key).map(|row| serde_json::to_vec(&row)),
             LimitKey::Peer(broker) => self.peers.row(broker).cloned().map(|mut row| {
                 row.key_leases.truncate(keys_max);
                 serde_json::to_vec(&row)
@@ -178,15 +178,15 @@ impl Receiver {
         let groups = self.state.catalog.groups();
         let settings: HashMap<_, _> =
             groups.iter().map(|it| (it.id, GroupLimits::of(&it.config.attributes))).collect();
-        let mut paces = Vec::new();
+        let mut rates = Vec::new();
         let mut obsolete = Vec::new();
         for (raw, value) in self.state.store.scan(Keyspace::Meta, LIMITS)? {
             let Some((group, key)) = LimitKey::decode(&raw) else { continue };
             let limits = settings.get(&group).copied().unwrap_or_default();
             match key {
-                LimitKey::Pace(key) if is_stored(&limits, key) => {
-                    let row = serde_json::from_slice::<PaceRow>(&value);
-                    paces.extend(row.map(|row| (group, key, row)));
+                LimitKey::Rate(key) if is_stored(&limits, key) => {
+                    let row = serde_json::from_slice::<RateRow>(&value);
+                    rates.extend(row.map(|row| (group, key, row)));
                 }
                 LimitKey::Peer(broker) if limits.has_limit() => {
                     if let Ok(row) = serde_json::from_slice(&value) {
@@ -196,9 +196,9 @@ impl Receiver {
                 _ => obsolete.push(raw),
             }
         }
-        paces.sort_by_key(|(.., row)| row.version);
-        for (group, key, row) in paces {
-            self.limiter(group).memory.lock().paces.set(key, row);
+        rates.sort_by_key(|(.., row)| row.version);
+        for (group, key, row) in rates {
+            self.limiter(group).memory.lock().rates.set(key, row);
         }
         for (group, limiter) in self.limits.all() {
             let limits = settings.get(&group).copied().unwrap_or_default();

@@ -1,14 +1,10 @@
 //! The state behind a group's limits. The ledger's admission has the rules.
 //!
-//! - `bucket`: the rate (pure)
 //! - `turnstile`, `turns`: the order of pops on different brokers
 //! - `peers`: the leases and turns on other brokers (pure)
-//! - `contest`: the order of pops on different topics (pure)
 //! - `memory`: all of one group under one lock, and its rows
 //! - `epochs`: slots across sidecars
 
-mod bucket;
-pub(super) mod contest;
 mod epochs;
 pub(super) mod memory;
 mod peers;
@@ -23,7 +19,7 @@ use waybill_protocol::remoting::turns::GroupLimits;
 
 use super::Receiver;
 use super::fairness::fairness;
-use crate::core::ledger::{Ledger, PaceView};
+use crate::core::ledger::{Ledger, RateView};
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::limit_waiters::LimitedGroup;
@@ -95,9 +91,9 @@ impl Receiver {
         ledger.follow_shares(&mut LogCandidates::new(&self.state, &resolved, 0));
     }
 
-    pub(super) fn pace_view(&self, group: u32) -> PaceView {
+    pub(super) fn rate_view(&self, group: u32) -> RateView {
         let limiter = self.limits.find(group);
-        limiter.map(|it| it.memory.lock().paces.view(self.state.now())).unwrap_or_default()
+        limiter.map(|it| it.memory.lock().rates.view(self.state.now())).unwrap_or_default()
     }
 
     /// Returns a group's leases on the brokers that do not answer, while they count.
@@ -107,10 +103,10 @@ impl Receiver {
     }
 
     /// Returns whether a group's rate allows a delivery now, here and in the turns given here.
-    pub(super) fn has_rate_credit(&self, group: u32, per_s: u32) -> bool {
+    pub(super) fn has_rate_credit(&self, group: u32) -> bool {
         let Some(limiter) = self.limits.find(group) else { return true };
-        let credit_ms = limiter.memory.lock().bucket.next_ms(per_s);
-        credit_ms.max(limiter.turns.credit_ms(per_s)) <= self.state.now()
+        let credit_ms = limiter.memory.lock().throttle.next_ms();
+        credit_ms.max(limiter.turns.credit_ms()) <= self.state.now()
     }
 
     /// Returns a group's topics. Only a pop on a topic gives it leases, so they suffice.
@@ -141,7 +137,7 @@ impl Receiver {
     /// Lets waiting polls see a group's new settings. A deleted group has the default ones.
     pub(in crate::core) fn limits_changed(&self, group: u32, limits: GroupLimits) {
         let limiter = self.limits.find(group);
-        if let Some(limiter) = limiter {
+        if let Some(limiter) = &limiter {
             limiter.memory.lock().trim(self.state.now(), limits);
             if !limits.has_limit() {
                 self.delete_limit_rows(group);
@@ -151,6 +147,10 @@ impl Receiver {
             let mut groups = self.limits.groups.lock();
             groups.remove(&group);
             self.state.limit_waiters.remove(group);
+        }
+        if let Some(limiter) = limiter {
+            limiter.turns.wake();
+            limiter.waiters.changed.notify_waiters();
         }
         for group_topic in self.state.group_topics_of(group) {
             group_topic.waiters.wake_each_queue();

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::blocked::Blocked;
+use waybill_schedule::Shortfall;
 
 use self::answer::PopAnswer;
 use self::request::Pop;
@@ -48,9 +49,9 @@ impl Receiver {
     /// Delivers messages, waiting up to `poll_ms` for the first or until `gone` is cancelled.
     ///
     /// # Errors
-    /// [`BrokerError::PollingTimeout`] if no message arrived, [`BrokerError::Blocked`] or
-    /// [`BrokerError::HeldBack`] if one has to wait, [`BrokerError::PollingFull`] if too many polls
-    /// are waiting, or the request is invalid.
+    /// [`BrokerError::PollingTimeout`] if no message arrived, [`BrokerError::Blocked`] if one has
+    /// to wait, [`BrokerError::PollingFull`] if too many polls are waiting, or the request is
+    /// invalid.
     pub async fn pop(&self, pop: &Pop, gone: &CancellationToken) -> Result<PopAnswer, BrokerError> {
         let now_ms = self.state.now();
         let end_ms = pop.end_ms(now_ms);
@@ -61,10 +62,9 @@ impl Receiver {
         let outcome = self.poll(&mut poll, end_ms, gone).await?;
         let (pick, resolved) = match (outcome, poll.resolved) {
             (PollOutcome::Found(pick), Some(resolved)) => (pick, resolved),
-            (PollOutcome::Empty(Some(reason)), _) if poll.is_held_back => {
-                return Err(BrokerError::HeldBack(reason));
+            (PollOutcome::Empty(Some(reason)), _) => {
+                return Err(BrokerError::Blocked(reason, poll.shortfall));
             }
-            (PollOutcome::Empty(Some(reason)), _) => return Err(BrokerError::Blocked(reason)),
             _ => return Err(BrokerError::PollingTimeout),
         };
         if gone.is_cancelled() {
@@ -113,7 +113,7 @@ struct PopPoll<'a> {
     /// Whether the previous attempt left a lite topic to another member.
     has_yielded: bool,
     /// From the latest pick.
-    is_held_back: bool,
+    shortfall: Shortfall,
 }
 
 impl Poll for PopPoll<'_> {
@@ -167,7 +167,7 @@ impl Poll for PopPoll<'_> {
         if pick.batch.more || !pick.batch.dead.is_empty() {
             return Ok(Attempt::Again);
         }
-        self.is_held_back = pick.is_held_back;
+        self.shortfall = pick.shortfall;
         Ok(Attempt::Wait(Wait {
             wakeup: self.wakeup(resolved, lite_member),
             why: pick.batch.blocked,
@@ -179,7 +179,14 @@ impl Poll for PopPoll<'_> {
 
 impl<'a> PopPoll<'a> {
     fn new(receiver: &'a Receiver, pop: &'a Pop, mode: Mode) -> Self {
-        Self { receiver, pop, mode, resolved: None, has_yielded: false, is_held_back: false }
+        Self {
+            receiver,
+            pop,
+            mode,
+            resolved: None,
+            has_yielded: false,
+            shortfall: Shortfall::Nothing,
+        }
     }
 
     /// Resolves the names with today's settings. Returns `false` if group or topic was replaced.
@@ -218,19 +225,15 @@ impl<'a> PopPoll<'a> {
         scan: Scan,
     ) -> Result<(Pick, Option<i64>), BrokerError> {
         let Self { receiver, pop, mode, .. } = *self;
-        let elsewhere = pop.elsewhere.as_deref();
-        if let Some(counted_ms) = elsewhere.and_then(|elsewhere| elsewhere.counted_ms)
+        let cluster = pop.cluster.as_deref();
+        if let Some(counted_ms) = cluster.and_then(|cluster| cluster.counted_ms)
             && receiver.state.steady_ms().saturating_sub(counted_ms) > COUNT_VALID_MS
         {
             return Err(BrokerError::PollingTimeout);
         }
-        let claimed = elsewhere.map_or(0, |elsewhere| elsewhere.claimed);
+        let claimed = cluster.map_or(0, |cluster| cluster.usage.claimed);
         let facts = Facts { claimed, ..receiver.facts(&resolved.group, &resolved.topic) };
-        let priority_factor = match elsewhere.and_then(|elsewhere| elsewhere.by_priority) {
-            Some(true) => 100,
-            Some(false) => 0,
-            None => facts.limits.priority_factor.unwrap_or(100),
-        };
+        let priority_factor = facts.limits.priority_factor.unwrap_or(100);
         let demand = Demand {
             mode,
             client: pop.client_id.as_deref(),
@@ -239,10 +242,9 @@ impl<'a> PopPoll<'a> {
             terms: pop.terms(),
             precedence: Precedence {
                 priority_factor: has_levels(&resolved.topic).then_some(priority_factor),
-                rival_level: elsewhere.map_or(0, |elsewhere| elsewhere.level),
-                rival_share: elsewhere.and_then(|elsewhere| elsewhere.share),
+                levels: cluster.and_then(|cluster| cluster.levels),
                 is_hurried: scan.is_hurried,
-                new_first: elsewhere.and_then(|elsewhere| elsewhere.new_first),
+                new_first: cluster.and_then(|cluster| cluster.new_first),
             },
             slot_epoch: pop.slot_epoch,
             reads_all_lite: false,
@@ -250,17 +252,16 @@ impl<'a> PopPoll<'a> {
             arms_timer: !self.is_observer() && pop.single_queue().is_none(),
         };
         let limiter = OnceCell::new();
-        let mut usage = LockedUsage::new(receiver, resolved, facts.limits, elsewhere, &limiter);
+        let mut usage = LockedUsage::new(receiver, resolved, facts.limits, cluster, &limiter);
         let mut allowance = admit(facts, &mut usage);
         if mode == Mode::Lease {
             usage.give_way(&mut allowance, pop.max);
         }
         let mut pick = receiver.pick(resolved, &demand, &allowance)?;
-        // The reason cannot tell: any key at its own limit would be named first.
-        pick.is_held_back = pick.batch.is_group_limited
-            && allowance.holds_back()
-            && elsewhere.is_some_and(|elsewhere| elsewhere.by_priority.is_some());
-        // Its view of the paces would make the charge copy them.
+        if cluster.is_some() && pick.batch.is_group_limited {
+            pick.shortfall = allowance.shortfall();
+        }
+        // Its view of the throttles would make the charge copy them.
         drop(allowance);
         let limit_ms = usage.charge(&mut pick);
         Ok((pick, limit_ms))

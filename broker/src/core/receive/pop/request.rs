@@ -1,11 +1,11 @@
 //! A pop or notification as it arrives, and the checks that resolve its names.
 
 use waybill_protocol::message::java_hash;
-use waybill_protocol::remoting::turns::Elsewhere;
 
 use crate::core::ledger::LeaseTerms;
 use crate::core::receive::Receiver;
 use crate::core::receive::admission::ReadBan;
+use crate::core::receive::cluster::ClusterView;
 use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::filter::Filter;
 use crate::core::state::lite::{check_bound, check_plain};
@@ -50,7 +50,7 @@ pub struct Pop {
     /// The epoch in which the sidecar has counted the client's leases, if its slots are a number.
     pub slot_epoch: Option<u64>,
     /// The group's state on other brokers, if the sidecar has asked them.
-    pub elsewhere: Option<Box<Elsewhere>>,
+    pub cluster: Option<Box<ClusterView>>,
 }
 
 impl Pop {

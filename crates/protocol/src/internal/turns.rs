@@ -1,0 +1,87 @@
+//! Ext fields of [turns](crate::remoting::turns). Programs up to 0.3.0 ignore the new ones.
+
+use crate::remoting::Command;
+
+/// Ext field of TAKE_TURN: a hash of client id and attempt id.
+pub const ATTEMPT: &str = "attempt";
+
+/// Ext field of QUERY_LOAD and POP_MESSAGE, if they do not follow priority: their first level.
+pub const FIRST_LEVEL: &str = "firstLevel";
+
+/// The value of [`ENDS_TURN`](crate::remoting::ENDS_TURN) if another topic's job goes first.
+pub const GAVE_WAY: &str = "gaveWay";
+
+/// The number of leases that stands for a key which is at any limit.
+pub const CLOSED_KEY: u32 = u32::MAX;
+
+/// 0 stands for no limit.
+const MAX_LEASES: &str = "maxLeases";
+const MAX_KEY_LEASES: &str = "maxKeyLeases";
+const WATCH_LEASES: &str = "watchLeases";
+const WATCH_MS: &str = "watchMs";
+
+/// In the response to QUERY_LOAD: the limits that the broker has now.
+///
+/// A broker that sends them also understands [`LeaseWatch`] and [`FIRST_LEVEL`].
+#[derive(Debug, Clone, Copy)]
+pub struct CurrentLimits {
+    /// The most leases of the group.
+    pub max_leases: Option<u32>,
+    /// The most leases of each fairness key.
+    pub max_key_leases: Option<u32>,
+}
+
+/// In END_TURN: the group is full, and the response waits until that may have changed.
+#[derive(Debug, Clone, Copy)]
+pub struct LeaseWatch {
+    /// The leases that were counted on this broker.
+    pub leases: u32,
+    /// The limit that this broker has reported.
+    pub max_leases: Option<u32>,
+    /// The longest wait.
+    pub wait_ms: i64,
+}
+
+fn number<T: std::str::FromStr>(command: &Command, field: &str) -> Option<T> {
+    command.ext.get(field)?.parse().ok()
+}
+
+fn limit(command: &Command, field: &str) -> Option<u32> {
+    number(command, field).filter(|max| *max > 0)
+}
+
+impl CurrentLimits {
+    /// Reads the fields, if the response has them.
+    #[must_use]
+    pub fn of(response: &Command) -> Option<Self> {
+        response.ext.get(MAX_LEASES).map(|_| Self {
+            max_leases: limit(response, MAX_LEASES),
+            max_key_leases: limit(response, MAX_KEY_LEASES),
+        })
+    }
+
+    /// Sets the fields.
+    pub fn add_to(self, response: &mut Command) {
+        response.ext.set_number(MAX_LEASES, self.max_leases.unwrap_or(0));
+        response.ext.set_number(MAX_KEY_LEASES, self.max_key_leases.unwrap_or(0));
+    }
+}
+
+impl LeaseWatch {
+    /// Reads the fields, if the request has valid ones.
+    #[must_use]
+    pub fn of(request: &Command) -> Option<Self> {
+        Some(Self {
+            leases: number(request, WATCH_LEASES)?,
+            max_leases: limit(request, MAX_LEASES),
+            wait_ms: number(request, WATCH_MS)?,
+        })
+    }
+
+    /// Sets the fields.
+    pub fn add_to(self, request: &mut Command) {
+        request.ext.set_number(WATCH_LEASES, self.leases);
+        request.ext.set_number(MAX_LEASES, self.max_leases.unwrap_or(0));
+        request.ext.set_number(WATCH_MS, self.wait_ms);
+    }
+}
