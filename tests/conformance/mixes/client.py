@@ -1,7 +1,7 @@
 """The published Python client in a mix.
 
 `HISTORY ENDPOINT` sends the jobs that standard input lists as JSON.
-`HISTORY ENDPOINT WORKER TOPIC THREADS` is a push consumer.
+`HISTORY ENDPOINT WORKER TOPIC,… THREADS` is a push consumer.
 """
 
 import asyncio
@@ -51,8 +51,8 @@ def produce(configuration: rocketmq.ClientConfiguration) -> None:
     producer.shutdown()
 
 
-def consume(configuration: rocketmq.ClientConfiguration, topic: str, threads: str) -> None:
-    topics = {topic: rocketmq.FilterExpression()}
+def consume(configuration: rocketmq.ClientConfiguration, names: str, threads: str) -> None:
+    topics = {name: rocketmq.FilterExpression() for name in names.split(",")}
     consumer = rocketmq.PushConsumer(
         configuration, "workers", Listener(), topics, consumption_thread_count=int(threads)
     )

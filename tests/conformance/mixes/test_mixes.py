@@ -53,16 +53,18 @@ class Run:
             for command in commands:
                 self.call(BIN / "waybill", *command, "--broker", broker)
 
-    def start_worker(self, number: int, topic: str) -> None:
+    def start_worker(self, number: int, topics: str, threads: str) -> None:
         endpoint = self.sidecars[number % len(self.sidecars)].endpoint
-        threads = self.mix["group"][0]["slots"]
+        # A history would not show the jobs that `auto` puts into the Python client's buffer.
+        has_slots = "slots" in self.mix["group"][0]
         command: list[object]
         # The Python client does not repeat an ack that a dead sidecar has missed.
-        if number == 1 and "Sidecar" not in self.mix["fault"][0]["kind"]:
+        if number == 1 and has_slots and "Sidecar" not in self.mix["fault"][0]["kind"]:
             command = [*self.client, endpoint]
-            command += [number, topic, threads]
+            command += [number, topics, threads]
         else:
-            command = [BIN / "waybill", "work", "--endpoint", endpoint, "--topic", topic]
+            command = [BIN / "waybill", "work", "--endpoint", endpoint]
+            command += [f"--topic={topic}" for topic in topics.split(",")]
             command += ["--group", "workers", "--concurrency", threads]
             command += ["--", HERE / "job.sh", self.history, number]
         log = self.house.folder / f"worker-{number}.log"
@@ -70,6 +72,15 @@ class Run:
             worker = running(*command, stdout=out, stderr=out, env=self.environment)
             self.house.stack.enter_context(worker)
         until("a worker starts", lambda: "waiting for jobs" in log.read_text())
+
+    def change_limits(self) -> None:
+        if "change" not in self.mix:
+            return
+        options = [f"--{it['option']}={it['value'] or 'default'}" for it in self.mix["change"]]
+        self.note("change")
+        for broker in self.house.admin.brokers:
+            self.call(BIN / "waybill", "group", "update", "workers", *options, "--broker", broker)
+        self.note("changed")
 
     def inject_fault(self, kind: str, victim: str, pause_ms: str) -> None:
         if kind == "None":
@@ -99,9 +110,10 @@ class Run:
     def check(self) -> None:
         self.create()
         for number, worker in enumerate(self.mix["worker"]):
-            self.start_worker(number, worker["topic"])
+            self.start_worker(number, **worker)
         producer = [*self.client, self.sidecars[0].endpoint]
         self.call(*producer, text=json.dumps(self.mix))
+        self.change_limits()
         self.inject_fault(**self.mix["fault"][0])
         until("all jobs end", self.is_done, JOBS_S, every_s=0.5)
         self.call(*self.sim, "--judge", self.history)

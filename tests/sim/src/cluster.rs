@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use waybill_protocol::group_settings::Attributes;
+use waybill_protocol::group_settings::{Attributes, LITE_PARENT};
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
@@ -17,12 +17,15 @@ use crate::sim::Sim;
 
 pub(crate) const GROUP: &str = "workers";
 pub(crate) const TOPICS: [&str; 2] = ["jobs", "more"];
+pub(crate) const TENANTS: i64 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TopicType {
     Normal,
     Priority,
     Fifo,
+    /// Each tenant has a lite topic.
+    Lite,
 }
 
 /// The topics and the group that every broker has.
@@ -66,6 +69,22 @@ impl Cluster {
         Self { sim: sim.clone(), net, sidecars, catalog }
     }
 
+    /// Replaces the group's settings, on one broker after the other.
+    pub(crate) async fn update_group(&self, attributes: &Attributes) {
+        self.sim.log("admin", format_args!("sets {attributes:?}"));
+        let removed = self.catalog.attributes.keys().filter(|key| !attributes.contains_key(*key));
+        let mut changes: Attributes =
+            removed.map(|key| (format!("-{key}"), String::new())).collect();
+        changes.extend(attributes.clone());
+        for broker in self.net.brokers() {
+            set_group(&self.catalog, changes.clone(), broker).await;
+        }
+    }
+
+    pub(crate) fn is_lite(&self) -> bool {
+        self.catalog.topic_type == TopicType::Lite
+    }
+
     /// Sends a job straight to its broker.
     pub(crate) async fn send(&self, body: &str, job: Placement) {
         let tenant = job.tenant.to_string();
@@ -80,6 +99,7 @@ impl Cluster {
                 properties::set(&mut raw, properties::PRIORITY, &job.level.to_string())
             }
             TopicType::Fifo => properties::set(&mut raw, properties::SHARDING_KEY, &tenant),
+            TopicType::Lite => properties::set(&mut raw, properties::LITE_TOPIC, &tenant),
         }
         let header = SendMessageRequestHeader {
             topic: TOPICS[job.topic].into(),
@@ -109,10 +129,17 @@ async fn prepare(catalog: &Catalog, broker: &BrokerNode) {
         succeed(broker, Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&topic))
             .await;
     }
+    set_group(catalog, catalog.attributes.clone(), broker).await;
+}
+
+async fn set_group(catalog: &Catalog, mut attributes: Attributes, broker: &BrokerNode) {
+    if catalog.topic_type == TopicType::Lite {
+        attributes.insert(LITE_PARENT.key.into(), TOPICS[0].into());
+    }
     let group = SubscriptionGroupConfig {
         group_name: GROUP.into(),
         consume_message_orderly: catalog.topic_type == TopicType::Fifo,
-        attributes: catalog.attributes.clone(),
+        attributes,
         ..Default::default()
     };
     let create = Command::request(request::UPDATE_AND_CREATE_SUBSCRIPTIONGROUP);

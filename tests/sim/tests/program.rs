@@ -77,6 +77,21 @@ fn one_delivery_in_four_is_a_new_job_despite_empty_turns() {
 }
 
 #[test]
+fn a_full_group_makes_at_most_5_requests_a_second_and_12_a_job() {
+    assert_script_passes("full-group");
+}
+
+#[test]
+fn a_raised_limit_takes_effect_at_once() {
+    assert_script_passes("raised-limit");
+}
+
+#[test]
+fn a_full_group_goes_on_when_the_sidecar_that_watches_it_dies() {
+    assert_script_passes("dead-watcher");
+}
+
+#[test]
 fn a_broker_that_missed_a_delivery_keeps_the_rate_when_the_other_dies() {
     assert_script_passes("missed-delivery");
 }

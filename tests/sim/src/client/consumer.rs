@@ -78,7 +78,7 @@ impl Consumer {
             ConsumerKind::Push => ClientType::PushConsumer,
             ConsumerKind::Simple => ClientType::SimpleConsumer,
         };
-        let open = || self.client.open(settings(self.group, TOPIC, kind));
+        let open = || self.client.open(settings(self.group, &[TOPIC], kind));
         let Some(mut telemetry) = open().await else { return false };
         let arrived = sim.now();
         let mut beats = JoinSet::new();

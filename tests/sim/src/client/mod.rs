@@ -146,14 +146,16 @@ fn duration(ms: i64) -> prost_types::Duration {
     prost_types::Duration { seconds: ms / 1_000, nanos }
 }
 
-fn settings(group: &str, topic: &str, kind: v2::ClientType) -> Settings {
+fn settings(group: &str, topics: &[&str], kind: v2::ClientType) -> Settings {
     let expression =
         v2::FilterExpression { r#type: v2::FilterType::Tag.into(), expression: "*".into() };
-    let entry =
-        v2::SubscriptionEntry { topic: Some(resource(topic)), expression: Some(expression) };
+    let entry = |topic: &&str| v2::SubscriptionEntry {
+        topic: Some(resource(topic)),
+        expression: Some(expression.clone()),
+    };
     let subscription = v2::Subscription {
         group: Some(resource(group)),
-        subscriptions: vec![entry],
+        subscriptions: topics.iter().map(entry).collect(),
         ..Default::default()
     };
     let address = v2::Address { host: "127.0.0.1".into(), port: 8081 };

@@ -5,12 +5,24 @@ use tonic::Streaming;
 use waybill_protocol::grpc::v2::{self, Code};
 
 use super::{Client, duration, resource, settings};
-use crate::cluster::GROUP;
+use crate::cluster::{GROUP, TENANTS};
 
 impl Client {
     /// Opens the telemetry stream. Dropping the result closes it.
-    pub(crate) async fn subscribe(&self, topic: &str) -> Option<JoinSet<()>> {
-        self.open(settings(GROUP, topic, v2::ClientType::PushConsumer)).await
+    pub(crate) async fn subscribe(&self, topics: &[&str], is_lite: bool) -> Option<JoinSet<()>> {
+        if !is_lite {
+            return self.open(settings(GROUP, topics, v2::ClientType::PushConsumer)).await;
+        }
+        let telemetry = self.open(settings(GROUP, topics, v2::ClientType::LitePushConsumer)).await;
+        let change = self.request(v2::SyncLiteSubscriptionRequest {
+            action: v2::LiteSubscriptionAction::PartialAdd.into(),
+            topic: Some(resource(topics[0])),
+            group: Some(resource(GROUP)),
+            lite_topic_set: (0..TENANTS).map(|tenant| tenant.to_string()).collect(),
+            ..Default::default()
+        });
+        let status = self.rpc().sync_lite_subscription(change).await.ok()?.into_inner().status?;
+        telemetry.filter(|_| status.code() == Code::Ok)
     }
 
     pub(crate) async fn poll(

@@ -1,8 +1,9 @@
-//! The push consumer of a mix, with as many threads as slots.
+//! The push consumer of a mix, with one receive for each of its topics.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::select_all;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -29,22 +30,24 @@ pub(crate) struct Worker {
 impl Worker {
     pub(crate) async fn run(self) {
         let patience = Duration::from_millis(POLL_MS.unsigned_abs()) + CALL_TIMEOUT;
-        let threads = Arc::new(Semaphore::new(self.mix.slots));
+        let threads = Arc::new(Semaphore::new(self.mix.threads));
+        let topics = &TOPICS[self.mix.topics_of(self.number)];
+        let keep_receiving = async |topic| {
+            while let Ok(Some(())) = timeout(patience, self.receive(topic, &threads)).await {}
+        };
         loop {
-            if let Some(_telemetry) = self.client.subscribe(self.topic()).await {
-                while let Ok(Some(())) = timeout(patience, self.receive(&threads)).await {}
+            if let Some(_telemetry) = self.client.subscribe(topics, self.mix.is_lite).await {
+                let receives: Vec<_> =
+                    topics.iter().map(|it| Box::pin(keep_receiving(*it))).collect();
+                select_all(receives).await;
             }
             self.client.sim.sleep(PAUSE_MS).await;
         }
     }
 
-    fn topic(&self) -> &'static str {
-        TOPICS[self.mix.topic_of(self.number)]
-    }
-
     /// Returns `None` if the connection has failed.
-    async fn receive(&self, threads: &Arc<Semaphore>) -> Option<()> {
-        let mut stream = self.client.poll(self.topic(), 32, POLL_MS).await?;
+    async fn receive(&self, topic: &str, threads: &Arc<Semaphore>) -> Option<()> {
+        let mut stream = self.client.poll(topic, 32, POLL_MS).await?;
         while let Some(element) = stream.message().await.ok()? {
             match element.content {
                 Some(Content::Message(message)) => {
@@ -78,7 +81,7 @@ impl Worker {
         note(if fails { "failed" } else { "done" });
         drop(thread);
         for _ in 0..TRIES {
-            let settle = self.client.settle(self.topic(), &system, fails.then_some(RETRY_MS));
+            let settle = self.client.settle(TOPICS[job.topic], &system, fails.then_some(RETRY_MS));
             if timeout(CALL_TIMEOUT, settle).await == Ok(Some(Code::Ok)) {
                 return;
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// One attempt of a job.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Run {
     pub(super) job: usize,
     pub(super) worker: usize,
@@ -16,7 +16,7 @@ pub(super) struct Run {
 }
 
 /// The events of one run of a mix.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct History {
     pub(super) sent_ms: BTreeMap<usize, i64>,
     /// The broker of each job, if the producer has chosen it.
@@ -26,6 +26,8 @@ pub struct History {
     /// In the order in which they began.
     pub(super) runs: Vec<Run>,
     pub(super) fault: Option<Range<i64>>,
+    /// The time in which the brokers get new limits.
+    pub(super) change: Option<Range<i64>>,
 }
 
 impl History {
@@ -50,6 +52,8 @@ impl History {
             "sent" => _ = self.sent_ms.insert(job, at_ms),
             "fault" => self.fault = Some(at_ms..at_ms),
             "healed" => self.fault.as_mut().expect("a fault").end = at_ms,
+            "change" => self.change = Some(at_ms..at_ms),
+            "changed" => self.change.as_mut().expect("a change").end = at_ms,
             "received" => _ = self.buffered_ms.insert(job, at_ms),
             "begin" => {
                 let is_first = self.runs_of(job).next().is_none();
@@ -78,6 +82,14 @@ impl History {
 
     pub(super) fn running(&self, at_ms: i64) -> impl Iterator<Item = &Run> {
         self.runs.iter().filter(move |run| run.time.contains(&at_ms))
+    }
+
+    /// Returns the same events as if each job had begun when it was received.
+    pub(super) fn without_buffers(&self) -> Self {
+        let mut history = self.clone();
+        history.runs.iter_mut().for_each(|run| run.time.start = run.received_ms);
+        history.runs.sort_by_key(|run| run.time.start);
+        history
     }
 
     pub(super) fn is_done(&self, job: usize, at_ms: i64) -> bool {

@@ -23,17 +23,42 @@ const NOTICE_MS: i64 = 8_000;
 /// broker and topic, and as many again for turns that find nothing.
 const STREAK_MAX: usize = 12;
 
+/// The jobs that share a rate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Group,
+    Tenant,
+}
+
+impl Scope {
+    const ALL: [Self; 2] = [Self::Group, Self::Tenant];
+
+    /// Returns 0 if there is no rate.
+    fn interval_ms(self, limits: &GroupLimits) -> i64 {
+        let rate = match (self, limits.max_rate) {
+            (Self::Group, Some(per_s)) => return 1_000 / i64::from(per_s),
+            (Self::Group, None) => limits.slow_rate,
+            (Self::Tenant, _) => limits.key_rate,
+        };
+        rate.map_or(0, |rate| rate.interval_us() / 1_000)
+    }
+}
+
 struct Judge<'a> {
     mix: &'a Mix,
     history: &'a History,
-    limits: GroupLimits,
+    /// Before and after the change.
+    limits: [GroupLimits; 2],
     slack_ms: i64,
 }
 
 /// Returns the first violation of each invariant. An event is noted up to `slack_ms` late.
 #[must_use]
 pub fn judge(mix: &Mix, history: &History, slack_ms: i64) -> Vec<String> {
-    let judge = Judge { mix, history, limits: GroupLimits::of(&mix.attributes), slack_ms };
+    // Under `auto`, a job is beyond limits and order once it is in a worker's buffer.
+    let history = &if mix.is_auto() { history.without_buffers() } else { history.clone() };
+    let limits = [&mix.attributes, &mix.later_attributes].map(GroupLimits::of);
+    let judge = Judge { mix, history, limits, slack_ms };
     let runs = || history.runs.iter();
     let verdicts = [
         ("Once", (0..mix.jobs.len()).find_map(|job| judge.ends_not_once(job))),
@@ -61,46 +86,52 @@ impl Judge<'_> {
             .is_none_or(|it| time.end < it.start || time.start > it.end + AFTERMATH_MS)
     }
 
-    /// Returns the least that slots and limits leave for a job at a worker.
-    fn free_leases(&self, at_ms: i64, job: usize, worker: usize) -> i64 {
+    /// Returns the limits that any broker may have had in this time.
+    fn limits(&self, time: Range<i64>) -> impl Iterator<Item = &GroupLimits> {
+        match &self.history.change {
+            Some(change) if time.start > change.end + self.slack_ms => &self.limits[1..],
+            Some(change) if time.end >= change.start => &self.limits[..],
+            _ => &self.limits[..1],
+        }
+        .iter()
+    }
+
+    fn jobs_of(&self, worker: usize, at_ms: i64) -> usize {
+        self.history.running(at_ms).filter(|run| run.worker == worker).count()
+    }
+
+    /// Returns the least that the limits leave for a job.
+    fn free_leases(&self, limits: &GroupLimits, at_ms: i64, job: usize) -> i64 {
         let running = || self.history.running(at_ms);
         let free = |max: Option<u32>, used: usize| i64::from(max.unwrap_or(u32::MAX)) - used as i64;
-        let of_worker = running().filter(|run| run.worker == worker).count();
         let of_tenant = running().filter(|run| self.share_tenant(run.job, job)).count();
-        free(Some(self.mix.slots as u32), of_worker)
-            .min(free(self.limits.max_leases, running().count()))
-            .min(free(self.limits.max_key_leases, of_tenant))
+        free(limits.max_leases, running().count()).min(free(limits.max_key_leases, of_tenant))
     }
 
     fn excess(&self, run: &Run) -> Option<String> {
         let at_ms = run.time.start;
-        let is_wrong = self.free_leases(at_ms, run.job, run.worker) < 0
-            || self.has_predecessor(at_ms, run.job);
+        let is_wrong =
+            self.limits(run.received_ms..at_ms).all(|it| self.free_leases(it, at_ms, run.job) < 0)
+                || (!self.mix.is_auto() && self.jobs_of(run.worker, at_ms) > self.mix.threads)
+                || self.has_predecessor(at_ms, run.job);
         is_wrong.then(|| format!("job {} is one too many at {at_ms}", run.job))
     }
 
-    /// Returns the interval of each rate of a job, and the deliveries under it, latest first.
-    fn rates(&self, job: usize, before_ms: i64) -> Vec<(i64, Vec<i64>)> {
-        let per_s = self.limits.max_rate.map(|per_s| 1_000 / i64::from(per_s));
-        let of_group = per_s.or(self.limits.slow_rate.map(|rate| rate.interval_us() / 1_000));
-        let of_key = self.limits.key_rate.map(|rate| rate.interval_us() / 1_000);
-        let deliveries = |is_keyed: bool| {
-            let runs = self.history.runs.iter().filter(|run| run.received_ms <= before_ms);
-            let runs = runs.filter(|run| !is_keyed || self.share_tenant(run.job, job));
-            let mut times: Vec<_> = runs.map(|run| run.received_ms).collect();
-            times.sort_by_key(|at_ms| Reverse(*at_ms));
-            times
-        };
-        let rates = [(of_group, false), (of_key, true)].into_iter();
-        rates
-            .filter_map(|(interval_ms, is_keyed)| Some((interval_ms?, deliveries(is_keyed))))
-            .collect()
+    /// Returns the deliveries that share a rate with a job, latest first.
+    fn deliveries(&self, scope: Scope, job: usize, before_ms: i64) -> Vec<i64> {
+        let runs = self.history.runs.iter().filter(|run| run.received_ms <= before_ms);
+        let runs = runs.filter(|run| scope == Scope::Group || self.share_tenant(run.job, job));
+        let mut times: Vec<_> = runs.map(|run| run.received_ms).collect();
+        times.sort_by_key(|at_ms| Reverse(*at_ms));
+        times
     }
 
     fn haste(&self, run: &Run) -> Option<String> {
         let at_ms = run.received_ms;
-        for (interval_ms, deliveries) in self.rates(run.job, at_ms) {
-            for (count, from_ms) in (0..).zip(deliveries) {
+        for scope in Scope::ALL {
+            for (count, from_ms) in (0..).zip(self.deliveries(scope, run.job, at_ms)) {
+                let intervals = || self.limits(from_ms..at_ms).map(|it| scope.interval_ms(it));
+                let interval_ms = intervals().min()?;
                 // A broker that starts, or begins to give turns, allows a fast rate one delivery.
                 let is_strict = interval_ms > 1_000 || self.is_calm(from_ms..at_ms);
                 let spare = if is_strict { 0 } else { self.mix.brokers as i64 };
@@ -110,6 +141,14 @@ impl Judge<'_> {
             }
         }
         None
+    }
+
+    fn has_credit(&self, scope: Scope, at_ms: i64, job: usize) -> bool {
+        let Some(&last_ms) = self.deliveries(scope, job, at_ms).first() else { return true };
+        // A new rate counts from the change at the latest.
+        let changed_ms = self.history.change.as_ref().map(|change| change.end.max(last_ms));
+        changed_ms.is_some_and(|since_ms| at_ms >= since_ms + scope.interval_ms(&self.limits[1]))
+            || self.limits(last_ms..at_ms).all(|it| at_ms >= last_ms + scope.interval_ms(it))
     }
 
     fn has_predecessor(&self, at_ms: i64, job: usize) -> bool {
@@ -124,32 +163,30 @@ impl Judge<'_> {
     fn may_run(&self, at_ms: i64, job: usize, worker: usize) -> bool {
         let is_away =
             |run: &Run| run.time.start <= at_ms && (run.is_done || at_ms < run.time.end + RETRY_MS);
-        let has_credit = |(interval_ms, deliveries): &(i64, Vec<i64>)| {
-            deliveries.first().is_none_or(|last_ms| at_ms >= last_ms + interval_ms)
-        };
-        self.mix.jobs[job].topic == self.mix.topic_of(worker)
+        self.mix.topics_of(worker).contains(&self.mix.jobs[job].topic)
             && self.history.sent_ms.get(&job).is_some_and(|sent_ms| *sent_ms <= at_ms)
             && !self.history.runs_of(job).any(is_away)
-            && self.free_leases(at_ms, job, worker) > 0
+            && self.jobs_of(worker, at_ms) < self.mix.threads
+            && self.limits(at_ms..at_ms).all(|it| self.free_leases(it, at_ms, job) > 0)
             && !self.has_predecessor(at_ms, job)
-            && self.rates(job, at_ms).iter().all(has_credit)
+            && Scope::ALL.into_iter().all(|scope| self.has_credit(scope, at_ms, job))
     }
 
     /// Returns whether a broker is known to be silent that neither job nor worker depends on.
     fn is_spared(&self, at_ms: i64, job: usize, worker: usize) -> bool {
         let Some(fault) = &self.history.fault else { return false };
-        let is_elsewhere =
+        let is_reachable =
             |job| self.history.brokers.get(&job).is_some_and(|it| *it != self.mix.victim);
         let is_stuck = |run: &Run| {
             run.worker == worker
-                && !is_elsewhere(run.job)
+                && !is_reachable(run.job)
                 && run.time.start < at_ms
                 && run.time.end + self.slack_ms > fault.start
         };
         self.mix.fault == Fault::Silence
             && (fault.start + NOTICE_MS..fault.end).contains(&at_ms)
-            && self.limits.max_leases.or(self.limits.max_key_leases).is_none()
-            && is_elsewhere(job)
+            && self.limits(at_ms..at_ms).all(|it| it.max_leases.or(it.max_key_leases).is_none())
+            && is_reachable(job)
             && !self.history.runs.iter().any(is_stuck)
     }
 
@@ -173,9 +210,17 @@ impl Judge<'_> {
         None
     }
 
+    fn largest_batch(&self) -> usize {
+        let batches = self
+            .history
+            .runs
+            .chunk_by(|one, next| next.received_ms - one.received_ms < self.slack_ms);
+        batches.map(<[_]>::len).max().unwrap_or(1)
+    }
+
     /// Checks the jobs that began while this run waited.
     fn overtaking(&self, run: &Run) -> Option<String> {
-        let History { runs, sent_ms, .. } = self.history;
+        let History { runs, sent_ms, brokers, .. } = self.history;
         let own = self.mix.jobs[run.job];
         let before =
             self.history.runs_of(run.job).filter(|it| it.time.start < run.time.start).last();
@@ -185,31 +230,45 @@ impl Judge<'_> {
         if !self.is_calm(wait.clone()) || self.mix.topic_type == TopicType::Fifo {
             return None;
         }
+        let GroupLimits { is_fair, priority_factor, .. } = self.limits[0];
+        let compares_brokers = !self.mix.is_auto()
+            || is_fair
+            || self.mix.topic_type == TopicType::Priority
+            || self.limits(wait.clone()).all(GroupLimits::has_limit);
+        let batch = if self.mix.is_auto() { self.largest_batch() } else { self.mix.threads };
         // With one lease and spare slots, a receive waits on every topic all the time.
-        let topics_compete = self.limits.max_leases == Some(1)
-            && self.mix.slots > 1
+        let topics_compete = self.limits(wait.clone()).all(|it| it.max_leases == Some(1))
+            && self.mix.threads > 1
+            && !self.mix.shares_workers
             && self.mix.topic_type == TopicType::Normal;
         let are_topics_alike =
-            topics_compete && !self.limits.is_fair && self.mix.jobs.iter().all(|it| !it.fails_once);
+            topics_compete && !is_fair && self.mix.jobs.iter().all(|it| !it.fails_once);
         let meanwhile: Vec<_> = runs.iter().filter(|it| wait.contains(&it.time.start)).collect();
-        let (mut new, mut retries) = (0, 0);
+        let (mut new, mut retries, mut lower) = (0, 0, 0);
+        let lower_max = priority_factor.map_or(0, |factor| {
+            (meanwhile.len() * (100 - factor as usize) / 100 + self.mix.sidecars) * batch
+        });
         for other in &meanwhile {
             let job = self.mix.jobs[other.job];
             if (job.topic != own.topic && !are_topics_alike)
-                || (self.limits.is_fair && job.tenant != own.tenant)
+                || (is_fair && job.tenant != own.tenant)
                 || job.level > own.level
+                || (!compares_brokers && brokers.get(&run.job) != brokers.get(&other.job))
             {
                 continue;
             }
-            new += usize::from(other.is_first);
-            retries += usize::from(!other.is_first);
-            let is_wrong = if run.is_first {
+            let is_wrong = if job.level < own.level {
+                lower += 1;
+                lower > lower_max
+            } else if run.is_first {
                 other.is_first && *sent_ms.get(&other.job)? > wait.start + OVERTAKING_MS
             } else {
+                new += usize::from(other.is_first);
+                retries += usize::from(!other.is_first);
                 // One pop in four, of each sidecar, takes new jobs first.
-                new > (retries + 2 * self.mix.sidecars) * self.mix.slots
+                new > (retries + 2 * self.mix.sidecars) * batch
             };
-            if is_wrong || job.level < own.level {
+            if is_wrong {
                 return Some(format!(
                     "job {} overtook {} at {}",
                     other.job, run.job, other.time.start
@@ -219,7 +278,7 @@ impl Judge<'_> {
         let streaks = meanwhile.chunk_by(|one, next| self.share_tenant(one.job, next.job));
         let streak =
             streaks.filter(|it| !self.share_tenant(it[0].job, run.job)).map(<[_]>::len).max()?;
-        (topics_compete && self.limits.is_fair && streak > STREAK_MAX)
+        (topics_compete && is_fair && streak > STREAK_MAX)
             .then(|| format!("job {} waited for {streak} of one other tenant", run.job))
     }
 }

@@ -1,6 +1,7 @@
 //! Draws a group's settings, its workers, its jobs and one fault. Times are in milliseconds.
 
 use std::fmt;
+use std::ops::Range;
 
 use waybill_protocol::group_settings::{self as settings, Attributes};
 
@@ -25,7 +26,7 @@ pub(super) enum Fault {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Job {
     pub(super) send_ms: i64,
-    pub(super) topic: usize,
+    pub(crate) topic: usize,
     pub(super) broker: usize,
     /// Also its message group.
     pub(super) tenant: i64,
@@ -43,8 +44,15 @@ pub struct Mix {
     pub(super) queues: i32,
     pub(super) topic_type: TopicType,
     pub(super) workers: usize,
-    pub(crate) slots: usize,
+    /// Of each worker. They are also its slots, unless those are `auto`.
+    pub(crate) threads: usize,
+    /// Whether each worker reads all topics.
+    pub(super) shares_workers: bool,
+    /// Whether lite topics stand in for the message groups, in the simulation.
+    pub(crate) is_lite: bool,
     pub(super) attributes: Attributes,
+    /// The attributes from the last send on.
+    pub(super) later_attributes: Attributes,
     pub(crate) jobs: Vec<Job>,
     pub(super) fault: Fault,
     pub(super) victim: usize,
@@ -76,8 +84,11 @@ impl Mix {
             topic_type,
             workers: *rng.pick(&[2, 3]),
             // A history does not show the leases that wait behind their message group.
-            slots: if topic_type == T::Fifo { 1 } else { *rng.pick(&[1, 2, 3]) },
+            threads: if topic_type == T::Fifo { 1 } else { *rng.pick(&[1, 2, 3]) },
             attributes: Attributes::new(),
+            later_attributes: Attributes::new(),
+            shares_workers: false,
+            is_lite: false,
             jobs: Vec::new(),
             fault,
             victim: rng.draw() as usize % brokers,
@@ -85,6 +96,8 @@ impl Mix {
         };
         mix.draw_settings(rng);
         mix.draw_jobs(rng);
+        mix.draw_variations(rng);
+        mix.draw_change(rng);
         mix
     }
 
@@ -101,7 +114,7 @@ impl Mix {
         for (setting, value) in values.into_iter().filter(|(_, value)| !value.is_empty()) {
             self.attributes.insert(setting.key.into(), value.into());
         }
-        self.attributes.insert(settings::SLOTS.key.into(), self.slots.to_string());
+        self.attributes.insert(settings::SLOTS.key.into(), self.threads.to_string());
     }
 
     /// Jobs come in spells for one topic and broker, which no rotation would serve by age.
@@ -129,8 +142,46 @@ impl Mix {
         }
     }
 
-    pub(crate) fn topic_of(&self, worker: usize) -> usize {
-        worker % self.topics
+    fn draw_variations(&mut self, rng: &mut Rng) {
+        let is_fifo = self.topic_type == TopicType::Fifo;
+        self.is_lite = is_fifo && self.topics == 1 && rng.chance(600);
+        self.shares_workers = self.topics > 1 && rng.chance(300);
+        if !is_fifo && rng.chance(300) {
+            self.attributes.remove(settings::SLOTS.key);
+        }
+        if self.attributes.contains_key(settings::FAIRNESS_KEY.key) && rng.chance(400) {
+            self.attributes.insert(settings::FAIRNESS_WEIGHTS.key.into(), "1:2,2:3".into());
+        }
+        if self.topic_type == TopicType::Priority && rng.chance(500) {
+            self.attributes.insert(settings::PRIORITY_FACTOR.key.into(), "75".into());
+        }
+    }
+
+    /// Raises, lowers or removes limits.
+    fn draw_change(&mut self, rng: &mut Rng) {
+        self.later_attributes = self.attributes.clone();
+        for (setting, values) in [
+            (settings::MAX_LEASES, ["", "1", "3", "6"]),
+            (settings::MAX_RATE, ["", "1", "5", "50/m"]),
+            (settings::MAX_KEY_LEASES, ["", "1", "2", "3"]),
+            (settings::MAX_KEY_RATE, ["", "1", "2", "20/m"]),
+        ] {
+            if let Some(value) = self.later_attributes.get_mut(setting.key)
+                && rng.chance(300)
+            {
+                *value = (*rng.pick(&values)).into();
+            }
+        }
+        self.later_attributes.retain(|_, value| !value.is_empty());
+    }
+
+    pub(super) fn is_auto(&self) -> bool {
+        !self.attributes.contains_key(settings::SLOTS.key)
+    }
+
+    pub(crate) fn topics_of(&self, worker: usize) -> Range<usize> {
+        let own = worker % self.topics;
+        if self.shares_workers { 0..self.topics } else { own..own + 1 }
     }
 }
 
@@ -146,11 +197,27 @@ impl fmt::Display for Mix {
             }
         }
         writeln!(out)?;
+        for setting in settings::ALL {
+            let value = setting.text(&self.later_attributes);
+            if value != setting.text(&self.attributes) {
+                writeln!(
+                    out,
+                    "change option={} value={}",
+                    setting.option,
+                    value.unwrap_or_default()
+                )?;
+            }
+        }
         for name in &TOPICS[..self.topics] {
-            writeln!(out, "topic name={name} type={topic_type:?} queues={queues}")?;
+            writeln!(
+                out,
+                "topic name={name} type={topic_type:?} queues={queues} lite={}",
+                self.is_lite
+            )?;
         }
         for worker in 0..self.workers {
-            writeln!(out, "worker topic={}", TOPICS[self.topic_of(worker)])?;
+            let topics = TOPICS[self.topics_of(worker)].join(",");
+            writeln!(out, "worker topics={topics} threads={}", self.threads)?;
         }
         for Job { send_ms, topic, tenant, level, work_ms, fails_once, .. } in &self.jobs {
             write!(out, "job send_ms={send_ms} topic={} tenant={tenant}", TOPICS[*topic])?;

@@ -18,7 +18,7 @@ pub use self::mix::Mix;
 use self::mix::{Fault, Job};
 use crate::client::Client;
 use crate::client::worker::Worker;
-use crate::cluster::{Catalog, Cluster, Placement};
+use crate::cluster::{Catalog, Cluster, Placement, TopicType};
 use crate::known_bugs::Bug;
 use crate::net::{LinkFault, Net};
 use crate::plan::Plan;
@@ -38,6 +38,7 @@ pub(crate) async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     let sim = Sim::new(plan, bug, rng);
     sim.log("plan", format_args!("seed {seed} {bug:?}\n{mix}"));
     let Mix { topics, queues, topic_type, .. } = *mix;
+    let topic_type = if mix.is_lite { TopicType::Lite } else { topic_type };
     let catalog = Catalog { topics, queues, topic_type, attributes: mix.attributes.clone() };
     let cluster = Cluster::start(&sim, catalog, dir).await;
     let Cluster { net, sidecars, .. } = &cluster;
@@ -49,6 +50,11 @@ pub(crate) async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     }
     sim.sleep(1_000).await;
     send_jobs(&cluster, &mix, &history).await;
+    if mix.later_attributes != mix.attributes {
+        history.lock().note(sim.now(), "change", 0, 0);
+        cluster.update_group(&mix.later_attributes).await;
+        history.lock().note(sim.now(), "changed", 0, 0);
+    }
     if mix.fault != Fault::None {
         history.lock().note(sim.now(), "fault", 0, 0);
         inject_fault(&sim, &mix, net, sidecars).await;
@@ -61,7 +67,15 @@ pub(crate) async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     // A job whose ack was lost comes again when its lease ends.
     sim.sleep(if mix.fault == Fault::None { 0 } else { sim.plan.lease_ms } + 3_000).await;
     let violations = judge(&mix, &history.lock(), SLACK_MS);
-    let settings: Vec<_> = mix.attributes.keys().map(|key| format!("{key}=1")).collect();
+    let variations = [
+        ("auto", mix.is_auto()),
+        ("lite", mix.is_lite),
+        ("workers-of-two-topics", mix.shares_workers),
+        ("change", mix.later_attributes != mix.attributes),
+    ];
+    let drawn = variations.into_iter().filter_map(|(name, is_drawn)| is_drawn.then_some(name));
+    let names = mix.attributes.keys().map(String::as_str).chain(drawn);
+    let settings: Vec<_> = names.map(|name| format!("{name}=1")).collect();
     Report {
         trace: sim.trace(),
         violations,

@@ -36,7 +36,7 @@ impl<'a> Consumer<'a> {
         topic: &'static str,
     ) -> Verdict<Self> {
         let client = Client::new(&cluster.sim, &cluster.net, &cluster.sidecars, id, sidecar);
-        let telemetry = client.subscribe(topic).await;
+        let telemetry = client.subscribe(&[topic], cluster.is_lite()).await;
         let _telemetry = telemetry.ok_or(Failure::NotReached("a consumer connects"))?;
         Ok(Self { cluster, client, topic, _telemetry })
     }

@@ -5,6 +5,7 @@
 
 mod consumer;
 mod leases;
+mod limits;
 mod members;
 mod order;
 mod outages;
@@ -51,6 +52,12 @@ pub enum Script {
     RateBehindKey,
     /// Empty turns lie between those that choose between retries and new jobs.
     EmptyTurns,
+    /// Twelve workers wait at a limit of two leases on three brokers.
+    FullGroup,
+    /// That limit is raised while a lite consumer waits.
+    RaisedLimit,
+    /// The sidecar dies that watches the leases of a full group.
+    DeadWatcher,
     /// A broker has missed a key's delivery, and then the other broker dies.
     MissedDelivery,
 }
@@ -71,6 +78,8 @@ impl Script {
                 Plan { brokers: 1, sidecars: 2, gone_after_ms: 4_000, lease_ms: 20_000, ..plan }
             }
             Self::JoinedWatchUnlisted => Plan { gone_after_ms: 0, ..plan },
+            Self::FullGroup | Self::RaisedLimit => Plan { brokers: 3, ..plan },
+            Self::DeadWatcher => Plan { brokers: 3, sidecars: 2, ..plan },
             _ => plan,
         }
     }
@@ -84,6 +93,8 @@ impl Script {
             }
             Self::AnyOutage => (TopicType::Normal, vec![(RENEW_MAX_TIME, "10800000")]),
             Self::EmptyTurns => (TopicType::Normal, vec![(MAX_LEASES, "1")]),
+            Self::FullGroup | Self::DeadWatcher => (TopicType::Normal, vec![(MAX_LEASES, "2")]),
+            Self::RaisedLimit => (TopicType::Lite, vec![(MAX_LEASES, "2")]),
             Self::MissedDelivery => (TopicType::Normal, vec![fair, (MAX_KEY_RATE, "3/m")]),
             _ => (TopicType::Normal, Vec::new()),
         };
@@ -101,6 +112,9 @@ impl Script {
             Self::KeyLeftToTopic => order::key_left_to_topic(cluster).await,
             Self::RateBehindKey => order::rate_behind_key(cluster).await,
             Self::EmptyTurns => order::empty_turns(cluster).await,
+            Self::FullGroup => limits::full_group(cluster).await,
+            Self::RaisedLimit => limits::raised_limit(cluster).await,
+            Self::DeadWatcher => limits::dead_watcher(cluster).await,
             Self::MissedDelivery => order::missed_delivery(cluster).await,
         }
     }

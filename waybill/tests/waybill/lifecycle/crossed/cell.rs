@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use waybill_protocol::group_settings::{
-    Attributes, FAIRNESS_KEY, LITE_PARENT, MAX_KEY_LEASES, MAX_LEASES, MAX_RATE, SLOTS, TOPICS,
+    Attributes, FAIRNESS_KEY, LITE_PARENT, MAX_KEY_LEASES, MAX_KEY_RATE, MAX_LEASES, MAX_RATE,
+    SLOTS, TOPICS,
 };
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::{
@@ -12,7 +13,6 @@ use waybill_protocol::remoting::{
 
 /// The value of every limit on leases.
 pub(super) const LEASES_MAX: usize = 2;
-pub(super) const RATE_PER_S: u32 = 5;
 pub(super) const CONSUMERS: usize = 2;
 /// Twice [`LEASES_MAX`] for each of two priorities on three brokers.
 pub(super) const JOBS: usize = 24;
@@ -29,18 +29,41 @@ pub(super) enum Limit {
     GroupLeases,
     KeyLeases,
     Rate,
+    /// A rate that is no whole number a second.
+    SlowRate,
+    KeyRate,
     InFlight,
     Pause,
 }
 
 impl Limit {
+    /// Returns the deliveries a minute, if this is a rate.
+    pub(super) fn per_minute(self) -> Option<u32> {
+        match self {
+            Self::Rate => Some(300),
+            Self::SlowRate => Some(290),
+            Self::KeyRate => Some(150),
+            _ => None,
+        }
+    }
+
+    /// Returns whether two jobs count against the same rate.
+    pub(super) fn joins(self, one: usize, other: usize) -> bool {
+        !self.is_of_key() || tenant_of(one) == tenant_of(other)
+    }
+
+    fn is_of_key(self) -> bool {
+        matches!(self, Self::KeyLeases | Self::KeyRate)
+    }
+
     /// Returns the label of the reason that the jobs behind this limit have.
     pub(super) fn label(self) -> &'static str {
         match self {
             Self::Slots => "slots",
             Self::GroupLeases => "group_leases",
             Self::KeyLeases => "key_leases",
-            Self::Rate => "group_rate",
+            Self::Rate | Self::SlowRate => "group_rate",
+            Self::KeyRate => "key_rate",
             Self::InFlight => "in_flight",
             Self::Pause => "paused",
         }
@@ -64,13 +87,15 @@ impl GroupKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Protocol {
     Grpc,
+    Http,
     Remoting,
     /// With `enableProxyAutoRenew` off.
     RemotingWithoutRenewal,
 }
 
 impl Protocol {
-    pub(super) const ALL: [Self; 3] = [Self::Grpc, Self::Remoting, Self::RemotingWithoutRenewal];
+    pub(super) const ALL: [Self; 4] =
+        [Self::Grpc, Self::Http, Self::Remoting, Self::RemotingWithoutRenewal];
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -106,11 +131,13 @@ impl Cell {
         let mut set = |key: &str, value: &str| {
             attributes.insert(key.to_owned(), value.to_owned());
         };
+        let rate = format!("{}/m", self.limit.per_minute().unwrap_or(0));
         match self.limit {
             Limit::Slots => set(SLOTS.key, &LEASES_MAX.to_string()),
             Limit::GroupLeases => set(MAX_LEASES.key, &LEASES_MAX.to_string()),
             Limit::KeyLeases => set(MAX_KEY_LEASES.key, &LEASES_MAX.to_string()),
-            Limit::Rate => set(MAX_RATE.key, &RATE_PER_S.to_string()),
+            Limit::Rate | Limit::SlowRate => set(MAX_RATE.key, &rate),
+            Limit::KeyRate => set(MAX_KEY_RATE.key, &rate),
             Limit::InFlight | Limit::Pause => {}
         }
         // The default, `auto`, could be the lower limit here.
@@ -120,7 +147,7 @@ impl Cell {
         {
             set(SLOTS.key, "unlimited");
         }
-        let needs_key = self.limit == Limit::KeyLeases && self.kind != GroupKind::Plain;
+        let needs_key = self.limit.is_of_key() && self.kind != GroupKind::Plain;
         if self.kind == GroupKind::Fair || needs_key {
             set(FAIRNESS_KEY.key, "tenant");
         }
@@ -140,10 +167,10 @@ impl Cell {
 
     /// Returns words of the error, if brokers refuse such a group.
     pub(super) fn refusal_of_group(self) -> Option<&'static str> {
-        match (self.limit, self.kind) {
-            (Limit::KeyLeases, GroupKind::Plain) => Some("has no effect without"),
-            (Limit::KeyLeases, GroupKind::Ordered) => Some("is set in an ordered group"),
-            (Limit::KeyLeases, GroupKind::Lite) => Some("is set in a lite group"),
+        match (self.limit.is_of_key(), self.kind) {
+            (true, GroupKind::Plain) => Some("has no effect without"),
+            (true, GroupKind::Ordered) => Some("is set in an ordered group"),
+            (true, GroupKind::Lite) => Some("is set in a lite group"),
             _ => None,
         }
     }
@@ -193,7 +220,7 @@ impl Cell {
             Limit::InFlight => {
                 Some(format!("queue {} of broker {}", self.queue_of(job), self.broker_of(job)))
             }
-            Limit::Rate | Limit::Pause => None,
+            Limit::Rate | Limit::SlowRate | Limit::KeyRate | Limit::Pause => None,
         }
     }
 }

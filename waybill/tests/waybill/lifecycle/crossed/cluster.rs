@@ -55,7 +55,7 @@ impl Cluster {
 
     pub(super) fn sidecar(&self, protocol: Protocol) -> &Sidecar {
         match protocol {
-            Protocol::Grpc | Protocol::Remoting => &self.sidecar,
+            Protocol::Grpc | Protocol::Http | Protocol::Remoting => &self.sidecar,
             Protocol::RemotingWithoutRenewal => &self.sidecar_without_renewal,
         }
     }

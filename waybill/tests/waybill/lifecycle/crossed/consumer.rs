@@ -1,5 +1,6 @@
-//! A consumer of either protocol.
+//! A consumer of any protocol.
 
+use serde_json::{Value, json};
 use waybill_protocol::grpc::v2::receive_message_response::Content;
 use waybill_protocol::grpc::v2::{self, Code};
 use waybill_protocol::handle::ReceiptHandle;
@@ -38,7 +39,28 @@ pub(super) enum ReceiveError {
 
 enum Connection {
     Grpc(Grpc),
+    Http(Http),
     Remoting { transport: Box<RemoteTransport>, address: String },
+}
+
+struct Http {
+    client: reqwest::Client,
+    endpoint: String,
+}
+
+impl Http {
+    fn new(endpoint: &str) -> Self {
+        // The client needs a provider even without TLS, and another cell may have been first.
+        let _installed = rustls::crypto::ring::default_provider().install_default();
+        let builder = reqwest::Client::builder().no_proxy().tls_certs_only([]);
+        Self { client: builder.build().expect("a client"), endpoint: endpoint.to_owned() }
+    }
+
+    async fn post(&self, path: &str, body: Value) -> Value {
+        let request = self.client.post(format!("{}/v1/{path}", self.endpoint));
+        let response = request.body(body.to_string()).send().await.expect("a response");
+        serde_json::from_slice(&response.bytes().await.expect("a body")).expect("JSON")
+    }
 }
 
 pub(super) struct Consumer {
@@ -50,19 +72,21 @@ pub(super) struct Consumer {
 
 impl Consumer {
     pub(super) async fn connect(sidecar: &Sidecar, cell: Cell, number: usize) -> Self {
-        let id = format!("{}@{number}", cell.name());
-        let connection = if cell.protocol == Protocol::Grpc {
-            Connection::Grpc(subscribe(sidecar, cell, &id).await)
-        } else {
-            register(sidecar, cell, &id).await
+        let id = format!("{}.{number}", cell.name());
+        let connection = match cell.protocol {
+            Protocol::Grpc => Connection::Grpc(subscribe(sidecar, cell, &id).await),
+            Protocol::Http => Connection::Http(Http::new(&sidecar.endpoint)),
+            Protocol::Remoting | Protocol::RemotingWithoutRenewal => {
+                register(sidecar, cell, &id).await
+            }
         };
         Self { cell, number, id, connection }
     }
 
-    /// Returns the broker of each receive that the consumer keeps open. gRPC names none.
+    /// Returns the broker of each receive that the consumer keeps open. Only remoting names it.
     pub(super) fn sources(&self) -> &'static [&'static str] {
         match self.connection {
-            Connection::Grpc(_) => &[""],
+            Connection::Grpc(_) | Connection::Http(_) => &[""],
             Connection::Remoting { .. } => &BROKER_NAMES[..self.cell.brokers],
         }
     }
@@ -70,6 +94,7 @@ impl Consumer {
     pub(super) async fn receive(&self, broker: &str) -> Result<Vec<Lease>, ReceiveError> {
         match &self.connection {
             Connection::Grpc(grpc) => self.receive_message(grpc.clone()).await,
+            Connection::Http(http) => self.receive_json(http).await,
             Connection::Remoting { transport, address } => {
                 let answer = transport.call(address, self.pop(broker), PATIENCE).await;
                 self.read_pop(answer.expect("an answer"), broker)
@@ -106,6 +131,23 @@ impl Consumer {
             }
         }
         Ok(leases)
+    }
+
+    async fn receive_json(&self, http: &Http) -> Result<Vec<Lease>, ReceiveError> {
+        let (name, wait_ms) = (self.cell.name(), POLL.as_secs() * 1_000);
+        let request =
+            json!({"max": 32, "waitMs": wait_ms, "invisibleMs": INVISIBLE_MS, "worker": self.id});
+        let answer = http.post(&format!("topics/{name}/groups/{name}/receive"), request).await;
+        let text = |value: &Value| value.as_str().expect("a string").to_owned();
+        let lease = |it: &Value| {
+            let attempt = it["deliveryAttempt"].as_i64().expect("a number") as i32;
+            self.lease(text(&it["body"]).as_bytes(), attempt, text(&it["receiptHandle"]))
+        };
+        match answer["messages"].as_array() {
+            _ if answer["paused"] == true => Err(ReceiveError::Forbidden),
+            Some(messages) => Ok(messages.iter().map(lease).collect()),
+            None => Err(ReceiveError::InvalidParameter(answer.to_string())),
+        }
     }
 
     fn pop(&self, broker: &str) -> Command {
@@ -153,6 +195,10 @@ impl Consumer {
     pub(super) async fn ack(&self, lease: Lease) {
         let name = self.cell.name();
         match &self.connection {
+            Connection::Http(http) => {
+                let answer = http.post(&format!("leases/{}/ack", lease.handle), json!({})).await;
+                assert_eq!(answer, json!({}));
+            }
             Connection::Grpc(grpc) => {
                 let entry =
                     v2::AckMessageEntry { receipt_handle: lease.handle, ..Default::default() };

@@ -56,6 +56,16 @@ async fn rate() {
 }
 
 #[tokio::test]
+async fn slow_rate() {
+    check_all_cells(Limit::SlowRate).await;
+}
+
+#[tokio::test]
+async fn key_rate() {
+    check_all_cells(Limit::KeyRate).await;
+}
+
+#[tokio::test]
 async fn in_flight() {
     check_all_cells(Limit::InFlight).await;
 }

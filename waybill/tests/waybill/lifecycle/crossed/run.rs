@@ -10,9 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{Command, SubscriptionGroupConfig};
 
-use super::cell::{
-    CONSUMERS, Cell, GroupKind, JOBS, LEASES_MAX, Limit, Protocol, RATE_PER_S, STEP,
-};
+use super::cell::{CONSUMERS, Cell, GroupKind, JOBS, LEASES_MAX, Limit, Protocol, STEP};
 use super::cluster::{BROKER_NAMES, Cluster, update_group};
 use super::consumer::{Consumer, Lease, ReceiveError};
 
@@ -38,7 +36,7 @@ pub(super) async fn check(cluster: Arc<Cluster>, cell: Cell) {
     let mut run = Run::start(cluster, cell).await;
     match cell.limit {
         Limit::Pause => run.fill_during_pause().await,
-        Limit::Rate => {
+        Limit::Rate | Limit::SlowRate | Limit::KeyRate => {
             run.cluster.fill(cell).await;
             run.assert_limit_is_named().await;
         }
@@ -50,13 +48,14 @@ pub(super) async fn check(cluster: Arc<Cluster>, cell: Cell) {
         }
     }
     run.finish_all().await;
-    if cell.limit == Limit::Rate {
-        let per_s = JOBS as f64 / run.began.elapsed().as_secs_f64();
-        assert!(per_s > f64::from(RATE_PER_S) / 2.0, "only {per_s:.1} jobs a second");
+    if let Some(per_minute) = cell.limit.per_minute() {
+        let jobs = (0..JOBS).filter(|job| cell.limit.joins(0, *job)).count();
+        let per_s = jobs as f64 / run.began.elapsed().as_secs_f64();
+        assert!(per_s > f64::from(per_minute) / 60.0 / 2.0, "only {per_s:.1} jobs a second");
     }
 }
 
-/// Remoting has no lite consumers.
+/// Only gRPC has lite consumers.
 async fn check_refusal_of_pop(cluster: &Cluster, cell: Cell) {
     cluster.fill(cell).await;
     let consumer = Consumer::connect(cluster.sidecar(cell.protocol), cell, 0).await;
@@ -153,7 +152,7 @@ impl Run {
         let waiting = self.cluster.waiting(self.cell).await;
         assert!(waiting.count(self.cell.limit.label()) > 0, "another reason: {waiting:?}");
         // A rate opens by itself at any moment.
-        if self.cell.limit != Limit::Rate {
+        if self.cell.limit.per_minute().is_none() {
             assert_eq!(waiting.deliverable, 0, "jobs without a reason");
             assert_eq!(waiting.total(), self.undelivered.len() as u64, "jobs with a reason");
         }
@@ -202,10 +201,13 @@ impl Run {
             together.push(job);
             self.leases.push_back(lease);
         }
-        if self.cell.limit == Limit::Rate {
+        let Some(per_minute) = self.cell.limit.per_minute() else { return };
+        let per_s = f64::from(per_minute) / 60.0;
+        for job in together {
             // A group may begin with one message and a tenth of a second's worth.
-            let most = 1.0 + f64::from(RATE_PER_S) * (self.began.elapsed().as_secs_f64() + 0.1);
-            let delivered = JOBS - self.undelivered.len();
+            let most = 1.0 + per_s * (self.began.elapsed().as_secs_f64() + 0.1);
+            let joined = (0..JOBS).filter(|other| self.cell.limit.joins(job, *other));
+            let delivered = joined.filter(|other| !self.undelivered.contains(other)).count();
             assert!(
                 delivered as f64 <= most.ceil(),
                 "{delivered} jobs exceed the rate's {most:.1}"
