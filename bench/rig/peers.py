@@ -178,7 +178,9 @@ def build(is_guided):
 
 def build_instructions(profile):
     """Builds what callgrind counts."""
-    cargo(*["--release"] * (profile == "release"), "-p", "waybill-broker", "--example", "instructions")
+    # The gates of `debug` are those of `make build`, and a package alone has other features.
+    selection = ["--release", "-p", "waybill-broker"] if profile == "release" else ["--workspace"]
+    cargo(*selection, "--example", "instructions")
 
 
 def cargo(*arguments):
