@@ -99,7 +99,8 @@ impl SlotTable {
 
     /// Puts a poll in line for its consumer's slots.
     pub(crate) fn open(&self, holder: Holder<'_>, demand: Demand) -> SlotPoll {
-        let member = self.find(holder.client, holder.group).unwrap_or_else(|| self.add(holder));
+        let member =
+            self.find(holder.client, holder.group).unwrap_or_else(|| self.add(holder, demand));
         let wakeup = Arc::new(Notify::new());
         let (id, threads) = {
             let (member, wakeups) = &mut *member.state.lock();
@@ -179,7 +180,7 @@ impl SlotTable {
         self.groups.lock().by_name.get(group)?.members.get(client).cloned()
     }
 
-    fn add(&self, holder: Holder<'_>) -> Arc<SharedMember> {
+    fn add(&self, holder: Holder<'_>, demand: Demand) -> Arc<SharedMember> {
         let (now, groups) = (elapsed_ms(self.started), &mut *self.groups.lock());
         if now - groups.swept_ms >= SWEEP_MS || groups.members >= MEMBERS_MAX {
             groups.sweep(now);
@@ -187,6 +188,14 @@ impl SlotTable {
         groups.members += 1;
         self.is_used.store(true, Ordering::Relaxed);
         let group = groups.by_name.entry(holder.group.into()).or_default();
+        if group.members.is_empty() && demand.buffer_lease_ms().is_some() {
+            tracing::warn!(
+                group = holder.group,
+                "with renewal off and slots auto, a worker begins with one job, and a job that is \
+                 far longer than earlier ones can make buffered jobs run twice; run `waybill group \
+                 update GROUP --slots N`, with N the threads of one worker"
+            );
+        }
         let member = Member::new(now, group.threads.unwrap_or(DEFAULT_THREADS));
         let shared = SharedMember { started: self.started, state: (member, HashMap::new()).into() };
         Arc::clone(group.members.entry(holder.client.into()).or_insert(Arc::new(shared)))

@@ -125,6 +125,15 @@ impl Window {
         (base + recent).min(LARGE_POOL.max(self.proven_slots(now) + recent))
     }
 
+    /// Returns the most jobs after a further pop, while other polls may bring `reserved` ones.
+    ///
+    /// Polls of empty sources keep their reservations, so these never count against the proven
+    /// slots or those of a default pool.
+    pub(super) fn ceiling(&self, now: i64, reserved: usize) -> usize {
+        let proven = self.proven_slots(now) + self.recent(now) + 1;
+        LARGE_POOL.saturating_sub(reserved).max(DEFAULT_THREADS).max(proven)
+    }
+
     /// Returns the most jobs seen side by side.
     pub(super) fn parallel(&self) -> usize {
         self.parallel

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
-use waybill_protocol::remoting::Slots;
+use waybill_protocol::remoting::{Opening, Slots};
 use waybill_sidecar::slots::{DEFAULT_THREADS, Demand, LeaseKey, Member};
 
 struct Rng(u64);
@@ -228,4 +228,36 @@ fn messages_that_never_arrived_do_not_stop_a_consumer_under_auto() {
     pool.threads = 4;
     pool.run(30_000, (2_000, 2_000));
     assert!(pool.run(60_000, (2_000, 2_000)) > 0.99);
+}
+
+/// Returns the jobs that a worker gets without an ack, if the first `busy` sources have a backlog.
+fn jobs_without_proof(sources: usize, busy: usize, rng: &mut Rng) -> usize {
+    let mut member = Member::new(0, DEFAULT_THREADS);
+    let open = |member: &mut Member, now, source| {
+        arrive(member, now, demand(Slots::Auto, source as u64), &[])
+    };
+    let mut polls: Vec<_> = (0..sources).map(|source| open(&mut member, 0, source)).collect();
+    member.set_opening(Opening::Alone);
+    for now in 0..300 {
+        while let Some((poll, _)) = member.next_in_line(now) {
+            member.reserve(now, poll);
+        }
+        let source = rng.below(busy);
+        if let Some(grant) = member.reserve(now, polls[source]) {
+            let keys: Vec<_> = (member.leases() as u64..).take(grant.messages).map(key).collect();
+            member.deliver(now, polls[source], &keys, None);
+            polls[source] = open(&mut member, now, source);
+        }
+    }
+    member.leases()
+}
+
+#[test]
+fn several_sources_bring_no_more_than_64_jobs_without_proof() {
+    for (sources, seed) in [2, 3, 9].into_iter().flat_map(|it| (0..10).map(move |seed| (it, seed)))
+    {
+        assert_eq!(jobs_without_proof(sources, sources, &mut Rng(seed)), 64, "{sources} sources");
+    }
+    assert_eq!(jobs_without_proof(3, 1, &mut Rng(0)), 60);
+    assert_eq!(jobs_without_proof(70, 1, &mut Rng(0)), DEFAULT_THREADS);
 }
