@@ -81,7 +81,7 @@ message_types! {
     Delay = "DELAY", "delay";
     /// Messages that become visible when a transaction commits
     Transaction = "TRANSACTION", "transaction";
-    /// Messages of any type
+    /// Messages of any type but priority and lite
     Mixed = "MIXED", "mixed";
     /// Messages delivered by priority, the most urgent first
     Priority = "PRIORITY", "priority";

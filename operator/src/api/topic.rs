@@ -95,7 +95,7 @@ pub enum MessageType {
     Transaction,
     /// Messages of lite topics: many ordered streams, which consumers choose at run time.
     Lite,
-    /// Messages of any type.
+    /// Messages of any type but priority and lite.
     Mixed,
     /// Messages delivered by priority. Each queue is a level, and the last is the most urgent.
     Priority,

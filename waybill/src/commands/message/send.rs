@@ -79,7 +79,7 @@ pub(crate) struct SendArgs {
     delay: Option<Duration>,
     /// Begin no attempt later than this after the due time, in groups that have expiry on
     #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
-    expire_after: Option<Duration>,
+    pub(super) expire_after: Option<Duration>,
     /// The message id, by which a topic with deduplication recognises a repeated command
     #[arg(long, value_name = "MESSAGE_ID", conflicts_with_all = ["lines", "json_lines"])]
     id: Option<String>,

@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
+use waybill_protocol::expiry::DEADLINE;
 use waybill_protocol::grpc::v2;
 
 use super::lines;
@@ -136,6 +137,10 @@ impl Sender<'_> {
                     // A priority that the user wrote for such a topic is left to be refused.
                     if content.is_copy && !self.has_priorities {
                         content.priority = None;
+                    }
+                    // The deadline of the earlier send has probably passed.
+                    if content.is_copy && self.args.expire_after.is_some() {
+                        content.properties.remove(DEADLINE);
                     }
                     let id = self.ids.next();
                     let message = message(self.args, content, id.clone());

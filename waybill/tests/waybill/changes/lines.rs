@@ -114,3 +114,14 @@ fn only_a_copy_drops_a_priority_that_its_topic_cannot_take() {
         assert_eq!(server.stored(), ["x", "x"]);
     }
 }
+
+#[test]
+fn a_copy_takes_the_deadline_of_the_option() {
+    let server = Server::start("", "");
+    let deadline = waybill_protocol::expiry::DEADLINE;
+    let copy =
+        serde_json::json!({"messageId": "01", "body": "x", "properties": {deadline: "1234"}});
+    server.send("--json-lines --expire-after 1h", copy.to_string()).ok();
+    let stored = server.admin("message peek --topic t").ok().out;
+    assert!(stored.contains(deadline) && !stored.contains("=1234\n"), "{stored}");
+}
