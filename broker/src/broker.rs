@@ -57,11 +57,6 @@ pub struct Broker {
     pub(crate) cluster: Arc<dyn Transport>,
     /// The other brokers, by name.
     pub(crate) peers: tokio::sync::Mutex<Option<Arc<crate::peer_list::PeerList>>>,
-    /// One permit per decision that is on its way to another broker.
-    pub(crate) forwarded_decisions: Semaphore,
-    /// One permit per decision whose broker is unavailable.
-    pub(crate) waiting_decisions: Semaphore,
-    pub(crate) forwarding_log: Mutex<waybill_ops::logs::LogLimiter>,
     pub(crate) routes: RouteMemory,
     /// Guards the remoting port, but not [`Broker::handle`].
     pub(crate) gate: Gate,
@@ -134,9 +129,6 @@ impl Broker {
             cluster,
             routes: RouteMemory::default(),
             peers: Default::default(),
-            forwarded_decisions: Semaphore::new(crate::limits::FORWARDED_DECISIONS_MAX),
-            waiting_decisions: Semaphore::new(crate::limits::WAITING_DECISIONS_MAX),
-            forwarding_log: Mutex::default(),
             saved_users: tokio::sync::Mutex::new(Some(users.tag().to_owned())),
             gate,
             liveness,

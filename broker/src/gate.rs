@@ -1,4 +1,4 @@
-//! What a process loads once for all its logs: its certificate, its users and its own keys.
+//! What all logs of a process share: its certificate, its users, its own keys and some bounds.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use futures::future::join_all;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
+use waybill_net::remoting::decisions::DecisionRetries;
 use waybill_net::remoting::{SigningTransport, Transport};
 use waybill_net::tls::Acceptor;
 use waybill_ops::access::remoting::Credentials;
@@ -19,7 +21,7 @@ use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, UNLESS_TAG};
 
 use crate::config::{self, BrokerConfig, EffectiveConfig};
-use crate::limits::CLUSTER_CALL_TIMEOUT;
+use crate::limits::{CLUSTER_CALL_TIMEOUT, FORWARDED_DECISIONS_MAX, REQUESTS_PER_CONNECTION_MAX};
 
 /// Interval between checks for a new certificate.
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,6 +34,10 @@ pub(crate) struct Gate {
     pub(crate) tls: Option<Acceptor>,
     pub(crate) access: Access,
     pub(crate) unread: UnreadRejections,
+    pub(crate) decision_retries: Arc<DecisionRetries>,
+    /// One permit per decision on its way to another broker. A burst waits for them, and the bound
+    /// on a connection's requests then slows its sender down.
+    pub(crate) decision_calls: Arc<Semaphore>,
     credentials: Option<Arc<Live<Credentials>>>,
     refusals: Arc<Mutex<LogLimiter>>,
     /// Cancelled once the other brokers have been asked for their users.
@@ -51,6 +57,8 @@ impl Gate {
             access: config::access(Arc::clone(&config)).map_err(invalid("usersFilePath"))?,
             credentials: config::credentials(&now).map_err(invalid("brokerCredentialsPath"))?,
             unread: UnreadRejections::default(),
+            decision_retries: Arc::new(DecisionRetries::new(REQUESTS_PER_CONNECTION_MAX)),
+            decision_calls: Arc::new(Semaphore::new(FORWARDED_DECISIONS_MAX)),
             refusals: Arc::default(),
             first_fetch: CancellationToken::new(),
             config,

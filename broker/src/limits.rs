@@ -68,10 +68,6 @@ pub const CLUSTER_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 pub const CLUSTER_CALLS_MAX: usize = 4_096;
 /// Decisions on transactions that are on their way to other brokers.
 pub const FORWARDED_DECISIONS_MAX: usize = 256;
-/// Decisions that wait for unavailable brokers. Half of a connection stays free for the others.
-pub const WAITING_DECISIONS_MAX: usize = REQUESTS_PER_CONNECTION_MAX / 2;
-/// Time for which such a decision waits for its broker. It covers a restart or a takeover.
-pub const FORWARD_DECISION_MS: i64 = 60_000;
 /// Producers tried for one transaction check.
 pub const PRODUCERS_TRIED: usize = 16;
 /// Undecided half messages; further ones are rejected.

@@ -29,6 +29,7 @@ mod transaction;
 
 pub(crate) use access::handle as handle_guarded;
 pub(crate) use listener::{Listener, is_ordered};
+pub(crate) use peer_decisions::addressed_decision;
 pub use ports::Ports;
 pub(crate) use route::{call_others, others};
 pub use waybill_net::remoting::server::{Channel, Peer};

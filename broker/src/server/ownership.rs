@@ -31,7 +31,7 @@ pub(super) async fn prove(broker: &Broker, request: &Command, answer: &mut Comma
 }
 
 /// Returns whether a retry would not change the response.
-pub(super) fn is_final(answer: &Command) -> bool {
+fn is_final(answer: &Command) -> bool {
     !matches!(answer.code, response::SERVICE_NOT_AVAILABLE | response::SYSTEM_BUSY)
 }
 

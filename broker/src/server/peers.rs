@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::Instant;
 use waybill_net::remoting::cluster::drop_deposed;
+use waybill_net::remoting::decisions::final_response;
 use waybill_ops::config::sidecar::addresses;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{ClusterInfo, Command, JsonBody};
 
-use super::ownership::is_final;
 use crate::config::BrokerConfig;
 use crate::peer_list::PeerList;
 use crate::{Broker, limits};
@@ -80,15 +80,13 @@ pub(super) async fn call(
                     brokerCredentialsPath";
         return list.retry_at.map_or(Ok(None), |_| Err(hint.to_owned()));
     };
-    let reason =
-        match broker.cluster.call(address, request.clone(), limits::CLUSTER_CALL_TIMEOUT).await {
-            Ok(answer) if is_final(&answer) => return Ok(Some(answer)),
-            Ok(answer) => answer.remark.unwrap_or_default(),
-            Err(error) => error.to_string(),
-        };
-    // The log may have moved to another address.
-    current(broker, Some(&list)).await;
-    Err(reason)
+    let called = broker.cluster.call(address, request.clone(), limits::CLUSTER_CALL_TIMEOUT).await;
+    let answer = final_response(called);
+    if answer.is_err() {
+        // The log may have moved to another address.
+        current(broker, Some(&list)).await;
+    }
+    answer.map(Some)
 }
 
 /// Returns the list of brokers, made anew if it is outdated or is the one that has `failed`.

@@ -18,6 +18,7 @@ use tokio_util::task::TaskTracker;
 use waybill_net::accept::{NewConnection, Overflow, accept_loop};
 use waybill_net::listen::{canonical, listen};
 use waybill_net::remoting::client::TlsProvider;
+use waybill_net::remoting::decisions::DecisionRetries;
 use waybill_net::remoting::route_memory::RouteMemory;
 use waybill_net::remoting::server;
 use waybill_net::tls::{TlsDetector, first_byte};
@@ -55,6 +56,7 @@ pub(crate) struct RemotingPort {
     core: Arc<Messaging>,
     routes: Routes,
     route_memory: RouteMemory,
+    decision_retries: DecisionRetries,
     broker_tls: TlsProvider,
     signing: Option<SigningTransport>,
 }
@@ -69,6 +71,7 @@ impl RemotingPort {
         let mut port = Self {
             routes: core.messages.routes(),
             route_memory: RouteMemory::default(),
+            decision_retries: DecisionRetries::new(limits::REMOTING_REQUESTS),
             broker_tls: tls_provider(Arc::clone(&core.config)),
             signing: None,
             core,

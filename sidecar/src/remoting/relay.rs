@@ -10,6 +10,7 @@ use futures::FutureExt;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use waybill_net::remoting::cluster::THIS_BROKER_ONLY;
+use waybill_net::remoting::decisions::{DECISION_WAIT_MS, final_response};
 use waybill_net::remoting::server::{Channel, Handler, Peer};
 use waybill_ops::address;
 use waybill_protocol::message::StoredMessage;
@@ -223,14 +224,40 @@ impl Relay {
                 None => self.only_broker().await?,
             },
         };
-        let address = routes.broker(&name).await?;
+        if request.code == request::END_TRANSACTION {
+            return Box::pin(self.forward_decision(&name, request)).await;
+        }
+        self.call_one(&name, request).await
+    }
+
+    /// Asks for a response even to a one-way decision, so as to repeat one that has not arrived.
+    async fn forward_decision(
+        &self,
+        broker: &str,
+        request: Command,
+    ) -> Result<Command, BackendError> {
+        let (core, request) = (&self.port.core, &Command { flag: 0, ..request });
+        let deadline_ms = core.clock.now_ms() + DECISION_WAIT_MS;
+        let is_over = || core.stop.is_cancelled() || core.clock.now_ms() >= deadline_ms;
+        let forwarded = self.port.decision_retries.run((request, broker), is_over, || async {
+            match self.call_one(broker, request.clone()).await {
+                Err(unknown @ BackendError::UnknownBroker(_)) => Ok(Err(unknown)),
+                result => final_response(result).map(Ok),
+            }
+        });
+        forwarded.await.map_err(BackendError::Unavailable)?
+    }
+
+    async fn call_one(&self, name: &str, request: Command) -> Result<Command, BackendError> {
+        let routes = &self.port.routes;
+        let address = routes.broker(name).await?;
         let answer = if request.is_oneway() {
             let queued = self.brokers.oneway(&address, request, RELAY_TIMEOUT).await;
             queued.map(|()| Command::response(response::SUCCESS, ""))
         } else {
-            routes.call_broker(&*self.brokers, (&name, &address), request, RELAY_TIMEOUT).await
+            routes.call_broker(&*self.brokers, (name, &address), request, RELAY_TIMEOUT).await
         };
-        Ok(answer.inspect_err(|_| routes.suspect(&name, ""))?)
+        Ok(answer.inspect_err(|_| routes.suspect(name, ""))?)
     }
 
     /// Searches every broker of the topic. Clients name none, because they expect one address each.

@@ -44,10 +44,14 @@ async fn brokers(know_each_other: bool) -> [BrokerRig; 2] {
 
 /// Returns a gRPC client and the address of the remoting port.
 async fn sidecar(brokers: &[BrokerRig]) -> (Grpc, String) {
+    sidecar_of(Vec::from_iter(brokers.iter().map(|it| it.address.as_str())).join(";")).await
+}
+
+pub(crate) async fn sidecar_of(namesrv_addr: String) -> (Grpc, String) {
     let reserved = reserve("127.0.0.1:0");
     let relay = reserved.local_addr().unwrap();
     let config = Config {
-        namesrv_addr: Vec::from_iter(brokers.iter().map(|it| it.address.as_str())).join(";"),
+        namesrv_addr,
         remoting_listen_port: relay.port().into(),
         backend_request_timeout_ms: 60_000,
         ..Config::default()

@@ -3,6 +3,7 @@
 mod channel;
 pub mod client;
 pub mod cluster;
+pub mod decisions;
 mod frames;
 mod incoming;
 pub mod route_memory;

@@ -222,9 +222,12 @@ async fn read_requests(
     // These outlive each read, because registering them touches other connections' memory.
     let (mut stopped, mut closed) = (pin!(stop.cancelled()), pin!(peer.closed.cancelled()));
     let mut idle = pin!(sleep(limits.idle));
+    // A write has failed. Requests that the peer sent before it left may still wait to be read.
+    let mut is_broken = false;
     loop {
         loop {
             match remoting::decode(&mut buffer, limits.frame_bytes) {
+                Ok(Some(command)) if is_broken && !may_ignore_response(&command) => {}
                 Ok(Some(command)) => {
                     // The semaphore is never closed.
                     let Ok(permit) = Arc::clone(&requests).acquire_owned().await else {
@@ -258,11 +261,17 @@ async fn read_requests(
         tokio::select! {
             biased;
             () = &mut stopped => return false,
-            () = &mut closed => return false,
+            () = &mut closed, if !is_broken => {
+                is_broken = responses.is_closed();
+                if !is_broken {
+                    return false;
+                }
+            }
             read = read(reader, &mut buffer, chunk) => match read {
                 Ok(0) => {
                     peer.closed.cancel();
-                    return true;
+                    // The failed write has taken the connection's error, and knows the cause.
+                    return !is_broken;
                 }
                 Ok(_) if buffer.len() >= chunk => chunk = (4 * chunk).min(READ_CHUNK),
                 Ok(_) => {}
@@ -355,6 +364,7 @@ async fn write_responses(
         batch.clear();
         if let Err(error) = written {
             debug!(address = %peer.address, %error, "cannot write responses");
+            to_write.close();
             peer.closed.cancel();
             return is_closed_by_peer(&error);
         }
@@ -416,5 +426,30 @@ mod tests {
             let pops = read_late(request::POP_MESSAGE, together).await;
             assert_eq!(pops, [(response::SUCCESS, REQUESTS)].into());
         }
+    }
+
+    struct Counter(AtomicUsize);
+
+    impl Handler for Counter {
+        async fn handle(&self, _peer: &Peer, request: Command) -> Option<Command> {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            Some(Command::response(response::SUCCESS, "").reply_to(&request))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn commits_are_handled_after_their_sender_has_left() {
+        let (ours, mut theirs) = tokio::io::duplex(64 * KIB);
+        let (language, mut frames) = (remoting::Language::Java, BytesMut::new());
+        let commit = Command { language, ..Command::request(request::END_TRANSACTION) };
+        (0..300).for_each(|_| remoting::encode(&commit, &mut frames));
+        theirs.write_all_buf(&mut frames).await.expect("written");
+        drop(theirs);
+        let idle = Duration::from_secs(60);
+        let limits = Limits { frame_bytes: KIB, requests: 1, response_bytes: KIB, idle };
+        let (handler, stop) = (Arc::new(Counter(AtomicUsize::new(0))), CancellationToken::new());
+        serve(Stream::Memory(ours), Peer::local().address, handler.clone(), limits, stop).await;
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(handler.0.load(Ordering::Relaxed), 300);
     }
 }

@@ -23,6 +23,7 @@ use crate::support::broker::BrokerRig;
 use crate::support::process::{Dir, Standalone, reserve, until};
 
 const HALF: &str = "sysFlag=4 properties=PGROUP\u{1}p\u{2}UNIQ_KEY\u{1}id\u{2}TRAN_MSG\u{1}true";
+const COMMITTED: &str = "rocketmq_commit_messages_total{part=\"broker\"} 1\n";
 
 /// Returns a commit as Flink sends it, without a topic.
 fn commit(broker: &str, position: i64) -> Command {
@@ -89,7 +90,24 @@ async fn a_decision_outlasts_a_crash_of_its_broker() {
     drop(reserved);
     let owner = Standalone::start_again(&address, dir.path());
     assert_eq!(deciding.await.unwrap().code, SUCCESS);
-    assert!(owner.get("/metrics").contains("rocketmq_commit_messages_total{part=\"broker\"} 1\n"));
+    assert!(owner.get("/metrics").contains(COMMITTED));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sidecar_keeps_a_one_way_decision_until_its_broker_is_back() {
+    let dir = Dir::new();
+    let (owner, client) = (Standalone::start(dir.path(), &[]), Guarded::start().await);
+    let address = owner.broker.clone();
+    let (_, relay) = crate::keys::sidecar_of(address.clone()).await;
+    let position = client.send(&relay, "root", HALF).await;
+    drop(owner);
+    let reserved = reserve(&address);
+    client.transport.oneway(&relay, commit("broker-a", position), PATIENCE).await.unwrap();
+    // A later request fails, so the decision has met the outage too.
+    assert_ne!(client.call(&relay, "root", command(SEND_MESSAGE, "")).await.code, SUCCESS);
+    drop((client, reserved));
+    let owner = Standalone::start_again(&address, dir.path());
+    until("the commit", || owner.get("/metrics").contains(COMMITTED));
 }
 
 #[tokio::test]

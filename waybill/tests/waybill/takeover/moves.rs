@@ -10,7 +10,8 @@ use waybill_net::remoting::cluster::merge;
 use waybill_ops::clock::SystemClock;
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
-    ClusterInfo, Command, HostedLog, LOG_NAME, LogState, TopicRouteData, encode,
+    ClusterInfo, Command, EndTransactionRequestHeader, HostedLog, LOG_NAME, Language, LogState,
+    TopicRouteData, encode,
 };
 use waybill_sidecar::backend::{BackendError, MessageService, PoppedMessage};
 
@@ -320,4 +321,23 @@ async fn a_mistyped_url_does_not_interrupt_the_log_at_a_peer() {
     let mut a = pair.spawn("a", Arc::new(SystemClock::new()));
     assert!(matches!((&mut a.serving).await.unwrap(), Err(HostError::Unusable(_))));
     assert_eq!(epoch().await, before);
+}
+
+#[tokio::test]
+async fn a_name_server_whose_log_has_moved_forwards_decisions() {
+    let pair = Pair::new();
+    let (a, _b, _sidecar, _leased) = busy(&pair).await;
+    pair.run("b", &["broker", "take", "a"]).ok();
+    a.reaches("a", None).await;
+    for log in ["a", "b"] {
+        let header = EndTransactionRequestHeader {
+            commit_or_rollback: 8,
+            broker_name: Some(log.into()),
+            ..Default::default()
+        };
+        let commit = Command::request(request::END_TRANSACTION).with_header(&header);
+        let answer = call(&pair.address("a"), Command { language: Language::Java, ..commit }).await;
+        // Only the log's owner can say that it has no such transaction.
+        assert_eq!(answer.code, response::QUERY_NOT_FOUND, "{log}: {answer:?}");
+    }
 }
