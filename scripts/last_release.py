@@ -50,6 +50,8 @@ class Release:
         if RUN not in support.read_text():
             raise ValueError(f"{support} runs commands in another way: adapt RUN in {__file__}")
         replace_in(support, RUN, REDIRECTED_RUN)
+        # In 0.2.0, --clients also brings the raw questions to a server that creates their topics.
+        replace_in(self.tree / "scripts" / "conformance", "options + chosen", "chosen + options")
         main = self.tree / OPERATOR_TESTS / "main.rs"
         replace_in(main, main.read_text(), OPERATOR_MAIN)
         shutil.copy2(ROOT / OPERATOR_TESTS / "released.rs", main.parent)
