@@ -74,6 +74,12 @@ async fn each_delayed_message_is_in_its_queue_once() {
                     tokio::spawn(consume_without_end(client.clone(), Arc::clone(&ledger)))
                 }))
                 .collect();
+        // On a busy machine, the other cycles may end before their first response.
+        let (began, recalls) = (Instant::now(), ledger.lock().recalled.len());
+        while cycle % 4 == 3 && ledger.lock().recalled.len() == recalls {
+            assert!(began.elapsed() < PATIENCE, "no recall succeeds");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         tokio::time::sleep(Duration::from_millis(5 + u64::from(cycle * 7 % 60))).await;
         broker.kill();
         for task in load {
