@@ -57,7 +57,8 @@ impl Audit {
             let was_live = end >= fault.since + ahead - UNNOTICED_MS;
             let hits_sidecar = fault.hit.iter().any(|name| name.starts_with("sidecar"));
             if fault.affects(delivery.alive, &[broker]) || (was_live && hits_sidecar) {
-                let shifted = end.saturating_add(fault.until - fault.since + UNNOTICED_MS);
+                let shifted =
+                    end.saturating_add(fault.until - fault.since).saturating_add(UNNOTICED_MS);
                 end = shifted.max(fault.until.saturating_add(ahead + GRACE_MS));
             }
         }
