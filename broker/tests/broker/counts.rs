@@ -174,7 +174,10 @@ async fn live(ops: Vec<Op>) {
                 model.dead -= moved;
                 model.fresh += moved;
             }
-            Op::Restart => rig = rig.reopen(),
+            Op::Restart => {
+                rig = rig.reopen();
+                rig.reconnect().await;
+            }
         }
         assert_eq!(
             counted(&rig).await,

@@ -341,7 +341,8 @@ async fn a_failed_write_of_a_redelivery_or_a_dead_letter_loses_nothing() {
             .expect("the store is opened again");
         housekeeping.abort();
         assert_eq!(answer.code, response::POLLING_TIMEOUT, "the lease has a grace period");
-        rig.clock.advance(6_000);
+        // The store knows of no later time than the delivery, so the outage counts from there.
+        rig.clock.advance(10_000);
         let answer = rig.pop_raw(rig.pop_command("g", "t", 1, 10_000)).await;
         if attempts_left {
             assert_eq!(got(&answer)[0].id(), "m");

@@ -68,12 +68,14 @@ async fn leases_that_were_live_get_a_grace_period_after_a_stop_or_a_crash() {
         }
         // A broker that starts and dies at once takes nothing away.
         let rig = restart(restart(rig, is_clean, HOUR), is_clean, HOUR);
+        rig.reconnect().await;
         rig.clock.advance(29_000);
         assert!(!can_renew(&rig, &expired).await, "it had expired before the outage");
         assert!(rig.pop("g", "t", 32, MINUTE).await.is_empty());
         assert!(can_renew(&rig, &running[0]).await, "clean: {is_clean}");
         assert_eq!(rig.ack("g", "t", &running[1].handle).await, response::SUCCESS);
-        rig.clock.advance(2_000);
+        // A start saves the millisecond before it, so the second outage counts one more.
+        rig.clock.advance(2_001);
         assert!(!can_renew(&rig, &running[2]).await, "the grace period ends");
     }
 }

@@ -28,7 +28,7 @@ use waybill_protocol::remoting::pop_info::decode_msg_offsets;
 use waybill_protocol::remoting::{
     AckMessageRequestHeader, ChangeInvisibleTimeRequestHeader, ChangeInvisibleTimeResponseHeader,
     Command, CreateTopicRequestHeader, JsonBody, PopMessageRequestHeader, PopMessageResponseHeader,
-    SendMessageRequestHeader, SendMessageResponseHeader, SubscriptionGroupConfig,
+    SendMessageRequestHeader, SendMessageResponseHeader, SubscriptionGroupConfig, VouchBody,
 };
 
 pub const START_MS: i64 = 1_800_000_000_000;
@@ -102,6 +102,13 @@ impl Rig {
             got.extend(rig.pop("g", "t", 32, 60_000).await);
         }
         (rig, got)
+    }
+
+    /// Vouches for the usual client, as its sidecar does after a restart. That ends its outage.
+    pub async fn reconnect(&self) {
+        let alive = vec!["client-1".into()];
+        let body = VouchBody { sidecar_id: "s".into(), alive, ..Default::default() };
+        self.ok(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await;
     }
 
     /// Stops the broker and opens another on the same directory, without advancing the clock.

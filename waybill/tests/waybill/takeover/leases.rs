@@ -45,7 +45,7 @@ async fn offered(process: &Process) -> Vec<i64> {
 
 #[tokio::test]
 async fn a_new_owner_keeps_live_leases_whatever_its_clock_says() {
-    for (skew, left) in [(HOUR, 31_000), (-HOUR, 40_000)] {
+    for skew in [HOUR, -HOUR] {
         let (pair, clock) = (Pair::new(), Arc::new(ManualClock::new(START)));
         let a = pair.start_with("a", clock.clone()).await;
         let mut b = pair.start_with("b", Arc::new(OtherMachine(START + skew))).await;
@@ -56,7 +56,7 @@ async fn a_new_owner_keeps_live_leases_whatever_its_clock_says() {
         send(&sidecar, 1).await;
         drop(a);
         b.take_over("a").await;
-        assert_eq!(offered(&b).await, [left], "the short lease had expired before");
+        assert_eq!(offered(&b).await, [40_000], "the short lease had expired before");
     }
 }
 

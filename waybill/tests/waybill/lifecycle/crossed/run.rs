@@ -149,7 +149,14 @@ impl Run {
     }
 
     async fn assert_limit_is_named(&self) {
-        let waiting = self.cluster.waiting(self.cell).await;
+        let (began, mut waiting) = (Instant::now(), self.cluster.waiting(self.cell).await);
+        // A remoting pop names no client, so brokers learn of a full member from its sidecar's list.
+        let is_reported = self.cell.limit == Limit::Slots
+            && matches!(self.cell.protocol, Protocol::Remoting | Protocol::RemotingWithoutRenewal);
+        while is_reported && waiting.deliverable > 0 && began.elapsed() < STEP {
+            sleep(WATCH / 4).await;
+            waiting = self.cluster.waiting(self.cell).await;
+        }
         assert!(waiting.count(self.cell.limit.label()) > 0, "another reason: {waiting:?}");
         // A rate opens by itself at any moment.
         if self.cell.limit.per_minute().is_none() {
