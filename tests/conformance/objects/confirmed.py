@@ -20,6 +20,17 @@ def succeed(response: Any) -> Any:
     return response
 
 
+def expect_same_leases(before: list[dict[str, Any]], after: list[dict[str, Any]]) -> None:
+    """An outage only moves a lease's deadline, by no more than the time since its delivery."""
+    problem = f"the leases were {before} and are {after}"
+    expect(len(before) == len(after), problem)
+    for old, new in zip(before, after, strict=True):
+        added_ms = new["deadline"] - old["deadline"]
+        expect(0 <= added_ms <= time.time() * 1000 - old["popTime"], problem)
+        moved = {name: old[name] + added_ms for name in ("deadline", "invisibleTime")}
+        expect(new == old | moved, problem)
+
+
 class RetryingClient(RawClient):
     """Repeats rejected calls: on a slow machine, a late put looks like an outage."""
 
@@ -100,8 +111,7 @@ class Confirmed:
     def verify(self, broker: str) -> None:
         """Finishes all work with the old handles. `broker` is the log's present address."""
         name, client, bodies = self.name, self.client, []
-        leases = self.list_leases(broker)
-        expect(leases == self.leases, f"the leases were {self.leases} and are {leases}")
+        expect_same_leases(self.leases, self.list_leases(broker))
 
         def has_received(count: int) -> bool:
             for message in receive(client, name):

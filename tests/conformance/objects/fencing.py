@@ -5,7 +5,7 @@ import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from confirmed import HOUR_S, OK, connect, lease, succeed
+from confirmed import HOUR_S, OK, connect, expect_same_leases, lease, succeed
 from deployment import LIMIT_S, SEAL_BYTES, SERVICE_NOT_AVAILABLE, SMALL, Deployment
 from house import expect, remoting, wait_for
 from steps import waybill
@@ -103,5 +103,5 @@ def unaware_owner(site: Deployment) -> str:
         codes = list(pool.map(lambda call: call().code, calls))
     expect(OK not in codes, f"send, receive, ack and extension got {codes}")
     expect(SEAL_BYTES in site.objects(f"log/{1:020}/").values(), "the first epoch has no seal")
-    expect(waybill(new.address, "lease", "list")["leases"] == leases, "the leases have changed")
+    expect_same_leases(leases, waybill(new.address, "lease", "list")["leases"])
     return f"send, receive, ack and extension got {codes}"
