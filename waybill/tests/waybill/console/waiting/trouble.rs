@@ -57,7 +57,10 @@ fn a_misspelt_topic_is_noticed_from_both_sides() {
     rig.run("group create g");
     rig.send("thumbnails", "J0", "KEYS\u{1}photo\u{2}");
     let top = rig.run("top").out;
-    assert!(top.contains("Nothing needs attention"), "{top}");
+    // Wrong keys are recorded for a whole process, which tests share under `cargo test`.
+    let mut notices = top.lines().filter(|line| line.starts_with(" ! "));
+    assert!(notices.all(|line| line.contains("wrong secret key")), "{top}");
+    assert!(top.contains("Nothing needs attention") || top.contains("wrong secret key"), "{top}");
     rig.pop("g", 1, "topic=thumbnail");
     rig.clock.advance(31_000);
     let top = rig.run("top").out;
