@@ -114,7 +114,7 @@ super::row::reasons! {
     NotReceiving => {
         label: "not_receiving",
         sentence: "no connected consumer asks for more jobs",
-        remedy: "Start more workers: these are busy, stopping or hung.",
+        remedy: "Start more workers: these are busy, stop, hang or make room for a suspect.",
         needs_worker: true,
     }
     Slots { busy: u32 } => {

@@ -178,7 +178,7 @@ fn text(ExplainedMessage { message, waiting, waiting_in }: &ExplainedMessage) ->
             .filter(|holder| !holder.is_empty())
             .unwrap_or_else(|| "-".to_owned());
         // Only a lease or a dead letter has the count, and brokers up to 0.3.0 read no letter's.
-        let is_unknown = group.attempts == 0 && group.state != "Ready";
+        let is_unknown = group.attempts == 0 && matches!(group.state.as_str(), "Commit" | "DLQ");
         [
             group.group.clone(),
             format!("{}{letter}{blocked}", group.state),
