@@ -12,6 +12,7 @@ from harness.command import WAYBILL
 from last_release import CARGO_VARIABLES, Release
 
 ON_TERMINAL = ROOT / "scripts" / "on_terminal.py"
+NEXTEST = shlex.quote(str(ROOT / ".cache" / "tools" / "bin" / "cargo-nextest"))
 
 
 @dataclass(frozen=True)
@@ -21,6 +22,7 @@ class Suite:
     command: str
     # Has the groups `check` and `result`.
     line: str
+    # Matches the results that are failures.
     failed: str
     # The program that is the release's own.
     older: str = ""
@@ -41,12 +43,12 @@ SUITES = {
         "tests/conformance/remoting/run", r"(?P<result>ok|FAILED) (?P<check>[^\s:]+)", "FAILED"
     ),
     # The other modules link the release's own broker. The metrics tests demand equality with the
-    # release's page, which any new metric breaks.
+    # release's page, which any new metric breaks. The tests share statics, so each needs a process.
     "commands": Suite(
-        "cargo test --locked --workspace --test waybill -- "
+        f"{NEXTEST} nextest run --locked --workspace --test waybill --test-threads 3 -- "
         "program:: console:: changes:: shell:: backup:: --skip program::metrics",
-        r"test (?P<check>\S+) \.\.\. (?P<result>ok|FAILED)",
-        "FAILED",
+        r" +(?P<result>PASS|LEAK|FAIL|TIMEOUT|SIG\w+).* \[.* (?P<check>\S+)$",
+        "FAIL|TIMEOUT|SIG",
     ),
     "old-sidecar": Suite(
         "tests/conformance/failures/run --no-apache", FAILURE, "FAIL", "waybill-sidecar"
@@ -68,7 +70,7 @@ def read_results(suite: Suite, lines: list[str]) -> dict[str, bool]:
     results: dict[str, bool] = {}
     for found in filter(None, (re.match(suite.line, line) for line in lines)):
         check = " ".join(found["check"].split())
-        results[check] = results.get(check, True) and found["result"] != suite.failed
+        results[check] = results.get(check, True) and not re.match(suite.failed, found["result"])
     return results
 
 
@@ -101,5 +103,6 @@ def run(release: Release, suite: Suite, folder: Path) -> subprocess.CompletedPro
         cwd=release.tree,
         env=os.environ | CARGO_VARIABLES | variables,
         stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
         text=True,
     )

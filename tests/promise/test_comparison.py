@@ -26,7 +26,7 @@ def test_the_lines_of_every_suite_are_read():
         "examples": ["good.py: ok", "bad.py: FAIL: late"],
         "clients": ["   1.5s go      good  ✓     fine", "  12.0s go      bad   FAIL  late"],
         "remoting": ["ok good", "FAILED bad: 1, not 2", "ok bad"],
-        "commands": ["test good ... ok", "test bad ... FAILED", "test result: FAILED. 1"],
+        "commands": ["  PASS [ 1s] a::b good", "  SLOW [>60s] a::b c", "  TIMEOUT [600s] a::b c"],
         "old-broker": ["  9.1s a kill   java  on   ✓     1 s", "  9.9s a kill  java  off  FAIL  "],
     }
     for name, lines in samples.items():
