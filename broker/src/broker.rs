@@ -57,6 +57,7 @@ pub struct Broker {
     pub(crate) cluster: Arc<dyn Transport>,
     /// The other brokers, by name.
     pub(crate) peers: tokio::sync::Mutex<Option<Arc<crate::peer_list::PeerList>>>,
+    pub(crate) absent_keys: parking_lot::Mutex<crate::absent_keys::AbsentKeys>,
     pub(crate) routes: RouteMemory,
     /// Guards the remoting port, but not [`Broker::handle`].
     pub(crate) gate: Gate,
@@ -129,6 +130,7 @@ impl Broker {
             cluster,
             routes: RouteMemory::default(),
             peers: Default::default(),
+            absent_keys: Default::default(),
             saved_users: tokio::sync::Mutex::new(Some(users.tag().to_owned())),
             gate,
             liveness,

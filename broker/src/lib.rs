@@ -18,6 +18,7 @@
 
 #![forbid(unsafe_code)]
 
+mod absent_keys;
 mod backlog;
 mod broker;
 mod clients;

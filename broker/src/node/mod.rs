@@ -203,6 +203,7 @@ async fn serve_volume(broker: Arc<Broker>, ports: Ports, stop: CancellationToken
     let serving =
         tokio::spawn(listener.serve(Arc::clone(&broker), ports, accepting.clone(), grace));
     stop.cancelled().await;
+    server::announce_taken_keys(&broker).await;
     // End long polls first, so that only short requests remain to drain.
     broker.stopping().cancel();
     broker.core().receive.stop_polls();
@@ -210,6 +211,8 @@ async fn serve_volume(broker: Arc<Broker>, ports: Ports, stop: CancellationToken
     if let Err(error) = serving.await {
         error!(%error, "the listener failed");
     }
+    // The last requests may have taken or freed keys.
+    server::announce_taken_keys(&broker).await;
     tasks.iter().for_each(JoinHandle::abort);
     broker.close();
 }

@@ -32,6 +32,7 @@ pub(crate) use listener::{Listener, is_ordered};
 pub(crate) use peer_decisions::addressed_decision;
 pub use ports::Ports;
 pub(crate) use route::{call_others, others};
+pub(crate) use send_once::stop::announce_taken_keys;
 pub use waybill_net::remoting::server::{Channel, Peer};
 
 use std::str::FromStr;

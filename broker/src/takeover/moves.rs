@@ -243,6 +243,9 @@ impl Host {
     }
 
     async fn hand_over(&self, tenure: Arc<Tenure>) {
+        if let Some(broker) = tenure.broker() {
+            crate::server::announce_taken_keys(&broker).await;
+        }
         // A log that is already leaving has a successor.
         let is_leaving = tenure.release.is_cancelled();
         if let Ok(epoch) = tenure.close().await

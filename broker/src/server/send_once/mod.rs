@@ -4,6 +4,8 @@
 //! ever. Before that, the broker claims its key and asks the other brokers. If one of them has
 //! claimed it too, at least one of the two finds that out, steps back and asks again.
 
+pub(super) mod stop;
+
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, JsonBody, SendMessageResponseHeader};
 
 use super::{HandlerResult, conventions, is_from_rocketmq, ok_json, peers, send};
+use crate::absent_keys::TakenKeys;
 use crate::core::append::deduplication;
 use crate::core::append::deduplication::{Digest, DigestText, KeyOrigin};
 use crate::core::{Claim, Core, Send};
@@ -41,6 +44,9 @@ struct FirstSendsQuery {
     sender: Option<String>,
     /// The group that redrives, if this is no send.
     redriver: Option<String>,
+    /// Instead of a question: the unique keys of the broker, which is stopping.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    taken: TakenKeys,
 }
 
 /// The response to FIND_FIRST_SENDS.
@@ -51,6 +57,8 @@ struct FirstSends {
     found: Vec<(usize, Receipt)>,
     /// Whether it is about to store one of the keys.
     pending: bool,
+    /// Its name, unless it is stopping. The keys that it announced earlier no longer count.
+    serving: Option<String>,
 }
 
 impl JsonBody for FirstSendsQuery {}
@@ -98,6 +106,12 @@ pub(super) async fn send(
     let ids: Vec<_> = ids.map(Option::unwrap_or_default).collect();
     let Firsts { claim, mut receipts, unchecked } =
         find_firsts(broker, &core, topic, (&keys, &ids), origin).await?;
+    if unchecked > 0 {
+        let new = keys.iter().zip(&receipts).filter_map(|(key, it)| key.filter(|_| it.is_none()));
+        for key in new {
+            stop::check_key(broker, &topic.config.topic_name, key)?;
+        }
+    }
 
     // A batch may repeat itself. `firsts` has the index of the first message with each key.
     let (mut seen, mut firsts, mut ids) = (BTreeMap::new(), Vec::new(), Vec::new());
@@ -223,9 +237,13 @@ pub(super) async fn find_firsts(
             ids: unknown.iter().map(|(at, _)| id(*at).to_owned()).collect(),
             sender: origin.sender.map(str::to_owned),
             redriver: origin.redriver.map(str::to_owned),
+            taken: TakenKeys::new(),
         };
         let request = Command::request(own::FIND_FIRST_SENDS).with_json(&query);
         let (answers, are_all) = Box::pin(peers::ask::<FirstSends>(broker, &request)).await;
+        for name in answers.iter().filter_map(|answer| answer.serving.as_deref()) {
+            broker.absent_keys.lock().remove(name);
+        }
         let is_pending = answers.iter().any(|answer| answer.pending);
         for (index, receipt) in answers.into_iter().flat_map(|answer| answer.found) {
             if let Some(slot) = unknown.get(index).and_then(|(at, _)| receipts.get_mut(*at)) {
@@ -253,7 +271,12 @@ pub(super) async fn first_sends(broker: &Broker, command: &Command) -> HandlerRe
         let reason = format!("more than {} keys", limits::SEND_BATCH_MAX);
         return Err(BrokerError::InvalidParameter(reason));
     }
-    let mut answer = FirstSends::default();
+    if !query.taken.is_empty() {
+        let now_ms = broker.now();
+        broker.absent_keys.lock().insert(now_ms, query.from.clone(), query.taken);
+    }
+    let serving = (!broker.absent_keys.lock().is_leaving).then(|| broker.name().to_owned());
+    let mut answer = FirstSends { serving, ..FirstSends::default() };
     let topic =
         core.append.deduplicated_topic(&query.topic).filter(|_| query.from != broker.name());
     let Some(topic) = topic else { return Ok(ok_json(&answer)) };

@@ -5,6 +5,7 @@
 
 pub(in crate::core) mod claims;
 pub(in crate::core) mod copies;
+mod taken;
 mod unique;
 
 use std::hash::Hasher;
