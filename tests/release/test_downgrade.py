@@ -1,8 +1,13 @@
-"""Gives 0.2.0 what today's programs have stored: it must serve all of it, or refuse."""
+"""Gives a release what today's programs have stored: it must serve all of it, or refuse."""
 
+import json
+from pathlib import Path
+
+import last_release
 import minio
 import postgres
 import pytest
+from environment import locked
 from harness.servers import Node
 from harness.waiting import until
 from rig import NEW, OLD, Site
@@ -173,3 +178,71 @@ def test_database(site: Site) -> None:
         site.ok(NEW, SETTINGS["results"])
         assert site.version("--config broker.yaml") == CLOSED
         site.refused(OLD, "config check --broker-config broker.yaml", "objectStoreUrl")
+
+
+def ends(site: Site, programs: Path, *names: str) -> list[str]:
+    """Returns the cause of each job's end, or else its state."""
+    line = "message status --topic t --group g --output json --id"
+    jobs = [json.loads(site.ok(programs, f"{line} {name}")) for name in names]
+    return [job.get("cause", job["state"]) for job in jobs]
+
+
+def work_on(site: Site, programs: Path, name: str, program: str) -> None:
+    site.ok(NEW, f"message send --topic t --body x --id {name}")
+    site.ok(programs, f"work --topic t --group g --max-jobs 1 -- {program}")
+
+
+def test_ends_without_results(site: Site) -> None:
+    """0.2.0 passes over the row of a failure, and keeps it for the next upgrade."""
+    nodes = begin(site), site.start_sidecar(NEW)
+    site.ok(NEW, "group update g --retry-max-times 0")
+    work_on(site, NEW, "failed", "false")
+    until("the job has failed", lambda: ends(site, NEW, "failed") == ["failed"])
+    for node in reversed(nodes):
+        node.stop()
+    assert site.version("data") == OPEN
+    site.ok(OLD, "store check data")
+    nodes = site.start_broker(OLD), site.start_sidecar(OLD)
+    site.ok(NEW, "message send --topic t --body x --id between")
+    worker = site.spawn(OLD, "work --topic t --group g -- sh -c", "cat > ran")
+    until("the job has run", lambda: site.read("ran"))
+    worker.terminate()
+    worker.wait(60)
+    site.ok(OLD, "topic purge %DLQ%g --yes")
+    for node in reversed(nodes):
+        node.stop()
+    site.start_broker(NEW)
+    site.start_sidecar(NEW)
+    assert ends(site, NEW, "failed", "between") == ["failed", "finished"]
+
+
+def test_ends_with_results(site: Site) -> None:
+    """0.3.0 serves a store with recorded ends, and its own successes never read as skipped."""
+    release = last_release.RELEASES["0.3.0"]
+    with locked("last-release"):
+        release.build_if_missing()
+    old, names = release.programs, ["succeeded", "failed", "cancelled", "skipped"]
+    nodes = begin(site), site.start_sidecar(NEW)
+    site.ok(NEW, "group update g --retry-max-times 0 --results on")
+    work_on(site, NEW, "succeeded", "true")
+    work_on(site, NEW, "failed", "false")
+    until("the job has failed", lambda: ends(site, NEW, "failed") == ["failed"])
+    for name in names[2:]:
+        site.ok(NEW, f"message send --topic t --body x --id {name}")
+    site.ok(NEW, "message cancel --topic t --group g --id cancelled")
+    site.ok(NEW, "group reset --group g --topic t --to latest --yes")
+    for node in reversed(nodes):
+        node.stop()
+    assert site.version("data") == CLOSED
+    (site.folder / "data/index").rename(site.folder / "lost")
+    site.ok(old, "store repair data")
+    nodes = site.start_broker(old), site.start_sidecar(old)
+    work_on(site, old, "between", "true")
+    assert ends(site, old, *names, "between") == [*names[:3], "finished", "succeeded"]
+    for topic in ("%RESULT%g", "%DLQ%g"):
+        site.ok(old, f"topic purge {topic} --yes")
+    for node in reversed(nodes):
+        node.stop()
+    site.start_broker(NEW)
+    site.start_sidecar(NEW)
+    assert ends(site, NEW, *names, "between") == [*names, "unknown"]

@@ -24,6 +24,9 @@ use crate::rows::lane::read_lane;
 use crate::rows::lease::{lease_key, progress_key, read_lease, read_progress};
 use waybill_store::{Flush, FormatVersion, Keyspace, Options, Store};
 
+/// More than a pop time from before the start can be ahead of the clock.
+const POP_AHEAD_MS: i64 = 60_000;
+
 #[derive(Default)]
 struct LedgerRows {
     progress: Vec<(u32, Progress)>,
@@ -96,6 +99,7 @@ impl Core {
             core.state.store.require_format();
         }
         core.state.restore_notes()?;
+        core.state.restore_marks()?;
         core.state.open_named_topics();
         core.state.restore_lite()?;
         core.settle.prolong_restored_leases();
@@ -139,6 +143,7 @@ impl Core {
                 self.state.suspects.add(group);
             }
             let notes = self.state.notes.open(group, topic);
+            notes.expect_late_acks(self.state.now() + POP_AHEAD_MS);
             let group_topic = Arc::new(GroupTopic::new(
                 info,
                 topic,

@@ -5,6 +5,8 @@
 //! - A lite topic's row can be derived from its messages.
 //! - A lane cannot: a group's position has passed its messages, just as it passes finished and
 //!   filtered ones. They are counted, so that the operator can decide on a reset.
+//!
+//! A cancellation is derived from its result, or the job would run after its end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,14 +15,21 @@ use waybill_protocol::group_settings::FAIRNESS_KEY;
 use waybill_protocol::message::{StoredMessage, peek_properties, properties};
 use waybill_store::{Inspection, Keyspace, QueueKey, Replayed, StoreError};
 
+use super::cancellations::Cancellations;
 use super::group::{self, GroupInfo};
 use super::lane::{Lane, LaneRow, read_lane};
 use super::lease::read_progress;
 use super::lite::{self, Head};
 
 /// In the order in which an index shows them: a queue's leases are judged by its position.
-const KEYSPACES: [Keyspace; 5] =
-    [Keyspace::Group, Keyspace::Progress, Keyspace::Lease, Keyspace::Lane, Keyspace::Lite];
+const KEYSPACES: [Keyspace; 6] = [
+    Keyspace::Group,
+    Keyspace::Progress,
+    Keyspace::Lease,
+    Keyspace::Lane,
+    Keyspace::Lite,
+    Keyspace::Meta,
+];
 
 /// Intact messages of a queue that a group may take for finished.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +67,7 @@ impl Aftermath {
             Replayed::Message(queue, offset, payload) if is_lite(queue.topic) => {
                 replay.extend_lite_topic(queue.topic, offset, payload);
             }
-            Replayed::Message(..) => {}
+            Replayed::Message(.., payload) => _ = replay.cancellations.note_message(payload),
             Replayed::Gap => replay.gaps += 1,
             Replayed::Truncated => replay.is_truncated = true,
         })?;
@@ -71,15 +80,12 @@ impl Aftermath {
             }
         }
         let derived = replay.heads.into_iter().filter(|(_, (_, is_derived))| *is_derived);
-        let rows = derived.map(|(key, (head, _))| (Keyspace::Lite, key, head.value())).collect();
+        let rows = derived.map(|(key, (head, _))| (Keyspace::Lite, key, head.value()));
+        let cancelled = replay.cancellations.lost(&Vec::from_iter(replay.groups.values()));
+        let cancelled = cancelled.into_iter().map(|(key, value)| (Keyspace::Meta, key, value));
+        let rows = rows.chain(cancelled).collect();
         Ok(Self { skipped, rows })
     }
-}
-
-/// Returns the row that tells a broker that a result of an older job may have been lost.
-#[must_use]
-pub fn repair_mark(date_ms: i64) -> (Keyspace, Vec<u8>, Vec<u8>) {
-    (Keyspace::Meta, super::meta::REPAIRED.to_vec(), date_ms.to_string().into_bytes())
 }
 
 #[derive(Debug, Default)]
@@ -92,6 +98,7 @@ struct Replay {
     readers: BTreeMap<[u32; 3], Reader>,
     /// The lite topics by key, and whether they have messages that their row lacks.
     heads: BTreeMap<Vec<u8>, (Head, bool)>,
+    cancellations: Cancellations,
 }
 
 impl Replay {
@@ -101,6 +108,7 @@ impl Replay {
             (Keyspace::Group, Some(value)) => {
                 self.groups.insert(key.to_vec(), group::read(key, value).ok()?);
             }
+            (Keyspace::Meta, _) => self.cancellations.note_row(key, value),
             (Keyspace::Group, None) => _ = self.groups.remove(key),
             (Keyspace::Lite, _) if key.first() != Some(&lite::HEAD) => {}
             (Keyspace::Lite, Some(value)) => {

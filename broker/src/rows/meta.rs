@@ -6,13 +6,12 @@
 //! | `lease-clock` | [`LeaseClockRow`] as JSON |
 //! | `lived` | [`Uptime`] as JSON |
 //! | `recall-key` | a secret of 16 bytes, then the end of the log at its creation, u64 big-endian |
-//! | `repaired` | the time of the last repair in milliseconds since 1970, as text |
 //! | `config-overrides` | `OverridesRow` as JSON |
 //! | `kv/`, namespace, NUL, key | a key-value setting of RocketMQ's tools, as text |
 //! | `user/`, access key | a `UserRecord` as JSON. Versions that do not know it reject that user. |
 //!
-//! [`super::clients`], [`super::limits`], [`super::undue`], [`super::note`] and [`super::end`] have
-//! further rows of this keyspace.
+//! [`super::clients`], [`super::limits`], [`super::undue`], [`super::note`], [`super::end`] and
+//! [`super::mark`] have further rows of this keyspace.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +22,6 @@ pub(crate) const NEXT_ID: &[u8] = b"next-id";
 pub(crate) const LEASE_CLOCK: &[u8] = b"lease-clock";
 pub(crate) const UPTIME: &[u8] = b"lived";
 pub(crate) const RECALL_KEY: &[u8] = b"recall-key";
-pub(crate) const REPAIRED: &[u8] = b"repaired";
 pub(crate) const OVERRIDES: &[u8] = b"config-overrides";
 pub(crate) const SETTINGS: &[u8] = b"kv/";
 pub(crate) const USERS: &[u8] = b"user/";

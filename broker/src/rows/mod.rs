@@ -4,6 +4,7 @@
 //! judges the rows of a damaged store for a repair.
 
 pub mod aftermath;
+pub(crate) mod cancellations;
 pub(crate) mod clients;
 pub mod decision;
 pub(crate) mod end;
@@ -15,6 +16,7 @@ pub mod lease;
 pub mod lease_state;
 pub(crate) mod limits;
 pub(crate) mod lite;
+pub(crate) mod mark;
 pub(crate) mod meta;
 pub(crate) mod note;
 pub(crate) mod offset;

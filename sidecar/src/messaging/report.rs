@@ -129,7 +129,14 @@ impl Messaging {
             && tokens.iter().all(|token| token.handle.next_visible_time() > now_ms)
             && !self.messages.keeps_results(&first.group)
         {
-            return self.settle_tokens(caller, &tokens, Outcome::Done).await;
+            let results = self.settle_tokens(caller, &tokens, Outcome::Done).await?;
+            // Only a report counts after a redelivery. It repeats the others, which does no harm.
+            let is_stale = |result: &ReportResult| {
+                matches!(result, Err(Problem::Backend(BackendError::InvalidReceiptHandle(_))))
+            };
+            if !results.iter().any(is_stale) {
+                return Ok(results);
+            }
         }
         let names = (first.group.as_str(), first.topic.as_str());
         let answers = self.messages.report_jobs(&first.handle.broker_name, names, batch).await;

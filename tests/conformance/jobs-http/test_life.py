@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 from caller import Caller, Cluster, Queue
-from harness import LIMIT_S, ROOT, installs, servers
+from harness import LIMIT_S, ROOT, installs, ports, servers
 from harness.command import WAYBILL, run
 
 TRACE = {
@@ -36,7 +36,23 @@ def test_a_wait_succeeds_only_for_a_recorded_success(cluster):
 
     assert (wait(done), wait(skipped), queue.status(skipped)["cause"]) == (0, 3, "skipped")
     cluster.admin("topic purge %RESULT%q --yes")
-    assert (wait(done), queue.status(done)["cause"]) == (1, "unknown")
+    assert (wait(done), wait(skipped), queue.status(done)["state"]) == (0, 3, "succeeded")
+    cluster.admin("group update q --results off")
+    unrecorded = queue.send()
+    queue.finish(1)
+    cluster.admin("group update q --results on")
+    assert (wait(unrecorded), queue.status(unrecorded)["cause"]) == (1, "unknown")
+
+
+def test_without_results_a_success_counts_after_a_redelivery(cluster):
+    queue = Queue(cluster, "q")
+    name = queue.send()
+    (first,) = queue.receive(invisibleMs=600_000)
+    queue.report("extend", first, invisibleMs=1)
+    (second,) = queue.receive(waitMs=20_000)
+    queue.report("ack", first)
+    assert queue.status(name)["state"] == "finished"
+    queue.report("nack", second, 409, retry=False)
 
 
 def test_a_status_has_the_attempts_and_on_request_a_webhook(cluster):
@@ -130,3 +146,32 @@ def test_unique_keys_span_brokers_and_a_silent_one_shows(stack, folder):
     assert queue.sidecar.call(queue.messages, {"body": "x", "keys": ["k"]})["unchecked"]
     send = f"message send --topic q --key other --body x --endpoint {queue.sidecar.address}"
     assert "may be a repeat" in said(send)
+
+
+def test_unique_keys_stay_taken_while_their_broker_restarts(stack, folder):
+    here, there = ports.address(), ports.address()
+
+    def start(name, address):
+        peers = f"{here};{there}"
+        broker = servers.broker(folder / name, address, brokerName=name, clusterBrokers=peers)
+        stack.callback(broker.kill)
+        run(WAYBILL, "topic", "create", "q", "--unique=on", "--type=mixed", "--broker", address)
+        run(WAYBILL, "group", "create", "q", "--broker", address)
+        return broker, Caller(stack, servers.sidecar(folder / f"at-{name}", address))
+
+    def send(sidecar, key, status=200, **fields):
+        return sidecar.call("topics/q/messages", {"body": "x", "keys": [key], **fields}, status)
+
+    def finish():
+        (job,) = at_holder.call("topics/q/groups/q/receive", {"waitMs": 20_000})["messages"]
+        at_holder.call(f"leases/{job['receiptHandle']}/ack", {})
+
+    (holder, at_holder), (_, at_other) = start("holder", there), start("other", here)
+    send(at_holder, "done")
+    finish()
+    send(at_holder, "waiting")
+    send(at_holder, "delayed", delayMs=3_600_000)
+    holder.stop()
+    for key in ("waiting", "delayed"):
+        assert "holder has stopped" in send(at_other, key, 429)["error"]["message"]
+    assert all(send(at_other, key)["unchecked"] for key in ("done", "new"))

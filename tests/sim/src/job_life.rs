@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use waybill_protocol::group_settings::RESULTS;
 use waybill_protocol::job::{
     CHECKPOINT, JobName, JobOutcome, JobRecord, JobState, Report, ReportAnswers, ReportBatch,
-    ReportEntry, SKIPPED, UNKNOWN, results, status_request,
+    ReportEntry, SKIPPED, results, status_request,
 };
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::remoting::codes::{own, request, response};
@@ -363,8 +363,6 @@ impl Fate {
         let is_invented = |end: &&End| end.0 == "succeeded" && !self.said.contains_key(*end);
         let is_true = |end: &&End| match (&*end.0, &*end.1) {
             ("failed", SKIPPED) => self.is_filtered,
-            // A step of the date can put a job before the start of its group's results.
-            ("finished", UNKNOWN) => self.is_filtered,
             _ => self.has_result(end),
         };
         let mut confirmed = self.said.iter().filter(|(_, is_confirmed)| **is_confirmed);

@@ -73,7 +73,13 @@ async fn report(
         let _unsupported = Box::pin(consumer.note_error(delivery, error.clone())).await;
     }
     match ending.outcome {
-        Outcome::Succeeded => consumer.ack(delivery).await,
+        Outcome::Succeeded => match consumer.ack(delivery).await {
+            // Unlike RocketMQ's ack, a report counts after a redelivery in every group.
+            Err(lost) if lost.is(v2::Code::InvalidReceiptHandle) => {
+                Box::pin(consumer.finish(delivery, &JobOutcome::Succeed.into())).await.or(Err(lost))
+            }
+            acked => acked,
+        },
         Outcome::Failed(delay) => Box::pin(consumer.nack(delivery, delay)).await,
         Outcome::FailedForGood => Box::pin(consumer.dead_letter(delivery)).await,
         Outcome::Snoozed(delay) => Box::pin(consumer.snooze(delivery, delay)).await,

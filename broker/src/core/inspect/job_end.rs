@@ -1,7 +1,6 @@
-//! How a job has ended, from its result, the row of its end or its dead letter.
+//! How a job has ended, from its result, the row of its end, its dead letter or its marks.
 //!
-//! In a group with results, a job without any of them has not succeeded, unless its result may
-//! have been lost. The answer says which of the two it is.
+//! Nothing follows from the lack of all four. In a group with results, the answer then says so.
 
 use serde::de::DeserializeOwned;
 use waybill_protocol::job::{
@@ -9,7 +8,7 @@ use waybill_protocol::job::{
 };
 use waybill_protocol::message::{StoredMessage, peek_properties, properties};
 use waybill_protocol::names::dlq_topic;
-use waybill_store::{Keyspace, QueueKey};
+use waybill_store::QueueKey;
 
 use super::Inspector;
 use super::job_status::property;
@@ -22,12 +21,11 @@ use crate::core::state::positions::Match;
 use crate::error::BrokerError;
 use crate::rows::end::JobEnd;
 use crate::rows::group::GroupInfo;
-use crate::rows::meta::REPAIRED;
-use crate::rows::note::{JobKey, JobNote};
+use crate::rows::note::JobNote;
 use crate::rows::topic::TopicInfo;
 
-const SKIPPED_ERROR: &str = "it was skipped: a reset, a filter, retention or a committed offset \
-                             has moved the group past it, and no worker has reported its end";
+const SKIPPED_ERROR: &str = "it was skipped: a reset, a filter or retention has moved the group \
+                             past it, and no worker has reported its end";
 
 /// The ends that can be those of one job.
 #[derive(Clone, Copy)]
@@ -50,13 +48,13 @@ impl EndSearch<'_> {
 }
 
 impl Inspector {
-    /// Finds the end of a job. `known` is the status of its message, which it may have outlived.
+    /// Finds the end of a job. `known` is the status of its `message`, which it may have outlived.
     pub(super) async fn find_end(
         &self,
         group: &GroupInfo,
         topic: &TopicInfo,
         name: JobName<'_>,
-        known: Option<JobStatus>,
+        (known, message): (Option<JobStatus>, Option<&Match>),
     ) -> Result<Option<JobRecord>, BrokerError> {
         // Memory is ahead of the log, in which the end is looked for.
         self.state.store.barrier().await?;
@@ -66,12 +64,14 @@ impl Inspector {
             name: known.as_ref().map_or(name, |known| JobName::Id(&known.message_id)),
             since_ms: known.as_ref().map_or(0, |known| known.stored_at),
         };
-        let key = known.as_ref().and_then(|known| {
-            let queue = QueueKey { topic: topic.id, queue: known.queue_id? };
-            Some(JobKey { group: group.id, queue, offset: known.offset? })
-        });
+        let notes = self.state.notes.open(group.id, topic.id);
+        let key = message.map(|it| notes.key((it.queue, it.entry.offset)));
+        let marks = message.map(|it| notes.marks((it.queue, it.entry.offset), &it.payload));
+        let marks = marks.unwrap_or_default();
         let row = key.map(|key| self.state.job_end(key)).transpose()?.flatten();
         let of_row = row.as_ref().zip(known.as_ref()).and_then(|(row, known)| of_row(row, known));
+        // A failure removes the mark, so this row is from before a replay.
+        let of_row = of_row.filter(|_| !marks.has_succeeded);
         let ends = of_row.into_iter().chain(self.newest_result(search).await?);
         let mut end = ends.max_by_key(|end| end.status.ended_at);
         match end.as_mut().map(|end| &mut end.status) {
@@ -82,7 +82,10 @@ impl Inspector {
                     end.error = end.error.take().or(letter.error);
                 }
             }
-            None if row.is_none() => end = self.newest_letter(search).await?.map(JobRecord::from),
+            // Older versions wrote neither row nor mark.
+            None if row.is_none() && !marks.has_succeeded && !marks.was_skipped => {
+                end = self.newest_letter(search).await?.map(JobRecord::from)
+            }
             _ => {}
         }
         let Some(known) = known else { return Ok(end) };
@@ -93,13 +96,13 @@ impl Inspector {
             return Ok(Some(end));
         }
         let mut job = JobRecord::from(known);
-        if let Some(key) = key.filter(|_| is_passed && keeps_results(&group.config)) {
-            let is_skipped = self.would_have_result(group, key)?;
-            job.cause = Some(if is_skipped { SKIPPED } else { UNKNOWN }.to_owned());
-            if is_skipped {
-                job.status.state = JobState::Failed;
-                job.status.error = Some(SKIPPED_ERROR.to_owned());
-            }
+        if is_passed && marks.has_succeeded {
+            job.status.state = JobState::Succeeded;
+        } else if is_passed && marks.was_skipped {
+            job.cause = Some(SKIPPED.to_owned());
+            (job.status.state, job.status.error) = (JobState::Failed, Some(SKIPPED_ERROR.into()));
+        } else if is_passed && keeps_results(&group.config) {
+            job.cause = Some(UNKNOWN.to_owned());
         }
         Ok(Some(job))
     }
@@ -129,39 +132,20 @@ impl Inspector {
             let raw = peek_properties(&job.payload).unwrap_or_default();
             let id = self.state.job_id(raw, job.entry.position);
             let search = EndSearch { group, topic, name: JobName::Id(&id), since_ms: 0 };
+            let marks = of.notes.marks((queue, offset), &job.payload);
+            if marks.has_succeeded {
+                reported.clear();
+            }
             let found = self.results_of(search).await?;
             reported.extend(found.iter().map(|(_, it)| json_property(it, results::REPORTED)));
             if reported.is_empty() {
-                return self.would_have_result(&*self.state.group(group)?, key);
+                return Ok(marks.was_skipped);
             }
         }
         // The result of an older version names no delivery.
         let lacks_it =
             |pops: &Option<Vec<i64>>| pops.as_ref().is_some_and(|it| !it.contains(&pop_time_ms));
         Ok(!reported.is_empty() && reported.iter().all(lacks_it))
-    }
-
-    /// Returns whether a result of this job would be here, if a worker had ended it.
-    fn would_have_result(&self, group: &GroupInfo, job: JobKey) -> Result<bool, BrokerError> {
-        let state = &*self.state;
-        let topic = state.catalog.topic(&results::topic(&group.config.group_name));
-        let Some((topic, entry)) = topic.zip(state.entry_at(job.queue, job.offset)?) else {
-            return Ok(false);
-        };
-        let repaired = state.store.get(Keyspace::Meta, REPAIRED)?;
-        let repaired_ms = repaired.and_then(|row| str::from_utf8(&row).ok()?.parse().ok());
-        let since_ms = group.results_since_ms.max(repaired_ms).unwrap_or(0).max(topic.created_ms);
-        let results = QueueKey { topic: topic.id, queue: 0 };
-        let has_all_since = match state.store.bounds(results).0 {
-            0 => true,
-            first => state.entry(results, first)?.is_some_and(|it| it.position < entry.position),
-        };
-        let is_pulled = state.find_group_topic(job.group, job.queue.topic).is_some_and(|of| {
-            of.open_ledger().is_some_and(|it| it.may_be_pulled(job.queue.queue, job.offset))
-        });
-        // A draining broker may have transferred the job.
-        let is_own = state.may_send().is_ok() && !is_pulled && job.queue.topic != topic.id;
-        Ok(is_own && has_all_since && entry.store_time_ms >= since_ms)
     }
 
     /// Returns the results of a job, the last in the log first.

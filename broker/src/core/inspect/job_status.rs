@@ -126,7 +126,11 @@ impl Inspector {
             Some(status) if !status.state.has_ended() => {
                 Some(self.with_history(group.id, topic.id, status)?)
             }
-            status => self.find_end(&group, topic, query.name, status).await?,
+            status => {
+                let position = status.as_ref().and_then(|status| status.position);
+                let own = found.matches.iter().find(|it| Some(it.entry.position) == position);
+                self.find_end(&group, topic, query.name, (status, own)).await?
+            }
         };
         match job {
             Some(mut job) => {

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use waybill_protocol::remoting::{JobSelection, SelectedJobs, SelectionCursor};
-use waybill_store::{Admit, Batch, Entry, Keyspace, ParkedMessage, QueueKey};
+use waybill_store::{Admit, Entry, Keyspace, ParkedMessage, QueueKey};
 
 use super::Manager;
 use super::selection::{Conditions, PAGE_MAX, count};
@@ -93,10 +93,8 @@ impl Manager {
             if !claim.has(row) {
                 missed.push(ParkedMessage::key(row.time_ms, row.position));
             } else if !self.state.is_cancelled_while_delayed(row, of.group)? {
-                let (name, mut batch) = (&of.group_name, Batch::new());
-                batch.put(Keyspace::Meta, &undue::key(row, of.group), name.as_bytes());
-                batch.require_format();
-                commits.push(self.settle.submit_with_cancelled(name, payload, row.position, batch));
+                let (name, key) = (&of.group_name, undue::key(row, of.group));
+                commits.push(self.settle.submit_with_cancelled(name, payload, row.position, key));
             }
         }
         for commit in commits {

@@ -79,6 +79,10 @@ impl Manager {
             for (queue, offset) in &offsets {
                 let (key, awaited) =
                     (reset_key(group.id, topic.id, *queue), ledger.awaits_pull(*queue));
+                // A client that commits may have worked on the messages.
+                if !matches!(reset.to, ResetTo::Commit(_)) || !ledger.is_pulled(now) {
+                    self.state.mark_unread_skipped(&group_topic, &ledger, (*queue, *offset));
+                }
                 ledger.reset(now, *queue, *offset, &mut changes);
                 if matches!(reset.to, ResetTo::Commit(_)) {
                     ledger.attribute_reset_to_commit(*queue);
@@ -90,10 +94,11 @@ impl Manager {
                     (false, false) => {}
                 }
             }
+            self.state.mark_rows_skipped(&group_topic, &changes);
             let commit = self.submit_reset(&group_topic, first, &changes);
             self.state.forget_reset_notes(&group_topic, &ledger);
             for (queue, offset) in &offsets {
-                self.state.replay_ends(group_topic.job(*queue, *offset))?;
+                self.state.replay_ends(&group_topic, (*queue, *offset))?;
             }
             (offsets, commit)
         };

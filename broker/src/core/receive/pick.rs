@@ -168,6 +168,9 @@ impl Receiver {
         } else {
             pick.batch = ledger.pick(&request, allowance, &mut reader, &mut changes);
         }
+        if !reader.filtered.is_empty() {
+            state.mark_each_skipped(group_topic, &reader.filtered);
+        }
         pick.now_ms = ledger.now_ms();
         pick.away = pick.away.or(reader.away());
         pick.payloads.reserve_exact(pick.batch.messages.len());

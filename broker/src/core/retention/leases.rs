@@ -59,7 +59,15 @@ impl Retainer {
     ) -> Option<Commit> {
         let mut ledger = group_topic.open_ledger()?;
         let (now, mut changes) = (self.state.now(), Vec::new());
+        // Another group may keep these messages. The last space of a disk is for deletions.
+        let has_space = self.state.store.admit(Admit::State).is_ok();
+        for min in mins.iter().filter(|_| has_space) {
+            self.state.mark_unread_skipped(group_topic, &ledger, *min);
+        }
         ledger.raise_floor(now, mins, self.pinned_rows(group_topic, now, keep), &mut changes);
+        if has_space {
+            self.state.mark_rows_skipped(group_topic, &changes);
+        }
         self.settle.submit_if_any(group_topic, &changes)
     }
 

@@ -12,9 +12,11 @@ use crate::core::state::group_topic::{GroupTopic, max_attempts};
 use crate::core::state::lite::heads::{lite_queue, set_count};
 use crate::core::state::lite::is_bound;
 use crate::core::state::lite::readers::{Client, Name};
+use crate::core::state::notes::keeps_results;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
 use crate::rows::lite::{self as rows, Head};
+use crate::rows::mark::Scope;
 use crate::rows::meta::Uptime;
 use crate::rows::topic::TopicInfo;
 use waybill_store::{Admit, Batch, Keyspace};
@@ -127,6 +129,7 @@ impl Retainer {
                 if self.is_awaited(topic.id, &groups, &name, head, is_dropped)? {
                     swept_below = swept_below.min(head.last);
                 } else {
+                    self.skip_unread(topic, &groups, &name, head)?;
                     ended.push((name, head));
                 }
             }
@@ -172,6 +175,25 @@ impl Retainer {
             }
         }
         Ok(false)
+    }
+
+    /// Records the skip of an expiring lite topic's jobs, whose messages stay in the parent.
+    fn skip_unread(
+        &self,
+        topic: &TopicInfo,
+        groups: &[Arc<GroupInfo>],
+        name: &str,
+        head: Head,
+    ) -> Result<(), BrokerError> {
+        for group in groups.iter().filter(|group| keeps_results(&group.config)) {
+            let Some(at) = self.state.find_group_topic(group.id, topic.id) else { continue };
+            let Some(_ledger) = at.open_ledger() else { continue };
+            self.state.store.admit(Admit::State)?;
+            let next = self.state.standing_in(&at, &at.lite_state(), name, head)?.position.next;
+            let scope = Scope::lite_topic(LITE_QUEUE, name);
+            self.state.mark_skipped(&at, scope, next.parent..head.end().parent);
+        }
+        Ok(())
     }
 
     /// Deletes the lite topics that have had no message since they were read, with their positions.

@@ -224,6 +224,7 @@ impl Retention<'_> {
         }
         retainer.state.forget_notes().await;
         retainer.state.forget_ends().await?;
+        retainer.state.forget_marks().await?;
         let messages = retainer.apply_topic_retention(&self.uptime(retainer)).await?;
         retainer.expire_lite(&self.uptime(retainer)).await?;
         if messages > 0 {

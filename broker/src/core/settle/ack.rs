@@ -1,6 +1,5 @@
 //! Acks and changes of the invisible duration. One request is one batch in the log.
 
-use bytes::Bytes;
 use smallvec::smallvec;
 
 use super::Settler;
@@ -37,8 +36,8 @@ impl Settler {
         let rejected = handles.len() - settlement.applied;
         if rejected > 0 {
             for (handle, effect) in handles.iter().zip(&settlement.effects) {
-                if *effect == Effect::AlreadyDone {
-                    Box::pin(self.succeed_late(&group_topic, *handle, Bytes::new())).await?;
+                if *effect == Effect::AlreadyDone && group_topic.notes.may_be_late(*handle) {
+                    Box::pin(self.succeed_late(&group_topic, *handle, None)).await?;
                 }
             }
         }

@@ -17,12 +17,12 @@ use crate::core::state::catalog::Writer;
 use crate::core::state::create::topic_config;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::job_message::is_job_of;
-use crate::core::state::notes::{Job, NOTE_BYTES_MAX, keeps_results};
+use crate::core::state::notes::{Job, MarkEvent, NOTE_BYTES_MAX, keeps_results};
 use crate::core::state::positions::Match;
 use crate::error::BrokerError;
 use crate::rows::end::JobEnd;
 use crate::rows::note::{JobKey, JobNote};
-use waybill_store::{Admit, Batch, QueueKey};
+use waybill_store::{Admit, Batch, Keyspace, QueueKey};
 
 /// The most bytes of messages, notes and results under one lock of a ledger.
 const WRITE_BYTES_MAX: usize = 48 * 1024 * 1024;
@@ -112,16 +112,20 @@ impl Settler {
         self.submit_ends(group, Ends { rows: batch, dead, results: Vec::new() })
     }
 
-    /// Submits `rows` with the result of a cancelled message that is in no queue yet.
+    /// Submits the row that cancels a message that is in no queue yet, with its result.
     pub(in crate::core) fn submit_with_cancelled(
         &self,
         group: &str,
         payload: &Bytes,
         position: u64,
-        rows: Batch,
+        cancellation: Vec<u8>,
     ) -> PendingCommit {
+        let mut rows = Batch::new();
+        rows.put(Keyspace::Meta, &cancellation, group.as_bytes());
+        rows.require_format();
         let (state, payload) = (JobState::Cancelled, payload.clone());
-        let results = vec![JobResult { state, payload, position, ..JobResult::default() }];
+        let results =
+            vec![JobResult { state, payload, position, cancellation, ..JobResult::default() }];
         self.submit_ends(group, Ends { rows, dead: Vec::new(), results })
     }
 
@@ -141,7 +145,10 @@ impl Settler {
             let end = letter.job.map(|job| {
                 let (state, attempts) = (Some(letter.cause.state()), letter.attempts);
                 let (ended_at, note) = (self.state.date(), explained.clone());
-                (job, JobEnd { state, attempts, ended_at, note })
+                let is_open = !has_results && letter.cause != LetterCause::FailedForGood;
+                let earlier_pops =
+                    letter.lease.filter(|_| is_open).map_or(0..0, |it| it.earlier_pops());
+                (job, JobEnd { state, attempts, ended_at, note, earlier_pops })
             });
             if letter.cause != LetterCause::ExpiredAndDropped {
                 letters.extend(self.dead_letter(group, &letter, &note).map(|it| (it, end)));
@@ -152,7 +159,16 @@ impl Settler {
                 payload, position, attempts, cause, result: body, pop_time_ms, ..
             } = letter;
             let (state, note) = (cause.state(), explained);
-            ended.push(JobResult { state, payload, position, attempts, pop_time_ms, body, note });
+            ended.push(JobResult {
+                state,
+                payload,
+                position,
+                attempts,
+                pop_time_ms,
+                body,
+                note,
+                cancellation: Vec::new(),
+            });
         }
         let mut by_topic = Vec::new();
         if !letters.is_empty() {
@@ -194,6 +210,8 @@ impl Settler {
         if letter.cause == LetterCause::FailedForGood || rest.cancelled_ms.is_some() {
             note.late_pops.clear();
         }
+        note.late_pops.iter().for_each(|pop_time_ms| of.notes.expect_late_acks(*pop_time_ms));
+        of.notes.mark(MarkEvent::Failure, job, rows);
         of.notes.put(job, rest, rows);
         of.notes.announce_end(job);
         note

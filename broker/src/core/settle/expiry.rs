@@ -116,9 +116,11 @@ impl Settler {
                 let mut dead =
                     expired.map_or_else(Vec::new, |it| expired_letters(of, &ledger, *it));
                 // A message that the group's filter rejects was never its job.
-                dead.retain(|it| {
-                    it.attempts > 0 || wanted.matches(peek_properties(&it.payload).unwrap_or(""))
+                let filtered = dead.extract_if(.., |it| {
+                    it.attempts == 0 && !wanted.matches(peek_properties(&it.payload).unwrap_or(""))
                 });
+                let filtered = filtered.filter_map(|it| it.job).map(|it| (queue, it.offset));
+                state.mark_each_skipped(of, &Vec::from_iter(filtered));
                 ended += dead.len();
                 let commit = (!changes.is_empty()).then(|| {
                     let mut batch = Batch::new();

@@ -180,8 +180,7 @@ impl Settler {
             statements.iter().zip(&settlement.effects)
         {
             if *effect == Effect::AlreadyDone && report.outcome == JobOutcome::Succeed {
-                let body = report.result.clone().unwrap_or_default();
-                Box::pin(self.succeed_late(of, *delivery, body)).await?;
+                Box::pin(self.succeed_late(of, *delivery, Some(report))).await?;
             }
         }
         Ok(settlement.effects)

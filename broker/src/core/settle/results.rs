@@ -15,6 +15,7 @@ use crate::core::state::create::topic_config;
 use crate::core::state::job_message::{add_if_it_fits, set_if_it_fits};
 use crate::core::state::notes::keeps_results;
 use crate::error::BrokerError;
+use crate::rows::cancellations::{CANCELLATION, key_text};
 use crate::rows::group::GroupInfo;
 use crate::rows::note::JobNote;
 use waybill_store::KeyHash;
@@ -32,6 +33,8 @@ pub(super) struct JobResult {
     pub(super) body: Bytes,
     /// Has the error and the attempts.
     pub(super) note: JobNote,
+    /// The key of the row that cancels the job, from which a repair can restore that row.
+    pub(super) cancellation: Vec<u8>,
 }
 
 /// Returns the key under which the results of a job are found. Spaces separate keys.
@@ -100,6 +103,7 @@ impl Settler {
         if let Some(started_ms) = started_ms {
             properties::add(&mut raw, results::STARTED_AT, &started_ms.to_string());
         }
+        add_if_it_fits(&mut raw, CANCELLATION, &key_text(&end.cancellation));
         let mut keys = key_of_id(&job_id);
         if let Some(own) = properties::get(&job.properties, properties::KEYS) {
             keys.extend([" ", own]);

@@ -9,12 +9,12 @@ use super::apply::Edit;
 use super::dead_letters::{DeadLetter, LetterCause};
 use super::outcome::{Effect, ForcedEnd, Statement};
 use super::results::JobResult;
-use crate::core::ledger::{DeliveryRef, Ending, Lease, LeaseChange, LeaseEvent};
+use crate::core::ledger::{DeliveryRef, Ending, Lease, LeaseChange, LeaseEvent, LeaseState};
 use crate::core::state::journal::EndCause;
-use crate::core::state::notes::Job;
+use crate::core::state::notes::{Job, MarkEvent};
 use crate::core::state::positions::Match;
 use crate::rows::end::JobEnd;
-use crate::rows::note::JobNote;
+use crate::rows::note::{JobNote, NOTES};
 
 impl Edit<'_> {
     pub(super) fn report(&mut self, statement: &Statement<'_>) -> Effect {
@@ -30,6 +30,7 @@ impl Edit<'_> {
         let position = message.as_ref().map_or(0, |it| it.entry.position);
         let body = report.result.clone().unwrap_or_default();
         if report.outcome == JobOutcome::Succeed {
+            self.allow_earlier(delivery);
             let result = JobResult { payload, position, body, ..JobResult::default() };
             return self.succeed(delivery, message.is_some().then_some(result));
         }
@@ -47,6 +48,19 @@ impl Edit<'_> {
             self.note(delivery, &lease, report);
         }
         effect
+    }
+
+    /// Lets a reported success overtake later deliveries where no note lists the earlier ones.
+    ///
+    /// RocketMQ's ack cannot do that: its handle may be one that was nacked.
+    fn allow_earlier(&mut self, delivery: DeliveryRef) {
+        let is_earlier = self.ledger.get(delivery.queue, delivery.offset).is_some_and(|it| {
+            it.state != LeaseState::Transferring
+                && it.earlier_pops().contains(&delivery.pop_time_ms)
+        });
+        if is_earlier && !self.group_topic.notes.keeps_results() {
+            self.ledger.allow_late_ack(delivery);
+        }
     }
 
     /// Acknowledges a delivery whose job may have a note.
@@ -67,6 +81,12 @@ impl Edit<'_> {
             let (state, pop_time_ms) = (JobState::Succeeded, Some(delivery.pop_time_ms));
             let attempts = lease.delivered_attempt();
             self.ends().results.push(JobResult { state, attempts, pop_time_ms, note, ..result });
+            of.notes.mark(MarkEvent::Success, job, &mut self.ends().rows);
+        } else if lease.pop_time_ms != delivery.pop_time_ms {
+            let mut note = of.notes.get(&settler.state.store, job);
+            note.add_outcome(delivery.pop_time_ms);
+            let end = JobEnd::finished(lease.attempts, settler.state.date(), note.put_off_pops);
+            end.put(of.notes.key(job), &mut self.ends().rows);
         }
         self.forget(delivery);
         effect
@@ -151,6 +171,7 @@ impl Edit<'_> {
                 position,
                 attempts,
                 note,
+                cancellation: of.notes.key(job).encode(NOTES),
                 ..JobResult::default()
             });
         }

@@ -96,6 +96,8 @@ pub(in crate::core) struct LogCandidates<'a> {
     pub(in crate::core) expired: Option<Box<ExpiredJobs>>,
     /// The deliveries that this scan has replaced with another, or with a dead letter.
     pub(in crate::core) unacknowledged: Vec<(Job, Lease)>,
+    /// In a group with results, the jobs that the filter has rejected.
+    pub(in crate::core) filtered: Vec<Job>,
 }
 
 impl<'a> LogCandidates<'a> {
@@ -137,6 +139,7 @@ impl<'a> LogCandidates<'a> {
             away: None,
             expired: None,
             unacknowledged: Vec::new(),
+            filtered: Vec::new(),
         }
     }
 
@@ -262,11 +265,18 @@ impl<'a> LogCandidates<'a> {
         None
     }
 
+    fn filter_out(&mut self, queue: u32, offset: u64) -> Verdict {
+        if self.state.notes.is_used() && self.notes().is_some_and(JobNotes::keeps_results) {
+            self.filtered.push((queue, offset));
+        }
+        Verdict::Filtered
+    }
+
     fn judge(&mut self, queue: u32, offset: u64) -> Result<Verdict, StoreError> {
         let Some((entry, next)) = self.entry(queue, offset)? else { return Ok(Verdict::Gone) };
         let by_hash = self.filter.by_hash(entry.tag_hash);
         if by_hash == Some(false) {
-            return Ok(Verdict::Filtered);
+            return Ok(self.filter_out(queue, offset));
         }
         let mut len = entry.len as usize;
         if self.state.notes.is_used() {
@@ -288,7 +298,7 @@ impl<'a> LogCandidates<'a> {
             self.reader.read(self.store, &entry, following.get(..more).unwrap_or_default())?;
         if by_hash.is_none() && !peek_properties(&payload).is_ok_and(|raw| self.filter.matches(raw))
         {
-            return Ok(Verdict::Filtered);
+            return Ok(self.filter_out(queue, offset));
         }
         if peek_sys_flag(&payload) & sys_flag::FOR_ONE_GROUP != 0
             && !is_job_of(self.group, &payload)

@@ -2,7 +2,7 @@
 
 mod crash;
 mod damage;
-mod repair;
+pub(crate) mod repair;
 mod slow_disk;
 mod small_log;
 mod start;

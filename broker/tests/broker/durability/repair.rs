@@ -14,12 +14,13 @@ use waybill_protocol::remoting::{
 use waybill_store::{Additions, Inspection, Keyspace};
 
 use crate::support::{Got, Rig, objects};
+use crate::{job_rules, jobs};
 
 const HOUR: i64 = 3_600_000;
 const PUT: u8 = 1;
 const TRIM: u8 = 7;
 
-fn small_rig() -> Rig {
+pub(crate) fn small_rig() -> Rig {
     Rig::with(|config| {
         config.mapped_file_size_commit_log = 1 << 20;
         config.max_message_size = 256 << 10;
@@ -93,7 +94,8 @@ fn repaired(original: &Rig, (file, at): &(PathBuf, usize)) -> (Rig, u64) {
         std::fs::write(dir.path().join(name), bytes).unwrap();
     }
     let inspection = Inspection::of(dir.path(), &mut |_, _| {}).unwrap();
-    let Aftermath { skipped, rows } = Aftermath::of(&inspection, |_| true).unwrap();
+    let results = original.broker.core().state.catalog().topic("%RESULT%g").map(|it| it.id);
+    let Aftermath { skipped, rows } = Aftermath::of(&inspection, |id| Some(id) != results).unwrap();
     inspection.repair(&Additions { queues: Vec::new(), rows }, &mut |_, _| {}).unwrap();
     let mut config = original.broker.config().clone();
     config.store_path_root_dir = dir.path().to_owned();
@@ -217,6 +219,35 @@ async fn a_lite_topic_whose_row_is_lost_keeps_its_messages() {
         for (name, expected) in [("a", "a1 a2"), ("b", "b1")] {
             crate::lite::subscribe(&rig, name, &[name]).await;
             assert_eq!(crate::lite::drain(&rig, name).await, expected, "{operation:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_end_with_a_result_outlasts_the_loss_of_its_row() {
+    if objects::is_on() {
+        return;
+    }
+    let rig = small_rig();
+    rig.topic("t", 1).await;
+    rig.group_with(job_rules::group("g", &[("results", "true")])).await;
+    rig.send("t", "done").await;
+    rig.drain_in_order("g", "t").await;
+    for (id, properties) in [("waiting", &[][..]), ("delayed", &[job_rules::DELAYED])] {
+        job_rules::send(&rig, id, properties).await;
+        rig.ok(jobs::cancel(id)).await;
+    }
+    rig.send("t", "last").await;
+    rig.broker.close();
+    let is_wanted = |kind, keyspace| kind == PUT && keyspace == Keyspace::Meta as u8;
+    for damage in operations(rig.dir.path(), is_wanted) {
+        let (rig, _) = repaired(&rig, &damage);
+        rig.clock.advance(2 * HOUR);
+        rig.broker.deliver_due().await.unwrap();
+        assert_eq!(rig.drain_ids("g", "t").await, ["last"], "{damage:?}");
+        for (id, end) in [("done", "succeeded"), ("waiting", "cancelled"), ("delayed", "cancelled")]
+        {
+            assert_eq!(jobs::end_in(&rig, "t", id).await, end, "{damage:?}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use waybill_protocol::job::{ERROR_BYTES_MAX, SKIPPED, UNKNOWN};
 use waybill_protocol::remoting::{HOLDER_DIED_WITH, HOLDER_WORKS_ON, PopMessageRequestHeader};
-use waybill_store::{Batch, Keyspace};
+use waybill_store::Keyspace;
 
 use super::*;
 use crate::transfer::scale_down;
@@ -30,7 +30,7 @@ async fn without_results_a_failure_outlasts_its_dead_letter_but_not_a_replay() {
 }
 
 #[tokio::test]
-async fn a_job_counts_as_skipped_only_if_its_result_cannot_be_missing() {
+async fn a_job_counts_as_skipped_only_if_that_was_recorded() {
     let rig = rig(&[RESULTS], &["unrecorded"]).await;
     let mut off = group("g", &[]);
     off.attributes.insert(RESULTS.key.into(), "false".into());
@@ -44,11 +44,9 @@ async fn a_job_counts_as_skipped_only_if_its_result_cannot_be_missing() {
     let rig = rig.reopen();
     assert_eq!(record(&rig, "unrecorded").await.cause.unwrap(), UNKNOWN);
     assert_eq!(record(&rig, "filtered").await.cause.unwrap(), SKIPPED);
-    let (keyspace, key, value) = waybill_broker::rows::aftermath::repair_mark(rig.clock_now() + 1);
-    let mut batch = Batch::new();
-    batch.put(keyspace, &key, &value);
-    rig.broker.core().state.store().submit(batch).await.unwrap();
-    assert_eq!(record(&rig, "filtered").await.cause.unwrap(), UNKNOWN);
+    rig.send("t", "committed").await;
+    rig.broker.core().receive.commit_offset("g", "t", 0, 3).unwrap();
+    assert_eq!(record(&rig, "committed").await.cause.unwrap(), UNKNOWN);
 }
 
 #[tokio::test]
@@ -134,4 +132,24 @@ async fn a_result_has_the_context_of_its_job_but_not_its_deadline() {
     let found = sent.map(|(name, _)| property(&result, name));
     assert_eq!(found, [Some("acme"), Some("succeeded"), None, None]);
     assert_eq!(property(&result, results::JOB_TAG), Some("pdf"));
+}
+
+#[tokio::test]
+async fn without_results_a_reported_success_overtakes_a_redelivery_and_its_dead_letter() {
+    for is_dead in [false, true] {
+        let rig = rig(&[], &["job"]).await;
+        let first = next(&rig).await;
+        pass(&rig, MINUTE).await;
+        let second = next(&rig).await;
+        assert_eq!(rig.ack("g", "t", &first.handle).await, response::NO_MESSAGE);
+        pass(&rig, if is_dead { MINUTE } else { 0 }).await;
+        let rig = rig.reopen();
+        for _repetition in 0..2 {
+            report(&rig, &first, JobOutcome::Succeed.into()).await;
+        }
+        assert_eq!(try_report(&rig, &second, failure("late")).await.code, response::NO_MESSAGE);
+        assert_eq!(rig.ack("g", "t", &second.handle).await, response::SUCCESS);
+        assert_eq!(status(&rig, "job").await.state, JobState::Finished);
+        assert!(rig.redrive("g").await.moved.is_empty());
+    }
 }

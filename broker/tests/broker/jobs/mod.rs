@@ -2,6 +2,7 @@
 
 mod costs;
 mod ends;
+mod marks;
 mod model;
 mod notes;
 mod reports;
@@ -118,6 +119,20 @@ pub(crate) async fn status(rig: &Rig, id: &str) -> JobStatus {
 
 pub(crate) async fn record(rig: &Rig, id: &str) -> JobRecord {
     rig.ok(status_request("g", "t", JobName::Id(id), 0)).await.json().unwrap()
+}
+
+/// Returns the cause of a job's end, or else its state.
+pub(crate) async fn end_in(rig: &Rig, topic: &str, id: &str) -> String {
+    let answer = rig.ok(status_request("g", topic, JobName::Id(id), 0)).await;
+    let JobRecord { status, cause, .. } = answer.json().unwrap();
+    cause.unwrap_or(status.state.word().to_owned())
+}
+
+/// Receives with a filter that no job passes.
+async fn filter_all(rig: &Rig) {
+    let mut pop = rig.pop_command("g", "t", 1, MINUTE);
+    (pop.exp, pop.client_id) = (Some("unused".into()), Some("choosy".into()));
+    assert_eq!(rig.pop_raw(pop).await.code, response::POLLING_TIMEOUT);
 }
 
 async fn reset(rig: &Rig, to: ResetTo) {

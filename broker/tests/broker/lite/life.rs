@@ -138,3 +138,18 @@ async fn a_purge_frees_a_lite_topic_whose_message_is_leased() {
     assert_eq!(drain(&rig, "c").await, "a2");
     ack(&rig, &leased).await;
 }
+
+#[tokio::test]
+async fn a_later_start_and_an_expiry_skip_the_jobs_of_their_lite_topic() {
+    let rig =
+        prepared(Rig::new(), "+lite.topic.expiration=10", &[("waybill.results", "true")]).await;
+    send(&rig, "a0 n0 a1").await;
+    rig.ok(change("c", LiteAction::PartialAdd, &["a"], Some(LiteStart::Offset(1)))).await;
+    assert_eq!(drain(&rig, "c").await, "a1");
+    assert_eq!(crate::jobs::end_in(&rig, "p", "n0").await, "waiting");
+    pass(&rig, 11, &[]).await;
+    let rig = rig.reopen();
+    for (id, end) in [("a0", "skipped"), ("n0", "skipped"), ("a1", "succeeded")] {
+        assert_eq!(crate::jobs::end_in(&rig, "p", id).await, end);
+    }
+}

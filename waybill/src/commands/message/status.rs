@@ -20,8 +20,9 @@ const POLL_WAIT: Duration = Duration::from_millis(WAIT_MS_MAX.unsigned_abs());
 /// The least time from one call of a wait to the next.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const HIDDEN: &str = "result and error are hidden: they need the group, or SUB on its result topic";
-const UNKNOWN_END: &str = "the group is past the job and has no result for it: the job is older \
-                           than the results, or a purge or retention has dropped its result";
+const UNKNOWN_END: &str = "the group is past the job and has no record of its end: results were \
+                           off, a 4.x consumer has committed it, or the record is lost";
+const RESULT_GONE: &str = "the job has succeeded, but a purge or retention has dropped its result";
 /// The width of an attempt's error.
 const ERROR_BYTES: usize = 160;
 
@@ -110,6 +111,8 @@ impl JobQuery<'_> {
             output::note(HIDDEN);
         } else if let Some(result) = &status.result {
             output::write_body(result)?;
+        } else if status.state == JobState::Succeeded && status.ended_at.is_none() {
+            output::note(RESULT_GONE);
         }
         let notes = [unproven(&job.record, self.group), key_holders(&job.record)];
         notes.iter().flatten().filter(|_| format != Format::Json).for_each(|it| output::note(it));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 
-use waybill_broker::rows::aftermath::{Aftermath, SkippedBacklog, repair_mark};
+use waybill_broker::rows::aftermath::{Aftermath, SkippedBacklog};
 use waybill_broker::rows::topic::TopicInfo;
 use waybill_protocol::message::StoredMessage;
 use waybill_protocol::remoting::TopicConfig;
@@ -73,7 +73,6 @@ impl<'a> Volume<'a> {
         };
         let mut additions = topics.additions();
         additions.rows.extend(aftermath.rows);
-        additions.rows.push(repair_mark(waybill_ops::clock::now_ms()));
         let repaired = inspection.repair(&additions, &mut progress).map_err(failure)?;
         let skipped = repaired.skipped.iter().map(|(queue, offsets)| {
             format!("{}: new messages start at offset {}", topics.queue(*queue), offsets.end)
@@ -256,7 +255,7 @@ fn unknown_loss(UnknownLoss { messages_max, after_ms }: UnknownLoss) -> Loss {
          acknowledgements and leases. Acknowledged messages may come again. A message whose lease \
          is lost may count as done, and a group whose position is lost starts like a new one; \
          waybill group reset delivers their messages again. A job may also have lost its \
-         checkpoint or its result, and a cancelled one may run, so cancel it again",
+         checkpoint or its result, and a cancelled one without a result may run, so cancel it again",
         counted(messages_max, "message", "messages")
     );
     Loss { description, ..Loss::default() }

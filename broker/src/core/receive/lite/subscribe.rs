@@ -16,6 +16,7 @@ use crate::core::state::lite::readers::{Client, Name, Subscription};
 use crate::core::state::record::record_changes;
 use crate::error::BrokerError;
 use crate::rows::lite::{Cursor, Head, Position};
+use crate::rows::mark::Scope;
 use waybill_store::{Admit, Batch, Entry, StoreError};
 
 /// Messages passed per step of the search for a start.
@@ -145,6 +146,10 @@ impl Receiver {
         let open = standing.open(ledger);
         open.iter().for_each(|offset| at.notes.remove((LITE_QUEUE, *offset), &mut batch));
         ledger.discard(open, &mut changes);
+        let (scope, next) = (Scope::lite_topic(LITE_QUEUE, name), position.next.parent);
+        self.state.mark_rows_skipped(at, &changes);
+        self.state.mark_skipped(at, scope, standing.position.next.parent..next);
+        self.state.mark_replayed(at, scope, next);
         record_changes(&mut batch, at.group, at.topic, &changes);
         state.put(at, name, position, &mut batch);
         drop(self.state.store.submit(batch));

@@ -79,6 +79,7 @@ impl Receiver {
                 let is_new = self.is_new_queue(name, queue)?;
                 let start = if is_new { 0 } else { self.bounds(name, queue)?.1 };
                 let mut changes = Vec::new();
+                self.state.mark_unread_skipped(&group_topic, &ledger, (queue, start));
                 ledger.commit(self.state.now(), queue, start, &mut changes);
                 self.submit_position(&group_topic, queue, &changes);
             }

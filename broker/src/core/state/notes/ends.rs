@@ -5,8 +5,11 @@
 
 use waybill_store::{Admit, Batch, Keyspace, QueueKey, StoreError};
 
+use super::Job;
 use crate::core::state::State;
+use crate::core::state::group_topic::GroupTopic;
 use crate::rows::end::{ENDS, ENDS_END, JobEnd};
+use crate::rows::mark::Scope;
 use crate::rows::note::JobKey;
 
 /// Rows that are read at a time.
@@ -17,8 +20,16 @@ impl State {
         Ok(self.store.get(Keyspace::Meta, &job.encode(ENDS))?.and_then(|row| JobEnd::decode(&row)))
     }
 
-    /// Replaces the ends of a queue's jobs from `first` on, which a reset delivers again.
-    pub(in crate::core) fn replay_ends(&self, first: JobKey) -> Result<(), StoreError> {
+    /// Outdates the ends of a queue's jobs from `first` on, which a reset delivers again.
+    ///
+    /// With results, an end stands until the next. Without them, a success would not replace it.
+    pub(in crate::core) fn replay_ends(
+        &self,
+        of: &GroupTopic,
+        first: Job,
+    ) -> Result<(), StoreError> {
+        self.mark_replayed(of, Scope::queue(first.0), first.1);
+        let first = of.notes.key(first);
         let until = JobKey { offset: u64::MAX, ..first }.encode(ENDS);
         let mut from = first.encode(ENDS);
         loop {
@@ -26,8 +37,12 @@ impl State {
             let Some((last, _)) = page.last() else { return Ok(()) };
             from = [last.as_ref(), &[0]].concat();
             let mut batch = Batch::new();
-            for job in page.iter().filter_map(|(key, _)| JobKey::decode(ENDS, key)) {
-                JobEnd::default().put(job, &mut batch);
+            for (key, value) in &page {
+                let Some(job) = JobKey::decode(ENDS, key) else { continue };
+                let end = JobEnd::decode(value).filter(|_| of.notes.keeps_results());
+                let mut end = end.unwrap_or_default();
+                (end.note.late_pops, end.earlier_pops) = (Vec::new(), 0..0);
+                end.put(job, &mut batch);
             }
             // The next deliveries of these jobs follow in the log, and are awaited.
             drop(self.store.submit(batch));
@@ -65,7 +80,7 @@ impl State {
 
     /// Returns the dead letter of an end, if it is stored and a late success may withdraw it.
     pub(in crate::core) fn open_letter(&self, end: &JobEnd) -> Option<(QueueKey, u64)> {
-        let (topic, offset) = end.note.dead_letter.filter(|_| !end.note.late_pops.is_empty())?;
+        let (topic, offset) = end.note.dead_letter.filter(|_| end.is_open())?;
         let queue = QueueKey { topic, queue: 0 };
         self.is_queued(queue, offset).then_some((queue, offset))
     }

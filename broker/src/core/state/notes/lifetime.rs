@@ -156,7 +156,11 @@ impl State {
         }
     }
 
-    fn with_ledger<T>(&self, notes: &JobNotes, work: impl FnOnce(Option<&Ledger>) -> T) -> T {
+    pub(super) fn with_ledger<T>(
+        &self,
+        notes: &JobNotes,
+        work: impl FnOnce(Option<&Ledger>) -> T,
+    ) -> T {
         let of = self.find_group_topic(notes.group, notes.topic);
         let ledger = of.as_ref().and_then(|of| of.open_ledger());
         work(ledger.as_deref())
@@ -170,8 +174,9 @@ impl State {
         };
         let mut stored_queue = None;
         let mut jobs: Vec<Job> = noted.iter().collect();
-        for job @ (queue, _) in skipped.iter() {
-            if stored_queue == Some(queue) || (exists && self.matters(notes, None, job)) {
+        for job @ (queue, offset) in skipped.iter() {
+            let is_queued = || offset >= self.store.bounds(notes.key(job).queue).0;
+            if stored_queue == Some(queue) || (exists && is_queued()) {
                 stored_queue = Some(queue);
             } else {
                 jobs.push(job);
@@ -188,7 +193,9 @@ impl State {
         if ledger.is_some_and(|ledger| ledger.get(queue, offset).is_some()) {
             true
         } else if notes.is_skipped(queue, offset) {
-            is_stored(notes.topic, queue, offset)
+            // Another group may pin the message below the bounds of its queue.
+            let entry = self.entry_at(QueueKey { topic: notes.topic, queue }, offset);
+            is_stored(notes.topic, queue, offset) || !matches!(entry, Ok(None))
         } else {
             let note = notes.get(&self.store, (queue, offset));
             let waits = || {
@@ -213,8 +220,9 @@ impl State {
 
 impl JobNotes {
     fn has_rows(&self) -> bool {
+        let has_marks = !self.marks.lock().is_empty();
         let table = self.table.lock();
-        !table.noted.is_empty() || !table.skipped.is_empty()
+        has_marks || !table.noted.is_empty() || !table.skipped.is_empty()
     }
 
     /// Drops what is only in memory and of no more use. Returns [`JobNotes::writes`].

@@ -8,16 +8,19 @@
 //! - `history`: the attempts in a note
 //! - `job_set`: the bits
 //! - `lifetime`: whether a job is unfinished, and the removal of notes that no ack has removed
+//! - `marks`, `mark_table`: the jobs that have succeeded or were skipped
 
 mod ends;
 mod history;
 mod job_set;
 mod lifetime;
+mod mark_table;
+mod marks;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::Notify;
@@ -26,6 +29,8 @@ use waybill_protocol::job::Progress;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use self::job_set::JobSet;
+pub(in crate::core) use self::mark_table::MarkEvent;
+use self::mark_table::MarkTable;
 use crate::core::ledger::DeliveryRef;
 use crate::limits::PROPERTIES_BYTES_MAX;
 use crate::rows::group::GroupInfo;
@@ -34,8 +39,8 @@ use waybill_store::{Batch, Keyspace, QueueKey, Store, StoreError};
 
 /// The most that a note adds to a batch: as a row, in a dead letter and in a result.
 pub(in crate::core) const NOTE_BYTES_MAX: usize = 44 * 1024;
-/// The most bytes of a result without id, keys, error and body.
-const RESULT_BYTES: usize = 1_536;
+/// The most bytes of a result and its marks, without id, keys, error and body.
+const RESULT_BYTES: usize = 1_920;
 
 /// The queue and offset of a job.
 pub(in crate::core) type Job = (u32, u64);
@@ -58,6 +63,9 @@ pub(in crate::core) struct JobNotes {
     group: u32,
     topic: u32,
     table: Mutex<Table>,
+    marks: Mutex<MarkTable>,
+    /// No ack with a later pop time can withdraw a dead letter, so its repeat needs no read.
+    late_pop_max_ms: AtomicI64,
     /// Whether the table or a setting may concern a request.
     is_used: AtomicBool,
     is_any_used: Arc<AtomicBool>,
@@ -136,6 +144,15 @@ impl JobNotes {
 
     pub(in crate::core) fn has_tokens(&self) -> bool {
         self.has_tokens.load(Ordering::Relaxed)
+    }
+
+    /// Notes that the acks of deliveries up to this pop time may find a dead letter to withdraw.
+    pub(in crate::core) fn expect_late_acks(&self, pop_time_ms: i64) {
+        self.late_pop_max_ms.fetch_max(pop_time_ms, Ordering::Relaxed);
+    }
+
+    pub(in crate::core) fn may_be_late(&self, delivery: DeliveryRef) -> bool {
+        delivery.pop_time_ms <= self.late_pop_max_ms.load(Ordering::Relaxed)
     }
 
     /// Adopts a group's settings.

@@ -1,0 +1,98 @@
+//! Successes and skips last as long as their messages, in a few rows.
+
+use waybill_protocol::group_settings::FAIRNESS_KEY;
+use waybill_protocol::job::SKIPPED;
+use waybill_store::Keyspace;
+
+use super::*;
+
+async fn rows(rig: &Rig) -> usize {
+    let store = rig.broker.core().state.store().clone();
+    store.barrier().await.unwrap();
+    store.scan(Keyspace::Meta, b"mark/").unwrap().len()
+}
+
+#[tokio::test]
+async fn neighbours_with_one_end_share_a_row_that_a_replay_splits_and_a_purge_removes() {
+    let rig = rig(&[RESULTS], &[]).await;
+    for id in 0..1_200 {
+        rig.send("t", &id.to_string()).await;
+    }
+    reset(&rig, ResetTo::Offset(600)).await;
+    while let got @ [_, ..] = &rig.pop("g", "t", 32, MINUTE).await[..] {
+        rig.ok(reports(got.iter().rev().map(|it| (it, success(""))))).await;
+    }
+    assert_eq!(rows(&rig).await, 4);
+    for (offset, outcome) in [(255, success("")), (896, failure("no"))] {
+        reset(&rig, ResetTo::Offset(offset)).await;
+        report(&rig, &next(&rig).await, outcome).await;
+    }
+    reset(&rig, ResetTo::Latest).await;
+    purge(&rig, "%RESULT%g").await;
+    let rig = rig.reopen();
+    for id in 0..1_200 {
+        let end = match id {
+            896 => "failed",
+            255 | 600.. => "succeeded",
+            _ => SKIPPED,
+        };
+        assert_eq!(end_in(&rig, "t", &id.to_string()).await, end, "{id}");
+    }
+    purge(&rig, "t").await;
+    assert_eq!(rows(&rig).await, 0);
+}
+
+#[tokio::test]
+async fn a_group_without_results_has_no_marks() {
+    let rig = rig(&[], &["done", "reset", "filtered"]).await;
+    report(&rig, &next(&rig).await, JobOutcome::Succeed.into()).await;
+    reset(&rig, ResetTo::Offset(2)).await;
+    filter_all(&rig).await;
+    assert_eq!(rows(&rig).await, 0);
+}
+
+#[tokio::test]
+async fn a_reset_skips_the_backlog_of_a_tenant_but_not_the_successes_among_it() {
+    let rig = rig(&[RESULTS], &[]).await;
+    let mut fair = group("g", &[RESULTS]);
+    fair.attributes.insert(FAIRNESS_KEY.key.into(), "tenant".into());
+    rig.group_with(fair).await;
+    for id in ["a0", "a1", "b0", "a2"] {
+        rig.ok(send(id, &[("tenant", &id[..1])])).await;
+    }
+    let got = [next(&rig).await, next(&rig).await];
+    report(&rig, got.iter().find(|it| it.id() == "b0").unwrap(), success("")).await;
+    reset(&rig, ResetTo::Latest).await;
+    purge(&rig, "%RESULT%g").await;
+    for (id, end) in [("a0", SKIPPED), ("a1", SKIPPED), ("b0", "succeeded"), ("a2", SKIPPED)] {
+        assert_eq!(end_in(&rig, "t", id).await, end, "{id}");
+    }
+}
+
+#[tokio::test]
+async fn every_end_outlasts_the_truncation_from_which_another_group_keeps_its_message() {
+    let rig = crate::durability::repair::small_rig();
+    rig.topic("t", 1).await;
+    rig.group_with(group("g", &[RESULTS])).await;
+    let ends = ["succeeded", "failed", "cancelled", SKIPPED];
+    for id in ends {
+        rig.send("t", id).await;
+    }
+    report(&rig, &next(&rig).await, success("42")).await;
+    report(&rig, &next(&rig).await, failure("no")).await;
+    rig.ok(cancel("cancelled")).await;
+    rig.topic("noise", 1).await;
+    for _ in 0..12 {
+        rig.ok(Rig::send_command("noise", "noise", None, &"x".repeat(200_000))).await;
+    }
+    rig.clock.advance(73 * 60 * MINUTE);
+    rig.group("slow").await;
+    assert_eq!(rig.pop("slow", "t", 4, MINUTE).await.len(), 4);
+    assert_eq!(rig.broker.truncate_log().await.unwrap().moved, 4);
+    rig.broker.apply_topic_retention().await.unwrap();
+    let rig = rig.reopen();
+    assert_eq!(status(&rig, "succeeded").await.result, None);
+    for id in ends {
+        assert_eq!(end_in(&rig, "t", id).await, id);
+    }
+}
