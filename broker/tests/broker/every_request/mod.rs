@@ -194,7 +194,7 @@ async fn row(code: i32) -> bool {
         own::FIND_FIRST_SENDS => {
             let body = r#"{"from":"other","topic":"t","keys":["ff"]}"#;
             let answer = rig.ok(Command::request(code).with_body(body)).await;
-            assert_eq!(answer.body, r#"{"found":[],"pending":false}"#);
+            assert_eq!(answer.body, r#"{"found":[],"pending":false,"serving":"broker-a"}"#);
         }
         own::DESCRIBE_MESSAGE => {
             let described = &body(
