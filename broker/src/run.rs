@@ -217,7 +217,12 @@ impl Broker {
             let started = Instant::now();
             pause = match self.core().settle.expire_jobs().await {
                 Ok(0) => (started.elapsed() * 50).clamp(HOUSEKEEPING, Duration::from_secs(60)),
-                Ok(_) => HOUSEKEEPING,
+                Ok(ended) => {
+                    // A few ends among many snoozed jobs must not keep a core busy.
+                    let useful = Duration::from_millis(ended as u64);
+                    (started.elapsed().saturating_sub(useful) * 4)
+                        .clamp(HOUSEKEEPING, RETRY_INTERVAL)
+                }
                 Err(error) => {
                     warn!(%error, "cannot end expired jobs, retrying");
                     RETRY_INTERVAL
@@ -263,6 +268,7 @@ impl Broker {
                 () = tokio::time::sleep(HOUSEKEEPING) => {}
             }
             self.expire_clients();
+            self.core().state.count_retry_backlog();
             self.core().state.save_lease_clock(false);
             self.reopen_if_failed();
             if let Err(error) = self.release_lost_clients().await {

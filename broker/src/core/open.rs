@@ -26,6 +26,8 @@ use waybill_store::{Flush, FormatVersion, Keyspace, Options, Store};
 
 /// More than a pop time from before the start can be ahead of the clock.
 const POP_AHEAD_MS: i64 = 60_000;
+/// Leases are read in pages, so that a start needs little more memory than they do.
+const LEASES_PER_PAGE: usize = 16_384;
 
 #[derive(Default)]
 struct LedgerRows {
@@ -66,16 +68,18 @@ impl Core {
             }
         }
         let mut holders = HashSet::new();
-        for (key, value) in store.scan(Keyspace::Lease, &[])? {
-            let row = read_lease(&key, &value)
-                .map_err(|error| BrokerError::Internal(error.to_string()))?;
-            let of_ledger = rows.entry((row.group, row.topic)).or_default();
-            if of_ledger.being_reset.iter().any(|(queue, _)| *queue == row.queue) {
-                of_ledger.void.push((row.queue, row.offset));
-                continue;
+        for page in store.pages(Keyspace::Lease, LEASES_PER_PAGE) {
+            for (key, value) in page? {
+                let row = read_lease(&key, &value)
+                    .map_err(|error| BrokerError::Internal(error.to_string()))?;
+                let of_ledger = rows.entry((row.group, row.topic)).or_default();
+                if of_ledger.being_reset.iter().any(|(queue, _)| *queue == row.queue) {
+                    of_ledger.void.push((row.queue, row.offset));
+                    continue;
+                }
+                holders.insert(row.lease.holder);
+                of_ledger.leases.push((row.queue, row.offset, Lease::restore(row.lease)));
             }
-            holders.insert(row.lease.holder);
-            of_ledger.leases.push((row.queue, row.offset, Lease::restore(row.lease)));
         }
         for (key, value) in store.scan(Keyspace::Lane, &[])? {
             let ([group, topic, queue], row) = read_lane(&key, &value)
@@ -100,6 +104,7 @@ impl Core {
         }
         core.state.restore_notes()?;
         core.state.restore_marks()?;
+        core.state.count_retry_backlog();
         core.state.open_named_topics();
         core.state.restore_lite()?;
         core.settle.prolong_restored_leases();

@@ -101,6 +101,8 @@ fn query(command: &Command) -> Result<LeaseQuery, BrokerError> {
         client: text(command, "clientId")?,
         queue: optional_number(command, "queueId")?,
         offset: optional_number(command, "offset")?,
+        // Only a sidecar that counts slots sends their number.
+        skips_released: command.ext.get(CLIENT_SLOTS).is_some(),
         after,
     })
 }

@@ -165,6 +165,27 @@ async fn send_with(rig: &Rig, id: &str, sys_flag: i32, name: &str, value: &str) 
 }
 
 #[tokio::test]
+async fn snoozed_jobs_keep_only_their_own_message_groups_from_moving() {
+    let source = Rig::with(|config| config.pop_inflight_message_threshold = 3);
+    let pair = Pair { source, ..Pair::new().await };
+    pair.source.topic("t", 1).await;
+    pair.group("g", true, 3).await;
+    for key in ["a", "b", "c", "d"] {
+        pair.source.send_in_group("t", &format!("{key}0"), key).await;
+        let got = pair.source.pop("g", "t", 1, 60_000).await;
+        let snooze = JobOutcome::Snooze { delay_ms: Some(HOUR_MS) };
+        jobs::report(&pair.source, &got[0], snooze.into()).await;
+    }
+    pair.source.send_in_group("t", "a1", "a").await;
+    pair.source.send_in_group("t", "e0", "e").await;
+    assert_eq!(pair.transfer().await, 1);
+    assert_eq!(pair.target.drain_in_order("g", "t").await, ["e0"]);
+    pair.source.clock.advance(HOUR_MS);
+    assert_eq!((pair.transfer().await, pair.is_drained()), (5, true));
+    assert_eq!(pair.target.drain_in_order("g", "t").await, ["a0", "b0", "c0", "d0", "a1"]);
+}
+
+#[tokio::test]
 async fn a_transfer_neither_prolongs_a_deadline_nor_revives_a_cancelled_delayed_job() {
     let pair = Pair::new().await;
     pair.source.group_with(job_rules::group("g", &[("expire.after", "60000")])).await;

@@ -10,7 +10,7 @@ use waybill_protocol::remoting::inspect::{
 
 use super::members::ClientDirectory;
 use super::{Inspector, PAGE_MAX};
-use crate::core::ledger::census::{RecountBudget, Tally};
+use crate::core::ledger::census::{RecountBudget, RowKind, Tally};
 use crate::core::state::group_topic::max_attempts;
 use crate::core::state::queues::queues;
 use crate::error::BrokerError;
@@ -85,7 +85,8 @@ impl Inspector {
                 oldest_ms.insert(topic.config.topic_name.clone(), age_ms);
             }
             let Some(mut ledger) = group_topic.open_ledger() else { continue };
-            for (_, census) in ledger.censuses(now, max_attempts, &mut budget) {
+            for (_, census) in ledger.censuses(RowKind::Unreleased, now, max_attempts, &mut budget)
+            {
                 for (holder, tally) in &census.by_holder {
                     holders.entry(*holder).or_default().add(tally);
                 }

@@ -16,7 +16,7 @@ use waybill_protocol::remoting::inspect::{LeaseCursor, LeasePage, LeaseRow, Leas
 
 use super::{Inspector, PAGE_MAX};
 use crate::core::ledger::Lease;
-use crate::core::ledger::census::{LeaseOrder, RecountBudget, Tally};
+use crate::core::ledger::census::{LeaseOrder, RecountBudget, RowKind, Tally};
 use crate::core::state::group_topic::GroupTopic;
 use crate::error::BrokerError;
 use waybill_store::QueueKey;
@@ -31,6 +31,7 @@ struct BlockRef {
     /// Index among the selected ledgers.
     ledger: usize,
     queue: u32,
+    kind: RowKind,
     offsets: (u64, u64),
 }
 
@@ -123,24 +124,41 @@ impl<'a> LeaseSearch<'a> {
             }
             return;
         }
-        for (queue, census) in ledger.censuses(now, max_attempts, &mut self.budget) {
+        let kinds: &[RowKind] = match self.state {
+            Some(JobState::Running) => &[RowKind::Unreleased],
+            Some(JobState::Waiting) if !ledger.has_due_retries(now) => &[RowKind::Unreleased],
+            Some(JobState::Retrying) => &[RowKind::Released],
+            _ => &RowKind::ALL,
+        };
+        let mut censuses = Vec::new();
+        for &kind in kinds {
+            let of_kind = ledger.censuses(kind, now, max_attempts, &mut self.budget);
+            censuses.extend(of_kind.into_iter().map(|(queue, census)| (queue, kind, census)));
+        }
+        censuses.sort_by_key(|(queue, ..)| *queue);
+        let mut walked = None;
+        for (queue, kind, census) in censuses {
             let tally = self.holder.map_or(Some(&census.all), |holder| {
                 census.by_holder.iter().find(|(one, _)| *one == holder).map(|(_, tally)| tally)
             });
             let Some(tally) = tally else { continue };
             self.tally.add(tally);
             if self.order == LeaseOrder::Deadline && self.holder.is_none() && self.state.is_none() {
-                let from = self.resume_at(of, queue);
-                ledger.walk_deadlines(queue, now, from, |row| {
-                    self.offer(self.cursor(of, queue, row))
-                });
+                // One walk has the rows of both kinds.
+                if walked.replace(queue) != Some(queue) {
+                    let from = self.resume_at(of, queue);
+                    ledger.walk_deadlines(queue, now, from, |row| {
+                        self.offer(self.cursor(of, queue, row))
+                    });
+                }
                 continue;
             }
             for block in &census.blocks {
                 if self.holder.is_none_or(|holder| block.holders.contains(&holder)) {
                     let first = self.cursor(of, queue, block.first[self.order as usize]);
                     let offsets = (block.offsets.start, block.offsets.end);
-                    self.blocks.push(Reverse(BlockRef { first, ledger: index, queue, offsets }));
+                    let block = BlockRef { first, ledger: index, queue, kind, offsets };
+                    self.blocks.push(Reverse(block));
                 }
             }
         }
@@ -152,12 +170,14 @@ impl<'a> LeaseSearch<'a> {
             self.add_ledger(index, group_topic);
         }
         let mut rows = 0;
-        while let Some(Reverse(BlockRef { first, ledger, queue, offsets })) = self.blocks.pop()
+        while let Some(Reverse(BlockRef { first, ledger, queue, kind, offsets })) =
+            self.blocks.pop()
             && self.fits(first)
             && let Some(of) = ledgers.get(ledger)
         {
             let Some(ledger) = of.open_ledger() else { continue };
-            for (offset, lease) in ledger.rows(queue, offsets.0..offsets.1) {
+            let Some(of_queue) = ledger.queue(queue) else { continue };
+            for (offset, lease) in of_queue.rows_of(kind, offsets.0..offsets.1) {
                 rows += 1;
                 if rows > SCAN_MAX {
                     return false;

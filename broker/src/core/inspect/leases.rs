@@ -1,5 +1,7 @@
 //! Lists open leases.
 
+use std::cmp::Ordering;
+
 use waybill_protocol::remoting::admin::LeaseView;
 
 use super::Inspector;
@@ -15,6 +17,8 @@ pub struct LeaseQuery {
     pub topic: Option<String>,
     /// Client id of the holder.
     pub client: Option<String>,
+    /// Whether to leave out the leases that this client has released, which occupy no slot.
+    pub skips_released: bool,
     /// Queue id.
     pub queue: Option<u32>,
     /// Offset in the queue.
@@ -73,13 +77,25 @@ impl Inspector {
                     && holder.is_none_or(|holder| holder == lease.holder)
                     && query.wants(&group.group_name, &topic.topic_name, *queue, *offset)
             };
+            let from = match &query.after {
+                Some((last_group, last_topic, queue, offset)) => {
+                    match (&group.group_name, &topic.topic_name).cmp(&(last_group, last_topic)) {
+                        Ordering::Less => continue,
+                        Ordering::Equal => (*queue, *offset),
+                        Ordering::Greater => (0, 0),
+                    }
+                }
+                None => (0, 0),
+            };
             let rows: Box<dyn Iterator<Item = (u32, u64, &Lease)>> =
                 match (query.queue.zip(query.offset), holder) {
                     (Some((queue, offset)), _) => Box::new(
                         ledger.get(queue, offset).map(|it| (queue, offset, it)).into_iter(),
                     ),
-                    (None, Some(holder)) => Box::new(ledger.of_holder(holder)),
-                    (None, None) => Box::new(ledger.iter()),
+                    (None, Some(holder)) if query.skips_released => {
+                        Box::new(ledger.of_holder(holder))
+                    }
+                    (None, _) => Box::new(ledger.iter_from(from)),
                 };
             for (queue, offset, lease) in rows.filter(wanted).take(max - views.len()) {
                 views.push(self.lease_view(

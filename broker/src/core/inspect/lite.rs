@@ -20,6 +20,8 @@ use crate::rows::topic::TopicInfo;
 
 /// Lite topics of a group that one request compares by their lag.
 const RANKED_MAX: usize = 2_048;
+/// Open messages whose lite topics a description looks at.
+const OPEN_MAX: usize = 32_768;
 
 /// A topic that has lite topics.
 pub(crate) struct ParentView {
@@ -139,9 +141,10 @@ impl Inspector {
         let mut state = self.state.open_lite(&group, &at);
         state.refresh(&mut ledger, self.state.now(), max_attempts(&group));
         state.wake(&at);
-        let active = State::active_names(&state);
+        let active = State::some_active_names(&state, OPEN_MAX);
+        let at_least = if state.open.len() > OPEN_MAX { state.batches } else { 0 };
         (detail.active, detail.subscriptions) =
-            (active.len() as u64, state.readers.subscriptions as u64);
+            (active.len().max(at_least) as u64, state.readers.subscriptions as u64);
         let others = active.iter().filter(|_| only.is_none()).map(|name| &***name);
         for name in only.into_iter().chain(others).take(RANKED_MAX) {
             if let Some(standing) = self.state.standing(&at, &state, name)? {

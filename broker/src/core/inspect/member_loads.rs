@@ -9,7 +9,7 @@ use waybill_store::KeyHash;
 
 use super::Inspector;
 use super::members::{ClientDirectory, group_slots};
-use crate::core::ledger::census::RecountBudget;
+use crate::core::ledger::census::{RecountBudget, RowKind};
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
 use crate::core::state::members::{Member, MemberSource};
 use crate::rows::group::GroupInfo;
@@ -157,7 +157,12 @@ impl Inspector {
         let mut leases = BTreeMap::new();
         let mut budget = RecountBudget::PAGE;
         for mut ledger in group_topics.iter().filter_map(|it| it.open_ledger()) {
-            for (_, census) in ledger.censuses(self.state.now(), max_attempts(group), &mut budget) {
+            for (_, census) in ledger.censuses(
+                RowKind::Unreleased,
+                self.state.now(),
+                max_attempts(group),
+                &mut budget,
+            ) {
                 for (holder, tally) in &census.by_holder {
                     if tally.live > tally.waiting {
                         *leases.entry(*holder).or_default() += tally.live - tally.waiting;

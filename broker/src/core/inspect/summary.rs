@@ -6,7 +6,7 @@ use waybill_protocol::remoting::admin::TopicCounts;
 use waybill_protocol::remoting::inspect::{GroupSummary, SubscriptionSummary, Summary};
 
 use super::Inspector;
-use crate::core::ledger::census::RecountBudget;
+use crate::core::ledger::census::{RecountBudget, RowKind};
 use crate::core::state::floor::UnreadCount;
 use crate::core::state::group_topic::max_attempts;
 use crate::core::state::queues::queues;
@@ -131,7 +131,8 @@ impl Inspector {
                 *open = ledger.open_len(queue) as u64 + ledger.in_lanes(queue);
             }
             let mut budget = RecountBudget::EXACT;
-            for (_, census) in ledger.censuses(now, max_attempts(&info), &mut budget) {
+            let of_kind = |kind| ledger.censuses(kind, now, max_attempts(&info), &mut budget);
+            for (_, census) in RowKind::ALL.into_iter().flat_map(of_kind) {
                 row.ending_soon += census.ending_soon;
                 row.failing += census.failing;
             }

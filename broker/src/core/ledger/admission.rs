@@ -5,6 +5,7 @@
 //! that a view shows is the one for which a pop gets nothing.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::remoting::turns::GroupLimits;
@@ -24,12 +25,27 @@ pub struct Facts {
     /// The leases that pops in progress on other brokers may still add.
     pub claimed: u32,
     /// Limit on live leases per queue. New offsets are read only below this many delivered
-    /// open rows, and below a multiple of it in deferred ones.
+    /// open rows, and below a multiple of it in deferred ones. Released rows count for neither.
     pub in_flight_max: usize,
+    /// The broker's limit on released rows, if it is reached.
+    pub retry_backlog: Option<NonZeroU32>,
     /// Attempts before a message is dead-lettered; at least 1.
     pub max_attempts: u32,
     /// Whether the store accepts dead letters. If not, exhausted messages stay.
     pub may_dead_letter: bool,
+}
+
+impl Facts {
+    /// Returns the broker's limit on released rows if it keeps this queue from beginning new jobs.
+    ///
+    /// A queue with few of them goes on, so that one group cannot stop all others.
+    #[inline]
+    pub(in crate::core) fn retry_backlog_of(&self, queue: &Queue) -> Option<u32> {
+        match self.retry_backlog {
+            Some(max) if queue.released.len() >= self.in_flight_max => Some(max.get()),
+            _ => None,
+        }
+    }
 }
 
 impl Default for Facts {
@@ -40,6 +56,7 @@ impl Default for Facts {
             closed: None,
             claimed: 0,
             in_flight_max: usize::MAX,
+            retry_backlog: None,
             max_attempts: u32::MAX,
             may_dead_letter: true,
         }
@@ -177,14 +194,14 @@ impl Allowance {
             Candidate::Repeated if load.holder.leased < holder_max => return Ok(()),
             Candidate::Repeated => return Err(Blocked::Suspect),
             Candidate::Unread => queue.is_full(facts.in_flight_max),
-            Candidate::UnreadLite => queue.in_flight() >= facts.in_flight_max,
+            Candidate::UnreadLite => queue.leased() >= facts.in_flight_max,
             Candidate::Row(lease) => {
                 if !lease.is_exhausted(facts.max_attempts) {
                     holder_max = holder_max.min(lease.next_load_limit(facts.max_attempts));
                 } else if !facts.may_dead_letter {
                     return Err(Blocked::StoreUnavailable);
                 }
-                queue.in_flight() >= facts.in_flight_max
+                queue.leased() >= facts.in_flight_max
             }
         };
         if let Some(reason) = &facts.closed {
@@ -196,6 +213,11 @@ impl Allowance {
         if is_full {
             let max = u32::try_from(facts.in_flight_max).unwrap_or(u32::MAX);
             return Err(Blocked::InFlight { max });
+        }
+        if let Some(max) = facts.retry_backlog_of(queue)
+            && !matches!(candidate, Candidate::Row(_))
+        {
+            return Err(Blocked::RetryBacklog { max });
         }
         if let Some(leases) = load.key {
             self.permits_key(leases)?;

@@ -15,6 +15,21 @@ const FAILING_ATTEMPTS: u32 = 3;
 /// Added to the rank of expired rows, to put them behind every possible deadline.
 pub(in crate::core) const EXPIRED_RANK: i64 = 4 * MAX_MS;
 
+/// A census of more released rows than this is used for [`LARGE_CENSUS_MS`], as pops wait for it.
+const LARGE_CENSUS_ROWS: usize = 10_000;
+const LARGE_CENSUS_MS: i64 = 60_000;
+
+/// The two parts of a queue's open rows, each with its own census.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::core) enum RowKind {
+    Unreleased,
+    Released,
+}
+
+impl RowKind {
+    pub(in crate::core) const ALL: [Self; 2] = [Self::Unreleased, Self::Released];
+}
+
 /// The orders in which leases are listed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::core) enum LeaseOrder {
@@ -184,7 +199,7 @@ impl RecountBudget {
     pub(super) fn spend(
         &mut self,
         cached: &CachedCensus,
-        rows: usize,
+        (kind, rows): (RowKind, usize),
         now_ms: i64,
         max_attempts: u32,
     ) -> bool {
@@ -193,7 +208,12 @@ impl RecountBudget {
         }
         // Without a block, a search would find none of the rows that were added since.
         let usable = cached.latest.as_ref().filter(|old| !old.blocks.is_empty());
-        if let Some(old) = usable.filter(|_| rows > self.rows) {
+        let is_large = kind == RowKind::Released && rows > LARGE_CENSUS_ROWS;
+        let suffices = |old: &&Arc<Census>| match is_large {
+            true => now_ms - old.at_ms < LARGE_CENSUS_MS && old.all.total > rows as u64 / 2,
+            false => rows > self.rows,
+        };
+        if let Some(old) = usable.filter(suffices) {
             self.outdated_ms = Some(old.at_ms.min(self.outdated_ms.unwrap_or(i64::MAX)));
             return false;
         }
@@ -213,7 +233,7 @@ mod tests {
             let mut cached = CachedCensus::count(std::iter::once((0, &row)), 0, 3);
             cached.valid_until_ms = 0;
             let mut budget = RecountBudget::PAGE;
-            assert_eq!(budget.spend(&cached, usize::MAX, 1, 3), is_replaced);
+            assert_eq!(budget.spend(&cached, (RowKind::Unreleased, usize::MAX), 1, 3), is_replaced);
         }
     }
 }

@@ -17,7 +17,7 @@ impl LeasedMessage {
 impl Ledger {
     /// Ends up to `max` messages whose last attempt has expired.
     ///
-    /// Scans the rows by deadline, up to the next exhausted message.
+    /// Scans the unreleased rows by deadline, up to the next exhausted message.
     pub fn end_exhausted(
         &mut self,
         now_ms: i64,
@@ -31,10 +31,8 @@ impl Ledger {
         let mut ended = ExhaustedBatch::default();
         for (id, queue) in &mut self.queues {
             queue.advance(now);
-            let exhausted =
-                queue.by_deadline().filter(|(_, _, lease)| lease.is_exhausted(max_attempts));
             let mut due = Vec::new();
-            for (deadline, offset, lease) in exhausted {
+            for (deadline, offset, lease) in queue.exhausted(max_attempts) {
                 if deadline > now || due.len() + ended.dead.len() >= max {
                     let next = deadline.max(now);
                     ended.next_ms = Some(ended.next_ms.map_or(next, |earlier| earlier.min(next)));

@@ -32,12 +32,28 @@ impl Ledger {
         }
     }
 
-    /// Applies the changes of all queues to the shares.
-    pub(in crate::core) fn follow_shares(&mut self, reader: &mut dyn MessageReader) {
-        let Some(shares) = &mut self.shares else { return };
+    /// Applies the changes of all queues to the shares. Returns whether due retries remain unseen.
+    pub(in crate::core) fn follow_shares(&mut self, reader: &mut dyn MessageReader) -> bool {
+        let Some(shares) = &mut self.shares else { return false };
+        let mut has_more = false;
         for (id, queue) in &mut self.queues {
             shares.follow(*id, queue, Some(&mut *reader));
+            if queue.has_due_retries() {
+                has_more |= Shares::note_due_retries(queue);
+                shares.follow(*id, queue, Some(&mut *reader));
+            }
         }
+        has_more
+    }
+
+    /// Takes one step towards an exact [`Ledger::busiest_keys`]. Returns whether more are needed.
+    pub(in crate::core) fn learn_keys(&mut self, reader: &mut dyn MessageReader) -> bool {
+        let mut has_more = self.follow_shares(reader);
+        let Some(shares) = &mut self.shares else { return false };
+        for (id, queue) in &mut self.queues {
+            has_more |= shares.learn_resting(*id, queue, reader);
+        }
+        has_more
     }
 
     /// Adds the leases of each fairness key to `sums`.
@@ -93,7 +109,7 @@ impl Ledger {
 
     /// Returns the number of fairness keys, and the `max` busiest, each with one of its messages.
     ///
-    /// Scans every row, and a bounded number of lanes.
+    /// Scans the unreleased rows, and a bounded number of keys and lanes.
     #[must_use]
     pub fn busiest_keys(&self, max: usize) -> (usize, Vec<BusyKey>) {
         let Some(shares) = &self.shares else { return (0, Vec::new()) };
@@ -110,11 +126,18 @@ impl Ledger {
             load.waiting += counts[1];
             load.waiting_retry += counts[2];
         };
-        for (key, id, offset) in shares.rows() {
-            let Some(lease) = self.get(id, offset) else { continue };
-            let (is_live, is_released) = (lease.is_live(self.clock_ms), lease.is_released());
-            let counts = [is_live && !is_released, !is_live, is_live && is_released];
-            count(key, (id, offset), counts.map(u64::from));
+        let mut compared = BTreeSet::new();
+        for (id, queue) in &self.queues {
+            for (_, offset, _) in queue.due_after(queue.clock_ms()) {
+                let Some(key) = shares.key_of(*id, offset) else { continue };
+                compared.insert(key);
+                count(key, (*id, offset), [1, 0, 0]);
+            }
+            for (key, idle) in shares.idle_keys(*id) {
+                let Some(row) = shares.idle_row(key) else { continue };
+                compared.insert(key);
+                count(key, row, [0, idle.due, idle.resting]);
+            }
         }
         let total = shares.key_count();
         let per_queue = if total <= COMPARED_KEYS_MAX {
@@ -122,7 +145,6 @@ impl Ledger {
         } else {
             COMPARED_KEYS_MAX.div_ceil(self.queues.len().max(1))
         };
-        let mut compared: BTreeSet<_> = shares.rows().map(|(key, ..)| key).collect();
         for queue in self.queues.values() {
             let any = queue.lanes.iter().map(|(id, _)| id).take(per_queue);
             compared.extend(queue.lanes.longest().take(per_queue).chain(any).map(|id| id.key));

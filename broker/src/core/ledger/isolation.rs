@@ -86,7 +86,7 @@ impl Ledger {
 
     /// Returns the leases that clients are working on.
     pub fn leased(&self, now_ms: i64) -> impl Iterator<Item = &Lease> {
-        self.iter().filter(move |(_, _, lease)| lease.is_leased(now_ms)).map(|(_, _, lease)| lease)
+        self.unreleased().map(|(.., lease)| lease).filter(move |lease| lease.is_leased(now_ms))
     }
 
     /// Returns the leases that clients are working on and that expire by `until_ms`.
@@ -104,7 +104,7 @@ impl Ledger {
         })
     }
 
-    /// Returns a holder's load in this ledger. Scans every open row.
+    /// Returns a holder's load in this ledger. Scans the unreleased rows.
     #[must_use]
     pub fn load_of(&self, now_ms: i64, holder: u32, max_attempts: u32) -> HolderLoad {
         // Holder 0 stands for all unknown clients, so its leases do not add up.
@@ -112,7 +112,7 @@ impl Ledger {
         leased.fold(HolderLoad::ANY, |load, lease| load.and(lease.load(max_attempts)))
     }
 
-    /// Adds the load of each known holder to `loads`. Scans every open row.
+    /// Adds the load of each known holder to `loads`. Scans the unreleased rows.
     pub fn add_loads(&self, now_ms: i64, max_attempts: u32, loads: &mut BTreeMap<u32, HolderLoad>) {
         for lease in self.leased(now_ms).filter(|lease| lease.holder != 0) {
             let load = loads.entry(lease.holder).or_insert(HolderLoad::ANY);

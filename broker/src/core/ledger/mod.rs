@@ -274,6 +274,11 @@ impl Ledger {
         ChangeOutcome::Changed { pop_time_ms: lease.pop_time_ms, invisible_ms: lease.invisible_ms }
     }
 
+    /// Returns whether a pop has met a queue's in-flight limit since the last call or ack.
+    pub(in crate::core) fn take_limited(&mut self, queue: u32) -> bool {
+        self.queues.get_mut(&queue).is_some_and(|queue| std::mem::take(&mut queue.limited))
+    }
+
     /// Applies several changes in order and returns one outcome each. The last duplicate wins.
     pub fn change_many(
         &mut self,
@@ -287,7 +292,7 @@ impl Ledger {
     /// Returns the changes that make the leases of dead holders expire within `invisible_ms`.
     ///
     /// `died_with` returns a holder's total number of leases if it died. Messages that were already
-    /// released keep their deadline. Scans every open row.
+    /// released keep their deadline. Scans the unreleased rows.
     pub fn releases_of_lost_holders(
         &mut self,
         now_ms: i64,
@@ -296,7 +301,7 @@ impl Ledger {
     ) -> Vec<LeaseChange> {
         let now = self.tick(now_ms);
         let until = now + invisible_ms.clamp(0, MAX_MS);
-        self.iter()
+        self.unreleased()
             .filter(|(_, _, lease)| lease.deadline_ms() > until && lease.is_leased(now))
             .filter_map(|(queue, offset, lease)| {
                 let death = LeaseEvent::HolderDeath { leases: died_with(lease)? };
@@ -393,7 +398,7 @@ impl Ledger {
             .flat_map(move |(id, queue)| queue.live(now_ms).map(|offset| (*id, offset)))
     }
 
-    /// Returns all open rows as (queue, offset, lease), in order.
+    /// Returns all open rows as (queue, offset, lease), in order. They may be a million.
     pub fn iter(&self) -> impl Iterator<Item = (u32, u64, &Lease)> {
         self.queues
             .iter()
@@ -408,19 +413,20 @@ impl Ledger {
     /// Counts messages by state, in every queue ever read and in the first `queues`.
     ///
     /// A queue that was never read counts from its start. `bounds` is as in
-    /// [`MessageReader::bounds`]. Scans the open rows of an ordered group.
+    /// [`MessageReader::bounds`].
     pub fn counts(
         &mut self,
         now_ms: i64,
         queues: u32,
-        in_flight_max: usize,
+        facts: &Facts,
         bounds: impl Fn(u32) -> (u64, u64),
     ) -> Counts {
         let now = self.tick(now_ms);
         let mut counts = Counts::default();
+        let (in_flight_max, has_groupless) = (facts.in_flight_max, !self.groupless.is_empty());
         for (id, queue) in &mut self.queues {
             queue.advance(now);
-            let blocked = queue.blocked_rows().saturating_sub(queue.blocked_skipped());
+            let blocked = queue.blocked_rows(has_groupless).saturating_sub(queue.blocked_skipped());
             let (min, end) = bounds(*id);
             counts.blocked += blocked as u64;
             let unleased = queue.expired() as u64 + queue.ordered_lane_jobs();
@@ -429,9 +435,9 @@ impl Ledger {
             counts.waiting += queue.resting() as u64;
             let unread = end.saturating_sub(queue.progress.next.max(min));
             counts.lag += queue.open_len() as u64 + queue.lanes.jobs() + unread;
-            if queue.is_full(in_flight_max) {
+            if queue.is_full(in_flight_max) || facts.retry_backlog_of(queue).is_some() {
                 let again =
-                    if queue.in_flight() >= in_flight_max { queue.available_rows() } else { 0 };
+                    if queue.leased() >= in_flight_max { queue.available_rows() } else { 0 };
                 counts.limited += unread + queue.unordered_lane_jobs() + again as u64;
                 counts.ready -= again as u64;
             }

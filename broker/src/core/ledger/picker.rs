@@ -150,6 +150,11 @@ impl<'a> Picker<'a> {
         }
     }
 
+    /// Returns whether a queue delivers only retries, as it has too many.
+    pub(in crate::core) fn has_retry_backlog(&self, queue: &Queue) -> bool {
+        self.allowance.facts.retry_backlog_of(queue).is_some()
+    }
+
     /// Asks for another pick even if this one finds nothing.
     pub(in crate::core) fn scan_on(&mut self) {
         self.batch.more = true;
@@ -188,7 +193,8 @@ impl<'a> Picker<'a> {
     #[cold]
     fn refuse(&mut self, queue: &mut Queue, reason: Blocked) -> Refusal {
         let is_in_flight = matches!(reason, Blocked::InFlight { .. });
-        let is_about_queue = is_in_flight || reason == Blocked::Pulled;
+        let is_about_queue =
+            is_in_flight || matches!(reason, Blocked::Pulled | Blocked::RetryBacklog { .. });
         queue.limited |= is_in_flight;
         self.batch.note(reason);
         if is_about_queue {

@@ -4,6 +4,7 @@
 //! proportion to their weights, and one that has only just appeared precedes those just served.
 //! Keys that appear together keep the order of their messages, which are then read in sequence.
 //! All of this is derived from rows and lanes, which report their changes.
+//! Released rows may be a million, so those that fall due or have an unknown key come in steps.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -19,6 +20,17 @@ use super::types::{Fairness, LaneId, NO_GROUP};
 /// The virtual time that a delivery costs a key of weight 1.
 const STEP: u64 = 1 << 24;
 const LANE_ARRIVALS_MAX: usize = 16_384;
+/// The released rows of a queue that one step takes in.
+const STEP_ROWS: usize = 256;
+/// The keys with idle rows that a view reads in each queue.
+const IDLE_KEYS_MAX: usize = 10_000;
+
+/// The numbers of a key's rows in one queue that no consumer has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct IdleRows {
+    pub(super) due: u64,
+    pub(super) resting: u64,
+}
 
 /// An open row that is due. The oldest is the least.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,6 +103,10 @@ pub(super) struct Shares {
     /// Key and state of the open rows, by queue and offset.
     rows: HashMap<(u32, u64), (u64, RowState)>,
     due: DueRows,
+    /// Key, queue and offset of the rows that wait for their delay.
+    resting: BTreeSet<(u64, u32, u64)>,
+    /// By queue and key.
+    idle: BTreeMap<(u32, u64), IdleRows>,
     /// The number of lanes of all keys.
     lanes: usize,
     /// The keys that have work and are below their limit, by level and rank.
@@ -109,6 +125,8 @@ impl Shares {
             leasing: BTreeMap::new(),
             rows: HashMap::new(),
             due: BTreeSet::new(),
+            resting: BTreeSet::new(),
+            idle: BTreeMap::new(),
             lanes: 0,
             ready: BTreeMap::new(),
             lane_arrivals: HashMap::new(),
@@ -162,9 +180,19 @@ impl Shares {
         keys.map(|((_, (share, ..)), key)| (*share, *key))
     }
 
-    /// Returns key, queue and offset of all open rows, in any order.
-    pub(super) fn rows(&self) -> impl Iterator<Item = (u64, u32, u64)> {
-        self.rows.iter().map(|((queue, offset), (key, _))| (*key, *queue, *offset))
+    /// Returns a bounded number of the keys that have idle rows in a queue.
+    pub(super) fn idle_keys(&self, queue: u32) -> impl Iterator<Item = (u64, IdleRows)> {
+        let keys = self.idle.range((queue, 0)..=(queue, u64::MAX)).take(IDLE_KEYS_MAX);
+        keys.map(|((_, key), idle)| (*key, *idle))
+    }
+
+    /// Returns queue and offset of an idle row of a key, which is due if any is.
+    pub(super) fn idle_row(&self, key: u64) -> Option<(u32, u64)> {
+        let due = self.due.range((key, 0, DueRow::default())..).next();
+        let due = due.map(|(of, _, row)| (*of, row.queue, row.offset));
+        let resting = self.resting.range((key, 0, 0)..).next().copied();
+        let (_, queue, offset) = due.into_iter().chain(resting).find(|(of, ..)| *of == key)?;
+        Some((queue, offset))
     }
 
     /// Returns a key's due row at a level that follows `after`.
@@ -213,6 +241,50 @@ impl Shares {
         });
     }
 
+    /// Adds the next rows whose delay has ended to the changes. Returns whether more remain.
+    pub(super) fn note_due_retries(queue: &mut Queue) -> bool {
+        let mut changed = take_changes(queue);
+        let has_more = {
+            let mut due = queue.due_retries(changed.last_due);
+            // Rows whose message cannot be read now stay among the changes.
+            for row @ (_, offset) in due.by_ref().take(STEP_ROWS.saturating_sub(changed.rows.len()))
+            {
+                changed.rows.insert(offset);
+                changed.last_due = Some(row);
+            }
+            due.next().is_some()
+        };
+        queue.changed = Some(changed);
+        has_more
+    }
+
+    /// Reads the keys of the next rows that have rested since before these shares were derived.
+    ///
+    /// Only views need them. Returns whether more remain.
+    pub(super) fn learn_resting(
+        &mut self,
+        id: u32,
+        queue: &mut Queue,
+        reader: &mut dyn MessageReader,
+    ) -> bool {
+        let mut changed = take_changes(queue);
+        let from = std::mem::replace(&mut changed.known_below, u64::MAX);
+        for (index, (offset, lease)) in queue.rows(from..u64::MAX).enumerate() {
+            let is_wanted = lease.is_released()
+                && lease.is_live(queue.clock_ms())
+                && self.key_of(id, offset).is_none();
+            let key = is_wanted.then(|| reader.key(id, offset, self.settings.property.as_str()));
+            if index == STEP_ROWS || key == Some(None) {
+                changed.known_below = offset;
+                break;
+            }
+            if let Some(key) = key.flatten() {
+                self.set_row((id, offset), (key, 0), None, Some(RowState::Resting));
+            }
+        }
+        queue.changed.insert(changed).known_below < u64::MAX
+    }
+
     /// Applies a queue's changes. Without a reader, rows of an unknown key wait for the next call.
     pub(super) fn follow(
         &mut self,
@@ -220,13 +292,7 @@ impl Shares {
         queue: &mut Queue,
         mut reader: Option<&mut (dyn MessageReader + '_)>,
     ) {
-        let mut changed = queue.changed.take().unwrap_or_else(|| {
-            let rows = queue.iter().map(|(offset, _)| offset).collect();
-            Box::new(QueueChanges {
-                rows,
-                lanes: queue.lanes.iter().map(|(id, _)| id.key).collect(),
-            })
-        });
+        let mut changed = take_changes(queue);
         let level = if self.settings.has_levels { id } else { 0 };
         let property = self.settings.property;
         // Rows come first, or a key whose last message was just leased would be forgotten.
@@ -279,6 +345,11 @@ impl Shares {
             Some(state) => self.rows.insert((queue, offset), (key, state)),
             None => self.rows.remove(&(queue, offset)),
         };
+        for (state, change) in [(old, -1), (new, 1)] {
+            if let Some(state @ (RowState::Resting | RowState::Due { .. })) = state {
+                self.count_idle((key, queue, offset), state, change);
+            }
+        }
         let leased = |state| u32::from(state == Some(RowState::Leased));
         self.update(key, |share, due| {
             share.rows = share.rows + u32::from(new.is_some()) - u32::from(old.is_some());
@@ -290,6 +361,20 @@ impl Shares {
                 due.insert((key, level, DueRow { deadline_ms, offset, queue }));
             }
         });
+    }
+
+    #[inline(never)]
+    fn count_idle(&mut self, row @ (key, queue, _): (u64, u32, u64), state: RowState, change: i64) {
+        let idle = self.idle.entry((queue, key)).or_default();
+        if state == RowState::Resting {
+            idle.resting = idle.resting.saturating_add_signed(change);
+            _ = if change > 0 { self.resting.insert(row) } else { self.resting.remove(&row) };
+        } else {
+            idle.due = idle.due.saturating_add_signed(change);
+        }
+        if *idle == IdleRows::default() {
+            self.idle.remove(&(queue, key));
+        }
     }
 
     /// Changes a key, and keeps the indexes right. A key without rows and work is forgotten.
@@ -332,4 +417,17 @@ impl Shares {
             entry.remove();
         }
     }
+}
+
+/// For shares that are new, all lanes and all unreleased rows have changed.
+#[inline]
+fn take_changes(queue: &mut Queue) -> Box<QueueChanges> {
+    queue.changed.take().unwrap_or_else(|| {
+        Box::new(QueueChanges {
+            rows: queue.unreleased(0..u64::MAX).map(|(offset, _)| offset).collect(),
+            lanes: queue.lanes.iter().map(|(id, _)| id.key).collect(),
+            last_due: None,
+            known_below: if queue.resting() > 0 { 0 } else { u64::MAX },
+        })
+    })
 }

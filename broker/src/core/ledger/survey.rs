@@ -11,7 +11,7 @@ use super::admission::{Allowance, Candidate, Load};
 use super::queue::Queue;
 use super::rates::per_second;
 use super::reader::MessageReader;
-use super::types::HolderLoad;
+use super::types::{HolderLoad, Lease};
 
 /// The unread messages of a topic that a survey reads to learn their keys, and their bytes.
 const SAMPLE_MESSAGES: usize = 1_024;
@@ -19,6 +19,10 @@ const SAMPLE_BYTES: usize = 1 << 20;
 /// The lanes of a queue that a survey judges: the longest, and a sample of the others.
 const LONG_LANES_MAX: usize = 64;
 const SAMPLE_LANES: usize = 1_024;
+/// The due rows or message groups of a queue that a survey judges one by one.
+pub(super) const SAMPLE_ROWS: usize = 1_024;
+/// Stands for each of the others.
+pub(super) const ORDINARY_ROW: Candidate<'static> = Candidate::Row(&Lease::DEFERRED);
 /// The fairness keys whose limit a view applies over all brokers.
 const SHARED_KEYS_MAX: usize = 1_024;
 

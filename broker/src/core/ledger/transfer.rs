@@ -6,13 +6,16 @@
 //!   message is leased but not returned. Otherwise a consumer would always get it first, and a busy
 //!   message group would never move.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use super::Ledger;
 use super::lease::LeaseTerms;
 use super::queue::Queue;
 use super::reader::{MessageReader, Verdict};
 use super::types::{DeliveryRef, Lease, LedgerChange};
+
+/// The due retries that one scan puts in order.
+const RETRIES_MAX: usize = 10_000;
 
 /// A request for the next messages of one queue to transfer.
 #[derive(Clone, Copy, Debug)]
@@ -24,10 +27,34 @@ pub(in crate::core) struct TransferArgs {
     pub(in crate::core) invisible_ms: i64,
     /// Maximum number of messages to examine.
     pub(in crate::core) scan_max: usize,
-    /// New offsets are read only below this many open rows.
+    /// New offsets are read only below this many unreleased rows.
     pub(in crate::core) rows_max: usize,
     /// Exhausted messages stay, to be dead-lettered.
     pub(in crate::core) max_attempts: u32,
+}
+
+impl TransferArgs {
+    fn stays(&self, lease: &Lease) -> bool {
+        let is_own = self.holder != 0 && lease.holder == self.holder;
+        lease.is_live(self.now_ms) && !is_own || lease.is_exhausted(self.max_attempts)
+    }
+
+    /// Returns the next rows that may move, in order, and whether those are all.
+    fn free_rows(&self, queue: &Queue) -> (Vec<(u64, Lease)>, bool) {
+        let mut retries = queue.due_retries(None).map(|(_, offset)| offset);
+        let unreleased = queue.unreleased(0..u64::MAX).map(|(offset, _)| offset);
+        let mut offsets: BTreeSet<_> =
+            unreleased.chain(retries.by_ref().take(RETRIES_MAX)).collect();
+        let are_all = retries.next().is_none();
+        if let Some(order) = queue.order().filter(|_| !are_all) {
+            // No row may overtake a retry of its message group that was left out.
+            let groups: BTreeSet<_> =
+                offsets.iter().filter_map(|at| queue.get(*at)?.order_group).collect();
+            offsets.extend(groups.into_iter().flat_map(|group| order.offsets(group)));
+        }
+        let rows = offsets.into_iter().filter_map(|offset| Some((offset, *queue.get(offset)?)));
+        (rows.filter(|(_, lease)| !self.stays(lease)).collect(), are_all)
+    }
 }
 
 /// The state of a scan in progress.
@@ -35,8 +62,8 @@ struct TransferScan<'a> {
     args: TransferArgs,
     reader: &'a mut dyn MessageReader,
     changes: &'a mut Vec<LedgerChange>,
-    /// The message groups that stay, and whether their first waiting message is leased.
-    blocked: HashMap<u32, bool>,
+    /// The message groups met so far. For one that stays, whether its first waiting row is leased.
+    blocked: HashMap<u32, Option<bool>>,
     examined: usize,
     leased: Vec<DeliveryRef>,
 }
@@ -57,24 +84,18 @@ impl Ledger {
             return Vec::new();
         };
         for _ in 0..args.scan_max {
-            if queue.open_len() >= args.rows_max
+            if queue.unreleased_len() >= args.rows_max
                 || queue.defer_from_lanes(id, reader, changes).is_none()
             {
                 break;
             }
         }
         queue.lanes.flush(id, changes);
-        let stays = |lease: &Lease| {
-            let is_own = args.holder != 0 && lease.holder == args.holder;
-            lease.is_live(now_ms) && !is_own || lease.is_exhausted(args.max_attempts)
-        };
-        let rows = queue.iter().map(|(offset, lease)| (offset, *lease));
-        let (staying, free): (Vec<_>, Vec<_>) = rows.partition(|(_, lease)| stays(lease));
-        let blocked = staying.iter().filter(|_| self.ordered);
-        let blocked = blocked.filter_map(|(_, lease)| Some((lease.order_group?, false))).collect();
+        let ((free, are_all), blocked) = (args.free_rows(queue), HashMap::new());
         let mut scan =
             TransferScan { args, reader, changes, blocked, examined: 0, leased: Vec::new() };
         if free.into_iter().all(|(offset, lease)| scan.visit_row(queue, offset, lease))
+            && are_all
             && queue.lanes.messages == 0
         {
             scan.visit_unread(queue);
@@ -104,7 +125,7 @@ impl TransferScan<'_> {
     }
 
     fn visit_unread(&mut self, queue: &mut Queue) {
-        while queue.progress.next < queue.end && queue.open_len() < self.args.rows_max {
+        while queue.progress.next < queue.end && queue.unreleased_len() < self.args.rows_max {
             let offset = queue.progress.next;
             match self.examine(offset) {
                 Verdict::Stop => return,
@@ -128,10 +149,12 @@ impl TransferScan<'_> {
 
     /// Returns whether the message must stay. The first such message of each group is leased.
     fn block(&mut self, queue: &mut Queue, offset: u64, lease: Lease) -> bool {
-        let Some(has_first) = lease.order_group.and_then(|group| self.blocked.get_mut(&group))
-        else {
-            return false;
-        };
+        let Some((order, group)) = queue.order().zip(lease.order_group) else { return false };
+        let state = self.blocked.entry(group).or_insert_with(|| {
+            let mut rows = order.offsets(group).filter_map(|offset| queue.get(offset));
+            rows.any(|row| self.args.stays(row)).then_some(false)
+        });
+        let Some(has_first) = state else { return false };
         let needs_renewal = !lease.is_live(self.args.now_ms + self.args.invisible_ms / 2);
         if !std::mem::replace(has_first, true) && needs_renewal {
             self.put(queue, offset, self.next_lease(queue, lease));

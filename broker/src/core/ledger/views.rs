@@ -4,9 +4,32 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::Ledger;
-use super::census::{CachedCensus, Census, EXPIRED_RANK, RecountBudget};
+use super::census::{CachedCensus, Census, EXPIRED_RANK, RecountBudget, RowKind};
 use super::queue::Queue;
 use super::types::Lease;
+
+impl Queue {
+    /// Returns the census of one kind of rows, and their present number.
+    fn census_of(&mut self, kind: RowKind) -> (&mut CachedCensus, usize) {
+        let (unreleased, released) = (self.unreleased_len(), self.released.len());
+        match kind {
+            RowKind::Unreleased => (&mut self.census, unreleased),
+            RowKind::Released => (&mut self.released.census, released),
+        }
+    }
+
+    /// Returns the rows of one kind among these offsets, in order.
+    pub(in crate::core) fn rows_of(
+        &self,
+        kind: RowKind,
+        offsets: Range<u64>,
+    ) -> Box<dyn Iterator<Item = (u64, &Lease)> + '_> {
+        match kind {
+            RowKind::Unreleased => self.unreleased(offsets),
+            RowKind::Released => Box::new(self.rows(offsets).filter(|(_, it)| it.is_released())),
+        }
+    }
+}
 
 impl Ledger {
     /// Returns the number of messages that consumers are working on.
@@ -43,26 +66,69 @@ impl Ledger {
             .is_some_and(|it| it.pull.cursor.is_some() && offset < it.pull.reached)
     }
 
-    /// Returns the census of each queue that has open rows.
+    /// Returns the census of each queue that has rows of this kind.
     pub(in crate::core) fn censuses(
         &mut self,
+        kind: RowKind,
         now_ms: i64,
         max_attempts: u32,
         budget: &mut RecountBudget,
     ) -> Vec<(u32, Arc<Census>)> {
         let mut all = Vec::new();
         for (id, queue) in &mut self.queues {
-            if queue.open_len() == 0 {
-                queue.census = CachedCensus::default();
-            } else if budget.spend(&queue.census, queue.open_len(), now_ms, max_attempts) {
-                queue.census = CachedCensus::count(queue.iter(), now_ms, max_attempts);
+            let (cached, rows) = queue.census_of(kind);
+            if rows == 0 {
+                *cached = CachedCensus::default();
+            } else if budget.spend(cached, (kind, rows), now_ms, max_attempts) {
+                let new =
+                    CachedCensus::count(queue.rows_of(kind, 0..u64::MAX), now_ms, max_attempts);
+                *queue.census_of(kind).0 = new;
             }
-            all.extend(queue.census.latest.clone().map(|census| (*id, census)));
+            all.extend(queue.census_of(kind).0.latest.clone().map(|census| (*id, census)));
         }
         all
     }
 
-    /// Returns (queue, offset, lease) of a holder's open rows, in order.
+    /// Returns the number of messages that are snoozed or wait for a retry, due or not.
+    pub(in crate::core) fn released_len(&self) -> usize {
+        self.queues.values().map(|queue| queue.released.len()).sum()
+    }
+
+    /// Returns whether the delay of any of them has ended.
+    pub(in crate::core) fn has_due_retries(&mut self, now_ms: i64) -> bool {
+        let now = self.tick(now_ms);
+        self.queues.values_mut().any(|queue| {
+            queue.advance(now);
+            queue.has_due_retries()
+        })
+    }
+
+    /// Like [`Ledger::iter`], without the released rows. The in-flight limit bounds the others.
+    pub(in crate::core) fn unreleased(&self) -> impl Iterator<Item = (u32, u64, &Lease)> {
+        self.queues.iter().flat_map(|(id, queue)| {
+            queue.unreleased(0..u64::MAX).map(|(offset, lease)| (*id, offset, lease))
+        })
+    }
+
+    /// Like [`Ledger::unreleased`], followed by the rows whose holder may yet prove alive.
+    pub(in crate::core) fn unsettled(&self) -> impl Iterator<Item = (u32, u64, &Lease)> {
+        self.unreleased().chain(self.queues.iter().flat_map(|(id, queue)| {
+            queue.presumed_dead().map(|(offset, lease)| (*id, offset, lease))
+        }))
+    }
+
+    /// Like [`Ledger::iter`], from this queue and offset on.
+    pub(in crate::core) fn iter_from(
+        &self,
+        (first, offset): (u32, u64),
+    ) -> impl Iterator<Item = (u32, u64, &Lease)> {
+        self.queues.range(first..).flat_map(move |(id, queue)| {
+            let from = if *id == first { offset } else { 0 };
+            queue.rows(from..u64::MAX).map(|(offset, lease)| (*id, offset, lease))
+        })
+    }
+
+    /// Returns (queue, offset, lease) of the rows that a holder has not released, in order.
     pub(in crate::core) fn of_holder(
         &mut self,
         holder: u32,

@@ -55,11 +55,11 @@ impl Manager {
         let Some(ledger) = of.open_ledger() else { return Vec::new() };
         let now_ms = self.state.now();
         let from = selection.from.as_ref().map_or((0, 0), |it| (it.queue, it.offset));
-        let waiting = ledger.iter().filter(|(_, _, lease)| awaits_retry(lease, now_ms));
-        let is_named = |job: &(u32, u64)| *job >= from && selection.at.is_none_or(|at| at == *job);
-        waiting
+        ledger
+            .iter_from(from.max(selection.at.unwrap_or_default()))
+            .take_while(|(queue, offset, _)| selection.at.is_none_or(|at| at == (*queue, *offset)))
+            .filter(|(_, _, lease)| awaits_retry(lease, now_ms))
             .map(|(queue, offset, _)| (queue, offset))
-            .filter(is_named)
             .take(PAGE_MAX + 1)
             .collect()
     }

@@ -77,6 +77,7 @@ impl Receiver {
             closed: None,
             claimed: 0,
             in_flight_max,
+            retry_backlog: self.state.retry_backlog(),
             max_attempts: max_attempts(group),
             may_dead_letter: self.state.store.admit(Admit::Append).is_ok(),
         }

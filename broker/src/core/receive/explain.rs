@@ -117,7 +117,7 @@ impl Receiver {
     ) -> Counts {
         self.state.find_skipped(ledger, group.id, topic.id);
         let bounds = |queue| unread.get(&queue).map_or((0, 0), |it| (it.start, it.end));
-        ledger.counts(now_ms, queues(topic), self.facts(group, topic).in_flight_max, bounds)
+        ledger.counts(now_ms, queues(topic), &self.facts(group, topic), bounds)
     }
 
     /// Returns for each queue a range that begins at its progress and is as long as its backlog.

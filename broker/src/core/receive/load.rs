@@ -27,6 +27,8 @@ use waybill_store::{Admit, Batch};
 
 /// The time that a request may spend assigning a backlog to its keys.
 const SORT_MS: i64 = 300;
+/// The steps in which one list of keys reads those of snoozed jobs, some hundred a queue in each.
+const LEARNING_STEPS_MAX: usize = 1_024;
 /// The most throttles that one pop changes: for each message, that of its key and the group's.
 const POP_RATES_MAX: usize = 2 * crate::limits::POP_MAX_MESSAGES;
 /// The keys that the console can list.
@@ -177,11 +179,12 @@ impl Receiver {
         let mut examples = Vec::new();
         for group_topic in self.state.group_topics_of(group.id) {
             let Some(topic) = self.state.catalog.topic_by_id(group_topic.topic) else { continue };
+            let resolved = ResolvedPop::unfiltered(&group, &topic, &group_topic);
             // Sorting would start a group that only pulls. A store that rejects it can be read.
             if group_topic.open_ledger().is_some_and(|ledger| ledger.is_popped()) {
-                let resolved = ResolvedPop::unfiltered(&group, &topic, &group_topic);
                 let _unsorted = self.catch_up(&resolved).await;
             }
+            self.learn_keys(&resolved).await;
             let Some(ledger) = group_topic.open_ledger() else { continue };
             let (total, keys) = ledger.busiest_keys(LISTED_KEYS_MAX);
             drop(ledger);
@@ -220,6 +223,24 @@ impl Receiver {
         match !set.is_empty() && self.state.group_topics_of(group.id).iter().any(is_pulled) {
             true => set,
             false => Vec::new(),
+        }
+    }
+
+    /// Reads the keys of snoozed and retrying jobs for a while. Pops need them only once due.
+    async fn learn_keys(&self, resolved: &ResolvedPop) {
+        let end_ms = self.state.now() + SORT_MS;
+        for _ in 0..LEARNING_STEPS_MAX {
+            let mut reader = LogCandidates::new(&self.state, resolved, 0);
+            let has_more = resolved.open_ledger().is_ok_and(|mut it| it.learn_keys(&mut reader));
+            if !has_more || self.state.now() >= end_ms {
+                return;
+            }
+            if let Some(position) = reader.away()
+                && self.state.fetch_body(position).await.is_err()
+            {
+                return;
+            }
+            tokio::task::yield_now().await;
         }
     }
 

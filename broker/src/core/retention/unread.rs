@@ -144,11 +144,10 @@ fn unfinished(
         let key = QueueKey { topic: group_topic.topic, queue };
         state.wanted_among(group_topic.group, key, ledger.next(queue).unwrap_or(0).max(low)..end)
     });
-    let open = ledger.iter().filter(|(queue, offset, lease)| {
-        let span =
-            spans.binary_search_by_key(queue, |span| span.0).ok().and_then(|at| spans.get(at));
+    let is_pinned = &is_pinned;
+    let open = spans.iter().flat_map(|&(queue, _, end)| {
         // A row below the floor was still leased when the floor passed it.
-        span.is_some_and(|(.., end)| offset < end) && !is_pinned(*queue, *offset, lease)
+        ledger.rows(queue, 0..end).filter(move |(offset, lease)| !is_pinned(queue, *offset, lease))
     });
     let in_lanes = spans.iter().map(|(queue, _, end)| ledger.in_lanes_below(*queue, *end));
     Some((fresh.sum::<u64>() + in_lanes.sum::<u64>(), open.count() as u64))

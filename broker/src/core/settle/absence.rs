@@ -91,7 +91,7 @@ impl Settler {
         let group_topics: Vec<_> = self.state.ledgers.read().values().cloned().collect();
         for group_topic in group_topics {
             let Some(ledger) = group_topic.open_ledger() else { continue };
-            for (queue, offset, lease) in ledger.iter().filter(|it| may_be_running(it.2)) {
+            for (queue, offset, lease) in ledger.unsettled().filter(|it| may_be_running(it.2)) {
                 let holder = holders.entry(lease.holder).or_insert_with(|| {
                     let id = self.state.holders.name(lease.holder)?;
                     since_ms(&id).map(|since_ms| (id, since_ms))

@@ -68,7 +68,7 @@ impl Settler {
             for (holder, client) in &mut by_holder {
                 client.busy_since_ms = client.busy_since_ms.max(ledger.last_completion_ms(*holder));
             }
-            for (queue, offset, lease) in ledger.iter() {
+            for (queue, offset, lease) in ledger.unsettled() {
                 if lease.is_live(now)
                     && !lease.client_chose_duration
                     && let Some(client) = by_holder.get_mut(&lease.holder)

@@ -303,6 +303,14 @@ impl Edit<'_> {
             self.has_deaths |= matches!(lease.state, LeaseState::PresumedDead(_));
             self.earliest_ms = Some(self.earliest_ms.unwrap_or(i64::MAX).min(lease.deadline_ms()));
         };
-        self.ledger.change_and(now_ms, &change, max_attempts, self.changes, observe).into()
+        let outcome = self.ledger.change_and(now_ms, &change, max_attempts, self.changes, observe);
+        if self.has_releases {
+            self.group_topic.has_released.store(true, Ordering::Relaxed);
+            if self.ledger.take_limited(change.lease.queue) {
+                // The polls that the in-flight limit has stopped need not wait for any deadline.
+                self.earliest_ms = Some(i64::MIN);
+            }
+        }
+        outcome.into()
     }
 }

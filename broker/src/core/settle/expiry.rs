@@ -21,7 +21,7 @@ use crate::rows::topic::TopicInfo;
 
 /// Messages examined under one lock of a ledger.
 const SCAN_MAX: usize = 256;
-/// Steps in one queue, after which other groups get their turn.
+/// Steps in one queue that end or fetch jobs, after which other groups get their turn.
 const STEPS_MAX: usize = 512;
 
 /// Returns the ends of expired jobs, for the batch that moves the ledger past them.
@@ -92,7 +92,8 @@ impl Settler {
         let bytes_max = state.payload_bytes_max().min(limits::POP_MAX_BYTES);
         let (all, wanted) = (Filter::All, of.filters.latest());
         let (mut from, mut ended) = (0, 0);
-        for _ in 0..STEPS_MAX {
+        let mut steps = 0;
+        while steps < STEPS_MAX {
             tokio::task::yield_now().await;
             let Some(group) = state.catalog.group(&of.group_name) else { break };
             let mut reader =
@@ -129,6 +130,8 @@ impl Settler {
                 });
                 (next, commit)
             };
+            // Each sweep begins anew, and must get past any number of snoozed jobs.
+            steps += usize::from(commit.is_some() || reader.away().is_some());
             if let Some(commit) = commit {
                 commit.done().await?;
                 // The ends may have unblocked message groups.

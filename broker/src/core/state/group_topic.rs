@@ -32,6 +32,8 @@ pub(crate) struct GroupTopic {
     pub(in crate::core) max_attempts: AtomicU32,
     /// Whether the group has expiry on, which spares the pops of others a look at the settings.
     pub(in crate::core) expires: AtomicBool,
+    /// Whether the ledger may have released rows. It changes under the lock of the ledger.
+    pub(in crate::core) has_released: AtomicBool,
     pub(in crate::core) ledger: Mutex<LedgerSlot>,
     pub(crate) stats: JobStats,
     pub(in crate::core) notes: Arc<JobNotes>,
@@ -66,6 +68,7 @@ impl GroupTopic {
             group_name: group.config.group_name.clone(),
             max_attempts: AtomicU32::new(max_attempts(group)),
             expires: AtomicBool::new(Expiry::of(&group.config.attributes).is_some()),
+            has_released: AtomicBool::new(slot.ledger.released_len() > 0),
             ledger: Mutex::new(slot),
             stats: JobStats::default(),
             waiters: Arc::default(),

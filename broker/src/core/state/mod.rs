@@ -7,6 +7,7 @@
 //! - `tables`, `queues`, `group_topic`, `lite`: the state of a topic, and of a group on it
 //! - `waiters`, `line`, `limit_waiters`: waiting polls, and their wake-ups
 //! - `holders`, `suspects`, `subscriptions`, `members`, `drains`: the consumers
+//! - `retry_backlog`: the bound on snoozed and retrying jobs
 //! - `job_stats`: counters of outcomes and times
 //! - `notes`, `journal`, `redrive_marks`, `group_copies`: facts about single messages
 //! - `candidates`, `filter`, `positions`, `job_message`, `objects`, `floor`: reading messages
@@ -39,6 +40,7 @@ pub(crate) mod positions;
 pub(crate) mod queues;
 pub(crate) mod record;
 pub(crate) mod redrive_marks;
+mod retry_backlog;
 pub(crate) mod subscriptions;
 pub(crate) mod suspects;
 mod tables;
@@ -49,6 +51,7 @@ pub(crate) mod waiters;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 
 use parking_lot::{Mutex, RwLock};
 use waybill_ops::address::without_brackets;
@@ -94,6 +97,8 @@ pub struct State {
     pub(super) journal: Journal,
     pub(super) notes: AllNotes,
     pub(super) suspects: Suspects,
+    /// `maxRetryingMessages` while it is reached, and otherwise 0.
+    retry_backlog: AtomicU32,
     pub(super) drains: Drains,
     pub(super) redrive_marks: RedriveMarks,
     pub(super) group_copies: GroupCopies,
@@ -146,6 +151,7 @@ impl State {
             subscribed: Mutex::default(),
             members: Mutex::default(),
             suspects: Suspects::default(),
+            retry_backlog: AtomicU32::new(0),
             drains: Drains::default(),
             group_copies: GroupCopies::default(),
             floor: RetentionFloor::default(),

@@ -66,7 +66,7 @@ pub(crate) fn cancel(id: &str) -> Command {
     command(own::CANCEL_MESSAGE, &[("messageId", id)])
 }
 
-fn reports<'a>(all: impl IntoIterator<Item = (&'a Got, Report)>) -> Command {
+pub(crate) fn reports<'a>(all: impl IntoIterator<Item = (&'a Got, Report)>) -> Command {
     let entry = |(got, report): (&Got, Report)| ReportEntry {
         queue_id: got.handle.queue_id.cast_unsigned(),
         offset: got.handle.offset.cast_unsigned(),
@@ -77,7 +77,7 @@ fn reports<'a>(all: impl IntoIterator<Item = (&'a Got, Report)>) -> Command {
     command(own::REPORT_JOBS, &[]).with_json(&ReportBatch { entries })
 }
 
-fn codes(answer: &Command) -> Vec<i32> {
+pub(crate) fn codes(answer: &Command) -> Vec<i32> {
     answer.json::<ReportAnswers>().unwrap().entries.iter().map(|entry| entry.code).collect()
 }
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use proptest::prelude::*;
 use waybill_broker::core::ledger::{
-    DeliveryRef, Fairness, GroupUsage, Lane, LeaseChange, LeaseEvent, Ledger, MessageReader,
+    DeliveryRef, Facts, Fairness, GroupUsage, Lane, LeaseChange, LeaseEvent, Ledger, MessageReader,
     NextOfKey, PropertyName, Verdict, admit,
 };
 
@@ -179,7 +179,9 @@ impl Rig {
 
     fn lag(&mut self) -> u64 {
         let (topic, queues) = (&self.topic, self.args.queues.end);
-        self.ledger.counts(self.args.now_ms, queues, usize::MAX, |queue| topic.bounds(queue)).lag
+        self.ledger
+            .counts(self.args.now_ms, queues, &Facts::default(), |queue| topic.bounds(queue))
+            .lag
     }
 }
 
@@ -291,7 +293,7 @@ fn a_long_backlog_of_one_message_group_delays_no_other_and_has_few_rows() {
     rig.topic.queues[0].push(2);
     assert_eq!(rig.pop_keys(32), [2]);
     assert!(rig.ledger.iter().count() < 70);
-    let counts = rig.ledger.counts(1_000, 1, 100, |_| (0, 100_001));
+    let counts = rig.ledger.counts(1_000, 1, &rig.args.facts(), |_| (0, 100_001));
     assert_eq!((counts.blocked, counts.lag), (99_999, 100_001));
 
     rig.ledger = rig.rows.restore(true);

@@ -74,7 +74,7 @@ impl Oracle {
     fn in_flight(&self, queue: u32, now: i64) -> usize {
         self.states
             .range((queue, 0)..=(queue, u64::MAX))
-            .filter(|(_, s)| matches!(s, State::Open(h) if h.deadline > now))
+            .filter(|(_, s)| matches!(s, State::Open(h) if h.deadline > now && !h.released))
             .count()
     }
 
@@ -309,7 +309,8 @@ impl Oracle {
         }
 
         for queue in args.queues.clone() {
-            let limit = args.in_flight_max.max(before.in_flight(queue, now));
+            // A repeated receive also gets the leases back that a presumed death has released.
+            let limit = args.in_flight_max.max(before.in_flight(queue, now) + lost.len());
             assert!(self.in_flight(queue, now) <= limit, "in-flight limit");
         }
         // Another test covers the lease limits for messages whose holder died.
@@ -333,7 +334,7 @@ impl Oracle {
         let now = args.now_ms;
         let mut rest = 0;
         for queue in args.queues.clone() {
-            let rows = || ledger.iter().filter(|(q, _, _)| *q == queue);
+            let rows = || ledger.iter().filter(|(q, _, it)| *q == queue && !it.is_released());
             let deferred = rows().filter(|(.., lease)| lease.is_deferred()).count();
             let open = (rows().count() - deferred).max(deferred / 20);
             if self.in_flight(queue, now) >= args.in_flight_max {

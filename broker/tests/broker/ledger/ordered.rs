@@ -2,7 +2,7 @@
 
 use crate::ledger::support::{Topic, World, attempts, offsets, refs};
 use waybill_broker::core::ledger::{
-    AckOutcome, ChangeOutcome, Counts, DeliveryRef, LeaseChange, LeaseEvent, Verdict,
+    AckOutcome, ChangeOutcome, Counts, DeliveryRef, Facts, LeaseChange, LeaseEvent, Verdict,
 };
 
 const A: u32 = 11;
@@ -31,7 +31,7 @@ fn one_message_group_does_not_block_another() {
     assert_eq!(offsets(&w.pop_max(32)), [3, 5], "the scan skips blocked messages");
     assert_eq!(w.ledger.next(0), Some(6));
     assert_eq!(
-        w.ledger.counts(w.now, 0, usize::MAX, |_| (0, 6)),
+        w.ledger.counts(w.now, 0, &Facts::default(), |_| (0, 6)),
         Counts { in_flight: 3, blocked: 3, lag: 6, ..Counts::default() }
     );
 }
@@ -39,7 +39,7 @@ fn one_message_group_does_not_block_another() {
 #[test]
 fn a_group_without_a_lease_is_not_counted_as_blocked() {
     let mut w = world(&[A, A, A, B]);
-    let counts = |w: &mut World| w.ledger.counts(w.now, 0, usize::MAX, |_| (0, 4));
+    let counts = |w: &mut World| w.ledger.counts(w.now, 0, &Facts::default(), |_| (0, 4));
     let first = w.pop_max(1);
     assert_eq!(offsets(&w.pop_max(32)), [3]);
     assert_eq!(counts(&mut w), Counts { in_flight: 2, blocked: 2, lag: 4, ..Counts::default() });

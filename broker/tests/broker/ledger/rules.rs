@@ -2,7 +2,7 @@
 
 use crate::ledger::support::{Topic, World, attempts, offsets, refs};
 use waybill_broker::core::ledger::{
-    AckOutcome, ChangeOutcome, Counts, DeliveryRef, LeaseChange, LeaseEvent, Ledger, MAX_MS,
+    AckOutcome, ChangeOutcome, Counts, DeliveryRef, Facts, LeaseChange, LeaseEvent, Ledger, MAX_MS,
     Verdict,
 };
 
@@ -522,11 +522,11 @@ fn counts_distinguish_the_states() {
     w.change(handles[1], 10);
     w.now += 10;
     assert_eq!(
-        w.ledger.counts(w.now, 0, usize::MAX, bounds),
+        w.ledger.counts(w.now, 0, &Facts::default(), bounds),
         Counts { ready: 1, in_flight: 3, lag: 9, ..Counts::default() }
     );
     assert_eq!(
-        w.ledger.counts(w.now, 0, usize::MAX, |_| (8, 10)),
+        w.ledger.counts(w.now, 0, &Facts::default(), |_| (8, 10)),
         Counts { ready: 1, in_flight: 3, lag: 6, ..Counts::default() }
     );
     assert_eq!(w.ask(1000).rest, 6);

@@ -59,6 +59,13 @@ super::row::reasons! {
         needs_worker: false,
         alarm: "is at its in-flight limit",
     }
+    RetryBacklog { max: u32 } => {
+        label: "retry_backlog",
+        sentence: "the broker is at its limit on snoozed and retrying jobs ({max})",
+        remedy: "Let them run, cancel some, or raise `maxRetryingMessages` and the memory.",
+        needs_worker: false,
+        alarm: "has too many snoozed and retrying jobs",
+    }
     KeyLeases { max: u32 } => {
         label: "key_leases",
         sentence: "earlier jobs take up the limit on leases of the fairness key ({max})",

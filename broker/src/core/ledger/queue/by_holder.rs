@@ -5,12 +5,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::core::ledger::types::Lease;
-
 /// A queue with fewer open rows is scanned.
 const ROWS_MIN: usize = 64;
 
-/// (holder, offset) of all open rows of a queue, and of some that have ended or changed hands.
+/// (holder, offset) of a queue's unreleased rows, and of some that have ended or changed since.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ByHolder {
     rows: BTreeSet<(u32, u64)>,
@@ -35,18 +33,20 @@ impl ByHolder {
     }
 
     /// Returns, in order, offsets among which are all that the holder has in `open`.
-    pub(super) fn candidates<'a>(
+    pub(super) fn candidates(
         &mut self,
         holder: u32,
-        open: impl ExactSizeIterator<Item = (&'a u64, &'a Lease)>,
+        open: impl ExactSizeIterator<Item = (u32, u64)>,
     ) -> Vec<u64> {
         if open.len() < ROWS_MIN {
             *self = Self::default();
-            return open.filter(|(_, lease)| lease.holder == holder).map(|(at, _)| *at).collect();
+            let mut own: Vec<_> = open.filter(|(of, _)| *of == holder).map(|(_, at)| at).collect();
+            own.sort_unstable();
+            return own;
         }
         if self.rows_max == 0 {
             self.rows_max = 2 * open.len();
-            self.rows = open.map(|(offset, lease)| (lease.holder, *offset)).collect();
+            self.rows = open.collect();
         }
         self.rows.range((holder, 0)..=(holder, u64::MAX)).map(|(_, offset)| *offset).collect()
     }

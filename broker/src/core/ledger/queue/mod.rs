@@ -4,6 +4,7 @@ mod by_holder;
 pub(super) mod lanes;
 mod order;
 pub(super) mod pull_state;
+mod released;
 mod skipped;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,7 @@ use self::by_holder::ByHolder;
 use self::lanes::Lanes;
 use self::order::Order;
 use self::pull_state::PullState;
+use self::released::{Deadline, Released, merge};
 use super::census::CachedCensus;
 use super::reader::{Arrival, MessageReader};
 use super::types::{Lease, Progress};
@@ -27,6 +29,10 @@ const DEFERRED_ROWS_MAX: usize = 4_096;
 pub(super) struct QueueChanges {
     pub(super) rows: BTreeSet<u64>,
     pub(super) lanes: BTreeSet<u64>,
+    /// The last released row that they have seen fall due.
+    pub(super) last_due: Option<Deadline>,
+    /// They know the keys of the released rows below this offset, and of all that have changed.
+    pub(super) known_below: u64,
 }
 
 impl QueueChanges {
@@ -51,6 +57,7 @@ pub(in crate::core) struct Queue {
     /// The latest pop time in this queue.
     pub(super) last_pop_ms: i64,
     pub(super) pull: PullState,
+    /// Of the rows that are not released.
     pub(super) census: CachedCensus,
     /// Offset and pop time of the deliveries whose ack counts even after a redelivery.
     pub(super) late_acks: BTreeSet<(u64, i64)>,
@@ -62,17 +69,17 @@ pub(in crate::core) struct Queue {
     /// The offsets of the rows that ended since a lite group last asked.
     pub(super) ended: Option<Vec<u64>>,
     open: BTreeMap<u64, Lease>,
-    /// Number of live rows that were released, and only wait for their retry delay.
-    resting: usize,
+    pub(super) released: Released,
     /// Number of open rows that were never delivered.
     deferred: usize,
-    due: BTreeSet<(i64, u64)>,
-    /// The rows of `due` whose holder died.
+    /// The rows that are not released.
+    due: BTreeSet<Deadline>,
+    /// The rows whose holder died.
     suspects: BTreeSet<(i64, u64)>,
     /// Open rows by the attempt id of their receive, if it had one.
     by_attempt: BTreeSet<(u32, u64)>,
     by_holder: ByHolder,
-    /// Number of rows in `due` with a deadline at or before `clock_ms`. The others are live.
+    /// Number of rows with a deadline at or before `clock_ms`. The others are live.
     expired: usize,
     clock_ms: i64,
     order: Option<Order>,
@@ -95,7 +102,7 @@ impl Queue {
             changed: None,
             ended: None,
             open: BTreeMap::new(),
-            resting: 0,
+            released: Released::default(),
             deferred: 0,
             due: BTreeSet::new(),
             suspects: BTreeSet::new(),
@@ -112,13 +119,13 @@ impl Queue {
         if now_ms <= self.clock_ms {
             return;
         }
+        if self.released.resting > 0 {
+            self.end_delays(now_ms);
+        }
         let newly =
             (Bound::Excluded((self.clock_ms, u64::MAX)), Bound::Included((now_ms, u64::MAX)));
         for &(deadline, offset) in self.due.range(newly) {
             self.expired += 1;
-            if self.resting > 0 && self.open.get(&offset).is_some_and(Lease::is_released) {
-                self.resting -= 1;
-            }
             if let Some(changed) = &mut self.changed {
                 changed.note_row(offset);
             }
@@ -145,7 +152,7 @@ impl Queue {
 
     /// Returns (deadline, offset) of the rows in ascending order, starting at `from`.
     pub(super) fn deadlines(&self, from: (i64, u64)) -> impl Iterator<Item = (i64, u64)> {
-        self.due.range(from..).copied()
+        merge(self.due.range(from..), self.released.rows.range(from..))
     }
 
     /// Returns the offsets of the live rows, in order.
@@ -165,12 +172,12 @@ impl Queue {
 
     /// Returns the number of messages that consumers are working on.
     pub(super) fn leased(&self) -> usize {
-        self.in_flight() - self.resting
+        self.open.len() - self.expired - self.released.resting
     }
 
     /// Returns the number of messages that were released and wait for their retry.
     pub(super) fn resting(&self) -> usize {
-        self.resting
+        self.released.resting
     }
 
     /// Returns whether a blocked message should rather wait in a lane than in a row.
@@ -187,20 +194,20 @@ impl Queue {
         self.open.len()
     }
 
+    pub(super) fn unreleased_len(&self) -> usize {
+        self.due.len()
+    }
+
     /// Returns the number of unread messages that may become open rows.
     pub(super) fn unread_allowed(&self, in_flight_max: usize) -> usize {
         let deferrable =
             in_flight_max.saturating_mul(DEFERRED_FACTOR).saturating_sub(self.deferred);
-        in_flight_max.saturating_sub(self.open.len() - self.deferred).min(deferrable)
+        in_flight_max.saturating_sub(self.due.len() - self.deferred).min(deferrable)
     }
 
     /// Returns whether no unread message may become a row. Pops ask this for every message.
     pub(super) fn is_full(&self, in_flight_max: usize) -> bool {
-        self.open.len() >= in_flight_max && self.unread_allowed(in_flight_max) == 0
-    }
-
-    pub(super) fn in_flight(&self) -> usize {
-        self.open.len() - self.expired
+        self.due.len() >= in_flight_max && self.unread_allowed(in_flight_max) == 0
     }
 
     pub(in crate::core) fn expired(&self) -> usize {
@@ -212,13 +219,16 @@ impl Queue {
         self.order.as_ref().map_or(self.expired, Order::available_rows)
     }
 
-    /// Counts unleased messages that wait for a lease in their message group. Scans every row.
-    pub(super) fn blocked_rows(&self) -> usize {
+    /// Counts unleased messages that wait for a lease in their message group.
+    ///
+    /// Scans every row if some were leased while consumption was unordered, and have no group yet.
+    pub(super) fn blocked_rows(&self, has_groupless: bool) -> usize {
         let Some(order) = &self.order else { return 0 };
-        // A row without a group was leased while consumption was unordered.
         let waits = |lease: &&Lease| !lease.is_live(self.clock_ms) && lease.order_group.is_some();
+        let rows =
+            if has_groupless { self.open.values().filter(waits).count() } else { self.expired };
         let in_lanes = usize::try_from(self.ordered_lane_messages()).unwrap_or(0);
-        (self.open.values().filter(waits).count() + in_lanes).saturating_sub(order.available_rows())
+        (rows + in_lanes).saturating_sub(order.available_rows())
     }
 
     /// Returns whether any message waits for a lease in its message group.
@@ -227,16 +237,19 @@ impl Queue {
     }
 
     /// Returns an upper bound on the messages that a pop could lease now.
-    pub(super) fn rest(&self, in_flight_max: usize) -> u64 {
+    pub(super) fn rest(&self, in_flight_max: usize, has_retry_backlog: bool) -> u64 {
         if self.is_claimed() {
             return 0;
         }
-        let unread = self.end.saturating_sub(self.progress.next);
+        let mut unread = self.end.saturating_sub(self.progress.next);
+        unread = unread.saturating_add(self.unordered_lane_messages());
+        if has_retry_backlog {
+            unread = 0;
+        }
         unread
-            .saturating_add(self.unordered_lane_messages())
             .min(self.unread_allowed(in_flight_max) as u64)
             .saturating_add(self.available_rows() as u64)
-            .min(in_flight_max.saturating_sub(self.in_flight()) as u64)
+            .min(in_flight_max.saturating_sub(self.leased()) as u64)
     }
 
     /// Returns whether a message is unread, has an open row or waits in a lane.
@@ -261,17 +274,8 @@ impl Queue {
 
     /// Returns the rows that are expired or deferred.
     pub(super) fn due_rows(&self) -> impl Iterator<Item = (u64, &Lease)> {
-        self.by_deadline().take(self.expired).map(|(_, offset, lease)| (offset, lease))
-    }
-
-    /// Returns the earliest end of a retry delay.
-    pub(super) fn first_retry_ms(&self) -> Option<i64> {
-        if self.resting == 0 {
-            return None;
-        }
-        let mut live = self.deadlines((self.clock_ms + 1, 0));
-        let first = live.find(|(_, offset)| self.get(*offset).is_some_and(Lease::is_released));
-        first.map(|(deadline_ms, _)| deadline_ms)
+        let rows = self.deadlines((i64::MIN, 0)).take(self.expired);
+        rows.filter_map(|(_, offset)| Some((offset, self.get(offset)?)))
     }
 
     pub(super) fn order(&self) -> Option<&Order> {
@@ -296,21 +300,27 @@ impl Queue {
         let old = self.open.insert(offset, lease);
         self.deferred += usize::from(lease.is_deferred());
         let mut old_attempt = 0;
+        let (is_released, mut is_indexed) = (lease.is_released(), false);
         if let Some(old) = &old {
             let old_deadline = old.deadline_ms();
             old_attempt = old.attempt_id_hash;
             was_live = old_deadline > self.clock_ms;
             self.deferred -= usize::from(old.is_deferred());
             self.expired -= usize::from(!was_live);
-            self.resting -= usize::from(was_live && old.is_released());
             if old.is_suspect() {
                 self.suspects.remove(&(old_deadline, offset));
             }
-            if old_deadline != deadline {
+            if old.is_released() {
+                self.released.remove(offset, old, self.clock_ms);
+            } else if old_deadline != deadline || is_released {
                 self.due.remove(&(old_deadline, offset));
-                self.due.insert((deadline, offset));
+            } else {
+                is_indexed = true;
             }
-        } else {
+        }
+        if is_released {
+            self.released.add(offset, &lease, self.clock_ms);
+        } else if !is_indexed {
             self.due.insert((deadline, offset));
         }
         self.rename(offset, old_attempt, lease.attempt_id_hash);
@@ -319,7 +329,6 @@ impl Queue {
             self.suspects.insert((deadline, offset));
         }
         self.expired += usize::from(!live);
-        self.resting += usize::from(live && lease.is_released());
         if let Some(changed) = &mut self.changed {
             changed.note_row(offset);
         }
@@ -335,7 +344,9 @@ impl Queue {
         self.census.valid_until_ms = 0;
         let deadline = lease.deadline_ms();
         let was_live = deadline > self.clock_ms;
-        self.due.remove(&(deadline, offset));
+        if !self.due.remove(&(deadline, offset)) {
+            self.released.remove(offset, &lease, self.clock_ms);
+        }
         if lease.is_suspect() {
             self.suspects.remove(&(deadline, offset));
         }
@@ -347,7 +358,6 @@ impl Queue {
             self.late_acks.remove(&late);
         }
         self.expired -= usize::from(!was_live);
-        self.resting -= usize::from(was_live && lease.is_released());
         if let Some(changed) = &mut self.changed {
             changed.note_row(offset);
         }
@@ -376,22 +386,27 @@ impl Queue {
         rows.filter_map(|(_, offset)| Some((*offset, self.open.get(offset)?)))
     }
 
-    /// Returns the open rows of a holder, in order.
+    /// Returns the rows that a holder has not released, in order.
     pub(super) fn of_holder(&mut self, holder: u32) -> impl Iterator<Item = (u64, &Lease)> {
-        let offsets = self.by_holder.candidates(holder, self.open.iter());
         let open = &self.open;
+        let holders = self.due.iter().map(|(_, at)| (open.get(at).map_or(0, |it| it.holder), *at));
+        let offsets = self.by_holder.candidates(holder, holders);
         let rows = offsets.into_iter().filter_map(|offset| Some((offset, open.get(&offset)?)));
-        rows.filter(move |(_, lease)| lease.holder == holder)
+        rows.filter(move |(_, lease)| lease.holder == holder && !lease.is_released())
     }
 
     /// Returns the next expired row after `cursor`, oldest deadline first.
     pub(super) fn next_expired(&self, cursor: Option<(i64, u64)>) -> Option<(i64, u64)> {
         let from = cursor.map_or(Bound::Unbounded, Bound::Excluded);
-        self.due
-            .range((from, Bound::Unbounded))
-            .next()
-            .copied()
-            .filter(|(deadline, _)| *deadline <= self.clock_ms)
+        self.first_row(from).filter(|(deadline, _)| *deadline <= self.clock_ms)
+    }
+
+    fn first_row(&self, from: Bound<Deadline>) -> Option<Deadline> {
+        let first = self.due.range((from, Bound::Unbounded)).next();
+        if self.released.rows.is_empty() {
+            return first.copied();
+        }
+        merge(first.into_iter(), self.released.rows.range((from, Bound::Unbounded))).next()
     }
 
     pub(super) fn has_suspects(&self) -> bool {
@@ -413,12 +428,7 @@ impl Queue {
         expired.copied().find(|(_, offset)| is_next(offset))
     }
 
-    /// Returns the rows, earliest deadline first.
-    pub(super) fn by_deadline(&self) -> impl Iterator<Item = (i64, u64, &Lease)> {
-        self.due_after(i64::MIN)
-    }
-
-    /// Like [`Self::by_deadline`], for the deadlines after `after_ms`.
+    /// Returns the unreleased rows with a deadline after `after_ms`, earliest first.
     pub(super) fn due_after(&self, after_ms: i64) -> impl Iterator<Item = (i64, u64, &Lease)> {
         self.due
             .range((Bound::Excluded((after_ms, u64::MAX)), Bound::Unbounded))
@@ -430,9 +440,6 @@ impl Queue {
         if self.pull.claimed_until_ms > after_ms {
             return Some(self.pull.claimed_until_ms);
         }
-        self.due
-            .range((Bound::Excluded((after_ms, u64::MAX)), Bound::Unbounded))
-            .next()
-            .map(|(deadline, _)| *deadline)
+        self.first_row(Bound::Excluded((after_ms, u64::MAX))).map(|(deadline, _)| deadline)
     }
 }

@@ -162,6 +162,15 @@ impl Order {
         self.groups.get(&group)?.rows.range((from, Bound::Unbounded)).next().copied()
     }
 
+    /// Returns the offsets of a group's open rows, in order.
+    pub(in crate::core::ledger) fn offsets(&self, group: u32) -> impl Iterator<Item = u64> {
+        self.groups.get(&group).into_iter().flat_map(|g| g.rows.iter().copied())
+    }
+
+    pub(in crate::core::ledger) fn available_groups(&self) -> usize {
+        self.available.len()
+    }
+
     /// Returns the number of messages, in rows and lanes, of available groups.
     pub(in crate::core::ledger) fn available_rows(&self) -> usize {
         self.available_rows

@@ -17,8 +17,11 @@ use crate::core::ledger::pick::WorkSource;
 use crate::core::ledger::picker::{Mode, Picker, Refusal};
 use crate::core::ledger::queue::Queue;
 use crate::core::ledger::shares::Shares;
-use crate::core::ledger::survey::{KeyLeases, Survey};
+use crate::core::ledger::survey::{KeyLeases, ORDINARY_ROW, SAMPLE_ROWS, Survey};
 use crate::core::ledger::types::{LaneId, MessageRef, NO_GROUP};
+
+/// The due rows of a key that a pick passes because their queues refuse them.
+const REFUSED_ROWS_MAX: usize = 10_000;
 
 /// The source of a group with fair shares.
 pub(super) struct KeySource;
@@ -32,7 +35,9 @@ struct NextKey {
 
 impl WorkSource for KeySource {
     fn prepare(&mut self, ledger: &mut Ledger, picker: &mut Picker<'_>) {
-        ledger.follow_shares(picker.reader);
+        if ledger.follow_shares(picker.reader) {
+            picker.scan_on();
+        }
         let request = picker.request;
         let Some(shares) = &ledger.shares else { return };
         if request.mode == Mode::Notify {
@@ -118,9 +123,21 @@ impl WorkView for KeySource {
     fn survey(&self, ledger: &Ledger, survey: &mut Survey<'_>, id: u32, unread: u64) {
         let (Some(shares), Some(queue)) = (&ledger.shares, ledger.queues.get(&id)) else { return };
         let with_leases = |key| KeyLeases { key, here: shares.leases(key) };
-        for (offset, lease) in queue.due_rows() {
-            let key = shares.key_of(id, offset).map(with_leases);
-            survey.offer_of_key(queue, Candidate::Row(lease), key, 1);
+        let mut sampled = BTreeMap::<_, u64>::new();
+        for (offset, lease) in queue.due_rows().take(SAMPLE_ROWS) {
+            let key = shares.key_of(id, offset);
+            *sampled.entry(key).or_default() += 1;
+            survey.offer_of_key(queue, Candidate::Row(lease), key.map(with_leases), 1);
+        }
+        let mut others = queue.expired().saturating_sub(SAMPLE_ROWS) as u64;
+        if others > 0 {
+            for (key, idle) in shares.idle_keys(id) {
+                let count =
+                    idle.due.saturating_sub(sampled.remove(&Some(key)).unwrap_or(0)).min(others);
+                survey.offer_of_key(queue, ORDINARY_ROW, Some(with_leases(key)), count);
+                others -= count;
+            }
+            survey.offer(queue, ORDINARY_ROW, others);
         }
         if !survey.allowance.limits_keys() || queue.is_claimed() {
             // Keys make no difference, so their number need not cost anything.
@@ -196,8 +213,9 @@ fn offer_key(
     picker.load.key = Some(picker.allowance.leases_of_key(key, share.leases));
     let cutoff = picker.cutoff(key);
     let date_ms = picker.reader.date_ms();
-    let mut cursor = None;
+    let (mut cursor, mut refused) = (None, 0);
     while picker.wants_more()
+        && refused < REFUSED_ROWS_MAX
         && let Some(row) = shares.next_row(key, picker.level, cursor)
     {
         cursor = Some(row);
@@ -208,6 +226,7 @@ fn offer_key(
         if offer_one(queues, shares, picker, key, row.queue, Some(row.offset)) {
             return true;
         }
+        refused += 1;
     }
     let mut lanes = shares.lanes_at(key, picker.level);
     lanes.sort_by_cached_key(|id| {

@@ -14,7 +14,7 @@ use crate::core::ledger::explain::WorkView;
 use crate::core::ledger::pick::WorkSource;
 use crate::core::ledger::picker::{Picker, Refusal};
 use crate::core::ledger::queue::Queue;
-use crate::core::ledger::survey::Survey;
+use crate::core::ledger::survey::{ORDINARY_ROW, SAMPLE_ROWS, Survey};
 use crate::core::ledger::types::{LaneId, MessageRef, NO_GROUP};
 
 /// The source of a group without fair shares.
@@ -79,16 +79,18 @@ impl WorkView for QueueSource {
         let unread = unread + queue.unordered_lane_jobs();
         // Pulls know no message groups.
         let Some(order) = queue.order().filter(|_| !queue.is_claimed()) else {
-            for (_, lease) in queue.due_rows() {
+            for (_, lease) in queue.due_rows().take(SAMPLE_ROWS) {
                 survey.offer(queue, Candidate::Row(lease), 1);
             }
+            survey.offer(queue, ORDINARY_ROW, queue.expired().saturating_sub(SAMPLE_ROWS) as u64);
             let count = queue.ordered_lane_jobs() + unread;
             return survey.offer(queue, Candidate::Unread, count);
         };
         // The messages of a group run one after the other, even if one pop delivers several.
         let mut successors = queue.expired() as u64 + queue.ordered_lane_jobs();
         let mut cursor = None;
-        while let Some((since_ms, group)) = order.next_available(cursor) {
+        for _ in 0..SAMPLE_ROWS {
+            let Some((since_ms, group)) = order.next_available(cursor) else { break };
             cursor = Some((since_ms, group));
             let first = order.next_row(group, None).and_then(|offset| queue.get(offset));
             if first.is_none()
@@ -99,7 +101,9 @@ impl WorkView for QueueSource {
             survey.offer(queue, first.map_or(Candidate::Unread, Candidate::Row), 1);
             successors = successors.saturating_sub(1);
         }
-        survey.waiting.add(Blocked::MessageGroup, successors);
+        let others = (order.available_groups().saturating_sub(SAMPLE_ROWS) as u64).min(successors);
+        survey.offer(queue, ORDINARY_ROW, others);
+        survey.waiting.add(Blocked::MessageGroup, successors - others);
         let mut names = HashSet::new();
         survey.offer_by_sample(id, queue, unread, SHARDING_KEY, |survey, offset, name| {
             if !names.insert(name) {

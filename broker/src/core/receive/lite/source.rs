@@ -20,6 +20,8 @@ use crate::rows::lite::{Cursor, Position};
 
 /// Lite topics examined before a pick yields its locks.
 const NAMES_MAX: usize = 64;
+/// Due retries that a pick looks through for its own, while no new message may begin.
+const RETRIES_MAX: usize = 1_024;
 
 /// The lite topics that one pick reads.
 pub(in crate::core::receive) struct LiteSource<'a> {
@@ -135,6 +137,28 @@ impl<'a> LiteSource<'a> {
                 Visit::Later
             }
             Err(failure) => self.fail(picker, failure.into()),
+        }
+    }
+
+    /// Lets due retries pass the names whose new messages wait for those very retries.
+    fn offer_retry_backlog(&mut self, ledger: &mut Ledger, picker: &mut Picker<'_>) {
+        let queue = ledger.lite_queue();
+        if !picker.has_retry_backlog(queue) {
+            return;
+        }
+        for (_, offset) in queue.due_retries(None).take(RETRIES_MAX).collect::<Vec<_>>() {
+            let known = self.lite.open.get(&offset).map(|batch| Name::clone(&batch.name));
+            let Some(name) = known.or_else(|| name_at(picker, offset).map(Name::from)) else {
+                return;
+            };
+            let subscribes =
+                |client| self.lite.readers.state(client, &name) == Subscription::Active;
+            if self.subscriber.is_none_or(subscribes) {
+                self.visit(ledger, picker, &name, &[]);
+            }
+            if !picker.wants_more() {
+                return;
+            }
         }
     }
 
@@ -296,7 +320,10 @@ impl WorkSource for LiteSource<'_> {
             match visit {
                 Visit::Done => {}
                 Visit::Unfinished => _ = ready.push(&name),
-                Visit::Later => return ready.push_front(&name),
+                Visit::Later => {
+                    ready.push_front(&name);
+                    return self.offer_retry_backlog(ledger, picker);
+                }
             }
         }
         picker.scan_on();

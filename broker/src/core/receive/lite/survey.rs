@@ -3,7 +3,7 @@
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::message::properties::LITE_TOPIC;
 
-use crate::core::ledger::{Candidate, LITE_QUEUE, Ledger, MessageRef, Survey, WorkView};
+use crate::core::ledger::{Candidate, LITE_QUEUE, Lease, Ledger, MessageRef, Survey, WorkView};
 use crate::core::state::State;
 use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::lite::group::{COUNTED_MAX, LiteProgress};
@@ -38,11 +38,15 @@ impl WorkView for LiteView<'_> {
             }
             survey.waiting.add(Blocked::MessageGroup, successors);
         }
-        if names.len() <= COUNTED_MAX && self.lite.readers.everyone.is_none() {
+        if let Some(successors) = self.lite.uncounted_successors() {
+            survey.waiting.add(Blocked::MessageGroup, successors.min(unread));
+            unread = unread.saturating_sub(successors);
+        } else if names.len() <= COUNTED_MAX && self.lite.readers.everyone.is_none() {
             // Nobody subscribes to the names of the remaining rows.
             survey.waiting.add(Blocked::NoConsumer, std::mem::take(&mut rows));
         }
-        survey.offer(queue, Candidate::UnreadLite, rows + unread);
+        survey.offer(queue, Candidate::Row(&Lease::DEFERRED), rows);
+        survey.offer(queue, Candidate::UnreadLite, unread);
     }
 
     fn survey_one(&self, ledger: &Ledger, survey: &mut Survey<'_>, message: MessageRef) {

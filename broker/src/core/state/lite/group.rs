@@ -49,6 +49,11 @@ impl LiteProgress {
 }
 
 impl LiteState {
+    /// If open batches are too many to look at, returns the number that further messages follow.
+    pub(in crate::core) fn uncounted_successors(&self) -> Option<u64> {
+        (self.batches > COUNTED_MAX).then_some(self.continued_batches as u64)
+    }
+
     /// Wakes the polls for which names were offered.
     pub(in crate::core) fn wake(&mut self, group_topic: &GroupTopic) {
         for client in self.readers.woken.drain(..) {
@@ -192,7 +197,12 @@ impl State {
         let mut found = Vec::new();
         for (name, head) in &page {
             let standing = self.standing_in(at, state, name, *head)?;
-            if standing.has_unread() || !standing.open(ledger).is_empty() {
+            let open = standing.open(ledger);
+            let mut rows = open.iter().filter_map(|offset| ledger.get(LITE_QUEUE, *offset));
+            if rows.any(|lease| lease.is_released() && lease.is_live(ledger.now_ms())) {
+                // In the queue, such names would crowd out those with new messages.
+                state.watch(name, open, standing.has_unread());
+            } else if standing.has_unread() || !open.is_empty() {
                 found.push(Name::clone(name));
             }
         }
@@ -202,12 +212,19 @@ impl State {
     }
 
     /// Returns the names that the group reads and that may have unfinished messages.
+    ///
+    /// Those that wait for an open batch are left out if they are more than [`COUNTED_MAX`].
     pub(in crate::core) fn active_names(state: &LiteState) -> HashSet<&Name> {
+        Self::some_active_names(state, if state.batches > COUNTED_MAX { 0 } else { usize::MAX })
+    }
+
+    /// Like [`State::active_names`], with the names of up to `open_max` open messages.
+    pub(in crate::core) fn some_active_names(state: &LiteState, open_max: usize) -> HashSet<&Name> {
         let readers = &state.readers;
         let is_read =
             |name: &&Name| readers.everyone.is_some() || !readers.subscribers(name).is_empty();
         let queues = readers.members.values().map(|member| &member.ready).chain(&readers.everyone);
-        let open = state.open.values().map(|batch| &batch.name).filter(is_read);
+        let open = state.open.values().take(open_max).map(|batch| &batch.name).filter(is_read);
         queues.flat_map(|queue| queue.iter()).chain(open).collect()
     }
 
@@ -228,7 +245,8 @@ impl State {
             Err(_) => 1,
         };
         let counted: u64 = names.iter().take(COUNTED_MAX).map(unread).sum();
-        let others = names.len().saturating_sub(COUNTED_MAX) as u64;
+        let others = names.len().saturating_sub(COUNTED_MAX) as u64
+            + state.uncounted_successors().unwrap_or(0);
         Some((counted + others).max(state.readers.sweep.is_some().into()))
     }
 }

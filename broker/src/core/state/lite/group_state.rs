@@ -34,6 +34,9 @@ pub(in crate::core) struct LiteState {
     pub(in crate::core) contacts: HashMap<Client, Contact>,
     /// The batches of the names examined since the start, by each of their open offsets.
     pub(in crate::core) open: HashMap<u64, Arc<OpenBatch>>,
+    /// The number of those batches, and of the ones that further messages follow.
+    pub(in crate::core) batches: usize,
+    pub(super) continued_batches: usize,
     /// Positions that the store may not show yet, each with the number of its write.
     pub(super) unwritten: HashMap<Name, (u64, Position)>,
     pub(super) writes: u64,
@@ -73,12 +76,13 @@ impl LiteState {
                 true => self.open.get(&offset).cloned(),
                 false => self.open.remove(&offset),
             };
-            if let Some(batch) = batch
-                && (batch.has_more || batch.offsets.iter().any(is_open))
+            let Some(batch) = batch else { continue };
+            if (batch.has_more || batch.offsets.iter().any(is_open))
                 && !is_blocked(ledger, &batch.offsets, now, max_attempts)
             {
                 self.readers.offer(&batch.name);
             }
+            self.drop_batch(batch);
         }
         now
     }
@@ -86,7 +90,22 @@ impl LiteState {
     /// Has the name offered again when these rows end or expire.
     pub(in crate::core) fn watch(&mut self, name: &Name, offsets: Vec<u64>, has_more: bool) {
         let batch = Arc::new(OpenBatch { name: Name::clone(name), offsets, has_more });
-        self.open.extend(batch.offsets.iter().map(|offset| (*offset, Arc::clone(&batch))));
+        self.batches += 1;
+        self.continued_batches += usize::from(has_more);
+        for offset in &batch.offsets {
+            if let Some(old) = self.open.insert(*offset, Arc::clone(&batch)) {
+                self.drop_batch(old);
+            }
+        }
+        self.drop_batch(batch);
+    }
+
+    /// Takes a batch out of the counts if no open offset has it any more.
+    fn drop_batch(&mut self, batch: Arc<OpenBatch>) {
+        if let Some(batch) = Arc::into_inner(batch) {
+            self.batches -= 1;
+            self.continued_batches -= usize::from(batch.has_more);
+        }
     }
 
     /// Returns a number for [`LiteState::settle`], which stands for all positions put so far.

@@ -218,9 +218,14 @@ keys! {
     read_only_brokers: Vec<String> =
         "readOnlyBrokers", Vec::new(), Any("a list of broker names"), "", Dynamic;
 
-    /// Maximum number of leases per consumer group and queue. 0: no limit.
+    /// Maximum number of leases per consumer group and queue. Snoozed and retrying jobs do not
+    /// count. 0: no limit.
     pop_inflight_message_threshold: usize =
         "popInflightMessageThreshold", 10_000, Unsigned, "", Dynamic;
+    /// Number of snoozed and retrying jobs, of all groups, from which a queue that has
+    /// `popInflightMessageThreshold` of them begins no new job. The default suits 1 GiB of memory.
+    /// 0: no limit.
+    max_retrying_messages: usize = "maxRetryingMessages", 1_200_000, Unsigned, "", Dynamic;
     /// Reject a message that would create a lite topic beyond `maxLmqConsumeQueueNum`.
     enable_lmq_quota: bool = "enableLmqQuota", false, Bool, "", Dynamic;
     /// Maximum number of lite topics per parent topic, with `enableLmqQuota`.
