@@ -20,7 +20,6 @@ use waybill_ops::clock::Clock;
 use waybill_ops::config::{Invalid, Validate};
 
 use crate::clients::liveness::Liveness;
-use crate::clients::outages::CutOffClients;
 use crate::clients::registry::Clients;
 use crate::config::{BrokerConfig, EffectiveConfig};
 use crate::core::retention::{Retention, RetentionState};
@@ -65,8 +64,6 @@ pub struct Broker {
     pub(crate) saved_users: tokio::sync::Mutex<Option<String>>,
     /// `None` disables the early release of leases.
     liveness: Option<Mutex<Liveness>>,
-    /// Locked before all locks of the core.
-    cut_off: Mutex<CutOffClients>,
     /// Closes the connections over which sidecars have vouched, by their number.
     sidecar_connections: Mutex<BTreeMap<u64, CancellationToken>>,
     retention: Mutex<RetentionState>,
@@ -114,7 +111,6 @@ impl Broker {
         gate.access.update_managed(|known| known.merged(&users));
         let broker = Self {
             overrides: Mutex::new(Overrides::load(core.state.store(), (*config).clone())?),
-            cut_off: Mutex::new(outages::restore(&core, config.client_gone_after)),
             routes_writable: AtomicBool::new(true),
             rates: Mutex::new(Rates::new(core.state.now())),
             tool_requests: Semaphore::new(crate::limits::TOOL_REQUESTS_MAX),

@@ -89,7 +89,7 @@ impl Broker {
         let mut elsewhere = body.gone.clone();
         elsewhere.retain(|client| liveness.departed(now, &sidecar, client, presence));
         drop(liveness);
-        body.gone.iter().chain(&body.left).for_each(|id| self.cut_off.lock().remove(id));
+        body.gone.iter().chain(&body.left).for_each(|id| self.core().settle.forget_cut_off(id));
         self.core().state.members.lock().inferred.forget(&left);
         Ok(elsewhere)
     }
@@ -127,6 +127,9 @@ impl Broker {
         let Some(liveness) = &self.liveness else { return ExpiredClients::default() };
         let mut cut_off = liveness.lock().cut_off();
         cut_off.retain(|client| !liveness.lock().has_left(client));
+        // A client that no sidecar had listed is missed only here.
+        let missed = cut_off.iter().filter(|id| !self.core().settle.is_cut_off(id));
+        self.record_cut_off(&last_vouches(liveness, missed), None);
         self.core().settle.record_likely_deaths(&cut_off);
         self.core().state.members.lock().inferred.forget(&cut_off);
         let (least_ms, most_ms) = limits::MEMBER_LIST_MS.into_inner();
@@ -145,11 +148,8 @@ impl Broker {
         if gone == ExpiredClients::default() {
             return Ok(0);
         }
-        let cut_off = |id: &Arc<str>| Some((Arc::clone(id), liveness.lock().last_vouch_ms(id)?));
-        self.record_cut_off(
-            &gone.lost.iter().chain(&gone.silent).filter_map(cut_off).collect(),
-            None,
-        );
+        self.record_cut_off(&last_vouches(liveness, gone.lost.iter().chain(&gone.silent)), None);
+        self.core().settle.save_stranded(i64::MAX);
         let release = self.core().settle.release_clients(
             &gone,
             |id, expiry| liveness.lock().is_expired(id, expiry),
@@ -236,6 +236,14 @@ impl ClientDirectory for Broker {
     fn registered(&self, group: &str) -> Vec<String> {
         self.clients().consumers(group)
     }
+}
+
+/// Returns those of the clients that no sidecar has seen depart, each with its last news.
+fn last_vouches<'a>(
+    liveness: &Mutex<Liveness>,
+    ids: impl Iterator<Item = &'a Arc<str>>,
+) -> BTreeMap<Arc<str>, i64> {
+    ids.filter_map(|id| Some((Arc::clone(id), liveness.lock().last_vouch_ms(id)?))).collect()
 }
 
 /// Starts watching clients. Holders of restored leases get the full time to be vouched for.

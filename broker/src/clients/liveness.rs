@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use super::verdict::{Evidence, Presence, Testimony};
-use crate::core::settle::absence::RESUME_MS;
+use crate::core::ledger::outage::RESUME_MS;
 use crate::limits;
 
 /// The normal interval between sweeps.
@@ -20,7 +20,7 @@ const SWEEP_MS: i64 = 1_000;
 /// A longer gap between sweeps means that the broker was paused, which is not the clients' fault.
 const ASLEEP_MS: i64 = SWEEP_MS + SWEEP_MS / 2;
 /// A sidecar reports at least every ten seconds, so after this silence it is away.
-const OVERDUE_MS: i64 = 11_000;
+pub(crate) const OVERDUE_MS: i64 = 11_000;
 /// It renews ten seconds ahead, so from this silence on a lease may end before that is certain.
 const DOUBTFUL_MS: i64 = 7_000;
 

@@ -4,7 +4,6 @@ pub(crate) mod absent;
 pub(crate) mod liveness;
 pub(crate) mod locks;
 pub(crate) mod moves;
-pub(crate) mod outages;
 pub(crate) mod registry;
 pub(crate) mod saved;
 pub(crate) mod verdict;

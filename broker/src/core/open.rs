@@ -22,6 +22,7 @@ use crate::metrics::Metrics;
 use crate::rows::format;
 use crate::rows::lane::read_lane;
 use crate::rows::lease::{lease_key, progress_key, read_lease, read_progress};
+use crate::rows::stranded::{STRANDED, StrandedLease};
 use waybill_store::{Flush, FormatVersion, Keyspace, Options, Store};
 
 /// More than a pop time from before the start can be ahead of the clock.
@@ -86,6 +87,11 @@ impl Core {
                 .map_err(|error| BrokerError::Internal(error.to_string()))?;
             rows.entry((group, topic)).or_default().lanes.push((queue, row));
         }
+        let mut stranded = Vec::new();
+        for (key, value) in store.scan(Keyspace::Meta, STRANDED)? {
+            stranded.extend(StrandedLease::decode(&key, &value));
+        }
+        holders.extend(stranded.iter().map(|it| it.lease.holder));
         let leases = StoredLeases { holders, latest_ms: latest_ms(&rows) };
         let state = Arc::new(State::new(config, clock, metrics, port, store, &leases)?);
         let append = Arc::new(Appender::new(&state)?);
@@ -108,6 +114,7 @@ impl Core {
         core.state.open_named_topics();
         core.state.restore_lite()?;
         core.settle.prolong_restored_leases();
+        core.settle.cut_off_restored(stranded);
         core.state.save_lease_clock(false);
         Ok(core)
     }

@@ -10,8 +10,8 @@
 //! | `kv/`, namespace, NUL, key | a key-value setting of RocketMQ's tools, as text |
 //! | `user/`, access key | a `UserRecord` as JSON. Versions that do not know it reject that user. |
 //!
-//! [`super::clients`], [`super::limits`], [`super::undue`], [`super::note`], [`super::end`] and
-//! [`super::mark`] have further rows of this keyspace.
+//! [`super::clients`], [`super::limits`], [`super::undue`], [`super::note`], [`super::end`],
+//! [`super::mark`] and [`super::stranded`] have further rows of this keyspace.
 
 use std::collections::BTreeMap;
 

@@ -22,6 +22,7 @@ pub(crate) mod note;
 pub(crate) mod offset;
 pub(crate) mod redriven;
 mod settings;
+pub(crate) mod stranded;
 pub mod topic;
 pub(crate) mod undue;
 

@@ -14,7 +14,6 @@ use waybill_protocol::remoting::{
 
 use super::{HandlerResult, Peer, bounded_body, is_from_rocketmq, ok, ok_json};
 use crate::Broker;
-use crate::clients::outages::Contact;
 use crate::clients::registry::{Client, Clients, is_broadcasting};
 use crate::core::state::members::Reporter;
 use crate::error::BrokerError;
@@ -125,11 +124,11 @@ pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerR
     }
     let silent = command.ext.get(SILENT).is_some();
     let elsewhere = broker.vouch(peer, &body, silent)?;
-    broker.record_contact(command, &body.alive, Contact::Work);
+    broker.record_contact(command, &body.alive);
     let members = member_list.iter().flat_map(|list| &list.members);
     let listed: Vec<_> = members.filter(|it| !it.is_remoting).map(|it| &it.client).collect();
     broker.core().settle.remember_clients(&listed);
-    broker.record_contact(command, &listed, Contact::Receive);
+    broker.record_contact(command, &listed);
     broker.locate_clients(peer, &addresses);
     if let Some(limit_ms) = command.ext.get(WORK_LIMIT).and_then(|text| text.parse().ok()) {
         broker.record_work_limit(&body.alive, limit_ms);

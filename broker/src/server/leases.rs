@@ -10,7 +10,6 @@ use waybill_protocol::remoting::{
 
 use super::{HandlerResult, bounded_body, ok, ok_json, optional_number, selector_field};
 use crate::Broker;
-use crate::clients::outages::Contact;
 use crate::core::LeaseQuery;
 use crate::core::ledger::DeliveryRef;
 use crate::error::BrokerError;
@@ -26,7 +25,7 @@ pub(super) fn list(broker: &Broker, command: &Command) -> HandlerResult {
     let core = broker.core();
     // A sidecar asks on behalf of a worker, unlike a tool.
     if command.ext.get(UPTIME_MS).is_some() {
-        broker.record_contact(command, query.client.as_slice(), Contact::Receive);
+        broker.record_contact(command, query.client.as_slice());
         if let Some((queue, offset)) = query.queue.zip(query.offset)
             && let Some(pop_time_ms) = optional_number(command, "popTime")?
         {

@@ -18,7 +18,6 @@ use waybill_protocol::remoting::{
 use super::group_limits::cluster_view;
 use super::{HandlerResult, Peer, is_from_rocketmq, ok_with};
 use crate::Broker;
-use crate::clients::outages::Contact;
 use crate::core::{Notice, Pop, PopAnswer};
 use crate::error::BrokerError;
 use crate::limits;
@@ -49,7 +48,7 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         cluster: cluster_view(command),
     };
     if let Some(client) = &pop.client_id {
-        broker.record_contact(command, &[client], Contact::Receive);
+        broker.record_contact(command, &[client]);
         broker.client_seen(client);
     }
     let answer = if is_from_rocketmq(command) && !pop.is_lite {

@@ -11,6 +11,7 @@ use waybill_protocol::blocked::Blocked;
 use waybill_protocol::remoting::turns::GroupLimits;
 use waybill_schedule::{Cutoff, LeaseLimits, Shortfall, Usage};
 
+use super::outage::SparedJobs;
 use super::queue::Queue;
 use super::rates::{RateView, limit_of};
 use super::types::{HolderLoad, Lease};
@@ -33,6 +34,8 @@ pub struct Facts {
     pub max_attempts: u32,
     /// Whether the store accepts dead letters. If not, exhausted messages stay.
     pub may_dead_letter: bool,
+    /// Present if the receiving client is just back from an outage.
+    pub spared: Option<Box<SparedJobs>>,
 }
 
 impl Facts {
@@ -59,6 +62,7 @@ impl Default for Facts {
             retry_backlog: None,
             max_attempts: u32::MAX,
             may_dead_letter: true,
+            spared: None,
         }
     }
 }
@@ -196,6 +200,9 @@ impl Allowance {
             Candidate::Unread => queue.is_full(facts.in_flight_max),
             Candidate::UnreadLite => queue.leased() >= facts.in_flight_max,
             Candidate::Row(lease) => {
+                if facts.spared.as_ref().is_some_and(|it| it.contains(lease, queue.clock_ms())) {
+                    return Err(Blocked::Suspect);
+                }
                 if !lease.is_exhausted(facts.max_attempts) {
                     holder_max = holder_max.min(lease.next_load_limit(facts.max_attempts));
                 } else if !facts.may_dead_letter {

@@ -12,6 +12,7 @@
 //! - `pull`: pulls and committed offsets
 //! - `isolation`: messages whose holder died
 //! - `adoption`: leases that another sidecar may renew
+//! - `outage`: clients that return after they were cut off
 //! - `exhausted`, `expiry`: messages with no attempts or no time left
 //! - `transfer`: messages that move to another broker
 //! - `lite`: leases whose messages the positions of a lite group choose
@@ -39,6 +40,7 @@ mod fairness;
 mod isolation;
 mod lease;
 mod lite;
+pub(crate) mod outage;
 mod pick;
 mod picker;
 mod pull;
@@ -63,6 +65,7 @@ pub(in crate::core) use expiry::SweepArgs;
 pub(in crate::core) use explain::WorkView;
 pub use lease::LeaseTerms;
 pub(in crate::core) use lite::LITE_QUEUE;
+pub use outage::SparedJobs;
 pub(in crate::core) use pick::WorkSource;
 pub use picker::{Mode, PickRequest, Precedence};
 pub(in crate::core) use picker::{Picker, Refusal};

@@ -80,6 +80,7 @@ impl Receiver {
             retry_backlog: self.state.retry_backlog(),
             max_attempts: max_attempts(group),
             may_dead_letter: self.state.store.admit(Admit::Append).is_ok(),
+            spared: None,
         }
     }
 

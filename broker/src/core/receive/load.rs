@@ -143,7 +143,9 @@ impl Receiver {
         }
         demand.precedence.levels = cluster.and_then(|cluster| cluster.levels);
         demand.precedence.new_first = query.new_first;
-        let mut allowance = Allowance::from(self.facts(group, topic));
+        let mut facts = self.facts(group, topic);
+        facts.spared = self.state.outages.spared_by(client);
+        let mut allowance = Allowance::from(facts);
         allowance.usage.keys = cluster.map(|it| it.usage.keys.clone()).unwrap_or_default();
         allowance.rates = memory.map(|memory| memory.rates.view(self.state.now()));
         let pick = self.pick(resolved, &demand, &allowance)?;

@@ -27,6 +27,9 @@ use waybill_store::{Admit, Batch, Keyspace, QueueKey};
 /// The most bytes of messages, notes and results under one lock of a ledger.
 const WRITE_BYTES_MAX: usize = 48 * 1024 * 1024;
 
+/// The start of every error that no worker has reported.
+pub(super) const NO_ATTEMPT_LEFT: &str = "no attempt is left";
+
 /// The rows and messages that accompany the changes of a ledger.
 #[derive(Default)]
 pub(super) struct Ends {
@@ -279,8 +282,8 @@ pub(super) fn bytes_of_end(of: &GroupTopic, message: Option<&Match>) -> usize {
 /// Explains a job that has used up its attempts without an error from any worker.
 pub(in crate::core) fn unreported_failure(deaths: u32, note: &JobNote) -> String {
     match note.history.last().and_then(|last| last.facts.error.as_deref()) {
-        _ if deaths > 0 => format!("no attempt is left; workers that died with the job: {deaths}"),
-        Some(cause) => format!("no attempt is left; {cause}"),
-        None => "no attempt is left; each timed out, or failed without a reason".to_owned(),
+        _ if deaths > 0 => format!("{NO_ATTEMPT_LEFT}; workers that died with the job: {deaths}"),
+        Some(cause) => format!("{NO_ATTEMPT_LEFT}; {cause}"),
+        None => format!("{NO_ATTEMPT_LEFT}; each timed out, or failed without a reason"),
     }
 }

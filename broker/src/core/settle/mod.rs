@@ -7,13 +7,14 @@
 //! - `ends`, `dead_letters`, `results`, `origin`, `attempts`: the other rows that an outcome writes
 //! - `late_acks`: successes that withdraw a dead letter
 //! - `expiry`: jobs that have not begun by their deadline
-//! - `grace`, `absence`, `adoption`: keep leases while the broker or a sidecar is away, and after
+//! - `grace`, `absence`, `comeback`, `adoption`: keep leases through an outage, or give them back
 
-pub(crate) mod absence;
+mod absence;
 mod ack;
 mod adoption;
 pub(crate) mod apply;
 mod attempts;
+mod comeback;
 pub(crate) mod dead_letters;
 pub(crate) mod ends;
 pub(crate) mod expiry;

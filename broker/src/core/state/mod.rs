@@ -6,8 +6,8 @@
 //! - `create`, `implicit`, `named`: topics, groups and ledgers that appear on first use
 //! - `tables`, `queues`, `group_topic`, `lite`: the state of a topic, and of a group on it
 //! - `waiters`, `line`, `limit_waiters`: waiting polls, and their wake-ups
-//! - `holders`, `suspects`, `subscriptions`, `members`, `drains`: the consumers
 //! - `retry_backlog`: the bound on snoozed and retrying jobs
+//! - `holders`, `suspects`, `subscriptions`, `members`, `drains`, `outages`: the consumers
 //! - `job_stats`: counters of outcomes and times
 //! - `notes`, `journal`, `redrive_marks`, `group_copies`: facts about single messages
 //! - `candidates`, `filter`, `positions`, `job_message`, `objects`, `floor`: reading messages
@@ -36,6 +36,7 @@ pub(crate) mod members;
 pub(crate) mod named;
 pub(crate) mod notes;
 pub(crate) mod objects;
+mod outages;
 pub(crate) mod positions;
 pub(crate) mod queues;
 pub(crate) mod record;
@@ -73,6 +74,7 @@ use lease_clock::LeaseClock;
 use limit_waiters::LimitWaiters;
 use members::MemberTable;
 use notes::AllNotes;
+use outages::Outages;
 use queues::TopicQueues;
 use redrive_marks::RedriveMarks;
 use subscriptions::Subscriptions;
@@ -99,6 +101,7 @@ pub struct State {
     pub(super) suspects: Suspects,
     /// `maxRetryingMessages` while it is reached, and otherwise 0.
     retry_backlog: AtomicU32,
+    pub(super) outages: Outages,
     pub(super) drains: Drains,
     pub(super) redrive_marks: RedriveMarks,
     pub(super) group_copies: GroupCopies,
@@ -152,6 +155,7 @@ impl State {
             members: Mutex::default(),
             suspects: Suspects::default(),
             retry_backlog: AtomicU32::new(0),
+            outages: Outages::default(),
             drains: Drains::default(),
             group_copies: GroupCopies::default(),
             floor: RetentionFloor::default(),

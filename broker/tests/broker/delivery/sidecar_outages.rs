@@ -1,9 +1,16 @@
 //! A worker that outlives its sidecar gets back the jobs that nobody else has begun.
 
-use waybill_protocol::internal::members::{LONG_OUTAGE_END, UPTIME_MS};
+use waybill_protocol::internal::members::{
+    LONG_OUTAGE_END, MemberList, MemberReport, SidecarReport, UPTIME_MS,
+};
+use waybill_protocol::job::{
+    JobName, JobOutcome, JobState, JobStatus, Report, ReportAnswers, ReportBatch, ReportEntry,
+    status_request,
+};
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::{
-    Command, ConfirmedDeliveries, Handover, NAMED_BY_CLIENT, PopMessageRequestHeader, VouchBody,
+    Command, ConfirmedDeliveries, Handover, NAMED_BY_CLIENT, PopMessageRequestHeader,
+    SubscriptionGroupConfig, VouchBody, VouchRequest,
 };
 
 use crate::support::{Got, Rig};
@@ -12,10 +19,14 @@ const LEASE_MS: i64 = 12_000;
 
 /// Pops as a sidecar that has just started.
 async fn pop(rig: &Rig, client: &str, is_managed: bool) -> Option<Got> {
-    let client_id = Some(client.to_owned());
+    pop_after(rig, client, is_managed, 0).await
+}
+
+async fn pop_after(rig: &Rig, client: &str, is_managed: bool, uptime_ms: i64) -> Option<Got> {
+    let client_id = Some(client.to_owned()).filter(|id| !id.is_empty());
     let header = PopMessageRequestHeader { client_id, ..rig.pop_command("g", "t", 1, LEASE_MS) };
     let mut pop = Command::request(request::POP_MESSAGE).with_header(&header);
-    pop.ext.set(UPTIME_MS, "0");
+    pop.ext.set_number(UPTIME_MS, uptime_ms);
     pop.ext.set(NAMED_BY_CLIENT, (!is_managed).to_string());
     let answer = Some(rig.call(pop).await).filter(|it| it.code != response::POLLING_TIMEOUT)?;
     let got = rig.got(&answer).pop()?;
@@ -40,16 +51,146 @@ async fn pass(rig: &Rig, seconds: i64) {
 
 /// Gives the workers `a` and `b` a job each, and lets their sidecar be silent for some seconds.
 async fn outage(is_managed: bool, seconds: i64) -> Rig {
-    let rig = Rig::with(|config| config.client_gone_after = 30_000);
-    rig.topic("t", 1).await;
-    rig.group("g").await;
-    for client in ["a", "b"] {
-        rig.send("t", client).await;
-        pop(&rig, client, is_managed).await.unwrap();
-        vouch(&rig, "old", client).await;
-    }
+    let (rig, _) = working(&["a", "b"], is_managed, 16).await;
     pass(&rig, seconds).await;
     rig
+}
+
+/// Gives each of these workers a job with its name.
+async fn working(clients: &[&str], is_managed: bool, retry_max_times: i32) -> (Rig, Vec<Got>) {
+    let rig = Rig::with(|config| config.client_gone_after = 30_000);
+    rig.topic("t", 1).await;
+    rig.group_with(SubscriptionGroupConfig {
+        group_name: "g".into(),
+        retry_max_times,
+        ..Default::default()
+    })
+    .await;
+    let mut jobs = Vec::new();
+    for client in clients {
+        rig.send("t", client).await;
+        jobs.push(pop(&rig, client, is_managed).await.unwrap());
+        vouch(&rig, "old", client).await;
+    }
+    (rig, jobs)
+}
+
+async fn restart(rig: Rig) -> Rig {
+    // This write follows those that nothing awaits.
+    rig.topic("other", 1).await;
+    rig.reopen()
+}
+
+async fn report(rig: &Rig, job: &Got, report: Report) {
+    let (offset, pop_time) = (job.handle.offset.cast_unsigned(), job.handle.pop_time);
+    let entries = vec![ReportEntry { queue_id: 0, offset, pop_time, report }];
+    let mut command = Command::request(own::REPORT_JOBS).with_json(&ReportBatch { entries });
+    command.ext.set("consumerGroup", "g");
+    command.ext.set("topic", "t");
+    let answers: ReportAnswers = rig.ok(command).await.json().unwrap();
+    assert_eq!(answers.entries[0].code, response::SUCCESS);
+}
+
+async fn status(rig: &Rig, id: &str) -> JobStatus {
+    rig.ok(status_request("g", "t", JobName::Id(id), 0)).await.json().unwrap()
+}
+
+/// Lets an outage end the only attempt of worker `a`, which has a checkpoint.
+async fn dead_lettered() -> (Rig, Got) {
+    let (rig, mut jobs) = working(&["a"], true, 0).await;
+    report(&rig, &jobs[0], Report { checkpoint: Some("half".into()), ..Report::default() }).await;
+    pass(&rig, 30).await;
+    assert!(pop(&rig, "new", true).await.is_none());
+    assert_eq!(status(&rig, "a").await.state, JobState::Failed);
+    pass(&rig, 100).await;
+    (rig, jobs.remove(0))
+}
+
+#[tokio::test]
+async fn a_return_withdraws_the_dead_letter_of_a_last_attempt_also_after_a_restart() {
+    for restarts in [false, true] {
+        let (rig, job) = dead_lettered().await;
+        let rig = if restarts { restart(rig).await } else { rig };
+        assert_eq!(vouch(&rig, "next", "a").await.leases.len(), 1);
+        let rig = restart(rig).await;
+        let JobStatus { state, attempts, error, checkpoint, .. } = status(&rig, "a").await;
+        assert_eq!((state, attempts, error), (JobState::Running, 1, None));
+        assert_eq!(checkpoint.as_deref(), Some("half"));
+        report(&rig, &job, JobOutcome::Fail.into()).await;
+        rig.redrive("g").await;
+        assert_eq!(rig.drain_ids("g", "t").await, ["a"], "only the second dead letter counts");
+    }
+}
+
+#[tokio::test]
+async fn a_dead_letter_that_was_redriven_does_not_go_back_to_its_worker() {
+    let (rig, _) = dead_lettered().await;
+    rig.redrive("g").await;
+    assert!(vouch(&rig, "next", "a").await.leases.is_empty());
+}
+
+#[tokio::test]
+async fn a_lease_that_expired_in_an_outage_goes_back_after_a_restart() {
+    let (rig, jobs) = working(&["a@http"], false, 16).await;
+    pass(&rig, 100).await;
+    rig.send("t", "later").await;
+    rig.group("others").await;
+    assert_eq!(rig.pop("others", "t", 1, LEASE_MS).await.len(), 1, "it dates the restart");
+    let rig = restart(rig).await;
+    assert_eq!(pop(&rig, "a@http", false).await.unwrap().id(), "later");
+    report(&rig, &jobs[0], JobOutcome::Extend { invisible_ms: LEASE_MS }.into()).await;
+}
+
+#[tokio::test]
+async fn the_first_calls_after_a_restart_prolong_no_other_lease() {
+    let (rig, jobs) = working(&["a", "a"], false, 16).await;
+    let rig = restart(rig).await;
+    pass(&rig, 10).await;
+    report(&rig, &jobs[0], JobOutcome::Extend { invisible_ms: 60_000 }.into()).await;
+    assert!(pop_after(&rig, "a", false, 600_000).await.is_none());
+    pass(&rig, 2).await;
+    assert_eq!(pop(&rig, "new", false).await.unwrap().handle.offset, 1);
+}
+
+#[tokio::test]
+async fn a_return_keeps_no_job_from_a_worker_that_was_not_cut_off() {
+    let rig = outage(true, 300).await;
+    assert!(pop(&rig, "a", true).await.is_none());
+    assert_eq!(pop(&rig, "new", true).await.unwrap().id(), "b");
+}
+
+#[tokio::test]
+async fn a_worker_that_reconnects_at_once_is_awaited_for_ten_seconds() {
+    let (rig, jobs) = working(&["a", "pod@waybill-work@1"], true, 16).await;
+    pass(&rig, 300).await;
+    rig.ack("g", "t", &jobs[0].handle).await;
+    for _ in 0..10 {
+        assert!(pop(&rig, "a", true).await.is_none());
+        pass(&rig, 1).await;
+    }
+    assert!(pop(&rig, "a", true).await.is_some());
+}
+
+#[tokio::test]
+async fn the_lease_of_a_remoting_consumer_lasts_until_its_sidecar_is_lost() {
+    let (rig, _) = working(&[], true, 16).await;
+    rig.send("t", "job").await;
+    pop(&rig, "", true).await.unwrap();
+    let member = MemberReport {
+        client: "java".into(),
+        group: "g".into(),
+        is_remoting: true,
+        ..Default::default()
+    };
+    let member_list = Some(MemberList { version: 1, members: vec![member] });
+    let clients = VouchBody { sidecar_id: "old".into(), ..Default::default() };
+    let liveness = VouchRequest { clients, addresses: Default::default() };
+    let body = SidecarReport { liveness, member_list };
+    rig.ok(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await;
+    pass(&rig, 29).await;
+    assert!(pop(&rig, "new", true).await.is_none());
+    pass(&rig, 1).await;
+    assert!(pop(&rig, "new", true).await.is_some());
 }
 
 #[tokio::test]

@@ -239,8 +239,7 @@ fn only_an_outage_revives_an_expired_lease() {
         let (lease, now_ms) = (&history.lease, history.lease.deadline_ms());
         for event in events() {
             let is_live = step_at(lease, event, now_ms).is_some_and(|it| it.lease.is_live(now_ms));
-            let is_over = matches!(lease.state, LeaseState::Released(_));
-            assert_eq!(is_live, event == Outage && !is_over, "{event:?} {history:#?}");
+            assert_eq!(is_live, event == Outage && !lease.is_released(), "{event:?} {history:#?}");
         }
     }
 }

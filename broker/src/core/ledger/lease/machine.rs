@@ -113,8 +113,6 @@ impl Lease {
             }
             (Unconfirmed, E::Crash) if self.is_managed() => InDoubt,
             (Unconfirmed | InDoubt | Transferring | Running { .. }, E::Outage) => state,
-            // The holder may only have lost its sidecar. The death stands until it proves alive.
-            (PresumedDead(_), E::Outage) => state,
             (_, E::Confirm | E::Crash | E::Outage) => return None,
             _ if !self.is_live(now_ms) => return None,
 
@@ -180,13 +178,8 @@ impl Lease {
     #[inline]
     fn record_request(&mut self, before: LeaseState, change: &LeaseChange) {
         use LeaseEvent::*;
-        // The row's only trace of a confirmation is its initiator, which this death replaces.
-        let counts_confirmation = matches!(change.event, HolderDeath { .. })
-            && change.by == ChangedBy::Broker
-            && self.is_adoptable()
-            && self.changes == 0;
         let lease = &mut self.0;
-        lease.changes = (lease.changes + 1 + u32::from(counts_confirmation)).min(MAX_COUNT);
+        lease.changes = (lease.changes + 1).min(MAX_COUNT);
         lease.renewals = lease.renewals.saturating_add(u8::from(change.event == Renew));
         lease.client_chose_duration = change.client_chose_duration.unwrap_or(match change.event {
             Extend { .. } | Heartbeat => true,

@@ -232,7 +232,8 @@ impl<'a> PopPoll<'a> {
             return Err(BrokerError::PollingTimeout);
         }
         let claimed = cluster.map_or(0, |cluster| cluster.usage.claimed);
-        let facts = Facts { claimed, ..receiver.facts(&resolved.group, &resolved.topic) };
+        let spared = receiver.state.outages.spared_by(pop.client_id.as_deref());
+        let facts = Facts { claimed, spared, ..receiver.facts(&resolved.group, &resolved.topic) };
         let priority_factor = facts.limits.priority_factor.unwrap_or(100);
         let demand = Demand {
             mode,

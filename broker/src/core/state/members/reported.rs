@@ -21,6 +21,7 @@ struct Sidecar {
     connection: u64,
     heard_ms: i64,
     groups: BTreeSet<String>,
+    has_remoting: bool,
     bytes: usize,
 }
 
@@ -33,6 +34,8 @@ pub(crate) struct ReportedMembers {
     sidecars: BTreeMap<Arc<str>, Sidecar>,
     /// By group, and then by sidecar.
     groups: BTreeMap<String, BTreeMap<Arc<str>, Vec<MemberReport>>>,
+    /// The latest loss of a sidecar with remoting consumers.
+    remoting_lost_ms: Option<i64>,
     bytes: usize,
 }
 
@@ -63,11 +66,12 @@ impl ReportedMembers {
         self.bytes += bytes;
         let sidecar: Arc<str> = sidecar.into();
         let groups = members.iter().map(|member| member.group.clone()).collect();
+        let has_remoting = members.iter().any(|member| member.is_remoting);
         for member in members {
             let group = self.groups.entry(member.group.clone()).or_default();
             group.entry(Arc::clone(&sidecar)).or_default().push(member);
         }
-        let known = Sidecar { version, connection, heard_ms: now_ms, groups, bytes };
+        let known = Sidecar { version, connection, heard_ms: now_ms, groups, has_remoting, bytes };
         self.sidecars.insert(sidecar, known);
         Some(version)
     }
@@ -82,6 +86,14 @@ impl ReportedMembers {
         self.remove_if(|sidecar| Some(sidecar.heard_ms).filter(|ms| *ms <= oldest_ms))
     }
 
+    /// Returns the latest time at which remoting consumers lost a sidecar. One that has not reported
+    /// after `oldest_ms` counts as lost.
+    pub(crate) fn remoting_lost_ms(&self, oldest_ms: i64) -> Option<i64> {
+        let silent =
+            self.sidecars.values().filter(|it| it.has_remoting && it.heard_ms <= oldest_ms);
+        silent.map(|it| it.heard_ms).max().max(self.remoting_lost_ms)
+    }
+
     fn remove_if(&mut self, lost_ms: impl Fn(&Sidecar) -> Option<i64>) -> UnlistedClients {
         let lost =
             |(id, it): (_, &Sidecar)| Some((Arc::clone(id), lost_ms(it)?, it.groups.clone()));
@@ -93,6 +105,9 @@ impl ReportedMembers {
                 for member in lists.iter().filter(|(other, _)| **other != id).flat_map(|it| it.1) {
                     clients.remove(member.client.as_str());
                 }
+            }
+            if self.sidecars.get(&id).is_some_and(|it| it.has_remoting) {
+                self.remoting_lost_ms = self.remoting_lost_ms.max(Some(lost_ms));
             }
             self.remove(&id);
         }

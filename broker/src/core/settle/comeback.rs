@@ -1,0 +1,178 @@
+//! Gives stranded leases back to their holders.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use waybill_protocol::job::CHECKPOINT;
+use waybill_store::{Admit, Batch, QueueKey};
+
+use super::Settler;
+use super::ends::NO_ATTEMPT_LEFT;
+use crate::core::ledger::outage::{Comeback, RESUME_MS};
+use crate::core::ledger::{DeliveryRef, Lease, Ledger, MessageReader as _};
+use crate::core::state::candidates::LogCandidates;
+use crate::core::state::filter::Filter;
+use crate::core::state::group_topic::GroupTopic;
+use crate::core::state::record::record_changes;
+use crate::rows::end::JobEnd;
+use crate::rows::note::{JobKey, JobNote};
+use crate::rows::stranded::StrandedLease;
+
+impl Settler {
+    /// Ends a client's outage, if it has one. Returns its comeback if it had leases.
+    ///
+    /// The client stays cut off until its leases are back, so that no pop slips in between.
+    pub(crate) fn end_absence(&self, id: &str, sidecar_ms: Option<i64>) -> Option<Comeback> {
+        let (absence, leases) = {
+            let table = self.state.outages.read()?;
+            (table.absence(id)?, table.leases_of(id))
+        };
+        self.state.store.admit(Admit::State).ok()?;
+        let comeback = Comeback { absence, sidecar_ms, back_ms: self.state.now() };
+        self.reinstate(&leases, |stranded, row| {
+            let before = Lease::restore(stranded.lease);
+            Some(match row {
+                _ if before.is_adoptable() => comeback.back_ms + RESUME_MS,
+                Some(row) if row.is_released() => comeback.back_ms + stranded.left_ms,
+                _ => comeback.deadline_ms(stranded.left_ms).max(before.deadline_ms()),
+            })
+        });
+        self.state.outages.update(|table| table.remove_client(id, Some(comeback)));
+        (!leases.is_empty()).then_some(comeback)
+    }
+
+    /// Lets those of these deliveries go on that an outage has ended. Returns their holders.
+    pub(crate) fn resume_deliveries(
+        &self,
+        (group, topic): (&str, &str),
+        deliveries: impl Iterator<Item = DeliveryRef>,
+    ) -> Vec<Arc<str>> {
+        let (mut leases, mut holders) = (Vec::new(), Vec::new());
+        if self.state.store.admit(Admit::State).is_ok()
+            && let Ok(Some(of)) = self.state.group_topic_by_name(group, topic)
+            && let Some(table) = self.state.outages.read()
+        {
+            for DeliveryRef { queue, offset, pop_time_ms } in deliveries {
+                let known = table.lease(of.job(queue, offset));
+                leases.extend(known.filter(|it| it.lease.pop_time_ms == pop_time_ms).cloned());
+            }
+        }
+        let now_ms = self.state.now();
+        self.reinstate(&leases, |stranded, row| {
+            row.is_none_or(|row| !row.is_leased(now_ms)).then(|| {
+                holders.push(Arc::clone(&stranded.client));
+                now_ms + stranded.left_ms
+            })
+        });
+        holders
+    }
+
+    /// Lets the leases that are still stranded last to the time that `until_ms` gives for their rows.
+    pub(super) fn reinstate(
+        &self,
+        leases: &[StrandedLease],
+        mut until_ms: impl FnMut(&StrandedLease, Option<&Lease>) -> Option<i64>,
+    ) {
+        let ledger_of = |it: &StrandedLease| (it.job.group, it.job.queue.topic);
+        for part in leases.chunk_by(|one, other| ledger_of(one) == ledger_of(other)) {
+            let Some((group, topic)) = part.first().map(ledger_of) else { continue };
+            let Some(of) = self.state.find_group_topic(group, topic) else { continue };
+            let Some(mut ledger) = of.open_ledger() else { continue };
+            let (now_ms, mut changes) = (self.state.now(), Vec::new());
+            for stranded in part {
+                let job = (stranded.job.queue.queue, stranded.job.offset);
+                let (before, row) = (Lease::restore(stranded.lease), ledger.get(job.0, job.1));
+                if row.is_some_and(|row| !row.is_stranded_since(&before)) {
+                    continue;
+                }
+                let running = row.filter(|row| !row.is_released()).copied();
+                let least_ms = running.map_or(now_ms, |it| it.deadline_ms().max(now_ms));
+                let Some(ms) = until_ms(stranded, row).filter(|ms| *ms > least_ms) else {
+                    continue;
+                };
+                if row.is_some() {
+                    changes.extend(ledger.reinstate(now_ms, job, (running.unwrap_or(before), ms)));
+                } else {
+                    self.reinstate_last_attempt(&of, &mut ledger, stranded, ms);
+                }
+            }
+            // No need to wait: the next start finds the same leases stranded.
+            let has_changed = self.submit_if_any(&of, &changes).is_some();
+            drop(ledger);
+            if has_changed {
+                // Their timers do not know the new deadlines.
+                of.waiters.wake_each_queue();
+            }
+        }
+    }
+
+    /// Returns whether a lease could still go back to its holder.
+    pub(super) fn may_reinstate(&self, stranded: &StrandedLease) -> bool {
+        let JobKey { group, queue, offset } = stranded.job;
+        let Some(of) = self.state.find_group_topic(group, queue.topic) else { return false };
+        let row = of.open_ledger().and_then(|ledger| ledger.get(queue.queue, offset).copied());
+        match row {
+            Some(row) => row.is_stranded_since(&Lease::restore(stranded.lease)),
+            None => self.letter_of_outage(&of, stranded).is_some(),
+        }
+    }
+
+    /// Returns the note and the dead letter of a job whose last attempt only the outage has ended.
+    fn letter_of_outage(
+        &self,
+        of: &GroupTopic,
+        StrandedLease { job, lease, .. }: &StrandedLease,
+    ) -> Option<(JobNote, (QueueKey, u64))> {
+        let state = &*self.state;
+        // A lite topic's position has moved on, and would never deliver the job again.
+        if lease.attempts + lease.deaths < of.max_attempts.load(Ordering::Relaxed)
+            || state.reads_lite_topics(of)
+            || job.offset < state.floor.bounds(job.queue, &state.store).0
+        {
+            return None;
+        }
+        let end = state.job_end(*job).ok()??;
+        let (letter, last) = (state.open_letter(&end)?, end.note.history.last()?);
+        let is_own = last.pop == lease.pop_time_ms && !last.is_timed_out;
+        (is_own && end.note.late_pops.contains(&last.pop)).then_some((end.note, letter))
+    }
+
+    /// One write withdraws the dead letter, as a late success does, and restores lease and note.
+    fn reinstate_last_attempt(
+        &self,
+        of: &GroupTopic,
+        ledger: &mut Ledger,
+        stranded: &StrandedLease,
+        until_ms: i64,
+    ) {
+        let Some((mut note, (letters, letter))) = self.letter_of_outage(of, stranded) else {
+            return;
+        };
+        let (state, group) = (&*self.state, &of.group_name);
+        let (job, before) =
+            ((stranded.job.queue.queue, stranded.job.offset), Lease::restore(stranded.lease));
+        let mut source = LogCandidates::of_topic(state, letters.topic, group, &Filter::All, 0);
+        note.checkpoint = source.property(letters.queue, letter, CHECKPOINT);
+        note.dead_letter = None;
+        note.history.pop();
+        note.late_pops.retain(|pop| *pop != before.pop_time_ms);
+        note.error.take_if(|error| error.starts_with(NO_ATTEMPT_LEFT));
+
+        let mut marks = state.redrive_marks.0.lock();
+        if marks.has(letters, letter) {
+            return;
+        }
+        let Some(change) = ledger.reinstate(state.now(), job, (before, until_ms)) else { return };
+        for &pop_time_ms in &note.late_pops {
+            ledger.allow_late_ack(DeliveryRef { queue: job.0, offset: job.1, pop_time_ms });
+        }
+        let (changes, mut batch) = ([change], Batch::new());
+        marks.mark(letters, state.store.bounds(letters).0, &[letter], &mut batch);
+        JobEnd::default().put(stranded.job, &mut batch);
+        of.notes.put(job, note, &mut batch);
+        record_changes(&mut batch, of.group, of.topic, &changes);
+        self.note_last_attempts(of, &changes);
+        drop(state.store.submit(batch));
+        tracing::info!(group, offset = letter, "a worker's return has withdrawn a dead letter");
+    }
+}
