@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use waybill_protocol::group_settings::{Attributes, LITE_PARENT};
+use waybill_protocol::group_settings::{Attributes, LITE_PARENT, RESULTS};
 use waybill_protocol::message::properties;
 use waybill_protocol::remoting::codes::{request, response};
 use waybill_protocol::remoting::{
@@ -18,6 +18,8 @@ use crate::sim::Sim;
 pub(crate) const GROUP: &str = "workers";
 pub(crate) const TOPICS: [&str; 2] = ["jobs", "more"];
 pub(crate) const TENANTS: i64 = 3;
+/// The default of a group.
+pub(crate) const RETRIES: i32 = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TopicType {
@@ -34,6 +36,7 @@ pub(crate) struct Catalog {
     pub(crate) queues: i32,
     pub(crate) topic_type: TopicType,
     pub(crate) attributes: Attributes,
+    pub(crate) retries: i32,
 }
 
 /// The place of a job among the others.
@@ -90,6 +93,10 @@ impl Cluster {
         let tenant = job.tenant.to_string();
         let mut raw = String::new();
         properties::set(&mut raw, "tenant", &tenant);
+        // A status finds the job by this id.
+        if self.catalog.attributes.contains_key(RESULTS.key) {
+            properties::set(&mut raw, properties::UNIQ_KEY, body);
+        }
         let mut queue = job.tenant;
         match self.catalog.topic_type {
             TopicType::Normal => {
@@ -138,6 +145,7 @@ async fn set_group(catalog: &Catalog, mut attributes: Attributes, broker: &Broke
     }
     let group = SubscriptionGroupConfig {
         group_name: GROUP.into(),
+        retry_max_times: catalog.retries,
         consume_message_orderly: catalog.topic_type == TopicType::Fifo,
         attributes,
         ..Default::default()

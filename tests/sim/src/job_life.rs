@@ -1,16 +1,17 @@
-//! Jobs with checkpoints and results, directly at one broker while the faults of the run hit it.
+//! Jobs with checkpoints and results, on one broker, while the faults of the run hit every part.
 //!
 //! Workers outlast their leases, abandon jobs and repeat reports, and some jobs are cancelled or
-//! filtered out.
+//! filtered out. Workers and statuses go through any sidecar. The results are read at the broker.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use serde_json::json;
 use waybill_protocol::group_settings::RESULTS;
 use waybill_protocol::job::{
-    CHECKPOINT, JobName, JobOutcome, JobRecord, JobState, Report, ReportAnswers, ReportBatch,
-    ReportEntry, SKIPPED, results, status_request,
+    CHECKPOINT, DeliveryToken, JobOutcome, JobState, Report, ReportAnswers, ReportBatch,
+    ReportEntry, SKIPPED, results,
 };
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::remoting::codes::{own, request, response};
@@ -18,16 +19,20 @@ use waybill_protocol::remoting::{
     Command, CreateTopicRequestHeader, PopMessageRequestHeader, PopMessageResponseHeader,
     SendMessageRequestHeader, SubscriptionGroupConfig,
 };
+use waybill_sidecar::http::wire::ReceivedMessage;
 
 use crate::broker::BrokerNode;
+use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::known_bugs::Bug;
+use crate::net::Net;
 use crate::rng::Rng;
 use crate::scripts::verdict::{Verdict, ensure, reach};
+use crate::sidecar::SidecarNode;
 use crate::sim::Sim;
 
 const TOPIC: &str = "videos";
-const WORKERS: &str = "encoders";
+pub(crate) const WORKERS: &str = "encoders";
 const READERS: &str = "publishers";
 const WANTED: &str = "video";
 /// Shorter than every `clientGoneAfter`, since no sidecar vouches for the workers.
@@ -52,6 +57,10 @@ struct Fate {
     said: BTreeMap<End, bool>,
     /// Its results, by their offsets.
     results: BTreeMap<i64, End>,
+    /// Whether a fault has followed its last delivery, and so may have cut off its worker.
+    has_met_fault: bool,
+    /// The true time of that delivery.
+    delivered_at: i64,
     /// The ends that its status has shown, in order.
     shown: Vec<End>,
 }
@@ -90,16 +99,23 @@ pub(crate) fn is_included(sim: &Sim, seed: u64) -> bool {
 }
 
 /// Sends and works until the faults are over and all has ended.
-pub(crate) async fn exercise(sim: Arc<Sim>, broker: Arc<BrokerNode>, seed: u64) {
-    let jobs = Jobs { sim, broker, fates: Mutex::default() };
+pub(crate) async fn exercise(
+    sim: Arc<Sim>,
+    net: Arc<Net>,
+    sidecars: Vec<Arc<SidecarNode>>,
+    seed: u64,
+) {
+    let jobs = Jobs { sim, broker: net.brokers()[0].clone(), fates: Mutex::default() };
+    let client = |id: &str| Client::new(&jobs.sim, &net, &sidecars, id, 0);
     jobs.prepare().await;
-    let workers = futures::future::join_all((1..=3).map(|number| jobs.work(seed + number)));
+    let work = |number| jobs.work(client(&format!("encoder-{number}")), seed + number);
+    let workers = futures::future::join_all((1..=3).map(work));
     tokio::select! {
         biased;
         () = async { jobs.submit(seed).await; jobs.settle().await } => {}
         _never = workers => {}
         () = jobs.read_results() => {}
-        () = jobs.watch(seed) => {}
+        () = jobs.watch(client("caller"), seed) => {}
     }
     jobs.check();
 }
@@ -128,6 +144,11 @@ pub(crate) async fn end_during_redelivery(cluster: &Cluster) -> Verdict {
     reach(ended_ms == Some(delivered_ms), "one sync has the lease and the job's end")?;
     let checkpoint = second.property(CHECKPOINT);
     ensure(checkpoint == "half", format!("the job resumes from checkpoint {checkpoint:?}"))
+}
+
+fn pop_time(job: &ReceivedMessage) -> i64 {
+    let (token, _worker) = job.receipt_handle.split_once('~').expect("a worker's handle");
+    token.parse::<DeliveryToken>().expect("a token").handle.pop_time
 }
 
 fn cancel(id: &str) -> Command {
@@ -235,33 +256,35 @@ impl Jobs {
         answers.is_some_and(|it| it.entries[0].code == response::SUCCESS)
     }
 
-    async fn work(&self, seed: u64) {
+    async fn work(&self, client: Client, seed: u64) {
         let mut rng = Rng::new(seed);
         loop {
-            let job = self.receive(WORKERS, TOPIC).await;
-            let id = job.property(properties::UNIQ_KEY);
-            let resumed = job.property(CHECKPOINT).parse().unwrap_or(0);
+            let Some(job) = client.receive_job((TOPIC, WORKERS), WANTED, INVISIBLE_MS).await else {
+                self.sim.sleep(200).await;
+                continue;
+            };
+            let (id, pop_time) = (&*job.message_id, pop_time(&job));
+            let resumed = job.checkpoint.as_ref().map_or(0, |it| it.parse().expect("a number"));
             self.sim.log(WORKERS, format_args!("received {id} with checkpoint {resumed}"));
-            self.record(id, |fate| fate.resumed.insert(job.pop_time, resumed));
+            self.record(id, |fate| fate.resumed.insert(pop_time, resumed));
+            self.record(id, |fate| fate.delivered_at = self.sim.now());
             for step in (0..rng.within(0..=3)).take_while(|_| !self.sim.is_healed()) {
                 self.sim.sleep(rng.within(0..=1_200)).await;
-                let number = job.pop_time * 10 + step;
-                let report = Report { checkpoint: Some(number.to_string()), ..Report::default() };
+                let number = pop_time * 10 + step;
+                let report = json!({ "checkpoint": number.to_string() });
                 let is_skipped = step > 0 && self.sim.has_bug(Bug::CheckpointThrottled);
-                if is_skipped || self.report(&job, report).await {
-                    self.record(id, |fate| fate.confirmed.insert(job.pop_time, number));
+                if is_skipped || client.report_job(&job, "extend", report).await {
+                    self.record(id, |fate| fate.confirmed.insert(pop_time, number));
                 }
             }
-            let delay_ms = Some(rng.within(0..=500));
-            let (outcome, state) = match rng.within(0..=5) {
-                0 => (JobOutcome::Retry { delay_ms }, None),
-                1 => (JobOutcome::Snooze { delay_ms }, None),
-                2 => (JobOutcome::Fail, Some(JobState::Failed)),
-                _ => (JobOutcome::Succeed, Some(JobState::Succeeded)),
+            let (delay_ms, result) = (rng.within(0..=500), pop_time.to_string());
+            let (verb, report, state) = match rng.within(0..=5) {
+                0 => ("nack", json!({ "delayMs": delay_ms }), None),
+                1 => ("nack", json!({ "delayMs": delay_ms, "count": false }), None),
+                2 => ("nack", json!({ "result": result, "retry": false }), Some(JobState::Failed)),
+                _ => ("ack", json!({ "result": result }), Some(JobState::Succeeded)),
             };
-            let end = state.map(|state| (state.word().to_owned(), job.pop_time.to_string()));
-            let report =
-                Report { result: end.clone().map(|(_, body)| body.into()), ..outcome.into() };
+            let end = state.map(|state| (state.word().to_owned(), result));
             let note = |is_confirmed: bool| {
                 let Some(end) = end.clone() else { return };
                 self.record(id, |fate| *fate.said.entry(end).or_default() |= is_confirmed);
@@ -270,7 +293,8 @@ impl Jobs {
             for repetition in 0..rng.within(0..=3) {
                 note(false);
                 note(
-                    self.report(&job, report.clone()).await || self.sim.has_bug(Bug::LateOutcomeOk),
+                    client.report_job(&job, verb, report.clone()).await
+                        || self.sim.has_bug(Bug::LateOutcomeOk),
                 );
                 if repetition > 0 && self.sim.has_bug(Bug::ResultBesideAck) {
                     self.succeeds(send(&results::topic(WORKERS), &[(results::JOB_ID, id)])).await;
@@ -284,6 +308,7 @@ impl Jobs {
             let result = self.receive(READERS, &results::topic(WORKERS)).await;
             let (offset, tag) = (result.message.queue_offset, result.property(properties::TAGS));
             self.record(result.property(results::JOB_ID), |it| {
+                it.has_met_fault = self.sim.audit().anything_failed(it.delivered_at);
                 it.results.insert(
                     offset,
                     (tag.into(), String::from_utf8_lossy(&result.message.body).into()),
@@ -294,20 +319,17 @@ impl Jobs {
     }
 
     /// Asks for the status of one job after another.
-    async fn watch(&self, seed: u64) {
+    async fn watch(&self, client: Client, seed: u64) {
         let mut rng = Rng::new(seed);
         loop {
             self.sim.sleep(500).await;
             let id = format!("video-{}", rng.within(0..=self.fates.lock().len() as i64));
-            let answer = self.succeeds(status_request(WORKERS, TOPIC, JobName::Id(&id), 0)).await;
-            let Some(JobRecord { mut status, cause, .. }) = answer.and_then(|it| it.json().ok())
-            else {
-                continue;
-            };
+            let Some(mut status) = client.job_status((TOPIC, WORKERS), &id).await else { continue };
+            let cause = status.cause;
             if cause.is_some() && self.sim.has_bug(Bug::SuccessInferred) {
                 status.state = JobState::Succeeded;
             }
-            let body = String::from_utf8_lossy(&status.result.unwrap_or_default()).into_owned();
+            let body = status.result.unwrap_or_default();
             if let Some(fate) = self.fates.lock().get_mut(&id).filter(|_| status.state.has_ended())
             {
                 fate.shown.push((status.state.word().to_owned(), cause.unwrap_or(body)));
@@ -352,7 +374,11 @@ impl Fate {
 
     /// Returns what contradicts the job's results.
     fn untruth(&self) -> Option<String> {
-        let ends: Vec<_> = self.results.values().map(|(tag, body)| (&**tag, &**body)).collect();
+        let mut ends: Vec<_> = self.results.values().map(|(tag, body)| (&**tag, &**body)).collect();
+        // A worker's return withdraws the failure of its last attempt, which then ends anew.
+        while self.has_met_fault && matches!(ends[..], [("failed", ""), _, ..]) {
+            ends.remove(0);
+        }
         let has_one_end = match ends[..] {
             [] => self.is_filtered,
             [(tag, _)] => !self.is_cancelled || tag == "cancelled",

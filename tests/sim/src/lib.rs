@@ -17,6 +17,7 @@ mod lite;
 pub mod mixes;
 pub mod net;
 mod objects;
+mod outages;
 pub mod plan;
 mod reasons;
 pub mod report;

@@ -37,8 +37,11 @@ struct Args {
     /// Run a mix of a group's settings, workers and jobs.
     #[arg(long, conflicts_with = "objects")]
     mixes: bool,
-    /// Run a scripted situation, in which the seed draws only delays.
+    /// Run long outages of sidecar and broker, under workers that live, finish or die.
     #[arg(long, conflicts_with_all = ["objects", "mixes"])]
+    outages: bool,
+    /// Run a scripted situation, in which the seed draws only delays.
+    #[arg(long, conflicts_with_all = ["objects", "mixes", "outages"])]
     script: Option<Script>,
     /// Only print the mix of the seed, for a run with real programs.
     #[arg(long, requires_all = ["mixes", "seed"])]
@@ -67,6 +70,8 @@ impl Args {
     fn family(&self) -> Family {
         if let Some(script) = self.script {
             Family::Script(script)
+        } else if self.outages {
+            Family::Outages
         } else if self.mixes {
             Family::Mixes
         } else if self.objects {
@@ -183,6 +188,7 @@ fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>)
     let mut command = Command::new(program);
     command.args(["--seed", &seed.to_string()]).stdin(Stdio::null());
     command.args(args.objects.then_some("--objects"));
+    command.args(args.outages.then_some("--outages"));
     command.args(args.mixes.then_some("--mixes"));
     if let Some(name) = args.script.and_then(|script| script.to_possible_value()) {
         command.args(["--script", name.get_name()]);
@@ -202,6 +208,7 @@ fn run_child(program: &Path, seed: u64, args: &Args, coverage: &Mutex<Coverage>)
         Family::Volumes => "",
         Family::Objects => "objects-",
         Family::Mixes => "mixes-",
+        Family::Outages => "outages-",
         Family::Script(_) => "script-",
     };
     let file = args.traces.join(format!("{family}seed-{seed}.trace"));

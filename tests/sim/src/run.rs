@@ -36,6 +36,8 @@ pub enum Family {
     Objects,
     /// Mixes of a group's settings.
     Mixes,
+    /// Long outages under workers of every kind.
+    Outages,
     /// One scripted situation.
     Script(Script),
 }
@@ -57,6 +59,7 @@ pub fn run(seed: u64, family: Family, bug: Option<Bug>, dir: &Path) -> Report {
         let report = match family {
             Family::Objects => runtime.block_on(crate::objects::live(seed, bug, &dir)),
             Family::Mixes => runtime.block_on(crate::mixes::live(seed, bug, &dir)),
+            Family::Outages => runtime.block_on(crate::outages::live(seed, bug, &dir)),
             Family::Script(script) => runtime.block_on(scripts::live(script, seed, bug, &dir)),
             Family::Volumes => runtime.block_on(live(seed, bug, &dir)),
         };
@@ -127,8 +130,9 @@ async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     tokio::spawn(step_clocks(sim.clone(), net.brokers().to_vec(), world.sidecars.clone()));
     let streaming = lite::is_included(&sim, seed)
         .then(|| tokio::spawn(lite::exercise(sim.clone(), net.brokers()[0].clone(), seed)));
-    let encoding = job_life::is_included(&sim, seed)
-        .then(|| tokio::spawn(job_life::exercise(sim.clone(), net.brokers()[0].clone(), seed)));
+    let encoding = job_life::is_included(&sim, seed).then(|| {
+        tokio::spawn(job_life::exercise(sim.clone(), net.clone(), world.sidecars.clone(), seed))
+    });
     world.inject_faults().await;
     world.heal().await;
     let _ = producing.await;

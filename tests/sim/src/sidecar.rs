@@ -160,8 +160,10 @@ impl SidecarNode {
             draining: draining.clone(),
             stop: calls_stop.clone(),
         };
-        let served =
-            router(Messaging::new(parts), &config).await.expect("the services are built in");
+        let messaging = Messaging::new(parts);
+        let mut served =
+            router(messaging.clone(), &config).await.expect("the services are built in");
+        served.router.serve_other_calls(waybill_sidecar::http::handler(messaging));
         let (incoming, connections) = mpsc::channel::<Incoming>(64);
         let serving =
             tokio::spawn(served.router.serve(ReceiverStream::new(connections), calls_stop.clone()));

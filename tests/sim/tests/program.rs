@@ -45,9 +45,8 @@ fn a_job_that_reaches_an_abandoned_poll_is_released_after_an_outage() {
 }
 
 #[test]
-fn living_workers_keep_their_jobs_through_any_outage() {
-    let (summary, passed) = sim(&["--script", "any-outage", "--seeds", "0..12"]);
-    assert!(passed, "{summary}");
+fn the_judge_of_outages_sees_a_lease_that_nobody_adopts() {
+    assert!(is_caught(&["--outages"], "renewal-ends-with-sidecar", "BROKEN", 2, 20));
 }
 
 #[test]

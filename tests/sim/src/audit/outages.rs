@@ -9,6 +9,8 @@ use crate::plan::{GROUPS, Scenario};
 const UNNOTICED_MS: i64 = 24_000;
 /// The longest grace period from the end of an outage.
 pub(super) const GRACE_MS: i64 = 31_000;
+/// The time that a consumer has to reconnect, besides three quarters of its outage.
+const RESUME_MS: i64 = 10_000;
 
 impl Audit {
     /// Records that a consumer has stopped cleanly.
@@ -63,6 +65,18 @@ impl Audit {
             }
         }
         end
+    }
+
+    /// Whether a consumer may have left a job at `since` to a holder that a fault has cut off.
+    pub(super) fn may_spare(&self, client: &str, group: &str, since: i64) -> bool {
+        let Some(end) = self.fault_windows.iter().map(|it| it.until).max() else { return false };
+        self.open_deliveries().any(|(location, its_group, delivery)| {
+            its_group == group
+                && delivery.alive <= end
+                && since <= end + (end - delivery.alive) * 3 / 4 + RESUME_MS
+                && delivery.holder.as_deref() != Some(client)
+                && self.may_count_as_death(&location.broker, delivery)
+        })
     }
 
     /// Whether a broker's crash may have kept a delivery from counting: nobody had changed it.

@@ -42,6 +42,10 @@ fn target(broker: &str, group: &str, topic: &str, handle: &str) -> Option<Target
 }
 
 pub(super) fn read(broker: &str, command: &Command) -> Option<RequestKind> {
+    // These jobs have a judge of their own.
+    if command.ext.get("consumerGroup") == Some(crate::job_life::WORKERS) {
+        return None;
+    }
     Some(match command.code {
         request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE => {
             let header = SendMessageRequestHeader::decode_v2(&command.ext).ok()?;

@@ -175,7 +175,9 @@ impl Audit {
         since: i64,
     ) -> impl Iterator<Item = (&String, &PendingReceive)> {
         self.receives.iter().filter(move |(client, receive)| {
-            receive.since < since && !self.may_be_full(client, receive, since)
+            receive.since < since
+                && !self.may_be_full(client, receive, since)
+                && !self.may_spare(client, receive.group, since)
         })
     }
 

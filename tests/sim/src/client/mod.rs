@@ -1,6 +1,7 @@
 //! gRPC clients, connected to sidecars in memory.
 
 mod consumer;
+mod http;
 mod producer;
 mod push;
 mod wire;

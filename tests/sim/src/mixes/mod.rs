@@ -18,7 +18,7 @@ pub use self::mix::Mix;
 use self::mix::{Fault, Job};
 use crate::client::Client;
 use crate::client::worker::Worker;
-use crate::cluster::{Catalog, Cluster, Placement, TopicType};
+use crate::cluster::{Catalog, Cluster, Placement, RETRIES, TopicType};
 use crate::known_bugs::Bug;
 use crate::net::{LinkFault, Net};
 use crate::plan::Plan;
@@ -39,7 +39,13 @@ pub(crate) async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     sim.log("plan", format_args!("seed {seed} {bug:?}\n{mix}"));
     let Mix { topics, queues, topic_type, .. } = *mix;
     let topic_type = if mix.is_lite { TopicType::Lite } else { topic_type };
-    let catalog = Catalog { topics, queues, topic_type, attributes: mix.attributes.clone() };
+    let catalog = Catalog {
+        topics,
+        queues,
+        topic_type,
+        attributes: mix.attributes.clone(),
+        retries: RETRIES,
+    };
     let cluster = Cluster::start(&sim, catalog, dir).await;
     let Cluster { net, sidecars, .. } = &cluster;
     let history = Arc::new(Mutex::new(History::default()));

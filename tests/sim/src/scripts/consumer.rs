@@ -8,15 +8,15 @@ use crate::client::Client;
 use crate::cluster::{Cluster, TOPICS};
 
 /// Outlasts every step of a script, but no lease of a quiet plan.
-pub(super) const POLL_MS: i64 = 20_000;
+pub(crate) const POLL_MS: i64 = 20_000;
 
-pub(super) struct Delivery {
-    pub(super) body: String,
-    pub(super) system: SystemProperties,
+pub(crate) struct Delivery {
+    pub(crate) body: String,
+    pub(crate) system: SystemProperties,
 }
 
 /// Dropping it closes its connection.
-pub(super) struct Consumer<'a> {
+pub(crate) struct Consumer<'a> {
     cluster: &'a Cluster,
     client: Client,
     topic: &'static str,
@@ -25,11 +25,11 @@ pub(super) struct Consumer<'a> {
 
 impl<'a> Consumer<'a> {
     /// Subscribes to the first topic at the first sidecar.
-    pub(super) async fn join(cluster: &'a Cluster, id: &str) -> Verdict<Self> {
+    pub(crate) async fn join(cluster: &'a Cluster, id: &str) -> Verdict<Self> {
         Self::join_at(cluster, id, 0, TOPICS[0]).await
     }
 
-    pub(super) async fn join_at(
+    pub(crate) async fn join_at(
         cluster: &'a Cluster,
         id: &str,
         sidecar: usize,
@@ -42,7 +42,7 @@ impl<'a> Consumer<'a> {
     }
 
     /// Makes one receive of one job.
-    pub(super) async fn poll(&self, poll_ms: i64) -> Verdict<Option<Delivery>> {
+    pub(crate) async fn poll(&self, poll_ms: i64) -> Verdict<Option<Delivery>> {
         let cut = || Failure::Wrong(format!("a receive of {} is cut off", self.client.id));
         let mut stream = self.client.poll(self.topic, 1, poll_ms).await.ok_or_else(cut)?;
         let mut delivery = None;
@@ -65,13 +65,13 @@ impl<'a> Consumer<'a> {
     }
 
     /// Makes one receive, which has to get a job.
-    pub(super) async fn receive(&self) -> Verdict<Delivery> {
+    pub(crate) async fn receive(&self) -> Verdict<Delivery> {
         let delivery = self.poll(POLL_MS).await?;
         delivery.ok_or_else(|| Failure::Wrong(format!("{} gets no job", self.client.id)))
     }
 
     /// Keeps a receive waiting during `steps`, and then abandons it.
-    pub(super) async fn wait_during<T>(
+    pub(crate) async fn wait_during<T>(
         &self,
         steps: impl Future<Output = Verdict<T>>,
     ) -> Verdict<T> {
@@ -85,11 +85,11 @@ impl<'a> Consumer<'a> {
         }
     }
 
-    pub(super) async fn ack(&self, job: &Delivery) -> Verdict {
+    pub(crate) async fn ack(&self, job: &Delivery) -> Verdict {
         self.settle(job, None).await
     }
 
-    pub(super) async fn settle(&self, job: &Delivery, retry_ms: Option<i64>) -> Verdict {
+    pub(crate) async fn settle(&self, job: &Delivery, retry_ms: Option<i64>) -> Verdict {
         let code = self.client.settle(self.topic, &job.system, retry_ms).await;
         ensure(code == Some(Code::Ok), format!("the end of {} gets {code:?}", job.body))
     }

@@ -3,12 +3,11 @@
 //! The seed draws only delays. A script fails if the product does wrong, and also if clients and
 //! wire do not show that the situation arose.
 
-mod consumer;
+pub(crate) mod consumer;
 mod leases;
 mod limits;
 mod members;
 mod order;
-mod outages;
 pub(crate) mod verdict;
 
 use std::path::Path;
@@ -16,11 +15,11 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use waybill_protocol::group_settings::{
-    FAIRNESS_KEY, MAX_KEY_LEASES, MAX_KEY_RATE, MAX_LEASES, MAX_RATE, RENEW_MAX_TIME,
+    FAIRNESS_KEY, MAX_KEY_LEASES, MAX_KEY_RATE, MAX_LEASES, MAX_RATE,
 };
 
 use self::verdict::{Failure, Verdict};
-use crate::cluster::{Catalog, Cluster, TOPICS, TopicType};
+use crate::cluster::{Catalog, Cluster, RETRIES, TOPICS, TopicType};
 use crate::job_life;
 use crate::known_bugs::Bug;
 use crate::plan::Plan;
@@ -38,8 +37,6 @@ pub enum Script {
     EndDuringRedelivery,
     /// A broker answers an abandoned poll with a job, and stops.
     AbandonedPoll,
-    /// The sidecar, a broker or both are away for 3 s to an hour, while workers keep working.
-    AnyOutage,
     /// A consumer begins to wait where another's watch covers every broker.
     JoinedWatch,
     /// The same with brokers that keep no lists of members.
@@ -67,12 +64,6 @@ impl Script {
         let plan = Plan { brokers: 2, sidecars: 1, batch: true, renew_ahead_ms: 3_000, ..quiet };
         match self {
             Self::EndDuringRedelivery | Self::AbandonedPoll => Plan { brokers: 1, ..plan },
-            Self::AnyOutage => Plan {
-                brokers: quiet.brokers,
-                gone_after_ms: 30_000,
-                renew_ahead_ms: 10_000,
-                ..plan
-            },
             // Reports are frequent, and a broker offers such short leases in answer to each.
             Self::FormerSidecar => {
                 Plan { brokers: 1, sidecars: 2, gone_after_ms: 4_000, lease_ms: 20_000, ..plan }
@@ -91,7 +82,6 @@ impl Script {
             Self::RateBehindKey => {
                 (TopicType::Priority, vec![fair, (MAX_KEY_LEASES, "1"), (MAX_RATE, "1")])
             }
-            Self::AnyOutage => (TopicType::Normal, vec![(RENEW_MAX_TIME, "10800000")]),
             Self::EmptyTurns => (TopicType::Normal, vec![(MAX_LEASES, "1")]),
             Self::FullGroup | Self::DeadWatcher => (TopicType::Normal, vec![(MAX_LEASES, "2")]),
             Self::RaisedLimit => (TopicType::Lite, vec![(MAX_LEASES, "2")]),
@@ -99,14 +89,19 @@ impl Script {
             _ => (TopicType::Normal, Vec::new()),
         };
         let attributes = settings.into_iter().map(|(it, value)| (it.key.into(), value.into()));
-        Catalog { topics: TOPICS.len(), queues: 2, topic_type, attributes: attributes.collect() }
+        Catalog {
+            topics: TOPICS.len(),
+            queues: 2,
+            topic_type,
+            attributes: attributes.collect(),
+            retries: RETRIES,
+        }
     }
 
     async fn play(self, cluster: &Cluster) -> Verdict {
         match self {
             Self::EndDuringRedelivery => job_life::end_during_redelivery(cluster).await,
             Self::AbandonedPoll => leases::abandoned_poll(cluster).await,
-            Self::AnyOutage => outages::any_outage(cluster).await,
             Self::JoinedWatch | Self::JoinedWatchUnlisted => members::joined_watch(cluster).await,
             Self::FormerSidecar => leases::former_sidecar(cluster).await,
             Self::KeyLeftToTopic => order::key_left_to_topic(cluster).await,
