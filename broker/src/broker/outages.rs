@@ -21,7 +21,7 @@ impl Broker {
         }
     }
 
-    /// Ends the outage of clients that a sidecar's request names. Call it before serving the request.
+    /// Ends the outage of clients that a sidecar's request names. Call it before serving that.
     pub(crate) fn record_contact(&self, request: &Command, ids: &[impl AsRef<str>]) {
         let settle = &self.core().settle;
         if !settle.has_cut_off() {
@@ -46,7 +46,7 @@ impl Broker {
         }
     }
 
-    /// Records that the holders of these deliveries still work on them. Other leases stay as they are.
+    /// Records that the holders of these deliveries still work on them. No other lease changes.
     pub(crate) fn record_work(
         &self,
         request: &Command,

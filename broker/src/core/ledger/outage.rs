@@ -48,7 +48,7 @@ impl Reconnect {
     /// Returns the time in which the client is back after an outage of this length.
     pub(crate) fn delay_ms(self, outage_ms: i64) -> i64 {
         let pause_ms = match self {
-            // The pauses grow by 1.6 with a jitter of a fifth, so each is below 3/4 of those before.
+            // Pauses grow by 1.6 with a jitter of a fifth, so each is below 3/4 of those before.
             Self::Backoff => (outage_ms / 4 * 3).min(RECONNECT_PAUSE_MAX_MS),
             Self::Prompt => 0,
             Self::PerCall => return 0,

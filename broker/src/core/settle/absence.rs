@@ -89,7 +89,7 @@ impl Settler {
         }
     }
 
-    /// Stops waiting for a client whose departure a sidecar has seen.
+    /// Stops waiting for a client that a sidecar saw depart.
     pub(crate) fn forget_cut_off(&self, id: &str) {
         if self.is_cut_off(id) {
             self.state.outages.update(|table| table.remove_client(id, None));

@@ -67,7 +67,7 @@ impl Settler {
         holders
     }
 
-    /// Lets the leases that are still stranded last to the time that `until_ms` gives for their rows.
+    /// Lets the leases that are still stranded last to the time that `until_ms` gives.
     pub(super) fn reinstate(
         &self,
         leases: &[StrandedLease],

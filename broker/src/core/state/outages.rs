@@ -106,7 +106,7 @@ impl CutOffClients {
         self.clients.entry(Arc::clone(id)).or_insert((absence, BTreeSet::new()))
     }
 
-    /// Adds a lease and its holder, unless it is stranded already. Returns `false` if they do not fit.
+    /// Adds a lease and its holder, unless it is known. Returns `false` if they do not fit.
     pub(in crate::core) fn add_lease(
         &mut self,
         now_ms: i64,
@@ -151,7 +151,7 @@ impl CutOffClients {
         Some(lease)
     }
 
-    /// Removes a client that has returned or, without a comeback, whose departure a sidecar has seen.
+    /// Removes a client that has returned or, without a comeback, that a sidecar saw depart.
     pub(in crate::core) fn remove_client(&mut self, id: &str, comeback: Option<Comeback>) {
         let Some((id, (_, jobs))) = self.clients.remove_entry(id) else { return };
         for job in jobs {

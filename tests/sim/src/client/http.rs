@@ -39,7 +39,7 @@ impl Client {
         Some(serde_json::from_value(answer).expect("a status"))
     }
 
-    /// Returns the answer to a call that succeeds. Each call goes to any sidecar, as with a Service.
+    /// Returns the answer to a call that succeeds. Each call goes to any sidecar.
     async fn call(&self, path: &str, body: Option<Value>) -> Option<Value> {
         let sidecar = self.sim.rng().pick(&self.sidecars).clone();
         let request = http::Request::builder()

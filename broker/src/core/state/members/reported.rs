@@ -86,7 +86,7 @@ impl ReportedMembers {
         self.remove_if(|sidecar| Some(sidecar.heard_ms).filter(|ms| *ms <= oldest_ms))
     }
 
-    /// Returns the latest time at which remoting consumers lost a sidecar. One that has not reported
+    /// Returns the last time that remoting consumers lost a sidecar. One that has not reported
     /// after `oldest_ms` counts as lost.
     pub(crate) fn remoting_lost_ms(&self, oldest_ms: i64) -> Option<i64> {
         let silent =
