@@ -1,24 +1,24 @@
-#!/usr/bin/env python3
 """Installs what `make release` packed on a new cluster, and follows the quickstart. Needs root.
 
-It does so twice: with the packed chart, and with waybill.yaml in place of helm.
+It does so twice: with the packed chart, and with waybill.yaml in place of helm. WAYBILL_DIST has
+the packages (target/dist).
 """
 
-import argparse
 import json
+import os
 import re
 import subprocess
-import sys
 import tarfile
-import tempfile
 from pathlib import Path
 
-HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
-CLUSTER = HERE / "cluster"
-sys.path[:0] = [str(CLUSTER)]
-import possible  # noqa: E402
+import pytest
+from harness import ROOT
+from kubernetes import possible
 
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(1500)]
+
+DIST = Path(os.environ.get("WAYBILL_DIST", ROOT / "target" / "dist")).resolve()
+CLUSTER = ROOT / "tests" / "kubernetes" / "cluster"
 QUICKSTART = re.compile(r"e2e:quickstart begin -->(.*)<!-- e2e:quickstart end", re.DOTALL)
 BLOCK = re.compile(r"^```sh\n(.*?)^```", re.MULTILINE | re.DOTALL)
 INSTALL = re.compile(r"^helm install .*$", re.MULTILINE)
@@ -40,8 +40,8 @@ def ways(dist: Path) -> dict[str, str]:
         "kubectl wait -n waybill --for=condition=Available --timeout=2m deployment --all"
     )
     return {
-        chart.name: commands.replace(helm, helm.replace("charts/waybill", f"'{chart}'")),
-        "waybill.yaml": commands.replace(helm, plain),
+        "chart": commands.replace(helm, helm.replace("charts/waybill", f"'{chart}'")),
+        "manifest": commands.replace(helm, plain),
     }
 
 
@@ -67,33 +67,14 @@ def follow(commands: str, images: Path, names: list[str]) -> bool:
     return done.returncode == 0 and "hello, world" in done.stdout
 
 
-def main() -> int:
-    """Checks the sums and both ways, and returns the exit code."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("dist", nargs="?", type=Path, default=ROOT / "target" / "dist")
-    dist = parser.parse_args().dist.resolve()
-    if not (dist / "SHA256SUMS").exists():
-        parser.error(f"{dist} has no release: run `make release`, without a REGISTRY")
+@pytest.mark.parametrize("way", ["chart", "manifest"])
+def test_quickstart(way, folder):
+    assert (DIST / "SHA256SUMS").exists(), f"{DIST} is empty: run `make release` without a REGISTRY"
     if reasons := possible.obstacles():
-        print(f"not possible on this machine: {reasons[0]}\n0 passed, 0 failed, 2 skipped")
-        return 0
-    subprocess.run(["sha256sum", "--quiet", "-c", "SHA256SUMS"], cwd=dist, check=True)
-    index = json.loads((dist / "images" / "index.json").read_text())
+        pytest.skip(reasons[0])
+    subprocess.run(["sha256sum", "--quiet", "-c", "SHA256SUMS"], cwd=DIST, check=True)
+    index = json.loads((DIST / "images" / "index.json").read_text())
     names = [one["annotations"]["org.opencontainers.image.ref.name"] for one in index["manifests"]]
-    passed = []
-    with tempfile.TemporaryDirectory() as folder:
-        images = Path(folder) / "images.tar"
-        with tarfile.open(images, "w") as tar:
-            tar.add(dist / "images", arcname=".")
-        for name, commands in ways(dist).items():
-            passed.append(follow(commands, images, names))
-            print(f"{'✓' if passed[-1] else 'FAILED'} the quickstart with {name}", flush=True)
-    print(f"packed: {sum(passed)} passed, {passed.count(False)} failed, 0 skipped")
-    return 0 if all(passed) else 1
-
-
-if __name__ == "__main__":
-    try:
-        sys.exit(main())
-    except subprocess.SubprocessError as error:
-        sys.exit(f"FAILED: {error}")
+    with tarfile.open(folder / "images.tar", "w") as tar:
+        tar.add(DIST / "images", arcname=".")
+    assert follow(ways(DIST)[way], folder / "images.tar", names)
