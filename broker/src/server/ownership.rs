@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use waybill_protocol::remoting::codes::response;
+use waybill_net::remoting::decisions::is_final;
 use waybill_protocol::remoting::requests::Proof;
 use waybill_protocol::remoting::{Command, Treatment};
 
@@ -28,11 +28,6 @@ pub(super) async fn prove(broker: &Broker, request: &Command, answer: &mut Comma
     {
         *answer = BrokerError::from(error).to_response();
     }
-}
-
-/// Returns whether a retry would not change the response.
-fn is_final(answer: &Command) -> bool {
-    !matches!(answer.code, response::SERVICE_NOT_AVAILABLE | response::SYSTEM_BUSY)
 }
 
 impl Broker {

@@ -5,7 +5,6 @@
 
 use futures::FutureExt;
 use waybill_net::remoting::cluster::THIS_BROKER_ONLY;
-use waybill_net::remoting::decisions::DECISION_WAIT_MS;
 use waybill_protocol::remoting::codes::request;
 use waybill_protocol::remoting::{Command, EndTransactionRequestHeader};
 
@@ -32,13 +31,13 @@ pub(super) async fn forward(
 ) -> Result<Option<Command>, BrokerError> {
     let addressed = other_broker(broker, header).and_then(|_| addressed_decision(command));
     let Some((name, request)) = addressed else { return Ok(None) };
-    let deadline_ms = broker.now() + DECISION_WAIT_MS;
+    let now_ms = || broker.now();
     let is_stopping = || broker.core().receive.polls_stopped().now_or_never().is_some();
-    let is_over = || is_stopping() || broker.now() >= deadline_ms;
-    let forwarded = broker.gate.decision_retries.run((command, name), is_over, || async {
-        let _calling = broker.gate.decision_calls.acquire().await;
-        peers::call(broker, name, &request).await
-    });
+    let forwarded =
+        broker.gate.decision_retries.run((command, name), now_ms, is_stopping, || async {
+            let _calling = broker.gate.decision_calls.acquire().await;
+            peers::call(broker, name, &request).await
+        });
     forwarded.await.map_err(BrokerError::PeerUnavailable)
 }
 

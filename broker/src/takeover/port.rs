@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use waybill_net::remoting::client::is_probe;
 use waybill_net::remoting::cluster::{THIS_BROKER_ONLY, merge};
-use waybill_net::remoting::decisions::{DECISION_WAIT_MS, final_response};
+use waybill_net::remoting::decisions::final_response;
 use waybill_net::remoting::server::{Handler, Peer};
 use waybill_ops::access::remoting as access;
 use waybill_protocol::remoting::codes::{canonical, own, response};
@@ -169,17 +169,17 @@ impl Port {
     /// Passes a client's decision on to the owner of its log, since the client would not retry.
     async fn forward_decision(&self, command: &Command) -> Option<Command> {
         let (host, (log, request)) = (&self.host, server::addressed_decision(command)?);
-        let deadline_ms = host.clock.now_ms() + DECISION_WAIT_MS;
-        let is_over = || host.stopped.is_cancelled() || host.clock.now_ms() >= deadline_ms;
-        let forwarded = host.gate.decision_retries.run((command, log), is_over, || async {
-            let _calling = host.gate.decision_calls.acquire().await;
-            let here = host.broker(log).and_then(|_| host.status().log(log).cloned());
-            let hosted = here.or_else(|| host.owner(log).map(|(_, hosted)| hosted));
-            let address = hosted.ok_or("no process serves it now")?.address;
-            final_response(
-                host.transport.call(&address, request.clone(), CLUSTER_CALL_TIMEOUT).await,
-            )
-        });
+        let (now_ms, is_stopping) = (|| host.clock.now_ms(), || host.stopped.is_cancelled());
+        let forwarded =
+            host.gate.decision_retries.run((command, log), now_ms, is_stopping, || async {
+                let _calling = host.gate.decision_calls.acquire().await;
+                let here = host.broker(log).and_then(|_| host.status().log(log).cloned());
+                let hosted = here.or_else(|| host.owner(log).map(|(_, hosted)| hosted));
+                let address = hosted.ok_or("no process serves it now")?.address;
+                final_response(
+                    host.transport.call(&address, request.clone(), CLUSTER_CALL_TIMEOUT).await,
+                )
+            });
         let unavailable = |reason| Command::response(response::SERVICE_NOT_AVAILABLE, reason);
         Some(forwarded.await.unwrap_or_else(unavailable))
     }

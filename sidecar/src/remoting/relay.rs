@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use waybill_net::remoting::cluster::THIS_BROKER_ONLY;
-use waybill_net::remoting::decisions::{DECISION_WAIT_MS, final_response};
+use waybill_net::remoting::decisions::final_response;
 use waybill_net::remoting::server::{Channel, Handler, Peer};
 use waybill_ops::address;
 use waybill_protocol::message::StoredMessage;
@@ -237,14 +237,14 @@ impl Relay {
         request: Command,
     ) -> Result<Command, BackendError> {
         let (core, request) = (&self.port.core, &Command { flag: 0, ..request });
-        let deadline_ms = core.clock.now_ms() + DECISION_WAIT_MS;
-        let is_over = || core.stop.is_cancelled() || core.clock.now_ms() >= deadline_ms;
-        let forwarded = self.port.decision_retries.run((request, broker), is_over, || async {
-            match self.call_one(broker, request.clone()).await {
-                Err(unknown @ BackendError::UnknownBroker(_)) => Ok(Err(unknown)),
-                result => final_response(result).map(Ok),
-            }
-        });
+        let (now_ms, is_stopping) = (|| core.clock.now_ms(), || core.stop.is_cancelled());
+        let forwarded =
+            self.port.decision_retries.run((request, broker), now_ms, is_stopping, || async {
+                match self.call_one(broker, request.clone()).await {
+                    Err(unknown @ BackendError::UnknownBroker(_)) => Ok(Err(unknown)),
+                    result => final_response(result).map(Ok),
+                }
+            });
         forwarded.await.map_err(BackendError::Unavailable)?
     }
 

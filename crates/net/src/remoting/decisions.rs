@@ -12,7 +12,7 @@ use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::response;
 
 /// Time for which a decision waits for its broker. It covers a restart or a takeover.
-pub const DECISION_WAIT_MS: i64 = 60_000;
+const DECISION_WAIT_MS: i64 = 60_000;
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// The decisions of one process that wait for their brokers.
@@ -31,16 +31,18 @@ impl DecisionRetries {
         Self { waiting: Semaphore::new(waiting_max), waiting_max, log: Mutex::default() }
     }
 
-    /// Repeats `attempt` until it succeeds or the wait `is_over`.
+    /// Repeats `attempt` until it succeeds, the wait is over or the process `is_stopping`.
     ///
     /// # Errors
     /// A sentence that names the transaction, the broker and the last attempt's reason.
     pub async fn run<T, F: Future<Output = Result<T, String>>>(
         &self,
         (decision, broker): (&Command, &str),
-        is_over: impl Fn() -> bool,
+        now_ms: impl Fn() -> i64,
+        is_stopping: impl Fn() -> bool,
         attempt: impl Fn() -> F,
     ) -> Result<T, String> {
+        let deadline_ms = now_ms() + DECISION_WAIT_MS;
         let mut permit = None;
         loop {
             let error = match attempt().await {
@@ -55,7 +57,7 @@ impl DecisionRetries {
             if permit.is_none() {
                 return Err(format!("{error}, and {} others are waiting", self.waiting_max));
             }
-            if is_over() {
+            if is_stopping() || now_ms() >= deadline_ms {
                 return Err(error);
             }
             if let Some(suppressed) = self.log.lock().record(Instant::now()) {
@@ -76,10 +78,11 @@ impl DecisionRetries {
 /// The reason why it has given none. A later call may succeed.
 pub fn final_response(result: Result<Command, impl ToString>) -> Result<Command, String> {
     let answer = result.map_err(|error| error.to_string())?;
-    match answer.code {
-        response::SERVICE_NOT_AVAILABLE | response::SYSTEM_BUSY => {
-            Err(answer.remark.unwrap_or_default())
-        }
-        _ => Ok(answer),
-    }
+    if is_final(&answer) { Ok(answer) } else { Err(answer.remark.unwrap_or_default()) }
+}
+
+/// Returns whether a retry would not change the response.
+#[must_use]
+pub fn is_final(answer: &Command) -> bool {
+    !matches!(answer.code, response::SERVICE_NOT_AVAILABLE | response::SYSTEM_BUSY)
 }
