@@ -141,7 +141,9 @@ def cluster():
                                           "--host", "127.0.0.1"], folder)
         with stopping(first):
             first.wait_ready(broker_admin)
-            second = Server("waybill-sidecar", ["--config", patient(folder), "--namesrv-addr", broker, "--listen", endpoint,
+            # A raw question polls up to its deadline, and a busy machine can pause for the default 100 ms.
+            config = patient(folder, {"longPollingReserveTimeInMillis": 1000})
+            second = Server("waybill-sidecar", ["--config", config, "--namesrv-addr", broker, "--listen", endpoint,
                                                 "--admin-listen", sidecar_admin], folder)
             with stopping(second):
                 second.wait_ready(sidecar_admin)

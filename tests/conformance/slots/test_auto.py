@@ -83,6 +83,7 @@ def test_no_job_runs_twice_with_renewal_off(queue, kind, threads, jobs):
     for _ in range(2):
         queue.worker(kind, threads=threads, work_s=8)
     queue.assert_each_runs_once(jobs)
+    assert queue.sidecar.log.read_text().count("--slots N") == 1
 
 
 @pytest.mark.parametrize("kind", ["python", "java"])
