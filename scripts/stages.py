@@ -107,9 +107,15 @@ class Beside:
         with open(LOGS / f"{name}.log", "wb") as log:
             idle = ["chrt", "--idle", "0"] if shutil.which("chrt") else ["nice", "-n", "19"]
             self.process = subprocess.Popen([*idle, *command], cwd=ROOT, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+        self.set_niceness(19)
+
+    def set_niceness(self, niceness: int) -> None:
+        """Sets its share of the processors against all other sessions."""
+        # The kernel allows an ordinary user one such change in 100 ms.
+        time.sleep(0.11)
         # Where each session has an equal share, priorities count within one only: the session has to stand back itself.
         with contextlib.suppress(OSError):
-            pathlib.Path(f"/proc/{self.process.pid}/autogroup").write_text("19")
+            pathlib.Path(f"/proc/{self.process.pid}/autogroup").write_text(str(niceness))
 
     def signal(self, number):
         """Sends a signal to it and to what it started, if it still runs."""
@@ -224,6 +230,9 @@ def run_all(stages, ended=lambda outcome: None):
             if stage.essential and outcomes[-1].failed:
                 print(f"== the rest is not run: it needs {stage.name}", flush=True)
                 break
+        # Beside a build they would otherwise starve, and reach their time limits.
+        for other in others:
+            other.set_niceness(0)
         outcomes += [finish(stage, running) for stage, running in background]
     print(f"\n{'stage':20}{'passed':>8}{'failed':>8}{'skipped':>9}{'seconds':>9}{'GB left':>9}")
     for o in outcomes:
