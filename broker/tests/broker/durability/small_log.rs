@@ -171,6 +171,9 @@ async fn many_leases_are_forgotten_in_more_than_one_step() {
 async fn a_reset_in_steps_is_atomic_across_a_crash() {
     let rig = with_many_leases().await;
     let core = rig.broker.core();
+    // A later checkpoint would put the index ahead of the cut, as no crash can.
+    let earlier = temp_dir();
+    copy(rig.dir.path(), earlier.path());
     let before = core.state.store().stats().log_end;
     rig.ok(reset("-1")).await;
     let after = core.state.store().stats().log_end;
@@ -179,7 +182,8 @@ async fn a_reset_in_steps_is_atomic_across_a_crash() {
     for step in 0..=12 {
         let end = before + (after - before) * step / 12;
         let dir = temp_dir();
-        copy(rig.dir.path(), dir.path());
+        copy(earlier.path(), dir.path());
+        copy(&rig.dir.path().join("log"), &dir.path().join("log"));
         cut_log(dir.path(), end);
         let crashed = Rig::within(dir, small);
         let whole = lag_and_leased(&crashed);
