@@ -9,7 +9,7 @@ use waybill_ops::clock::Clock;
 use super::Core;
 use super::append::Appender;
 use super::inspect::Inspector;
-use super::ledger::{LaneRow, Lease, Ledger, Progress};
+use super::ledger::{LaneRow, Lease, Ledger, QueuePosition};
 use super::manage::Manager;
 use super::receive::Receiver;
 use super::retention::Retainer;
@@ -32,11 +32,11 @@ const LEASES_PER_PAGE: usize = 16_384;
 
 #[derive(Default)]
 struct LedgerRows {
-    progress: Vec<(u32, Progress)>,
+    progress: Vec<(u32, QueuePosition)>,
     leases: Vec<(u32, u64, Lease)>,
     lanes: Vec<(u32, LaneRow)>,
     /// Queues with an interrupted reset.
-    being_reset: Vec<(u32, Progress)>,
+    being_reset: Vec<(u32, QueuePosition)>,
     /// Remaining leases that those resets voided.
     void: Vec<(u32, u64)>,
 }

@@ -135,7 +135,7 @@ impl LeaseRecord {
 
 /// A group's position in a queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct QueuePosition {
     /// The first unread offset.
     pub next: u64,
     /// All pop times in the queue exceed this. A reset raises it to invalidate older handles.
@@ -181,7 +181,7 @@ pub struct ProgressRow {
     /// Queue id.
     pub queue: u32,
     /// The group's position.
-    pub progress: Progress,
+    pub progress: QueuePosition,
     /// Whether a reset to this position is incomplete, which voids all leases of the queue.
     pub being_reset: bool,
 }
@@ -310,7 +310,7 @@ pub fn read_progress(key: &[u8], value: &[u8]) -> Result<ProgressRow, RowError> 
     if head & !BEING_RESET != VERSION {
         return Err(RowError::Version(head));
     }
-    let progress = Progress {
+    let progress = QueuePosition {
         next: value.varint(u64::MAX)?,
         pop_floor_ms: value.varint(MAX_POP_MS)?.cast_signed(),
     };
@@ -359,14 +359,14 @@ fn is_change_known(lease: &LeaseRecord) -> bool {
 }
 
 /// Appends a progress value to `out`.
-pub fn write_progress(progress: &Progress, out: &mut Vec<u8>) {
+pub fn write_progress(progress: &QueuePosition, out: &mut Vec<u8>) {
     out.push(VERSION);
     varint(progress.next, out);
     varint(progress.pop_floor_ms.cast_unsigned(), out);
 }
 
 /// Appends a progress value that marks a reset as begun. The next plain value completes it.
-pub fn write_reset(progress: &Progress, out: &mut Vec<u8>) {
+pub fn write_reset(progress: &QueuePosition, out: &mut Vec<u8>) {
     let start = out.len();
     write_progress(progress, out);
     if let Some(head) = out.get_mut(start) {

@@ -30,7 +30,7 @@ pub struct QueueStats {
 /// A group's position in a queue.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Progress {
+pub struct QueueOffsets {
     /// The offset of the queue's next message.
     pub broker_offset: i64,
     /// The group's committed offset.
@@ -115,7 +115,7 @@ pub fn of_topic(topic: &str, after_writes: bool) -> Request<ByQueue<QueueStats>>
 }
 
 /// Reads a group's positions in one topic or all.
-pub fn of_group(group: &str, topic: Option<&str>) -> Request<ByQueue<Progress>> {
+pub fn of_group(group: &str, topic: Option<&str>) -> Request<ByQueue<QueueOffsets>> {
     let fields = [("consumerGroup", field(group)), ("topic", topic.and_then(field))];
     table(with_fields(request::GET_CONSUME_STATS, &fields))
 }

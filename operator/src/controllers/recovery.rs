@@ -17,7 +17,7 @@ use crate::reconcile::{BrokerResource, requests_pause};
 /// A Broker's namespace and name, and whether the waiting resources are being deleted.
 type WaitKey = (Option<String>, String, bool);
 /// A probe's name, and the number of brokers that it has reached.
-type Progress = (String, i32);
+type ProbeState = (String, i32);
 
 /// Yields the resources to retry, every `interval`.
 pub(super) fn retries<K: BrokerResource>(
@@ -34,7 +34,7 @@ pub(super) fn retries<K: BrokerResource>(
 
 fn select_due<K: BrokerResource>(
     all: &[Arc<K>],
-    probes: &mut BTreeMap<WaitKey, Progress>,
+    probes: &mut BTreeMap<WaitKey, ProbeState>,
 ) -> Vec<ObjectRef<K>> {
     let mut waiting: BTreeMap<WaitKey, Vec<&K>> = BTreeMap::new();
     for object in all.iter().map(Arc::as_ref).filter(|object| waits_for_broker(*object)) {

@@ -15,12 +15,12 @@ const JOBS_PER_MESSAGE: usize = 64;
 
 /// The durations that decide the size of a pop. Both are sums of [`SMOOTHING`] measurements.
 #[derive(Debug, Default)]
-pub(super) struct SerialPace {
+pub(super) struct SerialTimings {
     job_ms: Option<usize>,
     trip_ms: Option<usize>,
 }
 
-impl SerialPace {
+impl SerialTimings {
     /// Records the time from the delivery of a pop to the end of its first job.
     pub(super) fn record_job(&mut self, ms: i64) {
         self.job_ms = Some(smooth(self.job_ms, ms));

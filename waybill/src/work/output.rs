@@ -64,13 +64,13 @@ impl Destination {
 }
 
 #[derive(Default)]
-struct Progress {
+struct RelayState {
     kept: VecDeque<u8>,
     is_writing: bool,
 }
 
 /// Copies one stream of a job, and keeps its start and its end.
-pub(super) struct Relay(watch::Receiver<Progress>);
+pub(super) struct Relay(watch::Receiver<RelayState>);
 
 impl Relay {
     /// Copies to standard output, and cancels `closed` if that fails.
@@ -101,7 +101,7 @@ impl Relay {
         kept_bytes: usize,
         write: impl Fn(&[u8]) + Send + 'static,
     ) -> io::Result<Self> {
-        let (sender, progress) = watch::channel(Progress::default());
+        let (sender, progress) = watch::channel(RelayState::default());
         thread::Builder::new().spawn(move || {
             let mut buffer = vec![0; CHUNK_BYTES];
             loop {
@@ -110,7 +110,7 @@ impl Relay {
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                     Ok(_) | Err(_) => return,
                 };
-                sender.send_modify(|Progress { kept, is_writing }| {
+                sender.send_modify(|RelayState { kept, is_writing }| {
                     kept.extend(chunk);
                     if let Some(surplus) = kept.len().checked_sub(kept_bytes) {
                         kept.drain(ERROR_BYTES..ERROR_BYTES + surplus);

@@ -5,7 +5,7 @@
 
 use super::Ledger;
 use super::queue::Queue;
-use super::types::{LedgerChange, Progress};
+use super::types::{LedgerChange, QueuePosition};
 
 /// The parent's queue that has the messages of all its lite topics.
 pub(in crate::core) const LITE_QUEUE: u32 = 0;
@@ -14,7 +14,7 @@ impl Ledger {
     /// Returns the queue of all lite topics.
     pub(in crate::core) fn lite_queue(&mut self) -> &mut Queue {
         self.queues.entry(LITE_QUEUE).or_insert_with(|| {
-            let mut queue = Queue::new(Progress::default(), false);
+            let mut queue = Queue::new(QueuePosition::default(), false);
             queue.dirty = true;
             queue
         })

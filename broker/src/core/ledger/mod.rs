@@ -125,7 +125,7 @@ impl Ledger {
     #[must_use]
     pub fn restore(
         ordered: bool,
-        progress: impl IntoIterator<Item = (u32, Progress)>,
+        progress: impl IntoIterator<Item = (u32, QueuePosition)>,
         leases: impl IntoIterator<Item = (u32, u64, Lease)>,
     ) -> Self {
         let mut ledger = Self::new(ordered);
@@ -135,8 +135,10 @@ impl Ledger {
             ledger.queues.insert(id, queue);
         }
         for (id, offset, lease) in leases {
-            let queue =
-                ledger.queues.entry(id).or_insert_with(|| Queue::new(Progress::default(), ordered));
+            let queue = ledger
+                .queues
+                .entry(id)
+                .or_insert_with(|| Queue::new(QueuePosition::default(), ordered));
             // A lease should never lie beyond the stored progress. If one does, avoid a double
             // delivery.
             queue.progress.next = queue.progress.next.max(offset.saturating_add(1));
@@ -321,7 +323,7 @@ impl Ledger {
     /// millisecond.
     pub fn reset(&mut self, now_ms: i64, queue: u32, offset: u64, changes: &mut Vec<LedgerChange>) {
         let now = self.tick(now_ms);
-        let mut progress = Progress { next: offset, pop_floor_ms: 0 };
+        let mut progress = QueuePosition { next: offset, pop_floor_ms: 0 };
         if let Some(old) = self.queues.get(&queue) {
             changes.extend(old.iter().map(|(offset, _)| LedgerChange::Delete(queue, offset)));
             old.lanes.delete(queue, changes);
@@ -409,7 +411,7 @@ impl Ledger {
     }
 
     /// Returns the progress of every queue ever read, in order.
-    pub fn progress(&self) -> impl Iterator<Item = (u32, Progress)> {
+    pub fn progress(&self) -> impl Iterator<Item = (u32, QueuePosition)> {
         self.queues.iter().map(|(id, queue)| (*id, queue.progress))
     }
 

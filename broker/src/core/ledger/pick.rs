@@ -13,7 +13,7 @@ use super::admission::Allowance;
 use super::picker::{Mode, PickRequest, Picker, Precedence, Refusal};
 use super::queue::Queue;
 use super::reader::MessageReader;
-use super::types::{ChangedBy, LeasedBatch, LedgerChange, MessageRef, Progress};
+use super::types::{ChangedBy, LeasedBatch, LedgerChange, MessageRef, QueuePosition};
 
 /// Finds a group's waiting messages, and puts them in order. It decides no limit.
 pub(in crate::core) trait WorkSource {
@@ -248,7 +248,7 @@ impl Ledger {
             let queue = self.queues.entry(id).or_insert_with(|| {
                 added.push(id);
                 let mut queue =
-                    Queue::new(Progress { next: reader.start(id), pop_floor_ms: 0 }, ordered);
+                    Queue::new(QueuePosition { next: reader.start(id), pop_floor_ms: 0 }, ordered);
                 queue.dirty = true;
                 queue
             });

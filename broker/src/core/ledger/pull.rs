@@ -15,7 +15,7 @@ use super::Ledger;
 use super::queue::Queue;
 use super::queue::pull_state::STALE_MS;
 use super::reader::{MessageReader, Verdict};
-use super::types::{LedgerChange, Progress};
+use super::types::{LedgerChange, QueuePosition};
 
 /// Time for which a pull or commit keeps its claim. Clients commit every five seconds.
 pub const CLAIM_MS: i64 = 30_000;
@@ -278,7 +278,7 @@ impl Ledger {
     fn open_queue(&mut self, id: u32, start: u64, changes: &mut Vec<LedgerChange>) -> &mut Queue {
         let ordered = self.ordered;
         self.queues.entry(id).or_insert_with(|| {
-            let progress = Progress { next: start, pop_floor_ms: 0 };
+            let progress = QueuePosition { next: start, pop_floor_ms: 0 };
             changes.push(LedgerChange::Progress(id, progress));
             Queue::new(progress, ordered)
         })
@@ -291,7 +291,7 @@ impl Queue {
         if offset < self.progress.next && self.open_len() == 0 && self.lanes.messages == 0 {
             // Handles of earlier deliveries must not match the new ones.
             let pop_floor_ms = now_ms.max(self.last_pop_ms).max(self.progress.pop_floor_ms);
-            self.progress = Progress { next: offset, pop_floor_ms };
+            self.progress = QueuePosition { next: offset, pop_floor_ms };
             changes.push(LedgerChange::Progress(id, self.progress));
         }
     }

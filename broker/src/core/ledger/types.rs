@@ -7,7 +7,7 @@ use waybill_schedule::Age;
 
 pub use super::lease::{DeliveryRef, Ending, Lease, LeaseChange, LeaseEvent, Transition};
 pub use crate::rows::lane::{Lane, LaneId, LaneRow, PropertyName};
-pub use crate::rows::lease::{MAX_COUNT, MAX_MS, Progress};
+pub use crate::rows::lease::{MAX_COUNT, MAX_MS, QueuePosition};
 pub use crate::rows::lease_state::{Blame, LeaseState, ReleaseCause};
 pub use waybill_protocol::remoting::ChangedBy;
 
@@ -22,7 +22,7 @@ pub enum LedgerChange {
     /// Delete the lease at (queue, offset); the message is done.
     Delete(u32, u64),
     /// Write the progress of the queue.
-    Progress(u32, Progress),
+    Progress(u32, QueuePosition),
     /// Write or delete a lane of the queue.
     Lane(u32, LaneId, Option<Lane>),
     /// Write or delete the property of the queue's lanes.

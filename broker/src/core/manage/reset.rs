@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tracing::info;
 
 use super::Manager;
-use crate::core::ledger::{LedgerChange, Progress};
+use crate::core::ledger::{LedgerChange, QueuePosition};
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::record::{record_changes, record_reset};
 use crate::error::BrokerError;
@@ -140,7 +140,7 @@ impl Manager {
             record_changes(&mut first, *group, *topic, changes);
             return self.state.store.submit(first);
         }
-        let moved: Vec<(u32, Progress)> = moved.collect();
+        let moved: Vec<(u32, QueuePosition)> = moved.collect();
         for (queue, progress) in &moved {
             record_reset(&mut first, *group, *topic, *queue, progress);
         }
@@ -166,7 +166,7 @@ impl Manager {
         group: u32,
         topic: u32,
         void: impl Iterator<Item = (u32, u64)>,
-        moved: &[(u32, Progress)],
+        moved: &[(u32, QueuePosition)],
     ) -> Commit {
         let mut batch = Batch::new();
         for (number, (queue, offset)) in (1..).zip(void) {

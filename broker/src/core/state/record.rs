@@ -3,7 +3,8 @@
 use crate::core::ledger::LedgerChange;
 use crate::rows::lane::{lane_key, write_lane, write_property};
 use crate::rows::lease::{
-    LEASE_VALUE_MAX, Progress, lease_key, progress_key, write_lease, write_progress, write_reset,
+    LEASE_VALUE_MAX, QueuePosition, lease_key, progress_key, write_lease, write_progress,
+    write_reset,
 };
 use waybill_store::{Batch, Keyspace};
 
@@ -58,7 +59,7 @@ pub(in crate::core) fn record_reset(
     group: u32,
     topic: u32,
     queue: u32,
-    progress: &Progress,
+    progress: &QueuePosition,
 ) {
     let mut value = Vec::new();
     write_reset(progress, &mut value);

@@ -89,7 +89,7 @@ pub(crate) async fn consume_stats(broker: &Broker, command: &Command) -> Handler
         Some(names) => names.split_terminator(';').map(str::to_owned).collect(),
         None => core.inspect.topics_by_group(Some(&group)).into_values().flatten().collect(),
     };
-    let mut progress = Progress::for_caller(command);
+    let mut progress = ConsumeTotals::for_caller(command);
     for topic in &topics {
         match progress.add(broker, &group, topic).await {
             Err(BrokerError::TopicNotFound(_) | BrokerError::GroupNotFound(_)) if may_be_absent => {
@@ -112,7 +112,7 @@ pub(crate) async fn all_consume_stats(broker: &Broker, command: &Command) -> Han
             {
                 continue;
             }
-            let mut progress = Progress::for_caller(command);
+            let mut progress = ConsumeTotals::for_caller(command);
             match progress.add(broker, &group, topic).await {
                 // It was deleted while this request ran.
                 Err(BrokerError::TopicNotFound(_) | BrokerError::GroupNotFound(_)) => continue,
@@ -137,14 +137,14 @@ pub(crate) async fn all_consume_stats(broker: &Broker, command: &Command) -> Han
 }
 
 /// A group's position and rate of deliveries in some topics.
-struct Progress {
+struct ConsumeTotals {
     /// Whether the caller takes differences of offsets for counts, as RocketMQ's tools do.
     subtracts: bool,
     queues: Vec<(MessageQueue, QueueStats)>,
     per_second: f64,
 }
 
-impl Progress {
+impl ConsumeTotals {
     fn for_caller(command: &Command) -> Self {
         Self { subtracts: is_from_rocketmq(command), queues: Vec::new(), per_second: 0.0 }
     }

@@ -1,7 +1,7 @@
 //! Stored rows round-trip, and all other bytes are rejected.
 
 use proptest::prelude::*;
-use waybill_broker::core::ledger::{ChangedBy, LeaseState, MAX_COUNT, MAX_MS, Progress};
+use waybill_broker::core::ledger::{ChangedBy, LeaseState, MAX_COUNT, MAX_MS, QueuePosition};
 use waybill_broker::rows::lease::{
     LEASE_VALUE_MAX, LeaseRecord, RowError, lease_key, prefix, progress_key, read_lease,
     read_progress, write_lease, write_progress,
@@ -100,7 +100,7 @@ proptest! {
     #[test]
     fn progress_round_trips(ids in any::<(u32, u32, u32)>(), next: u64, pop_floor_ms in 0..2 * MAX_MS) {
         let (group, topic, queue) = ids;
-        let progress = Progress { next, pop_floor_ms };
+        let progress = QueuePosition { next, pop_floor_ms };
         let mut value = Vec::new();
         write_progress(&progress, &mut value);
         prop_assert!(value.len() <= 18);
@@ -204,7 +204,7 @@ fn a_lease_with_further_fields_has_this_form() {
 #[test]
 fn progress_has_this_form() {
     let mut value = Vec::new();
-    write_progress(&Progress { next: 300, pop_floor_ms: 5 }, &mut value);
+    write_progress(&QueuePosition { next: 300, pop_floor_ms: 5 }, &mut value);
     assert_eq!(value, [0x10, 0xac, 0x02, 5]);
 }
 
@@ -220,7 +220,7 @@ fn sizes_are_exact() {
         assert_eq!(read_lease(&vec![0; size], &value), Err(RowError::Key(size)));
     }
     let mut value = Vec::new();
-    write_progress(&Progress { next: 300, pop_floor_ms: 0 }, &mut value);
+    write_progress(&QueuePosition { next: 300, pop_floor_ms: 0 }, &mut value);
     let key = progress_key(1, 2, 3);
     for size in 0..value.len() {
         assert_eq!(read_progress(&key, &value[..size]), Err(RowError::Value));

@@ -12,7 +12,7 @@ use waybill_protocol::remoting::{Opening, SLOTS_RANGE, Slots};
 use self::recount::RECOUNT_FIRST_MS;
 pub use self::recount::Recount;
 use super::demand::{Demand, Grant, LeaseKey};
-use super::serial::SerialPace;
+use super::serial::SerialTimings;
 use super::unrenewed::UnrenewedJobs;
 use super::window::{FinishedJob, LONG_MS, THREADS_MAX, Window};
 
@@ -85,7 +85,7 @@ pub struct Member {
     numbers: HashMap<LeaseKey, u64>,
     /// The number of jobs that are a [`JobRole::Follower`].
     followers: usize,
-    pace: SerialPace,
+    timings: SerialTimings,
     finished_ms: i64,
     /// Jobs that were cancelled or have expired, and on which a thread probably still works.
     lingering: VecDeque<LeaseKey>,
@@ -123,7 +123,7 @@ impl Member {
             jobs: BTreeMap::new(),
             numbers: HashMap::new(),
             followers: 0,
-            pace: SerialPace::default(),
+            timings: SerialTimings::default(),
             finished_ms: now,
             lingering: VecDeque::new(),
             lingering_ms: now,
@@ -197,7 +197,7 @@ impl Member {
 
     /// Records the time that an ack took at its broker.
     pub fn record_trip(&mut self, ms: i64) {
-        self.pace.record_trip(ms);
+        self.timings.record_trip(ms);
     }
 
     /// Returns the unexpired leases that nobody renews, each with its remaining time.
@@ -341,9 +341,9 @@ impl Member {
     fn pop_size(&self, now: i64, poll: &Poll) -> usize {
         let most = match self.demand.slots {
             _ if poll.is_repeated => usize::MAX,
-            Slots::Auto if poll.demand.is_serial => self.pace.auto(self.runnable()),
+            Slots::Auto if poll.demand.is_serial => self.timings.auto(self.runnable()),
             Slots::Exact(slots) if poll.demand.is_serial => {
-                self.pace.exact(slots, now - self.finished_ms)
+                self.timings.exact(slots, now - self.finished_ms)
             }
             // The slots of lingering jobs come last, in a pop that is ranked behind all others.
             Slots::Exact(slots) if !self.is_overbooked() => {
@@ -425,7 +425,7 @@ impl Member {
         match job.role {
             JobRole::Parallel => {}
             JobRole::Inherited => return,
-            JobRole::First => self.pace.record_job(took_ms),
+            JobRole::First => self.timings.record_job(took_ms),
             // Its time includes that of its predecessors, and says nothing about threads.
             JobRole::Follower | JobRole::Successor => return self.window.count_end(now),
         }

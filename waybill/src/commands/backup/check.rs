@@ -8,7 +8,7 @@ use waybill_store::FormatVersion;
 
 use super::create::PARTS_IN_FLIGHT;
 use super::manifest::{self, LogCopy, Manifest};
-use super::progress::Progress;
+use super::progress::ProgressPrinter;
 use super::repository::{Access, Repository};
 use super::restore::fetch;
 use crate::commands::store::report::{Loss, Problem, Report};
@@ -49,7 +49,7 @@ impl Args {
         let repository = Repository::open(target, &self.access)?;
         let name = self.backup.as_deref().unwrap_or(manifest::LATEST);
         let Manifest { name, logs, .. } = Manifest::find(&repository, name).await?;
-        let (mut versions, mut progress) = (Vec::new(), Progress::new(format));
+        let (mut versions, mut progress) = (Vec::new(), ProgressPrinter::new(format));
         for log in &logs {
             let (mut version, mut done) = (FormatVersion::V2, 0);
             for segment in &log.segments {
@@ -82,7 +82,7 @@ impl Args {
             repository: &repository,
             report: Report { target, bytes: 0, problems, losses },
             is_intact: BTreeMap::new(),
-            progress: Progress::new(format),
+            progress: ProgressPrinter::new(format),
         };
         for name in names {
             check.backup(&name).await?;
@@ -96,7 +96,7 @@ struct Check<'a> {
     report: Report,
     /// By name, because backups share their parts.
     is_intact: BTreeMap<String, bool>,
-    progress: Progress,
+    progress: ProgressPrinter,
 }
 
 impl Check<'_> {

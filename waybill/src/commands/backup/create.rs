@@ -12,7 +12,7 @@ use super::expire::{self, expire};
 use super::history::{Expiry, Summary};
 use super::lock::Lock;
 use super::manifest::{self, BACKUPS, LATEST, LogCopy, Manifest, PARTS, SegmentCopy, VERSION};
-use super::progress::{Progress, size};
+use super::progress::{ProgressPrinter, size};
 use super::repository::{Access, Repository};
 use super::source::{CopyError, Description, Source};
 use crate::broker::TlsOptions;
@@ -142,7 +142,7 @@ impl Args {
         let name = self.choose_name(&existing, created_ms)?;
         let rank = next_rank(repository, &existing, lock).await?.filter(|it| *it > created_ms);
         let stored = repository.sizes(PARTS).await?;
-        let progress = Progress::new(format);
+        let progress = ProgressPrinter::new(format);
         let mut copier = Copier { repository, lock, stored, progress, copied_bytes: 0 };
         let mut logs = Vec::new();
         for source in sources {
@@ -250,7 +250,7 @@ struct Copier<'a, 'r> {
     lock: &'a mut Lock<'r>,
     /// The sizes of the repository's parts, by name.
     stored: BTreeMap<String, u64>,
-    progress: Progress,
+    progress: ProgressPrinter,
     copied_bytes: u64,
 }
 

@@ -7,12 +7,12 @@ use crate::output::{self, Format};
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Prints a line every few seconds.
-pub(crate) struct Progress {
+pub(crate) struct ProgressPrinter {
     format: Format,
     reported: Instant,
 }
 
-impl Progress {
+impl ProgressPrinter {
     pub(crate) fn new(format: Format) -> Self {
         Self { format, reported: Instant::now() }
     }

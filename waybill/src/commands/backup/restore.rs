@@ -13,7 +13,7 @@ use super::Origin;
 use super::create::PARTS_IN_FLIGHT;
 use super::history::{FullerBackup, Summary, fuller_backups};
 use super::manifest::{self, LogCopy, Manifest, PARTS, Part};
-use super::progress::{Progress, size};
+use super::progress::{ProgressPrinter, size};
 use super::repository::{Repository, is_directory_name};
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -113,7 +113,7 @@ impl Args {
     ) -> Result<(), Failure> {
         let failed = |error: StoreError| Failure::failed(format!("cannot restore {name}: {error}"));
         let mut import = Import::begin(&self.store).map_err(failed)?;
-        let (mut progress, mut done, total) = (Progress::new(format), 0, log.bytes());
+        let (mut progress, mut done, total) = (ProgressPrinter::new(format), 0, log.bytes());
         for segment in &log.segments {
             let mut file = import.create_segment(segment.base, segment.size).map_err(failed)?;
             let mut parts = fetch(repository, name, segment.parts());
@@ -151,7 +151,7 @@ pub(super) async fn verify(
     format: Format,
 ) -> Result<(), Failure> {
     let manifest = Manifest::find(repository, name).await?;
-    let (name, mut progress) = (&manifest.name, Progress::new(format));
+    let (name, mut progress) = (&manifest.name, ProgressPrinter::new(format));
     check_complete(repository, name, &manifest.logs).await?;
     for log in &manifest.logs {
         let (mut parts, mut done, total) = (fetch(repository, name, log.parts()), 0, log.bytes());

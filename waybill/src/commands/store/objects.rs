@@ -13,7 +13,7 @@ use super::RepairOptions;
 use super::report::{Loss, Problem, Repair, Report};
 use super::version::LogVersion;
 use super::volume;
-use crate::commands::backup::progress::Progress;
+use crate::commands::backup::progress::ProgressPrinter;
 use crate::failure::Failure;
 use crate::output::{self, Format};
 
@@ -49,7 +49,7 @@ impl Log<'_> {
             }
             return Ok(());
         }
-        let mut progress = Progress::new(format);
+        let mut progress = ProgressPrinter::new(format);
         let mut progress = |done, total| progress.report("copying", done, total);
         let salvage = inspection.salvage(&mut progress).await.map_err(failure)?;
         let notes = block_in_place(|| {
@@ -89,7 +89,8 @@ impl Log<'_> {
 
     async fn inspect(&self, format: Format) -> Result<LogInspection, Failure> {
         let config = self.read_config()?;
-        let (options, mut progress) = (takeover::log_options(&config)?, Progress::new(format));
+        let (options, mut progress) =
+            (takeover::log_options(&config)?, ProgressPrinter::new(format));
         let mut progress = |done, total| progress.report("reading", done, total);
         let inspection = LogInspection::of(&options, &mut progress).await.map_err(failure)?;
         if !inspection.has_cache() && inspection.problems().iter().any(|it| it.loses_data()) {

@@ -15,7 +15,7 @@ use waybill_store::{
 
 use super::RepairOptions;
 use super::report::{Loss, Problem, Repair, Report};
-use crate::commands::backup::progress::Progress;
+use crate::commands::backup::progress::ProgressPrinter;
 use crate::failure::Failure;
 use crate::output::{self, Format, counted};
 use crate::timestamp;
@@ -50,7 +50,7 @@ pub(super) struct Volume<'a> {
 
 impl<'a> Volume<'a> {
     pub(super) fn read(dir: &'a Path, format: Format) -> Result<Self, Failure> {
-        let mut progress = Progress::new(format);
+        let mut progress = ProgressPrinter::new(format);
         let mut progress = |done, total| progress.report("reading", done, total);
         let inspection = Inspection::of(dir, &mut progress).map_err(failure)?;
         let topics = Topics::of(&inspection);
@@ -64,7 +64,7 @@ impl<'a> Volume<'a> {
 
     pub(super) fn repair(self, format: Format) -> Result<Repair, Failure> {
         let (Self { inspection, topics, aftermath, .. }, mut progress) =
-            (self, Progress::new(format));
+            (self, ProgressPrinter::new(format));
         let mut progress = |done, total| {
             progress.report("repairing", done, total);
             if done == total {

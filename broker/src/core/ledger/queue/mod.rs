@@ -17,7 +17,7 @@ use self::pull_state::PullState;
 use self::released::{Deadline, Released, merge};
 use super::census::CachedCensus;
 use super::reader::{Arrival, MessageReader};
-use super::types::{Lease, Progress};
+use super::types::{Lease, QueuePosition};
 
 /// Deferred rows do not count towards the in-flight limit, but have this multiple of it.
 const DEFERRED_FACTOR: usize = 20;
@@ -45,7 +45,7 @@ impl QueueChanges {
 /// A group's position and open rows in one queue.
 #[derive(Clone, Debug)]
 pub(in crate::core) struct Queue {
-    pub(super) progress: Progress,
+    pub(super) progress: QueuePosition,
     /// Whether `progress` needs to be written.
     pub(super) dirty: bool,
     /// One past the largest readable offset, as the latest pop saw it.
@@ -86,7 +86,7 @@ pub(in crate::core) struct Queue {
 }
 
 impl Queue {
-    pub(super) fn new(progress: Progress, ordered: bool) -> Self {
+    pub(super) fn new(progress: QueuePosition, ordered: bool) -> Self {
         Self {
             progress,
             dirty: false,
