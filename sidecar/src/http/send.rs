@@ -10,13 +10,12 @@ use super::call::Call;
 use super::errors::{Failure, Reply, json};
 use super::message_ids::MessageIds;
 use super::wire::{Message, Messages, SendAnswer, SendAnswers};
+use crate::messaging::new_message::TRACESTATE_BYTES_MAX;
 use crate::messaging::{NewMessage, Problem, SentMessage, rules};
 
 const TRACEPARENT: HeaderName = HeaderName::from_static(job::TRACEPARENT);
 /// A valid trace context has 55 bytes, and its standard says to ignore an invalid one.
 const TRACEPARENT_BYTES_MAX: usize = 128;
-/// The same standard asks to pass on this much of the vendors' part.
-const TRACESTATE_BYTES_MAX: usize = 512;
 
 pub(super) async fn one(call: &Call<'_>, ids: &MessageIds) -> Reply {
     // Lists have a path of their own only so that generated clients get one type for each call.
@@ -102,6 +101,8 @@ fn convert(
     let trace = call.head.headers.get(TRACEPARENT).filter(|it| it.len() <= TRACEPARENT_BYTES_MAX);
     let trace_state = trace.and_then(|_| header(call, job::TRACESTATE));
     if let Some(state) = trace_state.filter(|it| it.len() <= TRACESTATE_BYTES_MAX) {
+        // The header may have tabs between its entries, which no property can hold.
+        let state = state.replace(char::is_control, " ");
         user_properties.entry(job::TRACESTATE.to_owned()).or_insert(state);
     }
     Ok(NewMessage {

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use waybill_protocol::expiry::{DEADLINE, parse_deadline};
 use waybill_protocol::group_settings::Attributes;
+use waybill_protocol::job::TRACESTATE;
 use waybill_protocol::message::{properties, properties::PropertyError, sys_flag};
 use waybill_protocol::topic::MessageType as TopicType;
 use waybill_protocol::topic::default_priority;
@@ -15,6 +16,9 @@ use super::rules::topic;
 use crate::backend::OutgoingMessage;
 use crate::config::Config;
 use crate::limits;
+
+/// The length of a `tracestate` that W3C asks every service to pass on.
+pub(crate) const TRACESTATE_BYTES_MAX: usize = 512;
 
 /// A message as a producer describes it. Empty text means "not set".
 #[derive(Clone, Debug, Default)]
@@ -254,7 +258,10 @@ fn one_message(message: &NewMessage, config: &Config, now_ms: i64) -> Result<(),
 
 fn message_properties(message: &NewMessage, config: &Config) -> Result<(), Problem> {
     let user = &message.user_properties;
-    if exceeds(user.len(), config.user_property_max_num) {
+    // Tracing adds this property without the sender's doing, so it counts towards neither limit.
+    let has_trace_state = !message.trace_context.is_empty()
+        && user.get(TRACESTATE).is_some_and(|state| state.len() <= TRACESTATE_BYTES_MAX);
+    if exceeds(user.len() - usize::from(has_trace_state), config.user_property_max_num) {
         return Err(Problem::TooManyProperties(config.user_property_max_num));
     }
     let mut bytes = 0;
@@ -278,7 +285,9 @@ fn message_properties(message: &NewMessage, config: &Config) -> Result<(), Probl
                 tracing::warn!("ignoring each {DEADLINE} that is not in milliseconds since 1970")
             });
         }
-        bytes += key.len() + value.len();
+        if !(has_trace_state && key == TRACESTATE) {
+            bytes += key.len() + value.len();
+        }
     }
     let tag = &message.tag;
     if is_blank(tag) {

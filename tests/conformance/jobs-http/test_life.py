@@ -102,6 +102,15 @@ def test_every_worker_gets_the_trace_and_lists_show_both_ends_of_its_error(clust
     assert len(re.findall("FirstError .* … .* LastError", letters)) == 2
 
 
+def test_a_trace_makes_no_send_invalid(cluster):
+    queue = Queue(cluster, "q")
+    headers = TRACE | {"tracestate": "a=1,\tb=2"}
+    for properties in ({f"p{n}": "x" for n in range(128)}, {"p": "x" * 16_383}):
+        queue.sidecar.call(queue.messages, {"body": "x", "properties": properties}, **headers)
+        (job,) = queue.receive()
+        assert job["properties"] == properties | {"tracestate": "a=1, b=2"}
+
+
 def test_the_chain_of_the_manual_has_one_trace_and_keeps_a_failure(cluster):
     """The spans are those of the OpenTelemetry SDK."""
     env = {"PYTHONPATH": str(installs.pip("opentelemetry-sdk==1.37.0"))}
