@@ -143,6 +143,11 @@ impl Lease {
         }
     }
 
+    /// Returns whether the broker has presumed a death that no sidecar has seen.
+    pub(in crate::core) fn has_lost_sidecar(&self) -> bool {
+        self.is_released() && self.changed_by == ChangedBy::Broker
+    }
+
     /// Returns whether nothing but an outage has happened to the lease since it was `before`.
     pub(in crate::core) fn is_stranded_since(&self, before: &Self) -> bool {
         self.pop_time_ms == before.pop_time_ms

@@ -190,6 +190,7 @@ impl<'a> LockedUsage<'a> {
             let topic = &self.resolved.topic.config.topic_name;
             if !batch.messages.is_empty() {
                 lock.memory.topic_order.record_delivery(topic);
+                lock.limiter.waiters.usage.lock().delivered_ms = Some(state.now());
             } else if batch.available_level.is_some() || batch.is_group_limited {
                 lock.memory.topic_order.record_demand(state.now(), topic);
             }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use waybill_protocol::deduplication::is_unique;
 use waybill_protocol::job::CHECKPOINT;
+use waybill_protocol::remoting::turns::GroupLimits;
 use waybill_store::{Admit, Batch, QueueKey};
 
 use super::Settler;
@@ -77,6 +79,7 @@ impl Settler {
         for part in leases.chunk_by(|one, other| ledger_of(one) == ledger_of(other)) {
             let Some((group, topic)) = part.first().map(ledger_of) else { continue };
             let Some(of) = self.state.find_group_topic(group, topic) else { continue };
+            let mut free = self.free_leases(&of, part).unwrap_or(usize::MAX);
             let Some(mut ledger) = of.open_ledger() else { continue };
             let (now_ms, mut changes) = (self.state.now(), Vec::new());
             for stranded in part {
@@ -90,6 +93,10 @@ impl Settler {
                 let Some(ms) = until_ms(stranded, row).filter(|ms| *ms > least_ms) else {
                     continue;
                 };
+                if row.is_none_or(|row| !row.is_leased(now_ms)) {
+                    let Some(left) = free.checked_sub(1) else { continue };
+                    free = left;
+                }
                 if row.is_some() {
                     changes.extend(ledger.reinstate(now_ms, job, (running.unwrap_or(before), ms)));
                 } else {
@@ -104,6 +111,20 @@ impl Settler {
                 of.waiters.wake_each_queue();
             }
         }
+    }
+
+    /// Returns how many of these leases a limit lets return, since others may have replaced them.
+    fn free_leases(&self, of: &GroupTopic, leases: &[StrandedLease]) -> Option<usize> {
+        let state = &*self.state;
+        let limits = GroupLimits::of(&state.catalog.group(&of.group_name)?.config.attributes);
+        // All leases of the group may have the same key.
+        let of_key = limits.max_key_leases.filter(|_| limits.is_fair);
+        let limit = limits.max_leases.into_iter().chain(of_key).min()?;
+        let since_ms = leases.iter().map(|it| it.since_ms).min()?;
+        let allowance = state.limit_waiters.usage(of.group).allowance(limit as usize, since_ms);
+        let topics = state.group_topics_of(of.group);
+        let counts = topics.iter().filter_map(|it| Some(it.open_ledger()?.leases(state.now())));
+        Some(allowance.saturating_sub(counts.sum()))
     }
 
     /// Returns whether a lease could still go back to its holder.
@@ -124,9 +145,13 @@ impl Settler {
         StrandedLease { job, lease, .. }: &StrandedLease,
     ) -> Option<(JobNote, (QueueKey, u64))> {
         let state = &*self.state;
-        // A lite topic's position has moved on, and would never deliver the job again.
+        // The dead letter has let the next job of a message group, lite topic or unique key begin.
+        let may_have_successor =
+            state.catalog.group(&of.group_name)?.config.consume_message_orderly
+                || state.reads_lite_topics(of)
+                || is_unique(&state.catalog.topic_by_id(of.topic)?.config.attributes);
         if lease.attempts + lease.deaths < of.max_attempts.load(Ordering::Relaxed)
-            || state.reads_lite_topics(of)
+            || may_have_successor
             || job.offset < state.floor.bounds(job.queue, &state.store).0
         {
             return None;

@@ -18,6 +18,29 @@ pub(in crate::core) struct LimitedGroup {
     pub(in crate::core) has_waiters: AtomicBool,
     /// Wakes the request that watches the leases of a full group.
     pub(in crate::core) changed: Notify,
+    pub(in crate::core) usage: Mutex<RecentUsage>,
+}
+
+/// The use of a group's limit, for leases that return without a pop, and so without a turn.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::core) struct RecentUsage {
+    /// The time of the latest delivery on any broker, if there was one since this broker's start.
+    pub(in crate::core) delivered_ms: Option<i64>,
+    /// The number of other brokers at that time.
+    pub(in crate::core) peers: usize,
+    /// Their leases at the latest turn.
+    pub(in crate::core) peer_leases: usize,
+}
+
+impl RecentUsage {
+    /// Returns the most leases that this broker may have once those of `since_ms` are back.
+    pub(in crate::core) fn allowance(self, limit: usize, since_ms: i64) -> usize {
+        if self.delivered_ms.is_some_and(|ms| ms <= since_ms) {
+            return usize::MAX;
+        }
+        // The other brokers may give leases back at the same moment.
+        limit.saturating_sub(self.peer_leases) / (self.peers + 1)
+    }
 }
 
 /// All such groups. Without any, an ack pays one atomic load.
@@ -33,6 +56,10 @@ impl LimitWaiters {
         let limited = Arc::clone(groups.entry(group).or_default());
         self.count.store(groups.len(), Ordering::SeqCst);
         limited
+    }
+
+    pub(in crate::core) fn usage(&self, group: u32) -> RecentUsage {
+        self.groups.lock().get(&group).map(|it| *it.usage.lock()).unwrap_or_default()
     }
 
     pub(in crate::core) fn remove(&self, group: u32) {

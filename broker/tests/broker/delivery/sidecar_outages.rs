@@ -1,5 +1,7 @@
 //! A worker that outlives its sidecar gets back the jobs that nobody else has begun.
 
+use waybill_protocol::deduplication::{BY, UNFINISHED, WINDOW};
+use waybill_protocol::group_settings::{EXPIRE_AFTER, MAX_LEASES};
 use waybill_protocol::internal::members::{
     LONG_OUTAGE_END, MemberList, MemberReport, SidecarReport, UPTIME_MS,
 };
@@ -8,9 +10,10 @@ use waybill_protocol::job::{
     status_request,
 };
 use waybill_protocol::remoting::codes::{own, request, response};
+use waybill_protocol::remoting::turns::{BrokerLeases, TurnEnd};
 use waybill_protocol::remoting::{
-    Command, ConfirmedDeliveries, Handover, NAMED_BY_CLIENT, PopMessageRequestHeader,
-    SubscriptionGroupConfig, VouchBody, VouchRequest,
+    Command, ConfirmedDeliveries, CreateTopicRequestHeader, Handover, NAMED_BY_CLIENT,
+    PopMessageRequestHeader, SubscriptionGroupConfig, VouchBody, VouchRequest,
 };
 
 use crate::support::{Got, Rig};
@@ -127,6 +130,56 @@ async fn a_dead_letter_that_was_redriven_does_not_go_back_to_its_worker() {
     let (rig, _) = dead_lettered().await;
     rig.redrive("g").await;
     assert!(vouch(&rig, "next", "a").await.leases.is_empty());
+}
+
+#[tokio::test]
+async fn a_dead_letter_that_has_freed_its_key_or_message_group_does_not_go_back() {
+    for is_ordered in [true, false] {
+        let (rig, _) = dead_lettered().await;
+        if is_ordered {
+            rig.group_with(SubscriptionGroupConfig {
+                group_name: "g".into(),
+                retry_max_times: 0,
+                consume_message_orderly: true,
+                ..Default::default()
+            })
+            .await;
+        } else {
+            let attributes = Some(format!("+{UNFINISHED}=true,+{BY}=key,+{WINDOW}=60000"));
+            let header =
+                CreateTopicRequestHeader { attributes, ..CreateTopicRequestHeader::new("t", 1) };
+            rig.ok(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header)).await;
+        }
+        assert!(vouch(&rig, "next", "a").await.leases.is_empty(), "ordered: {is_ordered}");
+        assert_eq!(status(&rig, "a").await.state, JobState::Failed);
+    }
+}
+
+#[tokio::test]
+async fn leases_go_back_only_as_far_as_others_have_left_the_limit_unused() {
+    for (here, on_peer, returning) in [(0, 0, 3), (1, 0, 2), (3, 0, 0), (0, 1, 1), (0, 3, 0)] {
+        let (rig, _) = working(&["a", "a", "a"], true, 16).await;
+        super::oldest::set(&rig, &[(MAX_LEASES, "3")]).await;
+        pass(&rig, 40).await;
+        rig.topic("u", 1).await;
+        for _ in 0..here {
+            rig.send("u", "other").await;
+            assert_eq!(rig.pop("g", "u", 1, LEASE_MS).await.len(), 1);
+        }
+        let known =
+            vec![BrokerLeases { broker: "peer".into(), leases: on_peer, ..Default::default() }];
+        let end = TurnEnd { group: "g".into(), delivered: on_peer, known, ..Default::default() };
+        rig.ok(Command::request(own::END_TURN).with_json(&end)).await;
+        assert_eq!(vouch(&rig, "next", "a").await.leases.len(), returning, "{here}, {on_peer}");
+    }
+}
+
+#[tokio::test]
+async fn a_workers_only_job_outlasts_its_deadline_in_an_outage() {
+    let (rig, _) = working(&["a"], true, 16).await;
+    super::oldest::set(&rig, &[(EXPIRE_AFTER, "10000")]).await;
+    pass(&rig, 40).await;
+    assert_eq!(pop(&rig, "new", true).await.unwrap().id(), "a");
 }
 
 #[tokio::test]

@@ -156,6 +156,7 @@ impl Receiver {
             memory.learn(self.state.now(), &end.known, &GroupLimits::of(&group.config.attributes));
             memory.peers.close(end.claim);
         }
+        self.record_usage(&limiter, end);
         limiter.turns.leave(self.state.now(), end, watch.is_some());
         let Some(watch) = watch else { return Ok(()) };
         tokio::select! {
@@ -167,6 +168,17 @@ impl Receiver {
         }
         limiter.turns.leave(self.state.now(), end, false);
         Ok(())
+    }
+
+    fn record_usage(&self, limiter: &Limiter, end: &TurnEnd) {
+        let (config, mut usage) = (self.state.config.load(), limiter.waiters.usage.lock());
+        let peers = end.known.iter().filter(|count| count.broker != config.broker_name);
+        if !end.known.is_empty() {
+            usage.peer_leases = peers.clone().map(|count| count.leases as usize).sum();
+        }
+        if end.delivered > 0 {
+            (usage.delivered_ms, usage.peers) = (Some(self.state.now()), peers.count());
+        }
     }
 
     /// Waits until the group has fewer leases here, another limit, or a later watch.

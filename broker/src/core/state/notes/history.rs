@@ -68,7 +68,9 @@ impl JobNote {
 
     /// Returns whether the delivery after `row` would only continue an interrupted attempt.
     pub(in crate::core) fn resumes(&self, row: &Lease) -> bool {
-        row.is_interrupted() || self.interrupted.is_some_and(|attempt| row.counted() < attempt)
+        row.is_interrupted()
+            || row.has_lost_sidecar()
+            || self.interrupted.is_some_and(|attempt| row.counted() < attempt)
     }
 
     /// Returns the note for a copy on another broker, where attempts and pop times begin anew.
