@@ -10,7 +10,7 @@ use waybill_store::{Admit, Batch, QueueKey};
 
 use super::Settler;
 use super::ends::NO_ATTEMPT_LEFT;
-use crate::core::ledger::outage::{Comeback, RESUME_MS};
+use crate::core::ledger::outage::{Comeback, RESUME_MS, Reconnect};
 use crate::core::ledger::{DeliveryRef, Lease, Ledger, MessageReader as _};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
@@ -35,6 +35,9 @@ impl Settler {
             let before = Lease::restore(stranded.lease);
             Some(match row {
                 _ if before.is_adoptable() => comeback.back_ms + RESUME_MS,
+                // A simple consumer fails a job by letting its lease expire, and a second expiry
+                // would show the readers of the dead-letter topic a second letter.
+                None if absence.reconnect == Reconnect::Backoff => return None,
                 Some(row) if row.is_released() => comeback.back_ms + stranded.left_ms,
                 _ => comeback.deadline_ms(stranded.left_ms).max(before.deadline_ms()),
             })

@@ -183,6 +183,18 @@ async fn a_workers_only_job_outlasts_its_deadline_in_an_outage() {
 }
 
 #[tokio::test]
+async fn the_return_of_a_simple_consumer_leaves_its_dead_letter() {
+    for (client, state) in [("a@http", JobState::Running), ("a", JobState::Failed)] {
+        let (rig, _) = working(&[client], false, 0).await;
+        pass(&rig, 40).await;
+        assert!(pop(&rig, "new", false).await.is_none());
+        assert_eq!(status(&rig, client).await.state, JobState::Failed);
+        assert!(pop(&rig, client, false).await.is_none());
+        assert_eq!(status(&rig, client).await.state, state);
+    }
+}
+
+#[tokio::test]
 async fn a_lease_that_expired_in_an_outage_goes_back_after_a_restart() {
     let (rig, jobs) = working(&["a@http"], false, 16).await;
     pass(&rig, 100).await;
