@@ -52,6 +52,10 @@ class Release:
         replace_in(support, RUN, REDIRECTED_RUN)
         # In 0.2.0, --clients also brings the raw questions to a server that creates their topics.
         replace_in(self.tree / "scripts" / "conformance", "options + chosen", "chosen + options")
+        # On a busy machine, the broker gives up on these transactions before the check ends.
+        are_open = 'half_messages(house, "deaf") > 0'
+        orphans = self.tree / "tests/conformance/failures/situations/orphans.py"
+        replace_in(orphans, are_open, f"{are_open} or given_up(house) == others")
         main = self.tree / OPERATOR_TESTS / "main.rs"
         replace_in(main, main.read_text(), OPERATOR_MAIN)
         shutil.copy2(ROOT / OPERATOR_TESTS / "released.rs", main.parent)

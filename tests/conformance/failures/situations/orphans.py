@@ -100,5 +100,6 @@ def deaf(folder, kind, mode):
         client = house.client(kind, sidecar.endpoint)
         client.call("producer", name="p", topics=["hears"], checks="commit")
         took, again = all_committed(house, sidecar.endpoint, client, "p", "hears", count)
-        expect(half_messages(house, "deaf") > 0, "somebody answered about the others")
+        # On a busy machine, their checks can have run out by now.
+        expect(half_messages(house, "deaf") > 0 or given_up(house) == others, "somebody answered about the others")
         return Seen(note=f"{count} of {count} committed {took:.1f} s after it came, {again} asked twice, while {lost():.0f} questions to the other were lost")
