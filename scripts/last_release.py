@@ -56,6 +56,9 @@ class Release:
         are_open = 'half_messages(house, "deaf") > 0'
         orphans = self.tree / "tests/conformance/failures/situations/orphans.py"
         replace_in(orphans, are_open, f"{are_open} or given_up(house) == others")
+        # A raw question polls up to its deadline, and such a machine can pause for over 100 ms.
+        reserve = 'patient(folder, {"longPollingReserveTimeInMillis": 1000}), "--namesrv'
+        replace_in(self.tree / "scripts/servers.py", 'patient(folder), "--namesrv', reserve)
         main = self.tree / OPERATOR_TESTS / "main.rs"
         replace_in(main, main.read_text(), OPERATOR_MAIN)
         shutil.copy2(ROOT / OPERATOR_TESTS / "released.rs", main.parent)
