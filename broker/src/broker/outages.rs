@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use waybill_net::remoting::server::Peer;
 use waybill_protocol::internal::members::UPTIME_MS;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{canonical, own};
@@ -65,6 +66,7 @@ impl Broker {
     /// See [`crate::Node::wait_for_reconnects`].
     pub fn wait_for_reconnects(&self, slow: &dyn Fn(&str) -> bool) {
         let settle = &self.core().settle;
+        settle.record_sidecar(Peer::local().connection, true);
         for id in settle.holders().iter().filter(|id| slow(id)) {
             if let Some(until_ms) = settle.prolong_for_reconnect(id)
                 && let Some(liveness) = &self.liveness

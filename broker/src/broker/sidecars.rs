@@ -24,6 +24,7 @@ impl Broker {
         self.clients.lock().connection_closed(self.now(), peer.connection);
         if self.sidecar_connections.lock().remove(&peer.connection).is_some() {
             let (core, now_ms) = (self.core(), self.now());
+            core.settle.record_sidecar(peer.connection, false);
             let members =
                 core.state.members.lock().reported.connection_ended(now_ms, peer.connection);
             // A worker over HTTP that calls seldom is in no list.
@@ -72,11 +73,13 @@ impl Broker {
                 )
             })?;
         self.sidecar_connections.lock().insert(peer.connection, peer.closed.clone());
+        self.core().settle.record_sidecar(peer.connection, true);
         if let Some(abandoned) = abandoned
             && let Some(closed) = self.sidecar_connections.lock().remove(&abandoned)
         {
             // Its polls would lease messages that no client receives.
             closed.cancel();
+            self.core().settle.record_sidecar(abandoned, false);
         }
         for client in &body.alive {
             if !client.is_empty() && !liveness.vouch(now, &sidecar, client) {

@@ -4,6 +4,9 @@
 //! available as usual. A client that returns gets back those that nobody has begun. It also leaves
 //! alone the jobs of the clients that were cut off with it, while those may still be reconnecting.
 //! That wait binds no other client, and moves no deadline.
+//!
+//! A last attempt is lost in the same way as any other: when another worker asks for it. Without
+//! such a worker, it fails only once its holder has had the chance to return.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,6 +24,8 @@ const SAME_OUTAGE_MS: i64 = 60_000;
 const LONG_OUTAGE_MS: i64 = 300_000;
 /// The most time that an HTTP worker's lease gets back. A new process may use a dead one's name.
 const HTTP_LEFT_MAX_MS: i64 = 120_000;
+/// The longest time for which a last attempt waits for a sidecar.
+const SIDECAR_WAIT_MS: i64 = 90 * 60_000;
 
 /// The way in which a client finds its next sidecar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +71,16 @@ pub(crate) struct Absence {
     pub(crate) reconnect: Reconnect,
 }
 
+impl Absence {
+    /// Returns the time by which a living holder is back, given the times since which today's
+    /// sidecars are connected. Those from before the outage are not the one that it waits for.
+    pub(crate) fn overdue_ms(self, left_ms: i64, sidecars: impl Iterator<Item = i64>) -> i64 {
+        let latest_ms = self.restart_ms.unwrap_or(self.since_ms) + SIDECAR_WAIT_MS;
+        let back_ms = sidecars.filter(|ms| *ms > self.since_ms).fold(latest_ms, i64::min);
+        Comeback { absence: self, sidecar_ms: Some(back_ms), back_ms }.expected_ms(left_ms)
+    }
+}
+
 /// The end of an [`Absence`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Comeback {
@@ -105,12 +120,16 @@ impl Comeback {
             None if (own.since_ms - other.since_ms).abs() <= SAME_OUTAGE_MS => own.since_ms,
             None => return None,
         };
-        let expected = Self { absence: Absence { since_ms, ..other }, ..*self };
-        if other.reconnect == Reconnect::PerCall {
-            return Some(expected.deadline_ms(left_ms));
+        Some(Self { absence: Absence { since_ms, ..other }, ..*self }.expected_ms(left_ms))
+    }
+
+    /// Returns the time by which a client that could return at `back_ms` has been heard of.
+    fn expected_ms(&self, left_ms: i64) -> i64 {
+        if self.absence.reconnect == Reconnect::PerCall {
+            return self.deadline_ms(left_ms);
         }
-        let soon_ms = self.back_ms + Reconnect::Prompt.delay_ms(self.back_ms - since_ms);
-        Some(expected.outage_end_ms().max(soon_ms))
+        let outage_ms = self.back_ms - self.absence.since_ms;
+        self.outage_end_ms().max(self.back_ms + Reconnect::Prompt.delay_ms(outage_ms))
     }
 }
 

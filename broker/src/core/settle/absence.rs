@@ -89,6 +89,18 @@ impl Settler {
         }
     }
 
+    /// Records that clients can return through a sidecar's connection, or no longer can.
+    pub(crate) fn record_sidecar(&self, connection: u64, is_open: bool) {
+        let now_ms = self.state.now();
+        self.state.outages.update(|table| {
+            if is_open {
+                table.sidecars.entry(connection).or_insert(now_ms);
+            } else {
+                table.sidecars.remove(&connection);
+            }
+        });
+    }
+
     /// Stops waiting for a client that a sidecar saw depart.
     pub(crate) fn forget_cut_off(&self, id: &str) {
         if self.is_cut_off(id) {

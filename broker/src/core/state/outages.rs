@@ -68,6 +68,8 @@ pub(in crate::core) struct CutOffClients {
     /// The jobs whose row is missing or outdated, each with the time at which to write it.
     unsaved: BTreeMap<JobKey, i64>,
     reviewed_ms: i64,
+    /// The time of the first report on each open connection of a sidecar.
+    pub(in crate::core) sidecars: BTreeMap<u64, i64>,
 }
 
 impl CutOffClients {
@@ -82,6 +84,16 @@ impl CutOffClients {
     pub(in crate::core) fn leases_of(&self, id: &str) -> Vec<StrandedLease> {
         let jobs = self.clients.get(id).into_iter().flat_map(|(_, jobs)| jobs);
         jobs.filter_map(|job| self.lease(*job).cloned()).collect()
+    }
+
+    /// Returns whether only an outage has ended a lease, and its holder may yet return.
+    pub(in crate::core) fn is_awaited(&self, job: JobKey, row: &Lease, now_ms: i64) -> bool {
+        let Some(StrandedLease { client, lease, left_ms, .. }) = self.lease(job) else {
+            return false;
+        };
+        let sidecars = self.sidecars.values().copied();
+        row.is_stranded_since(&Lease::restore(*lease))
+            && self.absence(client).is_some_and(|it| now_ms < it.overdue_ms(*left_ms, sidecars))
     }
 
     /// Adds a client that may have no lease. Such clients leave half of the table to the others.

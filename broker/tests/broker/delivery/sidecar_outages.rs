@@ -1,5 +1,6 @@
 //! A worker that outlives its sidecar gets back the jobs that nobody else has begun.
 
+use waybill_broker::core::DeliveryStep;
 use waybill_protocol::deduplication::{BY, UNFINISHED, WINDOW};
 use waybill_protocol::group_settings::{EXPIRE_AFTER, MAX_LEASES};
 use waybill_protocol::internal::members::{
@@ -49,6 +50,8 @@ async fn pass(rig: &Rig, seconds: i64) {
     for _ in 0..seconds {
         rig.clock.advance(1_000);
         rig.broker.release_lost_clients().await.unwrap();
+        let settle = &rig.broker.core().settle;
+        while let DeliveryStep::Moved(_) = settle.end_last_attempts().await.unwrap() {}
     }
 }
 
@@ -107,6 +110,36 @@ async fn dead_lettered() -> (Rig, Got) {
     assert_eq!(status(&rig, "a").await.state, JobState::Failed);
     pass(&rig, 100).await;
     (rig, jobs.remove(0))
+}
+
+#[tokio::test]
+async fn a_last_attempt_that_nobody_asks_for_has_no_end_in_an_outage_of_an_hour() {
+    for (client, is_managed) in [("a", true), ("a", false), ("a@http", false)] {
+        let (mut rig, _) = working(&[client], is_managed, 0).await;
+        for _ in 0..2 {
+            pass(&rig, 1_800).await;
+            assert_eq!(status(&rig, client).await.state, JobState::Waiting);
+            rig = restart(rig).await;
+        }
+        assert!(pop(&rig, client, is_managed).await.is_none());
+        let JobStatus { state, attempts, .. } = status(&rig, client).await;
+        assert_eq!((state, attempts), (JobState::Running, 1));
+    }
+}
+
+#[tokio::test]
+async fn a_last_attempt_fails_once_its_worker_could_have_returned() {
+    // The first sidecar has been connected all along, for another team.
+    for (connection, seconds) in [(0, 5_310), (1, 10)] {
+        let (mut rig, _) = working(&["a@waybill-work"], true, 0).await;
+        pass(&rig, 100).await;
+        rig.peer.connection = connection;
+        vouch(&rig, "next", "other").await;
+        for (seconds, state) in [(seconds - 1, JobState::Waiting), (3, JobState::Failed)] {
+            pass(&rig, seconds).await;
+            assert_eq!(status(&rig, "a@waybill-work").await.state, state);
+        }
+    }
 }
 
 #[tokio::test]

@@ -44,6 +44,12 @@ pub(super) fn judge(
         .then(|| format!("{invariant}: the job of {name} is {state:?} at attempt {attempts}"))
 }
 
+/// Returns whether a worker outlives the outage with a job that no newcomer asks for.
+pub(super) fn cannot_fail(schedule: &Schedule, worker: &Worker) -> bool {
+    matches!(worker.role, Role::Works | Role::Finishes)
+        && schedule.workers.iter().all(|it| it.role != Role::Joins)
+}
+
 /// Returns whether a living worker has been away for long enough to look dead, and is not back.
 fn is_missed(schedule: &Schedule, worker: &Worker, at: i64) -> bool {
     let Some((gone, back)) = schedule.sidecar else { return false };

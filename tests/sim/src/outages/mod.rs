@@ -9,8 +9,9 @@ use std::path::Path;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use waybill_protocol::group_settings::{RENEW_MAX_TIME, RESULTS};
+use waybill_protocol::job::JobState;
 
-use self::judge::judge;
+use self::judge::{cannot_fail, judge};
 use self::schedule::{GONE_AFTER_MS, Schedule};
 use self::worker::Life;
 use crate::client::Client;
@@ -22,6 +23,7 @@ use crate::rng::Rng;
 use crate::sim::Sim;
 
 const QUEUE: (&str, &str) = (TOPICS[0], GROUP);
+const STATUS_PERIOD_MS: i64 = 20_000;
 
 pub(crate) async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     let mut rng = Rng::new(seed);
@@ -43,9 +45,17 @@ pub(crate) async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     let life = |number| Life { cluster, schedule, number, redeliveries }.run();
     let observe = async {
         tokio::join!(remove_sidecar(cluster, schedule), remove_broker(cluster, schedule));
-        sim.sleep(schedule.end() - sim.now()).await;
         let client = Client::new(&sim, &cluster.net, &cluster.sidecars, "caller", 0);
         let mut violations = Vec::new();
+        while sim.now() < schedule.end() {
+            for owner in schedule.workers.iter().filter(|it| cannot_fail(schedule, it)) {
+                let status = client.job_status(QUEUE, &owner.name).await;
+                if status.is_some_and(|it| it.state == JobState::Failed) {
+                    violations.push(format!("Ends: the job of {} reads as failed", owner.name));
+                }
+            }
+            sim.sleep((schedule.end() - sim.now()).clamp(1, STATUS_PERIOD_MS)).await;
+        }
         for owner in schedule.workers.iter().filter(|it| it.has_job()) {
             let status = client.job_status(QUEUE, &owner.name).await.expect("a status");
             let all = redeliveries.lock();
