@@ -29,6 +29,7 @@ pub(super) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         }
         _ => {
             let (query, cluster) = (LoadQuery::from_json(body)?, cluster_view(command));
+            broker.record_contact(command, query.client_id.as_slice());
             Ok(encode_load(receive.group_load(&query, cluster.as_deref()).await?))
         }
     }

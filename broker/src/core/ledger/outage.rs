@@ -145,7 +145,7 @@ pub struct SparedJobs {
 
 impl SparedJobs {
     #[cold]
-    pub(super) fn contains(&self, lease: &Lease, now_ms: i64) -> bool {
+    pub(in crate::core) fn contains(&self, lease: &Lease, now_ms: i64) -> bool {
         let absent = self.absent.get(&(lease.holder, lease.pop_time_ms));
         let until_ms = absent.and_then(|&(it, left_ms)| self.comeback.spares_until_ms(it, left_ms));
         lease.may_be_running() && until_ms.is_some_and(|until_ms| now_ms < until_ms)

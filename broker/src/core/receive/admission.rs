@@ -207,7 +207,7 @@ impl<'a> LockedUsage<'a> {
 
 impl GroupUsage for LockedUsage<'_> {
     fn leases(&mut self) -> u32 {
-        let here = self.receiver.leases_of(&self.lock().topics);
+        let here = self.receiver.state.leases_of(&self.lock().topics);
         here.saturating_add(self.cluster.map_or(0, |cluster| cluster.usage.leases))
     }
 

@@ -240,7 +240,7 @@ impl<'a> GroupView<'a> {
 
 impl GroupUsage for GroupView<'_> {
     fn leases(&mut self) -> u32 {
-        let here = self.receiver.leases_of(self.group_topics);
+        let here = self.receiver.state.leases_of(self.group_topics);
         self.silent.iter().fold(here, |sum, peer| sum.saturating_add(peer.leases))
     }
 

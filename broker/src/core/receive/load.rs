@@ -87,6 +87,9 @@ impl Receiver {
                 self.other_offers(&group, own, &topics, &memory, &query.waiting_topics);
             load.counted_ms = Some(self.state.steady_ms());
             memory.record_turn(self.state.now(), query, &limits, &mut load);
+            if let Some(spared) = self.state.outages.spared_by(query.client_id.as_deref()) {
+                load.claimed = load.claimed.max(self.claimed_by_absent(group.id, &limits, &spared));
+            }
         }
         Ok(load)
     }
@@ -119,7 +122,7 @@ impl Receiver {
         }
         let version = memory.next_version(self.state.now());
         BrokerLeases {
-            leases: self.leases_of(topics),
+            leases: self.state.leases_of(topics),
             key_leases,
             version,
             ..BrokerLeases::default()

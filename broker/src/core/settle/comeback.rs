@@ -10,6 +10,7 @@ use waybill_store::{Admit, Batch, QueueKey};
 
 use super::Settler;
 use super::ends::NO_ATTEMPT_LEFT;
+use super::release::EXPIRING_MS;
 use crate::core::ledger::outage::{Comeback, RESUME_MS, Reconnect};
 use crate::core::ledger::{DeliveryRef, Lease, Ledger, MessageReader as _};
 use crate::core::state::candidates::LogCandidates;
@@ -123,11 +124,17 @@ impl Settler {
         // All leases of the group may have the same key.
         let of_key = limits.max_key_leases.filter(|_| limits.is_fair);
         let limit = limits.max_leases.into_iter().chain(of_key).min()?;
-        let since_ms = leases.iter().map(|it| it.since_ms).min()?;
-        let allowance = state.limit_waiters.usage(of.group).allowance(limit as usize, since_ms);
-        let topics = state.group_topics_of(of.group);
-        let counts = topics.iter().filter_map(|it| Some(it.open_ledger()?.leases(state.now())));
-        Some(allowance.saturating_sub(counts.sum()))
+        let ledger = of.open_ledger()?;
+        let end_of = |it: &StrandedLease| {
+            let row = ledger.get(it.job.queue.queue, it.job.offset);
+            let row = row.filter(|row| row.pop_time_ms == it.lease.pop_time_ms);
+            // A likely death frees the lease shortly before its deadline.
+            row.map_or(it.since_ms, |row| it.since_ms.max(row.deadline_ms() - EXPIRING_MS - 1))
+        };
+        let ended_ms = leases.iter().map(end_of).min()?;
+        drop(ledger);
+        let allowance = state.limit_waiters.usage(of.group).allowance(limit as usize, ended_ms);
+        Some(allowance.saturating_sub(state.leases_of(&state.group_topics_of(of.group)) as usize))
     }
 
     /// Returns whether a lease could still go back to its holder.

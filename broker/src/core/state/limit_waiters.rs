@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::State;
 use super::group_topic::GroupTopic;
 
 /// The polls of one group with limits or fair shares.
@@ -33,9 +34,10 @@ pub(in crate::core) struct RecentUsage {
 }
 
 impl RecentUsage {
-    /// Returns the most leases that this broker may have once those of `since_ms` are back.
-    pub(in crate::core) fn allowance(self, limit: usize, since_ms: i64) -> usize {
-        if self.delivered_ms.is_some_and(|ms| ms <= since_ms) {
+    /// Returns the most leases that this broker may have once those that ended at `ended_ms` are
+    /// back.
+    pub(in crate::core) fn allowance(self, limit: usize, ended_ms: i64) -> usize {
+        if self.delivered_ms.is_some_and(|ms| ms <= ended_ms) {
             return usize::MAX;
         }
         // The other brokers may give leases back at the same moment.
@@ -85,5 +87,13 @@ impl LimitWaiters {
                 group_topic.waiters.wake_each_queue();
             }
         }
+    }
+}
+
+impl State {
+    /// Counts the messages that a group's consumers are working on.
+    pub(in crate::core) fn leases_of(&self, topics: &[Arc<GroupTopic>]) -> u32 {
+        let counts = topics.iter().filter_map(|it| Some(it.open_ledger()?.leases(self.now())));
+        u32::try_from(counts.sum::<usize>()).unwrap_or(u32::MAX)
     }
 }

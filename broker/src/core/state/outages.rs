@@ -4,6 +4,7 @@
 //! here. No ledger is locked under this table's lock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -84,6 +85,10 @@ impl CutOffClients {
     pub(in crate::core) fn leases_of(&self, id: &str) -> Vec<StrandedLease> {
         let jobs = self.clients.get(id).into_iter().flat_map(|(_, jobs)| jobs);
         jobs.filter_map(|job| self.lease(*job).cloned()).collect()
+    }
+
+    pub(in crate::core) fn jobs(&self, range: Range<JobKey>) -> impl Iterator<Item = &JobKey> {
+        self.leases.range(range).map(|(job, _)| job)
     }
 
     /// Returns whether only an outage has ended a lease, and its holder may yet return.

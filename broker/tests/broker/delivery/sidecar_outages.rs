@@ -11,7 +11,7 @@ use waybill_protocol::job::{
     status_request,
 };
 use waybill_protocol::remoting::codes::{own, request, response};
-use waybill_protocol::remoting::turns::{BrokerLeases, TurnEnd};
+use waybill_protocol::remoting::turns::{BrokerLeases, GroupLoad, LoadQuery, TurnEnd};
 use waybill_protocol::remoting::{
     Command, ConfirmedDeliveries, CreateTopicRequestHeader, Handover, NAMED_BY_CLIENT,
     PopMessageRequestHeader, SubscriptionGroupConfig, VouchBody, VouchRequest,
@@ -205,6 +205,25 @@ async fn leases_go_back_only_as_far_as_others_have_left_the_limit_unused() {
         rig.ok(Command::request(own::END_TURN).with_json(&end)).await;
         assert_eq!(vouch(&rig, "next", "a").await.leases.len(), returning, "{here}, {on_peer}");
     }
+}
+
+#[tokio::test]
+async fn the_first_worker_that_returns_leaves_the_others_their_part_of_a_limit() {
+    let (rig, jobs) = working(&["a", "b"], true, 16).await;
+    super::oldest::set(&rig, &[(MAX_LEASES, "2")]).await;
+    rig.send("t", "next").await;
+    pass(&rig, 100).await;
+    for (client, claimed) in [("a", 2), ("new", 0)] {
+        let (group, topic, client_id) = ("g".into(), "t".into(), Some(client.into()));
+        let query = LoadQuery { group, topic, client_id, ..Default::default() };
+        let mut turn = Command::request(own::QUERY_LOAD).with_json(&query);
+        turn.ext.set_number(UPTIME_MS, 0);
+        assert_eq!(rig.ok(turn).await.json::<GroupLoad>().unwrap().claimed, claimed);
+    }
+    assert!(pop(&rig, "a", true).await.is_none());
+    assert_eq!(vouch(&rig, "next", "b").await.leases.len(), 1);
+    rig.ack("g", "t", &jobs[0].handle).await;
+    assert_eq!(pop(&rig, "a", true).await.unwrap().id(), "next");
 }
 
 #[tokio::test]

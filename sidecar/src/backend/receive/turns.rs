@@ -115,6 +115,7 @@ impl MessageService {
         // If a broker fails, the others are asked what they remember of it.
         let answers = loop {
             let mut request = Command::request(own::QUERY_LOAD).with_json(&query);
+            self.add_uptime(&mut request);
             if order.levels != LevelOrder::HighestFirst {
                 ClusterView::default().in_order(order).add_to(&mut request);
             }

@@ -191,7 +191,7 @@ impl Receiver {
             let topics = Arc::clone(&limiter.waiters.topics.lock());
             if limiter.turns.watches.load(Ordering::SeqCst) != number
                 || GroupLimits::of(&group.config.attributes).max_leases != watch.max_leases
-                || self.leases_of(&topics) < watch.leases
+                || self.state.leases_of(&topics) < watch.leases
             {
                 return;
             }
