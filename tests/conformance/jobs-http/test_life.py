@@ -184,3 +184,5 @@ def test_unique_keys_stay_taken_while_their_broker_restarts(stack, folder):
     for key in ("waiting", "delayed"):
         assert "holder has stopped" in send(at_other, key, 429)["error"]["message"]
     assert all(send(at_other, key)["unchecked"] for key in ("done", "new"))
+    mixed = [{"body": "x", "keys": [key]} for key in ("waiting", "neighbour")]
+    assert at_other.call("topics/q/messages/batch", {"messages": mixed})["results"][1]["unchecked"]

@@ -107,10 +107,8 @@ pub(super) async fn send(
     let Firsts { claim, mut receipts, unchecked } =
         find_firsts(broker, &core, topic, (&keys, &ids), origin).await?;
     if unchecked > 0 {
-        let new = keys.iter().zip(&receipts).filter_map(|(key, it)| key.filter(|_| it.is_none()));
-        for key in new {
-            stop::check_key(broker, &topic.config.topic_name, key)?;
-        }
+        let new = keys.iter().zip(&receipts).filter(|(_, first)| first.is_none());
+        stop::check_keys(broker, &topic.config.topic_name, new.map(|(key, _)| *key))?;
     }
 
     // A batch may repeat itself. `firsts` has the index of the first message with each key.

@@ -38,10 +38,20 @@ pub(crate) async fn announce_taken_keys(broker: &Broker) {
     }
 }
 
-/// Rejects a key that a stopped broker has announced.
-pub(super) fn check_key(broker: &Broker, topic: &str, key: Digest) -> Result<(), BrokerError> {
+/// Rejects a batch whose new messages all have keys that stopped brokers have announced.
+///
+/// Any other batch is stored, as it has one answer and may combine the sends of several callers.
+pub(super) fn check_keys(
+    broker: &Broker,
+    topic: &str,
+    keys: impl Iterator<Item = Option<Digest>>,
+) -> Result<(), BrokerError> {
     let now_ms = broker.now();
-    match broker.absent_keys.lock().holder(now_ms, topic, DigestText::of(key).as_str()) {
+    let holder_of = |key: Option<Digest>| {
+        let key = DigestText::of(key?);
+        broker.absent_keys.lock().holder(now_ms, topic, key.as_str()).map(str::to_owned)
+    };
+    match keys.map(holder_of).collect::<Option<Vec<_>>>().unwrap_or_default().first() {
         None => Ok(()),
         Some(holder) => Err(BrokerError::Busy(format!(
             "broker {holder} has stopped with an unfinished job of this unique key; retry"
