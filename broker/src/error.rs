@@ -44,6 +44,14 @@ pub enum BrokerError {
     /// The requested message or offset does not exist.
     #[error("{0}")]
     NotFound(String),
+    /// The newest job with a key is gone without a known end, so no earlier job may stand for it.
+    #[error("topic {topic} has no such job on this broker")]
+    JobDropped {
+        /// The job's topic.
+        topic: String,
+        /// The time at which it was stored, in milliseconds since 1970.
+        stored_ms: i64,
+    },
     /// The transaction already has a different decision.
     #[error("{0}")]
     Decided(String),
@@ -109,7 +117,7 @@ impl BrokerError {
             Self::StaleHandle(_) => response::NO_MESSAGE,
             Self::IllegalOperation(_) => response::ILLEGAL_OPERATION,
             Self::TopicNotEmpty(_) => own_response::TOPIC_NOT_EMPTY,
-            Self::NotFound(_) => response::QUERY_NOT_FOUND,
+            Self::NotFound(_) | Self::JobDropped { .. } => response::QUERY_NOT_FOUND,
             Self::Decided(_) => response::ILLEGAL_OPERATION,
             Self::NotSupported(_) => response::REQUEST_CODE_NOT_SUPPORTED,
             Self::IllegalFilter(_) => response::SUBSCRIPTION_PARSE_FAILED,
@@ -134,6 +142,8 @@ impl BrokerError {
         let mut response = Command::response(self.code(), self.to_string());
         if let Self::SlotsOutdated(epoch) = self {
             response.ext.set_number(SLOT_EPOCH, *epoch);
+        } else if let Self::JobDropped { stored_ms, .. } = self {
+            response.ext.set_number("droppedStoredAt", *stored_ms);
         } else if let Self::Blocked(reason, shortfall) = self {
             reason.add_to(&mut response);
             match shortfall {

@@ -31,6 +31,13 @@ pub(crate) struct FoundJobs {
     pub(crate) incomplete: Option<BackendError>,
 }
 
+/// The answer of one broker to a [`JobQuery`].
+pub(crate) struct JobAnswer {
+    pub(crate) job: Option<JobRecord>,
+    /// Without a job: the store time of one with this key that a purge or retention has dropped.
+    dropped_ms: Option<i64>,
+}
+
 impl MessageService {
     /// Sends reports to their broker in one request, and returns an answer for each.
     pub(crate) async fn report_jobs(
@@ -69,12 +76,22 @@ impl MessageService {
         if route.is_partial {
             found.incomplete = Some(cannot_tell("a broker does not answer"));
         }
+        let mut dropped_ms = None;
         for answer in join_all(calls).await {
             match answer {
-                Ok(job) => found.jobs.extend(job),
+                Ok(answer) => {
+                    found.jobs.extend(answer.job);
+                    dropped_ms = dropped_ms.max(answer.dropped_ms);
+                }
                 Err(error) => found.incomplete = Some(error),
             }
         }
+        // The end of an earlier job may outlast both messages, and is not that of the dropped job.
+        found.jobs.retain(|JobRecord { status, .. }| {
+            !status.state.has_ended()
+                || status.offset.is_some()
+                || Some(status.stored_at) >= dropped_ms
+        });
         // Of equal ends the last is chosen, and a drained broker keeps only the bare end.
         found.jobs.sort_by_key(|JobRecord { status, .. }| {
             (status.result.is_some(), status.checkpoint.is_some(), status.attempts)
@@ -88,7 +105,7 @@ impl MessageService {
         broker: &str,
         JobQuery { group, topic, name, with_message }: JobQuery<'_>,
         wait: Duration,
-    ) -> Result<Option<JobRecord>, BackendError> {
+    ) -> Result<JobAnswer, BackendError> {
         let wait_ms = i64::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(i64::MAX);
         let mut request = status_request(group, topic, name, wait_ms);
         if with_message {
@@ -98,8 +115,14 @@ impl MessageService {
         let answer =
             answer.map_err(|silent| cannot_tell(&format!("{broker}: {}", silent.error)))?;
         match answer.code {
-            response::SUCCESS => JobRecord::from_json(&answer.body).map(Some).map_err(unreadable),
-            response::QUERY_NOT_FOUND | response::TOPIC_NOT_EXIST => Ok(None),
+            response::SUCCESS => {
+                let job = Some(JobRecord::from_json(&answer.body).map_err(unreadable)?);
+                Ok(JobAnswer { job, dropped_ms: None })
+            }
+            response::QUERY_NOT_FOUND | response::TOPIC_NOT_EXIST => {
+                let dropped_ms = answer.ext.get("droppedStoredAt").and_then(|ms| ms.parse().ok());
+                Ok(JobAnswer { job: None, dropped_ms })
+            }
             _ => Err(from_response(&answer, Subject { topic, group, by_handle: false })),
         }
     }

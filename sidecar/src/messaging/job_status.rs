@@ -140,8 +140,8 @@ impl Messaging {
             let pause_end = Instant::now() + RETRY_PAUSE.min(rest);
             let change = async {
                 if let Ok(JobRecord { status, .. }) = &status
-                    && let Ok(Some(later)) = self.messages.job_at(&status.broker, query, rest).await
-                    && later.status.state.has_ended()
+                    && let Ok(later) = self.messages.job_at(&status.broker, query, rest).await
+                    && later.job.is_some_and(|job| job.status.state.has_ended())
                 {
                     return;
                 }

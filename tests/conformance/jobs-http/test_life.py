@@ -134,6 +134,28 @@ def test_the_chain_of_the_manual_has_one_trace_and_keeps_a_failure(cluster):
     assert broken["state"] == "failed"
 
 
+def test_a_purged_job_does_not_read_as_an_earlier_success_of_its_key(stack, folder):
+    cluster = Cluster(stack, folder, brokers=2)
+    queue = Queue(cluster, "q", group="--results on")
+    near, far = (
+        Caller(stack, servers.sidecar(folder / f"at-{number}", broker.address))
+        for number, broker in enumerate(cluster.brokers)
+    )
+    done = near.call(queue.messages, {"body": "x", "keys": ["once", "near", "far"]})["messageId"]
+    queue.finish(1)
+    near.call(queue.messages, {"body": "x", "keys": ["near"]})
+    far.call(queue.messages, {"body": "x", "keys": ["far"]})
+    cluster.admin("topic purge q --yes")
+
+    def wait(name):
+        line = f"message status --topic q --group q {name} --wait --endpoint"
+        command = [WAYBILL, *line.split(), cluster.sidecar.address]
+        return subprocess.run(command, timeout=LIMIT_S, check=False).returncode
+
+    names = (f"--id {done}", "--key once", "--key near", "--key far")
+    assert [wait(name) for name in names] == [0, 0, 1, 1]
+
+
 def test_unique_keys_span_brokers_and_a_silent_one_shows(stack, folder):
     holder = Caller(stack, servers.broker(folder / "holder", brokerName="holder"))
     cluster = Cluster(stack, folder, clusterBrokers=holder.address)

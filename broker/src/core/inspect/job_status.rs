@@ -6,9 +6,11 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::job::{CHECKPOINT, JobName, JobRecord, JobState, JobStatus};
-use waybill_protocol::message::{StoredMessage, properties};
+use waybill_protocol::message::{StoredMessage, peek_properties, properties};
+use waybill_store::{Keyspace, Location, QueueKey};
 
 use super::Inspector;
+use super::lookup::time_in_log;
 use super::members::ClientDirectory;
 use super::query::{MessageSelector, Query, QueryAnswer};
 use crate::core::ledger::MessageRef;
@@ -112,16 +114,25 @@ impl Inspector {
         }
         let mut jobs = Vec::new();
         for queued in &found.matches {
-            jobs.extend(self.queued_status(&group, topic.id, queued)?);
+            let key = QueueKey { topic: topic.id, queue: queued.queue };
+            let message = (&queued.payload, Location::Queued(key, queued.entry));
+            jobs.extend(self.queued_status(&group, topic.id, queued)?.zip(Some(message)));
         }
         // A half message is no job yet.
         for parked in &found.parked {
             let status =
                 |due_ms| self.scheduled_status(&group, &parked.row, &parked.payload, due_ms);
-            jobs.extend(parked.due_ms.and_then(status));
+            let message = (&parked.payload, Location::Parked(Keyspace::Timer, parked.row));
+            jobs.extend(parked.due_ms.and_then(status).zip(Some(message)));
         }
         // Of two jobs that were stored in one millisecond, the later in the log is the newer.
-        jobs.sort_by_key(|job| job.position);
+        jobs.sort_by_key(|(job, _)| job.position);
+        // A job that no scan has yet found past its deadline must not hide its replacement.
+        let newest = jobs.pop();
+        jobs.retain(|(job, message)| {
+            job.state.has_ended() || !self.append.has_freed_key(topic, query.group, *message)
+        });
+        let jobs = Vec::from_iter(jobs.into_iter().chain(newest).map(|(job, _)| job));
         let job = match JobStatus::choose(jobs) {
             Some(status) if !status.state.has_ended() => {
                 Some(self.with_history(group.id, topic.id, status)?)
@@ -132,6 +143,17 @@ impl Inspector {
                 self.find_end(&group, topic, query.name, (status, own)).await?
             }
         };
+        if let Some(dropped) = found.dropped.as_ref().filter(|it| is_job_of(query.group, it))
+            && let (JobName::Key(_), stored_ms) = (query.name, time_in_log(dropped))
+            && found.count() == 0
+            && let id =
+                properties::get(peek_properties(dropped).unwrap_or_default(), properties::UNIQ_KEY)
+            && job.as_ref().is_none_or(|JobRecord { status, .. }| {
+                status.stored_at < stored_ms && id != Some(&status.message_id)
+            })
+        {
+            return Err(BrokerError::JobDropped { topic: query.topic.to_owned(), stored_ms });
+        }
         match job {
             Some(mut job) => {
                 let own =

@@ -90,6 +90,7 @@ impl Inspector {
                 }
                 let location = self.state.store.locate(*position)?;
                 let Some(location) = location.filter(|it| it.queue().topic == topic.id) else {
+                    answer.dropped.get_or_insert(payload);
                     continue;
                 };
                 let is_wanted = match location {
@@ -247,7 +248,7 @@ impl Inspector {
 }
 
 /// Returns the time at which a payload entered the log, which a delay does not change.
-fn time_in_log(payload: &Bytes) -> i64 {
+pub(super) fn time_in_log(payload: &Bytes) -> i64 {
     let message = StoredMessage::decode(&mut payload.clone());
     message.map_or(0, |message| message.store_timestamp)
 }

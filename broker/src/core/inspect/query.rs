@@ -60,6 +60,8 @@ pub struct QueryAnswer {
     pub matches: Vec<Match>,
     /// The delayed and half messages that match an id or a key.
     pub parked: Vec<ParkedMatch>,
+    /// The newest match that is still in the log, but that was purged, dropped or recalled.
+    pub dropped: Option<Bytes>,
     /// Whether the queues were scanned, which finds no parked messages.
     pub is_scan: bool,
     /// Number of messages examined.

@@ -1,6 +1,10 @@
 //! The status of a job, the wait for its end, and lists.
 
+use waybill_protocol::deduplication::{BY, UNFINISHED, WINDOW};
+use waybill_protocol::expiry::DEADLINE;
+use waybill_protocol::group_settings::ON_EXPIRY;
 use waybill_protocol::job::{Progress, WAIT_MS_MAX};
+use waybill_protocol::remoting::CreateTopicRequestHeader;
 
 use super::*;
 use crate::lite;
@@ -96,6 +100,25 @@ async fn a_key_names_a_delayed_job_that_has_joined_its_queue_behind_many_finishe
     rig.broker.deliver_due().await.unwrap();
     let job = rig.ok(status_request("g", "t", JobName::Key("same"), 0)).await;
     assert_eq!(job.json::<JobStatus>().unwrap().message_id, "delayed");
+}
+
+#[tokio::test]
+async fn a_unique_key_names_the_replacement_of_an_overdue_job() {
+    let rig = rig(&[], &[]).await;
+    let attributes = Some(format!("+{UNFINISHED}=true,+{BY}=key,+{WINDOW}=1000"));
+    let header = CreateTopicRequestHeader { attributes, ..CreateTopicRequestHeader::new("t", 1) };
+    rig.ok(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header)).await;
+    let mut expiring = group("g", &[RESULTS]);
+    expiring.attributes.insert(ON_EXPIRY.key.into(), "drop".into());
+    rig.group_with(expiring).await;
+    assert!(rig.pop("g", "t", 1, MINUTE).await.is_empty());
+    let (key, deadline) = ((properties::KEYS, "same"), (rig.clock_now() + MINUTE).to_string());
+    rig.ok(send("old", &[key, (properties::TIMER_DELAY_SEC, "600"), (DEADLINE, &deadline)])).await;
+    rig.clock.advance(2 * MINUTE);
+    rig.ok(send("new", &[key])).await;
+    report(&rig, &next(&rig).await, success("")).await;
+    let job = rig.ok(status_request("g", "t", JobName::Key("same"), 0)).await;
+    assert_eq!(job.json::<JobStatus>().unwrap().message_id, "new");
 }
 
 #[tokio::test]

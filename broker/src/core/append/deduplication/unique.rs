@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use waybill_protocol::deduplication::is_unique;
 use waybill_protocol::expiry::Expiry;
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
@@ -54,6 +55,19 @@ impl Appender {
             }
         }
         Ok(false)
+    }
+
+    /// Returns whether a message of a topic with unique keys can no longer run in a group.
+    pub(in crate::core) fn has_freed_key(
+        &self,
+        topic: &TopicInfo,
+        group: &str,
+        (payload, location): (&Bytes, Location),
+    ) -> bool {
+        is_unique(&topic.config.attributes)
+            && StoredMessage::decode(&mut payload.clone()).is_ok_and(|message| {
+                matches!(self.holds_key((&message, location), Some(group), false), Ok(false))
+            })
     }
 
     /// Returns the groups for whose sake a message keeps its unique key.
