@@ -19,7 +19,7 @@ pub(crate) const ENDS: &[u8] = b"end/";
 /// The first key after all ends.
 pub(crate) const ENDS_END: &[u8] = b"end0";
 
-/// The end of a job. Without a state, it was replayed, has succeeded late or was transferred.
+/// The end of a job. Without a state, it was replayed, skipped or transferred, or succeeded late.
 ///
 /// `Finished` is a late success in a group without results, after which other workers are too late.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

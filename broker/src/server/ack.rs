@@ -337,7 +337,7 @@ pub(super) fn refused(effect: &Effect) -> BrokerError {
             Effect::Stale => "the message has since been redelivered",
             Effect::Ended | Effect::AlreadyDone => "the message is acknowledged",
             Effect::Unknown | Effect::Changed { .. } => {
-                "the message was never delivered to this group"
+                "the message was never delivered to this group, or a reset has ended its lease"
             }
         }
         .into(),

@@ -100,6 +100,10 @@ impl Inspector {
             job.status.state = JobState::Succeeded;
         } else if is_passed && marks.was_skipped {
             job.cause = Some(SKIPPED.to_owned());
+            // After a filter, the note lasts until the next clean-up.
+            let note = message.map(|it| notes.get(&self.state.store, (it.queue, it.entry.offset)));
+            let note = note.filter(|it| !it.history.is_empty()).or(row.map(|row| row.note));
+            job.history = note.unwrap_or_default().attempts();
             (job.status.state, job.status.error) = (JobState::Failed, Some(SKIPPED_ERROR.into()));
         } else if is_passed && keeps_results(&group.config) {
             job.cause = Some(UNKNOWN.to_owned());

@@ -43,6 +43,15 @@ async fn neighbours_with_one_end_share_a_row_that_a_replay_splits_and_a_purge_re
 }
 
 #[tokio::test]
+async fn a_skipped_job_keeps_its_attempts() {
+    let rig = rig(&[RESULTS], &["job"]).await;
+    report(&rig, &next(&rig).await, Report { outcome: RETRY_NOW, ..failure("once") }).await;
+    reset(&rig, ResetTo::Latest).await;
+    let JobRecord { cause, history, .. } = record(&rig, "job").await;
+    assert_eq!((cause.as_deref(), history[0].error.as_deref()), (Some(SKIPPED), Some("once")));
+}
+
+#[tokio::test]
 async fn a_group_without_results_has_no_marks() {
     let rig = rig(&[], &["done", "reset", "filtered"]).await;
     report(&rig, &next(&rig).await, JobOutcome::Succeed.into()).await;

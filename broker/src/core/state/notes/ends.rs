@@ -5,7 +5,7 @@
 
 use waybill_store::{Admit, Batch, Keyspace, QueueKey, StoreError};
 
-use super::Job;
+use super::{Job, JobNotes};
 use crate::core::state::State;
 use crate::core::state::group_topic::GroupTopic;
 use crate::rows::end::{ENDS, ENDS_END, JobEnd};
@@ -31,13 +31,9 @@ impl State {
         self.mark_replayed(of, Scope::queue(first.0), first.1);
         let first = of.notes.key(first);
         let until = JobKey { offset: u64::MAX, ..first }.encode(ENDS);
-        let mut from = first.encode(ENDS);
-        loop {
-            let page = self.store.range(Keyspace::Meta, &from, &until, PAGE)?;
-            let Some((last, _)) = page.last() else { return Ok(()) };
-            from = [last.as_ref(), &[0]].concat();
+        self.for_each_page(&first.encode(ENDS)[..]..&until[..], PAGE, |page| {
             let mut batch = Batch::new();
-            for (key, value) in &page {
+            for (key, value) in page {
                 let Some(job) = JobKey::decode(ENDS, key) else { continue };
                 let end = JobEnd::decode(value).filter(|_| of.notes.keeps_results());
                 let mut end = end.unwrap_or_default();
@@ -46,6 +42,21 @@ impl State {
             }
             // The next deliveries of these jobs follow in the log, and are awaited.
             drop(self.store.submit(batch));
+        })
+    }
+
+    /// Saves the attempts from the note of a job that was skipped. An earlier end stays.
+    pub(super) fn keep_skipped_attempts(&self, notes: &JobNotes, job: Job) {
+        let earlier = || self.job_end(notes.key(job)).map(|end| end.and_then(|it| it.state));
+        if notes.marks(job, &[]).was_skipped
+            // A reset may be the way out of a full disk.
+            && self.store.admit(Admit::Append).is_ok()
+            && matches!(earlier(), Ok(None))
+        {
+            let (mut end, mut batch) = (JobEnd::default(), Batch::new());
+            end.note.history = notes.get(&self.store, job).history;
+            end.put(notes.key(job), &mut batch);
+            self.store.submit_lazily(batch);
         }
     }
 

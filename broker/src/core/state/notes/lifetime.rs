@@ -1,9 +1,11 @@
 //! Loads the bits of the notes, and removes those whose jobs have ended without a settlement.
 
 use std::collections::HashSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use waybill_protocol::message::properties;
 
 use super::{Job, JobNotes};
@@ -42,13 +44,9 @@ impl State {
 
     /// Reads all notes once, after the ledgers were restored.
     pub(in crate::core) fn restore_notes(&self) -> Result<(), StoreError> {
-        let mut from = NOTES.to_vec();
-        loop {
-            let page = self.store.range(Keyspace::Meta, &from, NOTES_END, PAGE)?;
-            let Some((last, _)) = page.last() else { return Ok(()) };
-            from = [last.as_ref(), &[0]].concat();
+        self.for_each_page(NOTES..NOTES_END, PAGE, |page| {
             let mut orphans = Vec::new();
-            for (row_key, value) in &page {
+            for (row_key, value) in page {
                 if let Some((key, note)) =
                     JobKey::decode(NOTES, row_key).zip(JobNote::decode(value))
                     && !self.restore_note(key, &note)
@@ -57,6 +55,22 @@ impl State {
                 }
             }
             self.store.clean_up(Keyspace::Meta, orphans);
+        })
+    }
+
+    /// Reads a range of `Meta`, `size` rows at a time.
+    pub(super) fn for_each_page(
+        &self,
+        keys: Range<&[u8]>,
+        size: usize,
+        mut visit: impl FnMut(&[(Bytes, Bytes)]),
+    ) -> Result<(), StoreError> {
+        let mut from = keys.start.to_vec();
+        loop {
+            let page = self.store.range(Keyspace::Meta, &from, keys.end, size)?;
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            from = [last.as_ref(), &[0]].concat();
+            visit(&page);
         }
     }
 
@@ -211,6 +225,7 @@ impl State {
     fn forget_among(&self, notes: &JobNotes, jobs: &[Job], matters: impl Fn(Job) -> bool) {
         let mut batch = Batch::new();
         for job in jobs.iter().filter(|job| !matters(**job)) {
+            self.keep_skipped_attempts(notes, *job);
             notes.remove(*job, &mut batch);
         }
         // No need to wait: a failed commit fails the whole store.

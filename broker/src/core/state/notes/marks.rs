@@ -121,17 +121,13 @@ impl State {
     }
 
     pub(in crate::core) fn restore_marks(&self) -> Result<(), StoreError> {
-        let mut from = MARKS.to_vec();
-        loop {
-            let page = self.store.range(Keyspace::Meta, &from, MARKS_END, PAGE)?;
-            let Some((last, _)) = page.last() else { return Ok(()) };
-            from = [last.as_ref(), &[0]].concat();
-            for (key, value) in &page {
+        self.for_each_page(MARKS..MARKS_END, PAGE, |page| {
+            for (key, value) in page {
                 if let Some((group, topic, start, run)) = mark::read(key, value) {
                     self.notes.open(group, topic).marks.lock().restore(start, run);
                 }
             }
-        }
+        })
     }
 
     /// Removes the runs whose messages or group are gone.
