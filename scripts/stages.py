@@ -40,6 +40,7 @@ class Stage:
     tiers: tuple = ("system",)  # the targets of make that run it
     continues: bool = False  # it uses what the stage before it made, so the two stay together
     report: pathlib.Path | None = None  # the JUnit file that it writes, which counts in place of its output
+    head_start: list | None = None  # a later stage's command, which gets the idle time of this one and is then interrupted
 
 
 @dataclasses.dataclass
@@ -63,7 +64,8 @@ def run(stage):
     log = LOGS / f"{stage.name}.log"
     print(f"\n== {stage.name}: {' '.join(map(str, stage.command))}", flush=True)
     started = time.monotonic()
-    code = execute(stage, log)
+    with Beside(f"{stage.name}-beside", stage.head_start) if stage.head_start else contextlib.nullcontext():
+        code = execute(stage, log)
     return judge(stage, code, time.monotonic() - started, log.read_text(errors="replace"))
 
 

@@ -161,6 +161,15 @@ class BesideTheStages(unittest.TestCase):
             self.assertIn(seen[1], "SR")
             self.assertIsNotNone(beside.process.returncode)
 
+    def test_a_head_start_runs_during_its_stage_and_ends_with_it(self):
+        with tempfile.TemporaryDirectory() as directory, mock.patch.object(stages, "LOGS", pathlib.Path(directory)), \
+                mock.patch("builtins.print"):
+            pid = pathlib.Path(directory) / "pid"
+            stage = stages.Stage("first", ["sh", "-c", f"until [ -s {pid} ]; do sleep 0.05; done"], 120,
+                                 head_start=["sh", "-c", f"echo $$ >{pid}; exec sleep 600"])
+            self.assertEqual(stages.run(stage).failed, 0)
+            self.assertFalse(pathlib.Path("/proc", pid.read_text().strip()).exists())
+
     def test_a_background_stage_is_judged(self):
         with tempfile.TemporaryDirectory() as directory, mock.patch.object(stages, "LOGS", pathlib.Path(directory)), \
                 mock.patch("builtins.print"):
