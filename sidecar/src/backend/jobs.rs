@@ -20,6 +20,8 @@ pub(crate) struct JobQuery<'a> {
     pub(crate) topic: &'a str,
     pub(crate) name: JobName<'a>,
     pub(crate) with_message: bool,
+    /// Whether the caller waits for the job's end.
+    pub(crate) is_wait: bool,
 }
 
 /// The answers of a topic's brokers to a [`JobQuery`].
@@ -103,11 +105,14 @@ impl MessageService {
     pub(crate) async fn job_at(
         &self,
         broker: &str,
-        JobQuery { group, topic, name, with_message }: JobQuery<'_>,
+        JobQuery { group, topic, name, with_message, is_wait }: JobQuery<'_>,
         wait: Duration,
     ) -> Result<JobAnswer, BackendError> {
         let wait_ms = i64::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(i64::MAX);
         let mut request = status_request(group, topic, name, wait_ms);
+        if is_wait {
+            self.add_uptime(&mut request);
+        }
         if with_message {
             request.ext.set(WITH_MESSAGE, "true");
         }

@@ -45,7 +45,8 @@ impl Messaging {
         } else {
             self.call_limits.receive()?
         };
-        let query = JobQuery { with_message, ..query(subscription, name)? };
+        let query =
+            JobQuery { with_message, is_wait: !wait.is_zero(), ..query(subscription, name)? };
         let any_of: &[_] = if with_message { &[Action::Sub] } else { &[Action::Pub, Action::Sub] };
         let on_topic = Need { resource: Resource::Topic(query.topic), any_of };
         self.access.authorize(&caller.identity, [on_topic])?;
@@ -167,6 +168,7 @@ fn query<'a>(subscription: Subscription<'a>, name: JobName<'a>) -> Result<JobQue
             topic: subscription.topic,
             name,
             with_message: false,
+            is_wait: false,
         }),
     }
 }

@@ -33,6 +33,8 @@ pub(crate) struct StatusQuery<'a> {
     pub(crate) name: JobName<'a>,
     /// The longest wait for the job's end.
     pub(crate) wait: Duration,
+    /// If the caller waits for the end, the time for which its sidecar has run.
+    pub(crate) uptime_ms: Option<u64>,
     /// Whether to add the job's message.
     pub(crate) with_message: bool,
 }
@@ -51,6 +53,13 @@ impl Inspector {
             let topic = self.state.topic(query.topic)?;
             let (group, mut job) = self.find_job(query, &topic).await?;
             let status = &mut job.status;
+            let mut watched = status.queue_id.zip(status.offset);
+            if status.state == JobState::Failed
+                && let Some((failed, uptime_ms)) = watched.zip(query.uptime_ms)
+                && self.may_resume(group.id, topic.id, failed, uptime_ms)
+            {
+                (status.state, status.ended_at, watched) = (JobState::Waiting, None, None);
+            }
             if status.state.has_ended() || !may_wait {
                 self.add_reasons(&group, std::slice::from_mut(status), clients);
                 if let Some(position) = status.position.filter(|_| query.with_message) {
@@ -63,9 +72,23 @@ impl Inspector {
                 () = tokio::time::sleep_until(deadline) => false,
                 () = gone.cancelled() => false,
                 () = self.receive.stop.cancelled() => false,
-                () = self.await_change(group.id, topic.id, status.queue_id.zip(status.offset)) => true,
+                () = self.await_change(group.id, topic.id, watched) => true,
             };
         }
+    }
+
+    /// Returns whether a caller may have reached a new sidecar before the worker of a job that the
+    /// loss of the old one has failed.
+    fn may_resume(&self, group: u32, topic: u32, job: Job, uptime_ms: u64) -> bool {
+        let (key, now_ms) = (self.state.notes.open(group, topic).key(job), self.state.now());
+        let started_ms = now_ms.saturating_sub_unsigned(uptime_ms);
+        let is_awaited = self
+            .state
+            .outages
+            .read()
+            .is_some_and(|it| it.is_awaited(key, now_ms, Some(started_ms)));
+        // The worker may have returned since the end was read.
+        is_awaited || self.is_open(group, topic, job)
     }
 
     async fn await_change(&self, group: u32, topic: u32, job: Option<Job>) {

@@ -4,9 +4,6 @@
 //! available as usual. A client that returns gets back those that nobody has begun. It also leaves
 //! alone the jobs of the clients that were cut off with it, while those may still be reconnecting.
 //! That wait binds no other client, and moves no deadline.
-//!
-//! A last attempt is lost in the same way as any other: when another worker asks for it. Without
-//! such a worker, it fails only once its holder has had the chance to return.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -148,6 +148,31 @@ impl Settler {
         }
     }
 
+    /// Returns whether a dead letter frees the next job of a message group, lite topic or unique
+    /// key. No return can then withdraw it.
+    fn has_successors(&self, of: &GroupTopic) -> bool {
+        let catalog = &self.state.catalog;
+        catalog.group(&of.group_name).is_some_and(|it| it.config.consume_message_orderly)
+            || self.state.reads_lite_topics(of)
+            || catalog.topic_by_id(of.topic).is_some_and(|it| is_unique(&it.config.attributes))
+    }
+
+    /// Returns whether such a dead letter waits for a holder's return, or for another's receive.
+    pub(super) fn awaits_holder(
+        &self,
+        of: &GroupTopic,
+        job: JobKey,
+        row: &Lease,
+        now_ms: i64,
+    ) -> bool {
+        let is_awaited = self.state.outages.read().is_some_and(|table| {
+            table.lease(job).is_some_and(|it| row.is_stranded_since(&Lease::restore(it.lease)))
+                && table.is_awaited(job, now_ms, None)
+        });
+        // Without vouching, no sidecar would end the wait.
+        is_awaited && self.has_successors(of) && self.state.config.load().client_gone_after > 0
+    }
+
     /// Returns the note and the dead letter of a job whose last attempt only the outage has ended.
     fn letter_of_outage(
         &self,
@@ -155,13 +180,8 @@ impl Settler {
         StrandedLease { job, lease, .. }: &StrandedLease,
     ) -> Option<(JobNote, (QueueKey, u64))> {
         let state = &*self.state;
-        // The dead letter has let the next job of a message group, lite topic or unique key begin.
-        let may_have_successor =
-            state.catalog.group(&of.group_name)?.config.consume_message_orderly
-                || state.reads_lite_topics(of)
-                || is_unique(&state.catalog.topic_by_id(of.topic)?.config.attributes);
         if lease.attempts + lease.deaths < of.max_attempts.load(Ordering::Relaxed)
-            || may_have_successor
+            || self.has_successors(of)
             || job.offset < state.floor.bounds(job.queue, &state.store).0
         {
             return None;

@@ -178,10 +178,7 @@ impl Settler {
             return Vec::new();
         };
         let is_awaited = |queue, offset, row: &Lease| {
-            let job = group_topic.job(queue, offset);
-            self.state.outages.read().is_some_and(|table| table.is_awaited(job, row, now))
-                // Without vouching, nothing would end the wait.
-                && self.state.config.load().client_gone_after > 0
+            self.awaits_holder(group_topic, group_topic.job(queue, offset), row, now)
         };
         let ended = ledger.end_exhausted(
             now,

@@ -91,14 +91,21 @@ impl CutOffClients {
         self.leases.range(range).map(|(job, _)| job)
     }
 
-    /// Returns whether only an outage has ended a lease, and its holder may yet return.
-    pub(in crate::core) fn is_awaited(&self, job: JobKey, row: &Lease, now_ms: i64) -> bool {
-        let Some(StrandedLease { client, lease, left_ms, .. }) = self.lease(job) else {
-            return false;
-        };
-        let sidecars = self.sidecars.values().copied();
-        row.is_stranded_since(&Lease::restore(*lease))
-            && self.absence(client).is_some_and(|it| now_ms < it.overdue_ms(*left_ms, sidecars))
+    /// Returns whether the holder of a stranded job has not yet had the time to return.
+    ///
+    /// With `sidecar_ms`, only an outage counts that began before a sidecar started at that time.
+    pub(in crate::core) fn is_awaited(
+        &self,
+        job: JobKey,
+        now_ms: i64,
+        sidecar_ms: Option<i64>,
+    ) -> bool {
+        let Some(StrandedLease { client, left_ms, .. }) = self.lease(job) else { return false };
+        let sidecars = self.sidecars.values().copied().chain(sidecar_ms);
+        self.absence(client).is_some_and(|it| {
+            sidecar_ms.is_none_or(|ms| ms > it.since_ms)
+                && now_ms < it.overdue_ms(*left_ms, sidecars)
+        })
     }
 
     /// Adds a client that may have no lease. Such clients leave half of the table to the others.

@@ -50,8 +50,6 @@ async fn pass(rig: &Rig, seconds: i64) {
     for _ in 0..seconds {
         rig.clock.advance(1_000);
         rig.broker.release_lost_clients().await.unwrap();
-        let settle = &rig.broker.core().settle;
-        while let DeliveryStep::Moved(_) = settle.end_last_attempts().await.unwrap() {}
     }
 }
 
@@ -112,33 +110,73 @@ async fn dead_lettered() -> (Rig, Got) {
     (rig, jobs.remove(0))
 }
 
+/// Gives a worker the only attempt of a job in an ordered group.
+async fn working_in_order(client: &str, is_managed: bool) -> Rig {
+    let (rig, _) = working(&[], true, 0).await;
+    rig.group_with(SubscriptionGroupConfig {
+        group_name: "g".into(),
+        retry_max_times: 0,
+        consume_message_orderly: true,
+        ..Default::default()
+    })
+    .await;
+    for id in ["first", "second"] {
+        rig.send_in_group("t", id, "same").await;
+    }
+    pop(&rig, client, is_managed).await.unwrap();
+    vouch(&rig, "old", client).await;
+    rig
+}
+
+/// Returns the state of that job after some seconds in which nobody polls.
+async fn state_after(rig: &Rig, seconds: i64) -> JobState {
+    pass(rig, seconds).await;
+    let settle = &rig.broker.core().settle;
+    while let DeliveryStep::Moved(_) = settle.end_last_attempts().await.unwrap() {}
+    status(rig, "first").await.state
+}
+
 #[tokio::test]
-async fn a_last_attempt_that_nobody_asks_for_has_no_end_in_an_outage_of_an_hour() {
+async fn an_ordered_last_attempt_goes_back_after_an_hour() {
     for (client, is_managed) in [("a", true), ("a", false), ("a@http", false)] {
-        let (mut rig, _) = working(&[client], is_managed, 0).await;
+        let mut rig = working_in_order(client, is_managed).await;
         for _ in 0..2 {
-            pass(&rig, 1_800).await;
-            assert_eq!(status(&rig, client).await.state, JobState::Waiting);
+            assert_eq!(state_after(&rig, 1_800).await, JobState::Waiting);
             rig = restart(rig).await;
         }
         assert!(pop(&rig, client, is_managed).await.is_none());
-        let JobStatus { state, attempts, .. } = status(&rig, client).await;
+        let JobStatus { state, attempts, .. } = status(&rig, "first").await;
         assert_eq!((state, attempts), (JobState::Running, 1));
     }
 }
 
 #[tokio::test]
-async fn a_last_attempt_fails_once_its_worker_could_have_returned() {
-    // The first sidecar has been connected all along, for another team.
+async fn an_ordered_last_attempt_keeps_no_new_worker_waiting() {
+    let rig = working_in_order("a", true).await;
+    assert_eq!(state_after(&rig, 30).await, JobState::Waiting);
+    assert_eq!(rig.drain_in_order("g", "t").await, ["second"]);
+}
+
+#[tokio::test]
+async fn an_ordered_last_attempt_fails_once_its_worker_could_have_returned() {
+    // The first connection has been open all along, like that of another team.
     for (connection, seconds) in [(0, 5_310), (1, 10)] {
-        let (mut rig, _) = working(&["a@waybill-work"], true, 0).await;
+        let mut rig = working_in_order("a@waybill-work", true).await;
         pass(&rig, 100).await;
         rig.peer.connection = connection;
         vouch(&rig, "next", "other").await;
-        for (seconds, state) in [(seconds - 1, JobState::Waiting), (3, JobState::Failed)] {
-            pass(&rig, seconds).await;
-            assert_eq!(status(&rig, "a@waybill-work").await.state, state);
-        }
+        assert_eq!(state_after(&rig, seconds - 1).await, JobState::Waiting);
+        assert_eq!(state_after(&rig, 2).await, JobState::Failed);
+    }
+}
+
+#[tokio::test]
+async fn a_wait_at_a_new_sidecar_leaves_the_worker_time_to_reconnect() {
+    let (rig, _) = dead_lettered().await;
+    for (uptime_ms, has_ended) in [(0, false), (100_000, true), (600_000, true)] {
+        let mut wait = status_request("g", "t", JobName::Id("a"), 1);
+        wait.ext.set_number(UPTIME_MS, uptime_ms);
+        assert_eq!(rig.ok(wait).await.json::<JobStatus>().unwrap().state.has_ended(), has_ended);
     }
 }
 

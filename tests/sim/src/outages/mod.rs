@@ -49,9 +49,9 @@ pub(crate) async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
         let mut violations = Vec::new();
         while sim.now() < schedule.end() {
             for owner in schedule.workers.iter().filter(|it| cannot_fail(schedule, it)) {
-                let status = client.job_status(QUEUE, &owner.name).await;
+                let status = client.job_status(QUEUE, &format!("{}?waitMs=1", owner.name)).await;
                 if status.is_some_and(|it| it.state == JobState::Failed) {
-                    violations.push(format!("Ends: the job of {} reads as failed", owner.name));
+                    violations.push(format!("Ends: a wait for the job of {} fails", owner.name));
                 }
             }
             sim.sleep((schedule.end() - sim.now()).clamp(1, STATUS_PERIOD_MS)).await;
