@@ -1,5 +1,7 @@
 # `make run` starts a demo; `make test` and `make system` run the tests. All install missing tools.
 .DEFAULT_GOAL := help
+# Scripts and checks look for the programs in target/.
+unexport CARGO_TARGET_DIR
 .PHONY: help setup build binaries cross-binaries release run demo test system tiers check soak unit conformance conformance-release lint fmt docs book bench sim e2e
 
 help: ## Show this list
@@ -60,7 +62,7 @@ conformance: setup ## Run the published clients against Waybill
 	@scripts/test build conformance
 
 conformance-release: setup binaries ## Run the published clients against the release binaries
-	@WAYBILL_BIN_DIR=$(CURDIR)/target/release scripts/conformance
+	@WAYBILL_BIN_DIR="$(CURDIR)/target/release" scripts/conformance
 
 e2e: setup ## Start a Kubernetes cluster and test on it (needs root, and micromamba or Go)
 	@scripts/test build e2e

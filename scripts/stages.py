@@ -22,6 +22,12 @@ DISK_NEEDED = 18 * 10 ** 9
 # So many lines at the end say again which checks failed.
 FAILED_LINES = 40
 
+# Demo and checks, which all import this file, look for programs in target/ and call them on loopback.
+os.environ.pop("CARGO_TARGET_DIR", None)
+DIRECT_HOSTS = os.environ.get("no_proxy", os.environ.get("NO_PROXY", ""))
+if DIRECT_HOSTS != "*":
+    os.environ["no_proxy"] = os.environ["NO_PROXY"] = f"{DIRECT_HOSTS},127.0.0.1,localhost".lstrip(",")
+
 
 @dataclasses.dataclass
 class Stage:
