@@ -11,6 +11,7 @@ use waybill_protocol::remoting::codes::{canonical, own};
 use super::Broker;
 use crate::clients::liveness::OVERDUE_MS;
 use crate::core::ledger::DeliveryRef;
+use crate::core::ledger::outage::SidecarLink;
 
 impl Broker {
     /// Records that clients have been without a sidecar, each from its own time.
@@ -47,6 +48,17 @@ impl Broker {
         }
     }
 
+    /// Returns the sidecar of a request for a status, if its caller waits for the job's end.
+    pub(crate) fn waiting_sidecar(&self, peer: &Peer, request: &Command) -> Option<SidecarLink> {
+        let uptime_ms = request.ext.get(UPTIME_MS)?.parse().ok()?;
+        let connection = peer.connection;
+        // After a freeze, the wait may come before the next report.
+        if self.sidecar_connections.lock().contains_key(&connection) {
+            self.core().settle.record_sidecar(connection, true);
+        }
+        Some(SidecarLink { connection, started_ms: self.now().saturating_sub_unsigned(uptime_ms) })
+    }
+
     /// Records that the holders of these deliveries still work on them. No other lease changes.
     pub(crate) fn record_work(
         &self,
@@ -66,7 +78,6 @@ impl Broker {
     /// See [`crate::Node::wait_for_reconnects`].
     pub fn wait_for_reconnects(&self, slow: &dyn Fn(&str) -> bool) {
         let settle = &self.core().settle;
-        settle.record_sidecar(Peer::local().connection, true);
         for id in settle.holders().iter().filter(|id| slow(id)) {
             if let Some(until_ms) = settle.prolong_for_reconnect(id)
                 && let Some(liveness) = &self.liveness

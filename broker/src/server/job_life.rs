@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use waybill_protocol::internal::members::UPTIME_MS;
 use waybill_protocol::job::{
     JobName, JobState, LIST_MAX, Report, ReportAnswer, ReportAnswers, ReportBatch, ReportEntry,
     WAIT_MS_MAX, WITH_MESSAGE,
@@ -99,7 +98,7 @@ pub(super) async fn status(broker: &Broker, peer: &Peer, command: &Command) -> H
         topic: required_field(command, "topic")?,
         name,
         wait: Duration::from_millis(wait_ms.clamp(0, WAIT_MS_MAX).unsigned_abs()),
-        uptime_ms: optional_number(command, UPTIME_MS)?,
+        waits_at: broker.waiting_sidecar(peer, command),
         with_message: command.ext.get(WITH_MESSAGE) == Some("true"),
     };
     Ok(ok_json(&broker.core().inspect.job_status(&query, broker, &peer.closed).await?))

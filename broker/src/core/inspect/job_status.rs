@@ -14,6 +14,7 @@ use super::lookup::time_in_log;
 use super::members::ClientDirectory;
 use super::query::{MessageSelector, Query, QueryAnswer};
 use crate::core::ledger::MessageRef;
+use crate::core::ledger::outage::SidecarLink;
 use crate::core::state::job_message::is_job_of;
 use crate::core::state::notes::Job;
 use crate::core::state::positions::Match;
@@ -33,8 +34,8 @@ pub(crate) struct StatusQuery<'a> {
     pub(crate) name: JobName<'a>,
     /// The longest wait for the job's end.
     pub(crate) wait: Duration,
-    /// If the caller waits for the end, the time for which its sidecar has run.
-    pub(crate) uptime_ms: Option<u64>,
+    /// The caller's sidecar, if the caller waits for the end, even with a `wait` of zero.
+    pub(crate) waits_at: Option<SidecarLink>,
     /// Whether to add the job's message.
     pub(crate) with_message: bool,
 }
@@ -55,8 +56,8 @@ impl Inspector {
             let status = &mut job.status;
             let mut watched = status.queue_id.zip(status.offset);
             if status.state == JobState::Failed
-                && let Some((failed, uptime_ms)) = watched.zip(query.uptime_ms)
-                && self.may_resume(group.id, topic.id, failed, uptime_ms)
+                && let Some((failed, sidecar)) = watched.zip(query.waits_at)
+                && self.may_resume(group.id, topic.id, failed, sidecar)
             {
                 (status.state, status.ended_at, watched) = (JobState::Waiting, None, None);
             }
@@ -77,16 +78,11 @@ impl Inspector {
         }
     }
 
-    /// Returns whether a caller may have reached a new sidecar before the worker of a job that the
-    /// loss of the old one has failed.
-    fn may_resume(&self, group: u32, topic: u32, job: Job, uptime_ms: u64) -> bool {
+    /// Returns whether a caller may be back from an outage before the worker of its failed job.
+    fn may_resume(&self, group: u32, topic: u32, job: Job, sidecar: SidecarLink) -> bool {
         let (key, now_ms) = (self.state.notes.open(group, topic).key(job), self.state.now());
-        let started_ms = now_ms.saturating_sub_unsigned(uptime_ms);
-        let is_awaited = self
-            .state
-            .outages
-            .read()
-            .is_some_and(|it| it.is_awaited(key, now_ms, Some(started_ms)));
+        let is_awaited =
+            self.state.outages.read().is_some_and(|it| it.is_awaited(key, sidecar, now_ms));
         // The worker may have returned since the end was read.
         is_awaited || self.is_open(group, topic, job)
     }

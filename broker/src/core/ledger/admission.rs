@@ -21,7 +21,7 @@ use super::types::{HolderLoad, Lease};
 pub struct Facts {
     /// The group's limits.
     pub limits: GroupLimits,
-    /// The reason for which the group may not read the topic at all.
+    /// The reason for which the group, or this client, may not read the topic at all.
     pub closed: Option<Blocked>,
     /// The leases that pops in progress on other brokers may still add.
     pub claimed: u32,

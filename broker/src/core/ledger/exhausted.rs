@@ -4,7 +4,7 @@ use super::Ledger;
 use super::reader::{MessageReader, Verdict};
 use super::types::{ExhaustedBatch, Lease, LeasedMessage, LedgerChange};
 
-/// Retry delay when the store cannot be read, or a holder is awaited.
+/// Retry delay when the store cannot be read.
 const RETRY_MS: i64 = 1_000;
 
 impl LeasedMessage {
@@ -14,14 +14,8 @@ impl LeasedMessage {
     }
 }
 
-impl ExhaustedBatch {
-    fn scan_again(&mut self, at_ms: i64) {
-        self.next_ms = Some(self.next_ms.map_or(at_ms, |earlier| earlier.min(at_ms)));
-    }
-}
-
 impl Ledger {
-    /// Ends up to `max` messages whose last attempt has expired, and is not awaited.
+    /// Ends up to `max` messages whose last attempt has expired.
     ///
     /// Scans the unreleased rows by deadline, up to the next exhausted message.
     pub fn end_exhausted(
@@ -29,7 +23,6 @@ impl Ledger {
         now_ms: i64,
         max_attempts: u32,
         max: usize,
-        is_awaited: impl Fn(u32, u64, &Lease) -> bool,
         reader: &mut dyn MessageReader,
         changes: &mut Vec<LedgerChange>,
     ) -> ExhaustedBatch {
@@ -41,14 +34,11 @@ impl Ledger {
             let mut due = Vec::new();
             for (deadline, offset, lease) in queue.exhausted(max_attempts) {
                 if deadline > now || due.len() + ended.dead.len() >= max {
-                    ended.scan_again(deadline.max(now));
+                    let next = deadline.max(now);
+                    ended.next_ms = Some(ended.next_ms.map_or(next, |earlier| earlier.min(next)));
                     break;
                 }
-                if is_awaited(*id, offset, lease) {
-                    ended.scan_again(now + RETRY_MS);
-                } else {
-                    due.push(LeasedMessage::dead(*id, offset, lease, max_attempts));
-                }
+                due.push(LeasedMessage::dead(*id, offset, lease, max_attempts));
             }
             // Keep the order in which the messages were sent.
             due.sort_unstable_by_key(|taken| taken.offset);
@@ -57,7 +47,9 @@ impl Ledger {
                 match reader.examine_row(*id, taken.offset, row) {
                     Verdict::Stop => {
                         // The batch is full, or nothing can be read now.
-                        ended.scan_again(if ended.dead.is_empty() { now + RETRY_MS } else { now });
+                        let next = if ended.dead.is_empty() { now + RETRY_MS } else { now };
+                        ended.next_ms =
+                            Some(ended.next_ms.map_or(next, |earlier| earlier.min(next)));
                         return ended;
                     }
                     Verdict::Deliver => ended.dead.push(taken),

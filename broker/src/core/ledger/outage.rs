@@ -21,8 +21,6 @@ const SAME_OUTAGE_MS: i64 = 60_000;
 const LONG_OUTAGE_MS: i64 = 300_000;
 /// The most time that an HTTP worker's lease gets back. A new process may use a dead one's name.
 const HTTP_LEFT_MAX_MS: i64 = 120_000;
-/// The longest time for which a last attempt waits for a sidecar.
-const SIDECAR_WAIT_MS: i64 = 90 * 60_000;
 
 /// The way in which a client finds its next sidecar.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +57,13 @@ impl Reconnect {
     }
 }
 
+/// The sidecar through which a caller waits for a job.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SidecarLink {
+    pub(crate) connection: u64,
+    pub(crate) started_ms: i64,
+}
+
 /// The outage of one client.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Absence {
@@ -69,11 +74,8 @@ pub(crate) struct Absence {
 }
 
 impl Absence {
-    /// Returns the time by which a living holder is back, given the times since which today's
-    /// sidecars are connected. Those from before the outage are not the one that it waits for.
-    pub(crate) fn overdue_ms(self, left_ms: i64, sidecars: impl Iterator<Item = i64>) -> i64 {
-        let latest_ms = self.restart_ms.unwrap_or(self.since_ms) + SIDECAR_WAIT_MS;
-        let back_ms = sidecars.filter(|ms| *ms > self.since_ms).fold(latest_ms, i64::min);
+    /// Returns the time by which a living holder is heard of, if a sidecar is back at `back_ms`.
+    pub(crate) fn overdue_ms(self, left_ms: i64, back_ms: i64) -> i64 {
         Comeback { absence: self, sidecar_ms: Some(back_ms), back_ms }.expected_ms(left_ms)
     }
 }
@@ -173,6 +175,11 @@ impl Lease {
 }
 
 impl Ledger {
+    /// Returns whether a queue has delivered anything from this time on.
+    pub(in crate::core) fn has_delivered_since(&self, queue: u32, since_ms: i64) -> bool {
+        self.queues.get(&queue).is_some_and(|queue| queue.last_pop_ms >= since_ms)
+    }
+
     /// Lets a delivery go on until `until_ms`, from the state that it had `before` an outage.
     ///
     /// The caller has made sure that no other delivery has followed.

@@ -193,8 +193,9 @@ impl<'a> Picker<'a> {
     #[cold]
     fn refuse(&mut self, queue: &mut Queue, reason: Blocked) -> Refusal {
         let is_in_flight = matches!(reason, Blocked::InFlight { .. });
-        let is_about_queue =
-            is_in_flight || matches!(reason, Blocked::Pulled | Blocked::RetryBacklog { .. });
+        let is_about_queue = is_in_flight
+            || self.allowance.facts.closed.is_some()
+            || matches!(reason, Blocked::Pulled | Blocked::RetryBacklog { .. });
         queue.limited |= is_in_flight;
         self.batch.note(reason);
         if is_about_queue {

@@ -147,7 +147,9 @@ impl Receiver {
         demand.precedence.levels = cluster.and_then(|cluster| cluster.levels);
         demand.precedence.new_first = query.new_first;
         let mut facts = self.facts(group, topic);
-        facts.spared = self.state.outages.spared_by(client);
+        if let Some(spared) = self.state.outages.spared_by(client) {
+            self.spare(&resolved.group_topic, spared, &mut facts);
+        }
         let mut allowance = Allowance::from(facts);
         allowance.usage.keys = cluster.map(|it| it.usage.keys.clone()).unwrap_or_default();
         allowance.rates = memory.map(|memory| memory.rates.view(self.state.now()));

@@ -6,6 +6,7 @@
 //! - `pop`, `pull`: the attempts of that loop
 //! - `admission`, `fairness`, `limits`, `other_topics`: the facts for the ledger's admission
 //! - `pick`, `lite`: one run of the ledger's picker, and its work source for lite topics
+//! - `spared`: those for a client that is back from an outage
 //! - `cluster`: the facts that brokers exchange through sidecars
 //! - `load`, `explain`: the questions of sidecars and of views
 //! - `members`, `buffers`: the clients that poll, and what their buffers would cost
@@ -24,6 +25,7 @@ pub(crate) mod pick;
 mod poll;
 pub(crate) mod pop;
 pub(crate) mod pull;
+mod spared;
 mod waiter;
 
 use std::sync::Arc;

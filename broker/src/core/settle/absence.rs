@@ -65,7 +65,10 @@ impl Settler {
         for of in group_topics {
             let Some(ledger) = of.open_ledger() else { continue };
             let mut leases = Vec::new();
-            for (delivery, lease) in ledger.expiring(first_ms, i64::MAX) {
+            let expired = state.outages.update(|table| table.expired_in(of.jobs(), first_ms));
+            let open = ledger.expiring(first_ms, i64::MAX);
+            let open = open.map(|(it, lease)| (of.job(it.queue, it.offset), *lease));
+            for (job, lease) in expired.into_iter().chain(open) {
                 let holder = holders.entry(lease.holder).or_insert_with(|| {
                     let id = state.holders.name(lease.holder)?;
                     since_ms(&id).map(|since_ms| (id, since_ms))
@@ -75,11 +78,9 @@ impl Settler {
                 let left_ms =
                     lease.deadline_ms() - restart_ms.unwrap_or(since_ms).max(lease.pop_time_ms);
                 if left_ms > 0 && lease.may_be_running() {
-                    let job = of.job(delivery.queue, delivery.offset);
-                    leases.push(StrandedLease { job, client, since_ms, left_ms, lease: **lease });
+                    leases.push(StrandedLease { job, client, since_ms, left_ms, lease: *lease });
                 }
             }
-            drop(ledger);
             let now_ms = state.now();
             for lease in leases {
                 if !state.outages.update(|table| table.add_lease(now_ms, lease, restart_ms)) {
@@ -92,13 +93,7 @@ impl Settler {
     /// Records that clients can return through a sidecar's connection, or no longer can.
     pub(crate) fn record_sidecar(&self, connection: u64, is_open: bool) {
         let now_ms = self.state.now();
-        self.state.outages.update(|table| {
-            if is_open {
-                table.sidecars.entry(connection).or_insert(now_ms);
-            } else {
-                table.sidecars.remove(&connection);
-            }
-        });
+        self.state.outages.update(|table| table.record_sidecar(now_ms, connection, is_open));
     }
 
     /// Stops waiting for a client that a sidecar saw depart.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use waybill_protocol::deduplication::is_unique;
 use waybill_protocol::job::CHECKPOINT;
+use waybill_protocol::message::properties::LITE_TOPIC;
 use waybill_protocol::remoting::turns::GroupLimits;
 use waybill_store::{Admit, Batch, QueueKey};
 
@@ -20,6 +20,9 @@ use crate::core::state::record::record_changes;
 use crate::rows::end::JobEnd;
 use crate::rows::note::{JobKey, JobNote};
 use crate::rows::stranded::StrandedLease;
+
+/// The error of a lease time that was stored as a date.
+const ROUNDING_MS: i64 = 1_000;
 
 impl Settler {
     /// Ends a client's outage, if it has one. Returns its comeback if it had leases.
@@ -86,6 +89,7 @@ impl Settler {
             let mut free = self.free_leases(&of, part).unwrap_or(usize::MAX);
             let Some(mut ledger) = of.open_ledger() else { continue };
             let (now_ms, mut changes) = (self.state.now(), Vec::new());
+            let mut has_letter = false;
             for stranded in part {
                 let job = (stranded.job.queue.queue, stranded.job.offset);
                 let (before, row) = (Lease::restore(stranded.lease), ledger.get(job.0, job.1));
@@ -104,11 +108,12 @@ impl Settler {
                 if row.is_some() {
                     changes.extend(ledger.reinstate(now_ms, job, (running.unwrap_or(before), ms)));
                 } else {
+                    has_letter = true;
                     self.reinstate_last_attempt(&of, &mut ledger, stranded, ms);
                 }
             }
             // No need to wait: the next start finds the same leases stranded.
-            let has_changed = self.submit_if_any(&of, &changes).is_some();
+            let has_changed = self.submit_if_any(&of, &changes).is_some() || has_letter;
             drop(ledger);
             if has_changed {
                 // Their timers do not know the new deadlines.
@@ -148,31 +153,6 @@ impl Settler {
         }
     }
 
-    /// Returns whether a dead letter frees the next job of a message group, lite topic or unique
-    /// key. No return can then withdraw it.
-    fn has_successors(&self, of: &GroupTopic) -> bool {
-        let catalog = &self.state.catalog;
-        catalog.group(&of.group_name).is_some_and(|it| it.config.consume_message_orderly)
-            || self.state.reads_lite_topics(of)
-            || catalog.topic_by_id(of.topic).is_some_and(|it| is_unique(&it.config.attributes))
-    }
-
-    /// Returns whether such a dead letter waits for a holder's return, or for another's receive.
-    pub(super) fn awaits_holder(
-        &self,
-        of: &GroupTopic,
-        job: JobKey,
-        row: &Lease,
-        now_ms: i64,
-    ) -> bool {
-        let is_awaited = self.state.outages.read().is_some_and(|table| {
-            table.lease(job).is_some_and(|it| row.is_stranded_since(&Lease::restore(it.lease)))
-                && table.is_awaited(job, now_ms, None)
-        });
-        // Without vouching, no sidecar would end the wait.
-        is_awaited && self.has_successors(of) && self.state.config.load().client_gone_after > 0
-    }
-
     /// Returns the note and the dead letter of a job whose last attempt only the outage has ended.
     fn letter_of_outage(
         &self,
@@ -181,7 +161,6 @@ impl Settler {
     ) -> Option<(JobNote, (QueueKey, u64))> {
         let state = &*self.state;
         if lease.attempts + lease.deaths < of.max_attempts.load(Ordering::Relaxed)
-            || self.has_successors(of)
             || job.offset < state.floor.bounds(job.queue, &state.store).0
         {
             return None;
@@ -190,6 +169,42 @@ impl Settler {
         let (letter, last) = (state.open_letter(&end)?, end.note.history.last()?);
         let is_own = last.pop == lease.pop_time_ms && !last.is_timed_out;
         (is_own && end.note.late_pops.contains(&last.pop)).then_some((end.note, letter))
+    }
+
+    /// Puts a dead letter's job back before its successors, unless one of them may have begun.
+    fn regain_place(
+        &self,
+        of: &GroupTopic,
+        ledger: &mut Ledger,
+        job: JobKey,
+        note: &JobNote,
+    ) -> bool {
+        let (state, queue) = (&*self.state, job.queue.queue);
+        // A send that takes over the unique key removes the lease, under this ledger's lock.
+        if state.outages.read().is_none_or(|table| table.lease(job).is_none()) {
+            return false;
+        }
+        let ended_at = note.history.last().and_then(|last| last.facts.ended_at).unwrap_or(0);
+        if state.keeps_order(of)
+            && ledger.has_delivered_since(queue, ended_at - state.date_shift() - ROUNDING_MS)
+        {
+            return false;
+        }
+        if !state.reads_lite_topics(of) {
+            return true;
+        }
+        let mut source = LogCandidates::of_topic(state, of.topic, &of.group_name, &Filter::All, 0);
+        let Some(name) = source.property(queue, job.offset, LITE_TOPIC) else { return false };
+        let mut lite = of.lite_state();
+        let Ok(Some(standing)) = state.standing(of, &lite, &name) else { return false };
+        let is_latest = standing.position.batch.iter().any(|it| it.parent == job.offset);
+        if is_latest {
+            lite.refresh(ledger, state.now(), of.max_attempts.load(Ordering::Relaxed));
+            let mut open = standing.open(ledger);
+            open.insert(open.partition_point(|offset| *offset < job.offset), job.offset);
+            lite.watch(&name.into(), open, standing.has_unread());
+        }
+        is_latest
     }
 
     /// One write withdraws the dead letter, as a late success does, and restores lease and note.
@@ -203,6 +218,9 @@ impl Settler {
         let Some((mut note, (letters, letter))) = self.letter_of_outage(of, stranded) else {
             return;
         };
+        if !self.regain_place(of, ledger, stranded.job, &note) {
+            return;
+        }
         let (state, group) = (&*self.state, &of.group_name);
         let (job, before) =
             ((stranded.job.queue.queue, stranded.job.offset), Lease::restore(stranded.lease));

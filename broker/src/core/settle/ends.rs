@@ -206,6 +206,9 @@ impl Settler {
         rest.is_expired = is_expired && rest.cancelled_ms.is_some();
         if let Some(lease) = &letter.lease {
             self.state.note_unacknowledged(&mut note, lease);
+            if letter.cause == LetterCause::Attempts && !lease.is_released() {
+                self.state.outages.update(|table| table.add_expired(of.notes.key(job), *lease));
+            }
         }
         if let Some(pop_time_ms) = letter.pop_time_ms {
             note.add_outcome(pop_time_ms);

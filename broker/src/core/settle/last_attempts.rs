@@ -16,7 +16,7 @@ use super::Settler;
 use super::dead_letters::{DeadLetter, letters};
 use super::outcome::Outcome;
 use crate::core::append::delay::deliver::DeliveryStep;
-use crate::core::ledger::{Lease, Ledger, LedgerChange};
+use crate::core::ledger::{Ledger, LedgerChange};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
@@ -177,17 +177,7 @@ impl Settler {
         let Some(group) = self.state.catalog.group(&group_topic.group_name) else {
             return Vec::new();
         };
-        let is_awaited = |queue, offset, row: &Lease| {
-            self.awaits_holder(group_topic, group_topic.job(queue, offset), row, now)
-        };
-        let ended = ledger.end_exhausted(
-            now,
-            max_attempts(&group),
-            LETTERS_MAX,
-            is_awaited,
-            source,
-            changes,
-        );
+        let ended = ledger.end_exhausted(now, max_attempts(&group), LETTERS_MAX, source, changes);
         if let Some(next_ms) = ended.next_ms {
             let together =
                 if next_ms > now { next_ms.saturating_add(COALESCE_MS) } else { next_ms };

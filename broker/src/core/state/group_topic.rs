@@ -1,5 +1,6 @@
 //! The state of one consumer group on one topic, which all features share.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -84,6 +85,11 @@ impl GroupTopic {
 
     pub(in crate::core) fn job(&self, queue: u32, offset: u64) -> JobKey {
         self.notes.key((queue, offset))
+    }
+
+    /// Returns the keys of all its jobs.
+    pub(in crate::core) fn jobs(&self) -> Range<JobKey> {
+        self.job(0, 0)..self.job(u32::MAX, 0)
     }
 
     /// Locks the ledger. Returns `None` if its topic or group was deleted.

@@ -12,7 +12,8 @@ use parking_lot::{RwLock, RwLockReadGuard};
 
 use crate::core::ledger::Lease;
 use crate::core::ledger::outage::{
-    Absence, AbsentLeases, Comeback, RECONNECT_PAUSE_MAX_MS, RESUME_MS, Reconnect, SparedJobs,
+    Absence, AbsentLeases, Comeback, RECONNECT_PAUSE_MAX_MS, RESUME_MS, Reconnect, SidecarLink,
+    SparedJobs,
 };
 use crate::limits;
 use crate::rows::note::JobKey;
@@ -25,6 +26,11 @@ const REVIEW_INTERVAL_MS: i64 = 60_000;
 const SAVE_AFTER_MS: i64 = 5_000;
 /// Longer than any client spares the jobs of others.
 const COMEBACK_MS: i64 = RECONNECT_PAUSE_MAX_MS + 2 * RESUME_MS;
+/// A sidecar with consumers reports twice in this time.
+const SILENT_MS: i64 = 20_000;
+/// Limits on the last attempts that are kept until the silence of their sidecar may be noticed.
+const EXPIRED_MAX: usize = 16_384;
+const EXPIRED_MS: i64 = 600_000;
 
 /// The table behind its lock.
 #[derive(Debug, Default)]
@@ -69,8 +75,10 @@ pub(in crate::core) struct CutOffClients {
     /// The jobs whose row is missing or outdated, each with the time at which to write it.
     unsaved: BTreeMap<JobKey, i64>,
     reviewed_ms: i64,
-    /// The time of the first report on each open connection of a sidecar.
-    pub(in crate::core) sidecars: BTreeMap<u64, i64>,
+    /// For each connection of a sidecar: the end of its last silence, and its last sign of life.
+    sidecars: BTreeMap<u64, (i64, i64)>,
+    /// The leases whose expiry has recently made a dead letter.
+    expired: BTreeMap<JobKey, Lease>,
 }
 
 impl CutOffClients {
@@ -87,25 +95,48 @@ impl CutOffClients {
         jobs.filter_map(|job| self.lease(*job).cloned()).collect()
     }
 
-    pub(in crate::core) fn jobs(&self, range: Range<JobKey>) -> impl Iterator<Item = &JobKey> {
-        self.leases.range(range).map(|(job, _)| job)
+    pub(in crate::core) fn leases_in(
+        &self,
+        jobs: Range<JobKey>,
+    ) -> impl Iterator<Item = &StrandedLease> {
+        self.leases.range(jobs).map(|(_, lease)| lease)
     }
 
-    /// Returns whether the holder of a stranded job has not yet had the time to return.
-    ///
-    /// With `sidecar_ms`, only an outage counts that began before a sidecar started at that time.
-    pub(in crate::core) fn is_awaited(
-        &self,
-        job: JobKey,
-        now_ms: i64,
-        sidecar_ms: Option<i64>,
-    ) -> bool {
+    /// Records that a sidecar with clients uses a connection, or that the connection has ended.
+    pub(in crate::core) fn record_sidecar(&mut self, now_ms: i64, connection: u64, is_open: bool) {
+        let known = self.sidecars.remove(&connection).filter(|(_, ms)| now_ms - ms <= SILENT_MS);
+        if is_open {
+            self.sidecars.insert(connection, (known.map_or(now_ms, |(ms, _)| ms), now_ms));
+        }
+    }
+
+    /// Returns whether a sidecar may have been away with the holder of a stranded job, which has
+    /// not yet had the time to reconnect.
+    pub(in crate::core) fn is_awaited(&self, job: JobKey, at: SidecarLink, now_ms: i64) -> bool {
         let Some(StrandedLease { client, left_ms, .. }) = self.lease(job) else { return false };
-        let sidecars = self.sidecars.values().copied().chain(sidecar_ms);
-        self.absence(client).is_some_and(|it| {
-            sidecar_ms.is_none_or(|ms| ms > it.since_ms)
-                && now_ms < it.overdue_ms(*left_ms, sidecars)
-        })
+        let Some(absence) = self.absence(client) else { return false };
+        let own_ms = self.sidecars.get(&at.connection).map_or(at.started_ms, |(ms, _)| *ms);
+        // Every new pod has a new sidecar, and only the first one after the outage is waited at.
+        let all = self.sidecars.values().map(|(since_ms, _)| *since_ms);
+        let back_ms = all.filter(|ms| *ms > absence.since_ms).fold(own_ms, i64::min);
+        own_ms > absence.since_ms && now_ms < absence.overdue_ms(*left_ms, back_ms)
+    }
+
+    /// Remembers a last attempt that has expired, in case its sidecar turns out to be silent.
+    pub(in crate::core) fn add_expired(&mut self, job: JobKey, lease: Lease) {
+        if self.expired.len() < EXPIRED_MAX {
+            self.expired.insert(job, lease);
+        }
+    }
+
+    /// Returns those of a range of jobs that still ran at `since_ms`.
+    pub(in crate::core) fn expired_in(
+        &self,
+        jobs: Range<JobKey>,
+        since_ms: i64,
+    ) -> Vec<(JobKey, Lease)> {
+        let all = self.expired.range(jobs).filter(|(_, lease)| lease.is_live(since_ms));
+        all.map(|(job, lease)| (*job, *lease)).collect()
     }
 
     /// Adds a client that may have no lease. Such clients leave half of the table to the others.
@@ -166,7 +197,8 @@ impl CutOffClients {
     }
 
     /// Its entry in `absent` stays, which the other leases of its pop share.
-    fn remove_lease(&mut self, job: JobKey) -> Option<StrandedLease> {
+    pub(in crate::core) fn remove_lease(&mut self, job: JobKey) -> Option<StrandedLease> {
+        self.expired.remove(&job);
         let lease = self.leases.remove(&job)?;
         if let Some((_, jobs)) = self.clients.get_mut(&lease.client) {
             jobs.remove(&job);
@@ -223,6 +255,7 @@ impl CutOffClients {
 
     /// Drops the `lost` leases, and the clients that no longer matter.
     pub(in crate::core) fn end_review(&mut self, now_ms: i64, lost: &[StrandedLease]) {
+        self.expired.retain(|_, lease| lease.is_live(now_ms - EXPIRED_MS));
         for lost in lost {
             if self.lease(lost.job).is_some_and(|known| known.lease == lost.lease) {
                 self.remove_lease(lost.job);

@@ -17,6 +17,8 @@ use waybill_protocol::remoting::{
     PopMessageRequestHeader, SubscriptionGroupConfig, VouchBody, VouchRequest,
 };
 
+use crate::jobs::{end_in, send};
+use crate::lite;
 use crate::support::{Got, Rig};
 
 const LEASE_MS: i64 = 12_000;
@@ -110,69 +112,98 @@ async fn dead_lettered() -> (Rig, Got) {
     (rig, jobs.remove(0))
 }
 
-/// Gives a worker the only attempt of a job in an ordered group.
-async fn working_in_order(client: &str, is_managed: bool) -> Rig {
-    let (rig, _) = working(&[], true, 0).await;
-    rig.group_with(SubscriptionGroupConfig {
-        group_name: "g".into(),
-        retry_max_times: 0,
-        consume_message_orderly: true,
-        ..Default::default()
-    })
-    .await;
-    for id in ["first", "second"] {
-        rig.send_in_group("t", id, "same").await;
+/// Like [`pass`], and dead-letters the last attempts as they end.
+async fn pass_without_polls(rig: &Rig, seconds: i64) {
+    for _ in 0..seconds {
+        pass(rig, 1).await;
+        let settle = &rig.broker.core().settle;
+        while let DeliveryStep::Moved(_) = settle.end_last_attempts().await.unwrap() {}
     }
-    pop(&rig, client, is_managed).await.unwrap();
-    vouch(&rig, "old", client).await;
-    rig
 }
 
-/// Returns the state of that job after some seconds in which nobody polls.
-async fn state_after(rig: &Rig, seconds: i64) -> JobState {
-    pass(rig, seconds).await;
-    let settle = &rig.broker.core().settle;
-    while let DeliveryStep::Moved(_) = settle.end_last_attempts().await.unwrap() {}
-    status(rig, "first").await.state
+fn without_retries() -> SubscriptionGroupConfig {
+    SubscriptionGroupConfig { group_name: "g".into(), retry_max_times: 0, ..Default::default() }
 }
 
 #[tokio::test]
-async fn an_ordered_last_attempt_goes_back_after_an_hour() {
-    for (client, is_managed) in [("a", true), ("a", false), ("a@http", false)] {
-        let mut rig = working_in_order(client, is_managed).await;
-        for _ in 0..2 {
-            assert_eq!(state_after(&rig, 1_800).await, JobState::Waiting);
-            rig = restart(rig).await;
+async fn a_dead_letter_goes_back_before_a_successor_that_has_not_begun() {
+    for other in ["b", "new"] {
+        let (rig, _) = working(&[], true, 0).await;
+        rig.group_with(SubscriptionGroupConfig {
+            consume_message_orderly: true,
+            ..without_retries()
+        })
+        .await;
+        rig.send_in_group("t", "first", "same").await;
+        let job = pop(&rig, "a", true).await.unwrap();
+        rig.send_in_group("t", "second", "same").await;
+        for client in ["a", "b"] {
+            vouch(&rig, "old", client).await;
         }
-        assert!(pop(&rig, client, is_managed).await.is_none());
-        let JobStatus { state, attempts, .. } = status(&rig, "first").await;
-        assert_eq!((state, attempts), (JobState::Running, 1));
+        pass_without_polls(&rig, 100).await;
+        assert_eq!(status(&rig, "first").await.state, JobState::Failed);
+        // Only a worker that was cut off too waits.
+        assert_eq!(pop(&rig, other, true).await.is_none(), other == "b");
+        assert_eq!(vouch(&rig, "next", "a").await.leases.len(), usize::from(other == "b"));
+        assert!(pop(&rig, "third", true).await.is_none());
+        rig.ack("g", "t", &job.handle).await;
+        assert_eq!(pop(&rig, "third", true).await.is_some(), other == "b");
     }
 }
 
 #[tokio::test]
-async fn an_ordered_last_attempt_keeps_no_new_worker_waiting() {
-    let rig = working_in_order("a", true).await;
-    assert_eq!(state_after(&rig, 30).await, JobState::Waiting);
-    assert_eq!(rig.drain_in_order("g", "t").await, ["second"]);
+async fn a_dead_letter_goes_back_into_its_lite_topic() {
+    let rig = lite::prepared(Rig::new(), "", &[("lite.sub.wildcard", "true")]).await;
+    let group = rig.broker.core().state.catalog().group("g").unwrap().config.clone();
+    rig.group_with(SubscriptionGroupConfig { retry_max_times: 0, ..group }).await;
+    lite::send(&rig, "a1 a2").await;
+    let job = lite::pop(&rig, "a@waybill-work", 1).await;
+    vouch(&rig, "old", "a@waybill-work").await;
+    pass_without_polls(&rig, 100).await;
+    assert_eq!(end_in(&rig, "p", "a1").await, "failed");
+    vouch(&rig, "next", "a@waybill-work").await;
+    assert_eq!(end_in(&rig, "p", "a1").await, "running");
+    assert!(lite::pop(&rig, "new", 1).await.is_empty());
+    lite::ack(&rig, &job).await;
+    assert_eq!(lite::pop(&rig, "new", 1).await[0].id(), "a2");
 }
 
 #[tokio::test]
-async fn an_ordered_last_attempt_fails_once_its_worker_could_have_returned() {
-    // The first connection has been open all along, like that of another team.
-    for (connection, seconds) in [(0, 5_310), (1, 10)] {
-        let mut rig = working_in_order("a@waybill-work", true).await;
-        pass(&rig, 100).await;
-        rig.peer.connection = connection;
-        vouch(&rig, "next", "other").await;
-        assert_eq!(state_after(&rig, seconds - 1).await, JobState::Waiting);
-        assert_eq!(state_after(&rig, 2).await, JobState::Failed);
+async fn a_dead_letter_goes_back_unless_a_send_has_taken_its_unique_key() {
+    for is_resent in [false, true] {
+        let (rig, _) = working(&[], true, 0).await;
+        let attributes = Some(format!("+{UNFINISHED}=true,+{BY}=key,+{WINDOW}=1000"));
+        let header =
+            CreateTopicRequestHeader { attributes, ..CreateTopicRequestHeader::new("t", 1) };
+        rig.ok(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header)).await;
+        rig.ok(send("first", &[("KEYS", "same")])).await;
+        pop(&rig, "a", true).await.unwrap();
+        vouch(&rig, "old", "a").await;
+        pass_without_polls(&rig, 100).await;
+        assert_eq!(status(&rig, "first").await.state, JobState::Failed);
+        if is_resent {
+            rig.ok(send("second", &[("KEYS", "same")])).await;
+        }
+        let rig = restart(rig).await;
+        assert_eq!(vouch(&rig, "next", "a").await.leases.is_empty(), is_resent);
+        assert_eq!(pop(&rig, "new", true).await.is_some(), is_resent);
     }
+}
+
+#[tokio::test]
+async fn a_last_attempt_goes_back_that_expired_before_the_silence_was_noticed() {
+    let (rig, jobs) = working(&["a@http"], false, 0).await;
+    pass_without_polls(&rig, 100).await;
+    let mut wait = status_request("g", "t", JobName::Id("a@http"), 0);
+    wait.ext.set_number(UPTIME_MS, 600_000);
+    assert_eq!(rig.ok(wait).await.json::<JobStatus>().unwrap().state, JobState::Waiting);
+    report(&rig, &jobs[0], JobOutcome::Extend { invisible_ms: LEASE_MS }.into()).await;
 }
 
 #[tokio::test]
 async fn a_wait_at_a_new_sidecar_leaves_the_worker_time_to_reconnect() {
-    let (rig, _) = dead_lettered().await;
+    let (mut rig, _) = dead_lettered().await;
+    rig.peer.connection = 1;
     for (uptime_ms, has_ended) in [(0, false), (100_000, true), (600_000, true)] {
         let mut wait = status_request("g", "t", JobName::Id("a"), 1);
         wait.ext.set_number(UPTIME_MS, uptime_ms);
@@ -204,29 +235,6 @@ async fn a_dead_letter_that_was_redriven_does_not_go_back_to_its_worker() {
 }
 
 #[tokio::test]
-async fn a_dead_letter_that_has_freed_its_key_or_message_group_does_not_go_back() {
-    for is_ordered in [true, false] {
-        let (rig, _) = dead_lettered().await;
-        if is_ordered {
-            rig.group_with(SubscriptionGroupConfig {
-                group_name: "g".into(),
-                retry_max_times: 0,
-                consume_message_orderly: true,
-                ..Default::default()
-            })
-            .await;
-        } else {
-            let attributes = Some(format!("+{UNFINISHED}=true,+{BY}=key,+{WINDOW}=60000"));
-            let header =
-                CreateTopicRequestHeader { attributes, ..CreateTopicRequestHeader::new("t", 1) };
-            rig.ok(Command::request(request::UPDATE_AND_CREATE_TOPIC).with_header(&header)).await;
-        }
-        assert!(vouch(&rig, "next", "a").await.leases.is_empty(), "ordered: {is_ordered}");
-        assert_eq!(status(&rig, "a").await.state, JobState::Failed);
-    }
-}
-
-#[tokio::test]
 async fn leases_go_back_only_as_far_as_others_have_left_the_limit_unused() {
     for (here, on_peer, returning) in [(0, 0, 3), (1, 0, 2), (3, 0, 0), (0, 1, 1), (0, 3, 0)] {
         let (rig, _) = working(&["a", "a", "a"], true, 16).await;
@@ -247,21 +255,29 @@ async fn leases_go_back_only_as_far_as_others_have_left_the_limit_unused() {
 
 #[tokio::test]
 async fn the_first_worker_that_returns_leaves_the_others_their_part_of_a_limit() {
-    let (rig, jobs) = working(&["a", "b"], true, 16).await;
-    super::oldest::set(&rig, &[(MAX_LEASES, "2")]).await;
-    rig.send("t", "next").await;
-    pass(&rig, 100).await;
-    for (client, claimed) in [("a", 2), ("new", 0)] {
-        let (group, topic, client_id) = ("g".into(), "t".into(), Some(client.into()));
-        let query = LoadQuery { group, topic, client_id, ..Default::default() };
-        let mut turn = Command::request(own::QUERY_LOAD).with_json(&query);
-        turn.ext.set_number(UPTIME_MS, 0);
-        assert_eq!(rig.ok(turn).await.json::<GroupLoad>().unwrap().claimed, claimed);
+    for retry_max_times in [0, 16] {
+        let (rig, jobs) = working(&["a", "b"], true, retry_max_times).await;
+        let attributes = [(MAX_LEASES.key.into(), "2".into())].into();
+        rig.group_with(SubscriptionGroupConfig {
+            attributes,
+            retry_max_times,
+            ..without_retries()
+        })
+        .await;
+        rig.send("t", "next").await;
+        pass_without_polls(&rig, 100).await;
+        for (client, claimed) in [("a", 2), ("new", 0)] {
+            let (group, topic, client_id) = ("g".into(), "t".into(), Some(client.into()));
+            let query = LoadQuery { group, topic, client_id, ..Default::default() };
+            let mut turn = Command::request(own::QUERY_LOAD).with_json(&query);
+            turn.ext.set_number(UPTIME_MS, 0);
+            assert_eq!(rig.ok(turn).await.json::<GroupLoad>().unwrap().claimed, claimed);
+        }
+        assert!(pop(&rig, "a", true).await.is_none());
+        assert_eq!(vouch(&rig, "next", "b").await.leases.len(), 1);
+        rig.ack("g", "t", &jobs[0].handle).await;
+        assert_eq!(pop(&rig, "a", true).await.unwrap().id(), "next");
     }
-    assert!(pop(&rig, "a", true).await.is_none());
-    assert_eq!(vouch(&rig, "next", "b").await.leases.len(), 1);
-    rig.ack("g", "t", &jobs[0].handle).await;
-    assert_eq!(pop(&rig, "a", true).await.unwrap().id(), "next");
 }
 
 #[tokio::test]

@@ -45,7 +45,7 @@ async fn rig(switches: &[Setting], ids: &[&str]) -> Rig {
     rig
 }
 
-fn send(id: &str, more: &[(&str, &str)]) -> Command {
+pub(crate) fn send(id: &str, more: &[(&str, &str)]) -> Command {
     let command = Rig::send_command("t", id, None, id);
     let mut header = SendMessageRequestHeader::decode_v2(&command.ext).unwrap();
     for (name, value) in more {

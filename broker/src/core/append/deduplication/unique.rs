@@ -6,13 +6,14 @@ use bytes::Bytes;
 use waybill_protocol::deduplication::is_unique;
 use waybill_protocol::expiry::Expiry;
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
-use waybill_store::{Location, QueueKey};
+use waybill_store::{Keyspace, Location, QueueKey};
 
 use crate::core::append::Appender;
 use crate::core::ledger::Lease;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::positions::Match;
 use crate::error::BrokerError;
+use crate::rows::stranded::STRANDED;
 use crate::rows::topic::TopicInfo;
 
 /// The newest sent messages with a key that may be unfinished. Each was stored only after those
@@ -48,7 +49,7 @@ impl Appender {
             return Ok(is_same_send || (only_group(message).is_none() && !is_dropped));
         }
         for of in readers {
-            match self.key_use(&of, message, location)? {
+            match self.key_use(&of, message, location, !is_same_send)? {
                 KeyUse::Open => return Ok(true),
                 KeyUse::Ended if is_same_send => return Ok(true),
                 KeyUse::Ended | KeyUse::Cancelled => {}
@@ -80,7 +81,8 @@ impl Appender {
         let location =
             Location::Queued(QueueKey { topic: topic.id, queue: found.queue }, found.entry);
         let mut readers = self.readers_of(&message, location);
-        readers.retain(|of| matches!(self.key_use(of, &message, location), Ok(KeyUse::Open)));
+        readers
+            .retain(|of| matches!(self.key_use(of, &message, location, false), Ok(KeyUse::Open)));
         readers.iter().map(|of| of.group_name.clone()).collect()
     }
 
@@ -90,11 +92,13 @@ impl Appender {
         readers
     }
 
+    /// With `hands_over`, a job that has ended can no longer go back to a worker after an outage.
     fn key_use(
         &self,
         of: &GroupTopic,
         message: &StoredMessage,
         location: Location,
+        hands_over: bool,
     ) -> Result<KeyUse, BrokerError> {
         let state = &*self.state;
         let queued_ms = match location {
@@ -106,6 +110,10 @@ impl Appender {
                 let Some(ledger) = of.open_ledger() else { return Ok(KeyUse::Ended) };
                 let note = of.notes.read(&state.store, (queue, entry.offset))?;
                 if !state.is_unfinished(of, &ledger, queue, entry.offset) {
+                    let job = of.job(queue, entry.offset);
+                    if hands_over && state.outages.update(|it| it.remove_lease(job)).is_some() {
+                        state.store.clean_up(Keyspace::Meta, vec![job.encode(STRANDED)]);
+                    }
                     let is_cancelled = note.cancelled_ms.is_some() && !note.is_expired;
                     return Ok(if is_cancelled { KeyUse::Cancelled } else { KeyUse::Ended });
                 }

@@ -19,7 +19,6 @@ use waybill_protocol::remoting::turns::GroupLimits;
 
 use super::Receiver;
 use super::fairness::fairness;
-use crate::core::ledger::outage::SparedJobs;
 use crate::core::ledger::{Ledger, RateView};
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::group_topic::GroupTopic;
@@ -58,30 +57,6 @@ impl Limits {
 }
 
 impl Receiver {
-    /// Returns the leases that a client which is back from an outage must leave unused.
-    ///
-    /// An ended lease goes back to its holder without a turn. That is sure to fit the limits only
-    /// if no job has begun since its end, so a single such lease claims all that is free.
-    #[cold]
-    pub(super) fn claimed_by_absent(
-        &self,
-        group: u32,
-        limits: &GroupLimits,
-        spared: &SparedJobs,
-    ) -> u32 {
-        let Some(max) = limits.max_leases.or(limits.max_key_leases) else { return 0 };
-        let has_ended_lease = |of: &Arc<GroupTopic>| {
-            let Some(ledger) = of.open_ledger() else { return false };
-            let Some(table) = self.state.outages.read() else { return false };
-            let now_ms = self.state.now();
-            table
-                .jobs(of.job(0, 0)..of.job(u32::MAX, 0))
-                .filter_map(|job| ledger.get(job.queue.queue, job.offset))
-                .any(|row| !row.is_leased(now_ms) && spared.contains(row, now_ms))
-        };
-        if self.state.group_topics_of(group).iter().any(has_ended_lease) { max } else { 0 }
-    }
-
     /// Counts the leases of each fairness key, on all topics but one.
     pub(super) fn key_leases_of(
         &self,

@@ -232,12 +232,9 @@ impl<'a> PopPoll<'a> {
             return Err(BrokerError::PollingTimeout);
         }
         let claimed = cluster.map_or(0, |cluster| cluster.usage.claimed);
-        let spared = receiver.state.outages.spared_by(pop.client_id.as_deref());
-        let mut facts =
-            Facts { claimed, spared, ..receiver.facts(&resolved.group, &resolved.topic) };
-        if let Some(spared) = &facts.spared {
-            facts.claimed =
-                claimed.max(receiver.claimed_by_absent(resolved.group.id, &facts.limits, spared));
+        let mut facts = Facts { claimed, ..receiver.facts(&resolved.group, &resolved.topic) };
+        if let Some(spared) = receiver.state.outages.spared_by(pop.client_id.as_deref()) {
+            receiver.spare(&resolved.group_topic, spared, &mut facts);
         }
         let priority_factor = facts.limits.priority_factor.unwrap_or(100);
         let demand = Demand {

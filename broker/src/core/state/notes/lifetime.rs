@@ -128,6 +128,12 @@ impl State {
         both.is_some_and(|(group, topic)| is_bound(&group, &topic.config.topic_name))
     }
 
+    /// Returns whether the end of a job lets the next of its message group or lite topic begin.
+    pub(in crate::core) fn keeps_order(&self, of: &GroupTopic) -> bool {
+        self.catalog.group(&of.group_name).is_some_and(|it| it.config.consume_message_orderly)
+            || self.reads_lite_topics(of)
+    }
+
     /// Removes the notes whose leases a reset has dropped. Cancellations stay.
     pub(in crate::core) fn forget_reset_notes(&self, of: &GroupTopic, ledger: &Ledger) {
         let jobs: Vec<Job> = of.notes.table.lock().noted.iter().collect();
