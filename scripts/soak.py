@@ -1,8 +1,11 @@
 """The record of the soak stages in tests/soak.tsv, and the order and budget that follow from it."""
 
-import csv
+import contextlib
 import dataclasses
+import fcntl
+import os
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
@@ -37,8 +40,25 @@ def not_run(stage: str) -> Row:
 
 def read() -> dict[str, Row]:
     """Returns the rows by stage."""
-    with RECORD.open(newline="") as file:
-        return {row["stage"]: Row(**row) for row in csv.DictReader(file, delimiter="\t")}
+    rows = {}
+    for number, line in enumerate(RECORD.read_text().splitlines()[1:], 2):
+        fields = line.strip().split("\t")
+        if len(fields) == len(dataclasses.fields(Row)):
+            rows[fields[0]] = Row(*fields)
+        elif line.strip():
+            sys.exit(f"{RECORD}:{number}: expected six fields between tabs: {line}")
+    return rows
+
+
+@contextlib.contextmanager
+def locked() -> Iterator[None]:
+    """Keeps two runs from overwriting each other's rows."""
+    folder = os.open(RECORD.parent, os.O_RDONLY)
+    try:
+        fcntl.flock(folder, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(folder)
 
 
 def write(rows: dict[str, Row]) -> None:
@@ -60,6 +80,7 @@ def head() -> str:
     return git("rev-parse", "--short=8", "HEAD").stdout.strip() or "unknown"
 
 
+@locked()
 def record(outcome: Outcome, commit: str) -> None:
     """Rewrites the row of a stage. A run that skips every check does not hide a failure."""
     rows, name = read(), outcome.name
@@ -73,6 +94,7 @@ def record(outcome: Outcome, commit: str) -> None:
     write(rows)
 
 
+@locked()
 def add_missing(stages: list[Stage]) -> None:
     """Gives each new stage its row."""
     rows = read()

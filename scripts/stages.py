@@ -98,10 +98,13 @@ def judge(stage, code, seconds, said):
     if code != 0 and failed == 0:
         failed = 1  # it failed without saying which of its checks did
     elif code == 0 and passed + failed + skipped == 0:
-        passed = 1
+        # Cargo succeeds even if its filter matches no test.
+        passed, failed = (0, 1) if re.search(r" [1-9]\d* filtered out", said) else (1, 0)
     print(f"== {stage.name}: {'ok' if failed == 0 else 'FAILED'} after {seconds:.0f} s", flush=True)
     if seconds >= stage.limit_s:
         said += f"\nerror: stopped after {seconds:.0f} s, it may take at most {stage.limit_s} s\n"
+    elif code < 0:
+        said += f"\nerror: ended by signal {-code}\n"
     reasons = sorted(set(report.skipped.values())) if report else re.findall(r"not possible on this machine: (.+)", said)
     return Outcome(stage.name, passed, failed, skipped, seconds, disk_left(), said if failed else "",
                    " and ".join(reasons) or stage.skips, report.failed if report else {})
@@ -159,7 +162,7 @@ def execute(stage, log):
                 show(line)
         return process.wait()
     except KeyboardInterrupt:
-        stop(process, stage)
+        stop(process, stage, "the run was interrupted")
         raise
     finally:
         timer.cancel()
@@ -170,9 +173,10 @@ def show(line):
     os.write(1, line)
 
 
-def stop(process, stage):
+def stop(process, stage, reason=None):
     """Ends the stage's process group: politely, then for good."""
-    print(f"== {stage.name}: stopped, it may take at most {stage.limit_s} s", flush=True)
+    with contextlib.suppress(OSError):  # the terminal may be gone
+        print(f"== {stage.name}: stopped, {reason or f'it may take at most {stage.limit_s} s'}", flush=True)
     for number in (signal.SIGTERM, signal.SIGKILL):
         try:
             os.killpg(process.pid, number)

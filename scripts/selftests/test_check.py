@@ -33,6 +33,10 @@ class Check(unittest.TestCase):
         expected = "--package=waybill-broker --test=broker -- objects jobs::reports"
         self.assertEqual(tests_for(*files)[1:], [expected])
 
+    def test_shared_test_code_runs_the_whole_program(self):
+        expected = "--package=waybill-broker --test=broker -- "
+        self.assertEqual(tests_for("broker/tests/broker/support/mod.rs")[1:], [expected])
+
     def test_lints_follow_the_kind_of_file(self):
         self.assertNotIn("python lint", CHECK["lints"](["README.md", "scripts/gone"]))
         every = set(CHECK["lints"](["scripts/check", "a.rs", "deny.toml", "charts/a.yaml"]))

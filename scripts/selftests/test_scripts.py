@@ -170,6 +170,11 @@ class BesideTheStages(unittest.TestCase):
             self.assertEqual(stages.run(stage).failed, 0)
             self.assertFalse(pathlib.Path("/proc", pid.read_text().strip()).exists())
 
+    def test_a_filter_that_matches_no_test_fails(self):
+        said = "test result: ok. 0 passed; 0 failed; 0 ignored; 0 measured; 900 filtered out"
+        with mock.patch("builtins.print"):
+            self.assertEqual(stages.judge(stages.Stage("none", [], 30), 0, 1, said).failed, 1)
+
     def test_a_background_stage_is_judged(self):
         with tempfile.TemporaryDirectory() as directory, mock.patch.object(stages, "LOGS", pathlib.Path(directory)), \
                 mock.patch("builtins.print"):
