@@ -44,6 +44,21 @@ async fn a_slow_rate_holds_through_a_restart_and_can_be_raised() {
 }
 
 #[tokio::test]
+async fn a_change_between_a_whole_and_a_slow_rate_allows_no_extra_job() {
+    for (before, after) in [("40/m", "1"), ("1", "40/m")] {
+        let rig = start(&[(MAX_RATE, before)]).await;
+        for id in ["a", "b"] {
+            send(&rig, "t", 0, id).await;
+        }
+        assert_eq!(next(&rig, "t", 32).await, ["a"]);
+        set(&rig, &[(MAX_RATE, after)]).await;
+        assert_eq!(next(&rig, "t", 32).await, NOTHING);
+        rig.clock.advance(1_000);
+        assert_eq!(next(&rig, "t", 32).await, ["b"]);
+    }
+}
+
+#[tokio::test]
 async fn the_limits_of_a_key_hold_over_topics_and_through_a_restart() {
     for (limit, later) in [((MAX_KEY_RATE, "1/m"), &["a3"][..]), ((MAX_KEY_LEASES, "1"), &[])] {
         let rig = start(&[(FAIRNESS_KEY, "tenant"), limit]).await;

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use waybill_ops::config::sidecar::addresses;
 use waybill_protocol::remoting::turns::{BrokerLeases, GroupLimits, LoadQuery};
-use waybill_schedule::{Throttle, TopicOrder};
+use waybill_schedule::{RateLimit, Throttle, TopicOrder};
 use waybill_store::{Admit, Batch, Keyspace, StoreError};
 
 use super::peers::Peers;
@@ -126,6 +126,14 @@ impl LimitMemory {
 
     /// Applies new settings to the throttles, and forgets those that have ended.
     pub(super) fn trim(&mut self, now_ms: i64, limits: GroupLimits) {
+        // Whole and slow rates have a throttle each, and a change between them keeps the wait.
+        if let Some((per_s, row)) = limits.max_rate.zip(self.rates.get(None)) {
+            self.throttle = Throttle::from_us(row.until_us);
+            self.throttle.cap(now_ms, RateLimit::per_second(per_s));
+        } else if limits.slow_rate.is_some() && self.throttle.next_ms() > now_ms {
+            self.rates.set(None, RateRow { version: now_ms, until_us: self.throttle.until_us() });
+            self.throttle = Throttle::new(now_ms);
+        }
         for key in self.rates.trim(now_ms, &limits) {
             if is_stored(&self.limits, key) {
                 self.unsaved.insert(LimitKey::Rate(key));
