@@ -81,6 +81,11 @@ fn a_full_group_makes_at_most_5_requests_a_second_and_12_a_job() {
 }
 
 #[test]
+fn a_change_of_a_rate_wastes_no_delivery() {
+    assert_script_passes("changed-rate");
+}
+
+#[test]
 fn a_raised_limit_takes_effect_at_once() {
     assert_script_passes("raised-limit");
 }

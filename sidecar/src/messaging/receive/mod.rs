@@ -272,7 +272,8 @@ impl Messaging {
                 continue;
             };
             let slots = Slots::of(&group.attributes);
-            if ReceiveTerms::new(lease, profile, &group, slots, &self.config.get()) != terms {
+            let newer = ReceiveTerms::new(lease, profile, &group, slots, &self.config.get());
+            if terms.is_outdated_by(newer) {
                 return;
             }
         }

@@ -85,6 +85,16 @@ impl ReceiveTerms {
         };
         Self { lease, slots, limits: GroupLimits::of(&group.attributes) }
     }
+
+    /// Returns whether a waiting receive must begin anew under `newer` terms.
+    ///
+    /// Brokers apply the values of limits themselves, and an abandoned pop would use up a rate.
+    pub(super) fn is_outdated_by(self, newer: Self) -> bool {
+        let used = |Self { lease, slots, limits }| {
+            (lease, slots, limits.has_limit(), limits.is_fair, limits.priority_factor)
+        };
+        used(self) != used(newer)
+    }
 }
 
 /// Returns the number of attempts before dead-lettering: the first plus the group's retries.

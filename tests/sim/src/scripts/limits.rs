@@ -1,10 +1,10 @@
-//! A group that may have two leases, and waits at that limit on three brokers.
+//! A group that waits at a limit: mostly that of two leases, on three brokers.
 
 use std::cell::Cell;
 
 use futures::future::try_join_all;
 use tokio::try_join;
-use waybill_protocol::group_settings::MAX_LEASES;
+use waybill_protocol::group_settings::{MAX_LEASES, MAX_RATE};
 
 use super::consumer::{Consumer, Delivery, POLL_MS};
 use super::verdict::{Verdict, ensure, reach};
@@ -99,6 +99,22 @@ pub(super) async fn raised_limit(cluster: &Cluster) -> Verdict {
         Ok(())
     };
     begins_after(cluster, &worker, raise).await
+}
+
+/// The sidecar learns of the change before the next job is due, ten seconds after the first.
+pub(super) async fn changed_rate(cluster: &Cluster) -> Verdict {
+    let worker = Consumer::join(cluster, "worker").await?;
+    for _ in 0..2 {
+        cluster.send("job", Placement::default()).await;
+    }
+    worker.ack(&worker.receive().await?).await?;
+    let change = async {
+        cluster.sim.sleep(500).await;
+        cluster.update_group(&[(MAX_RATE.key.into(), "5/m".into())].into()).await;
+        Ok(())
+    };
+    let (job, ()) = try_join!(worker.poll(15_000), change)?;
+    ensure(job.is_some(), "the receive has left its job to an abandoned pop".to_owned())
 }
 
 /// The sidecar of the latest turn dies, and then a lease ends on a broker that gives no turns.

@@ -53,6 +53,8 @@ pub enum Script {
     FullGroup,
     /// That limit is raised while a lite consumer waits.
     RaisedLimit,
+    /// A rate changes while a receive waits for it.
+    ChangedRate,
     /// The sidecar dies that watches the leases of a full group.
     DeadWatcher,
     /// A broker has missed a key's delivery, and then the other broker dies.
@@ -63,7 +65,9 @@ impl Script {
     fn plan(self, quiet: Plan) -> Plan {
         let plan = Plan { brokers: 2, sidecars: 1, batch: true, renew_ahead_ms: 3_000, ..quiet };
         match self {
-            Self::EndDuringRedelivery | Self::AbandonedPoll => Plan { brokers: 1, ..plan },
+            Self::EndDuringRedelivery | Self::AbandonedPoll | Self::ChangedRate => {
+                Plan { brokers: 1, ..plan }
+            }
             // Reports are frequent, and a broker offers such short leases in answer to each.
             Self::FormerSidecar => {
                 Plan { brokers: 1, sidecars: 2, gone_after_ms: 4_000, lease_ms: 20_000, ..plan }
@@ -85,6 +89,7 @@ impl Script {
             Self::EmptyTurns => (TopicType::Normal, vec![(MAX_LEASES, "1")]),
             Self::FullGroup | Self::DeadWatcher => (TopicType::Normal, vec![(MAX_LEASES, "2")]),
             Self::RaisedLimit => (TopicType::Lite, vec![(MAX_LEASES, "2")]),
+            Self::ChangedRate => (TopicType::Normal, vec![(MAX_RATE, "6/m")]),
             Self::MissedDelivery => (TopicType::Normal, vec![fair, (MAX_KEY_RATE, "3/m")]),
             _ => (TopicType::Normal, Vec::new()),
         };
@@ -109,6 +114,7 @@ impl Script {
             Self::EmptyTurns => order::empty_turns(cluster).await,
             Self::FullGroup => limits::full_group(cluster).await,
             Self::RaisedLimit => limits::raised_limit(cluster).await,
+            Self::ChangedRate => limits::changed_rate(cluster).await,
             Self::DeadWatcher => limits::dead_watcher(cluster).await,
             Self::MissedDelivery => order::missed_delivery(cluster).await,
         }
