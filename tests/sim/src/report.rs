@@ -37,6 +37,7 @@ pub(crate) async fn settle(sim: &Sim) {
         CONSUME_TIMEOUT_MS.max(RENEW_MAX_MS + plan.renewal_ms).max(*plan.invisible_ms.end());
     let attempts = if plan.culprit.is_some() { i64::from(plan.attempts) } else { 0 };
     let from = sim.now().max(sim.audit().repeats_time_until());
+    let from = from + sim.audit().pause_ms(0);
     let end = from + lease + plan.gone_after_ms + BOUND_MS + attempts * CULPRIT_ATTEMPT_MS;
     loop {
         let unfinished = sim.audit().unfinished(&GROUPS);

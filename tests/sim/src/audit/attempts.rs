@@ -37,7 +37,8 @@ impl Audit {
     pub fn dead_letter(&mut self, broker: &str, group: &str, letter: &StoredMessage) {
         let name = message_name(&letter.body);
         self.note("dead_letters");
-        if self.dead.insert((group.to_owned(), name.clone()), self.now).is_some() {
+        let earlier = self.dead.insert((group.to_owned(), name.clone()), self.now);
+        if earlier.is_some_and(|at| !self.may_be_withdrawn(broker, group, &name, at)) {
             self.violation(format!("{name} for {group} was dead-lettered twice"));
         }
         if self.never_fails(group) {

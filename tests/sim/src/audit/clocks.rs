@@ -18,6 +18,8 @@ pub(super) struct BrokerClock {
     unstored_boot: Option<i64>,
     /// The latest lease time from which a clock step at a reboot has gone back.
     fell_from: i64,
+    /// The sum of the steps forward at a reboot.
+    skipped_ms: i64,
 }
 
 impl Audit {
@@ -29,6 +31,11 @@ impl Audit {
     /// Returns the true time until which a broker repeats lease time, and so prolongs leases.
     pub(crate) fn repeats_time_until(&self) -> i64 {
         self.clocks.values().map(|clock| clock.fell_from - clock.offset).max().unwrap_or(i64::MIN)
+    }
+
+    /// Returns the time by which clock steps have made a broker's outages look longer.
+    pub(super) fn skipped_ms(&self) -> i64 {
+        self.clocks.values().map(|clock| clock.skipped_ms).max().unwrap_or(0)
     }
 
     /// Records that a broker's wall clock was set.
@@ -56,6 +63,9 @@ impl Audit {
         let jump = lease_time - expected;
         if unknowable && jump < -TOLERANCE_MS {
             clock.fell_from = clock.fell_from.max(expected);
+        }
+        if unknowable {
+            clock.skipped_ms += jump.max(0);
         }
         if jump.abs() <= TOLERANCE_MS || unknowable {
             return;

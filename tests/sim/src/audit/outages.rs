@@ -11,6 +11,7 @@ const UNNOTICED_MS: i64 = 24_000;
 pub(super) const GRACE_MS: i64 = 31_000;
 /// The time that a consumer has to reconnect, besides three quarters of its outage.
 const RESUME_MS: i64 = 10_000;
+const PAUSE_MAX_MS: i64 = 144_000;
 
 impl Audit {
     /// Records that a consumer has stopped cleanly.
@@ -67,13 +68,27 @@ impl Audit {
         end
     }
 
+    /// Returns the longest pause of a client before it reconnects, as a broker sees it.
+    pub(crate) fn pause_ms(&self, outage_ms: i64) -> i64 {
+        ((outage_ms + self.skipped_ms()) * 3 / 4).min(PAUSE_MAX_MS)
+    }
+
+    /// Whether a push consumer's return may have withdrawn the dead letter that was found `at`.
+    pub(super) fn may_be_withdrawn(&self, broker: &str, group: &str, name: &str, at: i64) -> bool {
+        let key = self.location_of(name).map(|location| (location.clone(), group.to_owned()));
+        let last = key.and_then(|key| self.histories.get(&key)?.last.as_ref());
+        group == GROUPS[0]
+            && self.fault_windows.iter().any(|fault| fault.since <= at)
+            && last.is_some_and(|last| self.may_count_as_death(broker, last))
+    }
+
     /// Whether a consumer may have left a job at `since` to a holder that a fault has cut off.
     pub(super) fn may_spare(&self, client: &str, group: &str, since: i64) -> bool {
         let Some(end) = self.fault_windows.iter().map(|it| it.until).max() else { return false };
         self.open_deliveries().any(|(location, its_group, delivery)| {
             its_group == group
                 && delivery.alive <= end
-                && since <= end + (end - delivery.alive) * 3 / 4 + RESUME_MS
+                && since <= end + self.pause_ms(end - delivery.alive) + RESUME_MS
                 && delivery.holder.as_deref() != Some(client)
                 && self.may_count_as_death(&location.broker, delivery)
         })
