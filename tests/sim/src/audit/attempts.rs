@@ -38,7 +38,7 @@ impl Audit {
         let name = message_name(&letter.body);
         self.note("dead_letters");
         let earlier = self.dead.insert((group.to_owned(), name.clone()), self.now);
-        if earlier.is_some_and(|at| !self.may_be_withdrawn(broker, group, &name, at)) {
+        if earlier.is_some_and(|at| !self.may_be_withdrawn(group, at)) {
             self.violation(format!("{name} for {group} was dead-lettered twice"));
         }
         if self.never_fails(group) {

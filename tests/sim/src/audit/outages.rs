@@ -74,12 +74,10 @@ impl Audit {
     }
 
     /// Whether a push consumer's return may have withdrawn the dead letter that was found `at`.
-    pub(super) fn may_be_withdrawn(&self, broker: &str, group: &str, name: &str, at: i64) -> bool {
-        let key = self.location_of(name).map(|location| (location.clone(), group.to_owned()));
-        let last = key.and_then(|key| self.histories.get(&key)?.last.as_ref());
+    pub(super) fn may_be_withdrawn(&self, group: &str, at: i64) -> bool {
+        let cut_at = at - self.plan.gone_after_ms;
         group == GROUPS[0]
-            && self.fault_windows.iter().any(|fault| fault.since <= at)
-            && last.is_some_and(|last| self.may_count_as_death(broker, last))
+            && self.fault_windows.iter().any(|it| it.since <= at && it.until >= cut_at)
     }
 
     /// Whether a consumer may have left a job at `since` to a holder that a fault has cut off.
