@@ -103,18 +103,18 @@ fn a_broker_that_missed_a_delivery_keeps_the_rate_when_the_other_dies() {
 /// Each known bug, the number of seeds from 0 within which the auditor must detect it, and the seed
 /// to try first. That seed only saves time; the test prints the one that caught the bug.
 const CAUGHT_WITHIN: [(&str, u64, u64); 22] = [
-    ("lite-subscriptions-lost", 100, 31),
+    ("lite-subscriptions-lost", 100, 61),
     ("checkpoint-throttled", 40, 1),
     ("result-beside-ack", 40, 1),
     ("late-outcome-ok", 40, 1),
     ("success-inferred", 40, 1),
     ("repeat-stored-again", 40, 1),
     ("answered-before-durable", 40, 5),
-    ("failed-sync-ignored", 150, 133),
+    ("failed-sync-ignored", 150, 145),
     ("ack-buffered", 40, 3),
     ("renewal-buffered", 100, 0),
     ("old-handle-acks-new-delivery", 100, 11),
-    ("equal-deadlines-erase", 100, 11),
+    ("equal-deadlines-erase", 100, 21),
     ("renewal-brings-lease-back", 40, 0),
     ("batch-order-mixed-up", 150, 45),
     ("one-result-for-batch", 150, 8),
@@ -122,7 +122,7 @@ const CAUGHT_WITHIN: [(&str, u64, u64); 22] = [
     ("count-reset-by-renewal", 40, 2),
     ("count-lost-in-crash", 40, 2),
     ("pop-lock-dropped", 40, 0),
-    ("change-of-nothing-answered-ok", 100, 76),
+    ("change-of-nothing-answered-ok", 100, 80),
     ("order-forgotten-in-restart", 60, 13),
     ("flip-stops-renewal", 1_000, 325),
 ];
@@ -131,10 +131,10 @@ const CAUGHT_WITHIN: [(&str, u64, u64); 22] = [
 const BROKEN_PROMISES: [(&str, &str, u64); 20] = [
     ("silent-connection-kept", "Connections", 18),
     ("failed-change-drops-handle", "Handles", 3),
-    ("failed-nack-renewed", "Handles", 83),
+    ("failed-nack-renewed", "Handles", 137),
     ("buffer-time-counts-as-work", "Leases", 3),
     ("silence-ends-named-lease", "Leases", 24),
-    ("leases-follow-wall-clock", "Leases", 34),
+    ("leases-follow-wall-clock", "Leases", 37),
     ("renewal-ends-with-sidecar", "Leases", 16),
     ("return-overtakes-departure", "Leases", 8),
     ("outage-ends-leases", "Outages", 32),
