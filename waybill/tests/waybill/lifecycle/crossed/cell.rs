@@ -142,7 +142,7 @@ impl Cell {
         }
         // The default, `auto`, could be the lower limit here.
         let is_unrenewed = self.protocol == Protocol::RemotingWithoutRenewal;
-        if matches!(self.limit, Limit::KeyLeases | Limit::InFlight)
+        if matches!(self.limit, Limit::KeyLeases | Limit::InFlight | Limit::Rate | Limit::SlowRate)
             || (is_unrenewed && self.limit != Limit::Slots)
         {
             set(SLOTS.key, "unlimited");

@@ -37,7 +37,7 @@ pub(super) async fn check(cluster: Arc<Cluster>, cell: Cell) {
     match cell.limit {
         Limit::Pause => run.fill_during_pause().await,
         Limit::Rate | Limit::SlowRate | Limit::KeyRate => {
-            run.cluster.fill(cell).await;
+            run.receive_batch().await;
             run.assert_limit_is_named().await;
         }
         Limit::Slots | Limit::GroupLeases | Limit::KeyLeases | Limit::InFlight => {
@@ -105,12 +105,17 @@ impl Run {
         let mut consumers = Vec::new();
         let mut receives = JoinSet::new();
         for number in 0..CONSUMERS {
-            let consumer =
-                Arc::new(Consumer::connect(cluster.sidecar(cell.protocol), cell, number).await);
+            let consumer = Consumer::connect(cluster.sidecar(cell.protocol), cell, number).await;
+            consumers.push(Arc::new(consumer));
+        }
+        // A rate would keep up with the sends to a slow disk, and leave no job waiting for it.
+        if cell.limit.per_minute().is_some() {
+            cluster.fill(cell).await;
+        }
+        for consumer in &consumers {
             for broker in consumer.sources() {
-                receives.spawn(keep_receiving(cell, Arc::clone(&consumer), broker, sender.clone()));
+                receives.spawn(keep_receiving(cell, Arc::clone(consumer), broker, sender.clone()));
             }
-            consumers.push(consumer);
         }
         Self {
             cluster,
