@@ -77,7 +77,7 @@ async fn measure_a_million(kind: Kind) {
     broker.terminate();
 
     // Only a broker in this process has a clock that can jump.
-    let rig = Rig::within(dir, |_| {});
+    let rig = Rig::dated(dir, waybill_ops::clock::now_ms(), |_| {});
     let queue = JobQueue::new(&rig, kind);
     queue.run_fresh_job(3 * ROUNDS).await;
     rig.clock.advance(DELAY_MS + HOUR_MS);

@@ -81,8 +81,12 @@ impl Rig {
     }
 
     pub fn within(dir: tempfile::TempDir, change: impl Fn(&mut BrokerConfig)) -> Self {
+        Self::dated(dir, START_MS, change)
+    }
+
+    pub fn dated(dir: tempfile::TempDir, now_ms: i64, change: impl Fn(&mut BrokerConfig)) -> Self {
         let dir = Arc::new(dir);
-        let clock = Arc::new(ManualClock::new(START_MS));
+        let clock = Arc::new(ManualClock::new(now_ms));
         let mut config = config(dir.path());
         change(&mut config);
         let broker = objects::open(config, &clock, |_| {});
