@@ -310,6 +310,37 @@ fn live(queues: usize, ordered: bool, ops: &[Op]) {
     life.end();
 }
 
+#[test]
+fn a_sign_of_life_after_a_restart_withdraws_the_death_of_a_later_delivery() {
+    let pop = Op::Pop {
+        queue: None,
+        max: 1,
+        invisible: 10,
+        attempts: 4,
+        in_flight: 1,
+        scan: 1,
+        dead_letter: false,
+        holder: 0,
+        attempt: 0,
+    };
+    let death = |with| Op::Release { holder: 0, with, invisible: 1 };
+    for first_end in [Op::Wait(0), death(1), death(2)] {
+        let send = Op::Send { queue: 0, count: 1, verdict: Verdict::Deliver, groups: [0; 4] };
+        let extend = Op::LedgerChange(vec![(Handle::Given(0), i64::MAX, false)]);
+        let ops = [
+            send,
+            pop.clone(),
+            first_end,
+            Op::Wait(10),
+            pop.clone(),
+            death(1),
+            Op::Restart,
+            extend,
+        ];
+        live(1, false, &ops);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1500, max_shrink_iters: 20_000, failure_persistence: None, ..ProptestConfig::default() })]
 

@@ -28,8 +28,6 @@ pub(crate) struct ModelLease {
     pub(crate) lethal: bool,
     /// Attempts, deaths and `lethal` without the death of this holder.
     if_alive: (u32, u32, bool),
-    /// Whether this is the first delivery, and its pop time did not run ahead of the clock.
-    is_first: bool,
 }
 
 impl ModelLease {
@@ -160,12 +158,13 @@ impl Oracle {
     /// does. No real restart is fast enough for this to matter.
     pub(crate) fn restart(&mut self, now: i64) {
         for state in self.states.values_mut() {
-            // The row of a later delivery does not tell a counted death from a failure.
+            // A row does not say which of several deaths has made the message lethal.
             if let State::Open(lease) = state
+                && lease.released
                 && lease.lethal
-                && !lease.is_first
+                && lease.deaths > 1
             {
-                lease.if_alive = (lease.attempts, lease.deaths, true);
+                lease.if_alive = (lease.attempts, lease.deaths - 1, true);
             }
         }
         for (id, latest) in &mut self.popped {
@@ -303,7 +302,6 @@ impl Oracle {
                 deaths,
                 lethal,
                 if_alive: (attempts, deaths, lethal),
-                is_first: held_before.is_none() && popped.pop_time_ms == now,
             };
             self.states.insert(id, State::Open(model_leases));
         }
