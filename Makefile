@@ -1,7 +1,5 @@
 # `make run` starts a demo; `make test` and `make system` run the tests. All install missing tools.
 .DEFAULT_GOAL := help
-# Scripts and checks look for the programs in target/.
-unexport CARGO_TARGET_DIR
 .PHONY: help setup build binaries cross-binaries release run demo test system tiers check soak unit conformance conformance-release lint fmt docs book bench sim e2e
 
 help: ## Show this list
