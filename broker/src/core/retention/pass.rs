@@ -280,7 +280,8 @@ impl Retention<'_> {
         match pinned_by {
             _ if *filled_by_others => warn!(
                 ratio,
-                "other files alone exceed diskMaxUsedSpaceRatio; the log keeps up to 5% of the disk"
+                "other files alone exceed diskMaxUsedSpaceRatio; the log keeps up to 5% of the disk, \
+                 and drops its oldest messages beyond that; to keep more, free space or raise the ratio"
             ),
             Some(by) => warn!(
                 excess,
