@@ -46,17 +46,16 @@ impl State {
     }
 
     /// Saves the attempts from the note of a job that was skipped. An earlier end stays.
-    pub(super) fn keep_skipped_attempts(&self, notes: &JobNotes, job: Job) {
+    pub(super) fn keep_skipped_attempts(&self, notes: &JobNotes, job: Job, batch: &mut Batch) {
         let earlier = || self.job_end(notes.key(job)).map(|end| end.and_then(|it| it.state));
         if notes.marks(job, &[]).was_skipped
             // A reset may be the way out of a full disk.
             && self.store.admit(Admit::Append).is_ok()
             && matches!(earlier(), Ok(None))
         {
-            let (mut end, mut batch) = (JobEnd::default(), Batch::new());
+            let mut end = JobEnd::default();
             end.note.history = notes.get(&self.store, job).history;
-            end.put(notes.key(job), &mut batch);
-            self.store.submit_lazily(batch);
+            end.put(notes.key(job), batch);
         }
     }
 

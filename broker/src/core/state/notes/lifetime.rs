@@ -229,13 +229,15 @@ impl State {
     }
 
     fn forget_among(&self, notes: &JobNotes, jobs: &[Job], matters: impl Fn(Job) -> bool) {
-        let mut batch = Batch::new();
-        for job in jobs.iter().filter(|job| !matters(**job)) {
-            self.keep_skipped_attempts(notes, *job);
-            notes.remove(*job, &mut batch);
+        for jobs in jobs.chunks((self.payload_bytes_max() / super::NOTE_BYTES_MAX).max(1)) {
+            let mut batch = Batch::new();
+            for job in jobs.iter().filter(|job| !matters(**job)) {
+                self.keep_skipped_attempts(notes, *job, &mut batch);
+                notes.remove(*job, &mut batch);
+            }
+            // No need to wait: a failed commit fails the whole store.
+            drop(self.submit_if_changed(batch));
         }
-        // No need to wait: a failed commit fails the whole store.
-        drop(self.store.submit(batch));
     }
 }
 
