@@ -48,6 +48,9 @@ pub(crate) struct JobNote {
     /// The topic id and offset of the dead letter that such an ack withdraws.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) dead_letter: Option<(u32, u64)>,
+    /// The pop time of a delivery that has gone on after an outage made a failed result of it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) withdrawn_pop: Option<i64>,
     /// The last attempts, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) history: Vec<NotedAttempt>,

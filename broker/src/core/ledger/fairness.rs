@@ -70,6 +70,19 @@ impl Ledger {
         }
     }
 
+    /// Returns the fairness key of a message, which need not have a row.
+    pub(in crate::core) fn key_of(
+        &self,
+        queue: u32,
+        offset: u64,
+        reader: &mut dyn MessageReader,
+    ) -> Option<u64> {
+        let shares = self.shares.as_ref()?;
+        shares
+            .key_of(queue, offset)
+            .or_else(|| reader.key(queue, offset, shares.settings.property.as_str()))
+    }
+
     /// Returns whether the key of every row is known, which it is not after a restart.
     pub(in crate::core) fn knows_keys(&self) -> bool {
         let is_followed =

@@ -17,6 +17,7 @@ use super::cluster::ClusterView;
 use super::limits::Limiter;
 use super::limits::memory::LimitMemory;
 use super::pick::Pick;
+use super::spared::Reserved;
 use crate::core::ledger::{Allowance, Facts, GroupUsage, RateView};
 use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
@@ -101,6 +102,7 @@ pub(super) struct LockedUsage<'a> {
     resolved: &'a ResolvedPop,
     limits: GroupLimits,
     cluster: Option<&'a ClusterView>,
+    reserved: Reserved,
     /// Outlives this struct, so that the lock can borrow from it.
     limiter: &'a OnceCell<Arc<Limiter>>,
     lock: Option<LimitLock<'a>>,
@@ -119,11 +121,17 @@ impl<'a> LockedUsage<'a> {
     pub(super) fn new(
         receiver: &'a Receiver,
         resolved: &'a ResolvedPop,
-        limits: GroupLimits,
+        facts: &Facts,
         cluster: Option<&'a ClusterView>,
         limiter: &'a OnceCell<Arc<Limiter>>,
     ) -> Self {
-        Self { receiver, resolved, limits, cluster, limiter, lock: None }
+        let limits = facts.limits;
+        let reserved = facts
+            .spared
+            .as_ref()
+            .map(|it| receiver.reserved(resolved.group.id, &limits, it))
+            .unwrap_or_default();
+        Self { receiver, resolved, limits, cluster, reserved, limiter, lock: None }
     }
 
     fn lock(&mut self) -> &mut LimitLock<'a> {
@@ -190,7 +198,12 @@ impl<'a> LockedUsage<'a> {
             let topic = &self.resolved.topic.config.topic_name;
             if !batch.messages.is_empty() {
                 lock.memory.topic_order.record_delivery(topic);
-                lock.limiter.waiters.usage.lock().delivered_ms = Some(state.now());
+                let keys = self.limits.max_key_leases.map(|_| &batch.keys[..]);
+                lock.limiter.waiters.usage.lock().record_delivery(
+                    state.now(),
+                    keys,
+                    &self.reserved.0,
+                );
             } else if batch.available_level.is_some() || batch.is_group_limited {
                 lock.memory.topic_order.record_demand(state.now(), topic);
             }
@@ -208,7 +221,9 @@ impl<'a> LockedUsage<'a> {
 impl GroupUsage for LockedUsage<'_> {
     fn leases(&mut self) -> u32 {
         let here = self.receiver.state.leases_of(&self.lock().topics);
-        here.saturating_add(self.cluster.map_or(0, |cluster| cluster.usage.leases))
+        self.reserved
+            .add_to(here)
+            .saturating_add(self.cluster.map_or(0, |cluster| cluster.usage.leases))
     }
 
     fn rate_credit(&mut self, per_s: u32) -> u32 {
@@ -225,7 +240,8 @@ impl GroupUsage for LockedUsage<'_> {
 
     fn key_leases(&mut self) -> BTreeMap<u64, u32> {
         let own = self.resolved.topic.id;
-        let mut sums = self.receiver.key_leases_of(&self.lock().topics, Some(own));
+        let live = self.receiver.state.key_leases_of(&self.lock().topics, Some(own));
+        let mut sums = self.reserved.add_to_keys(live);
         for (key, usage) in self.cluster.iter().flat_map(|cluster| &cluster.usage.keys) {
             let sum = sums.entry(*key).or_default();
             *sum = sum.saturating_add(usage.leases);

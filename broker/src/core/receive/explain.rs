@@ -12,13 +12,13 @@ use waybill_store::{Admit, QueueKey};
 
 use super::Receiver;
 use super::admission::ReadBan;
-use super::fairness::fairness;
 use super::lite::survey::LiteView;
 use crate::core::ledger::{
     Allowance, Counts, Facts, GroupUsage, HolderLoad, Ledger, MessageRef, Projection, RateView,
     Survey, WorkView, admit,
 };
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
+use crate::core::state::fairness::fairness;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
 use crate::core::state::lite::is_bound;
 use crate::core::state::queues::queues;
@@ -254,7 +254,7 @@ impl GroupUsage for GroupView<'_> {
     }
 
     fn key_leases(&mut self) -> BTreeMap<u64, u32> {
-        let mut sums = self.receiver.key_leases_of(self.group_topics, self.topic);
+        let mut sums = self.receiver.state.key_leases_of(self.group_topics, self.topic);
         for (key, leases) in self.silent.iter().flat_map(|peer| &peer.key_leases) {
             let sum = sums.entry(*key).or_default();
             *sum = sum.saturating_add(*leases);

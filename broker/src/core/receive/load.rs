@@ -9,13 +9,14 @@ use waybill_schedule::{Head, Offer};
 
 use super::Receiver;
 use super::cluster::{BrokerLoad, ClusterView};
-use super::fairness::fairness;
 use super::limits::REPORTED_KEYS_MAX;
 use super::limits::memory::LimitMemory;
 use super::pick::Demand;
 use super::pop::request::attempt_hash;
+use super::spared::Reserved;
 use crate::core::ledger::{Allowance, MessageReader, MessageRef};
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
+use crate::core::state::fairness::fairness;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::lite::is_bound;
@@ -73,11 +74,13 @@ impl Receiver {
             let offer = own.map_or(Ok(None), |own| self.next_jobs(&own, query, None, cluster))?;
             return Ok(BrokerLoad { offer, ..load });
         }
+        let spared = self.state.outages.spared_by(query.client_id.as_deref());
+        let reserved = spared.map(|it| self.reserved(group.id, &limits, &it)).unwrap_or_default();
         let limiter = self.limiter(group.id);
         let mut memory = limiter.memory.lock();
         let topics = self.topics_of(&limiter, group.id, own.as_ref().map(|it| &it.group_topic));
         // Counted first: the offers lack the keys that are full, even if a lease ends meanwhile.
-        load.count = self.count_leases(&topics, &mut memory, limits.is_fair);
+        load.count = self.count_leases(&topics, &mut memory, &reserved, limits.is_fair);
         if let Some(own) = &own {
             load.offer = self.next_jobs(own, query, Some(&memory), cluster)?;
         }
@@ -87,8 +90,8 @@ impl Receiver {
                 self.other_offers(&group, own, &topics, &memory, &query.waiting_topics);
             load.counted_ms = Some(self.state.steady_ms());
             memory.record_turn(self.state.now(), query, &limits, &mut load);
-            if let Some(spared) = self.state.outages.spared_by(query.client_id.as_deref()) {
-                load.claimed = load.claimed.max(self.claimed_by_absent(group.id, &limits, &spared));
+            if let Some(claim) = query.claim {
+                limiter.waiters.usage.lock().begin_turn(claim.id, &reserved.0);
             }
         }
         Ok(load)
@@ -104,7 +107,12 @@ impl Receiver {
         let paces = memory.rates.latest(self.state.now(), POP_RATES_MAX);
         Some(BrokerLeases {
             paces,
-            ..self.count_leases(&topics, &mut memory, limits.max_key_leases.is_some())
+            ..self.count_leases(
+                &topics,
+                &mut memory,
+                &Reserved::default(),
+                limits.max_key_leases.is_some(),
+            )
         })
     }
 
@@ -112,17 +120,18 @@ impl Receiver {
         &self,
         topics: &[Arc<GroupTopic>],
         memory: &mut LimitMemory,
+        reserved: &Reserved,
         by_key: bool,
     ) -> BrokerLeases {
         let mut key_leases = Vec::new();
         if by_key {
-            key_leases.extend(self.key_leases_of(topics, None));
+            key_leases.extend(reserved.add_to_keys(self.state.key_leases_of(topics, None)));
             key_leases.sort_by_key(|(_, leases)| std::cmp::Reverse(*leases));
             key_leases.truncate(REPORTED_KEYS_MAX);
         }
         let version = memory.next_version(self.state.now());
         BrokerLeases {
-            leases: self.state.leases_of(topics),
+            leases: reserved.add_to(self.state.leases_of(topics)),
             key_leases,
             version,
             ..BrokerLeases::default()

@@ -4,7 +4,7 @@
 //!
 //! - `poll`, `waiter`: the loop in which a receive waits, and its signals
 //! - `pop`, `pull`: the attempts of that loop
-//! - `admission`, `fairness`, `limits`, `other_topics`: the facts for the ledger's admission
+//! - `admission`, `limits`, `other_topics`: the facts for the ledger's admission
 //! - `pick`, `lite`: one run of the ledger's picker, and its work source for lite topics
 //! - `spared`: those for a client that is back from an outage
 //! - `cluster`: the facts that brokers exchange through sidecars
@@ -15,7 +15,6 @@ mod admission;
 mod buffers;
 pub(crate) mod cluster;
 pub(crate) mod explain;
-mod fairness;
 pub(crate) mod limits;
 pub(crate) mod lite;
 pub(crate) mod load;

@@ -72,7 +72,8 @@ impl Receiver {
     ) {
         // Counted first: the offers lack the keys that are full, even if a lease ends meanwhile.
         let mut usage = allowance.usage.clone();
-        usage.add_key_leases(self.key_leases_of(std::slice::from_ref(&own.group_topic), None));
+        usage
+            .add_key_leases(self.state.key_leases_of(std::slice::from_ref(&own.group_topic), None));
         let waiting_topics = cluster.map_or(&[][..], |it| &it.waiting_topics);
         let mut offers =
             self.other_offers(&own.group, Some(own.topic.id), topics, memory, waiting_topics);

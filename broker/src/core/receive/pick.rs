@@ -8,7 +8,6 @@ use waybill_schedule::Shortfall;
 use waybill_store::{Admit, Batch, Commit, Entry, StoreError};
 
 use super::Receiver;
-use super::fairness::fairness;
 use super::lite::source::LiteSource;
 use crate::core::ledger::{
     Allowance, HolderLoad, LITE_QUEUE, LeaseTerms, LeasedBatch, Mode, PickRequest, Precedence,
@@ -17,6 +16,7 @@ use crate::core::settle::dead_letters::{PendingCommit, letters};
 use crate::core::settle::expiry::expired_letters;
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::expired::ExpiredJobs;
+use crate::core::state::fairness::fairness;
 use crate::core::state::lite::is_bound;
 use crate::core::state::record::record_changes;
 use crate::error::BrokerError;

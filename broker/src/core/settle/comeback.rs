@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use waybill_protocol::job::CHECKPOINT;
 use waybill_protocol::message::properties::LITE_TOPIC;
 use waybill_protocol::remoting::turns::GroupLimits;
+use waybill_schedule::{LeaseLimits, Usage};
 use waybill_store::{Admit, Batch, QueueKey};
 
 use super::Settler;
@@ -16,6 +17,7 @@ use crate::core::ledger::{DeliveryRef, Lease, Ledger, MessageReader as _};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
+use crate::core::state::recent_usage::EndedLease;
 use crate::core::state::record::record_changes;
 use crate::rows::end::JobEnd;
 use crate::rows::note::{JobKey, JobNote};
@@ -86,24 +88,29 @@ impl Settler {
         for part in leases.chunk_by(|one, other| ledger_of(one) == ledger_of(other)) {
             let Some((group, topic)) = part.first().map(ledger_of) else { continue };
             let Some(of) = self.state.find_group_topic(group, topic) else { continue };
-            let mut free = self.free_leases(&of, part).unwrap_or(usize::MAX);
+            let mut usage = self.own_usage(&of);
+            let limited = self.state.limit_waiters.find(group).unwrap_or_default();
             let Some(mut ledger) = of.open_ledger() else { continue };
             let (now_ms, mut changes) = (self.state.now(), Vec::new());
             let mut has_letter = false;
             for stranded in part {
                 let job = (stranded.job.queue.queue, stranded.job.offset);
-                let (before, row) = (Lease::restore(stranded.lease), ledger.get(job.0, job.1));
+                let (before, row) =
+                    (Lease::restore(stranded.lease), ledger.get(job.0, job.1).copied());
                 if row.is_some_and(|row| !row.is_stranded_since(&before)) {
                     continue;
                 }
-                let running = row.filter(|row| !row.is_released()).copied();
+                let running = row.filter(|row| !row.is_released());
                 let least_ms = running.map_or(now_ms, |it| it.deadline_ms().max(now_ms));
-                let Some(ms) = until_ms(stranded, row).filter(|ms| *ms > least_ms) else {
+                let Some(ms) = until_ms(stranded, row.as_ref()).filter(|ms| *ms > least_ms) else {
                     continue;
                 };
                 if row.is_none_or(|row| !row.is_leased(now_ms)) {
-                    let Some(left) = free.checked_sub(1) else { continue };
-                    free = left;
+                    let ended =
+                        self.ended_lease(&of, &mut ledger, stranded, usage.limits.key.is_some());
+                    if !limited.usage.lock().readmit(&ended, &mut usage) {
+                        continue;
+                    }
                 }
                 if row.is_some() {
                     changes.extend(ledger.reinstate(now_ms, job, (running.unwrap_or(before), ms)));
@@ -122,24 +129,42 @@ impl Settler {
         }
     }
 
-    /// Returns how many of these leases a limit lets return, since others may have replaced them.
-    fn free_leases(&self, of: &GroupTopic, leases: &[StrandedLease]) -> Option<usize> {
-        let state = &*self.state;
-        let limits = GroupLimits::of(&state.catalog.group(&of.group_name)?.config.attributes);
-        // All leases of the group may have the same key.
-        let of_key = limits.max_key_leases.filter(|_| limits.is_fair);
-        let limit = limits.max_leases.into_iter().chain(of_key).min()?;
-        let ledger = of.open_ledger()?;
-        let end_of = |it: &StrandedLease| {
-            let row = ledger.get(it.job.queue.queue, it.job.offset);
-            let row = row.filter(|row| row.pop_time_ms == it.lease.pop_time_ms);
-            // A likely death frees the lease shortly before its deadline.
-            row.map_or(it.since_ms, |row| it.since_ms.max(row.deadline_ms() - EXPIRING_MS - 1))
-        };
-        let ended_ms = leases.iter().map(end_of).min()?;
-        drop(ledger);
-        let allowance = state.limit_waiters.usage(of.group).allowance(limit as usize, ended_ms);
-        Some(allowance.saturating_sub(state.leases_of(&state.group_topics_of(of.group)) as usize))
+    /// Returns a group's limits on leases, and this broker's use of them.
+    fn own_usage(&self, of: &GroupTopic) -> Usage {
+        let (state, mut usage) = (&*self.state, Usage::default());
+        let Some(group) = state.catalog.group(&of.group_name) else { return usage };
+        let limits = GroupLimits::of(&group.config.attributes);
+        usage.limits = LeaseLimits { group: limits.max_leases, key: limits.max_key_leases };
+        if limits.max_leases.is_some() {
+            usage.leases = state.leases_of(&state.group_topics_of(of.group));
+        }
+        if limits.max_key_leases.is_some() {
+            usage.add_key_leases(state.key_leases_of(&state.group_topics_of(of.group), None));
+        }
+        usage
+    }
+
+    /// Returns what the limits need to know of a stranded lease that has ended.
+    pub(in crate::core) fn ended_lease(
+        &self,
+        of: &Arc<GroupTopic>,
+        ledger: &mut Ledger,
+        &StrandedLease { job, since_ms, lease, .. }: &StrandedLease,
+        by_key: bool,
+    ) -> EndedLease {
+        let (state, queue) = (&*self.state, job.queue.queue);
+        let row = ledger.get(queue, job.offset).filter(|row| row.pop_time_ms == lease.pop_time_ms);
+        // A likely death frees the lease shortly before its deadline.
+        let ended_ms =
+            row.map_or(since_ms, |row| since_ms.max(row.deadline_ms() - EXPIRING_MS - 1));
+        let mut key = None;
+        if by_key {
+            state.find_keys(of, ledger);
+            let mut source =
+                LogCandidates::of_topic(state, of.topic, &of.group_name, &Filter::All, 0);
+            key = ledger.key_of(queue, job.offset, &mut source);
+        }
+        EndedLease { job, key, ended_ms }
     }
 
     /// Returns whether a lease could still go back to its holder.
@@ -227,6 +252,7 @@ impl Settler {
         let mut source = LogCandidates::of_topic(state, letters.topic, group, &Filter::All, 0);
         note.checkpoint = source.property(letters.queue, letter, CHECKPOINT);
         note.dead_letter = None;
+        note.withdrawn_pop = Some(before.pop_time_ms);
         note.history.pop();
         note.late_pops.retain(|pop| *pop != before.pop_time_ms);
         note.error.take_if(|error| error.starts_with(NO_ATTEMPT_LEFT));

@@ -158,6 +158,15 @@ impl Settler {
             } else if let Some((job, end)) = end.filter(|_| has_results) {
                 end.put(job, &mut rows);
             }
+            // The worker only seemed to return, and the result of its failure is written already.
+            if letter.cause == LetterCause::Attempts
+                && letter.lease.is_some_and(|it| {
+                    note.withdrawn_pop == Some(it.pop_time_ms)
+                        && note.late_pops.contains(&it.pop_time_ms)
+                })
+            {
+                continue;
+            }
             let DeadLetter {
                 payload, position, attempts, cause, result: body, pop_time_ms, ..
             } = letter;

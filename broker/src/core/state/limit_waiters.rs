@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 
 use super::State;
 use super::group_topic::GroupTopic;
+use super::recent_usage::RecentUsage;
 
 /// The polls of one group with limits or fair shares.
 #[derive(Debug, Default)]
@@ -20,29 +21,6 @@ pub(in crate::core) struct LimitedGroup {
     /// Wakes the request that watches the leases of a full group.
     pub(in crate::core) changed: Notify,
     pub(in crate::core) usage: Mutex<RecentUsage>,
-}
-
-/// The use of a group's limit, for leases that return without a pop, and so without a turn.
-#[derive(Clone, Copy, Debug, Default)]
-pub(in crate::core) struct RecentUsage {
-    /// The time of the latest delivery on any broker, if there was one since this broker's start.
-    pub(in crate::core) delivered_ms: Option<i64>,
-    /// The number of other brokers at that time.
-    pub(in crate::core) peers: usize,
-    /// Their leases at the latest turn.
-    pub(in crate::core) peer_leases: usize,
-}
-
-impl RecentUsage {
-    /// Returns the most leases that this broker may have once those that ended at `ended_ms` are
-    /// back.
-    pub(in crate::core) fn allowance(self, limit: usize, ended_ms: i64) -> usize {
-        if self.delivered_ms.is_some_and(|ms| ms <= ended_ms) {
-            return usize::MAX;
-        }
-        // The other brokers may give leases back at the same moment.
-        limit.saturating_sub(self.peer_leases) / (self.peers + 1)
-    }
 }
 
 /// All such groups. Without any, an ack pays one atomic load.
@@ -60,8 +38,8 @@ impl LimitWaiters {
         limited
     }
 
-    pub(in crate::core) fn usage(&self, group: u32) -> RecentUsage {
-        self.groups.lock().get(&group).map(|it| *it.usage.lock()).unwrap_or_default()
+    pub(in crate::core) fn find(&self, group: u32) -> Option<Arc<LimitedGroup>> {
+        self.groups.lock().get(&group).cloned()
     }
 
     pub(in crate::core) fn remove(&self, group: u32) {
@@ -79,7 +57,7 @@ impl LimitWaiters {
     }
 
     fn wake(&self, group: u32) {
-        let Some(limited) = self.groups.lock().get(&group).cloned() else { return };
+        let Some(limited) = self.find(group) else { return };
         limited.changed.notify_waiters();
         if limited.has_waiters.swap(false, Ordering::SeqCst) {
             let topics = Arc::clone(&limited.topics.lock());

@@ -2,7 +2,9 @@
 
 use waybill_broker::core::DeliveryStep;
 use waybill_protocol::deduplication::{BY, UNFINISHED, WINDOW};
-use waybill_protocol::group_settings::{EXPIRE_AFTER, MAX_LEASES};
+use waybill_protocol::group_settings::{
+    EXPIRE_AFTER, FAIRNESS_KEY, MAX_KEY_LEASES, MAX_LEASES, RESULTS,
+};
 use waybill_protocol::internal::members::{
     LONG_OUTAGE_END, MemberList, MemberReport, SidecarReport, UPTIME_MS,
 };
@@ -14,10 +16,10 @@ use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::turns::{BrokerLeases, GroupLoad, LoadQuery, TurnEnd};
 use waybill_protocol::remoting::{
     Command, ConfirmedDeliveries, CreateTopicRequestHeader, Handover, NAMED_BY_CLIENT,
-    PopMessageRequestHeader, SubscriptionGroupConfig, VouchBody, VouchRequest,
+    PopMessageRequestHeader, SubscriptionGroupConfig, TurnClaim, VouchBody, VouchRequest,
 };
 
-use crate::jobs::{end_in, send};
+use crate::jobs::{end_in, new_results, send};
 use crate::lite;
 use crate::support::{Got, Rig};
 
@@ -266,17 +268,107 @@ async fn the_first_worker_that_returns_leaves_the_others_their_part_of_a_limit()
         .await;
         rig.send("t", "next").await;
         pass_without_polls(&rig, 100).await;
-        for (client, claimed) in [("a", 2), ("new", 0)] {
-            let (group, topic, client_id) = ("g".into(), "t".into(), Some(client.into()));
-            let query = LoadQuery { group, topic, client_id, ..Default::default() };
-            let mut turn = Command::request(own::QUERY_LOAD).with_json(&query);
-            turn.ext.set_number(UPTIME_MS, 0);
-            assert_eq!(rig.ok(turn).await.json::<GroupLoad>().unwrap().claimed, claimed);
+        for (client, leases) in [("a", 2), ("new", 1)] {
+            assert_eq!(begin_turn(&rig, client, 1).await.leases, leases);
         }
         assert!(pop(&rig, "a", true).await.is_none());
         assert_eq!(vouch(&rig, "next", "b").await.leases.len(), 1);
         rig.ack("g", "t", &jobs[0].handle).await;
         assert_eq!(pop(&rig, "a", true).await.unwrap().id(), "next");
+    }
+}
+
+async fn begin_turn(rig: &Rig, client: &str, id: u64) -> GroupLoad {
+    let (group, topic, client_id) = ("g".into(), "t".into(), Some(client.into()));
+    let claim = Some(TurnClaim { id, ..Default::default() });
+    let query = LoadQuery { group, topic, client_id, claim, ..Default::default() };
+    let mut turn = Command::request(own::QUERY_LOAD).with_json(&query);
+    turn.ext.set_number(UPTIME_MS, 0);
+    rig.ok(turn).await.json().unwrap()
+}
+
+/// Cuts off the idle worker `idle` together with `late`, which has a job of tenant `x`.
+async fn tenant_outage(limit: &str, retry_max_times: i32) -> Rig {
+    let (rig, _) = working(&[], true, 0).await;
+    let attributes =
+        [(limit.into(), "2".into()), (FAIRNESS_KEY.key.into(), "tenant".into())].into();
+    rig.group_with(SubscriptionGroupConfig { attributes, retry_max_times, ..without_retries() })
+        .await;
+    super::oldest::send(&rig, "t", 0, "x1").await;
+    pop(&rig, "late", true).await.unwrap();
+    for client in ["idle", "late"] {
+        vouch(&rig, "old", client).await;
+    }
+    pass_without_polls(&rig, 100).await;
+    rig
+}
+
+#[tokio::test]
+async fn a_missing_worker_keeps_no_more_of_a_limit_than_its_leases() {
+    for (limit, expected) in [(MAX_LEASES, &["y1"][..]), (MAX_KEY_LEASES, &["x2", "y1", "y2"])] {
+        for retry_max_times in [0, 16] {
+            let rig = tenant_outage(limit.key, retry_max_times).await;
+            for id in ["y1", "y2", "y3", "x2", "x3"] {
+                super::oldest::send(&rig, "t", 0, id).await;
+            }
+            let mut begun = Vec::new();
+            while let Some(job) = pop(&rig, "idle", true).await {
+                begun.push(job.id().to_owned());
+            }
+            begun.sort();
+            assert_eq!(begun, expected, "{retry_max_times}");
+            assert_eq!(vouch(&rig, "next", "late").await.leases.len(), 1);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_job_on_another_broker_displaces_only_a_lease_that_its_turn_has_not_counted() {
+    for (limit, clients, tenant, returning) in [
+        (MAX_LEASES, &["idle", "idle"][..], "y", 1),
+        (MAX_LEASES, &["idle", "new"], "y", 0),
+        (MAX_KEY_LEASES, &["idle", "idle"], "x", 1),
+        (MAX_KEY_LEASES, &["new", "idle"], "x", 0),
+        (MAX_KEY_LEASES, &["new"], "y", 1),
+    ] {
+        let rig = tenant_outage(limit.key, 16).await;
+        for (claim, client) in (1..).zip(clients) {
+            begin_turn(&rig, client, claim).await;
+            let key_leases = vec![(waybill_store::KeyHash::of(tenant).0, 1)];
+            let known = vec![BrokerLeases {
+                broker: "peer".into(),
+                leases: 1,
+                key_leases,
+                ..Default::default()
+            }];
+            let end =
+                TurnEnd { group: "g".into(), delivered: 1, known, claim, ..Default::default() };
+            rig.ok(Command::request(own::END_TURN).with_json(&end)).await;
+        }
+        assert_eq!(
+            vouch(&rig, "next", "late").await.leases.len(),
+            returning,
+            "{clients:?}, {tenant}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_worker_that_only_seems_to_return_adds_no_second_failure() {
+    for is_alive in [false, true] {
+        let (rig, jobs) = working(&["a"], true, 0).await;
+        let attributes = [(RESULTS.key.into(), "true".into())].into();
+        rig.group_with(SubscriptionGroupConfig { attributes, ..without_retries() }).await;
+        pass_without_polls(&rig, 100).await;
+        assert_eq!(new_results(&rig).await.len(), 1);
+        vouch(&rig, "thawed", "a").await;
+        assert_eq!(status(&rig, "a").await.state, JobState::Running);
+        if is_alive {
+            report(&rig, &jobs[0], JobOutcome::Fail.into()).await;
+        }
+        pass_without_polls(&rig, 100).await;
+        assert_eq!(status(&rig, "a").await.state, JobState::Failed);
+        assert_eq!(new_results(&rig).await.len(), usize::from(is_alive));
     }
 }
 

@@ -172,7 +172,7 @@ pub(crate) async fn list(rig: &Rig, state: JobState, max: usize) -> JobList {
 }
 
 /// Consumes the new results, each as `id tag body`.
-async fn new_results(rig: &Rig) -> Vec<String> {
+pub(crate) async fn new_results(rig: &Rig) -> Vec<String> {
     let line = |got: &Got| {
         let [id, tag] = [results::JOB_ID, properties::TAGS].map(|it| property(got, it).unwrap());
         format!("{id} {tag} {}", String::from_utf8_lossy(&got.message.body)).trim().to_owned()

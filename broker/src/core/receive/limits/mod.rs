@@ -11,16 +11,14 @@ mod peers;
 mod turns;
 mod turnstile;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use waybill_protocol::remoting::turns::GroupLimits;
 
 use super::Receiver;
-use super::fairness::fairness;
-use crate::core::ledger::{Ledger, RateView};
-use crate::core::state::candidates::{LogCandidates, ResolvedPop};
+use crate::core::ledger::RateView;
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::limit_waiters::LimitedGroup;
 use crate::rows::limits::PeerRow;
@@ -57,33 +55,6 @@ impl Limits {
 }
 
 impl Receiver {
-    /// Counts the leases of each fairness key, on all topics but one.
-    pub(super) fn key_leases_of(
-        &self,
-        topics: &[Arc<GroupTopic>],
-        except: Option<u32>,
-    ) -> BTreeMap<u64, u32> {
-        let mut sums = BTreeMap::new();
-        for group_topic in topics.iter().filter(|group_topic| Some(group_topic.topic) != except) {
-            if let Some(mut ledger) = group_topic.open_ledger() {
-                if !ledger.knows_keys() {
-                    self.find_keys(group_topic, &mut ledger);
-                }
-                ledger.add_key_leases(self.state.now(), &mut sums);
-            }
-        }
-        sums
-    }
-
-    /// Reads the keys of a ledger's rows, which count even if no pop has come since a restart.
-    fn find_keys(&self, group_topic: &Arc<GroupTopic>, ledger: &mut Ledger) {
-        let Some(group) = self.state.catalog.group(&group_topic.group_name) else { return };
-        let Some(topic) = self.state.catalog.topic_by_id(group_topic.topic) else { return };
-        ledger.set_fairness(fairness(&group, &topic).as_ref());
-        let resolved = ResolvedPop::unfiltered(&group, &topic, group_topic);
-        ledger.follow_shares(&mut LogCandidates::new(&self.state, &resolved, 0));
-    }
-
     pub(super) fn rate_view(&self, group: u32) -> RateView {
         let limiter = self.limits.find(group);
         limiter.map(|it| it.memory.lock().rates.view(self.state.now())).unwrap_or_default()

@@ -171,13 +171,13 @@ impl Receiver {
     }
 
     fn record_usage(&self, limiter: &Limiter, end: &TurnEnd) {
-        let (config, mut usage) = (self.state.config.load(), limiter.waiters.usage.lock());
-        let peers = end.known.iter().filter(|count| count.broker != config.broker_name);
-        if !end.known.is_empty() {
-            usage.peer_leases = peers.clone().map(|count| count.leases as usize).sum();
-        }
-        if end.delivered > 0 {
-            (usage.delivered_ms, usage.peers) = (Some(self.state.now()), peers.count());
+        // The end of a watch repeats the counts, with their age.
+        if end.known.iter().any(|count| count.age_ms == 0) {
+            let config = self.state.config.load();
+            let peers: Vec<_> =
+                end.known.iter().filter(|count| count.broker != config.broker_name).collect();
+            let delivering = (end.delivered > 0).then_some(end.claim);
+            limiter.waiters.usage.lock().end_turn(self.state.now(), &peers, delivering);
         }
     }
 

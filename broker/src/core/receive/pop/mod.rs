@@ -255,7 +255,7 @@ impl<'a> PopPoll<'a> {
             arms_timer: !self.is_observer() && pop.single_queue().is_none(),
         };
         let limiter = OnceCell::new();
-        let mut usage = LockedUsage::new(receiver, resolved, facts.limits, cluster, &limiter);
+        let mut usage = LockedUsage::new(receiver, resolved, &facts, cluster, &limiter);
         let mut allowance = admit(facts, &mut usage);
         if mode == Mode::Lease {
             usage.give_way(&mut allowance, pop.max);
