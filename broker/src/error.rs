@@ -143,7 +143,7 @@ impl BrokerError {
         if let Self::SlotsOutdated(epoch) = self {
             response.ext.set_number(SLOT_EPOCH, *epoch);
         } else if let Self::JobDropped { stored_ms, .. } = self {
-            response.ext.set_number("droppedStoredAt", *stored_ms);
+            response.ext.set_number(waybill_protocol::internal::DROPPED_STORED_AT, *stored_ms);
         } else if let Self::Blocked(reason, shortfall) = self {
             reason.add_to(&mut response);
             match shortfall {

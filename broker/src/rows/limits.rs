@@ -9,6 +9,7 @@
 //! Numbers in keys are big-endian, and times are lease times.
 
 use serde::{Deserialize, Serialize};
+use waybill_protocol::internal::turns::EndedLeases;
 
 pub(crate) const LIMITS: &[u8] = b"limits/";
 
@@ -37,6 +38,8 @@ pub(crate) struct PeerRow {
     pub(crate) counted_ms: i64,
     pub(crate) leases: u32,
     pub(crate) key_leases: Vec<(u64, u32)>,
+    #[serde(default, skip_serializing_if = "EndedLeases::is_empty")]
+    pub(crate) ended: EndedLeases,
 }
 
 /// Returns the prefix of a group's rows.

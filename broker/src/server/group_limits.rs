@@ -1,7 +1,7 @@
 //! TAKE_TURN, END_TURN and QUERY_LOAD, which are Waybill's own, and the wire form of their facts.
 
 use waybill_protocol::internal::turns::{
-    ATTEMPT, CLOSED_KEY, CurrentLimits, FIRST_LEVEL, LeaseWatch,
+    ATTEMPT, CLOSED_KEY, CurrentLimits, EndedLeases, FIRST_LEVEL, LeaseWatch,
 };
 use waybill_protocol::remoting::codes::{canonical, own};
 use waybill_protocol::remoting::turns::{
@@ -25,7 +25,11 @@ pub(super) async fn dispatch(broker: &Broker, peer: &Peer, command: &Command) ->
         }
         own::END_TURN => {
             let end = TurnEnd::from_json(body)?;
-            receive.end_turn(&end, LeaseWatch::of(command), &peer.closed).await.map(|()| ok())
+            let ended = end.known.iter().map(|it| EndedLeases::of(command, &it.broker)).collect();
+            receive
+                .end_turn(&end, ended, LeaseWatch::of(command), &peer.closed)
+                .await
+                .map(|()| ok())
         }
         _ => {
             let (query, cluster) = (LoadQuery::from_json(body)?, cluster_view(command));
@@ -82,6 +86,7 @@ fn encode_load(load: BrokerLoad) -> Command {
         counted_ms: load.counted_ms,
     });
     CurrentLimits { max_leases, max_key_leases }.add_to(&mut response);
+    load.ended.add_to(&mut response, "");
     response
 }
 

@@ -62,9 +62,11 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         response.ext.set(SLOT_OPENING, broker.core().receive.opening(&pop, registered).word());
     }
     if pop.cluster.as_ref().is_some_and(|cluster| cluster.counted_ms.is_some())
-        && let Some(usage) = broker.core().receive.usage_after_pop(&pop.group)
+        && let Some((usage, ended)) =
+            broker.core().receive.usage_after_pop(&pop.group, pop.client_id.as_deref())
     {
         response.ext.set(USAGE_AFTER_POP, String::from_utf8_lossy(&usage.to_json()));
+        ended.add_to(&mut response, "");
     }
     Ok(response)
 }

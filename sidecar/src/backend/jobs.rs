@@ -125,7 +125,10 @@ impl MessageService {
                 Ok(JobAnswer { job, dropped_ms: None })
             }
             response::QUERY_NOT_FOUND | response::TOPIC_NOT_EXIST => {
-                let dropped_ms = answer.ext.get("droppedStoredAt").and_then(|ms| ms.parse().ok());
+                let dropped_ms = answer
+                    .ext
+                    .get(waybill_protocol::internal::DROPPED_STORED_AT)
+                    .and_then(|ms| ms.parse().ok());
                 Ok(JobAnswer { job: None, dropped_ms })
             }
             _ => Err(from_response(&answer, Subject { topic, group, by_handle: false })),

@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use waybill_protocol::internal::turns::EndedLeases;
 use waybill_protocol::remoting::Opening;
+use waybill_protocol::remoting::turns::BrokerLeases;
 use waybill_protocol::{deduplication::Receipt, handle::ReceiptHandle, message::StoredMessage};
 use waybill_schedule::Shortfall;
 
@@ -180,6 +182,9 @@ pub struct PoppedMessage {
     pub message_id: String,
 }
 
+/// A broker's count of a group's leases, with those that may go back after an outage.
+pub type UsageAfterPop = (BrokerLeases, EndedLeases);
+
 /// The answer to a [`PopRequest`].
 #[derive(Clone, Debug)]
 pub struct PopResult {
@@ -196,7 +201,7 @@ pub struct PopResult {
     /// The reason for which the pop is empty.
     pub shortfall: Shortfall,
     /// What the group uses of its limits on this broker now, if the pop had a turn.
-    pub usage: Option<Box<waybill_protocol::remoting::turns::BrokerLeases>>,
+    pub usage: Option<Box<UsageAfterPop>>,
 }
 
 impl PopResult {

@@ -143,10 +143,9 @@ impl<'a> Picker<'a> {
         self.allowance.permits_key_delivery(key, granted)
     }
 
-    /// Counts a new lease against the limits of its key.
+    /// Counts a new lease against the rate of its key.
     pub(super) fn charge_key(&mut self, key: u64) {
-        let limits = &self.allowance.facts.limits;
-        if limits.key_rate.is_some() || limits.max_key_leases.is_some() {
+        if self.allowance.facts.limits.key_rate.is_some() {
             self.batch.keys.push(key);
         }
     }

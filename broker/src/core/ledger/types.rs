@@ -144,7 +144,7 @@ pub struct LeasedBatch {
     pub available_level: Option<u32>,
     /// For a question in a group without fair shares, the age of that message.
     pub oldest: Option<Age>,
-    /// The fairness key of each new lease, if keys have a limit.
+    /// The fairness key of each new lease, if keys have a rate.
     pub keys: Vec<u64>,
     /// Limit on the holder's total leases while it has these messages.
     pub leases_max: Option<usize>,

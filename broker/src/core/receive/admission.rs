@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 use waybill_protocol::blocked::Blocked;
+use waybill_protocol::internal::turns::LeaseCount;
 use waybill_protocol::remoting::turns::GroupLimits;
 use waybill_protocol::topic::perm;
 use waybill_schedule::RateLimit;
@@ -17,7 +18,6 @@ use super::cluster::ClusterView;
 use super::limits::Limiter;
 use super::limits::memory::LimitMemory;
 use super::pick::Pick;
-use super::spared::Reserved;
 use crate::core::ledger::{Allowance, Facts, GroupUsage, RateView};
 use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::group_topic::{GroupTopic, max_attempts};
@@ -102,7 +102,8 @@ pub(super) struct LockedUsage<'a> {
     resolved: &'a ResolvedPop,
     limits: GroupLimits,
     cluster: Option<&'a ClusterView>,
-    reserved: Reserved,
+    /// Counted before the live leases, or one that goes back in between would be missed.
+    reserved: LeaseCount,
     /// Outlives this struct, so that the lock can borrow from it.
     limiter: &'a OnceCell<Arc<Limiter>>,
     lock: Option<LimitLock<'a>>,
@@ -129,7 +130,7 @@ impl<'a> LockedUsage<'a> {
         let reserved = facts
             .spared
             .as_ref()
-            .map(|it| receiver.reserved(resolved.group.id, &limits, it))
+            .map(|it| receiver.ended_leases(resolved.group.id, &limits, Some(it)).reserved)
             .unwrap_or_default();
         Self { receiver, resolved, limits, cluster, reserved, limiter, lock: None }
     }
@@ -198,12 +199,10 @@ impl<'a> LockedUsage<'a> {
             let topic = &self.resolved.topic.config.topic_name;
             if !batch.messages.is_empty() {
                 lock.memory.topic_order.record_delivery(topic);
-                let keys = self.limits.max_key_leases.map(|_| &batch.keys[..]);
-                lock.limiter.waiters.usage.lock().record_delivery(
-                    state.now(),
-                    keys,
-                    &self.reserved.0,
-                );
+                if self.cluster.is_none() {
+                    // Without turns, this broker has the limits to itself.
+                    lock.limiter.waiters.counts.lock().0.clear();
+                }
             } else if batch.available_level.is_some() || batch.is_group_limited {
                 lock.memory.topic_order.record_demand(state.now(), topic);
             }
@@ -221,8 +220,7 @@ impl<'a> LockedUsage<'a> {
 impl GroupUsage for LockedUsage<'_> {
     fn leases(&mut self) -> u32 {
         let here = self.receiver.state.leases_of(&self.lock().topics);
-        self.reserved
-            .add_to(here)
+        here.saturating_add(self.reserved.leases)
             .saturating_add(self.cluster.map_or(0, |cluster| cluster.usage.leases))
     }
 
@@ -240,8 +238,8 @@ impl GroupUsage for LockedUsage<'_> {
 
     fn key_leases(&mut self) -> BTreeMap<u64, u32> {
         let own = self.resolved.topic.id;
-        let live = self.receiver.state.key_leases_of(&self.lock().topics, Some(own));
-        let mut sums = self.reserved.add_to_keys(live);
+        let mut sums = self.receiver.state.key_leases_of(&self.lock().topics, Some(own));
+        self.reserved.add_keys_to(&mut sums);
         for (key, usage) in self.cluster.iter().flat_map(|cluster| &cluster.usage.keys) {
             let sum = sums.entry(*key).or_default();
             *sum = sum.saturating_add(usage.leases);

@@ -1,5 +1,6 @@
 //! The facts about a group that brokers exchange through sidecars. `server/` has their wire form.
 
+use waybill_protocol::internal::turns::EndedLeases;
 use waybill_protocol::remoting::turns::{BrokerLeases, GroupLimits};
 use waybill_schedule::{Cutoff, LevelOrder, Offer, Usage};
 
@@ -29,6 +30,7 @@ pub struct ClusterView {
 pub(crate) struct BrokerLoad {
     pub(crate) limits: GroupLimits,
     pub(crate) count: BrokerLeases,
+    pub(crate) ended: EndedLeases,
     /// The latest deliveries that still take up a rate.
     pub(crate) rates: Vec<RateReport>,
     /// Absent if the topic has no job.

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use waybill_protocol::group_settings as settings;
+use waybill_protocol::internal::turns::EndedLeases;
 use waybill_protocol::remoting::turns::{BrokerLeases, GroupLimits, LoadQuery};
 use waybill_protocol::remoting::{FairnessKeys, KeyLoad, Slots};
 use waybill_schedule::{Head, Offer};
 
 use super::Receiver;
 use super::cluster::{BrokerLoad, ClusterView};
-use super::limits::REPORTED_KEYS_MAX;
 use super::limits::memory::LimitMemory;
+use super::limits::{Limiter, REPORTED_KEYS_MAX};
 use super::pick::Demand;
 use super::pop::request::attempt_hash;
-use super::spared::Reserved;
 use crate::core::ledger::{Allowance, MessageReader, MessageRef};
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::fairness::fairness;
@@ -74,13 +74,13 @@ impl Receiver {
             let offer = own.map_or(Ok(None), |own| self.next_jobs(&own, query, None, cluster))?;
             return Ok(BrokerLoad { offer, ..load });
         }
-        let spared = self.state.outages.spared_by(query.client_id.as_deref());
-        let reserved = spared.map(|it| self.reserved(group.id, &limits, &it)).unwrap_or_default();
         let limiter = self.limiter(group.id);
         let mut memory = limiter.memory.lock();
         let topics = self.topics_of(&limiter, group.id, own.as_ref().map(|it| &it.group_topic));
         // Counted first: the offers lack the keys that are full, even if a lease ends meanwhile.
-        load.count = self.count_leases(&topics, &mut memory, &reserved, limits.is_fair);
+        let client = query.client_id.as_deref();
+        (load.count, load.ended) =
+            self.count_leases((group.id, client), (&limiter, &mut memory), &limits, limits.is_fair);
         if let Some(own) = &own {
             load.offer = self.next_jobs(own, query, Some(&memory), cluster)?;
         }
@@ -90,52 +90,50 @@ impl Receiver {
                 self.other_offers(&group, own, &topics, &memory, &query.waiting_topics);
             load.counted_ms = Some(self.state.steady_ms());
             memory.record_turn(self.state.now(), query, &limits, &mut load);
-            if let Some(claim) = query.claim {
-                limiter.waiters.usage.lock().begin_turn(claim.id, &reserved.0);
-            }
         }
         Ok(load)
     }
 
     /// Returns what a group uses of its limits after a pop, for the other brokers to remember.
-    pub(crate) fn usage_after_pop(&self, group: &str) -> Option<BrokerLeases> {
+    pub(crate) fn usage_after_pop(
+        &self,
+        group: &str,
+        client: Option<&str>,
+    ) -> Option<(BrokerLeases, EndedLeases)> {
         let group = self.state.catalog.group(group)?;
         let limits = GroupLimits::of(&group.config.attributes);
         let limiter = limits.has_limit().then(|| self.limiter(group.id))?;
         let mut memory = limiter.memory.lock();
-        let topics = Arc::clone(&limiter.waiters.topics.lock());
+        let by_key = limits.max_key_leases.is_some();
+        let (count, ended) =
+            self.count_leases((group.id, client), (&limiter, &mut memory), &limits, by_key);
         let paces = memory.rates.latest(self.state.now(), POP_RATES_MAX);
-        Some(BrokerLeases {
-            paces,
-            ..self.count_leases(
-                &topics,
-                &mut memory,
-                &Reserved::default(),
-                limits.max_key_leases.is_some(),
-            )
-        })
+        Some((BrokerLeases { paces, ..count }, ended))
     }
 
+    /// Counts a group's leases as one client must see them.
     fn count_leases(
         &self,
-        topics: &[Arc<GroupTopic>],
-        memory: &mut LimitMemory,
-        reserved: &Reserved,
+        (group, client): (u32, Option<&str>),
+        (limiter, memory): (&Limiter, &mut LimitMemory),
+        limits: &GroupLimits,
         by_key: bool,
-    ) -> BrokerLeases {
+    ) -> (BrokerLeases, EndedLeases) {
+        let topics = Arc::clone(&limiter.waiters.topics.lock());
+        let _no_returns = limiter.waiters.counts.lock();
+        let ended =
+            self.ended_leases(group, limits, self.state.outages.spared_by(client).as_deref());
         let mut key_leases = Vec::new();
         if by_key {
-            key_leases.extend(reserved.add_to_keys(self.state.key_leases_of(topics, None)));
+            let mut sums = self.state.key_leases_of(&topics, None);
+            ended.reserved.add_keys_to(&mut sums);
+            key_leases.extend(sums);
             key_leases.sort_by_key(|(_, leases)| std::cmp::Reverse(*leases));
             key_leases.truncate(REPORTED_KEYS_MAX);
         }
+        let leases = self.state.leases_of(&topics).saturating_add(ended.reserved.leases);
         let version = memory.next_version(self.state.now());
-        BrokerLeases {
-            leases: reserved.add_to(self.state.leases_of(topics)),
-            key_leases,
-            version,
-            ..BrokerLeases::default()
-        }
+        (BrokerLeases { leases, key_leases, version, ..BrokerLeases::default() }, ended)
     }
 
     /// Asks the picker for the best level and its keys. The sidecar applies the group's limits.

@@ -11,13 +11,11 @@ use waybill_store::{Admit, Batch, QueueKey};
 
 use super::Settler;
 use super::ends::NO_ATTEMPT_LEFT;
-use super::release::EXPIRING_MS;
 use crate::core::ledger::outage::{Comeback, RESUME_MS, Reconnect};
 use crate::core::ledger::{DeliveryRef, Lease, Ledger, MessageReader as _};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
-use crate::core::state::recent_usage::EndedLease;
 use crate::core::state::record::record_changes;
 use crate::rows::end::JobEnd;
 use crate::rows::note::{JobKey, JobNote};
@@ -88,8 +86,9 @@ impl Settler {
         for part in leases.chunk_by(|one, other| ledger_of(one) == ledger_of(other)) {
             let Some((group, topic)) = part.first().map(ledger_of) else { continue };
             let Some(of) = self.state.find_group_topic(group, topic) else { continue };
-            let mut usage = self.own_usage(&of);
             let limited = self.state.limit_waiters.find(group).unwrap_or_default();
+            let (counts, config) = (limited.counts.lock(), self.state.config.load());
+            let mut usage = self.own_usage(&of);
             let Some(mut ledger) = of.open_ledger() else { continue };
             let (now_ms, mut changes) = (self.state.now(), Vec::new());
             let mut has_letter = false;
@@ -106,9 +105,11 @@ impl Settler {
                     continue;
                 };
                 if row.is_none_or(|row| !row.is_leased(now_ms)) {
-                    let ended =
-                        self.ended_lease(&of, &mut ledger, stranded, usage.limits.key.is_some());
-                    if !limited.usage.lock().readmit(&ended, &mut usage) {
+                    let key = usage
+                        .limits
+                        .key
+                        .and_then(|_| self.state.fairness_key(&of, &mut ledger, stranded.job));
+                    if !counts.readmit(&config.broker_name, key, &mut usage) {
                         continue;
                     }
                 }
@@ -121,7 +122,7 @@ impl Settler {
             }
             // No need to wait: the next start finds the same leases stranded.
             let has_changed = self.submit_if_any(&of, &changes).is_some() || has_letter;
-            drop(ledger);
+            drop((ledger, counts));
             if has_changed {
                 // Their timers do not know the new deadlines.
                 of.waiters.wake_each_queue();
@@ -142,29 +143,6 @@ impl Settler {
             usage.add_key_leases(state.key_leases_of(&state.group_topics_of(of.group), None));
         }
         usage
-    }
-
-    /// Returns what the limits need to know of a stranded lease that has ended.
-    pub(in crate::core) fn ended_lease(
-        &self,
-        of: &Arc<GroupTopic>,
-        ledger: &mut Ledger,
-        &StrandedLease { job, since_ms, lease, .. }: &StrandedLease,
-        by_key: bool,
-    ) -> EndedLease {
-        let (state, queue) = (&*self.state, job.queue.queue);
-        let row = ledger.get(queue, job.offset).filter(|row| row.pop_time_ms == lease.pop_time_ms);
-        // A likely death frees the lease shortly before its deadline.
-        let ended_ms =
-            row.map_or(since_ms, |row| since_ms.max(row.deadline_ms() - EXPIRING_MS - 1));
-        let mut key = None;
-        if by_key {
-            state.find_keys(of, ledger);
-            let mut source =
-                LogCandidates::of_topic(state, of.topic, &of.group_name, &Filter::All, 0);
-            key = ledger.key_of(queue, job.offset, &mut source);
-        }
-        EndedLease { job, key, ended_ms }
     }
 
     /// Returns whether a lease could still go back to its holder.

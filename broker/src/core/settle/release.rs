@@ -14,7 +14,7 @@ use crate::error::BrokerError;
 use waybill_store::{Admit, Commit};
 
 /// A lease that ends within this time may expire before the next check of lost clients.
-pub(super) const EXPIRING_MS: i64 = 2_000;
+const EXPIRING_MS: i64 = 2_000;
 
 impl Settler {
     /// Returns the ids of clients that have leases, or had some at startup.

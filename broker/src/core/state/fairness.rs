@@ -10,11 +10,13 @@ use waybill_store::KeyHash;
 
 use super::State;
 use super::candidates::{LogCandidates, ResolvedPop};
+use super::filter::Filter;
 use super::group_topic::GroupTopic;
 use super::lite::is_bound;
 use super::queues::has_levels;
 use crate::core::ledger::{Fairness, Ledger, PropertyName};
 use crate::rows::group::GroupInfo;
+use crate::rows::note::JobKey;
 use crate::rows::topic::TopicInfo;
 
 /// Returns a group's fair shares on a topic, if it has a fairness key and reads the queues.
@@ -50,8 +52,20 @@ impl State {
         sums
     }
 
+    /// Returns the key of a job, even of one that has ended.
+    pub(in crate::core) fn fairness_key(
+        &self,
+        of: &Arc<GroupTopic>,
+        ledger: &mut Ledger,
+        job: JobKey,
+    ) -> Option<u64> {
+        self.find_keys(of, ledger);
+        let mut source = LogCandidates::of_topic(self, of.topic, &of.group_name, &Filter::All, 0);
+        ledger.key_of(job.queue.queue, job.offset, &mut source)
+    }
+
     /// Reads the keys of a ledger's rows, which count even if no pop has come since a restart.
-    pub(in crate::core) fn find_keys(&self, group_topic: &Arc<GroupTopic>, ledger: &mut Ledger) {
+    fn find_keys(&self, group_topic: &Arc<GroupTopic>, ledger: &mut Ledger) {
         if ledger.knows_keys() {
             return;
         }

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 use super::State;
 use super::group_topic::GroupTopic;
-use super::recent_usage::RecentUsage;
+use super::readmission::TurnCounts;
 
 /// The polls of one group with limits or fair shares.
 #[derive(Debug, Default)]
@@ -20,7 +20,8 @@ pub(in crate::core) struct LimitedGroup {
     pub(in crate::core) has_waiters: AtomicBool,
     /// Wakes the request that watches the leases of a full group.
     pub(in crate::core) changed: Notify,
-    pub(in crate::core) usage: Mutex<RecentUsage>,
+    /// Locked before any ledger while leases go back or are counted, so that none counts twice.
+    pub(in crate::core) counts: Mutex<TurnCounts>,
 }
 
 /// All such groups. Without any, an ack pays one atomic load.

@@ -6,7 +6,7 @@
 //! - `create`, `implicit`, `named`: topics, groups and ledgers that appear on first use
 //! - `tables`, `queues`, `group_topic`, `lite`: the state of a topic, and of a group on it
 //! - `waiters`, `line`, `limit_waiters`: waiting polls, and their wake-ups
-//! - `fairness`, `recent_usage`: a group's use of its limits
+//! - `fairness`, `readmission`: a group's use of its limits
 //! - `retry_backlog`: the bound on snoozed and retrying jobs
 //! - `holders`, `suspects`, `subscriptions`, `members`, `drains`, `outages`: the consumers
 //! - `job_stats`: counters of outcomes and times
@@ -41,7 +41,7 @@ pub(crate) mod objects;
 mod outages;
 pub(crate) mod positions;
 pub(crate) mod queues;
-pub(crate) mod recent_usage;
+pub(crate) mod readmission;
 pub(crate) mod record;
 pub(crate) mod redrive_marks;
 mod retry_backlog;

@@ -8,6 +8,7 @@ use waybill_protocol::group_settings::{
 use waybill_protocol::internal::members::{
     LONG_OUTAGE_END, MemberList, MemberReport, SidecarReport, UPTIME_MS,
 };
+use waybill_protocol::internal::turns::{EndedLeases, LeaseCount};
 use waybill_protocol::job::{
     JobName, JobOutcome, JobState, JobStatus, Report, ReportAnswers, ReportBatch, ReportEntry,
     status_request,
@@ -16,7 +17,7 @@ use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::turns::{BrokerLeases, GroupLoad, LoadQuery, TurnEnd};
 use waybill_protocol::remoting::{
     Command, ConfirmedDeliveries, CreateTopicRequestHeader, Handover, NAMED_BY_CLIENT,
-    PopMessageRequestHeader, SubscriptionGroupConfig, TurnClaim, VouchBody, VouchRequest,
+    PopMessageRequestHeader, SubscriptionGroupConfig, VouchBody, VouchRequest,
 };
 
 use crate::jobs::{end_in, new_results, send};
@@ -238,7 +239,7 @@ async fn a_dead_letter_that_was_redriven_does_not_go_back_to_its_worker() {
 
 #[tokio::test]
 async fn leases_go_back_only_as_far_as_others_have_left_the_limit_unused() {
-    for (here, on_peer, returning) in [(0, 0, 3), (1, 0, 2), (3, 0, 0), (0, 1, 1), (0, 3, 0)] {
+    for (here, on_peer, returning) in [(0, 0, 3), (1, 0, 2), (3, 0, 0), (0, 1, 2), (0, 3, 0)] {
         let (rig, _) = working(&["a", "a", "a"], true, 16).await;
         super::oldest::set(&rig, &[(MAX_LEASES, "3")]).await;
         pass(&rig, 40).await;
@@ -247,10 +248,7 @@ async fn leases_go_back_only_as_far_as_others_have_left_the_limit_unused() {
             rig.send("u", "other").await;
             assert_eq!(rig.pop("g", "u", 1, LEASE_MS).await.len(), 1);
         }
-        let known =
-            vec![BrokerLeases { broker: "peer".into(), leases: on_peer, ..Default::default() }];
-        let end = TurnEnd { group: "g".into(), delivered: on_peer, known, ..Default::default() };
-        rig.ok(Command::request(own::END_TURN).with_json(&end)).await;
+        turn(&rig, "new", "peer", [&"x".repeat(on_peer), ""]).await;
         assert_eq!(vouch(&rig, "next", "a").await.leases.len(), returning, "{here}, {on_peer}");
     }
 }
@@ -269,7 +267,7 @@ async fn the_first_worker_that_returns_leaves_the_others_their_part_of_a_limit()
         rig.send("t", "next").await;
         pass_without_polls(&rig, 100).await;
         for (client, leases) in [("a", 2), ("new", 1)] {
-            assert_eq!(begin_turn(&rig, client, 1).await.leases, leases);
+            assert_eq!(turn(&rig, client, "peer", ["", ""]).await, leases);
         }
         assert!(pop(&rig, "a", true).await.is_none());
         assert_eq!(vouch(&rig, "next", "b").await.leases.len(), 1);
@@ -278,13 +276,37 @@ async fn the_first_worker_that_returns_leaves_the_others_their_part_of_a_limit()
     }
 }
 
-async fn begin_turn(rig: &Rig, client: &str, id: u64) -> GroupLoad {
+/// Takes a turn after which the broker `peer` has live and ended leases, with a letter for each
+/// one's tenant. Returns the count of this broker.
+async fn turn(rig: &Rig, client: &str, peer: &str, [live, ended]: [&str; 2]) -> u32 {
     let (group, topic, client_id) = ("g".into(), "t".into(), Some(client.into()));
-    let claim = Some(TurnClaim { id, ..Default::default() });
-    let query = LoadQuery { group, topic, client_id, claim, ..Default::default() };
-    let mut turn = Command::request(own::QUERY_LOAD).with_json(&query);
-    turn.ext.set_number(UPTIME_MS, 0);
-    rig.ok(turn).await.json().unwrap()
+    let query = LoadQuery { group, topic, client_id, ..Default::default() };
+    let mut query = Command::request(own::QUERY_LOAD).with_json(&query);
+    query.ext.set_number(UPTIME_MS, 0);
+    let answer = rig.ok(query).await;
+    let GroupLoad { leases, key_leases, .. } = answer.json().unwrap();
+    let [live, others] = [live, ended].map(|tenants| {
+        let mut count = LeaseCount::default();
+        tenants.matches(|_| true).for_each(|it| count.add(Some(waybill_store::KeyHash::of(it).0)));
+        count
+    });
+    let name = rig.broker.config().broker_name.clone();
+    let count = |broker: &str, leases, key_leases| BrokerLeases {
+        broker: broker.into(),
+        leases,
+        key_leases,
+        ..Default::default()
+    };
+    let known = vec![
+        count(&name, leases, key_leases),
+        count(peer, live.leases, live.keys.into_iter().collect()),
+    ];
+    let end = TurnEnd { group: "g".into(), known, ..Default::default() };
+    let mut end = Command::request(own::END_TURN).with_json(&end);
+    EndedLeases::of(&answer, "").add_to(&mut end, &name);
+    EndedLeases { others, ..Default::default() }.add_to(&mut end, peer);
+    rig.ok(end).await;
+    leases
 }
 
 /// Cuts off the idle worker `idle` together with `late`, which has a job of tenant `x`.
@@ -323,33 +345,29 @@ async fn a_missing_worker_keeps_no_more_of_a_limit_than_its_leases() {
 }
 
 #[tokio::test]
-async fn a_job_on_another_broker_displaces_only_a_lease_that_its_turn_has_not_counted() {
-    for (limit, clients, tenant, returning) in [
-        (MAX_LEASES, &["idle", "idle"][..], "y", 1),
-        (MAX_LEASES, &["idle", "new"], "y", 0),
-        (MAX_KEY_LEASES, &["idle", "idle"], "x", 1),
-        (MAX_KEY_LEASES, &["new", "idle"], "x", 0),
-        (MAX_KEY_LEASES, &["new"], "y", 1),
+async fn brokers_divide_the_rest_of_a_limit_among_ended_leases_also_after_a_restart() {
+    // The names `0` and `~` come before and after this broker's.
+    for case @ (limit, client, peer, leases, returning) in [
+        (MAX_LEASES.key, "new", "0", ["y", ""], 1),
+        (MAX_LEASES.key, "new", "0", ["y", "y"], 0),
+        (MAX_LEASES.key, "new", "~", ["y", "y"], 1),
+        (MAX_LEASES.key, "idle", "0", ["y", "y"], 1),
+        (MAX_LEASES.key, "idle", "~", ["yy", ""], 0),
+        (MAX_KEY_LEASES.key, "new", "0", ["xyy", "z"], 1),
+        (MAX_KEY_LEASES.key, "new", "0", ["x", "x"], 0),
+        (MAX_KEY_LEASES.key, "idle", "~", ["xx", ""], 0),
     ] {
-        let rig = tenant_outage(limit.key, 16).await;
-        for (claim, client) in (1..).zip(clients) {
-            begin_turn(&rig, client, claim).await;
-            let key_leases = vec![(waybill_store::KeyHash::of(tenant).0, 1)];
-            let known = vec![BrokerLeases {
-                broker: "peer".into(),
-                leases: 1,
-                key_leases,
-                ..Default::default()
-            }];
-            let end =
-                TurnEnd { group: "g".into(), delivered: 1, known, claim, ..Default::default() };
-            rig.ok(Command::request(own::END_TURN).with_json(&end)).await;
+        for (retry_max_times, restarts) in [(16, false), (0, true)] {
+            let rig = tenant_outage(limit, retry_max_times).await;
+            turn(&rig, client, peer, leases).await;
+            rig.broker.core().receive.save_limits();
+            let rig = if restarts { restart(rig).await } else { rig };
+            assert_eq!(
+                vouch(&rig, "next", "late").await.leases.len(),
+                returning,
+                "{case:?}, {restarts}"
+            );
         }
-        assert_eq!(
-            vouch(&rig, "next", "late").await.leases.len(),
-            returning,
-            "{clients:?}, {tenant}"
-        );
     }
 }
 

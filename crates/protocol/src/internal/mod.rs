@@ -2,3 +2,6 @@
 
 pub mod members;
 pub mod turns;
+
+/// Ext field of the response that a job is not found: the store time of a dropped job of its key.
+pub const DROPPED_STORED_AT: &str = "droppedStoredAt";

@@ -1,5 +1,9 @@
 //! Ext fields of [turns](crate::remoting::turns). Programs up to 0.3.0 ignore the new ones.
 
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
 use crate::remoting::Command;
 
 /// Ext field of TAKE_TURN: a hash of client id and attempt id.
@@ -19,6 +23,8 @@ const MAX_LEASES: &str = "maxLeases";
 const MAX_KEY_LEASES: &str = "maxKeyLeases";
 const WATCH_LEASES: &str = "watchLeases";
 const WATCH_MS: &str = "watchMs";
+const ENDED_LEASES: &str = "endedLeases:";
+const ENDED_KEYS_MAX: usize = 1_024;
 
 /// In the response to QUERY_LOAD: the limits that the broker has now.
 ///
@@ -40,6 +46,28 @@ pub struct LeaseWatch {
     pub max_leases: Option<u32>,
     /// The longest wait.
     pub wait_ms: i64,
+}
+
+/// A number of leases.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LeaseCount {
+    /// Those of the whole group.
+    pub leases: u32,
+    /// Those of each fairness key, if keys have a limit.
+    pub keys: BTreeMap<u64, u32>,
+}
+
+/// Beside a broker's count: the leases that an outage has ended, and whose holders may return.
+///
+/// A response has them under the empty name, and END_TURN under the name of each broker.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EndedLeases {
+    /// Those to which the turn's client leaves their places. The count includes them.
+    pub reserved: LeaseCount,
+    /// The rest.
+    pub others: LeaseCount,
 }
 
 fn number<T: std::str::FromStr>(command: &Command, field: &str) -> Option<T> {
@@ -83,5 +111,46 @@ impl LeaseWatch {
         request.ext.set_number(WATCH_LEASES, self.leases);
         request.ext.set_number(MAX_LEASES, self.max_leases.unwrap_or(0));
         request.ext.set_number(WATCH_MS, self.wait_ms);
+    }
+}
+
+impl LeaseCount {
+    /// Counts one more.
+    pub fn add(&mut self, key: Option<u64>) {
+        self.leases += 1;
+        if let Some(key) = key.filter(|_| self.keys.len() < ENDED_KEYS_MAX) {
+            *self.keys.entry(key).or_default() += 1;
+        }
+    }
+
+    /// Adds the leases of each key to `sums`.
+    pub fn add_keys_to(&self, sums: &mut BTreeMap<u64, u32>) {
+        for (key, leases) in &self.keys {
+            *sums.entry(*key).or_default() += leases;
+        }
+    }
+}
+
+impl EndedLeases {
+    /// Returns whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.reserved.leases == 0 && self.others.leases == 0
+    }
+
+    /// Reads the field. Without it, there are none.
+    #[must_use]
+    pub fn of(command: &Command, broker: &str) -> Self {
+        let text = command.ext.get(&[ENDED_LEASES, broker].concat());
+        text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    /// Sets the field, if there are any.
+    pub fn add_to(&self, command: &mut Command, broker: &str) {
+        if !self.is_empty()
+            && let Ok(text) = serde_json::to_string(self)
+        {
+            command.ext.set(&[ENDED_LEASES, broker].concat(), text);
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use waybill_protocol::internal::turns::{CLOSED_KEY, CurrentLimits, FIRST_LEVEL};
+use waybill_protocol::internal::turns::{CLOSED_KEY, CurrentLimits, EndedLeases, FIRST_LEVEL};
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::turns::{
     BrokerLeases, Elsewhere, GroupLimits, GroupLoad, TurnGrant, WaitingKey,
@@ -19,24 +19,27 @@ pub(super) const REPORTED_KEYS_MAX: usize = 24_576;
 const REPORTED_RATES_MAX: usize = 1_024;
 
 /// One broker's response to QUERY_LOAD.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct BrokerLoad {
     wire: GroupLoad,
     /// Absent up to 0.3.0.
     limits: Option<CurrentLimits>,
+    ended: EndedLeases,
 }
 
 impl BrokerLoad {
     /// A broker that cannot tell may have messages, or refuse the pop with its reason.
     pub(super) fn unknown() -> Self {
-        Self { wire: GroupLoad { level: Some(0), ..GroupLoad::default() }, limits: None }
+        Self { wire: GroupLoad { level: Some(0), ..GroupLoad::default() }, ..Self::default() }
     }
 
     pub(super) fn of(answer: &Command) -> Option<Self> {
         match answer.code {
-            response::SUCCESS => {
-                Some(Self { wire: answer.json().ok()?, limits: CurrentLimits::of(answer) })
-            }
+            response::SUCCESS => Some(Self {
+                wire: answer.json().ok()?,
+                limits: CurrentLimits::of(answer),
+                ended: EndedLeases::of(answer, ""),
+            }),
             response::REQUEST_CODE_NOT_SUPPORTED | response::NO_PERMISSION => Some(Self::unknown()),
             _ => None,
         }
@@ -259,12 +262,18 @@ impl Loads {
         missed.map(|(report, _)| report).collect()
     }
 
+    /// Returns the leases that may go back after an outage, by broker.
+    pub(super) fn ended_leases(&self) -> BTreeMap<String, EndedLeases> {
+        let some = self.answers.iter().filter(|(_, load)| !load.ended.is_empty());
+        some.map(|(broker, load)| (broker.clone(), load.ended.clone())).collect()
+    }
+
     /// Returns the leases of the brokers that have answered, after a pop at one of them.
     pub(super) fn counts_after(
         &self,
         popped: &str,
         delivered: u32,
-        mut report: Option<Box<BrokerLeases>>,
+        mut report: Option<BrokerLeases>,
     ) -> Vec<BrokerLeases> {
         // Older brokers keep no rates.
         let keepers: Vec<_> = self.wires().filter(|load| load.counted_ms.is_some()).collect();
@@ -279,7 +288,7 @@ impl Loads {
             let mut count = BrokerLeases { leases, key_leases, version, ..BrokerLeases::default() };
             if broker == popped {
                 count.leases = leases.saturating_add(delivered);
-                count = report.take().map_or(count, |report| *report);
+                count = report.take().unwrap_or(count);
                 count.key_leases.truncate(keys_max);
             }
             // Any count can carry them.
@@ -298,7 +307,7 @@ mod tests {
     fn claims_and_silent_brokers_count_and_a_full_key_travels_as_closed() {
         let load = |broker: &str, leases| {
             let wire = GroupLoad { leases, key_leases: vec![(7, leases)], ..GroupLoad::default() };
-            (broker.to_owned(), BrokerLoad { wire, limits: None })
+            (broker.to_owned(), BrokerLoad { wire, ..BrokerLoad::default() })
         };
         let count =
             |name: &str| BrokerLeases { broker: name.into(), leases: 2, ..BrokerLeases::default() };

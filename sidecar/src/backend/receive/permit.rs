@@ -3,11 +3,12 @@
 //! If the turn leaves its group full, the end is a long poll at every broker. No other turn begins
 //! until one of them responds, so a full group waits without polling.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep_until};
-use waybill_protocol::internal::turns::LeaseWatch;
+use waybill_protocol::internal::turns::{EndedLeases, LeaseWatch};
 use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::turns::{BrokerLeases, LoadQuery, TurnEnd};
 use waybill_protocol::remoting::{Command, TurnClaim};
@@ -16,6 +17,7 @@ use waybill_schedule::{Order, Policy, Rotation, Shortfall};
 use super::loads::{Loads, REPORTED_KEYS_MAX};
 use super::silence::ANSWER_TIMEOUT;
 use crate::backend::service::{MessageService, millis};
+use crate::backend::types::UsageAfterPop;
 use crate::slots::hash;
 
 /// The pause at a limit if no broker gives turns, and so none slows them down.
@@ -52,7 +54,7 @@ struct PopRecord {
     delivered: u32,
     shortfall: Shortfall,
     /// The broker's own count after it.
-    count: Option<Box<BrokerLeases>>,
+    count: Option<Box<UsageAfterPop>>,
 }
 
 /// The end of a turn, as one broker gets it.
@@ -104,7 +106,7 @@ impl PopPermit {
         };
     }
 
-    pub(crate) fn record_delivery(&mut self, messages: usize, count: Option<Box<BrokerLeases>>) {
+    pub(crate) fn record_delivery(&mut self, messages: usize, count: Option<Box<UsageAfterPop>>) {
         self.pop.delivered = u32::try_from(messages).unwrap_or(u32::MAX);
         self.pop.count = count;
     }
@@ -178,6 +180,9 @@ impl Drop for PopPermit {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let is_limited = self.has_met_limit();
         let PopRecord { broker, delivered, count, .. } = std::mem::take(&mut self.pop);
+        let (count, ended_after) = count.map(|it| *it).unzip();
+        let mut ended = self.loads.ended_leases();
+        ended.extend(ended_after.map(|it| (broker.clone(), it)));
         let mut end = TurnEnd {
             group: std::mem::take(&mut self.group),
             topic: std::mem::take(&mut self.topic),
@@ -194,17 +199,23 @@ impl Drop for PopPermit {
             if lacks_keys {
                 service.recount_keys(&broker, &mut end).await;
             }
-            service.end_turn(end, &recipients).await;
+            service.end_turn(end, &ended, &recipients).await;
         });
     }
 }
 
 impl MessageService {
     /// Ends a turn at all brokers, and passes the end of the first watch on to its giver.
-    async fn end_turn(&self, mut end: TurnEnd, recipients: &[Recipient]) {
+    async fn end_turn(
+        &self,
+        mut end: TurnEnd,
+        ended: &BTreeMap<String, EndedLeases>,
+        recipients: &[Recipient],
+    ) {
         let send = |recipient: &Recipient, end: &mut TurnEnd, watch: Option<LeaseWatch>| {
             end.turn = recipient.turn;
             let mut request = Command::request(own::END_TURN).with_json(end);
+            ended.iter().for_each(|(broker, it)| it.add_to(&mut request, broker));
             watch.inspect(|watch| watch.add_to(&mut request));
             let limit = ANSWER_TIMEOUT + millis(watch.map_or(0, |watch| watch.wait_ms));
             let broker = recipient.broker.clone();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use waybill_protocol::{
     blocked::Blocked,
     handle::{ReceiptHandle, TopicType},
-    internal::turns::GAVE_WAY,
+    internal::turns::{EndedLeases, GAVE_WAY},
     message::{StoredMessage, offset_msg_id, properties},
     remoting::{
         Command, ENDS_TURN, HELD_MAX, JsonBody, Opening, PopMessageResponseHeader, USAGE_AFTER_POP,
@@ -19,7 +19,7 @@ use waybill_schedule::Shortfall;
 use crate::backend::error::{BackendError, unreadable};
 use crate::backend::metrics::BackendMetrics;
 use crate::backend::service::MessageService;
-use crate::backend::types::{PopResult, PopStatus, PoppedMessage};
+use crate::backend::types::{PopResult, PopStatus, PoppedMessage, UsageAfterPop};
 
 /// A queue of the topic or of one of its retry topics.
 type Queue = (TopicType, i32);
@@ -135,8 +135,9 @@ fn read_messages(
 }
 
 /// Reads what a broker says of the group's limits after a pop in a turn.
-pub(crate) fn usage_after_pop(answer: &Command) -> Option<Box<BrokerLeases>> {
-    BrokerLeases::from_json(answer.ext.get(USAGE_AFTER_POP)?.as_bytes()).ok().map(Box::new)
+pub(crate) fn usage_after_pop(answer: &Command) -> Option<Box<UsageAfterPop>> {
+    let count = BrokerLeases::from_json(answer.ext.get(USAGE_AFTER_POP)?.as_bytes()).ok()?;
+    Some(Box::new((count, EndedLeases::of(answer, ""))))
 }
 
 fn queue_of(message: &StoredMessage) -> Queue {

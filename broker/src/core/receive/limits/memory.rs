@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use waybill_ops::config::sidecar::addresses;
+use waybill_protocol::internal::turns::EndedLeases;
 use waybill_protocol::remoting::turns::{BrokerLeases, GroupLimits, LoadQuery};
 use waybill_schedule::{RateLimit, Throttle, TopicOrder};
 use waybill_store::{Admit, Batch, Keyspace, StoreError};
@@ -95,11 +96,16 @@ impl LimitMemory {
         }
     }
 
-    pub(super) fn learn(&mut self, now_ms: i64, known: &[BrokerLeases], limits: &GroupLimits) {
+    pub(super) fn learn<'a>(
+        &mut self,
+        now_ms: i64,
+        known: impl Iterator<Item = (&'a BrokerLeases, EndedLeases)>,
+        limits: &GroupLimits,
+    ) {
         let limits_leases = limits.max_leases.is_some() || limits.max_key_leases.is_some();
-        for count in known {
+        for (count, ended) in known {
             self.learn_rates(now_ms, &count.paces, limits);
-            if self.peers.learn(now_ms, count) && limits_leases {
+            if self.peers.learn(now_ms, count, ended) && limits_leases {
                 self.unsaved.insert(LimitKey::Peer(count.broker.clone()));
             }
         }
@@ -114,7 +120,13 @@ impl LimitMemory {
         load: &mut BrokerLoad,
     ) {
         // An older sidecar passes counts on only in its queries.
-        let Some(claim) = query.claim else { return self.learn(now_ms, &query.known, limits) };
+        let Some(claim) = query.claim else {
+            return self.learn(
+                now_ms,
+                query.known.iter().map(|it| (it, EndedLeases::default())),
+                limits,
+            );
+        };
         load.claimed = self.peers.open(now_ms, claim);
         load.rates = self.rates.latest(now_ms, RECENT_RATES_MAX);
         let had_leases = self.peers.with_leases();
@@ -148,6 +160,10 @@ impl LimitMemory {
             LimitKey::Rate(key) => self.rates.get(*key).map(|row| serde_json::to_vec(&row)),
             LimitKey::Peer(broker) => self.peers.row(broker).cloned().map(|mut row| {
                 row.key_leases.truncate(keys_max);
+                for count in [&mut row.ended.reserved, &mut row.ended.others] {
+                    count.keys =
+                        std::mem::take(&mut count.keys).into_iter().take(keys_max).collect();
+                }
                 serde_json::to_vec(&row)
             }),
         };
@@ -212,6 +228,7 @@ impl Receiver {
             let limits = settings.get(&group).copied().unwrap_or_default();
             let mut memory = limiter.memory.lock();
             memory.limits = limits;
+            *limiter.waiters.counts.lock() = memory.peers.counts();
             memory.trim(self.state.now(), limits);
         }
         if !obsolete.is_empty() {

@@ -6,11 +6,13 @@
 
 use std::collections::BTreeMap;
 
+use waybill_protocol::internal::turns::EndedLeases;
 use waybill_protocol::remoting::TurnClaim;
 use waybill_protocol::remoting::turns::BrokerLeases;
 
 use super::REPORTED_KEYS_MAX;
 use super::turnstile::TURN_MS;
+use crate::core::state::readmission::TurnCounts;
 use crate::rows::limits::PeerRow;
 
 /// The time for which the leases of a broker count, from the first turn that misses it.
@@ -38,16 +40,23 @@ impl Peers {
 
     /// Returns the row of a broker that has leases.
     pub(super) fn row(&self, broker: &str) -> Option<&PeerRow> {
-        self.brokers.get(broker).map(|peer| &peer.row).filter(|row| row.leases > 0)
+        self.brokers
+            .get(broker)
+            .map(|peer| &peer.row)
+            .filter(|row| row.leases > 0 || !row.ended.is_empty())
+    }
+
+    pub(super) fn counts(&self) -> TurnCounts {
+        TurnCounts(self.brokers.iter().map(|(name, it)| (name.clone(), it.row.clone())).collect())
     }
 
     /// Counts the brokers that have leases.
     pub(super) fn with_leases(&self) -> usize {
-        self.brokers.values().filter(|peer| peer.row.leases > 0).count()
+        self.brokers.keys().filter_map(|broker| self.row(broker)).count()
     }
 
     /// Keeps the newer count. Returns whether the leases have changed.
-    pub(super) fn learn(&mut self, now_ms: i64, count: &BrokerLeases) -> bool {
+    pub(super) fn learn(&mut self, now_ms: i64, count: &BrokerLeases, ended: EndedLeases) -> bool {
         let counted_ms = now_ms - count.age_ms.clamp(0, SILENT_MS);
         let old = self.brokers.get(&count.broker).map(|peer| &peer.row);
         let is_newer = match old {
@@ -60,10 +69,11 @@ impl Peers {
             return false;
         }
         let key_leases: Vec<_> = count.key_leases.iter().take(REPORTED_KEYS_MAX).copied().collect();
-        let has_changed = old.map_or(count.leases > 0, |old| {
-            old.leases != count.leases || old.key_leases != key_leases
+        let has_changed = old.map_or(count.leases > 0 || !ended.is_empty(), |old| {
+            old.leases != count.leases || old.key_leases != key_leases || old.ended != ended
         });
-        let row = PeerRow { version: count.version, counted_ms, leases: count.leases, key_leases };
+        let row =
+            PeerRow { version: count.version, counted_ms, leases: count.leases, key_leases, ended };
         self.restore(count.broker.clone(), row);
         has_changed
     }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use waybill_protocol::internal::turns::LeaseWatch;
+use waybill_protocol::internal::turns::{EndedLeases, LeaseWatch};
 use waybill_protocol::remoting::turns::{GroupLimits, TurnEnd, TurnGrant, TurnRequest};
 
 use super::Limiter;
@@ -146,6 +146,7 @@ impl Receiver {
     pub(crate) async fn end_turn(
         &self,
         end: &TurnEnd,
+        ended: Vec<EndedLeases>,
         watch: Option<LeaseWatch>,
         gone: &CancellationToken,
     ) -> Result<(), BrokerError> {
@@ -153,10 +154,14 @@ impl Receiver {
         let limiter = self.limiter(group.id);
         {
             let mut memory = limiter.memory.lock();
-            memory.learn(self.state.now(), &end.known, &GroupLimits::of(&group.config.attributes));
+            memory.learn(
+                self.state.now(),
+                end.known.iter().zip(ended),
+                &GroupLimits::of(&group.config.attributes),
+            );
             memory.peers.close(end.claim);
+            *limiter.waiters.counts.lock() = memory.peers.counts();
         }
-        self.record_usage(&limiter, end);
         limiter.turns.leave(self.state.now(), end, watch.is_some());
         let Some(watch) = watch else { return Ok(()) };
         tokio::select! {
@@ -168,17 +173,6 @@ impl Receiver {
         }
         limiter.turns.leave(self.state.now(), end, false);
         Ok(())
-    }
-
-    fn record_usage(&self, limiter: &Limiter, end: &TurnEnd) {
-        // The end of a watch repeats the counts, with their age.
-        if end.known.iter().any(|count| count.age_ms == 0) {
-            let config = self.state.config.load();
-            let peers: Vec<_> =
-                end.known.iter().filter(|count| count.broker != config.broker_name).collect();
-            let delivering = (end.delivered > 0).then_some(end.claim);
-            limiter.waiters.usage.lock().end_turn(self.state.now(), &peers, delivering);
-        }
     }
 
     /// Waits until the group has fewer leases here, another limit, or a later watch.
