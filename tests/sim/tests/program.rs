@@ -66,6 +66,11 @@ fn no_lower_level_takes_a_delivery_that_is_left_to_another_topic() {
 }
 
 #[test]
+fn no_lower_level_overtakes_after_another_receive_was_faster() {
+    assert_script_passes("stale-offers");
+}
+
+#[test]
 fn no_younger_job_overtakes_when_a_rate_hides_behind_the_limit_of_a_key() {
     assert_script_passes("rate-behind-key");
 }

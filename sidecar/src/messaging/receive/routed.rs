@@ -198,6 +198,8 @@ struct BrokerSearch {
     chosen: String,
     /// A rejection has already been answered with a newer route.
     is_rerouted: bool,
+    /// The previous turn was given up, because its offers were out of date.
+    is_replanned: bool,
 }
 
 impl BrokerSearch {
@@ -212,6 +214,7 @@ impl BrokerSearch {
             attempts: 0,
             chosen: String::new(),
             is_rerouted: false,
+            is_replanned: false,
         }
     }
 
@@ -222,7 +225,8 @@ impl BrokerSearch {
     ) -> Result<PollStep, BackendError> {
         let brokers = self.route.readable_brokers();
         // One turn looks at all brokers.
-        let is_first_round = self.attempts < if poll.takes_turns { 1 } else { brokers.len() };
+        let is_first_round = (poll.takes_turns && self.is_replanned)
+            || self.attempts < if poll.takes_turns { 1 } else { brokers.len() };
         if !is_first_round && poll.deadline.is_over() {
             return self.receiver.failure(brokers).map_or(Ok(PollStep::End), Err);
         }
@@ -284,7 +288,9 @@ impl BrokerSearch {
         let brokers = route.readable_brokers();
         let order = permit.order();
         let mut refusal = None;
+        let was_replanned = std::mem::take(&mut self.is_replanned);
         for Step { source: broker, before } in permit.loads.steps(brokers, order) {
+            let hides_levels = before.level > 0;
             let cluster = permit.loads.view_for(broker).in_order(order).before(before);
             permit.record_request(broker);
             let answer = self.service.pop_at_once(broker, request, Some(cluster)).await;
@@ -302,6 +308,13 @@ impl BrokerSearch {
                 Ok(popped) if popped.shortfall.ends_turn() => {
                     permit.record_empty(popped.shortfall);
                     break;
+                }
+                // Another receive was faster, and the next broker's jobs may be less urgent than
+                // the rest here. Only once, since a filter leaves an offer empty every time.
+                Ok(_) if hides_levels && !was_replanned => {
+                    permit.record_empty(Shortfall::Nothing);
+                    self.is_replanned = true;
+                    return Ok(None);
                 }
                 Ok(_) => {}
                 // The pop may have leased messages, and so has used the turn.

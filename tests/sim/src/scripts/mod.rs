@@ -47,6 +47,8 @@ pub enum Script {
     KeyLeftToTopic,
     /// The group's rate refuses the oldest job beside a full key, and another broker has credit.
     RateBehindKey,
+    /// Another receive takes the urgent jobs that two brokers have just offered.
+    StaleOffers,
     /// Empty turns lie between those that choose between retries and new jobs.
     EmptyTurns,
     /// Twelve workers wait at a limit of two leases on three brokers.
@@ -75,6 +77,7 @@ impl Script {
             Self::JoinedWatchUnlisted => Plan { gone_after_ms: 0, ..plan },
             Self::FullGroup | Self::RaisedLimit => Plan { brokers: 3, ..plan },
             Self::DeadWatcher => Plan { brokers: 3, sidecars: 2, ..plan },
+            Self::StaleOffers => Plan { sidecars: 2, ..plan },
             _ => plan,
         }
     }
@@ -86,6 +89,7 @@ impl Script {
             Self::RateBehindKey => {
                 (TopicType::Priority, vec![fair, (MAX_KEY_LEASES, "1"), (MAX_RATE, "1")])
             }
+            Self::StaleOffers => (TopicType::Priority, Vec::new()),
             Self::EmptyTurns => (TopicType::Normal, vec![(MAX_LEASES, "1")]),
             Self::FullGroup | Self::DeadWatcher => (TopicType::Normal, vec![(MAX_LEASES, "2")]),
             Self::RaisedLimit => (TopicType::Lite, vec![(MAX_LEASES, "2")]),
@@ -96,7 +100,7 @@ impl Script {
         let attributes = settings.into_iter().map(|(it, value)| (it.key.into(), value.into()));
         Catalog {
             topics: TOPICS.len(),
-            queues: 2,
+            queues: if self == Self::StaleOffers { 3 } else { 2 },
             topic_type,
             attributes: attributes.collect(),
             retries: RETRIES,
@@ -111,6 +115,7 @@ impl Script {
             Self::FormerSidecar => leases::former_sidecar(cluster).await,
             Self::KeyLeftToTopic => order::key_left_to_topic(cluster).await,
             Self::RateBehindKey => order::rate_behind_key(cluster).await,
+            Self::StaleOffers => order::stale_offers(cluster).await,
             Self::EmptyTurns => order::empty_turns(cluster).await,
             Self::FullGroup => limits::full_group(cluster).await,
             Self::RaisedLimit => limits::raised_limit(cluster).await,

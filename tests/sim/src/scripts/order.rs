@@ -149,3 +149,32 @@ pub(super) async fn missed_delivery(cluster: &Cluster) -> Verdict {
     let gap_ms = sim.now() - first_ms;
     ensure(gap_ms >= GAP_MS_MIN, format!("the key's next job came after {gap_ms} ms"))
 }
+
+/// Each broker has an urgent job, and below it one has a more urgent job than the other.
+pub(super) async fn stale_offers(cluster: &Cluster) -> Verdict {
+    let slow = Consumer::join(cluster, "slow").await?;
+    let quick = Consumer::join_at(cluster, "quick", 1, TOPICS[0]).await?;
+    let _late = cluster
+        .net
+        .taps
+        .delay(150, |it| it.sidecar == "sidecar-0" && it.request.code == own::QUERY_LOAD);
+    // Either broker may be asked first.
+    for (round, next) in [0, 1, 1, 0].into_iter().enumerate() {
+        for (broker, level) in [(0, 2), (1, 2), (next, 1), (1 - next, 0)] {
+            cluster
+                .send(&format!("{level}-{broker}-{round}"), Placement { broker, level, ..ON_FIRST })
+                .await;
+        }
+        let overtake = async {
+            cluster.sim.sleep(50).await;
+            quick.ack(&quick.receive().await?).await?;
+            quick.ack(&quick.receive().await?).await
+        };
+        let (job, ()) = try_join!(slow.receive(), overtake)?;
+        reach(!job.body.starts_with('2'), "the other receive takes both urgent jobs")?;
+        ensure(job.body.starts_with('1'), "a lower level overtakes")?;
+        slow.ack(&job).await?;
+        quick.ack(&quick.receive().await?).await?;
+    }
+    Ok(())
+}
