@@ -98,6 +98,12 @@ impl Receipts {
         self.shared.with(|core, now| core.admits(now, client, offer))
     }
 
+    /// Returns whether a client works on a suspect that limits its load.
+    #[must_use]
+    pub fn has_suspect(&self, client: &str) -> bool {
+        self.shared.with(|core, now| core.has_suspect(now, client))
+    }
+
     fn registering<T>(
         &self,
         holder: Holder<'_>,

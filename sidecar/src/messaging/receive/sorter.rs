@@ -111,8 +111,12 @@ impl MessageSorter<'_> {
 
     /// Waits until the client could take such messages, or it would pop them again at once.
     async fn wait_for_admission(&self, offer: Offer<'_>) {
+        let has_suspect = || self.context.receipts.has_suspect(&self.pop.client_id);
+        // The limit of the offer may then be that suspect's, and end with it.
+        let is_beside_suspect = offer.leases_max.is_some() && has_suspect();
         while tokio::time::Instant::now() + ISOLATION_INTERVAL < self.end
             && !self.context.stop.is_cancelled()
+            && (!is_beside_suspect || has_suspect())
             && !self.context.receipts.admits(&self.pop.client_id, offer)
         {
             tokio::time::sleep(ISOLATION_INTERVAL).await;

@@ -84,6 +84,12 @@ impl ReceiptTable {
         fits
     }
 
+    /// Returns whether a client works on a suspect that limits its load.
+    pub fn has_suspect(&mut self, now: i64, client: &str) -> bool {
+        self.end_isolations(now);
+        self.isolated.get(client).is_some_and(|it| !it.limits.is_empty())
+    }
+
     /// Limits a client to `max` leases while it has one of these registered leases.
     pub fn limit_load(&mut self, holder: Holder<'_>, received: &[ReceivedLease], max: usize) {
         let limit = |lease: &ReceivedLease| {
