@@ -233,7 +233,10 @@ impl SidecarNode {
         self.sim.log(&self.name, format_args!("DRAINED {report:?} held={tracked}"));
         let calm = calm && !self.sim.audit().anything_failed_but(cut, &self.name);
         // A renewal and then a release on a slow disk can take longer than the time that is left.
-        let calm = calm && !self.sim.audit().disk_was_slow(cut);
+        let was_slow = self.sim.audit().disk_was_slow(cut);
+        let calm = calm && !was_slow;
+        // It may also answer an abandoned pop only now, whose messages go back under either policy.
+        let in_flight = if was_slow { report.returned } else { in_flight };
         self.judge(policy, calm, tracked, (report.returned, in_flight));
         if let Some(running) = self.running.lock().take() {
             end(&running);

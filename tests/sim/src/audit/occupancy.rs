@@ -102,8 +102,14 @@ impl Audit {
     pub(super) fn may_be_full(&self, client: &str, receive: &PendingReceive, since: i64) -> bool {
         let slots = match self.slots_of(receive.group) {
             Slots::Unlimited => return false,
-            // Only the sidecar knows the number, and it pops only for a free slot.
-            Slots::Auto if receive.first_pop_at.is_some_and(|at| at < since) => return false,
+            // Only the sidecar knows the number, and it pops only for a free slot. Without renewal,
+            // the number falls while a job takes long.
+            Slots::Auto
+                if receive.first_pop_at.is_some_and(|at| at < since)
+                    && self.switch_of(&receive.sidecar) == Some(true) =>
+            {
+                return false;
+            }
             _ if self.may_have_unseen_leases(since) => return true,
             Slots::Exact(slots) => slots,
             Slots::Auto if self.plan.renew && self.plan.upkeep_every_ms == 0 => AUTO_SLOTS_MIN,

@@ -2,6 +2,7 @@
 
 use super::client::ClientDelivery;
 use super::lease::Delivery;
+use super::requests::Target;
 use super::{Audit, MessageLocation, Promise};
 use crate::plan::{GROUPS, Scenario};
 
@@ -80,11 +81,33 @@ impl Audit {
             && self.fault_windows.iter().any(|it| it.since <= at && it.until >= cut_at)
     }
 
+    /// Records a lease that was changed after its dead letter, which a return has thus withdrawn.
+    pub(super) fn lease_went_on(&mut self, target: &Target, asked_at: i64, deadline: i64) {
+        let Target { location, group, pop_time } = target;
+        if let Some(at) = self.dead_at(location, group)
+            && at < asked_at
+            && self.may_be_withdrawn(group, at)
+            && deadline > self.lease_time(&location.broker)
+        {
+            self.note("withdrawn_dead_letters");
+            self.dead.remove(&(group.clone(), self.bodies[location].clone()));
+            let holder =
+                self.history(location, group).last.as_ref().and_then(|it| it.holder.clone());
+            self.lease_began(location, group, *pop_time, holder.as_deref());
+        }
+    }
+
     /// Whether a consumer may have left a job at `since` to a holder that a fault has cut off.
     pub(super) fn may_spare(&self, client: &str, group: &str, since: i64) -> bool {
         let Some(end) = self.fault_windows.iter().map(|it| it.until).max() else { return false };
-        self.open_deliveries().any(|(location, its_group, delivery)| {
+        self.histories.iter().any(|((location, its_group), history)| {
+            // The fault may have swallowed an ack that was not confirmed.
+            let Some(delivery) = history.last.as_ref().filter(|_| history.acked_at.is_none())
+            else {
+                return false;
+            };
             its_group == group
+                && !self.is_dead(location, group)
                 && delivery.alive <= end
                 && since <= end + self.pause_ms(end - delivery.alive) + RESUME_MS
                 && delivery.holder.as_deref() != Some(client)

@@ -13,6 +13,8 @@ const SEND_MARGIN_MS: i64 = 5_000;
 const HEARTBEAT_MS: i64 = 100;
 const DEAD_LETTER_MS: i64 = 2_000;
 const DELIVERY_MS: i64 = 1_000;
+/// The time for which a consumer stays reserved for a suspect that it could not take.
+const RESERVED_MS: i64 = 2_000;
 /// The longest pause between a sidecar's tries to pass on a nack, plus the time for one.
 const NACK_RETRY_MS: i64 = 6_000;
 /// The request timeout that is added to a poll, plus the pause before the next.
@@ -225,7 +227,8 @@ impl Audit {
             let died = |last| self.may_count_as_death(&location.broker, last);
             let done_at = history.acked_at.or(self.dead_at(location, group));
             group == receive.group
-                && done_at.is_none_or(|done_at| done_at + DELIVERY_MS >= receive.since)
+                && done_at
+                    .is_none_or(|done_at| done_at + RESERVED_MS + DELIVERY_MS >= receive.since)
                 && (history.suspect || history.last.as_ref().is_some_and(died))
         })
     }

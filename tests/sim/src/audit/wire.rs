@@ -301,6 +301,7 @@ impl Audit {
                             target.pop_time
                         ));
                     }
+                    self.lease_went_on(target, asked.at, pop_time + invisible);
                     Some(pop_time + invisible)
                 }
                 // Only these codes guarantee that nothing changed.
