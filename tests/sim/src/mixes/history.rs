@@ -26,6 +26,8 @@ pub struct History {
     /// In the order in which they began.
     pub(super) runs: Vec<Run>,
     pub(super) fault: Option<Range<i64>>,
+    /// The times at which a sidecar was killed.
+    pub(super) kills_ms: Vec<i64>,
     /// The time in which the brokers get new limits.
     pub(super) change: Option<Range<i64>>,
 }

@@ -12,6 +12,9 @@ use crate::cluster::TopicType;
 
 /// The longest time for which a free thread may wait beside a job that may run.
 const IDLE_MS: i64 = 1_200;
+/// A job that is delivered this shortly before its sidecar is killed keeps only its first lease.
+const UNCONFIRMED_MS: i64 = 500;
+const LEASE_MS: i64 = 60_000;
 const SAMPLE_MS: usize = 200;
 /// The time by which deliveries may run ahead of a rate.
 const BURST_MS: i64 = 100;
@@ -72,7 +75,19 @@ pub fn judge(mix: &Mix, history: &History, slack_ms: i64) -> Vec<String> {
 impl Judge<'_> {
     fn ends_not_once(&self, job: usize) -> Option<String> {
         let ends = self.history.runs_of(job).filter(|run| run.is_done).count();
-        (ends != 1).then(|| format!("job {job} ended {ends} times"))
+        let keeps_first_lease = |run: &&Run| {
+            self.history
+                .kills_ms
+                .iter()
+                .any(|ms| (0..=UNCONFIRMED_MS).contains(&(ms - run.received_ms)))
+        };
+        let most = 1 + self
+            .history
+            .runs_of(job)
+            .filter(keeps_first_lease)
+            .filter(|run| run.time.end - run.received_ms >= LEASE_MS)
+            .count();
+        (!(1..=most).contains(&ends)).then(|| format!("job {job} ended {ends} times"))
     }
 
     fn share_tenant(&self, one: usize, other: usize) -> bool {

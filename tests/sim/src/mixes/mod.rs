@@ -63,7 +63,8 @@ pub(crate) async fn live(seed: u64, bug: Option<Bug>, dir: &Path) -> Report {
     }
     if mix.fault != Fault::None {
         history.lock().note(sim.now(), "fault", 0, 0);
-        inject_fault(&sim, &mix, net, sidecars).await;
+        let kills_ms = inject_fault(&sim, &mix, net, sidecars).await;
+        history.lock().kills_ms = kills_ms;
         history.lock().note(sim.now(), "healed", 0, 0);
     }
     let are_done = || (0..mix.jobs.len()).all(|job| history.lock().is_done(job, sim.now()));
@@ -101,7 +102,9 @@ async fn send_jobs(cluster: &Cluster, mix: &Mix, history: &Mutex<History>) {
     }
 }
 
-async fn inject_fault(sim: &Sim, mix: &Mix, net: &Net, sidecars: &[Arc<SidecarNode>]) {
+/// Returns the times at which it has killed a sidecar.
+async fn inject_fault(sim: &Sim, mix: &Mix, net: &Net, sidecars: &[Arc<SidecarNode>]) -> Vec<i64> {
+    let mut kills_ms = Vec::new();
     let sidecar = &sidecars[mix.sidecars - 1];
     match mix.fault {
         Fault::None => {}
@@ -110,6 +113,7 @@ async fn inject_fault(sim: &Sim, mix: &Mix, net: &Net, sidecars: &[Arc<SidecarNo
                 broker.kill().await;
                 if mix.fault == Fault::BrokersAndSidecar {
                     sidecar.kill();
+                    kills_ms.push(sim.now());
                     sidecar.start().await;
                 }
                 sim.sleep(mix.pause_ms).await;
@@ -119,6 +123,7 @@ async fn inject_fault(sim: &Sim, mix: &Mix, net: &Net, sidecars: &[Arc<SidecarNo
         }
         Fault::Sidecar => {
             sidecar.kill();
+            kills_ms.push(sim.now());
             sim.sleep(mix.pause_ms).await;
             sidecar.start().await;
         }
@@ -130,4 +135,5 @@ async fn inject_fault(sim: &Sim, mix: &Mix, net: &Net, sidecars: &[Arc<SidecarNo
             net.heal();
         }
     }
+    kills_ms
 }
