@@ -51,6 +51,18 @@ def rig(stack, folder):
     return Rig(stack, folder)
 
 
+def test_a_job_that_begins_as_its_sidecar_dies_is_adopted(rig):
+    rig.run("waybill topic create t && waybill group create g --invisible-duration 25s")
+    rig.run("waybill message send --topic t --body job")
+    job = f"kill -9 {rig.sidecar.process.pid}; echo $WAYBILL_ATTEMPT >> begun; exec sleep 120"
+    rig.start(f"exec waybill work --topic t --group g -- sh -c '{job}'")
+    until("the job has begun", (rig.folder / "begun").exists)
+    rig.sidecar.kill()
+    rig.sidecar.start()
+    until("a lease is renewed", lambda: rig.sidecar.metric("waybill_sidecar_receipts_renewed"))
+    assert (rig.folder / "begun").read_text() == "1\n"
+
+
 def test_video(rig):
     """The README's commands, and each row of its table."""
     shutil.copy(EXAMPLES / "video" / "encode.sh", rig.folder)

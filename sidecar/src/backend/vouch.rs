@@ -125,7 +125,7 @@ impl MessageService {
         brokers
     }
 
-    async fn confirm_deliveries(&self, broker: &str, mut body: ConfirmedDeliveries) {
+    pub(crate) async fn confirm_deliveries(&self, broker: &str, mut body: ConfirmedDeliveries) {
         if self.inner.features.is_apache(broker)
             || self.max_entries(broker, Feature::Confirmation) == 0
         {

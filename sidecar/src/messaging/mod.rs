@@ -8,6 +8,7 @@
 
 mod call_limits;
 mod caller;
+mod check;
 pub mod decompress;
 pub mod direct;
 mod idle_groups;

@@ -13,7 +13,7 @@ use crate::messaging::{Messaging, Problem, rules};
 
 pub(in crate::grpc) async fn answer(
     context: &Messaging,
-    _caller: &GrpcCaller,
+    caller: &GrpcCaller,
     request: ChangeInvisibleDurationRequest,
 ) -> Result<CheckLeaseResponse, Problem> {
     let lease = LeaseRef {
@@ -21,7 +21,7 @@ pub(in crate::grpc) async fn answer(
         group: validate::group(request.group.as_ref())?.into(),
         handle: rules::handle(&request.receipt_handle)?,
     };
-    let holder_ends_in_ms = context.messages.check_lease(&lease).await?;
+    let holder_ends_in_ms = context.check_lease(&caller.caller, &lease).await?;
     Ok(CheckLeaseResponse {
         holder_ends_in_ms,
         status: Some(errors::ok()),

@@ -29,7 +29,7 @@ use self::routed::RoutedSource;
 use self::sorter::MessageSorter;
 pub use self::terms::LeaseSource;
 use self::terms::ReceiveTerms;
-pub(crate) use self::terms::max_attempts;
+pub(crate) use self::terms::{max_attempts, renews};
 use super::{Caller, Messaging, Permit, Problem, Subscription, lite, permissions, rules};
 use crate::backend::{BackendError, Filter, PopRequest, PopResult, PopStatus};
 use crate::clients::{ClientKind, GroupRules, MemberTerms, OpenReceive, Profile};

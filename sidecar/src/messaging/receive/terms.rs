@@ -7,7 +7,7 @@ use super::delivery::LeaseTerms;
 use crate::clients::Profile;
 use crate::config::Config;
 use crate::messaging::{Problem, rules};
-use crate::receipts::{self, LeaseSettings, RenewalRule};
+use crate::receipts::{self, LeaseSettings, Mode, RenewalRule};
 use crate::slots::stated;
 
 /// The party that chooses the invisible duration.
@@ -95,6 +95,11 @@ impl ReceiveTerms {
         };
         used(self) != used(newer)
     }
+}
+
+/// Returns whether a sidecar renews the leases of a group's push consumers.
+pub(crate) fn renews(group: &SubscriptionGroupConfig, config: &Config) -> bool {
+    LeaseSource::Sidecar { fallback_ms: None }.terms(group, config).mode == Some(Mode::Renew)
 }
 
 /// Returns the number of attempts before dead-lettering: the first plus the group's retries.
