@@ -11,7 +11,7 @@ use waybill_store::{Admit, Batch, QueueKey};
 
 use super::Settler;
 use super::ends::NO_ATTEMPT_LEFT;
-use crate::core::ledger::outage::{Comeback, RESUME_MS, Reconnect};
+use crate::core::ledger::outage::{Comeback, Reconnect};
 use crate::core::ledger::{DeliveryRef, Lease, Ledger, MessageReader as _};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
@@ -21,6 +21,8 @@ use crate::rows::end::JobEnd;
 use crate::rows::note::{JobKey, JobNote};
 use crate::rows::stranded::StrandedLease;
 
+/// A pop may announce a return, but only a vouch adopts. Sidecars vouch twice in this time.
+const ADOPTION_MS: i64 = 25_000;
 /// The error of a lease time that was stored as a date.
 const ROUNDING_MS: i64 = 1_000;
 
@@ -38,7 +40,7 @@ impl Settler {
         self.reinstate(&leases, |stranded, row| {
             let before = Lease::restore(stranded.lease);
             Some(match row {
-                _ if before.is_adoptable() => comeback.back_ms + RESUME_MS,
+                _ if before.is_adoptable() => comeback.back_ms + ADOPTION_MS,
                 // A simple consumer fails a job by letting its lease expire, and a second expiry
                 // would show the readers of the dead-letter topic a second letter.
                 None if absence.reconnect == Reconnect::Backoff => return None,

@@ -391,6 +391,14 @@ async fn a_worker_that_only_seems_to_return_adds_no_second_failure() {
 }
 
 #[tokio::test]
+async fn a_lease_that_a_pop_has_brought_back_lasts_until_the_next_vouch() {
+    let rig = restart(outage(true, 100).await).await;
+    assert!(pop(&rig, "a", true).await.is_none());
+    rig.clock.advance(11_000);
+    assert_eq!(vouch(&rig, "next", "a").await.leases.len(), 1);
+}
+
+#[tokio::test]
 async fn a_workers_only_job_outlasts_its_deadline_in_an_outage() {
     let (rig, _) = working(&["a"], true, 16).await;
     super::oldest::set(&rig, &[(EXPIRE_AFTER, "10000")]).await;
