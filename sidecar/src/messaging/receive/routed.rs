@@ -225,8 +225,7 @@ impl BrokerSearch {
     ) -> Result<PollStep, BackendError> {
         let brokers = self.route.readable_brokers();
         // One turn looks at all brokers.
-        let is_first_round = (poll.takes_turns && self.is_replanned)
-            || self.attempts < if poll.takes_turns { 1 } else { brokers.len() };
+        let is_first_round = self.attempts < if poll.takes_turns { 1 } else { brokers.len() };
         if !is_first_round && poll.deadline.is_over() {
             return self.receiver.failure(brokers).map_or(Ok(PollStep::End), Err);
         }
@@ -313,7 +312,7 @@ impl BrokerSearch {
                 // the rest here. Only once, since a filter leaves an offer empty every time.
                 Ok(_) if hides_levels && !was_replanned => {
                     permit.record_empty(Shortfall::Nothing);
-                    self.is_replanned = true;
+                    (self.is_replanned, self.attempts) = (true, 0);
                     return Ok(None);
                 }
                 Ok(_) => {}
