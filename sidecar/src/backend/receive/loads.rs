@@ -191,7 +191,7 @@ impl Loads {
     /// Replaces a broker's offer, but not its count.
     pub(super) fn replace_offer(&mut self, broker: &str, newer: Option<BrokerLoad>) {
         if let Some(BrokerLoad { wire, .. }) = self.answers.get_mut(broker) {
-            GroupLoad { level: wire.level, waiting: wire.waiting, .. } =
+            GroupLoad { level: wire.level, waiting: wire.waiting, oldest: wire.oldest, .. } =
                 newer.map(|load| load.wire).unwrap_or_default();
         }
     }

@@ -43,6 +43,8 @@ pub(crate) struct PopPermit {
     pub(super) ticket: Option<(String, u64)>,
     /// The most messages to pop.
     pub(crate) messages: u32,
+    /// The question that `loads` answer.
+    pub(super) query: LoadQuery,
     pub(crate) loads: Loads,
     pop: PopRecord,
 }
@@ -82,6 +84,7 @@ impl PopPermit {
             informed: Vec::new(),
             ticket: None,
             messages,
+            query: LoadQuery::default(),
             loads: Loads::default(),
             pop: PopRecord::default(),
         }

@@ -134,24 +134,12 @@ impl MessageService {
         if turn.claim.is_some() && began.elapsed() > 2 * ANSWER_TIMEOUT {
             return None;
         }
+        turn.query = query;
+        // Offers of closed keys may hide other keys and lower levels.
         if !turn.is_full() {
-            self.ask_for_other_keys(&mut turn.loads, &query, order).await;
+            turn.refresh_offers(&turn.loads.blocked.clone(), order).await;
         }
         Some(turn)
-    }
-
-    /// Replaces offers of closed keys, which may hide other keys and lower levels.
-    async fn ask_for_other_keys(&self, loads: &mut Loads, query: &LoadQuery, order: Order) {
-        let brokers = loads.blocked.clone();
-        let offers = brokers.iter().map(|broker| {
-            let mut request = Command::request(own::QUERY_LOAD).with_json(query);
-            loads.view_for(broker).in_order(order).add_to(&mut request);
-            self.query_load(broker, request)
-        });
-        let offers = join_all(offers).await;
-        for (broker, offer) in brokers.iter().zip(offers) {
-            loads.replace_offer(broker, offer);
-        }
     }
 
     pub(super) async fn query_load(&self, broker: &str, request: Command) -> Option<BrokerLoad> {
@@ -159,6 +147,21 @@ impl MessageService {
             return Some(BrokerLoad::unknown());
         }
         BrokerLoad::of(&self.ask(broker, request, Duration::ZERO).await.ok()?)
+    }
+}
+
+impl PopPermit {
+    /// Asks those of these brokers for their offers again that have answered in this turn.
+    pub(crate) async fn refresh_offers(&mut self, brokers: &[String], order: Order) {
+        let (loads, service) = (&self.loads, &self.service);
+        let offers = brokers.iter().filter(|it| loads.has_jobs(it).is_some()).map(|broker| {
+            let mut request = Command::request(own::QUERY_LOAD).with_json(&self.query);
+            loads.view_for(broker).in_order(order).add_to(&mut request);
+            async move { (broker, service.query_load(broker, request).await) }
+        });
+        for (broker, offer) in join_all(offers).await {
+            self.loads.replace_offer(broker, offer);
+        }
     }
 }
 

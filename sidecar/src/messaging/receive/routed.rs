@@ -198,8 +198,6 @@ struct BrokerSearch {
     chosen: String,
     /// A rejection has already been answered with a newer route.
     is_rerouted: bool,
-    /// The previous turn was given up, because its offers were out of date.
-    is_replanned: bool,
 }
 
 impl BrokerSearch {
@@ -214,7 +212,6 @@ impl BrokerSearch {
             attempts: 0,
             chosen: String::new(),
             is_rerouted: false,
-            is_replanned: false,
         }
     }
 
@@ -287,8 +284,8 @@ impl BrokerSearch {
         let brokers = route.readable_brokers();
         let order = permit.order();
         let mut refusal = None;
-        let was_replanned = std::mem::take(&mut self.is_replanned);
-        for Step { source: broker, before } in permit.loads.steps(brokers, order) {
+        let (mut steps, mut may_refresh) = (permit.loads.steps(brokers, order).into_iter(), true);
+        while let Some(Step { source: broker, before }) = steps.next() {
             let hides_levels = before.level > 0;
             let cluster = permit.loads.view_for(broker).in_order(order).before(before);
             permit.record_request(broker);
@@ -310,10 +307,10 @@ impl BrokerSearch {
                 }
                 // Another receive was faster, and the next broker's jobs may be less urgent than
                 // the rest here. Only once, since a filter leaves an offer empty every time.
-                Ok(_) if hides_levels && !was_replanned => {
+                Ok(_) if hides_levels && std::mem::take(&mut may_refresh) => {
                     permit.record_empty(Shortfall::Nothing);
-                    (self.is_replanned, self.attempts) = (true, 0);
-                    return Ok(None);
+                    permit.refresh_offers(brokers, order).await;
+                    steps = permit.loads.steps(brokers, order).into_iter();
                 }
                 Ok(_) => {}
                 // The pop may have leased messages, and so has used the turn.
