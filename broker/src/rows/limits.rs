@@ -42,6 +42,14 @@ pub(crate) struct PeerRow {
     pub(crate) ended: EndedLeases,
 }
 
+impl PeerRow {
+    pub(crate) fn has_counts_of(&self, other: &Self) -> bool {
+        self.leases == other.leases
+            && self.key_leases == other.key_leases
+            && self.ended == other.ended
+    }
+}
+
 /// Returns the prefix of a group's rows.
 pub(crate) fn group_prefix(group: u32) -> Vec<u8> {
     [LIMITS, &group.to_be_bytes()].concat()

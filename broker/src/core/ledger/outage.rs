@@ -175,6 +175,11 @@ impl Lease {
 }
 
 impl Ledger {
+    /// Returns the time of the latest delivery.
+    pub(in crate::core) fn last_pop_ms(&self) -> Option<i64> {
+        self.queues.values().map(|queue| queue.last_pop_ms).max()
+    }
+
     /// Returns whether a queue has delivered anything from this time on.
     pub(in crate::core) fn has_delivered_since(&self, queue: u32, since_ms: i64) -> bool {
         self.queues.get(&queue).is_some_and(|queue| queue.last_pop_ms >= since_ms)

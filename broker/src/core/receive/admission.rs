@@ -201,7 +201,7 @@ impl<'a> LockedUsage<'a> {
                 lock.memory.topic_order.record_delivery(topic);
                 if self.cluster.is_none() {
                     // Without turns, this broker has the limits to itself.
-                    lock.limiter.waiters.counts.lock().0.clear();
+                    lock.limiter.waiters.counts.lock().brokers.clear();
                 }
             } else if batch.available_level.is_some() || batch.is_group_limited {
                 lock.memory.topic_order.record_demand(state.now(), topic);

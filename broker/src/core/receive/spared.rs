@@ -10,9 +10,6 @@ use crate::core::ledger::{Facts, Lease, Ledger};
 use crate::core::state::group_topic::GroupTopic;
 use crate::rows::note::JobKey;
 
-/// A dead letter may go back for a day, but costs each turn a read while it is counted.
-const LETTER_COUNTS_MS: i64 = 600_000;
-
 /// A job whose lease an outage has ended, and may go back.
 struct EndedJob {
     job: JobKey,
@@ -50,13 +47,15 @@ impl Receiver {
         }
         for of in self.state.group_topics_of(group) {
             let Some(mut ledger) = of.open_ledger() else { continue };
-            for EndedJob { job, is_spared, .. } in self.ended_jobs(&of, &ledger, spared) {
+            for EndedJob { job, is_spared, is_dead_letter } in self.ended_jobs(&of, &ledger, spared)
+            {
+                let known = self.state.outages.read().and_then(|it| it.letters.get(&job).copied());
+                let key = known.unwrap_or_else(|| self.state.fairness_key(&of, &mut ledger, job));
+                if is_dead_letter && known.is_none() {
+                    self.state.outages.update(|table| table.letters.insert(job, key));
+                }
                 let count = if is_spared { &mut ended.reserved } else { &mut ended.others };
-                count.add(
-                    limits
-                        .max_key_leases
-                        .and_then(|_| self.state.fairness_key(&of, &mut ledger, job)),
-                );
+                count.add(limits.max_key_leases.and(key));
             }
         }
         ended
@@ -76,10 +75,9 @@ impl Receiver {
             let is_spared = spared.is_some_and(|it| it.contains(row.unwrap_or(&before), now_ms));
             let may_return = match row {
                 Some(row) => !row.is_leased(now_ms) && row.is_stranded_since(&before),
-                None => {
-                    (is_spared || now_ms - stranded.since_ms < LETTER_COUNTS_MS)
-                        && matches!(self.state.job_end(job), Ok(Some(end)) if end.is_open())
-                }
+                // Only a reservation keeps others waiting, and so must be up to date.
+                None if !is_spared && table.letters.contains_key(&job) => true,
+                None => matches!(self.state.job_end(job), Ok(Some(end)) if end.is_open()),
             };
             may_return.then_some(EndedJob { job, is_dead_letter: row.is_none(), is_spared })
         });

@@ -15,7 +15,7 @@ use waybill_store::{Admit, QueueKey};
 
 /// Leases this close to their deadline are offered again. Sidecars vouch at least twice in that
 /// time, which makes up for a lost response and for a sidecar that died while sharing the client.
-const OFFER_AGAIN_MS: i64 = 25_000;
+pub(super) const OFFER_AGAIN_MS: i64 = 25_000;
 
 impl Settler {
     /// Makes deliveries adoptable. Those that have ended or changed meanwhile are skipped.

@@ -10,19 +10,19 @@ use waybill_schedule::{LeaseLimits, Usage};
 use waybill_store::{Admit, Batch, QueueKey};
 
 use super::Settler;
+use super::adoption::OFFER_AGAIN_MS;
 use super::ends::NO_ATTEMPT_LEFT;
 use crate::core::ledger::outage::{Comeback, Reconnect};
 use crate::core::ledger::{DeliveryRef, Lease, Ledger, MessageReader as _};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
 use crate::core::state::group_topic::GroupTopic;
+use crate::core::state::readmission::ReturningLease;
 use crate::core::state::record::record_changes;
 use crate::rows::end::JobEnd;
 use crate::rows::note::{JobKey, JobNote};
 use crate::rows::stranded::StrandedLease;
 
-/// A pop may announce a return, but only a vouch adopts. Sidecars vouch twice in this time.
-const ADOPTION_MS: i64 = 25_000;
 /// The error of a lease time that was stored as a date.
 const ROUNDING_MS: i64 = 1_000;
 
@@ -40,7 +40,8 @@ impl Settler {
         self.reinstate(&leases, |stranded, row| {
             let before = Lease::restore(stranded.lease);
             Some(match row {
-                _ if before.is_adoptable() => comeback.back_ms + ADOPTION_MS,
+                // A pop may announce a return, but only a vouch adopts.
+                _ if before.is_adoptable() => comeback.back_ms + OFFER_AGAIN_MS,
                 // A simple consumer fails a job by letting its lease expire, and a second expiry
                 // would show the readers of the dead-letter topic a second letter.
                 None if absence.reconnect == Reconnect::Backoff => return None,
@@ -89,8 +90,10 @@ impl Settler {
             let Some((group, topic)) = part.first().map(ledger_of) else { continue };
             let Some(of) = self.state.find_group_topic(group, topic) else { continue };
             let limited = self.state.limit_waiters.find(group).unwrap_or_default();
-            let (counts, config) = (limited.counts.lock(), self.state.config.load());
+            let (mut counts, config) = (limited.counts.lock(), self.state.config.load());
             let mut usage = self.own_usage(&of);
+            let topics = self.state.group_topics_of(group);
+            let last_pop_ms = topics.iter().filter_map(|it| it.open_ledger()?.last_pop_ms()).max();
             let Some(mut ledger) = of.open_ledger() else { continue };
             let (now_ms, mut changes) = (self.state.now(), Vec::new());
             let mut has_letter = false;
@@ -111,7 +114,10 @@ impl Settler {
                         .limits
                         .key
                         .and_then(|_| self.state.fairness_key(&of, &mut ledger, stranded.job));
-                    if !counts.readmit(&config.broker_name, key, &mut usage) {
+                    let quiet_since_ms =
+                        Some(stranded.since_ms).filter(|ms| last_pop_ms <= Some(*ms));
+                    let lease = ReturningLease { key, quiet_since_ms };
+                    if !counts.readmit(now_ms, &config.broker_name, lease, &mut usage) {
                         continue;
                     }
                 }

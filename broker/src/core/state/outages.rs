@@ -79,6 +79,9 @@ pub(in crate::core) struct CutOffClients {
     sidecars: BTreeMap<u64, (i64, i64)>,
     /// The leases whose expiry has recently made a dead letter.
     expired: BTreeMap<JobKey, Lease>,
+    /// The fairness keys of the stranded jobs that were seen as open dead letters since the last
+    /// review. They may go back for a day, and would cost each turn two reads.
+    pub(in crate::core) letters: BTreeMap<JobKey, Option<u64>>,
 }
 
 impl CutOffClients {
@@ -199,6 +202,7 @@ impl CutOffClients {
     /// Its entry in `absent` stays, which the other leases of its pop share.
     pub(in crate::core) fn remove_lease(&mut self, job: JobKey) -> Option<StrandedLease> {
         self.expired.remove(&job);
+        self.letters.remove(&job);
         let lease = self.leases.remove(&job)?;
         if let Some((_, jobs)) = self.clients.get_mut(&lease.client) {
             jobs.remove(&job);
@@ -256,6 +260,7 @@ impl CutOffClients {
     /// Drops the `lost` leases, and the clients that no longer matter.
     pub(in crate::core) fn end_review(&mut self, now_ms: i64, lost: &[StrandedLease]) {
         self.expired.retain(|_, lease| lease.is_live(now_ms - EXPIRED_MS));
+        self.letters.clear();
         for lost in lost {
             if self.lease(lost.job).is_some_and(|known| known.lease == lost.lease) {
                 self.remove_lease(lost.job);

@@ -372,6 +372,36 @@ async fn brokers_divide_the_rest_of_a_limit_among_ended_leases_also_after_a_rest
 }
 
 #[tokio::test]
+async fn a_dead_letter_keeps_its_part_of_a_limit_through_a_long_outage() {
+    for limit in [MAX_LEASES, MAX_KEY_LEASES] {
+        let rig = tenant_outage(limit.key, 0).await;
+        pass_without_polls(&rig, 700).await;
+        for _ in 0..2 {
+            turn(&rig, "new", "0", ["x", ""]).await;
+        }
+        assert_eq!(vouch(&rig, "next", "late").await.leases.len(), 1, "{}", limit.key);
+    }
+}
+
+#[tokio::test]
+async fn a_lowered_limit_lets_running_jobs_go_back_unless_another_has_begun() {
+    for (on_peer, returning) in [(None, 3), (Some(["", "x"]), 3), (Some(["y", "x"]), 1)] {
+        let (rig, _) = working(&["a", "a", "a"], true, 16).await;
+        super::oldest::set(&rig, &[(MAX_LEASES, "2")]).await;
+        if on_peer.is_some() {
+            turn(&rig, "new", "~", ["x", ""]).await;
+        }
+        pass(&rig, 1).await;
+        vouch(&rig, "old", "a").await;
+        pass(&rig, 40).await;
+        if let Some(leases) = on_peer {
+            turn(&rig, "new", "~", leases).await;
+        }
+        assert_eq!(vouch(&rig, "next", "a").await.leases.len(), returning, "{on_peer:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_worker_that_only_seems_to_return_adds_no_second_failure() {
     for is_alive in [false, true] {
         let (rig, jobs) = working(&["a"], true, 0).await;

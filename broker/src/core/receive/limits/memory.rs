@@ -228,7 +228,7 @@ impl Receiver {
             let limits = settings.get(&group).copied().unwrap_or_default();
             let mut memory = limiter.memory.lock();
             memory.limits = limits;
-            *limiter.waiters.counts.lock() = memory.peers.counts();
+            limiter.waiters.counts.lock().update(memory.peers.rows());
             memory.trim(self.state.now(), limits);
         }
         if !obsolete.is_empty() {

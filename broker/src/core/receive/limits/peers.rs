@@ -12,7 +12,6 @@ use waybill_protocol::remoting::turns::BrokerLeases;
 
 use super::REPORTED_KEYS_MAX;
 use super::turnstile::TURN_MS;
-use crate::core::state::readmission::TurnCounts;
 use crate::rows::limits::PeerRow;
 
 /// The time for which the leases of a broker count, from the first turn that misses it.
@@ -46,8 +45,8 @@ impl Peers {
             .filter(|row| row.leases > 0 || !row.ended.is_empty())
     }
 
-    pub(super) fn counts(&self) -> TurnCounts {
-        TurnCounts(self.brokers.iter().map(|(name, it)| (name.clone(), it.row.clone())).collect())
+    pub(super) fn rows(&self) -> impl Iterator<Item = (&str, &PeerRow)> {
+        self.brokers.iter().map(|(name, peer)| (name.as_str(), &peer.row))
     }
 
     /// Counts the brokers that have leases.
@@ -69,11 +68,9 @@ impl Peers {
             return false;
         }
         let key_leases: Vec<_> = count.key_leases.iter().take(REPORTED_KEYS_MAX).copied().collect();
-        let has_changed = old.map_or(count.leases > 0 || !ended.is_empty(), |old| {
-            old.leases != count.leases || old.key_leases != key_leases || old.ended != ended
-        });
         let row =
             PeerRow { version: count.version, counted_ms, leases: count.leases, key_leases, ended };
+        let has_changed = !row.has_counts_of(old.unwrap_or(&PeerRow::default()));
         self.restore(count.broker.clone(), row);
         has_changed
     }

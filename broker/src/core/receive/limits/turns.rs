@@ -160,7 +160,7 @@ impl Receiver {
                 &GroupLimits::of(&group.config.attributes),
             );
             memory.peers.close(end.claim);
-            *limiter.waiters.counts.lock() = memory.peers.counts();
+            limiter.waiters.counts.lock().update(memory.peers.rows());
         }
         limiter.turns.leave(self.state.now(), end, watch.is_some());
         let Some(watch) = watch else { return Ok(()) };
