@@ -31,6 +31,8 @@ def _take(port: int) -> bool:
         with contextlib.suppress(OSError), socket.socket() as trial:
             fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
             trial.bind(("127.0.0.1", port))
+            # A process that another thread is starting keeps this socket open for a moment.
+            trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             _taken.add(port)
             return True
     return False
