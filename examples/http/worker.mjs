@@ -1,16 +1,19 @@
-// Answers jobs with greetings, up to 32 at once. A job must end, or be extended, within invisibleMs.
-const api = `http://${process.env.ROCKETMQ_ENDPOINTS ?? '127.0.0.1:8081'}/v1`;
+// A worker that polls. A timer extends each lease, so a job must not block the event loop for long.
+import { hostname } from 'node:os';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { call, receive, run } from './jobs.mjs';
 
-async function post(path, fields) {
-  const answer = await fetch(`${api}/${path}`, { method: 'POST', body: JSON.stringify(fields) });
-  if (!answer.ok) throw new Error(await answer.text());
-  return answer.json();
+const lease = { invisibleMs: 30_000 };
+
+async function keepLease(job, stop) {
+  while (await sleep(5000, true, { signal: stop.signal }).catch(() => false)) {
+    if (!(await call(`leases/${job.receiptHandle}/extend`, lease, stop.signal))) stop.abort();
+  }
 }
 
-for (;;) {
-  const wanted = { max: 32, invisibleMs: 60_000 };
-  const { messages } = await post('topics/greetings/groups/greeters/receive', wanted);
-  const entries = messages.map(({ receiptHandle, body }) => ({ receiptHandle, result: `hello ${body}` }));
-  const { results } = await post('leases/ack', { entries });
-  for (const { error } of results) if (error) console.error(error.message);
+for await (const job of receive({ worker: process.env.WORKER_NAME ?? hostname(), ...lease })) {
+  const stop = new AbortController();
+  keepLease(job, stop);
+  await run(job, stop.signal);
+  stop.abort();
 }

@@ -1,28 +1,30 @@
-"""Answers each job with a greeting. A job must end, or be extended, within invisibleMs."""
+"""A worker that polls. A thread extends each lease, so a job must not hold the GIL for long."""
 
-import json
 import os
-from typing import Any
-from urllib.error import HTTPError
-from urllib.request import urlopen
+import socket
+from threading import Event, Thread
 
-API = f"http://{os.getenv('ROCKETMQ_ENDPOINTS', '127.0.0.1:8081')}/v1"
+import jobs
 
-
-def post(path: str, **fields: object) -> Any:
-    with urlopen(f"{API}/{path}", json.dumps(fields).encode(), timeout=60) as answer:
-        return json.load(answer)
+LEASE = {"invisibleMs": 30_000}
 
 
-while True:
-    for job in post("topics/greetings/groups/greeters/receive", invisibleMs=60_000)["messages"]:
-        lease = f"leases/{job['receiptHandle']}"
-        try:
-            post(f"{lease}/extend", invisibleMs=60_000, progress={"text": "greeting"})
-            if "body" in job:
-                post(f"{lease}/ack", result=f"hello {job['body']}")
-            else:
-                post(f"{lease}/nack", error="the name is no text", retry=False)
-        except HTTPError as error:
-            if error.code != 409:  # The job is cancelled, or another worker has it now.
-                raise
+def keep_lease(job: jobs.Job, stop: Event) -> None:
+    while not stop.wait(5):
+        if jobs.call(f"leases/{job['receiptHandle']}/extend", LEASE, until=stop) is None:
+            stop.set()
+
+
+def main(work: jobs.Work, concurrency: int = 1) -> None:
+    def handle(job: jobs.Job) -> None:
+        stop = Event()
+        Thread(target=keep_lease, args=(job, stop), daemon=True).start()
+        jobs.run(work, job, stop)
+        stop.set()
+
+    name = os.getenv("WORKER_NAME", socket.gethostname())
+    jobs.receive(handle, concurrency, worker=name, **LEASE)
+
+
+if __name__ == "__main__":
+    main(jobs.greet)
