@@ -59,8 +59,13 @@ def kill(process: subprocess.Popen[str]) -> None:
     if process.returncode is not None and os.path.exists(f"/proc/{process.pid}"):
         return  # Its id is in use again, so its session has ended.
     process.kill()
+    signal_all(process, signal.SIGKILL)
+    process.wait()
+
+
+def signal_all(process: subprocess.Popen[str], number: int) -> None:
+    """Sends a signal to every process in the session of a command of `running`."""
     for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
         with contextlib.suppress(ProcessLookupError):
             if os.getsid(pid) == process.pid:
-                os.killpg(os.getpgid(pid), signal.SIGKILL)
-    process.wait()
+                os.killpg(os.getpgid(pid), number)

@@ -3,12 +3,13 @@
 import os
 import shutil
 import sys
+from pathlib import Path
 
 import clients
 import environment
 import pytest
 
-from harness import command, installs
+from harness import ROOT, command, installs
 
 JAVA = ("java", "javac", "mvn")
 TOOLS = {"python": (), "node": ("node", "npm"), "java": JAVA}
@@ -18,6 +19,13 @@ def programs(*names: str) -> None:
     """Skips the check unless these are on the PATH."""
     if missing := [name for name in names if not shutil.which(name)]:
         pytest.skip(f"not on the PATH: {', '.join(missing)}")
+
+
+def unpacked(name: str) -> Path:
+    """Returns a server that `scripts/setup` has unpacked, or skips the check."""
+    if not (found := sorted((ROOT / ".cache/tools" / name).glob(f"usr/sbin/{name}*"))):
+        pytest.skip(f"{name} is missing: run scripts/setup")
+    return found[0]
 
 
 def client(name: str) -> clients.Client:

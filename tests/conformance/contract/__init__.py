@@ -1,0 +1,1 @@
+"""One contract for every kind of worker. README.md has the layout."""

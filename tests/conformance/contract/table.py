@@ -1,0 +1,63 @@
+"""The contract. docs/workers.md has the same table, and the reason for each exception."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from contract.cases import Cases
+from contract.kinds import KINDS, Polling, Push
+
+
+class Row(NamedTuple):
+    case: Callable
+    title: str
+    usual: str
+    exceptions: dict[type, str] = {}
+
+    def cell(self, kind):
+        own = (text for other, text in self.exceptions.items() if other.column == kind.column)
+        return next(own, self.usual)
+
+
+ONCE, MOVES, RETRIED = "runs once", "moves in 40 s", "is retried, and told"
+UNTOLD = {Push: "is retried, not told"}
+PINGED = {Push: "moves in 60 s"}
+ROWS = (
+    Row(Cases.killed, "The worker is killed", "moves in 7 s", {Polling: "moves in 31 s"}),
+    Row(Cases.frozen, "The worker freezes", MOVES, PINGED),
+    Row(Cases.cut_off, "The worker is cut off", MOVES, PINGED),
+    Row(Cases.pod_frozen, "The worker freezes with its sidecar", MOVES),
+    Row(
+        Cases.blocked,
+        "The job blocks its interpreter for 5 minutes, and the server restarts",
+        ONCE,
+        {Polling: "runs again", Push: "runs again"},
+    ),
+    Row(Cases.stopped, "The worker gets SIGTERM", "finishes"),
+    Row(
+        Cases.cancelled,
+        "The job is cancelled",
+        "is told in 2 s",
+        {Polling: "is told in 6 s", Push: "is not told"},
+    ),
+    Row(Cases.timed_out, "The job exceeds `--job-timeout`", RETRIED, UNTOLD | {Polling: "runs on"}),
+    Row(Cases.stalled, "The job exceeds `--stall-timeout`", RETRIED, UNTOLD),
+    Row(Cases.sick, "The worker fails every job", "others take over"),
+    Row(
+        Cases.poison,
+        "The job kills a worker that has other jobs",
+        "is isolated",
+        {Polling: "all lose attempts"},
+    ),
+    Row(Cases.sidecar_crash, "The sidecar crashes", ONCE),
+    Row(Cases.broker_crash, "The broker crashes", ONCE),
+    Row(Cases.server_crash, "Both crash", ONCE),
+    Row(Cases.server_restart, "Both restart cleanly", ONCE),
+    Row(Cases.reset, "The worker's connections break", ONCE),
+)
+
+
+def markdown():
+    columns = {kind.column: kind for kind in KINDS}
+    lines = [["Event", *columns], *([row.title, *map(row.cell, columns.values())] for row in ROWS)]
+    head, *body = (f"| {' | '.join(cells)} |\n" for cells in lines)
+    return "".join([head, "|---" * len(lines[0]) + "|\n", *body])

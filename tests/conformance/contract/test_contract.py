@@ -1,0 +1,56 @@
+"""Runs each cell of the table: `quick` with shorter waits, and `long` as the manual states it."""
+
+import re
+
+import pytest
+from harness import ROOT
+from harness.fixtures import selected
+
+from contract import table
+from contract.cases import Cases
+from contract.kinds import KINDS
+from contract.scene import marked, side_by_side
+
+pytestmark = pytest.mark.xdist_group("contract")
+
+# The slowest come first. Each other case waits long, and has its subject in one of these.
+QUICK = "blocked sidecar_crash frozen poison killed timed_out cancelled stopped sick".split()
+# For a busy machine. A death that only `clientGoneAfter` or the lease reveals still fails.
+SLACK_S = 20
+ROWS = {row.case.__name__: row for row in table.ROWS}
+CELLS = {
+    f"{length}-{case}-{kind.__name__.lower()}": (ROWS[case], kind, length == "long")
+    for length, cases in (("quick", QUICK), ("long", [*QUICK, *ROWS]))
+    for case in cases
+    for kind in KINDS
+}
+
+
+def play(name, scene):
+    row, kind, is_long = CELLS[name]
+    return row.case(Cases(scene, kind, is_long))
+
+
+@pytest.fixture(scope="module")
+def seen(request):
+    has_bars = any(name.startswith("long") for name in selected(request, "name"))
+    with side_by_side(request, play, apart_s=2 if has_bars else 0.5) as futures:
+        yield futures
+
+
+@pytest.mark.parametrize("name", [marked(it, is_long) for it, (*_, is_long) in CELLS.items()])
+def test_cell(seen, name):
+    row, kind, is_long = CELLS[name]
+    expected, observed = row.cell(kind), seen[name].result()
+    if isinstance(observed, str):
+        assert observed == expected
+        return
+    words, seconds = observed
+    print(name, words.format(f"{seconds:.1f}"))
+    assert words == re.sub(r"\d+", "{}", expected)
+    assert seconds <= int(re.search(r"\d+", expected)[0]) + (0 if is_long else SLACK_S)
+
+
+def test_the_manual_has_the_table():
+    page = (ROOT / "docs/workers.md").read_text()
+    assert f"\n\n{table.markdown()}\n" in page, f"docs/workers.md needs:\n{table.markdown()}"
