@@ -274,6 +274,7 @@ impl Broker {
             if let Err(error) = self.release_lost_clients().await {
                 warn!(%error, "cannot release leases of lost clients, retrying");
             }
+            self.core().settle.end_stalled_attempts();
             if let Err(error) = self.check_transactions().await {
                 warn!(%error, "cannot check open transactions, retrying");
             }

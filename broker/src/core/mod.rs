@@ -72,13 +72,15 @@ pub use state::positions::Match;
 ///
 /// Code that needs several locks takes them in this order:
 ///
-/// 1. the limits of a group, then the set of groups with suspects
+/// 1. the trial of a failing worker, the limits of a group, then the set of groups with suspects
 /// 2. ledgers, by group id and then topic id
 /// 3. the catalog writer
 /// 4. transactions
 /// 5. redrive marks
 /// 6. queue counters, by topic id and then queue
 /// 7. the lite topics of a parent, then the state of one lite group
+///
+/// The lock of the stall watches comes before all of them.
 ///
 /// The timer's lock is never combined with any of these. The lookup maps are locked only briefly;
 /// among them, `ledgers` comes before `subscribed` and `topics`. The broker's table of liveness may

@@ -60,6 +60,9 @@ pub(crate) struct JobNote {
     /// Whether the job has changed brokers, so that its note may precede its first lease.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_transferred: bool,
+    /// The pop time of a delivery, and the milliseconds by which a report renews its lease.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) lease_length: Option<(i64, i64)>,
 }
 
 /// An attempt with the pop time that names it.
@@ -68,9 +71,12 @@ pub(crate) struct JobNote {
 pub(crate) struct NotedAttempt {
     pub(crate) pop: i64,
     pub(crate) facts: Attempt,
-    /// Whether the limit on work has ended it.
+    /// Whether the job timeout or the stall timeout has ended it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_timed_out: bool,
+    /// Whether that was the stall timeout.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_stalled: bool,
 }
 
 impl JobNote {

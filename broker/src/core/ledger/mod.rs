@@ -11,6 +11,7 @@
 //! - `rates`: slow rates, and the rates of keys
 //! - `pull`: pulls and committed offsets
 //! - `isolation`: messages whose holder died
+//! - `health`: workers that fail one job after another
 //! - `adoption`: leases that another sidecar may renew
 //! - `outage`: clients that return after they were cut off
 //! - `exhausted`, `expiry`: messages with no attempts or no time left
@@ -37,6 +38,7 @@ mod exhausted;
 mod expiry;
 mod explain;
 mod fairness;
+pub(in crate::core) mod health;
 mod isolation;
 mod lease;
 mod lite;
@@ -49,6 +51,7 @@ pub(in crate::core) mod rates;
 mod reader;
 mod shares;
 mod sources;
+pub(in crate::core) mod stalls;
 mod survey;
 mod transfer;
 mod types;

@@ -15,6 +15,7 @@ use crate::core::ledger::{
 };
 use crate::core::state::group_topic::GroupTopic;
 use crate::core::state::journal::EndCause;
+use crate::core::state::notes::TimeLimit;
 use crate::core::state::queues::TopicQueues;
 use crate::core::state::record::record_changes;
 use waybill_store::{Batch, Commit, QueueKey, StoreError};
@@ -103,8 +104,12 @@ impl Settler {
                         || (edit.has_releases
                             && (has_notes || group_topic.expires.load(Ordering::Relaxed)))
                     {
-                        edit.note_release(&change);
+                        edit.note_release(&change, TimeLimit::Job);
                     }
+                }
+                Outcome::Stall(change) => {
+                    effects.push(edit.change(change));
+                    edit.note_release(&change, TimeLimit::Stall);
                 }
                 Outcome::Fail { delivery, position, payload } => {
                     let letter =
@@ -254,6 +259,9 @@ impl Edit<'_> {
             group_topic.waiters.line.add_leases(lease.holder, -1);
             if let Some(ending) = ending {
                 group_topic.stats.count_attempt(ending, lease, now_ms);
+                if group_topic.health.has_streaks() && ending == Ending::Succeeded {
+                    group_topic.health.record_success(lease.holder);
+                }
             }
             let Some(cause) = cause else { return };
             let journal = &settler.state.journal;
@@ -279,6 +287,18 @@ impl Edit<'_> {
         }
     }
 
+    /// Records that a lease is about to be taken from a holder that may work on.
+    #[cold]
+    pub(super) fn note_revoked(&self, DeliveryRef { queue, offset, pop_time_ms }: DeliveryRef) {
+        let Self { settler, group_topic: of, now_ms, .. } = *self;
+        let lease = self.ledger.get(queue, offset).filter(|it| it.pop_time_ms == pop_time_ms);
+        if let Some(lease) = lease.filter(|it| it.is_leased(now_ms) && it.is_managed()) {
+            let (at, cause) =
+                ((of.job(queue, offset).queue, offset), EndCause::Deadline(lease.changed_by));
+            settler.state.journal.revoked.lock().record(of.group, at, lease, now_ms, cause);
+        }
+    }
+
     #[cold]
     fn is_holder_evicted(&self, delivery: DeliveryRef) -> bool {
         let state = &self.settler.state;
@@ -293,11 +313,16 @@ impl Edit<'_> {
             && self.is_holder_evicted(change.lease)
         {
             change.event = LeaseEvent::Stop;
+        } else if change.event == LeaseEvent::Timeout {
+            self.note_revoked(change.lease);
         }
         let (now_ms, max_attempts) = (self.now_ms, self.max_attempts());
         let observe = |Transition { lease, ending, may_free_slot }: &Transition| {
             if let Some(ending) = *ending {
                 self.group_topic.stats.count_release(ending, lease, now_ms);
+                if matches!(change.event, LeaseEvent::Nack | LeaseEvent::Fail) {
+                    self.group_topic.health.record_failure(now_ms, lease);
+                }
             }
             self.has_releases |= may_free_slot;
             self.has_deaths |= matches!(lease.state, LeaseState::PresumedDead(_));

@@ -8,7 +8,7 @@ use super::Settler;
 use super::apply::Edit;
 use crate::core::ledger::{DeliveryRef, Lease, LeaseChange, LeaseEvent, Ledger};
 use crate::core::state::group_topic::GroupTopic;
-use crate::core::state::notes::Job;
+use crate::core::state::notes::{Job, TimeLimit};
 use crate::rows::lease_state::{LeaseState, ReleaseCause};
 
 impl Settler {
@@ -41,8 +41,10 @@ impl Settler {
 
 impl Edit<'_> {
     /// Records what a lease's row forgets of a release: its time, and its cause.
+    ///
+    /// `limit` is the one to name if the release is a timeout.
     #[cold]
-    pub(super) fn note_release(&mut self, change: &LeaseChange) {
+    pub(super) fn note_release(&mut self, change: &LeaseChange, limit: TimeLimit) {
         use ReleaseCause::{Failed, Snoozed, TimedOut};
         let Self { settler: Settler { state, .. }, group_topic: of, now_ms, .. } = *self;
         let DeliveryRef { queue, offset, pop_time_ms } = change.lease;
@@ -57,7 +59,7 @@ impl Edit<'_> {
             match lease.state {
                 LeaseState::Released(TimedOut) => {
                     state.note_attempt(note, &lease, Some(now_ms));
-                    note.set_timed_out(pop_time_ms);
+                    note.set_timed_out(pop_time_ms, limit);
                 }
                 LeaseState::Released(Failed)
                     if of.notes.keeps_results() || note.error.is_some() =>

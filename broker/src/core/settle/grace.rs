@@ -19,7 +19,7 @@ use waybill_store::Admit;
 /// The interval between calls of [`Settler::watch_outage`].
 pub(crate) const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for a sidecar to find the broker again and renew a lease, or for the next one to adopt it.
-const MANAGED_GRACE_MS: i64 = 30_000;
+pub(super) const MANAGED_GRACE_MS: i64 = 30_000;
 /// Time for a consumer to repeat its own extension or ack.
 const PLAIN_GRACE_MS: i64 = 5_000;
 /// Deadlines are rounded up to this, so that most passes during an outage change nothing.
@@ -120,6 +120,8 @@ impl Settler {
             self.record_service(watch, now);
             return false;
         };
+        // Reports may have been lost, so the stall timeout begins anew.
+        self.stalls.lock().clear();
         let is_over = blocked_ms < BLOCKED_MS && watch.rejected_since_ms.is_none();
         let outage = Outage { since_ms, passed_ms: watch.passed_ms, is_over, ..Outage::default() };
         watch.passed_ms = Some(self.prolong_leases(&outage));

@@ -7,6 +7,7 @@
 //! - `ends`, `dead_letters`, `results`, `origin`, `attempts`: the other rows that an outcome writes
 //! - `late_acks`: successes that withdraw a dead letter
 //! - `expiry`: jobs that have not begun by their deadline
+//! - `stalls`: attempts whose reports have ceased
 //! - `grace`, `absence`, `comeback`, `adoption`: keep leases through an outage, or give them back
 
 mod absence;
@@ -28,11 +29,17 @@ mod release;
 mod reports;
 pub(crate) mod results;
 pub(crate) mod send_back;
+mod sessions;
+mod stalls;
 mod statements;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+
 use crate::core::append::Appender;
+use crate::core::ledger::stalls::StallWatch;
 use crate::core::state::State;
 use last_attempts::LastAttempts;
 
@@ -41,6 +48,8 @@ pub struct Settler {
     state: Arc<State>,
     append: Arc<Appender>,
     last_attempts: LastAttempts,
+    /// By group. It is locked before any ledger.
+    stalls: Mutex<BTreeMap<u32, StallWatch>>,
 }
 
 impl Settler {
@@ -49,6 +58,7 @@ impl Settler {
             state: Arc::clone(state),
             append: Arc::clone(append),
             last_attempts: LastAttempts::default(),
+            stalls: Mutex::default(),
         }
     }
 }

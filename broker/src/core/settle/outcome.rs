@@ -15,6 +15,8 @@ pub(in crate::core) enum Outcome<'a, 'log> {
     Done(DeliveryRef),
     /// The job stays unfinished, and its lease gets a new state or deadline.
     Change(LeaseChange),
+    /// The same, at the stall timeout.
+    Stall(LeaseChange),
     /// The message becomes a dead letter at once. `position` is that of `payload` in the log.
     Fail { delivery: DeliveryRef, position: u64, payload: &'a Bytes },
     /// The worker says what becomes of the delivery, with facts about the job.

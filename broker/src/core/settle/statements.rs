@@ -4,6 +4,7 @@
 //! connection, and its listener then still has to return something.
 
 use waybill_protocol::job::{JobOutcome, JobState, Report};
+use waybill_protocol::remoting::ChangedBy;
 
 use super::apply::Edit;
 use super::dead_letters::{DeadLetter, LetterCause};
@@ -42,7 +43,7 @@ impl Edit<'_> {
                 DeadLetter { payload, position, cause, result: body, ..DeadLetter::default() },
             )
         } else {
-            self.go_on(delivery, report.outcome)
+            self.go_on(delivery, report)
         };
         if let (Effect::Ended | Effect::Changed { .. }, Some(lease)) = (effect, lease) {
             self.note(delivery, &lease, report);
@@ -130,6 +131,7 @@ impl Edit<'_> {
         } else if let Some(lease) = lease {
             let delivery = DeliveryRef { queue, offset, pop_time_ms: lease.pop_time_ms };
             let cause = (end == ForcedEnd::Cancel).then_some(EndCause::Acked);
+            self.note_revoked(delivery);
             self.end(delivery, cause, None);
             // The holder's thread works on, so idle members stay ahead of it.
             of.waiters.line.add_leases(lease.holder, isize::from(is_running));
@@ -210,6 +212,9 @@ impl Edit<'_> {
         let DeliveryRef { queue, offset, pop_time_ms } = change.lease;
         let lease = self.ledger.get(queue, offset).copied();
         let notes = &self.group_topic.notes;
+        if lease.is_some_and(|lease| self.would_undo_stall(&lease, change)) {
+            return Some(Effect::Expired);
+        }
         let is_late = match change.event {
             // An administrator may move the delay.
             LeaseEvent::Reschedule => false,
@@ -232,12 +237,24 @@ impl Edit<'_> {
         is_late.then_some(Effect::Changed { pop_time_ms, invisible_ms })
     }
 
+    /// A stalled job's worker lives, so its renewals and extensions go on.
+    fn would_undo_stall(&self, lease: &Lease, change: &LeaseChange) -> bool {
+        let DeliveryRef { queue, offset, pop_time_ms } = change.lease;
+        let extends = match change.event {
+            LeaseEvent::Renew | LeaseEvent::Extend { .. } | LeaseEvent::Change { .. } => true,
+            LeaseEvent::Nack => lease.client_chose_duration,
+            _ => false,
+        };
+        let note = || self.group_topic.notes.get(&self.settler.state.store, (queue, offset));
+        extends && lease.is_released() && note().has_stalled(pop_time_ms)
+    }
+
     fn is_put_off(&self, delivery: DeliveryRef) -> bool {
         self.group_topic.notes.is_put_off(&self.settler.state.store, delivery)
     }
 
     /// Applies an outcome that leaves the job unfinished.
-    fn go_on(&mut self, delivery: DeliveryRef, outcome: JobOutcome) -> Effect {
+    fn go_on(&mut self, delivery: DeliveryRef, report: &Report) -> Effect {
         let DeliveryRef { queue, offset, pop_time_ms } = delivery;
         let Some(lease) = self.ledger.get(queue, offset).copied() else {
             let has_passed = self.ledger.next(queue).is_some_and(|next| offset < next);
@@ -246,8 +263,11 @@ impl Edit<'_> {
         if lease.pop_time_ms != pop_time_ms || lease.is_deferred() {
             return Effect::Stale;
         }
-        let (event, delay_ms) = match outcome {
-            JobOutcome::Extend { invisible_ms } => (LeaseEvent::Heartbeat, Some(invisible_ms)),
+        let (event, delay_ms) = match report.outcome {
+            JobOutcome::Extend { invisible_ms } => return self.extend(delivery, invisible_ms),
+            JobOutcome::Continue if lease.client_chose_duration && shows_work(report) => {
+                return self.renew(delivery, &lease);
+            }
             JobOutcome::Retry { delay_ms } => (LeaseEvent::Fail, delay_ms),
             JobOutcome::Snooze { delay_ms } => (LeaseEvent::Snooze, delay_ms),
             // Until a redelivery, no other worker's checkpoint can be overwritten.
@@ -257,12 +277,42 @@ impl Edit<'_> {
         self.change(LeaseChange::new(delivery, delay_ms.unwrap_or_else(of_group), event))
     }
 
+    /// Gives a lease a new length from now, and notes that length, which its row does not keep.
+    fn extend(&mut self, delivery: DeliveryRef, length_ms: i64) -> Effect {
+        let Self { settler, group_topic: of, .. } = *self;
+        let effect = self.change(LeaseChange::new(delivery, length_ms, LeaseEvent::Heartbeat));
+        if matches!(effect, Effect::Changed { .. }) {
+            let job = (delivery.queue, delivery.offset);
+            of.notes.update(&settler.state.store, job, &mut self.ends().rows, |note| {
+                note.lease_length = Some((delivery.pop_time_ms, length_ms));
+            });
+        }
+        effect
+    }
+
+    /// Renews a lease by the length that its worker has chosen, unless it lasts longer anyway.
+    fn renew(&mut self, delivery: DeliveryRef, lease: &Lease) -> Effect {
+        let DeliveryRef { queue, offset, pop_time_ms } = delivery;
+        let note = self.group_topic.notes.get(&self.settler.state.store, (queue, offset));
+        let left_ms = lease.deadline_ms() - self.now_ms;
+        let length_ms = match note.lease_length {
+            Some((pop, length_ms)) if pop == pop_time_ms => length_ms,
+            // A consumer that extends with RocketMQ's own request goes on doing so.
+            _ if lease.changed_by == ChangedBy::Extension => left_ms,
+            _ => lease.invisible_ms,
+        };
+        if lease.is_leased(self.now_ms) && length_ms <= left_ms {
+            return Effect::Changed { pop_time_ms, invisible_ms: lease.invisible_ms };
+        }
+        self.extend(delivery, length_ms)
+    }
+
     /// Stores the facts of a report that has taken effect.
     fn note(&mut self, delivery: DeliveryRef, lease: &Lease, report: &Report) {
         let notes = &self.group_topic.notes;
         let ends_delivery = report.outcome.ends_delivery();
-        if let Some(progress) = report.progress.as_ref().filter(|_| !ends_delivery) {
-            notes.set_progress(delivery, progress.clone());
+        if shows_work(report) && !ends_delivery {
+            notes.record_report(delivery, self.now_ms, report.progress.clone());
         }
         if !ends_delivery && report.error.is_none() && report.checkpoint.is_none() {
             return;
@@ -283,4 +333,8 @@ impl Edit<'_> {
         }
         notes.put(job, note, &mut self.ends().rows);
     }
+}
+
+fn shows_work(report: &Report) -> bool {
+    report.progress.is_some() || report.checkpoint.is_some()
 }

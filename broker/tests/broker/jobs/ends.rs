@@ -109,10 +109,10 @@ async fn the_last_attempts_outlast_a_scale_down_and_a_success() {
     report(&rig, &slow, Report { outcome: JobOutcome::Continue, ..failure("stopped") }).await;
     let rig = scale_down(rig, patient).await.reopen();
     rig.broker.apply_topic_retention().await.unwrap();
-    assert!(status(&rig, "job").await.error.unwrap().starts_with("stopped\nthe limit on work"));
+    assert!(status(&rig, "job").await.error.unwrap().starts_with("stopped\nthe job timeout"));
     report(&rig, &next(&rig).await, success("42")).await;
     let history = record(&rig, "job").await.history;
-    let ends = ["refused", "é end", "--consume-timeout", "--renew-max-time", "no error"];
+    let ends = ["refused", "é end", "--consume-timeout", "--job-timeout", "no error"];
     assert_eq!(history.len(), ends.len());
     for (attempt, end) in history.iter().zip(ends) {
         assert!(attempt.error.as_deref().unwrap_or("no error").ends_with(end), "{attempt:?}");

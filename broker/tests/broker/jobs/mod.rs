@@ -6,6 +6,7 @@ mod marks;
 mod model;
 mod notes;
 mod reports;
+mod stalls;
 mod status;
 
 use waybill_broker::core::{DeliveryStep, Reset, ResetTo};

@@ -201,14 +201,24 @@ settings! {
         absent: Absent::Means("set by each sidecar (defaultInvisibleTimeMills)"),
     }
 
-    /// How long a push consumer's lease is renewed at most
+    /// The job timeout: how long one attempt may take, if its lease is renewed
     RENEW_MAX_TIME {
         key: "waybill.renew.max.time",
         option: "renew-max-time",
         field: "leases.renewMaxMs",
-        label: "renewed at most for",
+        label: "job timeout",
         kind: Kind::Millis(1_000, 31_536_000_000),
         absent: Absent::Means("set by each sidecar (renewMaxTimeMillis)"),
+    }
+
+    /// How long an attempt may run without a progress or a checkpoint
+    STALL_TIMEOUT {
+        key: "waybill.stall.timeout",
+        option: "stall-timeout",
+        field: "leases.stallTimeoutMs",
+        label: "stall timeout",
+        kind: Kind::Millis(1_000, 31_536_000_000),
+        absent: Absent::Means("no limit"),
     }
 
     /// Maximum acks or lease changes per broker request, within each sidecar's own limit

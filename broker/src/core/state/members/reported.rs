@@ -145,6 +145,21 @@ impl ReportedMembers {
         members
     }
 
+    /// Returns for each of a group's members the time by which all its sidecars were last heard.
+    ///
+    /// Remoting consumers share the empty id, as their leases do.
+    pub(in crate::core) fn heard_ms(&self, group: &str) -> BTreeMap<String, i64> {
+        let mut heard = BTreeMap::<String, i64>::new();
+        for (sidecar, reports) in self.groups.get(group).into_iter().flatten() {
+            let heard_ms = self.sidecars.get(sidecar).map_or(0, |sidecar| sidecar.heard_ms);
+            for report in reports {
+                let id = if report.is_remoting { String::new() } else { report.client.clone() };
+                heard.entry(id).and_modify(|ms| *ms = heard_ms.min(*ms)).or_insert(heard_ms);
+            }
+        }
+        heard
+    }
+
     pub(super) fn has_other(&self, group: &str, client: &str) -> bool {
         let mut reports = self.groups.get(group).into_iter().flat_map(|it| it.values().flatten());
         let Some(first) = reports.next() else { return false };

@@ -13,7 +13,15 @@ const ATTEMPT_ERROR_BYTES: usize = 512;
 /// The deliveries of a job that are remembered as late, and as put off.
 const LATE_POPS_MAX: usize = 32;
 const PUT_OFF_MAX: usize = 16;
-const TIMED_OUT: &str = "the limit on work ended it; see --renew-max-time";
+const TIMED_OUT: &str = "the job timeout ended it; see --job-timeout";
+const STALLED: &str = "it stalled, with no progress or checkpoint in time; see --stall-timeout";
+
+/// A timeout that ends an attempt while its worker lives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::core) enum TimeLimit {
+    Job,
+    Stall,
+}
 
 impl JobNote {
     pub(in crate::core) fn attempts(&self) -> Vec<Attempt> {
@@ -31,16 +39,22 @@ impl JobNote {
         if let Some(noted) = self.attempt(pop_time_ms) {
             // The worker knows only that its lease is gone.
             if noted.is_timed_out {
-                error = format!("{error}\n{TIMED_OUT}").trim_start().to_owned();
+                let cause = if noted.is_stalled { STALLED } else { TIMED_OUT };
+                error = format!("{error}\n{cause}").trim_start().to_owned();
             }
             noted.facts.error = Some(shorten_error(&error, ATTEMPT_ERROR_BYTES));
         }
         self.error = Some(shorten_error(&error, ERROR_BYTES_MAX));
     }
 
-    pub(in crate::core) fn set_timed_out(&mut self, pop_time_ms: i64) {
+    pub(in crate::core) fn has_stalled(&self, pop_time_ms: i64) -> bool {
+        self.history.iter().any(|noted| noted.pop == pop_time_ms && noted.is_stalled)
+    }
+
+    pub(in crate::core) fn set_timed_out(&mut self, pop_time_ms: i64, limit: TimeLimit) {
         if let Some(noted) = self.attempt(pop_time_ms) {
             noted.is_timed_out = true;
+            noted.is_stalled |= limit == TimeLimit::Stall;
             self.set_error(pop_time_ms, "");
         }
     }
@@ -109,7 +123,7 @@ impl State {
                 started_at: pop + shift,
                 ..Attempt::default()
             };
-            note.history.push(NotedAttempt { pop, facts, is_timed_out: false });
+            note.history.push(NotedAttempt { pop, facts, ..NotedAttempt::default() });
             note.history.drain(..note.history.len().saturating_sub(ATTEMPTS_MAX));
         }
         if let Some(NotedAttempt { facts, .. }) = note.attempt(pop) {

@@ -252,9 +252,9 @@ impl JobNotes {
     fn shrink(&self, ledger: Option<&Ledger>) -> u64 {
         let mut table = self.table.lock();
         table.watchers.retain(|_, signal| Arc::strong_count(signal) > 1);
-        table.progress.retain(|&(queue, offset), (pop_time_ms, _)| {
+        table.progress.retain(|&(queue, offset), last| {
             let lease = ledger.and_then(|ledger| ledger.get(queue, offset));
-            lease.is_some_and(|lease| lease.pop_time_ms == *pop_time_ms && !lease.is_released())
+            lease.is_some_and(|lease| lease.pop_time_ms == last.pop_time_ms && !lease.is_released())
         });
         let is_empty = table.noted.is_empty()
             && table.skipped.is_empty()

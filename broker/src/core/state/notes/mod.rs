@@ -28,6 +28,7 @@ use waybill_protocol::group_settings::{DELIVERY_TOKEN, RESULTS};
 use waybill_protocol::job::Progress;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
+pub(in crate::core) use self::history::TimeLimit;
 use self::job_set::JobSet;
 pub(in crate::core) use self::mark_table::MarkEvent;
 use self::mark_table::MarkTable;
@@ -84,10 +85,17 @@ struct Table {
     /// Notes that the store may not show yet, each with the number of its write.
     unwritten: BTreeMap<Job, (u64, JobNote)>,
     writes: u64,
-    /// With the pop time of the delivery.
-    progress: BTreeMap<Job, (i64, Progress)>,
+    progress: BTreeMap<Job, LastReport>,
     /// Signalled at the end of a job.
     watchers: BTreeMap<Job, Arc<Notify>>,
+}
+
+/// The latest progress or checkpoint of a delivery.
+#[derive(Debug)]
+struct LastReport {
+    pop_time_ms: i64,
+    at_ms: i64,
+    progress: Option<Progress>,
 }
 
 impl Table {
@@ -295,14 +303,28 @@ impl JobNotes {
         self.table.lock().unwritten.retain(|_, (write, _)| *write > writes);
     }
 
-    pub(in crate::core) fn set_progress(&self, delivery: DeliveryRef, progress: Progress) {
-        let job = (delivery.queue, delivery.offset);
-        self.lock_for_use().progress.insert(job, (delivery.pop_time_ms, progress));
+    /// Records a progress or, with `None`, a checkpoint.
+    pub(in crate::core) fn record_report(
+        &self,
+        DeliveryRef { queue, offset, pop_time_ms }: DeliveryRef,
+        at_ms: i64,
+        progress: Option<Progress>,
+    ) {
+        let job = (queue, offset);
+        let progress = progress.or_else(|| self.progress(job, pop_time_ms));
+        self.lock_for_use().progress.insert(job, LastReport { pop_time_ms, at_ms, progress });
     }
 
     pub(in crate::core) fn progress(&self, job: Job, pop_time_ms: i64) -> Option<Progress> {
-        let (of_delivery, progress) = self.table.lock().progress.get(&job).cloned()?;
-        (of_delivery == pop_time_ms).then_some(progress)
+        let table = self.table.lock();
+        table.progress.get(&job).filter(|it| it.pop_time_ms == pop_time_ms)?.progress.clone()
+    }
+
+    /// Returns the lease time of a delivery's last progress or checkpoint.
+    pub(in crate::core) fn reported_ms(&self, delivery: DeliveryRef) -> Option<i64> {
+        let table = self.table.lock();
+        let last = table.progress.get(&(delivery.queue, delivery.offset))?;
+        (last.pop_time_ms == delivery.pop_time_ms).then_some(last.at_ms)
     }
 
     /// Returns the signal of [`Self::announce_end`].
