@@ -58,7 +58,7 @@ pub struct ConsumerGroupSpec {
     #[serde(default)]
     pub retry: Retry,
     /// The length of a push consumer's lease if renewal is off, in minutes. Otherwise it has no
-    /// effect, and leases.renewMaxMs limits the work. status.leases shows the limit in effect.
+    /// effect, and leases.jobTimeoutMs limits the work. status.leases shows the limit in effect.
     #[serde(default = "consume_timeout_minutes")]
     #[schemars(range(min = 1, max = 1440))]
     pub consume_timeout_minutes: i32,
@@ -242,8 +242,17 @@ pub struct Leases {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = settings::INVISIBLE_TIME.least(), max = settings::INVISIBLE_TIME.most()))]
     pub invisible_ms: Option<i64>,
-    /// How long a push consumer may work on a message whose lease is renewed, in milliseconds.
-    /// Overrides renewMaxTimeMillis.
+    /// How long one attempt may take if its lease is renewed, in milliseconds. Overrides
+    /// renewMaxTimeMillis.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = settings::RENEW_MAX_TIME.least(), max = settings::RENEW_MAX_TIME.most()))]
+    pub job_timeout_ms: Option<i64>,
+    /// How long an attempt may run without a progress or a checkpoint, in milliseconds. If absent,
+    /// there is no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = settings::STALL_TIMEOUT.least(), max = settings::STALL_TIMEOUT.most()))]
+    pub stall_timeout_ms: Option<i64>,
+    /// Another name of jobTimeoutMs.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = settings::RENEW_MAX_TIME.least(), max = settings::RENEW_MAX_TIME.most()))]
     pub renew_max_ms: Option<i64>,
@@ -381,7 +390,7 @@ pub struct EffectiveLeases {
     pub invisible_ms: i64,
     /// How long leases are renewed, in milliseconds.
     pub renew_max_ms: i64,
-    /// How long a push consumer may work on a message, in milliseconds.
+    /// The job timeout in effect, in milliseconds.
     pub work_limit_ms: i64,
     /// The setting that decides workLimitMs.
     pub work_limit_from: String,

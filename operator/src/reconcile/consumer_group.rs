@@ -65,6 +65,12 @@ impl BrokerResource for ConsumerGroup {
     fn settings(&self) -> Result<GroupSettings, String> {
         let name = self.name_on_brokers().to_owned();
         names::validate_group(&name).map_err(|error| format!("group {name:?}: {error}"))?;
+        let mut spec = self.spec.clone();
+        if let Some(ms) = spec.leases.job_timeout_ms
+            && spec.leases.renew_max_ms.replace(ms).is_some_and(|other| other != ms)
+        {
+            return Err("spec.leases.jobTimeoutMs and renewMaxMs differ: remove renewMaxMs".into());
+        }
         Ok(GroupSettings {
             name,
             orderly: self.spec.orderly,
@@ -72,7 +78,7 @@ impl BrokerResource for ConsumerGroup {
             retry_max_times: self.spec.retry.max_times,
             retry_policy: retry_policy(&self.spec.retry)?,
             consume_timeout_minutes: self.spec.consume_timeout_minutes,
-            attributes: group_settings::from_spec(&serde_json::json!(self.spec))?,
+            attributes: group_settings::from_spec(&serde_json::json!(spec))?,
         })
     }
 

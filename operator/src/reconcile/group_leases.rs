@@ -13,10 +13,11 @@ const MINUTE_MS: i64 = 60_000;
 /// The field that only takes effect without renewal.
 const CONSUME_TIMEOUT: &str = "consumeTimeoutMinutes";
 /// The Proxy settings that the fields of `spec.leases` depend on.
-const PREREQUISITES: [(&str, &str); 4] = [
+const PREREQUISITES: [(&str, &str); 5] = [
     ("renew", "spec.renewal.enableProxyAutoRenew"),
     ("invisibleMs", "spec.renewal.enableProxyAutoRenew"),
     ("renewMaxMs", "spec.renewal.enableProxyAutoRenew"),
+    ("jobTimeoutMs", "spec.renewal.enableProxyAutoRenew"),
     ("batchMax", "spec.batch"),
 ];
 
@@ -53,6 +54,7 @@ fn combine(proxy: &str, config: &Config, spec: &ConsumerGroupSpec) -> EffectiveL
         lacks_renewal && leases.renew.is_some(),
         lacks_renewal && leases.invisible_ms.is_some(),
         lacks_renewal && leases.renew_max_ms.is_some(),
+        lacks_renewal && leases.job_timeout_ms.is_some(),
         !batches && leases.batch_max > Some(1),
     ];
     let fields = PREREQUISITES.iter().zip(is_ineffective).filter(|(_, is)| *is);
@@ -64,7 +66,9 @@ fn combine(proxy: &str, config: &Config, spec: &ConsumerGroupSpec) -> EffectiveL
         ineffective.push(CONSUME_TIMEOUT.to_owned());
     }
     let timeout_ms = i64::from(spec.consume_timeout_minutes) * MINUTE_MS;
-    let (work_limit_ms, work_limit_from) = match (renew, leases.renew_max_ms) {
+    let own_ms = leases.job_timeout_ms.or(leases.renew_max_ms);
+    let (work_limit_ms, work_limit_from) = match (renew, own_ms) {
+        (true, Some(own)) if leases.job_timeout_ms.is_some() => (own, "spec.leases.jobTimeoutMs"),
         (true, Some(own)) => (own, "spec.leases.renewMaxMs"),
         (true, None) => (config.renew_max_time_ms, "the Proxy's renewMaxTimeMillis"),
         (false, _) if timeout_ms > config.max_invisible_time_ms => {
@@ -76,7 +80,7 @@ fn combine(proxy: &str, config: &Config, spec: &ConsumerGroupSpec) -> EffectiveL
         proxy: proxy.to_owned(),
         renew,
         invisible_ms: invisible_ms.min(config.max_invisible_time_ms),
-        renew_max_ms: leases.renew_max_ms.unwrap_or(config.renew_max_time_ms),
+        renew_max_ms: own_ms.unwrap_or(config.renew_max_time_ms),
         batch_max: leases.batch_max.map_or(batch_max, |own| own.min(batch_max)),
         work_limit_ms,
         work_limit_from: work_limit_from.to_owned(),
@@ -100,7 +104,7 @@ pub(super) fn unused_timeout(all: &[EffectiveLeases]) -> Option<GroupWarning> {
     is_unused(all, CONSUME_TIMEOUT).then(|| {
         let message = format!(
             "spec.{CONSUME_TIMEOUT} has no effect while leases are renewed: set \
-             spec.leases.renewMaxMs instead, or spec.leases.renew to false"
+             spec.leases.jobTimeoutMs instead, or spec.leases.renew to false"
         );
         GroupWarning::new("ConsumeTimeoutUnused", message)
     })

@@ -49,7 +49,8 @@ async fn a_group_gets_all_its_settings_and_loses_removed_ones() {
     let spec = json!({
         "groupName": "Billing_1", "orderly": true, "paused": true, "consumeTimeoutMinutes": 30,
         "retry": { "maxTimes": 3, "exponential": { "initialMs": 1000, "maxMs": 60000, "multiplier": 3 } },
-        "leases": { "renew": false, "invisibleMs": 30000, "batchMax": 64 },
+        "leases": { "renew": false, "invisibleMs": 30000, "batchMax": 64,
+            "jobTimeoutMs": 9000, "stallTimeoutMs": 2000 },
         "limits": { "slots": 4 },
     });
     rig.api.put(&group("billing", spec));
@@ -66,7 +67,8 @@ async fn a_group_gets_all_its_settings_and_loses_removed_ones() {
     };
     assert_eq!(
         attributes(&broker),
-        "waybill.batch.max=64 waybill.invisible.time=30000 waybill.renew=false waybill.slots=4"
+        "waybill.batch.max=64 waybill.invisible.time=30000 waybill.renew=false \
+         waybill.renew.max.time=9000 waybill.slots=4 waybill.stall.timeout=2000"
     );
     rig.api.put(&group(
         "billing",

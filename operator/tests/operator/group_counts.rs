@@ -147,6 +147,7 @@ async fn a_group_shows_its_lease_settings_in_effect_and_reports_those_without() 
     assert_eq!((&leases[1]["batchMax"], reason), (&json!(2), Reason::Applied));
 
     for (leases, limit_ms, warning) in [
+        (json!({ "jobTimeoutMs": 7_000 }), 7_000, json!("ConsumeTimeoutUnused")),
         (json!({ "renewMaxMs": 5_000 }), 5_000, json!("ConsumeTimeoutUnused")),
         (json!({ "renew": false }), 60_000, Value::Null),
     ] {

@@ -39,6 +39,6 @@ fn log_outlived(outlived: &OutlivedLease, message_id: Option<String>) {
         limit_ms,
         "a consumer works on a message for longer than renewMaxTimeMillis allows: the lease is \
          ended and the message is redelivered after the group's retry delay. If processing needs \
-         that long, raise the group's limit with `waybill group create --update --renew-max-time`"
+         that long, raise the group's limit with `waybill group create --update --job-timeout`"
     );
 }

@@ -49,7 +49,7 @@ def worker(server, folder):
 
 def test_leases(page, worker):
     page.goto("/leases")
-    limits = page.locator("td[data-label='Limit on work']")
+    limits = page.locator("td[data-label='Job timeout']")
     expect(page.locator("tr", has_text="clip-").locator(limits)).to_have_text(["2h", "2h"])
     expect(limits).to_have_count(2)
     jobs, heading = page.locator("td.name"), page.get_by_role("button", name="Job")

@@ -49,7 +49,7 @@ pub(crate) enum Command {
     #[command(after_help = "\
 Examples:
   waybill group create billing
-  waybill group create billing --retry-max-times 3 --renew-max-time 30m
+  waybill group create billing --retry-max-times 3 --job-timeout 30m
   waybill group create reports --slots 1
   waybill group create reports --renew off --consume-timeout-minutes 60")]
     Create(CreateArgs),
@@ -126,7 +126,7 @@ pub(crate) struct GroupArgs {
     /// each wait doubles (1s..10m) or grows by another factor (1s..10m:3); default is 10s to 2h
     #[arg(long, value_name = "DELAYS|default", value_parser = retry::parse)]
     retry_delays: Option<GroupRetryPolicy>,
-    /// The length of a push consumer's lease if renewal is off; otherwise --renew-max-time limits
+    /// The length of a push consumer's lease if renewal is off; otherwise --job-timeout limits
     /// the work. Takes 1m to 24h, or a number of minutes; 15m for a new group
     #[arg(long, visible_alias = "consume-timeout", value_name = "DURATION")]
     #[arg(allow_negative_numbers = true, value_parser = consume_timeout)]

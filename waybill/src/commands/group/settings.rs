@@ -3,7 +3,7 @@
 use clap::{Arg, ArgMatches};
 use serde::Serialize;
 use waybill_protocol::group_settings::{
-    ALL, Absent, Attributes, Edits, Kind, LIST_SEPARATOR, Setting,
+    ALL, Absent, Attributes, Edits, Kind, LIST_SEPARATOR, RENEW_MAX_TIME, Setting,
 };
 use waybill_protocol::remoting::{GroupOverrides, Slots};
 
@@ -11,6 +11,8 @@ use crate::{output, quantity};
 
 /// The value that removes a setting.
 pub(crate) const DEFAULT: &str = "default";
+/// The usual option for [`RENEW_MAX_TIME`], whose row keeps the released name.
+const JOB_TIMEOUT: &str = "job-timeout";
 
 /// The settings that a command line names.
 #[derive(Debug, Default)]
@@ -18,7 +20,13 @@ pub(super) struct SettingArgs(pub(super) Edits);
 
 impl clap::Args for SettingArgs {
     fn augment_args(command: clap::Command) -> clap::Command {
-        command.args(ALL.iter().map(option))
+        command.args(ALL.iter().flat_map(|setting| match setting.key == RENEW_MAX_TIME.key {
+            true => vec![
+                option(setting).id(JOB_TIMEOUT).long(JOB_TIMEOUT).conflicts_with(setting.key),
+                option(setting).help("Another name of --job-timeout"),
+            ],
+            false => vec![option(setting)],
+        }))
     }
 
     fn augment_args_for_update(command: clap::Command) -> clap::Command {
@@ -36,6 +44,8 @@ impl clap::FromArgMatches for SettingArgs {
         let given =
             |it: &Setting| Some((it.key, matches.get_one::<Option<String>>(it.key)?.clone()));
         self.0.0.extend(ALL.iter().filter_map(given));
+        let job_timeout = matches.get_one::<Option<String>>(JOB_TIMEOUT);
+        self.0.0.extend(job_timeout.map(|value| (RENEW_MAX_TIME.key, value.clone())));
         Ok(())
     }
 }
@@ -142,7 +152,12 @@ pub(super) fn details(attributes: &Attributes) -> String {
     let line = |setting: &Setting| {
         let value = typed(setting, attributes);
         let value = value.as_deref().unwrap_or(absent(setting));
-        format!("{}: {value}\n    --{}  {}\n", setting.label, setting.option, setting.meaning)
+        // Scripts look for the released words.
+        let (label, option) = match setting.key == RENEW_MAX_TIME.key {
+            true => ("renewed at most for", "renew-max-time, --job-timeout"),
+            false => (setting.label, setting.option),
+        };
+        format!("{label}: {value}\n    --{option}  {}\n", setting.meaning)
     };
     ALL.iter().map(line).collect()
 }

@@ -23,7 +23,7 @@ enum LimitSource {
     SidecarDefault,
 }
 
-/// A group's limit on work.
+/// A group's job timeout.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(crate) struct WorkLimit {
     millis: i64,
@@ -88,7 +88,7 @@ impl WorkLimit {
     pub(crate) fn text(self) -> String {
         let source = match self.source {
             LimitSource::ConsumeTimeout => "the group's consume-timeout, because renewal is off",
-            LimitSource::RenewMaxTime => "the group's renew-max-time",
+            LimitSource::RenewMaxTime => "the group's renew-max-time (job timeout)",
             LimitSource::Sidecar => {
                 "the renewMaxTimeMillis of its members' sidecars, if they renew"
             }
@@ -110,8 +110,10 @@ fn is_default(timeout_minutes: i32) -> bool {
 pub(super) fn ineffective(config: &SubscriptionGroupConfig, names_timeout: bool) -> Vec<String> {
     let own = GroupOverrides::understood(&config.attributes);
     if own.renew == Some(false) {
-        let unused =
-            [("--renew-max-time", own.renew_max_ms), ("--invisible-duration", own.invisible_ms)];
+        let unused = [
+            ("--job-timeout or --renew-max-time", own.renew_max_ms),
+            ("--invisible-duration", own.invisible_ms),
+        ];
         let warning = |option| {
             format!("{option} has no effect on gRPC consumers while renewal is off; set --renew on")
         };
@@ -122,6 +124,6 @@ pub(super) fn ineffective(config: &SubscriptionGroupConfig, names_timeout: bool)
     }
     let has_timeout = names_timeout || !is_default(config.consume_timeout_minute);
     let warning = "--consume-timeout has no effect while leases are renewed; limit the work with \
-                   --renew-max-time, or set --renew off";
+                   --job-timeout, or set --renew off";
     has_timeout.then(|| warning.to_owned()).into_iter().collect()
 }

@@ -83,7 +83,7 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
         "Consumer group, " (counted(first.max_attempts.into(), "attempt")) " per message"
         @if first.ordered { ", ordered" }
         @if let Some(config) = &first.config {
-            ". Limit on work: " (WorkLimit::of(config).with_members(&members).text())
+            ". Job timeout / Limit on work: " (WorkLimit::of(config).with_members(&members).text())
         }
         @if paused > 0 { " " span.badge.warn { "Paused" } }
     };

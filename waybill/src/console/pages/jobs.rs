@@ -139,12 +139,12 @@ fn running(visit: &Visit, parts: &Answers<GroupDetail>, listed: &[Row<'_>]) -> M
                 td data-label="Attempt" { (lease.attempts) " of " (row.max_attempts) }
                 td.wide.prose data-label="Progress" { (progress(broker, row.position)) }
                 td data-label="Leased for" { (span((*leased_ms).max(0))) }
-                td data-label="Limit on work" { (super::leases::work_limit(row)) }
+                td data-label="Job timeout" { (super::leases::work_limit(row)) }
                 td { (cancel_button("Cancel", names, (lease.queue_id, lease.offset))) }
             }
         }
     };
     let headings =
-        ["Job", "Topic", "Worker", "Attempt", "Progress", "Leased for", "Limit on work", ""];
+        ["Job", "Topic", "Worker", "Attempt", "Progress", "Leased for", "Job timeout", ""];
     table(&headings, &[], rows, "No job is running.")
 }

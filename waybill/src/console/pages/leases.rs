@@ -23,7 +23,7 @@ const HEADINGS: [&str; 9] = [
     "Holder",
     "Attempt",
     "Delivered",
-    "Limit on work",
+    "Job timeout",
     "Expires in",
     "Last change",
 ];
@@ -157,7 +157,7 @@ fn row(broker: &str, now: i64, row: &LeaseRow) -> Markup {
                 span.badge.warn[lease.attempts > 1] { (lease.attempts) " of " (row.max_attempts) }
             }
             td data-label="Delivered" { (span(now - lease.pop_time)) " ago" }
-            td data-label="Limit on work" { (work_limit(row)) }
+            td data-label="Job timeout" { (work_limit(row)) }
             td.countdown data-label="Expires in" data-left=(left) {
                 progress max=(lease.invisible_time.max(1)) value=(left.max(0)) aria-hidden="true" {}
                 span { @if left > 0 { (span(left)) } @else { "expired" } }

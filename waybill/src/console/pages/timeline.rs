@@ -276,7 +276,7 @@ impl Timeline<'_> {
         };
         let detail = html! {
             (deadline_reason(lease)) "; " (counted(lease.changes.into(), "change")) "."
-            @if row.renewed { " Limit on work: " (work_limit(row)) "." }
+            @if row.renewed { " Job timeout: " (work_limit(row)) "." }
             (last_error(state.error.as_ref()))
         };
         self.add(lease.deadline + shift, tone, title, detail);

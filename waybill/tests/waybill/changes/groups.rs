@@ -55,7 +55,7 @@ fn a_group_shows_the_limit_on_work_that_applies() {
     let server = Server::start("", "");
     let cases = [
         ("--consume-timeout 1m", "--consume-timeout has no", "3h, unless", "180", "sidecarDefault"),
-        ("--renew-max-time 90s", "--consume-timeout has no", "1m30s, the", "1.50", "renewMaxTime"),
+        ("--job-timeout 90s", "--consume-timeout has no", "1m30s, the", "1.50", "renewMaxTime"),
         ("--renew off", "--renew-max-time has no", "1m, the", "1", "consumeTimeout"),
     ];
     for (options, warning, limit, minutes, source) in cases {
