@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use waybill_protocol::expiry::Expiry;
 use waybill_protocol::group_settings::RESULTS;
 use waybill_protocol::remoting::{
     Command, GetSubscriptionGroupConfigRequestHeader, GetTopicConfigRequestHeader, GroupOverrides,
@@ -19,6 +20,17 @@ use crate::backend::routes::{CacheAges, seconds};
 const LOOKUP: Duration = Duration::from_secs(3);
 /// A group counts as missing once this many brokers do not know it.
 const BROKERS_ASKED: usize = 4;
+/// The longest time for which a warning delays the answer to a send.
+const READERS_LOOKUP: Duration = Duration::from_millis(500);
+
+/// The response to QUERY_TOPIC_CONSUME_BY_WHO.
+#[derive(serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Readers {
+    group_list: Vec<String>,
+}
+
+impl JsonBody for Readers {}
 
 impl MessageService {
     /// Returns a topic's settings, cached for `topicConfigCacheRefreshSeconds`.
@@ -125,6 +137,36 @@ impl MessageService {
             ) => Err(error),
             _answered => Ok(()),
         }
+    }
+
+    /// Returns whether a group with expiry reads a topic, or `None` if no broker says so in time.
+    pub(crate) async fn has_expiring_reader(&self, topic: &str) -> Option<bool> {
+        let refresh =
+            seconds(self.inner.config.get().subscription_group_config_cache_refresh_seconds);
+        let ages = CacheAges { refresh, expire: refresh * 2 };
+        let load = || {
+            let (service, topic) = (self.clone(), topic.to_owned());
+            async move {
+                let lookup = service.look_up_expiring_reader(&topic);
+                Ok(tokio::time::timeout(READERS_LOOKUP, lookup).await.ok().and_then(Result::ok))
+            }
+        };
+        *self.inner.expiring_readers.get(topic, ages, load).await.ok()?
+    }
+
+    async fn look_up_expiring_reader(&self, topic: &str) -> Result<bool, BackendError> {
+        let names = self.route(topic).await?.broker_names();
+        let mut request = Command::request(request::QUERY_TOPIC_CONSUME_BY_WHO);
+        request.ext.set("topic", topic);
+        let brokers = names.iter().map(String::as_str);
+        let readers: Readers =
+            self.first_answer(brokers, topic, &request, Subject::topic(topic)).await?;
+        for group in readers.group_list {
+            if Expiry::of(&self.look_up_group(&group, Some(topic)).await?.attributes).is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn look_up_topic(&self, topic: &str) -> Result<TopicConfig, BackendError> {

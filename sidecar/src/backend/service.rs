@@ -42,6 +42,8 @@ pub(super) struct Inner {
     pub(super) routes: Routes,
     pub(super) topics: Cache<TopicConfig>,
     pub(super) groups: Cache<SubscriptionGroupConfig>,
+    /// By topic: whether a group with expiry reads it, if that could be found out.
+    pub(super) expiring_readers: Cache<Option<bool>>,
     pub(super) features: BrokerFeatures,
     pub(super) replaced_handles: ReplacedHandles,
     /// Receives that wait for messages on any of several brokers.
@@ -84,6 +86,7 @@ impl MessageService {
             routes: Routes::new(Arc::clone(&transport), Arc::clone(&config), metrics.clone()),
             topics: Cache::new(size(now.topic_config_cache_max_num)),
             groups: Cache::new(size(now.subscription_group_config_cache_max_num)),
+            expiring_readers: Cache::new(size(now.topic_config_cache_max_num)),
             features: BrokerFeatures::default(),
             replaced_handles: ReplacedHandles::default(),
             arrivals: AllArrivals::default(),

@@ -6,12 +6,13 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 use hyper::header::CONTENT_ENCODING;
 use hyper::{HeaderMap, StatusCode};
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 use waybill_protocol::job::RESULT_BYTES_MAX;
 
 use super::errors::Failure;
+use super::wire::Lenient;
 use crate::limits;
 use crate::messaging::{Messaging, Permit};
 
@@ -77,11 +78,11 @@ fn too_large(text: String) -> Failure {
     Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "PAYLOAD_TOO_LARGE", text)
 }
 
-/// Parses a JSON object, whatever the content type. An empty body is an empty object.
-pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+/// Returns the text of a JSON object. An empty body is an empty object, and so is PHP's `[]`.
+fn object(body: &[u8]) -> Result<&[u8], Failure> {
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     let text: &[u8] = match body.trim_ascii() {
-        [] => b"{}",
+        [] | b"[]" => b"{}",
         [b'{', ..] => body,
         _ => return Err(Failure::invalid("the body of the request must be a JSON object")),
     };
@@ -91,6 +92,23 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
             "a request has at most {max} entries and {VALUES_MAX} values; send less in one call"
         )));
     }
+    Ok(text)
+}
+
+/// Like [`parse`], for all forms of a request. The usual form needs only one pass.
+pub(super) fn parse_leniently<T: Lenient>(body: &[u8]) -> Result<T, Failure> {
+    let text = object(body)?;
+    let parsed = serde_json::from_slice(text).or_else(|error| {
+        let text = str::from_utf8(text).map_err(|_| error)?;
+        serde_json::from_str::<IgnoredAny>(text)?;
+        T::read(text.trim_ascii())
+    });
+    parsed.map_err(|error| explain(&error))
+}
+
+/// Parses a JSON object, whatever the content type.
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+    let text = object(body)?;
     let parsed = match serde_json::from_slice(text) {
         Err(error) if error.to_string().starts_with("invalid type: floating point") => {
             serde_json::from_slice(text).and_then(|mut value| {
@@ -145,9 +163,6 @@ pub(super) fn explain(error: &serde_json::Error) -> Failure {
     {
         let known: Vec<&str> = expected.split('`').skip(1).step_by(2).collect();
         return Failure::unknown_field(name, &known);
-    }
-    if text.contains("expected a string") {
-        return Failure::invalid(format!("{text}; encode other JSON as a string first"));
     }
     Failure::invalid(text.replace("expected u64", "expected a whole number from 0"))
 }

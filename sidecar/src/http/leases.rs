@@ -3,22 +3,23 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use serde::de::DeserializeOwned;
 use waybill_protocol::job::{DeliveryToken, JobOutcome, Progress, Report};
 
-use super::body::{parse, signed, text_or_base64};
-use super::call::{Call, WORKER_SEPARATOR};
+use super::body::{parse_leniently, signed, text_or_base64};
+use super::call::{Call, SESSION_MARK, WORKER_SEPARATOR};
 use super::errors::{Failure, Reply, json};
 use super::receive::handle_text;
 use super::routes::{Operation, decode};
-use super::wire::{Ack, Entries, Extend, LeaseAnswer, LeaseAnswers, Nack};
+use super::wire::{Ack, Entries, Extend, LeaseAnswer, LeaseAnswers, Lenient, Nack};
 use crate::limits;
 use crate::messaging::Problem;
+
+const RENEWED: &str = "invisibleMs has no effect: the server renews the leases of a session";
 
 type LeaseResult = Result<LeaseAnswer, Failure>;
 
 /// A request about one delivery.
-pub(super) trait LeaseRequest: DeserializeOwned {
+pub(super) trait LeaseRequest: Lenient {
     /// Returns its receipt handle and what it says.
     fn split(self) -> Result<(Option<String>, Report), Failure>;
 }
@@ -54,8 +55,7 @@ impl LeaseRequest for Extend {
             None if checkpoint.is_some() || progress.is_some() => JobOutcome::Continue,
             None => return Err(Failure::invalid("give invisibleMs, checkpoint or progress")),
         };
-        let progress = progress
-            .map(|it| Progress { fraction: it.fraction, text: it.text.unwrap_or_default() });
+        let progress = progress.map(Progress::from);
         Ok((receipt_handle, Report { checkpoint, progress, ..outcome.into() }))
     }
 }
@@ -65,7 +65,7 @@ pub(super) async fn answer<T: LeaseRequest>(call: &Call<'_>) -> Reply {
         return list(call, read_list::<T>(&call.body)?).await;
     };
     let handle = decode(handle)?;
-    let (in_body, report) = parse::<T>(&call.body)?.split()?;
+    let (in_body, report) = parse_leniently::<T>(&call.body)?.split()?;
     if in_body.is_some_and(|in_body| in_body != handle) {
         return Err(Failure::invalid("receiptHandle differs from the handle in the path"));
     }
@@ -75,7 +75,7 @@ pub(super) async fn answer<T: LeaseRequest>(call: &Call<'_>) -> Reply {
 }
 
 fn read_list<T: LeaseRequest>(body: &[u8]) -> Result<Vec<(String, Report)>, Failure> {
-    let Entries::<T> { entries } = parse(body)?;
+    let Entries::<T> { entries } = parse_leniently(body)?;
     if entries.len() > limits::ACK_ENTRIES {
         return Err(Problem::TooManyEntries.into());
     }
@@ -146,19 +146,29 @@ fn read_handle(text: &str) -> Result<(DeliveryToken, Option<&str>), Failure> {
 async fn report_as(
     call: &Call<'_>,
     worker: Option<&str>,
-    reports: Vec<(DeliveryToken, Report)>,
+    mut reports: Vec<(DeliveryToken, Report)>,
 ) -> Result<Vec<LeaseResult>, Failure> {
     let goes_on = call.target.route.operation == Operation::Extend;
     let mut answers = Vec::with_capacity(reports.len());
     let caller = call.holder(worker)?;
-    for result in call.core.report(&caller, reports).await? {
-        // Without a name, the caller may be a handler that reports for `waybill work`.
-        if let (Ok(reported), Some(_), true) = (&result, worker, goes_on) {
+    let is_session = worker.is_some_and(|name| name.starts_with(SESSION_MARK));
+    let mut ignored = Vec::new();
+    for (index, (_, report)) in reports.iter_mut().enumerate() {
+        // A length of the worker's own would end the renewal.
+        if is_session && matches!(report.outcome, JobOutcome::Extend { .. }) {
+            report.outcome = JobOutcome::Continue;
+            ignored.push(index);
+        }
+    }
+    for (index, result) in call.core.report(&caller, reports).await?.into_iter().enumerate() {
+        // Without a name, the handle is the token of another worker, such as `waybill work`.
+        if let (Ok(reported), Some(_), true) = (&result, worker, goes_on && !is_session) {
             call.core.join_stateless(&caller, &reported.token.group);
         }
         answers.push(result.map_err(Failure::from).map(|reported| LeaseAnswer {
             invisible_until: reported.invisible_until_ms,
             receipt_handle: goes_on.then(|| handle_text(&reported.token, worker)),
+            warnings: ignored.binary_search(&index).is_ok().then(|| vec![RENEWED.to_owned()]),
             error: None,
         }));
     }

@@ -1,9 +1,9 @@
 //! The JSON calls for jobs, on the port of gRPC clients.
 //!
 //! `routes` finds the operation, `guard` admits the caller and `body` reads the request. `send`,
-//! `receive`, `leases` and `jobs` translate it for [`crate::messaging`].
+//! `receive`, `leases`, `sessions` and `jobs` translate it for [`crate::messaging`].
 //!
-//! A caller never joins the table of clients: its leases must outlast its connections.
+//! Only a session's stream joins the table of clients: other leases must outlast their connections.
 
 mod body;
 mod call;
@@ -12,10 +12,12 @@ mod guard;
 mod jobs;
 mod leases;
 mod message_ids;
+mod new_job;
 mod openapi;
 mod receive;
 mod routes;
 mod send;
+mod sessions;
 pub mod wire;
 
 use std::sync::Arc;
@@ -28,6 +30,7 @@ use waybill_ops::access::Throttle;
 use self::call::Call;
 use self::errors::{Failure, Reply};
 use self::message_ids::MessageIds;
+pub use self::new_job::NewJob;
 use self::routes::{Operation, Target};
 use self::wire::{Ack, Extend, Nack};
 use crate::link::Link;
@@ -81,18 +84,26 @@ impl Adapter {
             guard::authenticate(core, &self.sign_ins, &head.headers, link)?
         };
         let (body, _memory) = body::read(core, &head.headers, body).await?;
-        let call = &Call { core, link, identity, head: &head, target, body };
-        // Boxed, so that the future of a send does not have the size of the largest.
+        let owned = Call { core, link, identity, head: &head, target, body };
+        let call = &owned;
+        // Boxed, so that a receive does not have the size of the largest while it waits.
         match operation {
-            Operation::Send => send::one(call, &self.ids).await,
+            Operation::Send => Box::pin(send::one(call, &self.ids)).await,
             Operation::SendBatch => Box::pin(send::list(call, &self.ids)).await,
-            Operation::SendRaw => send::raw(call, &self.ids).await,
-            Operation::Receive => Box::pin(receive::answer(call)).await,
+            Operation::SendRaw => Box::pin(send::raw(call, &self.ids)).await,
+            Operation::Receive => {
+                let wait = receive::begin(call)?;
+                drop(owned);
+                drop(head);
+                wait.await
+            }
             Operation::Ack => Box::pin(leases::answer::<Ack>(call)).await,
             Operation::Nack => Box::pin(leases::answer::<Nack>(call)).await,
             Operation::Extend => Box::pin(leases::answer::<Extend>(call)).await,
             Operation::Status => Box::pin(jobs::status(call)).await,
             Operation::Cancel => Box::pin(jobs::cancel(call)).await,
+            Operation::OpenSession => Box::pin(sessions::open(call)).await,
+            Operation::CloseSession => Box::pin(sessions::close(call)).await,
             Operation::Document => Ok(errors::json(&openapi::document())),
         }
     }

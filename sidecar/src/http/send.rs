@@ -2,16 +2,16 @@
 
 use hyper::header::{AUTHORIZATION, HeaderName, PROXY_AUTHORIZATION};
 use serde_json::Value;
-use waybill_protocol::expiry::{DEADLINE, parse_deadline};
 use waybill_protocol::job;
 
-use super::body::{explain, parse, signed, text_or_base64};
+use super::body::{explain, parse_leniently};
 use super::call::Call;
 use super::errors::{Failure, Reply, json};
 use super::message_ids::MessageIds;
+use super::new_job::NewJob;
 use super::wire::{Message, Messages, SendAnswer, SendAnswers};
 use crate::messaging::new_message::TRACESTATE_BYTES_MAX;
-use crate::messaging::{NewMessage, Problem, SentMessage, rules};
+use crate::messaging::{IGNORED_DEADLINE, Problem, SentMessage, rules};
 
 const TRACEPARENT: HeaderName = HeaderName::from_static(job::TRACEPARENT);
 /// A valid trace context has 55 bytes, and its standard says to ignore an invalid one.
@@ -23,14 +23,14 @@ pub(super) async fn one(call: &Call<'_>, ids: &MessageIds) -> Reply {
     if fields.trim_ascii_start().starts_with(b"\"messages\"") {
         return Box::pin(list(call, ids)).await;
     }
-    store(call, vec![convert(call, ids, call.topic()?, parse(&call.body)?)?]).await
+    store(call, convert(call, ids, call.topic()?, parse_leniently(&call.body)?)?).await
 }
 
 pub(super) async fn raw(call: &Call<'_>, ids: &MessageIds) -> Reply {
     let mut query = call.query()?;
     let kept = query.remove("headers").unwrap_or_default();
     let fields = serde_json::from_value(query.into()).map_err(|error| explain(&error))?;
-    let mut message = convert(call, ids, call.topic()?, fields)?;
+    let NewJob { mut message, warnings } = convert(call, ids, call.topic()?, fields)?;
     for name in kept.as_array().into_iter().flatten().filter_map(Value::as_str) {
         let name = name.parse::<HeaderName>().ok();
         let Some(name) = name.filter(|name| name != AUTHORIZATION && name != PROXY_AUTHORIZATION)
@@ -43,7 +43,8 @@ pub(super) async fn raw(call: &Call<'_>, ids: &MessageIds) -> Reply {
             .user_properties
             .extend(header(call, name.as_str()).map(|it| (name.to_string(), it)));
     }
-    store(call, vec![NewMessage { body: call.body.clone(), ..message }]).await
+    message.body = call.body.clone();
+    store(call, NewJob { message, warnings }).await
 }
 
 /// Returns the lines of a header as one value, unless that is empty.
@@ -53,97 +54,77 @@ fn header(call: &Call<'_>, name: &str) -> Option<String> {
     Some(lines.join(",").replace('\t', " ")).filter(|value| !value.is_empty())
 }
 
-async fn store(call: &Call<'_>, one: Vec<NewMessage>) -> Reply {
+async fn store(call: &Call<'_>, NewJob { message, mut warnings }: NewJob) -> Reply {
+    let (has_deadline, mut one) = (message.has_deadline(), vec![message]);
+    if one.iter().any(|it| it.due_ms.is_some()) {
+        Box::pin(call.core.drop_needless_delays(&call.caller(), &mut one)).await;
+    }
     let sent = call.core.send(&call.caller(), one).await?.pop().ok_or(Problem::Defect)??;
-    Ok(json(&answer(Ok(sent))))
+    if has_deadline && Box::pin(call.core.ignores_deadlines(&call.topic()?)).await {
+        warnings.push(IGNORED_DEADLINE.to_owned());
+    }
+    Ok(json(&answer(Ok(sent), warnings)))
 }
 
 pub(super) async fn list(call: &Call<'_>, ids: &MessageIds) -> Reply {
     let topic = call.topic()?;
     // Each message gets a copy of the name.
     rules::topic(&topic)?;
-    let Messages { messages } = parse(&call.body)?;
+    let Messages { messages } = parse_leniently(&call.body)?;
     let mut converted = Vec::with_capacity(messages.len());
+    let mut remarks = Vec::with_capacity(messages.len());
     for (index, message) in messages.into_iter().enumerate() {
-        let message = convert(call, ids, topic.clone(), message);
-        converted.push(message.map_err(|failure| failure.in_entry("messages", index))?);
+        let job = convert(call, ids, topic.clone(), message);
+        let job = job.map_err(|failure| failure.in_entry("messages", index))?;
+        remarks.push((job.message.has_deadline(), job.warnings));
+        converted.push(job.message);
     }
-    let results = call.core.send_each(&call.caller(), &topic, converted).await?;
-    Ok(json(&SendAnswers { results: results.into_iter().map(answer).collect() }))
+    call.core.drop_needless_delays(&call.caller(), &mut converted).await;
+    let sent = call.core.send_each(&call.caller(), &topic, converted).await?;
+    let is_ignored = remarks.iter().any(|it| it.0) && call.core.ignores_deadlines(&topic).await;
+    let results = sent.into_iter().zip(remarks).map(|(result, (has_deadline, mut warnings))| {
+        warnings.extend((has_deadline && is_ignored).then(|| IGNORED_DEADLINE.to_owned()));
+        answer(result, warnings)
+    });
+    Ok(json(&SendAnswers { results: results.collect() }))
 }
 
 fn convert(
     call: &Call<'_>,
     ids: &MessageIds,
     topic: String,
-    message: Message,
-) -> Result<NewMessage, Failure> {
+    fields: Message,
+) -> Result<NewJob, Failure> {
     let now_ms = call.core.clock.now_ms();
-    let due_ms = time(now_ms, ("delayMs", message.delay_ms), ("deliverAt", message.deliver_at))?;
-    let after = ("expireAfterMs", message.expire_after_ms);
-    let mut user_properties = message.properties.unwrap_or_default();
-    if let Some(deadline) =
-        time(due_ms.unwrap_or(0).max(now_ms), after, ("expireAt", message.expire_at))?
-    {
-        user_properties.insert(DEADLINE.to_owned(), deadline.to_string());
+    let copied = (!fields.copied_fields.is_empty()).then(|| fields.copied_fields.join(", "));
+    let mut new = NewJob::new(fields, now_ms).map_err(Failure::invalid)?;
+    if let Some(names) = copied {
+        new.warnings.push(format!("{names}: no effect; the job is a copy, with a new messageId"));
     }
-    if user_properties.get(DEADLINE).is_some_and(|value| parse_deadline(value).is_none()) {
-        return Err(Failure::invalid("WAYBILL_DEADLINE is not a time in milliseconds since 1970"));
-    }
-    // The stored form would drop the priority, and split the key.
-    if message.priority.is_some() && message.message_group.is_some() {
-        return Err(Failure::both("priority", "messageGroup"));
-    }
-    let keys = message.keys.unwrap_or_default();
-    if keys.iter().any(|key| key.is_empty() || key.contains(' ')) {
-        return Err(Failure::invalid("a key cannot be empty or contain a space"));
+    let message = &mut new.message;
+    message.topic = topic;
+    if message.message_id.is_empty() {
+        message.message_id = ids.next(now_ms);
     }
     let trace = call.head.headers.get(TRACEPARENT).filter(|it| it.len() <= TRACEPARENT_BYTES_MAX);
     let trace_state = trace.and_then(|_| header(call, job::TRACESTATE));
     if let Some(state) = trace_state.filter(|it| it.len() <= TRACESTATE_BYTES_MAX) {
         // The header may have tabs between its entries, which no property can hold.
         let state = state.replace(char::is_control, " ");
-        user_properties.entry(job::TRACESTATE.to_owned()).or_insert(state);
+        message.user_properties.entry(job::TRACESTATE.to_owned()).or_insert(state);
     }
-    Ok(NewMessage {
-        topic,
-        message_id: message.message_id.unwrap_or_else(|| ids.next(now_ms)),
-        body: text_or_base64("body", message.body, message.body_base64)?.unwrap_or_default(),
-        user_properties,
-        tag: message.tag.unwrap_or_default(),
-        keys,
-        message_group: message.message_group.unwrap_or_default(),
-        lite_topic: message.lite_topic.unwrap_or_default(),
-        priority: message.priority,
-        due_ms,
-        trace_context: trace.and_then(|it| it.to_str().ok()).unwrap_or_default().to_owned(),
-        ..NewMessage::default()
-    })
+    message.trace_context = trace.and_then(|it| it.to_str().ok()).unwrap_or_default().into();
+    Ok(new)
 }
 
-/// Reads a time that one field gives as a duration from `start_ms`, or another as it is.
-fn time(
-    start_ms: i64,
-    (after_name, after): (&str, Option<u64>),
-    (at_name, at): (&str, Option<u64>),
-) -> Result<Option<i64>, Failure> {
-    match (signed(after_name, after)?, at) {
-        (after, None) => Ok(after.map(|ms| start_ms.saturating_add(ms))),
-        (Some(_), Some(_)) => Err(Failure::both(after_name, at_name)),
-        (None, Some(at)) => match parse_deadline(&at.to_string()) {
-            Some(at) => Ok(Some(at)),
-            None => Err(Failure::invalid(format!("{at_name} must be in milliseconds since 1970"))),
-        },
-    }
-}
-
-fn answer(result: Result<SentMessage, Problem>) -> SendAnswer {
+fn answer(result: Result<SentMessage, Problem>, warnings: Vec<String>) -> SendAnswer {
     match result {
         Ok(sent) => SendAnswer {
             message_id: Some(sent.message_id),
             repeat: sent.is_repeat.then_some(true),
             unchecked: sent.is_unchecked.then_some(true),
             recall_handle: sent.recall_handle,
+            warnings: (!warnings.is_empty()).then_some(warnings),
             error: None,
         },
         Err(problem) => SendAnswer {

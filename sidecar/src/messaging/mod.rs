@@ -27,6 +27,8 @@ mod resets;
 pub mod rules;
 mod send;
 mod send_each;
+mod send_options;
+mod sessions;
 mod settle;
 mod unregistered;
 
@@ -53,6 +55,8 @@ use self::refusals::RefusalTimes;
 pub use self::report::Reported;
 use self::resets::StreamResets;
 pub use self::send::SentMessage;
+pub use self::send_options::IGNORED_DEADLINE;
+pub(crate) use self::sessions::{SessionEvent, SessionStream, delivery_name};
 pub(crate) use self::settle::LeaseUpdate;
 pub use self::settle::{AttemptCount, Outcome, RetryDelay};
 use crate::access::Access;
@@ -103,6 +107,7 @@ pub struct Messaging {
     pub(crate) last_answers: last_answers::LastAnswers,
     pub(crate) resets: StreamResets,
     backlogs: BacklogTable,
+    followed: sessions::FollowedSessions,
     refusal_times: Mutex<RefusalTimes>,
 }
 
@@ -125,6 +130,7 @@ impl Messaging {
             last_answers: last_answers::LastAnswers::default(),
             resets: StreamResets::default(),
             backlogs: BacklogTable::default(),
+            followed: sessions::FollowedSessions::default(),
             refusal_times: Mutex::default(),
         })
     }

@@ -43,11 +43,11 @@ def test_refusals(cluster: Cluster) -> None:
     send, receive = queue.messages, f"{queue.group}/receive"
     for path, body, status, text in (
         (send, {"body": "x", "delayMS": 1}, 400, "did you mean `delayMs`"),
-        (send, {"body": {"a": 1}}, 400, "as a string"),
+        (send, {"body": {"a": 1}, "delayMs": -1}, 400, "delayMs is not a whole number"),
         (send, {"body": "x", "deliverAt": 1_800_000_000}, 400, "milliseconds"),
         (send, {"body": "x", "delayMs": 2**63 - 1}, 400, "delay"),
         (send, {"body": "x", "expireAfterMs": 2**63}, 400, "too large"),
-        (send, {"body": "x", "keys": ["a b"]}, 400, "space"),
+        (send, {"body": "x", "properties": ["a", "b"]}, 400, "not an object"),
         (send, {"body": "x", "properties": {"a": "x" * 40_000}}, 413, "too large"),
         (send, b"body=x", 400, "JSON object"),
         (send, b'{"body": "\xff"}', 400, "column"),

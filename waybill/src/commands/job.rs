@@ -1,5 +1,6 @@
 //! `waybill job`: what a running job says about itself.
 
+use std::ffi::OsString;
 use std::io::{IsTerminal, Read};
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use waybill_protocol::grpc::v2::Code;
 use waybill_protocol::job::{
     CHECKPOINT_BYTES_MAX, DELIVERY, DeliveryToken, JobOutcome, Progress, Report,
 };
+use waybill_sidecar::http::wire;
 
 use super::message::client::Endpoint;
 use crate::client::{CallError, Client};
@@ -39,16 +41,18 @@ Example:
     },
     /// Show how far the job is, in its status and in the console
     #[command(after_help = "\
-During an outage the command only warns, so that the job goes on.
+A progress fails no job: if it cannot be reported, the command only warns. The exit code is 1 only
+if the job has lost its lease or is cancelled.
 
 Example:
   waybill job progress 3/8 'encoding the audio'")]
     Progress {
-        /// The part that is done: 0.4, 40% or 2/5
-        #[arg(value_parser = fraction)]
-        fraction: f64,
-        /// One line of up to 256 bytes
-        text: Option<String>,
+        /// The part that is done: 0.4, 40% or 2/5. Anything else is shown as text
+        #[arg(allow_hyphen_values = true)]
+        fraction: OsString,
+        /// One line, which is cut to 256 bytes
+        #[arg(allow_hyphen_values = true)]
+        text: Option<OsString>,
         #[command(flatten)]
         endpoint: Endpoint,
     },
@@ -124,8 +128,8 @@ impl Command {
                 (endpoint, Report { checkpoint, ..Report::default() })
             }
             Self::Progress { fraction, text, endpoint } => {
-                let progress =
-                    Progress { fraction: Some(fraction), text: text.unwrap_or_default() };
+                let text = text.map(|text| text.to_string_lossy().into_owned());
+                let progress = wire::Progress::of_words(&fraction.to_string_lossy(), text).into();
                 (endpoint, Report { progress: Some(progress), ..Report::default() })
             }
             Self::RetryAfter { delay, error, endpoint } => {
@@ -148,7 +152,8 @@ fn token() -> Result<String, Failure> {
         return Err(Failure::usage(format!("{DELIVERY} is not set, so this is no job"))
             .hint("this command inside a job of `waybill work`"));
     }
-    match token.parse::<DeliveryToken>() {
+    // A receipt handle from HTTP has its worker's name behind the token.
+    match token.split('~').next().unwrap_or_default().parse::<DeliveryToken>() {
         Ok(_) => Ok(token),
         Err(error) => Err(Failure::usage(format!("{DELIVERY}: {error}"))),
     }
@@ -172,7 +177,7 @@ fn read_checkpoint() -> Result<String, Failure> {
         .map_err(|_| Failure::usage("the checkpoint is not UTF-8").hint("base64"))
 }
 
-/// Returns false for a progress that an outage has dropped.
+/// Returns false for a progress that could not be reported.
 async fn send_through_outage(
     endpoint: &str,
     token: &str,
@@ -189,6 +194,7 @@ async fn send_through_outage(
                 Err(error) if error.is(Code::InvalidReceiptHandle) => {
                     return Err(Failure::from(error).hint("stop the job: its delivery has ended"));
                 }
+                Err(error) if report.progress.is_some() => error.into(),
                 Err(error) => return Err(error.into()),
             },
         };
@@ -218,30 +224,4 @@ async fn send(client: &Client, token: &str, report: &Report) -> Result<(), CallE
         }
     }
     client.report(token, report).await
-}
-
-fn fraction(text: &str) -> Result<f64, String> {
-    let (part, whole) = match text.strip_suffix('%') {
-        Some(percent) => (percent, "100"),
-        None => text.split_once('/').unwrap_or((text, "1")),
-    };
-    match (part.parse::<f64>(), whole.parse::<f64>()) {
-        (Ok(part), Ok(whole)) if (0.0..=1.0).contains(&(part / whole)) => Ok(part / whole),
-        _ => Err("use a fraction from 0 to 1, such as 0.4, 40% or 2/5".to_owned()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_fraction_has_three_forms() {
-        for text in ["0.4", "40%", "2/5"] {
-            assert_eq!(fraction(text), Ok(0.4));
-        }
-        for text in ["40", "0/0", "1/0", "-1%", "NaN", ""] {
-            assert!(fraction(text).is_err(), "{text}");
-        }
-    }
 }

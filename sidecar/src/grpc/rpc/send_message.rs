@@ -6,7 +6,7 @@ use waybill_protocol::grpc::v2::{
 };
 
 use crate::grpc::errors;
-use crate::messaging::{Caller, Messaging, NewMessage, Problem, SentMessage};
+use crate::messaging::{Caller, IGNORED_DEADLINE, Messaging, NewMessage, Problem, SentMessage};
 
 pub(in crate::grpc) async fn answer(
     context: &Messaging,
@@ -15,12 +15,17 @@ pub(in crate::grpc) async fn answer(
 ) -> Result<SendMessageResponse, Problem> {
     let mut messages = Vec::with_capacity(request.messages.len());
     messages.extend(request.messages.into_iter().map(NewMessage::from));
+    let with_deadline = messages.iter().find(|it| it.has_deadline()).map(|it| it.topic.clone());
     let results = context.send(caller, messages).await?;
+    let ignores_deadlines = match &with_deadline {
+        Some(topic) => Box::pin(context.ignores_deadlines(topic)).await,
+        None => false,
+    };
     let mut entries = Vec::with_capacity(results.len());
     let mut failure = None;
     for result in results {
         match result {
-            Ok(sent) => entries.push(entry(sent)),
+            Ok(sent) => entries.push(entry(sent, ignores_deadlines)),
             Err(problem) => {
                 let status = Some(problem.status());
                 entries.push(SendResultEntry { status, ..SendResultEntry::default() });
@@ -39,11 +44,13 @@ pub(in crate::grpc) async fn answer(
     }
 }
 
-fn entry(sent: SentMessage) -> SendResultEntry {
+fn entry(sent: SentMessage, ignores_deadlines: bool) -> SendResultEntry {
     let status = if sent.is_repeat {
         Status { code: Code::Ok.into(), message: REPEAT_STATUS.to_owned() }
     } else if sent.is_unchecked {
         Status { code: Code::Ok.into(), message: UNCHECKED_STATUS.to_owned() }
+    } else if ignores_deadlines {
+        Status { code: Code::Ok.into(), message: IGNORED_DEADLINE.to_owned() }
     } else {
         errors::ok()
     };

@@ -12,8 +12,9 @@ pub struct Ack {
     /// The delivery. An entry of a list needs it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipt_handle: Option<String>,
-    /// The result as text, if the job ends and its group keeps results.
+    /// The result as text or any JSON value, if the job ends and its group keeps results.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<serde_json::Value>")]
     pub result: Option<String>,
     /// The result as Base64, instead.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -40,11 +41,13 @@ pub struct Nack {
     /// False makes the job a dead letter at once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<bool>,
-    /// Up to 8 KiB for later deliveries. An empty text removes the checkpoint.
+    /// Up to 8 KiB of text or JSON for later deliveries. An empty text removes the checkpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<serde_json::Value>")]
     pub checkpoint: Option<String>,
-    /// The result as text, if the job ends and its group keeps results.
+    /// The result as text or any JSON value, if the job ends and its group keeps results.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<serde_json::Value>")]
     pub result: Option<String>,
     /// The result as Base64, instead.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -58,12 +61,13 @@ pub struct Extend {
     /// The delivery. An entry of a list needs it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipt_handle: Option<String>,
-    /// The new length of the lease, from now. Without it, the lease stays as it is.
+    /// The new length of the lease, from now. Without it, a report renews it by its length.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "int64"))]
     pub invisible_ms: Option<u64>,
-    /// Up to 8 KiB for later deliveries. An empty text removes the checkpoint.
+    /// Up to 8 KiB of text or JSON for later deliveries. An empty text removes the checkpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<serde_json::Value>")]
     pub checkpoint: Option<String>,
     /// How far the job is.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -74,11 +78,10 @@ pub struct Extend {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Progress {
-    /// From 0 to 1.
+    /// From 0 to 1. Other numbers are clamped.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 0, max = 1))]
     pub fraction: Option<f64>,
-    /// One line of up to 256 bytes.
+    /// One line, which is cut to 256 bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
 }
@@ -103,6 +106,9 @@ pub struct LeaseAnswer {
     /// After an extension, the newest handle. Waybill's brokers accept the first one too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub receipt_handle: Option<String>,
+    /// The parts of the request that have no effect, or another than they seem to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warnings: Option<Vec<String>>,
     /// In a list, the failure of this entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<ErrorDetail>,

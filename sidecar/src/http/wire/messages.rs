@@ -11,8 +11,9 @@ use super::ErrorDetail;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Message {
-    /// The body as text.
+    /// The body: a text, or any other JSON value, which is stored as it is written.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<serde_json::Value>")]
     pub body: Option<String>,
     /// The body as Base64, instead.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -55,6 +56,9 @@ pub struct Message {
     /// An id of the caller's choice, for a topic that deduplicates by id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_id: Option<String>,
+    /// The fields of an earlier send, if this is the copy of a printed message.
+    #[serde(skip)]
+    pub copied_fields: Vec<&'static str>,
 }
 
 /// Messages to send.
@@ -82,6 +86,9 @@ pub struct SendAnswer {
     /// The handle that recalls a delayed message for all groups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recall_handle: Option<String>,
+    /// The parts of the request that have no effect, or another than they seem to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warnings: Option<Vec<String>>,
     /// In a list, the failure of this entry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<ErrorDetail>,
@@ -120,6 +127,9 @@ pub struct Receive {
     /// A lasting name of this worker, for slots and the console; by default its address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub worker: Option<String>,
+    /// The worker's session, instead. The server then renews the leases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session: Option<String>,
     /// Names this receive. A repetition gets the messages of an answer that was lost.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub attempt_id: Option<String>,
@@ -178,6 +188,9 @@ pub struct ReceivedMessage {
     pub store_timestamp: i64,
     /// Names this delivery in an ack, a nack or an extension. It needs no escaping.
     pub receipt_handle: String,
+    /// In a session, the name under which a `stop` event ends this delivery.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delivery: Option<String>,
     /// The attempt, from 1.
     pub delivery_attempt: i32,
     /// The end of the lease.

@@ -4,16 +4,21 @@
 
 mod jobs;
 mod leases;
+mod lenient;
 mod messages;
+mod progress;
+mod sessions;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::jobs::{Attempt, Job, JobMessage};
 pub use self::leases::{Ack, Entries, Extend, LeaseAnswer, LeaseAnswers, Nack, Progress};
+pub use self::lenient::Lenient;
 pub use self::messages::{
     Message, Messages, Receive, ReceiveAnswer, ReceivedMessage, SendAnswer, SendAnswers,
 };
+pub use self::sessions::OpenSession;
 
 /// The body of every answer whose status is not 200.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

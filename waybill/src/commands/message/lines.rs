@@ -1,52 +1,55 @@
 //! Reads messages from lines of text or of JSON.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::io::{BufRead, BufReader, Read};
+use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 use tokio::sync::mpsc;
-use waybill_protocol::message::properties::SHARDING_KEY;
+use waybill_ops::clock;
+use waybill_protocol::expiry::DEADLINE;
+use waybill_sidecar::http::NewJob;
+use waybill_sidecar::http::wire::{Lenient as _, Message};
 
 /// Maximum size of a body or a line. The server's own limit defaults to 4 MiB.
 pub(super) const BODY_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The most lines in a chunk, and the most bytes of those after its first.
 const CHUNK_LINES: usize = 256;
 const CHUNK_BYTES: usize = 256 * 1024;
-/// Fields of printed messages that describe an earlier send, and that a copy does not keep.
-const IGNORED: [&str; 9] = [
-    "messageId",
-    "topic",
-    "queueId",
-    "offset",
-    "bornTimestamp",
-    "storeTimestamp",
-    "deliveryAttempt",
-    "receiptHandle",
-    "acked",
-];
+
+/// The options that bear on the meaning of a line of JSON.
+#[derive(Clone, Copy)]
+pub(super) struct JsonOptions {
+    pub(super) delay: Option<Duration>,
+    pub(super) has_expiry: bool,
+}
 
 /// The parts of a message that a line gives.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Content {
+    pub(super) id: Option<String>,
     pub(super) body: Bytes,
     pub(super) tag: Option<String>,
     pub(super) keys: Vec<String>,
-    pub(super) properties: BTreeMap<String, String>,
+    pub(super) properties: HashMap<String, String>,
     pub(super) message_group: Option<String>,
     pub(super) priority: Option<i32>,
     pub(super) lite_topic: Option<String>,
-    /// Whether the line is a printed message, which has fields of an earlier send.
+    pub(super) due_ms: Option<i64>,
+    /// Whether the line may be a printed message, which has fields of an earlier send.
     pub(super) is_copy: bool,
+    pub(super) warnings: Vec<String>,
 }
 
 /// Lines that were ready together, with their numbers.
 pub(super) type Chunk = VecDeque<(u64, Result<Content, String>)>;
 
 /// Yields the lines that are not empty. A thread reads, since a pipe may block.
-pub(super) fn read(input: Box<dyn Read + Send>, is_json: bool) -> mpsc::Receiver<Chunk> {
+pub(super) fn read(
+    input: Box<dyn Read + Send>,
+    json: Option<JsonOptions>,
+) -> mpsc::Receiver<Chunk> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
         let mut input = BufReader::with_capacity(CHUNK_BYTES, input);
@@ -58,7 +61,7 @@ pub(super) fn read(input: Box<dyn Read + Send>, is_json: bool) -> mpsc::Receiver
                 Ok(bytes) if bytes as u64 > BODY_BYTES_MAX => {
                     Err(format!("the line is longer than {BODY_BYTES_MAX} bytes"))
                 }
-                Ok(_) => parse(&line, number == 1, is_json),
+                Ok(_) => parse(&line, number == 1, json),
                 Err(error) => Err(format!("cannot read the line: {error}")),
             };
             chunk.extend(content.transpose().map(|content| (number, content)));
@@ -76,7 +79,11 @@ pub(super) fn read(input: Box<dyn Read + Send>, is_json: bool) -> mpsc::Receiver
 }
 
 /// Returns `None` for an empty line.
-fn parse(line: &[u8], is_first: bool, is_json: bool) -> Result<Option<Content>, String> {
+fn parse(
+    line: &[u8],
+    is_first: bool,
+    json: Option<JsonOptions>,
+) -> Result<Option<Content>, String> {
     let line = match line {
         // Files that were joined have a byte order mark each.
         [0xef, 0xbb, 0xbf, rest @ ..] => rest,
@@ -91,11 +98,11 @@ fn parse(line: &[u8], is_first: bool, is_json: bool) -> Result<Option<Content>, 
     if is_only && line.contains(&b'\r') {
         return Err("the lines end in CR alone; save the input with LF or CRLF".to_owned());
     }
-    match is_json {
-        true if line.trim_ascii().is_empty() => Ok(None),
-        true => from_json(object(line)?).map(Some),
-        false if line.is_empty() => Ok(None),
-        false => Ok(Some(Content { body: Bytes::copy_from_slice(line), ..Content::default() })),
+    match json {
+        Some(_) if line.trim_ascii().is_empty() => Ok(None),
+        Some(options) => from_json(object(line)?, options).map(Some),
+        None if line.is_empty() => Ok(None),
+        None => Ok(Some(Content { body: Bytes::copy_from_slice(line), ..Content::default() })),
     }
 }
 
@@ -113,78 +120,38 @@ fn object(line: &[u8]) -> Result<&str, String> {
     }
 }
 
-/// Splits a valid array into its items, or an object into names and values in turn.
-///
-/// They stay as they were written, since a parser would round long numbers and respell `1.10`.
-fn parts(json: &str) -> Vec<&str> {
-    let (mut parts, mut rest) = (Vec::new(), json.get(1..).unwrap_or_default());
-    loop {
-        rest = rest.trim_start_matches(|c: char| c.is_ascii_whitespace() || c == ',' || c == ':');
-        let mut values = serde_json::Deserializer::from_str(rest).into_iter::<IgnoredAny>();
-        let is_value = matches!(values.next(), Some(Ok(_)));
-        match rest.split_at_checked(values.byte_offset()).filter(|_| is_value) {
-            Some((part, after)) => {
-                parts.push(part);
-                rest = after;
-            }
-            None => return parts,
+fn from_json(object: &str, options: JsonOptions) -> Result<Content, String> {
+    let mut fields = Message::read(object).map_err(|error| match error.to_string() {
+        text if text.starts_with("unknown field") => {
+            format!("{}; --lines sends the whole line as a body", text.replace('`', "\""))
         }
+        text => text,
+    })?;
+    let is_copy = fields.message_id.is_some() || !fields.copied_fields.is_empty();
+    // The deadline of the earlier send has probably passed.
+    if let Some(properties) = fields.properties.as_mut().filter(|_| is_copy && options.has_expiry) {
+        properties.remove(DEADLINE);
     }
-}
-
-/// Returns the content of a JSON string, or any other value as it was written.
-fn text(value: &str) -> Result<String, String> {
-    match value.starts_with('"') {
-        true => serde_json::from_str(value).map_err(|_| "a text has an invalid escape".to_owned()),
-        false => Ok(value.to_owned()),
+    let has_due_time = fields.delay_ms.is_some() || fields.deliver_at.is_some();
+    if !has_due_time {
+        // The line's expiry counts from the end of the option's delay.
+        fields.delay_ms = options.delay.and_then(|delay| delay.as_millis().try_into().ok());
     }
-}
-
-fn members(object: &str) -> Result<Vec<(String, &str)>, String> {
-    let parts = parts(object);
-    let (pairs, _) = parts.as_chunks::<2>();
-    pairs.iter().map(|[name, value]| Ok((text(name)?, *value))).collect()
-}
-
-fn from_json(object: &str) -> Result<Content, String> {
-    let (mut content, mut exact) = (Content::default(), None);
-    for (name, value) in members(object)? {
-        match name.as_str() {
-            _ if value == "null" => {}
-            "body" => content.body = text(value)?.into(),
-            "bodyBase64" => {
-                let decoded = STANDARD.decode(text(value)?);
-                exact = Some(decoded.map_err(|_| "bodyBase64 is not Base64")?);
-            }
-            "tag" => content.tag = Some(text(value)?),
-            "messageGroup" => content.message_group = Some(text(value)?),
-            "liteTopic" => content.lite_topic = Some(text(value)?),
-            "priority" => {
-                let priority = text(value)?.parse().ok().filter(|priority| *priority >= 0);
-                content.priority = Some(priority.ok_or("priority is not a whole number from 0")?);
-            }
-            "keys" if value.starts_with('[') => {
-                content.keys = parts(value).into_iter().map(text).collect::<Result<_, _>>()?;
-            }
-            "keys" => content.keys = vec![text(value)?],
-            "properties" if value.starts_with('{') => {
-                for (key, value) in members(value)? {
-                    content.properties.insert(key, text(value)?);
-                }
-            }
-            "properties" => return Err("properties is not an object".to_owned()),
-            name if IGNORED.contains(&name) => content.is_copy = true,
-            name => {
-                return Err(format!(
-                    "{name:?} is none of body, bodyBase64, tag, keys, properties, messageGroup, \
-                     priority and liteTopic; --lines sends the whole line as a body"
-                ));
-            }
-        }
-    }
-    // A printed message has its message group among its properties too.
-    if content.message_group.is_some() {
-        content.properties.remove(SHARDING_KEY);
-    }
-    Ok(Content { body: exact.map_or(content.body, Bytes::from), ..content })
+    // Even an empty text replaces the value of an option.
+    let [tag, message_group, lite_topic] =
+        [&fields.tag, &fields.message_group, &fields.lite_topic].map(Clone::clone);
+    let NewJob { message, warnings } = NewJob::new(fields, clock::now_ms())?;
+    Ok(Content {
+        id: Some(message.message_id).filter(|id| !id.is_empty()),
+        body: message.body,
+        tag,
+        keys: message.keys,
+        properties: message.user_properties,
+        message_group,
+        priority: message.priority,
+        lite_topic,
+        due_ms: message.due_ms.filter(|_| has_due_time),
+        is_copy,
+        warnings,
+    })
 }

@@ -11,6 +11,7 @@ use waybill_protocol::expiry::DEADLINE;
 use waybill_protocol::grpc::v2;
 use waybill_protocol::job::{JobName, TRACESTATE};
 use waybill_protocol::recall::RecallHandle;
+use waybill_sidecar::messaging::IGNORED_DEADLINE;
 
 use super::client::Endpoint;
 use super::lines::{BODY_BYTES_MAX, Content};
@@ -37,9 +38,10 @@ pub(crate) struct SendArgs {
     /// Send each line of the input that is not empty as a message
     #[arg(long, group = "by_line", conflicts_with = "body")]
     lines: bool,
-    /// Like --lines, with a JSON object per line: body or bodyBase64, and optionally tag, keys,
-    /// properties, messageGroup, priority and liteTopic. `waybill message tail --output json`
-    /// writes such lines
+    /// Like --lines, with a JSON object per line, as for a send over HTTP: body or bodyBase64, and
+    /// optionally tag, keys, properties, messageGroup, priority, liteTopic, delayMs, deliverAt,
+    /// expireAfterMs, expireAt and messageId. `waybill message tail --output json` writes such
+    /// lines
     #[arg(long, group = "by_line", conflicts_with_all = ["body", "lines"])]
     pub(super) json_lines: bool,
     /// Send lines with different keys, message groups or lite topics at the same time. Lines behind
@@ -76,7 +78,7 @@ pub(crate) struct SendArgs {
     lite_topic: Option<String>,
     /// Delay the delivery and print the due time (topic type delay): 30s, 1h30m, 2d
     #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
-    delay: Option<Duration>,
+    pub(super) delay: Option<Duration>,
     /// Begin no attempt later than this after the due time, in groups that have expiry on
     #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
     pub(super) expire_after: Option<Duration>,
@@ -117,6 +119,9 @@ pub(super) async fn send(args: SendArgs, format: Format) -> Result<(), Failure> 
         return Err(Failure::failed("the server answered OK, but without a message id"));
     };
     note_unchecked("the message", &result);
+    if let Some(warning) = deadline_warning(&result) {
+        output::note(warning);
+    }
     if is_repeat(&result, &id) {
         note_repeat("the message", &result, &args.topic);
     }
@@ -172,6 +177,11 @@ pub(super) fn note_unchecked(subject: impl std::fmt::Display, result: &v2::SendR
     }
 }
 
+/// Returns the server's warning that no group heeds the message's deadline.
+pub(super) fn deadline_warning(result: &v2::SendResultEntry) -> Option<&'static str> {
+    (result.status.as_ref()?.message == IGNORED_DEADLINE).then_some(IGNORED_DEADLINE)
+}
+
 /// Reads a part of the trace context that a job or a traced shell passes on.
 fn trace_variable(name: &str) -> Option<String> {
     let is_valid = |it: &String| (1..=512).contains(&it.len()) && !it.contains(char::is_control);
@@ -217,10 +227,11 @@ pub(super) fn message(args: &SendArgs, content: Content, message_id: String) -> 
     };
     let now_ms = clock::now_ms();
     let delay_ms = args.delay.map(|delay| i64::try_from(delay.as_millis()).unwrap_or(i64::MAX));
+    let due_ms = content.due_ms.or(delay_ms.map(|ms| now_ms.saturating_add(ms)));
     let message_group = content.message_group.or_else(|| args.message_group.clone());
     let priority = content.priority.or(args.priority);
     let lite_topic = content.lite_topic.or_else(|| args.lite_topic.clone());
-    let message_type = match (&message_group, delay_ms) {
+    let message_type = match (&message_group, due_ms) {
         (Some(_), _) => v2::MessageType::Fifo,
         (None, _) if priority.is_some() => v2::MessageType::Priority,
         (None, Some(_)) => v2::MessageType::Delay,
@@ -229,7 +240,7 @@ pub(super) fn message(args: &SendArgs, content: Content, message_id: String) -> 
     };
     let deadline = args.expire_after.map(|after| {
         let after_ms = i64::try_from(after.as_millis()).unwrap_or(i64::MAX);
-        let due_ms = now_ms.saturating_add(delay_ms.unwrap_or(0));
+        let due_ms = due_ms.unwrap_or(0).max(now_ms);
         (DEADLINE.to_owned(), due_ms.saturating_add(after_ms).to_string())
     });
     let trace_context = trace_variable("TRACEPARENT");
@@ -250,7 +261,7 @@ pub(super) fn message(args: &SendArgs, content: Content, message_id: String) -> 
             priority,
             lite_topic,
             trace_context,
-            delivery_timestamp: delay_ms.map(|delay_ms| timestamp(now_ms.saturating_add(delay_ms))),
+            delivery_timestamp: due_ms.map(timestamp),
             ..Default::default()
         }),
         body: content.body,

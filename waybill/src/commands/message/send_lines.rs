@@ -6,11 +6,13 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use waybill_protocol::expiry::DEADLINE;
+use waybill_ops::clock;
 use waybill_protocol::grpc::v2;
 
 use super::lines;
-use super::send::{SendArgs, input, is_repeat, message, note_repeat, note_unchecked};
+use super::send::{
+    SendArgs, deadline_warning, input, is_repeat, message, note_repeat, note_unchecked,
+};
 use crate::client::{CallError, Client, MessageIds, Session};
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -24,6 +26,8 @@ const ROUND_DIVISOR: usize = 16;
 struct Line {
     number: u64,
     id: String,
+    /// Like a key, such an id may choose the broker.
+    has_own_id: bool,
     message: v2::Message,
 }
 
@@ -44,9 +48,10 @@ impl Round {
     /// Adds a line, or returns it if it must wait for this round.
     fn add(&mut self, line: Line) -> Option<Line> {
         let system = line.message.system_properties.clone().unwrap_or_default();
-        let is_plain = system.message_type() == v2::MessageType::Normal;
+        let is_plain = system.message_type() == v2::MessageType::Normal && !line.has_own_id;
         let fits_batch = is_plain && self.batch_keys.as_ref() == Some(&system.keys);
         let names = system.keys.iter().chain(&system.message_group).chain(&system.lite_topic);
+        let names = names.chain(line.has_own_id.then_some(&system.message_id));
         if self.lines.is_empty() {
             self.batch_keys = is_plain.then(|| system.keys.clone());
         } else if !fits_batch {
@@ -76,17 +81,31 @@ struct Sender<'a> {
     repeats: usize,
     last_line: u64,
     has_priorities: bool,
+    has_delays: bool,
+    /// Those that were shown. There are only a few texts.
+    warnings: HashSet<String>,
 }
 
 pub(super) async fn run(args: &SendArgs, format: Format) -> Result<(), Failure> {
-    let mut chunks = lines::read(input(args)?, args.json_lines);
+    let json = lines::JsonOptions { delay: args.delay, has_expiry: args.expire_after.is_some() };
+    let mut chunks = lines::read(input(args)?, args.json_lines.then_some(json));
     let client = Client::connect(&args.endpoint.endpoint, "send", 0).await?;
     let session = Session::producer(&client, &args.topic).await?;
-    let has_priorities = args.json_lines
-        && client.query_route(&args.topic).await?.contains(&v2::MessageType::Priority);
-    let ids = MessageIds::new();
-    let mut sender =
-        Sender { client: &client, args, ids, sent: 0, repeats: 0, last_line: 0, has_priorities };
+    let types = match args.json_lines {
+        true => client.query_route(&args.topic).await?,
+        false => Default::default(),
+    };
+    let mut sender = Sender {
+        client: &client,
+        args,
+        ids: MessageIds::new(),
+        sent: 0,
+        repeats: 0,
+        last_line: 0,
+        has_priorities: types.contains(&v2::MessageType::Priority),
+        has_delays: types.contains(&v2::MessageType::Delay),
+        warnings: HashSet::new(),
+    };
     let mut signal = std::pin::pin!(shutdown::deferred());
     let mut reported = Instant::now();
     let mut chunk = lines::Chunk::new();
@@ -138,13 +157,12 @@ impl Sender<'_> {
                     if content.is_copy && !self.has_priorities {
                         content.priority = None;
                     }
-                    // The deadline of the earlier send has probably passed.
-                    if content.is_copy && self.args.expire_after.is_some() {
-                        content.properties.remove(DEADLINE);
-                    }
-                    let id = self.ids.next();
+                    content.due_ms.take_if(|ms| !self.has_delays && *ms <= clock::now_ms());
+                    content.warnings.iter().for_each(|warning| self.warn_once(number, warning));
+                    let has_own_id = content.id.is_some();
+                    let id = content.id.take().unwrap_or_else(|| self.ids.next());
                     let message = message(self.args, content, id.clone());
-                    next = round.add(Line { number, id, message });
+                    next = round.add(Line { number, id, has_own_id, message });
                 }
                 Err(reason) => {
                     self.send(&round).await?;
@@ -218,8 +236,17 @@ impl Sender<'_> {
         } else if let Some(result) = result {
             note_unchecked(format_args!("line {}", line.number), result);
         }
+        if let Some(warning) = result.and_then(deadline_warning) {
+            self.warn_once(line.number, warning);
+        }
         self.sent += 1;
         self.last_line = line.number;
+    }
+
+    fn warn_once(&mut self, number: u64, warning: &str) {
+        if self.warnings.insert(warning.to_owned()) {
+            output::note(&format!("from line {number} on: {warning}"));
+        }
     }
 
     fn count(&self) -> String {

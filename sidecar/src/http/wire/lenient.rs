@@ -1,0 +1,149 @@
+//! Reads requests in the forms that people write, such as an object where a text is stored.
+
+use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
+use serde_json::{Error, Map, Result, Value, from_value};
+
+use super::{Ack, Entries, Extend, Message, Messages, Nack, Progress};
+
+/// Fields of printed messages that describe an earlier send, and that a copy does not keep.
+const OF_EARLIER_SEND: [&str; 8] = [
+    "topic",
+    "queueId",
+    "offset",
+    "bornTimestamp",
+    "storeTimestamp",
+    "deliveryAttempt",
+    "receiptHandle",
+    "acked",
+];
+
+/// A request that has more forms than its `Deserialize` takes.
+pub trait Lenient: DeserializeOwned {
+    /// Reads valid JSON that has no white space around it.
+    ///
+    /// # Errors
+    /// It is no object, or a field is unknown or has a value that means nothing there.
+    fn read(json: &str) -> Result<Self> {
+        from_value(fields(json)?.into())
+    }
+}
+
+impl Lenient for Ack {}
+impl Lenient for Nack {}
+impl Lenient for Extend {}
+
+impl Lenient for Message {
+    fn read(json: &str) -> Result<Self> {
+        let mut fields = fields(json)?;
+        let copied = OF_EARLIER_SEND.into_iter().filter(|name| fields.remove(*name).is_some());
+        let copied_fields = copied.collect();
+        Ok(Self { copied_fields, ..from_value(fields.into())? })
+    }
+}
+
+impl Lenient for Messages {
+    fn read(json: &str) -> Result<Self> {
+        Ok(Self { messages: list(json, "messages")? })
+    }
+}
+
+impl<T: Lenient> Lenient for Entries<T> {
+    fn read(json: &str) -> Result<Self> {
+        Ok(Self { entries: list(json, "entries")? })
+    }
+}
+
+/// Reads an object whose only field is the list `name`.
+fn list<T: Lenient>(json: &str, name: &'static str) -> Result<Vec<T>> {
+    let members = members(json)?;
+    if let Some((other, _)) = members.iter().find(|(other, _)| other != name) {
+        return Err(Error::custom(format!("unknown field `{other}`, expected `{name}`")));
+    }
+    match members.as_slice() {
+        [] => Err(Error::missing_field(name)),
+        [(_, items)] if items.starts_with('[') => parts(items).into_iter().map(T::read).collect(),
+        _ => Err(Error::custom(format!("{name} must be one list"))),
+    }
+}
+
+/// Gives each field of an object the type that `Deserialize` expects.
+fn fields(json: &str) -> Result<Map<String, Value>> {
+    let mut fields = Map::new();
+    for (name, value) in members(json)? {
+        let value: Value = match name.as_str() {
+            "keys" if value.starts_with('[') => {
+                let keys = parts(value).into_iter().filter(|key| *key != "null");
+                keys.map(text).collect::<Result<Vec<_>>>()?.into()
+            }
+            "keys" => vec![text(value)?].into(),
+            "properties" => properties(value)?.into(),
+            "progress" => serde_json::to_value(progress(value))?,
+            "priority" | "delayMs" | "deliverAt" | "expireAfterMs" | "expireAt" | "invisibleMs" => {
+                let wrong = || Error::custom(format!("{name} is not a whole number from 0"));
+                whole(&text(value)?).ok_or_else(wrong)?.into()
+            }
+            "count" | "retry" => serde_json::from_str(value)?,
+            _ => text(value)?.into(),
+        };
+        fields.insert(name, value);
+    }
+    Ok(fields)
+}
+
+/// Takes `1000.0` too, which Python writes.
+fn whole(text: &str) -> Option<u64> {
+    text.parse().ok().or_else(|| text.parse::<f64>().ok()?.to_string().parse().ok())
+}
+
+fn properties(json: &str) -> Result<Map<String, Value>> {
+    let members = members(json).map_err(|_| Error::custom("properties is not an object"))?;
+    members.into_iter().map(|(name, value)| Ok((name, text(value)?.into()))).collect()
+}
+
+/// Any value is a progress. One of an unknown form becomes its text.
+fn progress(json: &str) -> Progress {
+    let shown = |value: &str| text(value).unwrap_or_else(|_| value.to_owned());
+    let Ok(members) = members(json) else { return Progress::of_words(&shown(json), None) };
+    let field = |name: &str| members.iter().find(|it| it.0 == name).map(|it| shown(it.1));
+    let is_usual = members.iter().all(|(name, _)| name == "fraction" || name == "text");
+    let text = if is_usual { field("text") } else { Some(json.to_owned()) };
+    Progress::of_words(&field("fraction").unwrap_or_default(), text)
+}
+
+/// Splits a valid array into its items, or an object into names and values in turn.
+///
+/// They stay as they were written, since a parser would round long numbers and respell `1.10`.
+fn parts(json: &str) -> Vec<&str> {
+    let (mut parts, mut rest) = (Vec::new(), json.get(1..).unwrap_or_default());
+    loop {
+        rest = rest.trim_start_matches(|c: char| c.is_ascii_whitespace() || c == ',' || c == ':');
+        let mut values = serde_json::Deserializer::from_str(rest).into_iter::<IgnoredAny>();
+        let is_value = matches!(values.next(), Some(Ok(_)));
+        match rest.split_at_checked(values.byte_offset()).filter(|_| is_value) {
+            Some((part, after)) => {
+                parts.push(part);
+                rest = after;
+            }
+            None => return parts,
+        }
+    }
+}
+
+/// Returns the content of a JSON string, or any other value as it was written.
+fn text(value: &str) -> Result<String> {
+    if !value.starts_with('"') {
+        return Ok(value.to_owned());
+    }
+    serde_json::from_str(value).map_err(|_| Error::custom("a text has an invalid escape"))
+}
+
+/// Returns the members of an object that are not null. PHP writes an empty one as `[]`.
+fn members(json: &str) -> Result<Vec<(String, &str)>> {
+    let parts = parts(json);
+    let is_object = json.starts_with('{') || (json.starts_with('[') && parts.is_empty());
+    if !is_object {
+        return Err(Error::custom("expected a JSON object"));
+    }
+    let pairs = parts.as_chunks::<2>().0.iter().filter(|[_, value]| *value != "null");
+    pairs.map(|[name, value]| Ok((text(name)?, *value))).collect()
+}
