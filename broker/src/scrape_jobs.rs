@@ -73,10 +73,15 @@ pub(crate) fn encode_members(
     encoder: &mut DescriptorEncoder<'_>,
 ) -> fmt::Result {
     type Value = fn(&Backlog) -> Option<i64>;
-    let gauges: [(&str, &str, Value); 2] = [
+    let gauges: [(&str, &str, Value); 3] = [
         ("waybill_consumer_members", "Connected consumers", |backlog| {
             backlog.members.values().filter(|member| member.is_connected).count().try_into().ok()
         }),
+        (
+            "waybill_consumer_failing_members",
+            "Consumers that fail one job after another",
+            |backlog| backlog.failing.len().try_into().ok(),
+        ),
         (
             "waybill_consumer_slots",
             "Slots of those consumers, unless one is unlimited",

@@ -9,7 +9,7 @@ use waybill_protocol::remoting::inspect::{SubscriptionSummary, Summary};
 use super::figures::counted;
 use super::members::Members;
 use super::reading::{Reading, Sample};
-use super::waiting::count_text;
+use super::waiting::{count_text, failing_text};
 
 /// A disk is reported this many percent before retention starts to drop messages early.
 const DISK_MARGIN_PERCENT: u64 = 5;
@@ -87,6 +87,7 @@ pub(super) fn notices(
 ) -> Vec<Notice> {
     let mut notices: Vec<_> = busy_groups.iter().filter_map(check_hoarding).collect();
     notices.extend(busy_groups.iter().filter_map(check_guessed_slots));
+    notices.extend(backlogs.iter().filter_map(check_failing_workers));
     let mut subscriptions: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let mut dead_letters: BTreeMap<_, u64> = BTreeMap::new();
     let (mut names, mut paused) = (HashMap::new(), BTreeSet::new());
@@ -149,6 +150,13 @@ pub(super) fn notices(
 fn check_guessed_slots((group, members): (&String, &Members)) -> Option<Notice> {
     let advice = members.slots_advice.clone().filter(|_| !members.by_id.is_empty())?;
     let notice = Notice::new(Severity::Warning, format!("{group} guesses its slots"), advice);
+    Some(Notice { group: Some(group.clone()), remedy: Remedy::Group, ..notice })
+}
+
+fn check_failing_workers((group, backlog): (&String, &Backlog)) -> Option<Notice> {
+    let (client, jobs) = backlog.failing.iter().max_by_key(|(_, jobs)| **jobs)?;
+    let title = format!("{group} has {}", counted(backlog.failing.len() as u64, "failing worker"));
+    let notice = Notice::new(Severity::Warning, title, failing_text(client, *jobs));
     Some(Notice { group: Some(group.clone()), remedy: Remedy::Group, ..notice })
 }
 

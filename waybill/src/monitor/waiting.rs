@@ -42,6 +42,16 @@ pub(crate) fn missing_text(topic: &str) -> String {
     format!("Nothing was ever sent to {topic}: compare its name in producers and workers.")
 }
 
+/// Names a worker that keeps failing.
+pub(crate) fn failing_text(client: &str, jobs: u32) -> String {
+    format!(
+        "{} has failed {} jobs in a row; see its log. Until a job succeeds there, it leaves the \
+         others to workers that do not fail.",
+        printable(client),
+        exact(jobs.into())
+    )
+}
+
 /// Suggests another topic, after a sentence.
 pub(crate) fn nearest_text(topic: Option<&str>) -> String {
     topic.map(|name| format!(" The nearest name is {name}.")).unwrap_or_default()

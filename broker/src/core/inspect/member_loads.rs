@@ -14,6 +14,9 @@ use crate::core::state::group_topic::{GroupTopic, max_attempts};
 use crate::core::state::members::{Member, MemberSource};
 use crate::rows::group::GroupInfo;
 
+/// The most failing members of one group that views name.
+const FAILING_MAX: usize = 100;
+
 /// The members and lease holders of one group.
 #[derive(Default)]
 pub(super) struct MemberLoads {
@@ -43,6 +46,7 @@ impl MemberLoads {
             interest.is_receiving =
                 matches!(member.state, MemberState::Receiving | MemberState::Full);
             match member.source {
+                _ if member.state == MemberState::BackingOff => interest.state = Some(member.state),
                 MemberSource::Report { .. } => {
                     interest.state = Some(member.state);
                     if member.state == MemberState::Receiving {
@@ -92,13 +96,15 @@ impl Inspector {
         clients: &dyn ClientDirectory,
     ) -> MemberLoads {
         let (now_ms, name) = (self.state.now(), &group.config.group_name);
-        let members = self.members_of(group, clients);
+        let mut members = self.members_of(group, clients);
+        let failing = self.mark_failing(group_topics, &mut members);
         let mut leases = LeaseCounts::new();
         for (holder, count) in self.leases_by_holder(group, group_topics) {
             *leases.entry(self.state.holders.name(holder).unwrap_or_default()).or_default() +=
                 count;
         }
         let mut loads = MemberLoads::default();
+        loads.backlog.failing = failing;
         loads.add_members(&members, &mut leases);
 
         let slots = group_slots(group);
@@ -113,6 +119,26 @@ impl Inspector {
         topics.retain(|topic| self.state.catalog.topic(topic).is_none());
         loads.backlog.missing_topics = topics;
         loads
+    }
+
+    /// Returns the failed jobs in a row of each failing member, and marks those that back off.
+    fn mark_failing(
+        &self,
+        group_topics: &[Arc<GroupTopic>],
+        members: &mut BTreeMap<String, Member>,
+    ) -> BTreeMap<String, u32> {
+        let mut failing = BTreeMap::<String, u32>::new();
+        for of in group_topics.iter().filter(|of| of.health.has_streaks()) {
+            for (id, member) in &mut *members {
+                let Some(worker) = self.state.failing_worker(of, id) else { continue };
+                if worker.backs_off && member.state == MemberState::Receiving {
+                    member.state = MemberState::BackingOff;
+                }
+                let jobs = failing.entry(id.clone()).or_default();
+                *jobs = jobs.saturating_add(worker.jobs);
+            }
+        }
+        failing.into_iter().take(FAILING_MAX).collect()
     }
 
     pub(super) fn draining_loads(

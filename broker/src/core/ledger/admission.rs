@@ -36,6 +36,8 @@ pub struct Facts {
     pub may_dead_letter: bool,
     /// Present if the receiving client is just back from an outage.
     pub spared: Option<Box<SparedJobs>>,
+    /// Whether the receiving client keeps failing, and must leave a job's last retry to others.
+    pub spares_last_retries: bool,
 }
 
 impl Facts {
@@ -63,6 +65,7 @@ impl Default for Facts {
             max_attempts: u32::MAX,
             may_dead_letter: true,
             spared: None,
+            spares_last_retries: false,
         }
     }
 }
@@ -204,6 +207,11 @@ impl Allowance {
                     return Err(Blocked::Suspect);
                 }
                 if !lease.is_exhausted(facts.max_attempts) {
+                    if facts.spares_last_retries
+                        && lease.counted() >= facts.max_attempts.saturating_sub(1).max(1)
+                    {
+                        return Err(Blocked::FailingWorker);
+                    }
                     holder_max = holder_max.min(lease.next_load_limit(facts.max_attempts));
                 } else if !facts.may_dead_letter {
                     return Err(Blocked::StoreUnavailable);

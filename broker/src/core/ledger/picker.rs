@@ -195,7 +195,10 @@ impl<'a> Picker<'a> {
         let is_in_flight = matches!(reason, Blocked::InFlight { .. });
         let is_about_queue = is_in_flight
             || self.allowance.facts.closed.is_some()
-            || matches!(reason, Blocked::Pulled | Blocked::RetryBacklog { .. });
+            || matches!(
+                reason,
+                Blocked::Pulled | Blocked::RetryBacklog { .. } | Blocked::FailingWorker
+            );
         queue.limited |= is_in_flight;
         self.batch.note(reason);
         if is_about_queue {

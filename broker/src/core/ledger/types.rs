@@ -159,6 +159,7 @@ impl LeasedBatch {
             Blocked::MessageGroup
             | Blocked::StoreUnavailable
             | Blocked::Pulled
+            | Blocked::FailingWorker
             | Blocked::Suspect => {}
             _ => self.is_group_limited = true,
         }

@@ -81,6 +81,8 @@ pub(in crate::core) struct Pick {
     pub(super) now_ms: i64,
     /// The reason for which a pop in a turn got nothing.
     pub(super) shortfall: Shortfall,
+    /// Whether the client has to wait because it keeps failing.
+    pub(super) is_backing_off: bool,
     has_expired: bool,
     commit: Option<PendingCommit>,
     /// The number of the last lite position in that commit.

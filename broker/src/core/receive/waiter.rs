@@ -21,7 +21,7 @@ use crate::error::BrokerError;
 pub(super) enum Wakeup {
     /// None, for a pull. Pulls do not count against the limits on polls.
     Timer,
-    /// None, for a poll whose topic a first send may still create, or whose worker drains.
+    /// None, for a poll whose topic a first send may still create, or whose worker gets no job.
     NewTopic,
     /// A new message in this queue, for a pull.
     Arrival(Arc<TopicQueues>, u32),

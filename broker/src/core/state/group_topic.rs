@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use waybill_protocol::expiry::Expiry;
 
+use super::health::WorkerHealth;
 use super::job_stats::JobStats;
 use super::lite::group_state::LiteState;
 use super::notes::JobNotes;
@@ -37,6 +38,7 @@ pub(crate) struct GroupTopic {
     pub(in crate::core) has_released: AtomicBool,
     pub(in crate::core) ledger: Mutex<LedgerSlot>,
     pub(crate) stats: JobStats,
+    pub(in crate::core) health: WorkerHealth,
     pub(in crate::core) notes: Arc<JobNotes>,
     pub(in crate::core) waiters: Arc<Waiters>,
     /// The earliest deadline for which a waiting poll has set a timer, in lease time.
@@ -72,6 +74,7 @@ impl GroupTopic {
             has_released: AtomicBool::new(slot.ledger.released_len() > 0),
             ledger: Mutex::new(slot),
             stats: JobStats::default(),
+            health: WorkerHealth::default(),
             waiters: Arc::default(),
             armed_ms: AtomicI64::new(i64::MAX),
             limit_timer: tokio::sync::Mutex::default(),

@@ -8,7 +8,7 @@
 //! - `waiters`, `line`, `limit_waiters`: waiting polls, and their wake-ups
 //! - `fairness`, `readmission`: a group's use of its limits
 //! - `retry_backlog`: the bound on snoozed and retrying jobs
-//! - `holders`, `suspects`, `subscriptions`, `members`, `drains`, `outages`: the consumers
+//! - `holders`, `suspects`, `health`, `subscriptions`, `members`, `drains`, `outages`: consumers
 //! - `job_stats`: counters of outcomes and times
 //! - `notes`, `journal`, `redrive_marks`, `group_copies`: facts about single messages
 //! - `candidates`, `filter`, `positions`, `job_message`, `objects`, `floor`: reading messages
@@ -25,6 +25,7 @@ pub(crate) mod filter;
 pub(crate) mod floor;
 pub(crate) mod group_copies;
 pub(crate) mod group_topic;
+mod health;
 pub(crate) mod holders;
 mod implicit;
 pub(crate) mod job_message;
@@ -45,6 +46,7 @@ pub(crate) mod readmission;
 pub(crate) mod record;
 pub(crate) mod redrive_marks;
 mod retry_backlog;
+pub(crate) mod sessions;
 pub(crate) mod subscriptions;
 pub(crate) mod suspects;
 mod tables;
@@ -106,6 +108,7 @@ pub struct State {
     retry_backlog: AtomicU32,
     pub(super) outages: Outages,
     pub(super) drains: Drains,
+    pub(super) sessions: Mutex<sessions::SessionTable>,
     pub(super) redrive_marks: RedriveMarks,
     pub(super) group_copies: GroupCopies,
     pub(super) floor: RetentionFloor,
@@ -160,6 +163,7 @@ impl State {
             retry_backlog: AtomicU32::new(0),
             outages: Outages::default(),
             drains: Drains::default(),
+            sessions: Mutex::default(),
             group_copies: GroupCopies::default(),
             floor: RetentionFloor::default(),
             limit_waiters: LimitWaiters::default(),

@@ -34,6 +34,9 @@ pub struct Backlog {
     /// The replicas that get no new job, by a hash of their host.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub draining: BTreeMap<u64, DrainingLoad>,
+    /// The members that keep failing, by client id, each with its number of failed jobs in a row.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub failing: BTreeMap<String, u32>,
 }
 
 /// The jobs that a draining replica still has.
@@ -247,6 +250,10 @@ impl Backlog {
                 let count = sum.leases.entry(topic.clone()).or_default();
                 *count = count.saturating_add(*leases);
             }
+        }
+        for (client, jobs) in &other.failing {
+            let sum = self.failing.entry(client.clone()).or_default();
+            *sum = sum.saturating_add(*jobs);
         }
         for limit in &other.limits {
             let label = limit.reason.label();

@@ -40,6 +40,7 @@ struct Capacity {
     free: u64,
     has_unused_slots: bool,
     is_beside_suspect: bool,
+    is_backing_off: bool,
 }
 
 impl Capacity {
@@ -49,6 +50,8 @@ impl Capacity {
             Blocked::NoSubscriber
         } else if self.is_beside_suspect {
             Blocked::Suspect
+        } else if self.is_backing_off {
+            Blocked::FailingWorker
         } else if self.has_unused_slots {
             Blocked::NotReceiving
         } else {
@@ -114,6 +117,7 @@ impl Backlog {
             match interest.map_or(MemberState::Receiving, MemberInterest::state) {
                 MemberState::Receiving => sum.free = sum.free.saturating_add(free),
                 MemberState::BesideSuspect => sum.is_beside_suspect = true,
+                MemberState::BackingOff => sum.is_backing_off = true,
                 MemberState::Full => {}
                 MemberState::Draining | MemberState::NotReceiving => {
                     sum.has_unused_slots |= free > 0;
@@ -146,6 +150,10 @@ pub(super) fn merge_interests(parts: &[Backlog]) -> BTreeMap<u64, MemberInterest
 pub(super) fn depends_on_members(reason: &Blocked) -> bool {
     matches!(
         reason,
-        Blocked::NoConsumer | Blocked::NoSubscriber | Blocked::Slots { .. } | Blocked::NotReceiving
+        Blocked::NoConsumer
+            | Blocked::NoSubscriber
+            | Blocked::Slots { .. }
+            | Blocked::NotReceiving
+            | Blocked::FailingWorker
     )
 }

@@ -127,7 +127,14 @@ super::row::reasons! {
     Slots { busy: u32 } => {
         label: "slots",
         sentence: "all slots are busy ({busy})",
-        remedy: "Start more workers, or raise their concurrency and any `--slots` of the group.",
+        remedy: "Start more workers, or raise their concurrency and any `--slots` of the group. \
+                 HTTP workers behind one address each need a `worker` name.",
+        needs_worker: true,
+    }
+    FailingWorker => {
+        label: "failing_worker",
+        sentence: "a worker that fails one job after another backs off, and the others are busy",
+        remedy: "Repair or replace the worker that `waybill group describe GROUP` names.",
         needs_worker: true,
     }
 }

@@ -13,6 +13,9 @@ pub const UPTIME_MS: &str = "uptimeMs";
 /// Ext field of the response to LIST_LEASES for one client: the lease time at which the client
 /// returned from an outage so long that it may have stopped retrying its acks.
 pub const LONG_OUTAGE_END: &str = "longOutageEnd";
+/// Ext field of the same response: the cancelled jobs on which the client may still be working, as
+/// a JSON list of topic, queue id, offset and pop time.
+pub const CANCELLED_JOBS: &str = "cancelledJobs";
 /// The most members in one list.
 pub const MEMBERS_MAX: usize = 40_000;
 /// A member with more topics lists none, and is assumed to read all of its group's.
@@ -22,6 +25,8 @@ pub const TOPICS_MAX: usize = 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum MemberState {
+    /// It keeps failing, so a broker withholds jobs. No sidecar reports this state.
+    BackingOff,
     /// It asks for jobs, and has a free slot.
     Receiving,
     /// It asks for jobs, but its sidecar withholds them to isolate a suspect.

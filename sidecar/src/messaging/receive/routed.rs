@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
+use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::remoting::Slots;
 use waybill_protocol::remoting::turns::LoadQuery;
 use waybill_schedule::{Shortfall, Step};
@@ -22,6 +23,8 @@ use crate::slots::{Grant, PendingRecount, SlotPoll};
 
 /// The pause after a failed pop. The next turn may choose the same broker, which fails at once.
 const FAILURE_PAUSE: Duration = Duration::from_millis(20);
+/// The first and the longest pause after a broker has refused the consumer itself.
+const REFUSAL_PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// The head start, for each lease and for ten at most, that a consumer leaves to those with fewer.
 const HEAD_START: Duration = Duration::from_millis(3);
 /// If the lookups before a pop took less, its request is not copied for a shorter wait.
@@ -35,11 +38,12 @@ pub(super) struct RoutedSource<'a> {
     /// Present if the topic has several brokers, and no turn compares them.
     ages: Option<AgeOrder<'a>>,
     search: Option<Box<BrokerSearch>>,
+    refusal_pause: Duration,
 }
 
 impl<'a> RoutedSource<'a> {
     pub(super) fn new(core: &'a Messaging, request: &'a Arc<PopRequest>, anywhere: bool) -> Self {
-        Self { core, request, anywhere, ages: None, search: None }
+        Self { core, request, anywhere, ages: None, search: None, refusal_pause: REFUSAL_PAUSE.0 }
     }
 
     fn may_wait_at_broker(&self, poll: &LongPoll<'_>, route: &TopicRoute) -> bool {
@@ -68,6 +72,7 @@ impl<'a> RoutedSource<'a> {
         let messages = poll.max_messages(grant);
         if let Some(broker) = &self.request.broker_name
             && let Some(popped) = ages.pop_older(broker, &self.reduced(messages, 0, grant)).await
+            && popped.status == PopStatus::Found
         {
             return Ok(popped);
         }
@@ -106,6 +111,9 @@ impl PopSource for RoutedSource<'_> {
         let Ok(route) = service.route(topic).await else { return false };
         // Only a number of slots is worth a round trip for each pop, and lite topics take turns.
         let by_age = matches!(poll.demand.slots, Slots::Exact(_)) && !is_lite;
+        // The jobs of an answer that a session has missed stay leased until a turn finds them.
+        let by_age =
+            by_age || (route.readable_brokers().len() > 1 && is_session(&self.request.client_id));
         let takes_turns = service.needs_turns(&poll.limits, topic, &route, by_age).await;
         if route.readable_brokers().len() > 1 && !(takes_turns || *fifo || *is_lite) {
             self.ages = Some(AgeOrder::new(self.core, group, topic));
@@ -171,10 +179,19 @@ impl PopSource for RoutedSource<'_> {
         let permitted = permit.as_ref().map_or(u32::MAX, |permit| permit.messages);
         let request = self.reduced(poll.max_messages(grant).min(permitted), 0, grant);
         let Some(search) = &mut self.search else { return Ok(None) };
-        match permit {
-            Some(permit) => search.pop_by_plan(poll, &request, permit).await,
-            None => search.pop_chosen(&request, self.ages).await,
+        let answer = match permit {
+            Some(permit) => search.pop_by_plan(poll, &request, permit).await?,
+            None => search.pop_chosen(&request, self.ages).await?,
+        };
+        if answer.as_ref().is_none_or(|popped| popped.status != PopStatus::Draining) {
+            return Ok(answer);
         }
+        // A failing worker's pause may end long before this receive, and no broker announces that.
+        self.stop_watching();
+        poll.free_reservation();
+        sleep_until(poll.deadline.end.min(Instant::now() + self.refusal_pause)).await;
+        self.refusal_pause = (self.refusal_pause * 2).min(REFUSAL_PAUSE.1);
+        Ok(answer.filter(|_| poll.deadline.is_over()))
     }
 
     async fn watch(&mut self, poll: &LongPoll<'_>) -> Result<bool, BackendError> {

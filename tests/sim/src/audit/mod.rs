@@ -192,6 +192,8 @@ pub struct Audit {
     unconfirmed_messages: u64,
     /// The receive of each consumer that waits.
     receives: BTreeMap<String, PendingReceive>,
+    /// The messages that each client has tried to nack.
+    failed_jobs: BTreeMap<String, BTreeSet<MessageLocation>>,
     /// The true time until which a disk is or was slow.
     slow_until: i64,
     /// The true time until which a sidecar may wait for a long poll that the network dropped.
@@ -240,6 +242,7 @@ impl Audit {
             stored_at: BTreeMap::new(),
             unconfirmed_messages: 0,
             receives: BTreeMap::new(),
+            failed_jobs: BTreeMap::new(),
             slow_until: i64::MIN,
             lost_poll_until: i64::MIN,
             reported_overdue: BTreeSet::new(),

@@ -115,6 +115,7 @@ impl Audit {
                     && (passing > 0 || self.may_be_limited(location, group, since))
             }
             Blocked::Suspect => self.may_isolate(receive),
+            Blocked::FailingWorker => self.failed_jobs.keys().any(|it| self.may_back_off(it)),
             // The free slot leaves one job deliverable.
             Blocked::Slots { .. } => self.slots_of(group) != Slots::Unlimited && passing > 0,
             // These count as deliverable, and must not stay so.

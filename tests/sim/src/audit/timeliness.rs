@@ -20,6 +20,9 @@ const NACK_RETRY_MS: i64 = 6_000;
 /// The request timeout that is added to a poll, plus the pause before the next.
 const POLL_RETRY_MS: i64 = 3_000;
 
+/// The different jobs that a consumer must fail before a broker makes it back off.
+const FAILED_JOBS_MIN: usize = 5;
+
 /// A receive that has not returned.
 #[derive(Debug)]
 pub(super) struct PendingReceive {
@@ -82,6 +85,17 @@ impl Audit {
     /// Records that a consumer no longer waits.
     pub fn receive_ended(&mut self, client: &str) {
         self.receives.remove(client);
+    }
+
+    /// Records that a push consumer is about to nack.
+    pub fn fails(&mut self, client: &str, delivery: &ClientDelivery) {
+        self.failed_jobs.entry(client.to_owned()).or_default().insert(delivery.location.clone());
+    }
+
+    /// Whether a client has failed enough jobs of one broker to back off.
+    pub(super) fn may_back_off(&self, client: &str) -> bool {
+        let jobs = || self.failed_jobs.get(client).into_iter().flatten();
+        jobs().any(|job| jobs().filter(|it| it.broker == job.broker).count() >= FAILED_JOBS_MIN)
     }
 
     /// Records a sidecar's response to a push consumer's nack.
@@ -179,6 +193,7 @@ impl Audit {
         self.receives.iter().filter(move |(client, receive)| {
             receive.since < since
                 && !self.may_be_full(client, receive, since)
+                && !self.may_back_off(client)
                 && !self.may_spare(client, receive.group, since)
         })
     }

@@ -50,6 +50,9 @@ impl Consumer {
             }
             Outcome::Nack => {
                 sim.audit().stops_working(&self.client.id, &delivery);
+                if self.kind == ConsumerKind::Push {
+                    sim.audit().fails(&self.client.id, &delivery);
+                }
                 let wait = sim.rng().within(0..=3_000);
                 self.change(&mut delivery, wait).await;
             }

@@ -11,7 +11,7 @@ use waybill_protocol::remoting::admin::{GroupCounts, TopicCounts};
 
 use crate::broker::Broker;
 use crate::failure::Failure;
-use crate::monitor::{count_text, missing_text, nearest_text, span};
+use crate::monitor::{count_text, failing_text, missing_text, nearest_text, span};
 use crate::output;
 
 /// The part of a group's counts that is printed.
@@ -29,6 +29,9 @@ pub(super) struct Counts {
     /// The topics that members wait on although they do not exist, each with the nearest name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     missing_topics: BTreeMap<String, Option<String>>,
+    /// The workers that keep failing, each with its number of failed jobs in a row.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    failing_workers: BTreeMap<String, u32>,
     /// One for each broker.
     #[serde(skip)]
     backlogs: Vec<Backlog>,
@@ -41,7 +44,8 @@ impl Counts {
         unite(&mut self.differing_topics, other.differing_topics);
         unite(&mut self.bypassed, other.bypassed);
         self.backlogs.extend(other.backlogs);
-        self.waiting = Backlog::over_brokers(&self.backlogs).topics;
+        let all = Backlog::over_brokers(&self.backlogs);
+        (self.waiting, self.failing_workers) = (all.topics, all.failing);
         for (topic, nearest) in other.missing_topics {
             let known = self.missing_topics.entry(topic).or_default();
             *known = known.take().or(nearest);
@@ -104,6 +108,9 @@ impl Counts {
                 reasons += &format!("\nin {topic}, {}\n", count_text(jobs, group));
             }
         }
+        for (client, jobs) in &self.failing_workers {
+            reasons += &format!("\n{}\n", failing_text(client, *jobs));
+        }
         for (topic, nearest) in &self.missing_topics {
             let advice = missing_text(topic) + &nearest_text(nearest.as_deref());
             reasons += &format!("\na member waits on a topic that does not exist. {advice}\n");
@@ -155,6 +162,7 @@ impl Broker {
             topics,
             waiting,
             missing_topics,
+            failing_workers: backlog.failing.clone(),
             backlogs: vec![backlog],
         }))
     }

@@ -21,6 +21,7 @@ use super::admission::LockedUsage;
 use super::pick::{Demand, Pick};
 use super::poll::{Attempt, Poll, PollOutcome, Scan, Wait};
 use super::waiter::{GroupWakeup, WaitRole, Wakeup};
+use crate::core::ledger::health::Backoff;
 use crate::core::ledger::{DeliveryRef, Facts, LeasedBatch, Mode, Precedence, admit};
 use crate::core::state::candidates::ResolvedPop;
 use crate::core::state::queues::has_levels;
@@ -33,6 +34,8 @@ const YIELD_MS: i64 = 50;
 const COUNT_VALID_MS: i64 = 2_000;
 /// The interval at which the poll of a draining worker checks whether that has ended.
 const DRAIN_RECHECK_MS: i64 = 1_000;
+/// The same for a worker that backs off, which any success ends.
+const BACKOFF_RECHECK_MS: i64 = 100;
 
 /// The result of a notification request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,13 +132,7 @@ impl Poll for PopPoll<'_> {
             return Ok(Attempt::pause(Wakeup::NewTopic, until_ms));
         };
         if receiver.state.drains.find(resolved.group.id, pop.client_id.as_deref()).is_some() {
-            // It leaves the group's polls, or it would use up their wake-ups.
-            return Ok(Attempt::Wait(Wait {
-                wakeup: Wakeup::NewTopic,
-                why: Some(Blocked::NotReceiving),
-                until_ms: Some(receiver.state.now() + DRAIN_RECHECK_MS),
-                limit_ms: None,
-            }));
+            return Ok(self.stand_aside(DRAIN_RECHECK_MS));
         }
         let mut lite_member = None;
         if pop.is_lite {
@@ -167,6 +164,9 @@ impl Poll for PopPoll<'_> {
         if pick.batch.more || !pick.batch.dead.is_empty() {
             return Ok(Attempt::Again);
         }
+        if pick.is_backing_off {
+            return Ok(self.stand_aside(BACKOFF_RECHECK_MS));
+        }
         self.shortfall = pick.shortfall;
         Ok(Attempt::Wait(Wait {
             wakeup: self.wakeup(resolved, lite_member),
@@ -187,6 +187,18 @@ impl<'a> PopPoll<'a> {
             has_yielded: false,
             shortfall: Shortfall::Nothing,
         }
+    }
+
+    /// Waits apart from the group's polls, whose wake-ups this one would use up.
+    ///
+    /// Sidecars of every release read the reason as one about this client, and not about the jobs.
+    fn stand_aside(&self, recheck_ms: i64) -> Attempt<Pick> {
+        Attempt::Wait(Wait {
+            wakeup: Wakeup::NewTopic,
+            why: Some(Blocked::NotReceiving),
+            until_ms: Some(self.receiver.state.now() + recheck_ms),
+            limit_ms: None,
+        })
     }
 
     /// Resolves the names with today's settings. Returns `false` if group or topic was replaced.
@@ -237,7 +249,7 @@ impl<'a> PopPoll<'a> {
             receiver.spare(&resolved.group_topic, spared, &mut facts);
         }
         let priority_factor = facts.limits.priority_factor.unwrap_or(100);
-        let demand = Demand {
+        let mut demand = Demand {
             mode,
             client: pop.client_id.as_deref(),
             max: pop.max,
@@ -254,15 +266,26 @@ impl<'a> PopPoll<'a> {
             // A poll on a single queue has no timer for the others.
             arms_timer: !self.is_observer() && pop.single_queue().is_none(),
         };
+        let of = &*resolved.group_topic;
+        let backoff =
+            if of.health.has_streaks() { receiver.state.backoff(of, demand.client) } else { None };
+        if let Some((backoff, _)) = &backoff {
+            restrict(*backoff, &mut facts, &mut demand);
+        }
         let limiter = OnceCell::new();
         let mut usage = LockedUsage::new(receiver, resolved, &facts, cluster, &limiter);
         let mut allowance = admit(facts, &mut usage);
         if mode == Mode::Lease {
-            usage.give_way(&mut allowance, pop.max);
+            usage.give_way(&mut allowance, demand.max);
         }
         let mut pick = receiver.pick(resolved, &demand, &allowance)?;
         if cluster.is_some() && pick.batch.is_group_limited {
             pick.shortfall = allowance.shortfall();
+        }
+        if let Some((backoff, _)) = &backoff {
+            // The batch keeps one reason only, which may hide a spared retry.
+            let may_have_spared = pick.batch.blocked.is_some() && !pick.batch.is_group_limited;
+            pick.is_backing_off = *backoff == Backoff::Wait || may_have_spared;
         }
         // Its view of the throttles would make the charge copy them.
         drop(allowance);
@@ -289,5 +312,20 @@ impl<'a> PopPoll<'a> {
         };
         let group_topic = Arc::clone(&resolved.group_topic);
         Wakeup::Group(GroupWakeup { group_topic, role, lite_member })
+    }
+}
+
+/// Limits the receive of a failing worker. A repeated receive still gets its lost messages.
+#[cold]
+fn restrict(backoff: Backoff, facts: &mut Facts, demand: &mut Demand<'_>) {
+    demand.arms_timer = false;
+    match backoff {
+        Backoff::Wait => facts.closed = Some(Blocked::FailingWorker),
+        Backoff::Trial { spares_last_retries } => {
+            facts.spares_last_retries = spares_last_retries;
+            demand.max = 1;
+            // A new job is the fairer test, and has the most attempts left.
+            demand.precedence.new_first = Some(true);
+        }
     }
 }

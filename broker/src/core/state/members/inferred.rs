@@ -150,6 +150,19 @@ impl InferredMembers {
         members.iter().map(|(id, history)| (id.clone(), history.member(now_ms, awaited))).collect()
     }
 
+    /// Returns the clients that were seen recently, and have polled a topic.
+    pub(super) fn pollers(
+        &self,
+        now_ms: i64,
+        group: &str,
+        topic: &str,
+    ) -> impl Iterator<Item = &String> {
+        self.0.get(group).into_iter().flatten().filter_map(move |(id, member)| {
+            let has_polled = member.polled.iter().any(|(name, _)| name == topic);
+            (has_polled && is_fresh(member.seen_ms, now_ms)).then_some(id)
+        })
+    }
+
     pub(super) fn has_other(&self, now_ms: i64, group: &str, client: &str) -> bool {
         let mut members = self.0.get(group).into_iter().flatten();
         members.any(|(id, member)| id != truncate(client) && is_fresh(member.seen_ms, now_ms))

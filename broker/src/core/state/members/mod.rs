@@ -58,6 +58,26 @@ impl MemberTable {
         members
     }
 
+    /// Returns the members that take a topic's jobs, now or after their current ones.
+    pub(in crate::core) fn readers(&self, now_ms: i64, group: &str, topic: &str) -> Vec<String> {
+        let reported = self.reported.of_group(group);
+        let polling = self.inferred.pollers(now_ms, group, topic);
+        let mut readers: Vec<_> =
+            polling.filter(|id| !reported.contains_key(*id)).cloned().collect();
+        for (id, member) in reported {
+            let takes_jobs = match member.state {
+                MemberState::Draining => false,
+                // Without slots, a busy member looks like one that has stopped asking.
+                MemberState::NotReceiving => member.slots.is_none(),
+                _ => true,
+            };
+            if takes_jobs && (member.topics.is_empty() || member.topics.contains(topic)) {
+                readers.push(id);
+            }
+        }
+        readers
+    }
+
     /// Returns whether a group has any member but `client`, which is empty for a remoting consumer.
     pub(in crate::core) fn has_other(&self, now_ms: i64, group: &str, client: &str) -> bool {
         self.reported.has_other(group, client) || self.inferred.has_other(now_ms, group, client)

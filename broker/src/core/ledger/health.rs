@@ -1,0 +1,127 @@
+//! Tells a failing worker from bad jobs, for one group on one topic.
+//!
+//! A worker *is failing* once the first attempts of several jobs in a row have failed there. A
+//! retry that fails says more about its job, so it does not count. Beside a member that is not
+//! failing, such a worker gets one *trial* job at a time, after growing pauses. Without one, a
+//! pause would save no job and only prolong a run of bad ones.
+
+use std::collections::BTreeMap;
+
+use super::types::Lease;
+
+/// The jobs in a row after which a worker is failing.
+const FAILED_JOBS_MIN: u32 = 5;
+/// The pause by the number of failed trials. The first are short, as chance causes streaks too.
+const PAUSES_MS: [i64; 6] = [0, 250, 1_000, 4_000, 16_000, 30_000];
+/// A job that runs this much longer than twice the slowest failure counts as a success. A healthy
+/// worker would otherwise have one slot for as many hours as its trial takes.
+const OUTLASTED_MS: i64 = 10_000;
+/// A streak is forgotten this long after its last failure, since its worker may have left.
+const FORGOTTEN_MS: i64 = 3_600_000;
+/// The most workers with a streak. A further one replaces the one that connected first.
+const STREAKS_MAX: usize = 4_096;
+
+/// The failures of one worker since its last success. Times are lease times.
+#[derive(Clone, Copy, Debug, Default)]
+struct Streak {
+    jobs: u32,
+    failed_trials: usize,
+    /// The delivery of the first of those jobs.
+    began_ms: i64,
+    failed_ms: i64,
+    longest_run_ms: i64,
+}
+
+impl Streak {
+    fn is_failing(&self) -> bool {
+        self.jobs >= FAILED_JOBS_MIN
+    }
+}
+
+/// The limit on a receive of a failing worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::core) enum Backoff {
+    /// It gets no job, because its pause or its trial has not ended.
+    Wait,
+    /// It gets one job. After a failed trial, that is no job's last retry.
+    Trial { spares_last_retries: bool },
+}
+
+/// The streaks by holder.
+#[derive(Debug, Default)]
+pub(in crate::core) struct Streaks(BTreeMap<u32, Streak>);
+
+impl Streaks {
+    pub(in crate::core) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Records that the holder of a lease has reported a failure.
+    pub(in crate::core) fn record_failure(&mut self, now_ms: i64, lease: &Lease) {
+        let is_first_attempt = lease.attempts <= 1;
+        // Holder 0 stands for all unknown clients.
+        if lease.holder == 0 || !(is_first_attempt || self.failed_jobs(lease.holder).is_some()) {
+            return;
+        }
+        if self.0.len() >= STREAKS_MAX && !self.0.contains_key(&lease.holder) {
+            self.0.pop_first();
+        }
+        let first = Streak { began_ms: lease.pop_time_ms, ..Streak::default() };
+        let streak = self.0.entry(lease.holder).or_insert(first);
+        // Jobs that ran together lengthen the pause only once.
+        if streak.is_failing() && lease.pop_time_ms >= streak.failed_ms {
+            streak.failed_trials = (streak.failed_trials + 1).min(PAUSES_MS.len() - 1);
+        }
+        streak.jobs = streak.jobs.saturating_add(is_first_attempt.into());
+        streak.failed_ms = now_ms;
+        streak.longest_run_ms = streak.longest_run_ms.max(now_ms - lease.pop_time_ms);
+    }
+
+    pub(in crate::core) fn record_success(&mut self, holder: u32) {
+        self.0.remove(&holder);
+    }
+
+    /// Records that all members are failing, so that none has a long pause when the cause ends.
+    pub(in crate::core) fn record_common_failure(&mut self, holder: u32) {
+        self.0.entry(holder).and_modify(|streak| streak.failed_trials = 0);
+    }
+
+    /// Ends the streaks that are old, or that a running job has outlasted.
+    pub(in crate::core) fn review<'a>(
+        &mut self,
+        now_ms: i64,
+        running: impl Iterator<Item = &'a Lease>,
+    ) {
+        self.0.retain(|_, streak| now_ms - streak.failed_ms < FORGOTTEN_MS);
+        if !self.0.values().any(Streak::is_failing) {
+            return;
+        }
+        for lease in running {
+            if let Some(streak) = self.0.get(&lease.holder)
+                && lease.pop_time_ms >= streak.began_ms
+                && now_ms - lease.pop_time_ms > 2 * streak.longest_run_ms + OUTLASTED_MS
+            {
+                self.record_success(lease.holder);
+            }
+        }
+    }
+
+    /// Returns the length of a holder's streak, if the holder is failing.
+    pub(in crate::core) fn failed_jobs(&self, holder: u32) -> Option<u32> {
+        self.0.get(&holder).filter(|streak| streak.is_failing()).map(|streak| streak.jobs)
+    }
+
+    /// Decides on a receive beside a sound member. `running` has the holder's jobs.
+    pub(in crate::core) fn backoff<'a>(
+        &self,
+        now_ms: i64,
+        holder: u32,
+        mut running: impl Iterator<Item = &'a Lease>,
+    ) -> Option<Backoff> {
+        let streak = self.0.get(&holder).filter(|streak| streak.is_failing())?;
+        let waits = now_ms < streak.failed_ms + PAUSES_MS.get(streak.failed_trials)?
+            || running.any(|lease| lease.pop_time_ms >= streak.began_ms);
+        let spares_last_retries = streak.failed_trials > 0;
+        Some(if waits { Backoff::Wait } else { Backoff::Trial { spares_last_retries } })
+    }
+}

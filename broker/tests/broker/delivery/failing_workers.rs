@@ -1,0 +1,118 @@
+//! A worker that fails different jobs in a row backs off, if another one could do them.
+
+use waybill_protocol::job::JobOutcome;
+use waybill_protocol::remoting::codes::response;
+use waybill_protocol::remoting::{PopMessageRequestHeader, SubscriptionGroupConfig};
+
+use crate::jobs::report;
+use crate::support::{Got, Rig};
+
+const HOUR_MS: i64 = 3_600_000;
+
+/// Returns a group with one retry, in which `sound` works on a job and `jobs` more wait.
+async fn backlog(jobs: usize) -> Rig {
+    let rig = Rig::new();
+    rig.topic("t", 1).await;
+    let (group_name, retry_max_times) = ("g".into(), 1);
+    rig.group_with(SubscriptionGroupConfig { group_name, retry_max_times, ..Default::default() })
+        .await;
+    for number in 0..=jobs {
+        rig.send("t", &number.to_string()).await;
+    }
+    assert_eq!(receive(&rig, "sound", 1).await.len(), 1);
+    rig
+}
+
+fn pop(rig: &Rig, client: &str, max: i32) -> PopMessageRequestHeader {
+    let client_id = Some(client.into());
+    PopMessageRequestHeader { client_id, ..rig.pop_command("g", "t", max, HOUR_MS) }
+}
+
+async fn receive(rig: &Rig, client: &str, max: i32) -> Vec<Got> {
+    let answer = rig.pop_raw(pop(rig, client, max)).await;
+    if answer.code == response::POLLING_TIMEOUT { Vec::new() } else { rig.got(&answer) }
+}
+
+/// Receives up to `max` jobs, fails them after 100 ms, and returns their number.
+async fn fail(rig: &Rig, client: &str, max: i32, delay_ms: i64) -> usize {
+    let jobs = receive(rig, client, max).await;
+    rig.clock.advance(100);
+    for job in &jobs {
+        report(rig, job, JobOutcome::Retry { delay_ms: Some(delay_ms) }.into()).await;
+    }
+    jobs.len()
+}
+
+#[tokio::test]
+async fn pauses_grow_until_one_trial_succeeds() {
+    let rig = backlog(40).await;
+    assert_eq!(fail(&rig, "sick", 4, HOUR_MS).await, 4);
+    assert_eq!(fail(&rig, "sick", 8, HOUR_MS).await, 8, "four may be chance");
+    for pause_ms in [250, 1_000, 4_000, 16_000, 30_000, 30_000] {
+        assert_eq!(fail(&rig, "sick", 8, HOUR_MS).await, 1);
+        rig.clock.advance(pause_ms - 1);
+        assert_eq!(receive(&rig, "sound", 1).await.len(), 1);
+        assert!(receive(&rig, "sick", 8).await.is_empty(), "{pause_ms}");
+        rig.clock.advance(1);
+    }
+    let trial = receive(&rig, "sick", 8).await;
+    assert!(receive(&rig, "sick", 8).await.is_empty(), "one at a time");
+    rig.ack("g", "t", &trial[0].handle).await;
+    assert_eq!(receive(&rig, "sick", 8).await.len(), 8);
+}
+
+#[tokio::test]
+async fn a_run_of_bad_jobs_slows_nobody_and_leaves_no_long_pause() {
+    let rig = backlog(60).await;
+    for client in ["other", "sound"].repeat(5) {
+        assert_eq!(fail(&rig, client, 5, HOUR_MS).await, 5);
+    }
+    for client in ["sound", "other"] {
+        rig.clock.advance(250);
+        rig.ack("g", "t", &receive(&rig, client, 1).await[0].handle).await;
+    }
+}
+
+#[tokio::test]
+async fn a_worker_whose_peers_have_left_does_not_back_off() {
+    let rig = backlog(20).await;
+    fail(&rig, "sick", 5, HOUR_MS).await;
+    assert_eq!(fail(&rig, "sick", 5, HOUR_MS).await, 1);
+    rig.clock.advance(60_000);
+    assert_eq!(fail(&rig, "sick", 5, HOUR_MS).await, 5);
+}
+
+#[tokio::test]
+async fn jobs_that_fail_again_pause_nothing() {
+    let rig = backlog(12).await;
+    fail(&rig, "first", 12, 0).await;
+    for _ in 0..2 {
+        assert_eq!(fail(&rig, "second", 6, 0).await, 6);
+    }
+}
+
+#[tokio::test]
+async fn a_last_retry_is_left_to_a_sound_worker() {
+    let rig = backlog(6).await;
+    fail(&rig, "sick", 5, 0).await;
+    assert_eq!(fail(&rig, "sick", 5, 0).await, 1);
+    rig.clock.advance(30_000);
+    assert!(receive(&rig, "sick", 8).await.is_empty());
+    assert_eq!(receive(&rig, "sound", 8).await.len(), 6);
+}
+
+#[tokio::test]
+async fn a_trial_can_be_received_again_and_a_long_one_frees_the_other_slots() {
+    let rig = backlog(20).await;
+    fail(&rig, "unlucky", 5, HOUR_MS).await;
+    for _ in 0..2 {
+        let attempt_id = Some("lost".into());
+        let header = PopMessageRequestHeader { attempt_id, ..pop(&rig, "unlucky", 8) };
+        let trial = rig.got(&rig.pop_raw(header).await);
+        assert_eq!(trial.iter().map(Got::id).collect::<Vec<_>>(), ["6"]);
+    }
+    rig.clock.advance(10_000);
+    assert!(receive(&rig, "unlucky", 8).await.is_empty());
+    rig.clock.advance(1_000);
+    assert_eq!(receive(&rig, "unlucky", 8).await.len(), 8);
+}
