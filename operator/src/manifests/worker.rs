@@ -12,8 +12,20 @@ use crate::names::is_object_name;
 pub(crate) const WORKER: &str = "waybill-worker";
 /// Precedes each of [`SETTINGS`] in a pod's annotations.
 const PREFIX: &str = "waybill.dev/worker-";
-const SETTINGS: [&str; 9] =
-    ["topic", "group", "port", "path", "result", "envelope", "fail-on", "content-type", "secret"];
+const SETTINGS: [&str; 12] = [
+    "topic",
+    "group",
+    "port",
+    "path",
+    "result",
+    "envelope",
+    "fail-on",
+    "content-type",
+    "secret",
+    "ready-path",
+    "keep-open",
+    "stop-timeout",
+];
 /// Kubernetes' default `terminationGracePeriodSeconds`.
 pub(crate) const GRACE_SECONDS: u64 = 30;
 /// The end of the grace period, in which the worker releases the jobs that have not finished.
@@ -120,7 +132,14 @@ fn arguments(settings: Settings<'_>, ports: Ports) -> Result<Vec<String>, String
         }
         args.push(format!("--concurrency={text}"));
     }
-    for flag in ["result", "envelope"] {
+    if let Some(path) = settings.optional("ready-path", is_path, "a path such as /ready")? {
+        args.push(format!("--ready-path={path}"));
+    }
+    let is_duration = |text: &str| text.strip_suffix(['s', 'm', 'h']).and_then(number).is_some();
+    if let Some(limit) = settings.optional("stop-timeout", is_duration, "a time such as 10m")? {
+        args.push(format!("--stop-timeout={limit}"));
+    }
+    for flag in ["result", "envelope", "keep-open"] {
         let is_bool = |text: &str| matches!(text, "true" | "false");
         if settings.optional(flag, is_bool, "true or false")? == Some("true") {
             args.push(format!("--{flag}"));

@@ -41,6 +41,8 @@ pub enum Cause {
         /// The number of leases that it had.
         leases: u32,
     },
+    /// The client lives, but its handler has died with several jobs.
+    HandlerDied,
     /// The response to a receive could not be written.
     Undelivered,
     /// The client rejected the response to a receive, and would do so again.
@@ -68,7 +70,12 @@ impl Cause {
     /// Returns the number of leases with which the holder died, if it did.
     #[must_use]
     pub fn died_with(self) -> Option<u32> {
-        if let Self::HolderDied { leases } = self { Some(leases) } else { None }
+        match self {
+            Self::HolderDied { leases } => Some(leases),
+            // A broker only tells one lease from several.
+            Self::HandlerDied => Some(2),
+            _ => None,
+        }
     }
 
     /// Returns whether the holder keeps working on a message that it loses, if that is known.
@@ -88,7 +95,7 @@ impl Cause {
             Self::Extension { .. } => (ChangedBy::Extension, "Extension"),
             Self::Nack { .. } | Self::Interrupted => (ChangedBy::Client, "Client"),
             Self::WorkLimit => (ChangedBy::Return, "WorkLimit"),
-            Self::Release | Self::Stopped | Self::HolderDied { .. } => {
+            Self::Release | Self::Stopped | Self::HolderDied { .. } | Self::HandlerDied => {
                 (ChangedBy::Return, "Disconnect")
             }
             Self::Undelivered | Self::Rejected => (ChangedBy::Return, "Undelivered"),

@@ -67,6 +67,8 @@ pub enum AttemptCount {
     Uncounted,
     /// The worker has interrupted the job. Only a few of these are uncounted.
     Interrupted,
+    /// The process that ran this job and others has died, so the broker isolates the culprit.
+    Crashed,
 }
 
 /// An [`Outcome`] whose duration is decided.
@@ -338,6 +340,7 @@ impl<'a> SettleCall<'a> {
                     AttemptCount::Counted => Cause::Nack { suspend: false },
                     AttemptCount::Uncounted => Cause::Nack { suspend: true },
                     AttemptCount::Interrupted => Cause::Interrupted,
+                    AttemptCount::Crashed => Cause::HandlerDied,
                 };
                 LeaseUpdate::Nack { ms: rules::retry_delay_ms(ms, &self.core.config.get()), cause }
             }

@@ -12,6 +12,9 @@ const PREFIX: &str = "waybill-work/";
 /// The delay in the uncounted release of a job that such a worker has interrupted. Only a
 /// few of these are uncounted. A job that never began is released without a delay or a limit.
 pub const INTERRUPTED_DELAY_MS: i64 = 1;
+/// The delay, in nanoseconds, in the release of a job whose handler has died with several jobs.
+/// Sidecars up to 0.3.0 round it to [`INTERRUPTED_DELAY_MS`], and so count no attempt either.
+pub const CRASHED_DELAY_NS: i32 = 1_000_001;
 
 /// Returns the platform of a user agent that runs up to `concurrency` jobs at once.
 #[must_use]

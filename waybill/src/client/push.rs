@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use waybill_protocol::grpc::v2::{self, retry_policy::Strategy, telemetry_command::Command};
 use waybill_protocol::grpc::{CheckLeaseResponse, NoteErrorRequest};
-use waybill_protocol::job::{DeliveryToken, Report};
+use waybill_protocol::job::{DeliveryToken, JobOutcome, Report};
 use waybill_protocol::remoting::{ExponentialRetryPolicy, RetrySchedule};
 use waybill_sidecar::slots::stated;
 
@@ -237,6 +237,24 @@ impl PushConsumer {
     /// Like [`Self::release`], but the attempt counts if that keeps happening to the job.
     pub(crate) async fn release_interrupted(&self, delivery: &Delivery) -> Result<(), CallError> {
         self.client.release_interrupted(&delivery.topic, self.group(), delivery.receipt()).await
+    }
+
+    /// Like [`Self::release`], for one of several jobs of which any may have killed their handler.
+    pub(crate) async fn release_crashed(&self, delivery: &Delivery) -> Result<(), CallError> {
+        let delay = Duration::new(0, stated::CRASHED_DELAY_NS.unsigned_abs());
+        let names = (&*delivery.topic, &*self.group);
+        self.client.change_lease(names, delivery.receipt(), delay, Some(true)).await.map(drop)
+    }
+
+    /// Returns whether the broker of a delivery says that the group keeps no results.
+    ///
+    /// A worker cannot read its group's settings, so it offers a result for an impossible job.
+    pub(crate) async fn rejects_results(&self, delivery: &Delivery) -> bool {
+        let Ok(mut token) = self.token(delivery).parse::<DeliveryToken>() else { return false };
+        token.handle.offset = i64::MAX / 2;
+        let report = Report { result: Some("?".into()), ..JobOutcome::Succeed.into() };
+        let answer = self.client.report(&token.to_string(), &report).await;
+        answer.is_err_and(|error| error.message().contains("keeps no results"))
     }
 
     /// Fails with INVALID_RECEIPT_HANDLE if the lease has ended. Only Waybill has this call.

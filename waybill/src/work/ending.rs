@@ -23,23 +23,38 @@ pub(super) enum Outcome {
     Released,
     /// Like `Released`, for a job that has begun and may have caused its own interruption.
     Interrupted,
+    /// Like `Released`, for one of several jobs with which the handler has died.
+    Crashed,
 }
 
 /// A reason to expect that the next jobs would fail too, and use up the backlog's attempts.
+///
+/// The broker notices a worker that fails beside sound ones. These reasons may apply to all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trouble {
     /// A script lacks a command.
     MissingCommand,
     /// The handler rejects the path, the method or the credentials.
     WrongRequest,
+    /// A proxy cannot reach the application.
+    BadGateway,
     /// The handler is overloaded, perhaps for a time that it has named.
     Overload(Option<Duration>),
-    /// The handler accepts no connection.
-    NoConnection,
+    /// The handler accepts no connection, or says that it is not ready.
+    NotReady,
+    /// The group would reject the job's result.
+    NoResults,
     /// No check of the lease was answered within `--offline-timeout`.
     Offline,
     /// The server rejects those checks.
     NoLeaseChecks,
+}
+
+impl Trouble {
+    /// Returns whether a single job can cause it too, as a deleted record causes a 404.
+    pub(super) fn is_ambiguous(self) -> bool {
+        matches!(self, Self::MissingCommand | Self::WrongRequest | Self::BadGateway)
+    }
 }
 
 /// All that the worker learns from a job.

@@ -1,5 +1,6 @@
 //! One delivery: runs the job and reports the end.
 
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Once, OnceLock};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::ending::{Ending, Outcome, Trouble};
 use super::handler::Handler;
 use super::input::Input;
 use super::process::Program;
-use super::report;
+use super::{report, watch};
 use crate::client::{Delivery, PushConsumer};
 use crate::failure::Failure;
 
@@ -21,6 +22,8 @@ use crate::failure::Failure;
 const ABORTED_LIMIT: Duration = Duration::from_secs(5);
 /// The time by which a job may get a signal before its worker does.
 const SIGNAL_SPREAD: Duration = Duration::from_millis(200);
+/// After a success, the ambiguous trouble of this many new jobs is taken for their own.
+const EXCUSED_JOBS: u32 = 4;
 
 /// The means by which jobs are run.
 pub(super) enum Runner {
@@ -40,6 +43,7 @@ pub(super) struct JobContext {
     pub(super) keeps_result: bool,
     pub(super) kill_after: Duration,
     pub(super) offline_timeout: Option<Duration>,
+    pub(super) check_every: Duration,
     /// The end of `--drain-timeout`, once a signal has started it.
     pub(super) drain_deadline: OnceLock<Instant>,
     /// Stops all jobs.
@@ -47,6 +51,10 @@ pub(super) struct JobContext {
     /// The worker has been told to stop.
     pub(super) signalled: CancellationToken,
     pub(super) unchecked_warning: Once,
+    /// The server was asked about the options that depend on it.
+    pub(super) has_checked_options: AtomicBool,
+    /// The rest of [`EXCUSED_JOBS`] since the last success; 0 before the first.
+    pub(super) excuses: AtomicU32,
 }
 
 impl JobContext {
@@ -57,6 +65,11 @@ impl JobContext {
         message: v2::Message,
         permit: OwnedSemaphorePermit,
     ) -> JobResult {
+        if !self.has_checked_options.load(Ordering::Relaxed)
+            && let trouble @ Some(_) = Box::pin(self.check_options(delivery)).await
+        {
+            return Box::pin(self.release(delivery)).await.map(|_| trouble);
+        }
         let ended = match (Input::new(&self.consumer, delivery, message), &self.runner) {
             (Ok(input), Runner::Program(program)) => {
                 // Boxed, or each short job of a handler would be copied at this size.
@@ -69,8 +82,39 @@ impl JobContext {
         };
         drop(permit);
         match ended {
-            Ok(ending) => self.report(delivery, ending).await,
+            Ok(mut ending) => {
+                self.blame_job(delivery, &mut ending);
+                self.report(delivery, ending).await
+            }
             Err(failure) => self.release(delivery).await.and(Err(failure)),
+        }
+    }
+
+    /// Finds the options that the server cannot serve, before the first job depends on them.
+    async fn check_options(&self, delivery: &Delivery) -> Option<Trouble> {
+        if self.keeps_result && self.consumer.rejects_results(delivery).await {
+            return Some(Trouble::NoResults);
+        }
+        if let Some(limit) = self.offline_timeout
+            && let Ok(Err(error)) = timeout(limit / 3, self.consumer.check_lease(delivery)).await
+            && report::is_lasting(&error)
+        {
+            watch::warn_unchecked(self, error);
+        }
+        self.has_checked_options.store(true, Ordering::Relaxed);
+        None
+    }
+
+    /// Drops the trouble that is this job's own: others succeed, or it has failed before.
+    fn blame_job(&self, delivery: &Delivery, ending: &mut Ending) {
+        use Ordering::Relaxed;
+        let use_excuse = || self.excuses.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
+        if ending.outcome == Outcome::Succeeded {
+            self.excuses.store(EXCUSED_JOBS, Relaxed);
+        } else if ending.trouble.is_some_and(Trouble::is_ambiguous)
+            && (delivery.attempt > 1 || use_excuse().is_ok())
+        {
+            ending.trouble = None;
         }
     }
 

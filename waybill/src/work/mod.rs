@@ -5,7 +5,7 @@
 //! - `quota`: the exit after some jobs, or without any
 //! - `job`: one delivery, from its `input` to its `ending` and the `report` of that
 //! - `watch`: the reasons to stop a running job
-//! - `command`: a job as a program, with its `process` group and its `output`
+//! - `command`: a job as a program, with its `process` group, its `output` and the `reaper`
 //! - `handler`: a job as a request to a web server
 //! - `signals`: the requests to stop
 
@@ -18,6 +18,7 @@ mod job;
 mod output;
 mod process;
 mod quota;
+mod reaper;
 mod report;
 mod signals;
 mod watch;
@@ -37,6 +38,7 @@ use self::handler::Handler;
 use self::job::{JobContext, Runner};
 use self::process::Program;
 use self::quota::Quota;
+use self::reaper::Reaper;
 use self::signals::Signals;
 use self::worker::Worker;
 use crate::client::{Client, PushConsumer, WORK};
@@ -137,9 +139,11 @@ impl Args {
         if let Some(max) = self.max_jobs.and_then(|max| u16::try_from(max).ok()) {
             self.concurrency = self.concurrency.min(max);
         }
+        // A worker with --url has children too, if a script has started its handler before it.
+        let reaper = Reaper::start()?;
         let runner = match Handler::new(self.handler)? {
             Some(handler) => Runner::Handler(Box::new(handler)),
-            None => Runner::Program(Program::find(self.command, self.result)?),
+            None => Runner::Program(Program::find(self.command, self.result, reaper)?),
         };
         let endpoint = &self.endpoint.endpoint;
         // Workers in containers share their process id, and may start in the same millisecond.
@@ -168,10 +172,13 @@ impl Args {
             keeps_result: self.result,
             kill_after: self.kill_after,
             offline_timeout: self.offline_timeout,
+            check_every: watch::check_interval(concurrency, self.offline_timeout),
             drain_deadline: std::sync::OnceLock::new(),
             abort: CancellationToken::new(),
             signalled: CancellationToken::new(),
             unchecked_warning: std::sync::Once::new(),
+            has_checked_options: false.into(),
+            excuses: 0.into(),
         };
         let max_jobs = self.max_jobs.map(|max| max as usize);
         let quota = Quota::new(Instant::now(), self.topics.len(), max_jobs, self.idle_timeout);
@@ -200,7 +207,7 @@ impl Args {
     }
 }
 
-/// Warns before the first job, since the broker rejects a result only when the work is done.
+/// Warns at the start. Only the first delivery allows a check that is certain.
 async fn warn_without_results(client: &Client, group: &str) {
     // A worker needs no right on the result topic, and must not count as a rejected caller.
     if profile::keys().is_some() {

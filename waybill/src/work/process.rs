@@ -1,25 +1,24 @@
 //! A job's program, in a process group of its own so that a signal reaches its children too.
 //!
-//! The input and the wait block, so each has a thread.
+//! Writing the input blocks, so it has a thread.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rustix::fs::{Access, access};
-use rustix::process::{
-    Pid, Signal, WaitOptions, kill_process_group, test_kill_process_group, waitpgid,
-};
+use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::output::{Destination, Relay};
+use super::reaper::Reaper;
 use crate::failure::Failure;
 use crate::profile::{self, Variables};
 
@@ -33,19 +32,25 @@ pub(super) struct Program {
     /// The worker's connection, for a job that runs `waybill` itself.
     connection: Variables,
     destination: Destination,
+    reaper: Reaper,
     /// Cancelled when a job's output finds no reader.
     pub(super) output_closed: CancellationToken,
 }
 
 impl Program {
     /// Checks that the program exists and is executable, before any message depends on it.
-    pub(super) fn find(command: Vec<OsString>, keeps_result: bool) -> Result<Self, Failure> {
+    pub(super) fn find(
+        command: Vec<OsString>,
+        keeps_result: bool,
+        reaper: Reaper,
+    ) -> Result<Self, Failure> {
         let mut words = command.into_iter();
         let program = Self {
             name: words.next().unwrap_or_default(),
             arguments: words.collect(),
             connection: profile::for_children()?,
             destination: if keeps_result { Destination::Result } else { Destination::find() },
+            reaper,
             output_closed: CancellationToken::new(),
         };
         let is_executable = |path: &Path| path.is_file() && access(path, Access::EXEC_OK).is_ok();
@@ -79,21 +84,19 @@ impl Program {
             };
         }
         let destination = Some(self.destination).filter(|it| !it.is_hung_up());
-        let mut child = command
+        command
             .args(&self.arguments)
             .envs(variables)
             .stdin(Stdio::piped())
             .stdout(self.destination.for_job())
             .stderr(Stdio::piped())
-            .process_group(0)
-            .spawn()?;
+            .process_group(0);
+        let (mut child, exit) = self.reaper.spawn(&mut command)?;
         let (stdin, stdout, stderr) =
             (child.stdin.take(), child.stdout.take(), child.stderr.take());
-        let (exited, exit) = oneshot::channel();
         let group = Pid::from_child(&child);
         let mut process =
             Process { group, exit, destination, stdout: None, stderr: None, has_ended: false };
-        thread::Builder::new().spawn(move || reap(child, exited))?;
         process.stdout = match stdout {
             Some(stdout) if self.destination == Destination::Result => Some(Relay::result(stdout)?),
             Some(stdout) => Some(Relay::stdout(stdout, self.output_closed.clone())?),
@@ -109,7 +112,7 @@ impl Program {
 /// A started program. Dropping it before [`Process::end`] kills its group.
 pub(super) struct Process {
     group: Pid,
-    exit: oneshot::Receiver<io::Result<ExitStatus>>,
+    exit: oneshot::Receiver<ExitStatus>,
     /// The worker's standard output, unless it had hung up before the start.
     destination: Option<Destination>,
     stdout: Option<Relay>,
@@ -120,7 +123,7 @@ pub(super) struct Process {
 impl Process {
     /// Waits until the program exits. Must not be called again after it has returned.
     pub(super) async fn exited(&mut self) -> io::Result<ExitStatus> {
-        (&mut self.exit).await.map_err(io::Error::other)?
+        (&mut self.exit).await.map_err(io::Error::other)
     }
 
     /// Returns whether the group's last process exits within `limit`.
@@ -173,11 +176,4 @@ impl Drop for Process {
             let _ended = kill_process_group(self.group, Signal::KILL);
         }
     }
-}
-
-/// Reports the program's exit, then reaps its orphans, which a container's first process inherits.
-fn reap(mut child: Child, exited: oneshot::Sender<io::Result<ExitStatus>>) {
-    let group = Pid::from_child(&child);
-    let _stopped = exited.send(child.wait());
-    while waitpgid(group, WaitOptions::empty()).is_ok() {}
 }

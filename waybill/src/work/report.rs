@@ -14,7 +14,7 @@ use crate::failure::Failure;
 /// The pause before a result is reported again.
 const REPORT_PAUSE: Duration = Duration::from_millis(500);
 /// How long a report is repeated that the server rejects for good. An outage has no limit.
-const REJECTED_LIMIT: Duration = Duration::from_secs(300);
+pub(super) const REJECTED_LIMIT: Duration = Duration::from_secs(300);
 
 /// Ends the lease, retrying through outages of any length: the job would otherwise run again.
 pub(super) async fn until_answered(
@@ -84,6 +84,7 @@ async fn report(
         Outcome::FailedForGood => Box::pin(consumer.dead_letter(delivery)).await,
         Outcome::Snoozed(delay) => Box::pin(consumer.snooze(delivery, delay)).await,
         Outcome::Released => Box::pin(consumer.release(delivery)).await,
+        Outcome::Crashed => Box::pin(consumer.release_crashed(delivery)).await,
         Outcome::Interrupted => Box::pin(consumer.release_interrupted(delivery)).await,
     }
 }

@@ -12,9 +12,11 @@ use super::report::is_lasting;
 use crate::client::{CallError, Delivery};
 use crate::failure::Failure;
 
-/// How often a running job's lease is checked.
-const CHECK_EVERY: Duration = Duration::from_secs(5);
-/// The same after a signal, which the news of the pod's end follows, and the number of such checks.
+/// The least and the most time between two checks of a running job's lease.
+const CHECK_EVERY: (Duration, Duration) = (Duration::from_millis(1_500), Duration::from_secs(5));
+/// Within that range, a full worker makes one check in this time.
+const CHECK_SPACING: Duration = Duration::from_millis(50);
+/// The interval after a signal, which the news of the pod's end follows, and the number of checks.
 const QUICK_EVERY: Duration = Duration::from_secs(1);
 const QUICK_CHECKS: u32 = 10;
 /// The least `--offline-timeout`, which allows three checks.
@@ -40,6 +42,11 @@ pub(super) struct Stop {
 }
 
 impl Stop {
+    /// Returns whether the worker ends too, so that no further job needs the slot.
+    pub(super) fn is_shutdown(self) -> bool {
+        matches!(self.cause, Cause::Shutdown)
+    }
+
     /// Returns the end of the stopped job, whose last `output` may become its error.
     pub(super) fn ending(self, output: &str) -> Ending {
         let interrupted = Ending::new(Outcome::Interrupted);
@@ -54,6 +61,12 @@ impl Stop {
             ),
         }
     }
+}
+
+/// Returns the time between two checks of a lease, and so the time to notice a cancel.
+pub(super) fn check_interval(concurrency: u16, offline_timeout: Option<Duration>) -> Duration {
+    let usual = (CHECK_SPACING * u32::from(concurrency)).clamp(CHECK_EVERY.0, CHECK_EVERY.1);
+    offline_timeout.map_or(usual, |limit| usual.min(limit / 3))
 }
 
 /// Returns when a job that has just begun must stop.
@@ -114,13 +127,14 @@ impl Watch<'_> {
                         message_id,
                         attempt,
                         "the job's lease is lost or it is cancelled, stopping the job; the limit \
-                         on work ends a lease too, and waybill group describe shows it"
+                         on work (--job-timeout) and --stall-timeout end a lease too, and waybill \
+                         group describe shows them"
                     );
                     return Cause::LeaseLost;
                 }
                 Err(error) if is_lasting(&error) => {
                     trouble = Trouble::NoLeaseChecks;
-                    self.warn_unchecked(error);
+                    warn_unchecked(context, error);
                 }
                 // A lease may outlast an outage.
                 Err(_) => {}
@@ -134,7 +148,7 @@ impl Watch<'_> {
         quick_checks: &mut u32,
     ) -> Result<Option<Duration>, CallError> {
         let context = self.context;
-        let interval = context.offline_timeout.map_or(CHECK_EVERY, |it| CHECK_EVERY.min(it / 3));
+        let interval = context.check_every;
         sleep_until(*checked_at + QUICK_EVERY).await;
         tokio::select! {
             () = sleep_until(*checked_at + interval) => {}
@@ -166,15 +180,16 @@ impl Watch<'_> {
         let lead = self.context.kill_after.saturating_add(RELEASE_TIME);
         Some(end.checked_sub(lead).map_or(self.confirmed_at, |at| at.max(self.confirmed_at)))
     }
+}
 
-    fn warn_unchecked(&self, error: CallError) {
-        self.context.unchecked_warning.call_once(|| {
-            let consequence = match self.context.offline_timeout {
-                Some(_) => "--offline-timeout stops the jobs",
-                None => "a job whose lease is lost runs to its end",
-            };
-            let error = Failure::from(error);
-            tracing::warn!(error = error.message(), "cannot check leases, so {consequence}");
-        });
-    }
+/// Warns once that the server rejects the checks of leases.
+pub(super) fn warn_unchecked(context: &JobContext, error: CallError) {
+    context.unchecked_warning.call_once(|| {
+        let consequence = match context.offline_timeout {
+            Some(_) => "--offline-timeout stops the jobs",
+            None => "a job whose lease is lost runs to its end",
+        };
+        let error = Failure::from(error);
+        tracing::warn!(error = error.message(), "cannot check leases, so {consequence}");
+    });
 }

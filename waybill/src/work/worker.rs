@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
@@ -17,7 +18,7 @@ use super::ending::Trouble;
 use super::intake::{Intake, Receive, ReceiveLimits};
 use super::job::{JobContext, JobResult, Runner};
 use super::quota::Quota;
-use super::report::is_lasting;
+use super::report::{REJECTED_LIMIT, is_lasting};
 use super::signals::{Signals, StopRequest};
 use crate::client::{CallError, Delivery};
 use crate::failure::Failure;
@@ -51,12 +52,14 @@ pub(super) struct Worker {
     /// A drain lets these end. If one were cancelled with a message on its way, that message would
     /// stay leased until the worker ends, and lose an attempt.
     receives: FuturesUnordered<BoxFuture<'static, (Receive, Received)>>,
-    /// Ends when the handler accepts connections. No receive starts until then.
+    /// Ends when the handler is ready. No receive starts until then.
     probe: Option<BoxFuture<'static, ()>>,
     /// No receive starts before this time.
     paused_until: Instant,
     /// The pause after the next job with [`Trouble`].
     next_pause: Duration,
+    /// The first time that a job could not begin because the group keeps no results.
+    lacks_results_since: Option<Instant>,
     /// The topics of which a receive has succeeded, so names and credentials were right.
     proven_topics: BTreeSet<usize>,
     /// One of the signals was SIGTERM or Ctrl-C.
@@ -86,6 +89,7 @@ impl Worker {
             jobs: JoinSet::new(),
             paused_until: Instant::now(),
             next_pause: PAUSE,
+            lacks_results_since: None,
             proven_topics: BTreeSet::new(),
             is_terminated: false,
             failure: None,
@@ -179,8 +183,10 @@ impl Worker {
 
     fn give_up(&mut self) {
         let failure = if self.probe.is_some() {
-            Failure::unavailable("--idle-timeout is over, and the handler accepts no connection")
-                .hint("check --url, or raise --idle-timeout if the handler needs longer to start")
+            Failure::unavailable(
+                "--idle-timeout is over, and the handler accepts no connection or is not ready",
+            )
+            .hint("check --url, or raise --idle-timeout if the handler needs longer to start")
         } else {
             Failure::unavailable("--idle-timeout is over, and the worker still cannot receive")
         };
@@ -258,6 +264,8 @@ impl Worker {
         self.quota.end_job(now);
         match ended.unwrap_or_else(|bug| Err(Failure::failed(bug.to_string()))) {
             Ok(Some(trouble)) => self.on_trouble(trouble),
+            // A retry that fails like the jobs before it is no sign of recovery.
+            Ok(None) if self.context.excuses.load(Ordering::Relaxed) == 0 => {}
             Ok(None) if now < self.paused_until => {}
             Ok(None) => self.next_pause = PAUSE,
             Err(failure) => {
@@ -269,12 +277,27 @@ impl Worker {
         }
     }
 
+    /// Pauses, since the work of a job would be lost. The group's owner has a while to act.
+    fn wait_for_results(&mut self, now: Instant) {
+        const PROBLEM: &str = "--result needs a group that keeps results";
+        let remedy = format!("waybill group update {} --results on", self.context.consumer.group());
+        self.quota.refund_job();
+        self.paused_until = now + PAUSE;
+        if now - *self.lacks_results_since.get_or_insert(now) >= REJECTED_LIMIT {
+            self.failure.get_or_insert(Failure::failed(PROBLEM).hint(remedy));
+        } else if self.receive_log.record(now.into_std()).is_some() {
+            tracing::warn!(remedy, "{PROBLEM}, so no job begins");
+        }
+    }
+
     /// Such jobs fail in milliseconds, and would use up the attempts of the whole backlog.
     fn on_trouble(&mut self, trouble: Trouble) {
         let now = Instant::now();
         let (cause, requested) = match trouble {
             Trouble::MissingCommand => ("the job cannot find or execute a command", None),
             Trouble::WrongRequest => ("the handler rejects the URL or the credentials", None),
+            Trouble::BadGateway => ("a proxy cannot reach the application", None),
+            Trouble::NoResults => return self.wait_for_results(now),
             Trouble::Overload(requested) => ("the handler is overloaded", requested),
             // The report has got through, so the server is back.
             Trouble::Offline => return,
@@ -284,7 +307,7 @@ impl Worker {
                 self.failure.get_or_insert(failure);
                 return;
             }
-            Trouble::NoConnection => {
+            Trouble::NotReady => {
                 self.quota.refund_job();
                 self.paused_until = self.paused_until.max(now + RECONNECT_PAUSE);
                 self.probe.get_or_insert_with(|| probe(Arc::clone(&self.context)).boxed());
@@ -305,6 +328,6 @@ impl Worker {
 /// Returns when a job could be run.
 async fn probe(context: Arc<JobContext>) {
     if let Runner::Handler(handler) = &context.runner {
-        handler.reachable().await;
+        handler.ready().await;
     }
 }

@@ -32,6 +32,14 @@ async fn a_worker_posts_to_its_own_pod_and_drains_within_the_grace_period() {
 }
 
 #[tokio::test]
+async fn a_worker_learns_how_its_application_starts_and_stops_jobs() {
+    let settings = [("ready-path", "/up"), ("stop-timeout", "10m"), ("keep-open", "true")];
+    let (pod, _) = Webhook::new(json!({})).ask("default", &web_application(&settings)).await;
+    let args = pod["spec"]["containers"][1]["args"].to_string();
+    assert!(args.contains(r#""--ready-path=/up","--stop-timeout=10m","--keep-open""#), "{args}");
+}
+
+#[tokio::test]
 async fn a_pod_whose_worker_could_not_run_is_rejected() {
     let webhook = Webhook::new(json!({}));
     for (name, value) in [
@@ -42,6 +50,8 @@ async fn a_pod_whose_worker_could_not_run_is_rejected() {
         ("group", ""),
         ("result", "yes"),
         ("fail-on", "200"),
+        ("ready-path", "ready"),
+        ("stop-timeout", "soon"),
         ("url", "/job"),
     ] {
         let pod = web_application(&[(name, value)]);

@@ -551,7 +551,9 @@ impl ReceiptTable {
 fn action_of(cause: Cause) -> DueAction {
     match cause {
         Cause::Renewal | Cause::Extension { .. } | Cause::WorkLimit => DueAction::Renew,
-        Cause::Nack { .. } | Cause::Interrupted | Cause::Rejected => DueAction::Nack,
+        Cause::Nack { .. } | Cause::Interrupted | Cause::HandlerDied | Cause::Rejected => {
+            DueAction::Nack
+        }
         Cause::Release
         | Cause::Stopped
         | Cause::HolderDied { .. }

@@ -43,6 +43,7 @@ pub(super) fn judge(
             verdict.remark = "; redirects are not followed, so give --url the final address"
         }
         401 | 403..=405 => verdict.trouble = Some(Trouble::WrongRequest),
+        502 if delay.is_none() => verdict.trouble = Some(Trouble::BadGateway),
         429 | 503 => verdict.trouble = Some(Trouble::Overload(delay)),
         431 => verdict.remark = "; --envelope moves properties and checkpoint into the body",
         _ => {}

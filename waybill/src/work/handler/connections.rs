@@ -9,11 +9,13 @@ use bytes::Bytes;
 use http::Uri;
 use http::uri::Scheme;
 use http_body_util::Full;
-use hyper::client::conn::http1::{Builder, SendRequest};
+use hyper::client::conn::http1::{self, Builder, SendRequest};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use waybill_net::tls::{Connector, Stream, Trust};
 
@@ -34,12 +36,28 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 const SYSTEM_CAS: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
+/// The means to warn the handler of a request, and to learn that the handler has ended.
+#[derive(Clone, Default)]
+pub(super) struct HangUp {
+    requested: CancellationToken,
+    done: CancellationToken,
+}
+
+impl HangUp {
+    /// Closes the connection for writing, and returns when the server writes or closes it too.
+    pub(super) async fn run(&self) {
+        self.requested.cancel();
+        self.done.cancelled().await;
+    }
+}
+
 /// Dropping it closes the socket.
 pub(super) struct Connection {
     pub(super) sender: SendRequest<Full<Bytes>>,
     /// The end of its last response.
     idle_since: Option<Instant>,
-    _driver: AbortOnDropHandle<hyper::Result<()>>,
+    pub(super) hang_up: HangUp,
+    _driver: AbortOnDropHandle<()>,
 }
 
 impl Connection {
@@ -99,8 +117,9 @@ impl Connections {
         let stream = timeout(CONNECT_TIMEOUT, self.connect()).await??;
         let handshake = Builder::new().title_case_headers(true).handshake(TokioIo::new(stream));
         let (sender, driver) = handshake.await.map_err(io::Error::other)?;
-        let driver = AbortOnDropHandle::new(tokio::spawn(driver));
-        Ok(Connection { sender, idle_since: None, _driver: driver })
+        let hang_up = HangUp::default();
+        let driver = AbortOnDropHandle::new(tokio::spawn(drive(driver, hang_up.clone())));
+        Ok(Connection { sender, idle_since: None, hang_up, _driver: driver })
     }
 
     async fn connect(&self) -> io::Result<Stream> {
@@ -111,6 +130,17 @@ impl Connections {
             Some(tls) => Ok(tls.connect(socket, &self.address).await?.into()),
             None => Ok(Stream::Plain(socket)),
         }
+    }
+}
+
+/// Serves a connection until its end, or until a hang-up.
+async fn drive(mut driver: http1::Connection<TokioIo<Stream>, Full<Bytes>>, hang_up: HangUp) {
+    let _done = hang_up.done.drop_guard();
+    if hang_up.requested.run_until_cancelled(&mut driver).await.is_none() {
+        let mut stream = driver.into_parts().io.into_inner();
+        let _closed = stream.shutdown().await;
+        // A handler that streams its answer notices only a write that fails, so one byte is enough.
+        let _ended = stream.read_u8().await;
     }
 }
 

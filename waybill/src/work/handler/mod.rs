@@ -2,39 +2,32 @@
 
 mod answer;
 mod connections;
+mod exchange;
 mod request;
 
-use std::error::Error;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::pin::pin;
+use std::time::Duration;
 
-use bytes::Bytes;
 use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Request, Response, Uri};
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
+use http::{HeaderValue, Uri};
 use tokio::time::{Instant, sleep, timeout};
-use waybill_ops::clock;
 use waybill_ops::logs::LogLimiter;
-use waybill_protocol::job::{RESULT_BYTES_MAX, shorten_error};
 
-use self::answer::Verdict;
-use self::connections::{Connection, Connections};
+use self::connections::Connections;
+use self::exchange::{Breaks, Exchange};
 use self::request::{HeaderSource, Template};
-use super::ending::{self, Ending, Outcome, Trouble};
+use super::ending::{Ending, Outcome};
 use super::input::Input;
 use super::job::JobContext;
 use super::watch::must_stop;
 use crate::client::Delivery;
 use crate::failure::Failure;
+use crate::quantity;
 
 /// The pause between attempts to connect to a handler that is not up.
 const PROBE_PAUSE: Duration = Duration::from_millis(200);
-/// How much of a failure's body is read, and how long it may take to arrive.
-const ERROR_BODY_BYTES: usize = 1024 * 1024;
-const ERROR_WAIT: Duration = Duration::from_secs(2);
-/// A reused connection that ends this soon may have been closed before the request arrived.
-const CLOSE_RACE: Duration = Duration::from_millis(100);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default of the sidecar's limit on a delay.
 const USUAL_DELAY_MAX: Duration = Duration::from_secs(12 * 3_600);
 const HEADING: &str = "Options for a web server";
@@ -59,6 +52,21 @@ pub(super) struct Options {
     /// Verify an https URL with the CAs in this PEM file, instead of the system's
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     url_ca: Option<PathBuf>,
+    /// Post a job only after a GET of this path, on the same server, has answered with 2xx
+    #[arg(long, value_name = "PATH", value_parser = parse_path, help_heading = HEADING)]
+    ready_path: Option<Uri>,
+    /// Wait for the answer to a cancelled or lost job instead of hanging up, for servers that
+    /// would let its handler run on unseen, such as uvicorn, Express and nginx
+    #[arg(long, help_heading = HEADING)]
+    keep_open: bool,
+    /// Longest time that the handler of a cancelled or lost job keeps its slot
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = quantity::duration)]
+    #[arg(help_heading = HEADING)]
+    stop_timeout: Duration,
+}
+
+fn parse_path(text: &str) -> Result<Uri, &'static str> {
+    text.parse().ok().filter(|_| text.starts_with('/')).ok_or("a path has the form /ready")
 }
 
 fn parse_url(text: &str) -> Result<Uri, String> {
@@ -80,29 +88,57 @@ fn parse_url(text: &str) -> Result<Uri, String> {
 pub(super) struct Handler {
     connections: Connections,
     template: Template,
+    ready_path: Option<Uri>,
+    keeps_open: bool,
+    stop_timeout: Duration,
+    breaks: Breaks,
 }
 
 impl Handler {
     /// Returns `None` without `--url`.
     pub(super) fn new(options: Options) -> Result<Option<Self>, Failure> {
-        let Options { url, content_type, mut headers, envelope, url_ca } = options;
+        let Options { url, content_type, mut headers, envelope, url_ca, ready_path, .. } = options;
         let Some(url) = url else { return Ok(None) };
         headers.extend(content_type.map(|value| HeaderSource::Literal(CONTENT_TYPE, value)));
         let template = Template::new(&url, headers, envelope)?;
-        Ok(Some(Self { connections: Connections::new(&url, url_ca)?, template }))
+        Ok(Some(Self {
+            connections: Connections::new(&url, url_ca)?,
+            template,
+            ready_path,
+            keeps_open: options.keep_open,
+            stop_timeout: options.stop_timeout,
+            breaks: Breaks::default(),
+        }))
     }
 
-    /// Returns when the handler accepts a connection.
-    pub(super) async fn reachable(&self) {
+    /// Returns when the handler could take a job.
+    pub(super) async fn ready(&self) {
         let address = &self.connections.address;
+        let (problem, news) = match self.ready_path {
+            Some(_) => ("the handler is not ready", "the handler is ready"),
+            None => ("cannot connect to the handler", "the handler accepts connections"),
+        };
         let mut log = LogLimiter::default();
-        while let Err(error) = self.connections.open().await {
+        while let Err(error) = self.check_ready().await {
             if log.record(Instant::now().into_std()).is_some() {
-                tracing::warn!(address, %error, "cannot connect to the handler, retrying");
+                tracing::warn!(address, %error, "{problem}, retrying");
             }
             sleep(PROBE_PAUSE).await;
         }
-        tracing::info!(address, "the handler accepts connections");
+        tracing::info!(address, "{news}");
+    }
+
+    /// Connects, and asks `--ready-path` if there is one.
+    async fn check_ready(&self) -> Result<(), String> {
+        let mut connection = self.connections.open().await.map_err(|error| error.to_string())?;
+        let Some(path) = &self.ready_path else { return Ok(()) };
+        let request = self.template.probe(path).map_err(|error| error.message().to_owned())?;
+        match timeout(PROBE_TIMEOUT, connection.sender.send_request(request)).await {
+            Ok(Ok(response)) if response.status().is_success() => Ok(()),
+            Ok(Ok(response)) => Err(format!("{path} answers {}", response.status())),
+            Ok(Err(error)) => Err(format!("{path}: {error}")),
+            Err(_) => Err(format!("{path} does not answer within {PROBE_TIMEOUT:?}")),
+        }
     }
 
     /// Runs a job until the handler has answered, or the job must stop.
@@ -112,22 +148,10 @@ impl Handler {
         delivery: &Delivery,
         input: Input,
     ) -> Result<Ending, Failure> {
-        let request = self.template.request(&input)?;
         let Delivery { message_id, attempt, .. } = delivery;
         tracing::info!(message_id, attempt, "job started");
         let began = Instant::now();
-        let ending = tokio::select! {
-            biased;
-            ending = self.post(context, request) => ending,
-            stop = must_stop(context, delivery) => {
-                let ending = stop.ending("");
-                // The closed connection is the handler's warning. Its checkpoint needs the lease.
-                if let (Outcome::Interrupted, Some(grace)) = (ending.outcome, stop.grace) {
-                    sleep(grace).await;
-                }
-                ending
-            }
-        };
+        let ending = self.supervise(context, delivery, &input).await?;
         if let Outcome::Failed(Some(delay)) | Outcome::Snoozed(Some(delay)) = ending.outcome
             && delay > USUAL_DELAY_MAX
         {
@@ -148,103 +172,56 @@ impl Handler {
                 tracing::warn!(message_id, attempt, took_ms, error, "job failed for good");
             }
             Outcome::Interrupted => tracing::warn!(message_id, attempt, took_ms, "job stopped"),
+            Outcome::Crashed => {
+                tracing::warn!(message_id, attempt, took_ms, error, "job lost with its handler");
+            }
             Outcome::Released => tracing::warn!(message_id, attempt, "job released"),
         }
         Ok(ending)
     }
 
-    async fn post(&self, context: &JobContext, mut request: Request<Full<Bytes>>) -> Ending {
-        // Each further round uses up one idle connection.
-        let reason = loop {
-            let mut connection = match self.connections.get().await {
-                Ok(connection) => connection,
-                Err(error) => break error.to_string(),
-            };
-            let began = Instant::now();
-            let mut failure = match connection.sender.try_send_request(request).await {
-                Ok(response) => match self.read(context, response, connection).await {
-                    Ok(ending) => return ending,
-                    Err(error) => return broken(context, error, began).await,
-                },
-                Err(failure) => failure,
-            };
-            let unsent = failure.take_message();
-            let error = failure.into_error();
-            let may_be_race = connection.is_reused() && began.elapsed() < CLOSE_RACE;
-            match unsent {
-                Some(unsent) if connection.is_reused() => request = unsent,
-                Some(_) => break error.to_string(),
-                None if may_be_race && !error.is_parse() => {
-                    return Ending::new(Outcome::Interrupted);
-                }
-                None => return broken(context, error, began).await,
-            }
-        };
-        tracing::warn!(reason, "a job did not reach the handler");
-        Ending { trouble: Some(Trouble::NoConnection), ..Ending::new(Outcome::Released) }
-    }
-
-    async fn read(
+    /// Posts a job, and keeps its slot until the handler has ended.
+    async fn supervise(
         &self,
         context: &JobContext,
-        response: Response<Incoming>,
-        connection: Connection,
-    ) -> hyper::Result<Ending> {
-        let (head, mut body) = response.into_parts();
-        let now = SystemTime::UNIX_EPOCH + Duration::from_millis(clock::now_ms().unsigned_abs());
-        let Verdict { outcome, trouble, remark } =
-            answer::judge(head.status, &head.headers, &context.fail_on, now);
-        let mut bytes = Vec::new();
-        if outcome != Outcome::Succeeded {
-            // The outcome stands, whatever becomes of its explanation.
-            let read =
-                timeout(ERROR_WAIT, read_body(&mut body, &mut bytes, ERROR_BODY_BYTES)).await;
-            if matches!(read, Ok(Ok(()))) && bytes.len() <= ERROR_BODY_BYTES {
-                self.connections.keep(connection);
+        delivery: &Delivery,
+        input: &Input,
+    ) -> Result<Ending, Failure> {
+        let exchange = Exchange::new(self, context);
+        let stop = {
+            let mut post = pin!(exchange.post(self.template.request(input)?, &input.checkpoint));
+            let stop = tokio::select! {
+                biased;
+                ending = &mut post => return Ok(ending),
+                stop = must_stop(context, delivery) => stop,
+            };
+            if !stop.is_shutdown() {
+                let ended = async {
+                    if self.keeps_open { drop(post.await) } else { exchange.hang_up().await }
+                };
+                Box::pin(self.wait_for_end(context, delivery, ended)).await;
             }
-            if let Outcome::Snoozed(_) = outcome {
-                return Ok(Ending::new(outcome));
-            }
-            let reason = format!("HTTP {}{remark}", head.status);
-            let text = shorten_error(String::from_utf8_lossy(&bytes).trim(), ending::ERROR_BYTES);
-            return Ok(Ending { trouble, ..Ending::with_error(outcome, &text, &reason) });
+            stop
+        };
+        let ending = stop.ending("");
+        // The closed connection is the handler's warning. Its checkpoint needs the lease.
+        if let (Outcome::Interrupted, Some(grace)) = (ending.outcome, stop.grace) {
+            sleep(grace).await;
         }
-        if context.keeps_result {
-            read_body(&mut body, &mut bytes, RESULT_BYTES_MAX).await?;
-        } else {
-            while body.frame().await.transpose()?.is_some() {}
-        }
-        if let Some(reason) = ending::oversize(&bytes) {
-            return Ok(Ending::with_error(Outcome::FailedForGood, "", &reason));
-        }
-        self.connections.keep(connection);
-        Ok(Ending::success(context.keeps_result.then(|| bytes.into())))
+        Ok(ending)
     }
-}
 
-/// Reads to the end, or until there are more than `limit` bytes.
-async fn read_body(body: &mut Incoming, bytes: &mut Vec<u8>, limit: usize) -> hyper::Result<()> {
-    while bytes.len() <= limit
-        && let Some(frame) = body.frame().await
-    {
-        bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+    async fn wait_for_end(
+        &self,
+        context: &JobContext,
+        Delivery { message_id, .. }: &Delivery,
+        ended: impl Future<Output = ()>,
+    ) {
+        tracing::info!(message_id, "waiting for the handler of a stopped job to end");
+        // A worker that drains starts no job in this slot.
+        let ended = context.signalled.run_until_cancelled(ended);
+        if timeout(self.stop_timeout, ended).await.is_err() {
+            tracing::warn!(message_id, "the handler outlasts --stop-timeout, freeing its slot");
+        }
     }
-    Ok(())
-}
-
-/// Returns the end of a job whose request got no complete answer.
-async fn broken(context: &JobContext, error: hyper::Error, began: Instant) -> Ending {
-    let seconds = began.elapsed().as_secs_f64();
-    let cause = error.source().map_or_else(|| error.to_string(), ToString::to_string);
-    let reason = if error.is_parse() {
-        format!("the handler's answer is not HTTP/1: {cause}")
-    } else if context.is_stopping().await {
-        return Ending::new(Outcome::Interrupted);
-    } else {
-        format!(
-            "the handler's side ended the connection after {seconds:.1} s: {cause}; look for a \
-             crash, or a time limit of its server or a proxy"
-        )
-    };
-    Ending::with_error(Outcome::Failed(None), "", &reason)
 }

@@ -13,6 +13,10 @@ use serde_json::json;
 use crate::failure::Failure;
 use crate::work::input::Input;
 
+/// Every common server accepts a header with a value of this length.
+const VALUE_BYTES_MAX: usize = 4_000;
+const CHECKPOINT: &str = "waybill-checkpoint";
+
 /// A value of `--header`.
 #[derive(Debug, Clone)]
 pub(super) enum HeaderSource {
@@ -103,6 +107,18 @@ impl Template {
         Ok(headers)
     }
 
+    /// Returns the request that asks whether the application is ready.
+    pub(super) fn probe(&self, path: &Uri) -> Result<Request<Full<Bytes>>, Failure> {
+        let mut request = Request::new(Full::default());
+        request.uri_mut().clone_from(path);
+        let headers = request.headers_mut();
+        headers.insert(HOST, self.host.clone());
+        headers.insert(USER_AGENT, HeaderValue::from_static("waybill"));
+        headers.extend(self.own_headers()?);
+        headers.remove(CONTENT_TYPE);
+        Ok(request)
+    }
+
     pub(super) fn request(&self, input: &Input) -> Result<Request<Full<Bytes>>, Failure> {
         let mut headers = HeaderMap::with_capacity(24);
         let mut set = |name: &'static str, text: &str| {
@@ -127,7 +143,7 @@ impl Template {
             set("waybill-tag", system.tag());
             set("waybill-keys", &system.keys.join(" "));
             set("waybill-message-group", system.message_group());
-            set("waybill-checkpoint", &input.checkpoint);
+            set(CHECKPOINT, &input.checkpoint);
             headers.insert("waybill-properties", value(ascii_json(&input.properties_json())));
             ("application/octet-stream", input.body.clone())
         };
@@ -145,6 +161,23 @@ impl Template {
         *request.headers_mut() = headers;
         Ok(request)
     }
+}
+
+/// Returns a copy of a request with the checkpoint in parts, if a server may refuse it in one.
+///
+/// Escapes can triple its size. In Base64, the largest stays below Node's limit on all headers.
+pub(super) fn with_split_checkpoint(
+    request: &Request<Full<Bytes>>,
+    checkpoint: &str,
+) -> Option<Box<Request<Full<Bytes>>>> {
+    request.headers().get(CHECKPOINT).filter(|whole| whole.len() > VALUE_BYTES_MAX)?;
+    let mut copy = request.clone();
+    copy.headers_mut().remove(CHECKPOINT);
+    for (number, part) in (1..).zip(checkpoint.as_bytes().chunks(VALUE_BYTES_MAX / 4 * 3)) {
+        let name = HeaderName::try_from(format!("{CHECKPOINT}-base64-{number}")).ok()?;
+        copy.headers_mut().insert(name, value(BASE64_STANDARD.encode(part)));
+    }
+    Some(Box::new(copy))
 }
 
 /// Returns the job in the form of a receive over HTTP.

@@ -402,6 +402,40 @@ fn a_script_that_lacks_a_command_slows_the_worker_down() {
 }
 
 #[test]
+fn a_failing_worker_leaves_the_backlog_to_a_sound_one_and_is_named() {
+    let shop = Shop::open(&["--retry-delays", "2h"]);
+    shop.send(&["long"]);
+    let _sound = shop.script(&[], GATED);
+    shop.until_started(&["long 1"]);
+    shop.send_lines("jobs", (0..40).map(|number| json!({"body": number})));
+    let _sick = shop.script(&[], "echo >>tries; test -e repaired");
+    let view = || shop.waybill.admin(&["group", "describe", "workers"]).out;
+    until("the jobs wait for that reason", || view().contains("[failing_worker]"));
+    assert!(shop.read("tries").len() < 12);
+    assert!(view().contains("jobs in a row"));
+    assert!(shop.waybill.admin(&["top", "--once"]).out.contains("workers has 1 failing worker"));
+    let is_counted = |line: &str| line.contains("_failing_members{") && line.ends_with(" 1");
+    until("the metric counts it", || shop.waybill.get("/metrics").lines().any(is_counted));
+    shop.dir.file("repaired", "");
+    until("it works off the backlog", || shop.read("tries").len() == 40);
+    assert!(!view().contains("jobs in a row"));
+}
+
+#[test]
+fn a_child_that_is_no_job_is_reaped() {
+    let shop = Shop::open(&[]);
+    // The worker inherits this child, as a container's first process inherits orphans.
+    let script = r#"while [ -e alive ]; do sleep 0.05; done & echo $! >child; exec "$0" "$@""#;
+    let alive = shop.dir.file("alive", "");
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script, env!("CARGO_BIN_EXE_waybill")]);
+    let worker = shop.worker_from(shell, &["--", "true"]);
+    worker.until_logged("waiting for jobs");
+    std::fs::remove_file(alive).expect("a file");
+    until("no zombie is left", || !PathBuf::from("/proc").join(shop.read("child").trim()).exists());
+}
+
+#[test]
 fn wrong_arguments_are_named() {
     let work = |more: &[&str]| run(&[&["work", "--topic", "t", "--group", "g"], more].concat());
     work(&[]).fails(2, &["<COMMAND>"]);

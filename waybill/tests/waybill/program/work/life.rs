@@ -99,12 +99,13 @@ fn a_caller_learns_why_its_job_has_not_ended() {
 }
 
 #[test]
-fn a_result_waits_until_the_group_keeps_results() {
+fn no_job_begins_until_the_group_keeps_results() {
     let shop = Shop::open(&[]);
     let worker = shop.job(&["--result"], "echo >>runs; echo 42");
     worker.until_logged("--result needs a group that keeps results");
     shop.submit("a", &[]).ok();
     worker.until_logged("group update workers --results on");
+    assert_eq!(shop.read("runs"), "");
     shop.waybill.admin(&["group", "update", "workers", "--results", "on"]).ok();
     assert_eq!(shop.until_state("a", "succeeded")["result"], "42\n");
     assert_eq!(shop.read("runs"), "\n");

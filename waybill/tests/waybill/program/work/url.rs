@@ -6,6 +6,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
 
 use super::life::RESULTS;
@@ -42,6 +43,10 @@ impl Handler {
         Self { url, requests }
     }
 
+    fn assert_idle(&self) {
+        assert!(self.requests.recv_timeout(Duration::from_millis(500)).is_err(), "a request");
+    }
+
     fn next(&self) -> Request {
         self.requests.recv_timeout(PATIENCE).expect("a request")
     }
@@ -53,7 +58,7 @@ impl Request {
         let line = lines.next()?;
         let header = |line: String| line.split_once(": ").map(|(n, v)| (n.into(), v.into()));
         let headers: BTreeMap<String, String> = lines.map_while(header).collect();
-        let length = headers.get("Content-Length")?.parse().ok()?;
+        let length = headers.get("Content-Length").map_or(Ok(0), |it| it.parse()).ok()?;
         let body = std::io::read_to_string(reader.by_ref().take(length)).ok()?;
         Some(Self { line, headers, body, socket: reader.get_ref().try_clone().ok()? })
     }
@@ -71,13 +76,22 @@ impl Request {
 }
 
 impl Shop {
+    fn store_checkpoint(&self, request: &Request, text: &str) {
+        let stored = program()
+            .args(["job", "checkpoint", text])
+            .env("WAYBILL_DELIVERY", &request.headers["Waybill-Delivery"])
+            .env("WAYBILL_WORKER_ENDPOINT", &self.waybill.endpoint)
+            .status();
+        assert!(stored.expect("it runs").success());
+    }
+
     fn handler(&self, options: &[&str]) -> (Handler, Worker) {
         let handler = Handler::at("127.0.0.1:0");
         let worker = self.worker(&[&["--url", &handler.url], options].concat());
         (handler, worker)
     }
 
-    fn send_lines(&self, topic: &str, lines: impl Iterator<Item = Value>) {
+    pub(super) fn send_lines(&self, topic: &str, lines: impl Iterator<Item = Value>) {
         let lines: Vec<_> = lines.map(|line| line.to_string()).collect();
         let file = self.dir.file("lines", &lines.join("\n")).display().to_string();
         self.waybill
@@ -167,7 +181,7 @@ fn a_handler_that_is_not_up_costs_no_attempt() {
 }
 
 #[test]
-fn a_cancel_closes_the_request_and_a_drain_waits_for_it() {
+fn a_cancel_hangs_up_and_keeps_the_slot_and_a_drain_waits_for_the_answer() {
     let shop = Shop::open(&[]);
     let (handler, mut worker) = shop.handler(&[]);
     shop.submit("a", &[]).ok();
@@ -177,6 +191,8 @@ fn a_cancel_closes_the_request_and_a_drain_waits_for_it() {
     shop.waybill.admin(&cancel).ok();
     socket.set_read_timeout(Some(PATIENCE)).expect("an option");
     assert_eq!(socket.read(&mut [0]).expect("the end"), 0);
+    handler.assert_idle();
+    drop(socket);
     let request = handler.next();
     worker.terminate();
     worker.until_logged("draining");
@@ -226,12 +242,7 @@ fn a_handler_can_store_a_checkpoint_between_the_hang_up_and_the_end_of_its_pod()
     shop.announce_end(6_000);
     request.socket.set_read_timeout(Some(PATIENCE)).expect("open");
     assert_eq!(request.socket.read(&mut [0]).expect("a hang-up"), 0);
-    let stored = program()
-        .args(["job", "checkpoint", "half"])
-        .env("WAYBILL_DELIVERY", &request.headers["Waybill-Delivery"])
-        .env("WAYBILL_WORKER_ENDPOINT", &shop.waybill.endpoint)
-        .status();
-    assert!(stored.expect("it runs").success());
+    shop.store_checkpoint(&request, "half");
     assert_eq!(worker.exit_code(), Some(0));
     assert_eq!(shop.status("a", &["--output", "json"]).json()["checkpoint"], "half");
     shop.assert_next_is_uncharged("a");
@@ -249,4 +260,94 @@ fn a_batch_stays_within_max_jobs_and_a_cut_delay_is_logged() {
     assert!(worker.log().contains("Retry-After is cut to 12 hours"));
     assert_eq!(shop.leases().len(), 1);
     shop.assert_next_is_uncharged("d");
+}
+
+#[test]
+fn a_request_that_is_kept_open_has_its_slot_until_the_stop_timeout() {
+    let shop = Shop::open(&["--renew-max-time", "1s", "--retry-delays", "2h"]);
+    shop.send(&["hung", "next"]);
+    let options = ["--keep-open", "--stop-timeout", "1s"];
+    let (handler, worker) = shop.handler(&options);
+    let mut socket = handler.next().socket;
+    socket.set_read_timeout(Some(PATIENCE)).expect("an option");
+    assert_eq!(socket.read(&mut [0]).expect("the end"), 0);
+    assert!(worker.log().contains("outlasts --stop-timeout"), "no earlier hang-up");
+    assert_eq!(handler.next().body, "next");
+}
+
+#[test]
+fn only_five_new_jobs_in_a_row_that_are_rejected_pause_a_proven_worker() {
+    let shop = Shop::open(&["--retry-delays", "2h"]);
+    shop.send_lines("jobs", (0..11).map(|number| json!({"body": number})));
+    let (handler, worker) = shop.handler(&[]);
+    for head in ["200 OK", "404 No", "404 No", "401 No", "401 No"].repeat(2) {
+        handler.next().answer(head, "");
+    }
+    let fifth = handler.next();
+    assert!(!worker.log().contains("pausing"));
+    fifth.answer("401 No\r\nRetry-After: 0", "");
+    handler.next().answer("401 No\r\nRetry-After: 0", "");
+    let _third_attempt = handler.next();
+    assert_eq!(worker.log().matches("pausing").count(), 1, "a retry pauses nothing");
+}
+
+#[test]
+fn requests_that_break_together_cost_no_attempt_and_then_run_alone() {
+    for last_words in ["", "HTTP/1.1 502 Bad Gateway\r\n\r\n"] {
+        let shop = Shop::open(&["--retry-max-times", "0", "--results", "on"]);
+        for key in ["a", "poison", "b"] {
+            shop.submit(key, &[]).ok();
+        }
+        let (handler, _worker) = shop.handler(&["--concurrency", "3"]);
+        let running = [handler.next(), handler.next(), handler.next()];
+        handler.assert_idle();
+        running.into_iter().for_each(|request| request.close_after(last_words));
+        for _ in 0..3 {
+            let request = handler.next();
+            handler.assert_idle();
+            if request.body == "poison" {
+                request.close_after(last_words);
+            } else {
+                request.answer("200 OK", "");
+            }
+        }
+        for (key, state) in [("a", "succeeded"), ("poison", "failed"), ("b", "succeeded")] {
+            assert_eq!(shop.until_state(key, state)["attempts"], 1);
+        }
+    }
+}
+
+#[test]
+fn an_application_that_is_not_ready_gets_no_job() {
+    let shop = Shop::open(&["--retry-max-times", "0"]);
+    shop.send(&["a"]);
+    let (handler, _worker) = shop.handler(&["--ready-path", "/ready"]);
+    // It starts, and is away again when the job has been received.
+    for head in ["503 Loading", "200 OK", "502 Away", "200 OK", "200 OK"] {
+        let probe = handler.next();
+        assert_eq!(probe.line, "GET /ready HTTP/1.1");
+        probe.answer(head, "");
+    }
+    assert_eq!(handler.next().headers["Waybill-Attempt"], "1");
+}
+
+#[test]
+fn a_checkpoint_that_the_server_refuses_arrives_in_parts() {
+    let shop = Shop::open(&[]);
+    shop.send(&["a"]);
+    let (handler, _worker) = shop.handler(&[]);
+    let (mut request, checkpoint) = (handler.next(), "文".repeat(2_730));
+    shop.store_checkpoint(&request, &checkpoint);
+    for (attempt, refusal) in [("2", "400 Too Large"), ("3", "431 Too Large")] {
+        request.answer("500 Later\r\nRetry-After: 0", "");
+        let whole = handler.next();
+        assert_eq!(whole.headers["Waybill-Checkpoint"], "%E6%96%87".repeat(2_730));
+        whole.answer(refusal, "");
+        request = handler.next();
+        let headers = &request.headers;
+        assert_eq!(headers["Waybill-Attempt"], attempt);
+        assert!(headers.values().all(|value| value.len() <= 4_000));
+        let parts = [1, 2, 3].map(|it| &*headers[&format!("Waybill-Checkpoint-Base64-{it}")]);
+        assert_eq!(BASE64_STANDARD.decode(parts.concat()).expect("Base64"), checkpoint.as_bytes());
+    }
 }
