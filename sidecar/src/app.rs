@@ -271,6 +271,8 @@ impl App {
         // Stops with the calls: clients whose streams are closed look lost, but are only moving to
         // another sidecar.
         background.spawn(self.sessions.run(calls_stop.clone()));
+        let sessions = self.messaging.follow_sessions();
+        background.spawn(calls_stop.clone().run_until_cancelled_owned(sessions).map(drop));
         background.spawn(self.transaction_checks.run(calls_stop.clone()));
         if self.access.is_enabled() {
             background.spawn(self.messages.clone().report_wrong_keys(calls_stop.clone()));

@@ -54,6 +54,16 @@ pub const TELEMETRY_QUEUE: usize = 16;
 /// Inactivity after which a client whose telemetry stream closed is lost. Clients reopen the stream
 /// after a second.
 pub const STREAM_CLOSED_GRACE_MS: i64 = 5_000;
+/// Silence after which `waybill work` has departed. No job can block its heartbeats.
+pub const WORKER_SILENCE_MS: i64 = 32_000;
+/// The time that a session has to open its next stream.
+pub const SESSION_GRACE_MS: i64 = 4_000;
+/// Interval between comments on a session's stream, since proxies close one that is idle.
+pub const SESSION_KEEPALIVE: Duration = Duration::from_secs(10);
+/// Interval between questions about sessions. A lost one's polls end before its jobs are visible.
+pub const SESSION_SYNC_PERIOD: Duration = Duration::from_millis(750);
+/// The time for which a session is followed after its last use, which covers its release.
+pub const SESSION_FOLLOWED_FOR: Duration = Duration::from_secs(10);
 /// Inactivity after which a client that works without a telemetry stream is lost. Clients send
 /// heartbeats every ten seconds.
 pub const STREAMLESS_GRACE_MS: i64 = 15_000;
@@ -67,8 +77,10 @@ pub const TERMINATION_GRACE_MS: i64 = 5_000;
 pub const SETTINGS_WAIT: Duration = Duration::from_secs(1);
 /// A gap this long between departure scans means that the sidecar stalled, not its clients.
 pub const STALL_THRESHOLD_MS: i64 = 30_000;
+/// The same for `waybill work` and sessions, which depart sooner.
+pub const SHORT_STALL_MS: i64 = 3_000;
 /// Interval between scans for departed clients.
-pub const DEPARTURE_SCAN_MS: u64 = 1_000;
+pub const DEPARTURE_SCAN_MS: u64 = 500;
 /// Lower bound of the liveness report interval, which is a third of the broker's `clientGoneAfter`.
 pub const VOUCH_PERIOD_MIN: Duration = Duration::from_secs(1);
 /// Upper bound of the liveness report interval.

@@ -8,6 +8,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tracing::info;
 use waybill_net::remoting::server::Peer;
+use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::remoting::{Handover, VouchBody};
 
 use super::Broker;
@@ -102,7 +103,9 @@ impl Broker {
         let Some(liveness) = &self.liveness else { return Handover::default() };
         let now = self.now();
         let moved = |client: &String| liveness.lock().moved(now, &body.sidecar_id, client);
-        let mut clients: Vec<_> = body.alive.iter().filter_map(moved).collect();
+        // The sidecars of a session ask for its leases themselves.
+        let mut clients: Vec<_> =
+            body.alive.iter().filter(|id| !is_session(id)).filter_map(moved).collect();
         let handover = self.core().settle.leases_to_adopt(&mut clients);
         liveness.lock().settle(&clients);
         handover
@@ -121,6 +124,7 @@ impl Broker {
     /// The store rejects writes. The next call retries the same clients.
     pub async fn release_lost_clients(&self) -> Result<u64, BrokerError> {
         self.core().state.expire_drains();
+        self.core().settle.expire_sessions();
         self.release_expired(self.expired_clients()).await
     }
 

@@ -115,6 +115,7 @@ impl Core {
         core.state.restore_lite()?;
         core.settle.prolong_restored_leases();
         core.settle.cut_off_restored(stranded);
+        core.settle.restore_sessions();
         core.state.save_lease_clock(false);
         Ok(core)
     }

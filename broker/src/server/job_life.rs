@@ -62,6 +62,8 @@ async fn apply(
     let group = required_field(command, "consumerGroup")?;
     let core = broker.core();
     let topic = required_field(command, "topic")?;
+    let ends = reports.iter().filter(|(_, report)| report.outcome.ends_delivery());
+    core.settle.end_session_jobs((group, topic), ends.map(|(delivery, _)| *delivery));
     let mut effects = core.settle.report(group, topic, reports).await?;
     for (effect, (delivery, report)) in effects.iter_mut().zip(reports) {
         // Only the repeat of an accepted outcome succeeds without an effect.

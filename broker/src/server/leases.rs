@@ -1,8 +1,9 @@
-//! Waybill's requests about leases and their holders: LIST_LEASES and DRAIN_WORKERS.
+//! Waybill's requests about leases and their holders: LIST_LEASES, SYNC_SESSIONS and DRAIN_WORKERS.
 
 use std::collections::BTreeMap;
 
-use waybill_protocol::internal::members::{LONG_OUTAGE_END, UPTIME_MS};
+use waybill_protocol::internal::members::{CANCELLED_JOBS, LONG_OUTAGE_END, UPTIME_MS};
+use waybill_protocol::internal::sessions::{SESSIONS_MAX, SessionQuery, SessionUpdates};
 use waybill_protocol::remoting::admin::{GroupLeaseSettings, LeaseList};
 use waybill_protocol::remoting::{
     CLIENT_SLOTS, Command, DrainList, GroupOverrides, HOLDER_ENDS_IN_MS, JsonBody as _, SLOT_EPOCH,
@@ -10,14 +11,39 @@ use waybill_protocol::remoting::{
 
 use super::{HandlerResult, bounded_body, ok, ok_json, optional_number, selector_field};
 use crate::Broker;
-use crate::core::LeaseQuery;
 use crate::core::ledger::DeliveryRef;
+use crate::core::{ClientDirectory as _, LeaseQuery};
 use crate::error::BrokerError;
 use crate::limits;
 
 pub(super) fn drain_workers(broker: &Broker, command: &Command) -> HandlerResult {
     broker.core().state.drain_workers(&DrainList::from_json(bounded_body(command)?)?)?;
     Ok(ok())
+}
+
+pub(super) fn sync_sessions(broker: &Broker, command: &Command) -> HandlerResult {
+    let SessionQuery { sessions } = command.json()?;
+    if broker.config().client_gone_after == 0 {
+        return Err(BrokerError::NotSupported("sessions need clientGoneAfter".into()));
+    }
+    if sessions.len() > SESSIONS_MAX {
+        let reason = format!("a request has at most {SESSIONS_MAX} sessions");
+        return Err(BrokerError::InvalidParameter(reason));
+    }
+    broker.record_contact(command, &Vec::from_iter(sessions.iter().map(|it| &it.client)));
+    let (core, mut updates, mut jobs) = (broker.core(), SessionUpdates::default(), 0);
+    for known in sessions {
+        // The others keep their versions, and so are answered later.
+        if jobs >= limits::LEASE_LIST_MAX {
+            break;
+        }
+        let is_connected = broker.is_alive(&known.client);
+        if let Some(state) = core.settle.session_state(known, is_connected) {
+            jobs += state.leases.len() + state.stops.len();
+            updates.sessions.push(state);
+        }
+    }
+    Ok(ok_json(&updates))
 }
 
 pub(super) fn list(broker: &Broker, command: &Command) -> HandlerResult {
@@ -77,6 +103,10 @@ pub(super) fn list(broker: &Broker, command: &Command) -> HandlerResult {
     };
     let mut answer = ok_json(&answer);
     epoch.inspect(|epoch| answer.ext.set_number(SLOT_EPOCH, *epoch));
+    let revoked = core.inspect.revoked_at_work(&query);
+    if !revoked.is_empty() {
+        answer.ext.set(CANCELLED_JOBS, serde_json::json!(revoked).to_string());
+    }
     let back_ms = query.client.and_then(|client| broker.long_outage_end_ms(&client));
     back_ms.inspect(|ms| answer.ext.set_number(LONG_OUTAGE_END, *ms));
     ends_in_ms.inspect(|ms| answer.ext.set_number(HOLDER_ENDS_IN_MS, *ms));
@@ -102,6 +132,7 @@ fn query(command: &Command) -> Result<LeaseQuery, BrokerError> {
         offset: optional_number(command, "offset")?,
         // Only a sidecar that counts slots sends their number.
         skips_released: command.ext.get(CLIENT_SLOTS).is_some(),
+        repeated_attempt: command.ext.get("attemptId").map(str::to_owned),
         after,
     })
 }

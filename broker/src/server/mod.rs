@@ -169,6 +169,7 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         CHECK_CLIENT_CONFIG => pull::check_subscription(command),
         TAKE_TURN | END_TURN | QUERY_LOAD => group_limits::dispatch(broker, peer, command).await,
         DRAIN_WORKERS => leases::drain_workers(broker, command),
+        SYNC_SESSIONS => leases::sync_sessions(broker, command),
         LIST_LEASES => leases::list(broker, command),
         CANCEL_JOBS | RETRY_JOBS => jobs::change_selected(broker, command).await,
         CANCEL_MESSAGE | PREVIEW_CANCEL => jobs::cancel(broker, command).await,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::handle::TopicType;
+use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::lite::IS_LITE_CONSUMER;
 use waybill_protocol::remoting::codes::{canonical, own, response};
 use waybill_protocol::remoting::pop_info::{
@@ -18,7 +19,7 @@ use waybill_protocol::remoting::{
 use super::group_limits::cluster_view;
 use super::{HandlerResult, Peer, is_from_rocketmq, ok_with};
 use crate::Broker;
-use crate::core::{Notice, Pop, PopAnswer};
+use crate::core::{DeliveryRef, Notice, Pop, PopAnswer};
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -56,6 +57,20 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
     } else {
         broker.core().receive.pop(&pop, &peer.closed).await?
     };
+    if let Some(client) = pop.client_id.as_deref().filter(|id| is_session(id)) {
+        let PopAnswer { pop_time_ms, leases_max, ref messages, .. } = answer;
+        let deliveries = messages.iter().map(|it| DeliveryRef {
+            queue: it.queue,
+            offset: it.offset,
+            pop_time_ms,
+        });
+        broker.core().settle.add_session_jobs(
+            client,
+            (&pop.group, &pop.topic),
+            deliveries,
+            leases_max,
+        );
+    }
     let mut response = found(&answer);
     if pop.client_leases.is_some() && pop.slot_epoch.is_none() {
         let registered = broker.clients().members(&pop.group).take(2).count();

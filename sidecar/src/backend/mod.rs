@@ -22,6 +22,7 @@ mod remote;
 pub mod routes;
 mod send;
 mod service;
+mod sessions;
 mod state;
 mod types;
 mod users;

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use waybill_ops::{clock::Clock, config::Live};
+use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::remoting::Slots;
 
 use self::ignored::IgnoredDeliveries;
@@ -71,8 +72,12 @@ impl Sessions {
         config: Arc<Live<Config>>,
         clock: Arc<dyn Clock>,
     ) -> Self {
+        let mut table = ClientTable::default();
+        // Whoever pings later wants to bear longer silences.
+        table.worker_silence_ms =
+            table.worker_silence_ms.max(config.get().grpc_client_idle_time_ms);
         let inner = Inner {
-            table: Mutex::default(),
+            table: Mutex::new(table),
             ignored: Mutex::default(),
             members: Members::new(Arc::clone(&clock)),
             vouch,
@@ -118,6 +123,24 @@ impl Sessions {
             self.inner.producers.notify_one();
         }
         self.inner.registered.notify_waiters();
+        Ok(())
+    }
+
+    /// Records a stream of a worker's session. Only the first is news to the brokers.
+    pub(crate) fn open_stream(
+        &self,
+        client_id: &str,
+        profile: Profile,
+        number: u64,
+        link: &Arc<Link>,
+    ) -> Result<(), RegistryFull> {
+        let (now_ms, mut table) = (self.inner.clock.steady_ms(), self.inner.table.lock());
+        let stream: (u64, AdapterState) = (number, Arc::new(()));
+        if !table.continue_session(client_id, stream.clone(), link) {
+            table.register(now_ms, client_id, profile, Some(stream.clone()))?;
+            table.continue_session(client_id, stream, link);
+            self.arrived(&table, client_id);
+        }
         Ok(())
     }
 
@@ -308,7 +331,11 @@ impl Sessions {
         let (now_ms, mut table) = (self.inner.clock.steady_ms(), self.inner.table.lock());
         let (departures, has_brokers) =
             (table.sweep(now_ms, expired_ms), !table.brokers().is_empty());
-        departures.iter().for_each(|departed| self.inner.members.leave(&departed.client_id));
+        // A session may still receive here, and stays a member until it is known to be dead.
+        departures
+            .iter()
+            .filter(|it| !is_session(&it.client_id))
+            .for_each(|departed| self.inner.members.leave(&departed.client_id));
         drop(table);
         self.inner.ignored.lock().sweep(now_ms);
         for DepartedClient { client_id, forgotten, consumes, silent } in departures {
@@ -326,6 +353,8 @@ impl Sessions {
         let gap_ms = now_ms.saturating_sub(scanned_ms.swap(now_ms, Ordering::Relaxed));
         if gap_ms >= limits::STALL_THRESHOLD_MS {
             tracing::warn!(gap_ms, "sidecar stalled; the gap does not count as client inactivity");
+        }
+        if gap_ms >= limits::SHORT_STALL_MS {
             self.inner.table.lock().discount_stall(now_ms, gap_ms);
         }
         self.sweep();

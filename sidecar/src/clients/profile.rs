@@ -20,6 +20,8 @@ pub struct Profile {
     pub buffers: bool,
     /// The number of jobs that the consumer says it runs at once.
     pub concurrency: Option<u16>,
+    /// Only its stream proves its life, since its calls may reach any sidecar.
+    pub is_session: bool,
     /// The consumer reads lite topics.
     pub is_lite: bool,
     /// The group's rules as last sent to the consumer. They apply while no broker can be asked.

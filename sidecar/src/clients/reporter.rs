@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
+use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::remoting::AdoptableLease;
 
 use super::report::{LivenessAnswer, LivenessReport};
 use super::table::DepartureOutcome;
-use super::{Inner, Sessions, WrittenMessage};
+use super::{Inner, Sessions, SlotUsage, WrittenMessage};
 use crate::limits;
 use crate::receipts::{Holder, RenewalRule};
 
@@ -46,6 +47,12 @@ impl Sessions {
         }
     }
 
+    /// Returns the brokers that get reports, which needs a lookup only before the first.
+    pub(crate) async fn brokers(&self) -> Vec<String> {
+        let known: Vec<_> = self.inner.table.lock().brokers().iter().map(Arc::to_string).collect();
+        if known.is_empty() { self.inner.vouch.brokers().await } else { known }
+    }
+
     /// Wakes the reporters when the members or the connections change, until it is dropped.
     pub(super) async fn sample_members(&self) {
         let Inner { members, vouch, table, changed, .. } = &*self.inner;
@@ -56,13 +63,21 @@ impl Sessions {
             ticks.tick().await;
             let brokers = table.lock().brokers();
             let connections: Vec<_> = brokers.iter().map(|it| vouch.connection(it)).collect();
-            if members.sample(|client, group| vouch.slot_usage(client, group))
+            if members.sample(|client, group| self.slot_usage(client, group))
                 || connections != known
             {
                 changed.send_replace(());
             }
             known = connections;
         }
+    }
+
+    fn slot_usage(&self, client: &str, group: &str) -> Option<SlotUsage> {
+        if !is_session(client) {
+            return self.inner.vouch.slot_usage(client, group);
+        }
+        // Its slots are the number that it has stated.
+        Some(SlotUsage { slots: 0, leases: self.inner.receipts.unfinished(client).len() })
     }
 
     /// Reports changes at once, and all present consumers periodically.
@@ -190,6 +205,7 @@ impl Sessions {
         others.retain(|other| broker.is_some_and(|broker| broker != other));
         self.inner.receipts.client_lost_except(client_id, &others);
         if is_news {
+            self.inner.members.leave(client_id);
             tracing::info!(client_id, "the client has left");
         }
     }

@@ -98,6 +98,15 @@ impl<S> Client<S> {
         self.presence == Presence::Alive
     }
 
+    fn is_session(&self) -> bool {
+        self.profile.as_ref().is_some_and(|profile| profile.is_session)
+    }
+
+    /// Returns whether it is `waybill work`, the only other client that states its concurrency.
+    fn is_own_worker(&self) -> bool {
+        self.profile.as_ref().is_some_and(|it| it.concurrency.is_some() && !it.is_session)
+    }
+
     fn set_presence(&mut self, now_ms: i64, presence: Presence) {
         (self.presence, self.changed_ms, self.fate) = (presence, now_ms, None);
     }
@@ -113,12 +122,14 @@ impl<S> Client<S> {
     }
 
     /// Returns whether the grace period of a present client is over.
-    fn departs(&self, idle_ms: i64) -> bool {
+    fn departs(&self, idle_ms: i64, worker_silence_ms: i64) -> bool {
         let grace_ms = match self.streamless {
+            _ if self.is_session() => limits::SESSION_GRACE_MS,
             true => limits::STREAMLESS_GRACE_MS,
             false => limits::STREAM_CLOSED_GRACE_MS,
         };
-        self.is_present() && self.stream.is_none() && idle_ms >= grace_ms
+        let is_frozen = self.is_own_worker() && idle_ms >= worker_silence_ms;
+        self.is_present() && (is_frozen || (self.stream.is_none() && idle_ms >= grace_ms))
     }
 }
 
@@ -149,11 +160,17 @@ pub(super) struct ClientTable<S> {
     /// The number of clients that have a profile.
     registered: usize,
     unreported: PendingReports,
+    pub(super) worker_silence_ms: i64,
 }
 
 impl<S> Default for ClientTable<S> {
     fn default() -> Self {
-        Self { clients: HashMap::new(), registered: 0, unreported: PendingReports::default() }
+        Self {
+            clients: HashMap::new(),
+            registered: 0,
+            unreported: PendingReports::default(),
+            worker_silence_ms: limits::WORKER_SILENCE_MS,
+        }
     }
 }
 
@@ -233,6 +250,22 @@ impl<S> ClientTable<S> {
         self.clients.get_mut(client_id).filter(|client| client.profile.is_some())
     }
 
+    /// Finds a registered client whose calls are signs of life.
+    fn find_caller(&mut self, client_id: &str) -> Option<&mut Client<S>> {
+        self.find_registered(client_id).filter(|client| !client.is_session())
+    }
+
+    /// Gives a registered session its next stream. Returns false if there is no such session.
+    pub(super) fn continue_session(
+        &mut self,
+        client_id: &str,
+        stream: (u64, S),
+        link: &Arc<Link>,
+    ) -> bool {
+        let client = self.find_registered(client_id).filter(|client| client.is_session());
+        client.map(|it| (it.stream, it.link) = (Some(stream), Some(Arc::clone(link)))).is_some()
+    }
+
     /// Records that a telemetry stream closed, unless a newer one has replaced it.
     pub(super) fn stream_closed(&mut self, now_ms: i64, client_id: &str, stream: u64) {
         let Some(client) = self.clients.get_mut(client_id) else { return };
@@ -249,7 +282,7 @@ impl<S> ClientTable<S> {
         client_id: &str,
         link: Option<&Arc<Link>>,
     ) -> bool {
-        let Some(client) = self.find_registered(client_id) else { return false };
+        let Some(client) = self.find_caller(client_id) else { return false };
         client.active_ms = now_ms;
         if client.link.as_ref().map(Arc::as_ptr) != link.map(Arc::as_ptr) {
             client.link = link.cloned();
@@ -266,16 +299,19 @@ impl<S> ClientTable<S> {
 
     /// Records the start of a waiting call. [`Self::call_ended`] must follow.
     pub(super) fn call_began(&mut self, client_id: &str) {
-        if let Some(client) = self.find_registered(client_id) {
+        if let Some(client) = self.find_caller(client_id) {
             client.calls += 1;
         }
     }
 
     /// Records that a waiting call was answered or lost its connection.
     pub(super) fn call_ended(&mut self, now_ms: i64, client_id: &str) {
-        if let Some(client) = self.find_registered(client_id) {
+        if let Some(client) = self.find_caller(client_id) {
             client.calls = client.calls.saturating_sub(1);
-            client.active_ms = now_ms;
+            // A frozen client's poll ends too.
+            if !client.is_own_worker() {
+                client.active_ms = now_ms;
+            }
         }
     }
 
@@ -312,9 +348,12 @@ impl<S> ClientTable<S> {
         known
     }
 
-    /// Excludes the last `gap_ms` from every client's inactivity.
+    /// Excludes the last `gap_ms` from the inactivity of the clients for which it matters.
     pub(super) fn discount_stall(&mut self, now_ms: i64, gap_ms: i64) {
-        for client in self.clients.values_mut() {
+        let is_long = gap_ms >= limits::STALL_THRESHOLD_MS;
+        for client in
+            self.clients.values_mut().filter(|it| is_long || it.is_own_worker() || it.is_session())
+        {
             client.active_ms =
                 client.active_ms.saturating_add(gap_ms).min(now_ms).max(client.active_ms);
         }
@@ -331,8 +370,12 @@ impl<S> ClientTable<S> {
                 // The entry only serves stragglers and the brokers' answers.
                 return now_ms.saturating_sub(client.changed_ms) < limits::TERMINATION_GRACE_MS;
             }
-            let expired = is_registered && idle_ms >= expired_ms;
-            if client.calls > 0 || !(expired || client.departs(idle_ms)) {
+            let expired = match client.is_session() {
+                // Each of its streams brings its settings.
+                true => client.departs(idle_ms, self.worker_silence_ms),
+                false => is_registered && idle_ms >= expired_ms,
+            };
+            if client.calls > 0 || !(expired || client.departs(idle_ms, self.worker_silence_ms)) {
                 return true;
             }
             let silent = client.is_only_silent();

@@ -83,6 +83,7 @@ impl Problem {
             | Self::NoEntry
             | Self::Report(_)
             | Self::TooManyEntries
+            | Self::SessionOfOtherGroup
             | Self::NoPublishingOrSubscription
             | Self::SettingsTooLarge => Code::BadRequest,
 

@@ -1,12 +1,13 @@
 //! An admitted call, and the names that it carries.
 
 use std::fmt::Write as _;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use hyper::header::HeaderName;
 use hyper::http::request::Parts;
 use serde_json::{Map, Value};
+use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::names::{in_namespace, validate_namespace};
 
 use super::errors::Failure;
@@ -20,6 +21,14 @@ const NAMESPACE: HeaderName = HeaderName::from_static("x-mq-namespace");
 const WORKER_BYTES_MAX: usize = 100;
 /// Precedes the worker's name in a receipt handle, so that an ack frees that worker's slot.
 pub(super) const WORKER_SEPARATOR: char = '~';
+/// Follows that separator if the name is that of a session.
+pub(super) const SESSION_MARK: char = '@';
+/// Names the callers on loopback, since every pod with its own sidecar has that address.
+static HOST: LazyLock<Option<String>> = LazyLock::new(|| {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname");
+    let host = host.or_else(|_| std::env::var("HOSTNAME")).ok()?;
+    Some(host.trim().to_owned()).filter(|host| is_name(host))
+});
 
 pub(super) struct Call<'a> {
     pub(super) core: &'a Arc<Messaging>,
@@ -43,19 +52,36 @@ impl Call<'_> {
 
     /// Returns the holder `WORKER@http@ACCESS_KEY`, whose slots no other user can fill.
     pub(super) fn holder(&self, worker: Option<&str>) -> Result<Caller, Failure> {
+        if let Some(session) = worker.and_then(|it| it.strip_prefix(SESSION_MARK)) {
+            return self.session(session);
+        }
         let mut id = String::with_capacity(64);
         if let Some(worker) = worker {
-            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte);
-            if !(1..=WORKER_BYTES_MAX).contains(&worker.len()) || !worker.bytes().all(is_allowed) {
-                return Err(Failure::invalid(format!(
-                    "worker must be 1 to {WORKER_BYTES_MAX} letters, digits or any of - _ . :"
-                )));
-            }
-            id.push_str(worker);
+            id.push_str(worker_name(worker)?);
         } else if let Some(peer) = self.link.peer {
-            let _infallible = write!(id, "{}", peer.ip());
+            match HOST.as_deref().filter(|_| peer.ip().is_loopback()) {
+                Some(host) => id.push_str(host),
+                None => _ = write!(id, "{}", peer.ip()),
+            }
         }
-        id.push_str("@http");
+        self.of_user(id + "@http")
+    }
+
+    /// Returns the holder `HOST@RANDOM@session@ACCESS_KEY`.
+    pub(super) fn session(&self, name: &str) -> Result<Caller, Failure> {
+        let id = format!("{name}@session");
+        let is_valid =
+            name.split_once('@').is_some_and(|(host, random)| is_name(host) && is_name(random));
+        if !(is_valid && name.len() <= WORKER_BYTES_MAX && is_session(&id)) {
+            return Err(Failure::invalid(format!(
+                "session must be HOST@RANDOM, new for each process and group, in up to \
+                 {WORKER_BYTES_MAX} letters, digits or any of - _ . :"
+            )));
+        }
+        self.of_user(id)
+    }
+
+    fn of_user(&self, mut id: String) -> Result<Caller, Failure> {
         if let Some(access_key) = self.identity.access_key() {
             id.extend(["@", access_key]);
         }
@@ -109,4 +135,17 @@ impl Call<'_> {
         }
         Ok(fields)
     }
+}
+
+fn is_name(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte);
+    (1..=WORKER_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
+}
+
+pub(super) fn worker_name(text: &str) -> Result<&str, Failure> {
+    is_name(text).then_some(text).ok_or_else(|| {
+        Failure::invalid(format!(
+            "worker must be 1 to {WORKER_BYTES_MAX} letters, digits or any of - _ . :"
+        ))
+    })
 }

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use super::routes::{Operation, ROUTES, Route, ValueType};
 use super::wire::{
     Ack, Entries, ErrorAnswer, Extend, Job, LeaseAnswer, LeaseAnswers, Message, Messages, Nack,
-    Receive, ReceiveAnswer, SendAnswer, SendAnswers,
+    OpenSession, Receive, ReceiveAnswer, SendAnswer, SendAnswers,
 };
 
 const FAILURES: [(&str, &str); 13] = [
@@ -86,7 +86,13 @@ fn bodies(route: &Route, schemas: &mut SchemaGenerator) -> (Option<Value>, Value
         Operation::Nack => lease_bodies::<Nack>(route, schemas),
         Operation::Extend => lease_bodies::<Extend>(route, schemas),
         Operation::Status | Operation::Cancel => (None, content::<Job>(schemas)),
-        Operation::Document => (None, content::<Map<String, Value>>(schemas)),
+        Operation::OpenSession => {
+            let events = json!({ "text/event-stream": { "schema": { "type": "string" } } });
+            (Some(content::<OpenSession>(schemas)), events)
+        }
+        Operation::CloseSession | Operation::Document => {
+            (None, content::<Map<String, Value>>(schemas))
+        }
     }
 }
 
@@ -123,7 +129,7 @@ fn parameters(route: &Route) -> Vec<Value> {
         };
         all.push(json!({ "name": name, "in": "query", "schema": schema }));
     }
-    if route.path.contains("{topic}") {
+    if route.path.contains("{topic}") || route.path.contains("{group}") {
         let name = json!({ "type": "string", "pattern": "^[a-zA-Z0-9_-]*$" });
         all.push(json!({ "name": "x-mq-namespace", "in": "header", "schema": name }));
     }

@@ -1,11 +1,12 @@
 //! Receives. Until the connection has taken the whole answer, a hang-up releases its messages.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
-use futures::stream;
+use futures::{future::BoxFuture, stream};
 use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
 use tonic::body::Body;
@@ -13,15 +14,16 @@ use waybill_protocol::job::{self, DeliveryToken};
 use waybill_protocol::message::{StoredMessage, properties, sys_flag};
 
 use super::body::{parse, signed};
-use super::call::{Call, WORKER_SEPARATOR};
+use super::call::{Call, SESSION_MARK, WORKER_SEPARATOR, worker_name};
 use super::errors::{Failure, Reply, json, json_response};
 use super::routes::decode;
 use super::wire::{self, ReceiveAnswer, ReceivedMessage};
 use crate::messaging::new_message::is_reserved;
 use crate::messaging::{
-    Delivery, FilterKind, LeaseSource, PoppedMessage, Problem, Profile, Receive, Subscription,
-    decompress, rules,
+    Caller, Delivery, FilterKind, LeaseSource, Messaging, PoppedMessage, Problem, Profile, Receive,
+    Subscription, decompress, delivery_name, rules,
 };
+use crate::slots::Intake;
 
 /// A longer answer is encoded part by part, as the caller reads it.
 const PART_BYTES: usize = 64 * 1024;
@@ -30,12 +32,37 @@ const MESSAGE_BYTES: usize = 512;
 const START: &[u8] = b"{\"messages\":[";
 const END: &[u8] = b"]}\n";
 
-pub(super) async fn answer(call: &Call<'_>) -> Reply {
-    let core = call.core;
+/// Reads a receive. Its wait needs nothing of the call, which holds a buffer of the connection.
+pub(super) fn begin(call: &Call<'_>) -> Result<BoxFuture<'static, Reply>, Failure> {
     let request: wire::Receive = parse(&call.body)?;
     let (group, topic) = (call.group()?, call.topic()?);
-    let subscription = Subscription { group: &group, topic: &topic };
-    let caller = call.holder(request.worker.as_deref())?;
+    let worker = match (&request.worker, &request.session) {
+        (worker, None) => worker.as_deref().map(worker_name).transpose()?.map(str::to_owned),
+        (None, Some(session)) => Some(format!("{SESSION_MARK}{session}")),
+        (Some(_), Some(_)) => return Err(Failure::both("worker", "session")),
+    };
+    let caller = call.holder(worker.as_deref())?;
+    let names =
+        Names { group, topic, shown_topic: decode(call.target.topic)?.into_owned(), worker };
+    Ok(Box::pin(answer(Arc::clone(call.core), caller, names, request)))
+}
+
+struct Names {
+    group: String,
+    topic: String,
+    /// Without its namespace.
+    shown_topic: String,
+    worker: Option<String>,
+}
+
+async fn answer(
+    core: Arc<Messaging>,
+    caller: Caller,
+    mut names: Names,
+    request: wire::Receive,
+) -> Reply {
+    let subscription = Subscription { group: &names.group, topic: &names.topic };
+    let is_session = request.session.is_some();
     let permit = core.admit_receive(&caller, subscription).await?;
     if request.max == Some(0) {
         return Err(Failure::invalid("max must be 1 or more"));
@@ -45,9 +72,11 @@ pub(super) async fn answer(call: &Call<'_>) -> Reply {
         (None, Some(sql)) => rules::filter(FilterKind::Sql92, sql)?,
         (Some(_), Some(_)) => return Err(Failure::both("filter", "sql")),
     };
-    let invisible_ms = match signed("invisibleMs", request.invisible_ms)? {
-        Some(ms) => ms,
-        None => core.group_lease_ms(subscription).await?,
+    let lease = match signed("invisibleMs", request.invisible_ms)? {
+        Some(_) if is_session => return Err(Failure::both("invisibleMs", "session")),
+        None if is_session => LeaseSource::Sidecar { fallback_ms: None },
+        Some(ms) => LeaseSource::Client(ms),
+        None => LeaseSource::Client(core.group_lease_ms(subscription).await?),
     };
     let wait_ms = signed("waitMs", request.wait_ms)?.unwrap_or(i64::MAX);
     let receive = Receive {
@@ -55,9 +84,14 @@ pub(super) async fn answer(call: &Call<'_>) -> Reply {
         wait_ms,
         filter,
         attempt_id: request.attempt_id,
-        ..Receive::new(Profile::consumer(&group), LeaseSource::Client(invisible_ms))
+        intake: Intake::OnDemand,
+        ..Receive::new(Profile::consumer(&names.group), lease)
     };
-    let delivery = match core.receive(&caller, permit, receive).await {
+    let received = match is_session {
+        true => core.receive_in_session(&caller, permit, receive).await,
+        false => core.receive(&caller, permit, receive).await,
+    };
+    let delivery = match received {
         Ok(delivery) => delivery,
         Err(Problem::NoNewMessage | Problem::NoMatchingMessage) => {
             return Ok(json(&ReceiveAnswer::default()));
@@ -68,13 +102,20 @@ pub(super) async fn answer(call: &Call<'_>) -> Reply {
         }
         Err(problem) => return Err(problem.into()),
     };
+    let invisible_ms = match lease {
+        LeaseSource::Client(ms) => ms,
+        LeaseSource::Sidecar { .. } => {
+            delivery.unwritten().first().map_or(0, |it| it.handle.invisible_time)
+        }
+    };
+    // With a name in the handle, every sidecar takes an extension as that worker's sign of life.
+    let default_name = caller.client_id.split('@').next().filter(|name| !name.is_empty());
+    names.worker = names.worker.or_else(|| default_name.map(str::to_owned));
     let writer = AnswerWriter {
         delivery: Some(delivery),
         encoded: 0,
-        group,
-        topic,
-        shown_topic: decode(call.target.topic)?.into_owned(),
-        worker: request.worker,
+        names,
+        is_session,
         invisible_until: core.clock.now_ms().saturating_add(invisible_ms),
         body_max: core.body_max(),
     };
@@ -86,10 +127,8 @@ struct AnswerWriter {
     delivery: Option<Delivery>,
     /// The number of messages in the parts so far.
     encoded: usize,
-    group: String,
-    topic: String,
-    shown_topic: String,
-    worker: Option<String>,
+    names: Names,
+    is_session: bool,
     invisible_until: i64,
     body_max: usize,
 }
@@ -129,13 +168,18 @@ impl AnswerWriter {
     }
 
     fn convert(&self, popped: &PoppedMessage) -> ReceivedMessage {
-        let stored = &popped.message;
+        let (stored, handle) = (&popped.message, &popped.handle);
+        let delivery =
+            (handle.queue_id.cast_unsigned(), handle.offset.cast_unsigned(), handle.pop_time);
         let mut message = ReceivedMessage {
             message_id: popped.message_id.clone(),
-            topic: self.shown_topic.clone(),
+            topic: self.names.shown_topic.clone(),
             born_timestamp: stored.born_timestamp,
             store_timestamp: stored.store_timestamp,
             receipt_handle: self.receipt_handle(popped),
+            delivery: self
+                .is_session
+                .then(|| delivery_name(&handle.broker_name, &self.names.topic, delivery)),
             delivery_attempt: stored.reconsume_times.saturating_add(1),
             invisible_until: self.invisible_until,
             ..ReceivedMessage::default()
@@ -145,9 +189,9 @@ impl AnswerWriter {
     }
 
     fn receipt_handle(&self, popped: &PoppedMessage) -> String {
-        let (group, topic) = (self.group.clone(), self.topic.clone());
+        let (group, topic) = (self.names.group.clone(), self.names.topic.clone());
         let token = DeliveryToken { group, topic, handle: popped.handle.clone() };
-        handle_text(&token, self.worker.as_deref())
+        handle_text(&token, self.names.worker.as_deref())
     }
 }
 

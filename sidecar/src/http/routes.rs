@@ -17,6 +17,8 @@ pub(super) enum Operation {
     Extend,
     Status,
     Cancel,
+    OpenSession,
+    CloseSession,
     Document,
 }
 
@@ -30,7 +32,11 @@ pub(super) enum ValueType {
 
 impl Operation {
     pub(super) fn method(self) -> &'static str {
-        if matches!(self, Self::Status | Self::Document) { "GET" } else { "POST" }
+        match self {
+            Self::Status | Self::Document => "GET",
+            Self::CloseSession => "DELETE",
+            _ => "POST",
+        }
     }
 
     pub(super) fn parameters(self) -> &'static [(&'static str, ValueType)] {
@@ -150,6 +156,18 @@ pub(super) const ROUTES: &[Route] = &[
         summary: "Cancel the unfinished job with a key",
     },
     Route {
+        name: "openSession",
+        operation: Operation::OpenSession,
+        path: "/v1/groups/{group}/sessions",
+        summary: "Keep a worker's leases while a stream of events is open",
+    },
+    Route {
+        name: "closeSession",
+        operation: Operation::CloseSession,
+        path: "/v1/groups/{group}/sessions/{session}",
+        summary: "End a session, and give its jobs back",
+    },
+    Route {
         name: "openapi",
         operation: Operation::Document,
         path: "/v1/openapi.json",
@@ -191,7 +209,7 @@ impl<'a> Target<'a> {
             match expected {
                 "{topic}" => target.topic = segment,
                 "{group}" => target.group = segment,
-                "{id}" => target.id = segment,
+                "{id}" | "{session}" => target.id = segment,
                 "{key}" => target.key = Some(segment),
                 "{handle}" => target.handle = Some(segment),
                 _ if expected == segment => {}

@@ -18,6 +18,8 @@ pub enum Problem {
     ClientIdRequired,
     #[error("client id cannot be longer than {} bytes", limits::CLIENT_ID_BYTES)]
     ClientIdTooLong,
+    #[error("this session belongs to another group; use a name of its own for each group")]
+    SessionOfOtherGroup,
     #[error("cannot find client settings for this client")]
     NoSettings,
     #[error("a client of this type has no {0}")]

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::future::ready;
 
 use futures::future::join_all;
+use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::job::{
     DeliveryToken, ERROR_BYTES_MAX, JobOutcome, Report, ReportAnswer, ReportBatch, ReportEntry,
     shorten_error,
@@ -123,11 +124,13 @@ impl Messaging {
     ) -> Result<Vec<ReportResult>, Problem> {
         let Some(first) = tokens.first() else { return Ok(Vec::new()) };
         let plain_ack = Report::from(JobOutcome::Succeed);
-        // RocketMQ's acks can be combined, but do not say that they came too late.
+        // RocketMQ's acks can be combined, but do not say that they came too late, or that a
+        // session has ended the job itself.
         let now_ms = self.clock.now_ms();
         if batch.entries.iter().all(|entry| entry.report == plain_ack)
             && tokens.iter().all(|token| token.handle.next_visible_time() > now_ms)
             && !self.messages.keeps_results(&first.group)
+            && !is_session(&caller.client_id)
         {
             let results = self.settle_tokens(caller, &tokens, Outcome::Done).await?;
             // Only a report counts after a redelivery. It repeats the others, which does no harm.

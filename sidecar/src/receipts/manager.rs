@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::{
     handle::ReceiptHandle,
+    internal::sessions::SessionLease,
     remoting::{AdoptableLease, ConfirmedDeliveries},
 };
 
@@ -135,6 +136,18 @@ impl Receipts {
             tracing::info!(leases, "adopted leases that another sidecar delivered");
         }
         self.shared.notify_overload();
+    }
+
+    /// Applies the list of a client's leases for which a broker was asked `age` ago.
+    pub(crate) fn sync_leases(&self, names: (&str, &str), listed: &[SessionLease], age: Duration) {
+        let age_ms = i64::try_from(age.as_millis() + 1).unwrap_or(i64::MAX);
+        self.shared.with(|core, now| core.sync_leases(now, names, listed, now - age_ms));
+        self.shared.notify_overload();
+    }
+
+    /// Stops renewing a session's leases, without releasing them.
+    pub(crate) fn hand_over(&self, client: &str) {
+        self.shared.with(|core, _| core.hand_over(client));
     }
 
     /// Returns a ticket with the delivery's newest handle, or with `client_handle` if it is

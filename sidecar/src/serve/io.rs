@@ -99,6 +99,12 @@ impl AsyncRead for ClientIo {
         if !this.opening.is_empty() {
             let taken = this.opening.len().min(into.remaining());
             into.put_slice(this.opening.drain(..taken).as_slice());
+            // A first read with only these bytes would double the connection's buffer for good.
+            if into.remaining() > 0
+                && let Poll::Ready(Err(error)) = Pin::new(&mut this.socket).poll_read(context, into)
+            {
+                this.link.failed(&error);
+            }
             return Poll::Ready(Ok(()));
         }
         let before = into.filled().len();

@@ -15,6 +15,8 @@ pub enum Intake {
     PoolWithLossyAcks,
     /// It begins all of them at once, so only its slots keep it from overload.
     Unbounded,
+    /// It asks only for jobs that it can begin, and its acks may reach any sidecar.
+    OnDemand,
 }
 
 /// Identifies a delivery.

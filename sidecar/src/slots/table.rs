@@ -361,6 +361,11 @@ pub(crate) struct PendingRecount {
 }
 
 impl PendingRecount {
+    /// Returns whether this sidecar will see the ack that frees the slot of a cancelled job.
+    pub(crate) fn sees_acks(&self) -> bool {
+        self.recount.arrival.is_none() && self.intake != Intake::OnDemand
+    }
+
     /// Returns the unexpired leases that nobody renews, each with its remaining time.
     pub(crate) fn unrenewed_leases(&self) -> Vec<(LeaseKey, i64)> {
         self.member.with(|member, now| member.unrenewed_leases(now))

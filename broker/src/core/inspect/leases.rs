@@ -6,7 +6,11 @@ use waybill_protocol::remoting::admin::LeaseView;
 
 use super::Inspector;
 use crate::core::ledger::Lease;
+use crate::core::receive::pop::request::attempt_hash;
 use crate::error::BrokerError;
+
+/// The longest time for which a revoked job keeps its slot, in case its ack is never seen.
+const REVOKED_MS: i64 = 900_000;
 
 /// Selects leases. A field that is `None` matches everything.
 #[derive(Debug, Clone, Default)]
@@ -19,6 +23,8 @@ pub struct LeaseQuery {
     pub client: Option<String>,
     /// Whether to leave out the leases that this client has released, which occupy no slot.
     pub skips_released: bool,
+    /// Leaves out the leases of this receive, whose answer the client has missed.
+    pub repeated_attempt: Option<String>,
     /// Queue id.
     pub queue: Option<u32>,
     /// Offset in the queue.
@@ -63,6 +69,7 @@ impl Inspector {
             }
             None => None,
         };
+        let missed = attempt_hash(query.repeated_attempt.as_deref());
         let mut views = Vec::new();
         for (group, topic) in
             groups.iter().flat_map(|group| topics.iter().map(move |topic| (group, topic)))
@@ -74,6 +81,7 @@ impl Inspector {
             let (group, topic) = (&group.config, &topic.config);
             let wanted = |(queue, offset, lease): &(u32, u64, &Lease)| {
                 !lease.is_deferred()
+                    && (missed == 0 || missed != lease.attempt_id_hash)
                     && holder.is_none_or(|holder| holder == lease.holder)
                     && query.wants(&group.group_name, &topic.topic_name, *queue, *offset)
             };
@@ -111,6 +119,30 @@ impl Inspector {
             }
         }
         Ok(views)
+    }
+
+    /// For a count of slots, returns the revoked deliveries on which the client may still work.
+    ///
+    /// A job in its buffer loses nothing unless another worker could fall idle first.
+    pub(crate) fn revoked_at_work(&self, query: &LeaseQuery) -> Vec<(String, u32, u64, i64)> {
+        let (state, now_ms) = (&*self.state, self.state.now());
+        let group = query.group.as_ref().filter(|_| query.skips_released);
+        let Some(group) = group.and_then(|name| state.catalog.group(name)) else {
+            return Vec::new();
+        };
+        let holder = state.holders.find(query.client.as_deref());
+        let mut revoked = state.journal.revoked_since(now_ms - REVOKED_MS, (group.id, holder));
+        let client = query.client.as_deref().unwrap_or_default();
+        if !revoked.is_empty()
+            && !state.members.lock().has_other(now_ms, &group.config.group_name, client)
+        {
+            revoked.clear();
+        }
+        let named = revoked.into_iter().filter_map(|(queue, offset, pop_time_ms)| {
+            let topic = state.catalog.topic_by_id(queue.topic)?.config.topic_name.clone();
+            Some((topic, queue.queue, offset, pop_time_ms))
+        });
+        named.collect()
     }
 
     pub(super) fn lease_view(

@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use waybill_protocol::internal::sessions::is_session;
+
 use super::Ledger;
 use super::types::{ChangedBy, DeliveryRef, Lease, LeaseChange, LeaseEvent, LedgerChange};
 
@@ -27,7 +29,7 @@ const HTTP_LEFT_MAX_MS: i64 = 120_000;
 pub(crate) enum Reconnect {
     /// A published gRPC client pauses ever longer between its tries.
     Backoff,
-    /// `waybill work` keeps trying.
+    /// `waybill work` and sessions keep trying.
     Prompt,
     /// An HTTP worker connects when it has a call to make.
     PerCall,
@@ -38,7 +40,7 @@ impl Reconnect {
     pub(crate) fn of(client: &str) -> Self {
         if client.split('@').nth(1) == Some("http") {
             Self::PerCall
-        } else if client.split('@').any(|part| part == "waybill-work") {
+        } else if is_session(client) || client.split('@').any(|part| part == "waybill-work") {
             Self::Prompt
         } else {
             Self::Backoff

@@ -91,7 +91,7 @@ impl Settler {
         Handover { leases: leases.collect(), busy_ms: busy.collect(), ..Handover::default() }
     }
 
-    fn adoptable(
+    pub(super) fn adoptable(
         &self,
         group_topic: &GroupTopic,
         queue: u32,

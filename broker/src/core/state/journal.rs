@@ -12,6 +12,8 @@ use waybill_store::QueueKey;
 
 /// Entries per ring: 1.5 MiB.
 const ENTRIES_MAX: usize = 32_768;
+/// So many fit into a field of a response.
+const REVOKED_MAX: usize = 128;
 
 /// The cause of a delivery's end.
 #[derive(Clone, Copy)]
@@ -75,16 +77,30 @@ impl Ring {
     }
 }
 
-/// Both rings. No other lock is taken under theirs.
+/// All rings. No other lock is taken under theirs.
 pub(in crate::core) struct Journal {
     pub(in crate::core) acks: Mutex<Ring>,
     pub(in crate::core) failures: Mutex<Ring>,
+    /// The renewed leases that a cancellation or a timeout has ended, for counts of slots.
+    pub(in crate::core) revoked: Mutex<Ring>,
 }
 
 impl Journal {
     pub(in crate::core) fn new(now_ms: i64) -> Self {
         let ring = || Mutex::new(Ring { entries: VecDeque::new(), since_ms: now_ms });
-        Self { acks: ring(), failures: ring() }
+        Self { acks: ring(), failures: ring(), revoked: ring() }
+    }
+
+    /// Returns queue, offset and pop time of the latest revoked jobs of a group and a holder.
+    pub(in crate::core) fn revoked_since(
+        &self,
+        since_ms: i64,
+        of: (u32, u32),
+    ) -> Vec<(QueueKey, u64, i64)> {
+        let ring = self.revoked.lock();
+        let recent = ring.entries.iter().rev().take_while(|it| it.end_ms > since_ms);
+        let own = recent.filter(|it| (it.group, it.holder) == of).take(REVOKED_MAX);
+        own.map(|it| (it.queue, it.offset, it.pop_time_ms)).collect()
     }
 
     /// Returns the deliveries of one message to all groups, oldest first.

@@ -254,6 +254,11 @@ async fn row(code: i32) -> bool {
             let all = body(&rig.ok(ask.with_body(others.to_string())).await);
             assert_eq!(all, json!({"t": ["far", "g"]}));
         }
+        own::SYNC_SESSIONS => {
+            let query = json!({"sessions": [{"client": "a@1@session", "group": "g"}]});
+            let answer = body(&rig.ok(ask.with_body(query.to_string())).await);
+            assert_eq!(answer["sessions"][0]["client"], "a@1@session");
+        }
         own::DRAIN_WORKERS => {
             let list = |host: &str| json!({"group": "g", "workers": {host: {}}}).to_string();
             rig.ok(ask.clone().with_body(list("pod"))).await;

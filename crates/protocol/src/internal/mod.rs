@@ -1,6 +1,7 @@
 //! Types that only Waybill's own programs exchange. They are not part of the public interface.
 
 pub mod members;
+pub mod sessions;
 pub mod turns;
 
 /// Ext field of the response that a job is not found: the store time of a dropped job of its key.

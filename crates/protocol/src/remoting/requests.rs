@@ -255,6 +255,8 @@ requests! {
     BATCH_CHANGE_MESSAGE_INVISIBLETIME: SuperUser,    Never,       Read,    [];
     /// Marks renewed leases as received by their client. Body: `ConfirmedDeliveries`.
     CONFIRM_DELIVERIES = 200920:      SuperUser,    Never,       Read,    [];
+    /// Returns the jobs of workers' sessions. Body: `SessionQuery`. Response: `SessionUpdates`.
+    SYNC_SESSIONS = 200921:           SuperUser,    Never,       Read,    [];
     /// Applies the reports of workers. Header: consumerGroup, topic. Body: `ReportBatch`.
     /// Response: `ReportAnswers`.
     REPORT_JOBS = 200971:             Consume,      Never,       Read,    [];

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use waybill_protocol::internal::members::LONG_OUTAGE_END;
+use waybill_protocol::internal::members::{CANCELLED_JOBS, LONG_OUTAGE_END};
 use waybill_protocol::remoting::admin::{LeaseList, LeaseView};
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{CLIENT_SLOTS, ChangedBy, Command, SLOT_EPOCH};
@@ -31,12 +31,16 @@ impl MessageService {
         // By the clock, a consumer's next sidecar outbids its last one at the first try.
         let bid = due.least_bid.map(|least| least.max(self.inner.clock.now_ms().unsigned_abs()));
         bid.inspect(|bid| command.ext.set_number(SLOT_EPOCH, *bid));
+        // Another sidecar may have given the answer that this receive repeats.
+        if let (Intake::OnDemand, Some(id)) = (due.intake, &request.attempt_id) {
+            command.ext.set("attemptId", id.as_str());
+        }
         self.add_uptime(&mut command);
-        let (service, intake) = (self.clone(), due.intake);
+        let service = self.clone();
         tokio::spawn(async move {
             let brokers = service.watching_brokers().await;
             let lists =
-                brokers.iter().map(|broker| service.list_leases(broker, command.clone(), intake));
+                brokers.iter().map(|broker| service.list_leases(broker, command.clone(), &due));
             let (mut live, mut answered) = (Vec::new(), Vec::new());
             let mut highest = 0;
             for (broker, list) in brokers.iter().zip(join_all(lists).await) {
@@ -59,7 +63,7 @@ impl MessageService {
         &self,
         broker: &str,
         command: Command,
-        intake: Intake,
+        due: &PendingRecount,
     ) -> Option<(LeaseList, u64)> {
         let answer = self.ask(broker, command, RECOUNT_TIMEOUT - ANSWER_TIMEOUT).await.ok()?;
         let epoch = answer.ext.get(SLOT_EPOCH).and_then(|epoch| epoch.parse().ok()).unwrap_or(0);
@@ -67,10 +71,24 @@ impl MessageService {
             response::SUCCESS => {
                 let mut list: LeaseList = answer.json().ok()?;
                 // These jobs may have ended, and would then block their slots until the job timeout.
-                if intake == Intake::PoolWithLossyAcks
+                if due.intake == Intake::PoolWithLossyAcks
                     && let Some(Ok(end_ms)) = answer.ext.get(LONG_OUTAGE_END).map(str::parse::<i64>)
                 {
                     list.leases.retain(|lease| lease.pop_time >= end_ms);
+                }
+                // A handler that is not told of a cancellation or a timeout keeps its thread.
+                let cancelled = answer.ext.get(CANCELLED_JOBS).filter(|_| due.sees_acks());
+                let cancelled = cancelled.and_then(|it| serde_json::from_str::<Vec<_>>(it).ok());
+                for (topic, queue_id, offset, pop_time) in cancelled.unwrap_or_default() {
+                    let deadline = i64::MAX;
+                    list.leases.push(LeaseView {
+                        topic,
+                        queue_id,
+                        offset,
+                        pop_time,
+                        deadline,
+                        ..LeaseView::default()
+                    });
                 }
                 Some((list, epoch))
             }

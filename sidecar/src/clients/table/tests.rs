@@ -283,3 +283,16 @@ fn a_client_that_returned_is_not_reported_to_a_broker_that_missed_its_departure(
         assert_eq!(table.take_report(broker, false), LivenessReport::default());
     }
 }
+
+#[test]
+fn a_frozen_worker_departs_although_its_stream_is_open_and_its_poll_ends() {
+    let mut table = with_client();
+    let worker = Profile { concurrency: Some(2), ..profile() };
+    table.register(0, "w", worker, Some((2, ()))).expect("room");
+    table.call_began("w");
+    table.call_ended(20_000, "w");
+    table.discount_stall(30_000, 5_000);
+    assert_eq!(table.sweep(36_999, EXPIRED_MS), []);
+    assert_eq!(table.sweep(37_000, EXPIRED_MS), away("w"));
+    assert!(table.record_activity(50_000, "w", None), "it is back");
+}

@@ -33,7 +33,7 @@ pub(crate) use self::terms::{max_attempts, renews};
 use super::{Caller, Messaging, Permit, Problem, Subscription, lite, permissions, rules};
 use crate::backend::{BackendError, Filter, PopRequest, PopResult, PopStatus};
 use crate::clients::{ClientKind, GroupRules, MemberTerms, OpenReceive, Profile};
-use crate::slots::{Demand, Intake, hash};
+use crate::slots::{Demand, Intake, hash, stated};
 
 /// The interval at which a waiting receive checks for changed terms.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -41,8 +41,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Admits one receive of one subscription.
 #[derive(Debug)]
 pub struct ReceivePermit {
-    group: String,
-    topic: String,
+    pub(super) group: String,
+    pub(super) topic: String,
     call: Permit,
 }
 
@@ -216,8 +216,10 @@ impl Messaging {
 
     fn begin_receive(&self, pop: &PopRequest, profile: &Profile, slots: Slots) -> OpenReceive<'_> {
         let PopRequest { client_id: client, group, topic, .. } = pop;
+        let slots = stated::slots(slots, profile.concurrency);
         let terms = MemberTerms { client, group, subscribed: &profile.subscribed, slots };
-        let kind = profile.settings.is_none().then_some(ClientKind::Stateless);
+        let kind = if profile.is_session { ClientKind::Session } else { ClientKind::Stateless };
+        let kind = profile.settings.is_none().then_some(kind);
         self.sessions.members().begin_receive(kind, terms, topic)
     }
 
@@ -328,7 +330,7 @@ fn demand(
     }
     let source = hash((&pop.topic, pop.broker_name.as_ref().filter(|_| !anywhere)));
     // Any other consumer has chosen the size of its batch.
-    let has_pool = profile.buffers || profile.concurrency.is_some();
+    let has_pool = profile.buffers || (profile.concurrency.is_some() && !profile.is_session);
     let is_serial = has_pool && (pop.fifo || pop.is_lite);
     let attempt = pop.attempt_id.as_ref().map(hash);
     Demand { slots, messages, source, attempt, is_serial, intake, unrenewed_ms }

@@ -78,7 +78,9 @@ impl ReceiveTerms {
         let lease = source.terms(group, config);
         let buffers = profile.buffers && matches!(source, LeaseSource::Sidecar { .. });
         let configured = if profile.buffers { stated::configured(config) } else { None };
-        let slots = match stated::slots(slots, profile.concurrency.or(configured)) {
+        // A session keeps to its own number, and no single sidecar sees all its acks.
+        let concurrency = profile.concurrency.filter(|_| !profile.is_session);
+        let slots = match stated::slots(slots, concurrency.or(configured)) {
             // Such a consumer asks only for what it can begin.
             Slots::Auto if !buffers => Slots::Unlimited,
             slots => slots,

@@ -3,14 +3,21 @@
 //! The sidecar that delivers a message confirms that to the broker. The broker offers confirmed
 //! leases to every sidecar that the client reaches later. Two sidecars may renew the same lease.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+};
 
 use waybill_protocol::{
     handle::ReceiptHandle,
+    internal::sessions::SessionLease,
     remoting::{AdoptableLease, ConfirmedDeliveries},
 };
 
-use super::{ReceiptTable, entry::DueAction};
+use super::{
+    DropReason, ReceiptTable,
+    entry::{DueAction, TrackedLease},
+};
 use crate::receipts::types::{Holder, Mode, ReceivedLease, RenewalRule};
 
 /// By this age a delivery has been written to its client, and quick work has been acknowledged.
@@ -78,6 +85,52 @@ impl ReceiptTable {
         self.adopted.insert(slot, now.saturating_sub(lease.age_ms.max(0)));
         self.set_deadline(now, slot, deadline);
         true
+    }
+
+    /// Tracks the leases that a broker has listed for a session, and none that had ended before the
+    /// question at `asked`.
+    pub fn sync_leases(
+        &mut self,
+        now: i64,
+        (client, broker): (&str, &str),
+        listed: &[SessionLease],
+        asked: i64,
+    ) {
+        let mut live = HashSet::new();
+        for SessionLease { lease, is_adoptable, leases_max } in listed {
+            let is_new = *is_adoptable && self.adopt_lease(now, lease);
+            let holder = Holder { client, group: &lease.group, topic: &lease.topic };
+            let slot = lease.handle.parse().ok().and_then(|it| self.find_delivery(holder, &it));
+            if let Some(limit) =
+                slot.and_then(|slot| self.id_of(slot)).zip(*leases_max).filter(|_| is_new)
+            {
+                self.isolated.entry(client.into()).or_default().limits.push(limit);
+            }
+            live.extend(slot);
+        }
+        self.drop_unfinished(client, |table, slot, entry| {
+            let is_own =
+                table.names.targets.get(entry.target).is_some_and(|it| *it.broker == *broker);
+            is_own && entry.order.at() < asked && !live.contains(&slot)
+        });
+    }
+
+    /// Leaves a session's leases to the sidecar that has its stream.
+    pub fn hand_over(&mut self, client: &str) {
+        self.drop_unfinished(client, |_, _, _| true);
+    }
+
+    fn drop_unfinished(
+        &mut self,
+        client: &str,
+        select: impl Fn(&Self, u32, &TrackedLease) -> bool,
+    ) {
+        let client = self.names.find_client(client).and_then(|it| self.names.clients.get(it));
+        for id in client.map(|client| self.entries_of(&client.owners)).unwrap_or_default() {
+            if self.unfinished_entry(id).is_some_and(|entry| select(self, id.slot, entry)) {
+                self.drop_entry(id.slot, DropReason::Done);
+            }
+        }
     }
 
     /// Adopts no further lease.

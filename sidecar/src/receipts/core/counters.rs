@@ -5,7 +5,7 @@ use crate::receipts::changer::ChangeError;
 /// The reason a handle is no longer tracked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropReason {
-    /// Acked, or forwarded to the dead-letter topic.
+    /// Acked, or forwarded to the dead-letter topic; for a session also ended or renewed elsewhere.
     Done,
     /// The broker reported the handle as invalid.
     Gone,

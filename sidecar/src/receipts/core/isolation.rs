@@ -23,7 +23,7 @@ pub(super) type IsolatedClients = HashMap<Arc<str>, Isolation>;
 #[derive(Default)]
 pub(super) struct Isolation {
     /// Leases that limit the client's load, each with its limit.
-    limits: Vec<(Id, usize)>,
+    pub(super) limits: Vec<(Id, usize)>,
     /// Until then the client gets only suspects, which a busy broker would otherwise starve.
     reserved_until: i64,
 }
@@ -127,7 +127,7 @@ impl ReceiptTable {
         ids.into_iter().filter_map(|id| self.unfinished_entry(id))
     }
 
-    fn unfinished_entry(&self, id: Id) -> Option<&TrackedLease> {
+    pub(super) fn unfinished_entry(&self, id: Id) -> Option<&TrackedLease> {
         self.entries.get(self.slot_of(id)?).filter(|entry| {
             entry.operations == 0
                 && matches!(

@@ -3,6 +3,8 @@
 //! Clients start messages in delivery order. A buffered message therefore starts when an earlier
 //! one finishes, at the latest when the last of them does.
 
+use waybill_protocol::internal::sessions::is_session;
+
 use super::{ReceiptTable, completions::DeliveryOrder, entry::DueAction};
 
 /// The maximum number of cached group limits.
@@ -44,7 +46,13 @@ impl ReceiptTable {
         let entry = self.entries.get(slot)?;
         let owner = self.names.owners.get(entry.owner)?;
         let received = self.adopted_start(slot).unwrap_or(entry.order.at());
-        let since = owner.ends.before(entry.order).map_or(received, |ended| ended.max(received));
+        let buffers =
+            |_: &i64| self.names.clients.get(owner.client).is_none_or(|it| !is_session(&it.id));
+        let since = owner
+            .ends
+            .before(entry.order)
+            .filter(buffers)
+            .map_or(received, |ended| ended.max(received));
         Some(Work { since, limit_ms: self.limit_of(&owner.group) })
     }
 

@@ -11,7 +11,7 @@ use waybill_protocol::remoting::{Opening, SLOTS_RANGE, Slots};
 
 use self::recount::RECOUNT_FIRST_MS;
 pub use self::recount::Recount;
-use super::demand::{Demand, Grant, LeaseKey};
+use super::demand::{Demand, Grant, Intake, LeaseKey};
 use super::serial::SerialTimings;
 use super::unrenewed::UnrenewedJobs;
 use super::window::{FinishedJob, LONG_MS, THREADS_MAX, Window};
@@ -278,7 +278,14 @@ impl Member {
         let was_absent = demand.slots != Slots::Auto
             && self.polls.is_empty()
             && now - self.polled_ms >= ABSENT_MS;
-        if std::mem::replace(&mut self.demand, demand).slots != demand.slots || was_absent {
+        // If it asks for more than it seems to have room for, it has probably acked elsewhere.
+        let has_acked = demand.intake == Intake::OnDemand
+            && self.jobs.len() >= self.slots(now)
+            && !self.is_arriving();
+        if std::mem::replace(&mut self.demand, demand).slots != demand.slots
+            || was_absent
+            || has_acked
+        {
             self.arrive();
         }
         self.set_opening(self.window.opening);

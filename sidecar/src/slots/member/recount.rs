@@ -5,12 +5,14 @@ use std::collections::HashMap;
 use waybill_protocol::remoting::Slots;
 
 use super::{JobRole, Member};
-use crate::slots::demand::LeaseKey;
+use crate::slots::demand::{Intake, LeaseKey};
 
 /// The time for which a full consumer is quiet before a recount. It doubles while none finds a
 /// lease that has ended.
 pub(super) const RECOUNT_FIRST_MS: i64 = 250;
 const RECOUNT_LAST_MS: i64 = 16_000;
+/// The same for a consumer whose acks may reach any sidecar.
+const RECOUNT_ON_DEMAND_MS: i64 = 1_000;
 /// The most jobs that are remembered after their leases have ended.
 const LINGERING_MAX: usize = 256;
 
@@ -20,7 +22,7 @@ pub struct Recount {
     /// Only deliveries before this number can be missing from the answers.
     before: u64,
     /// The arrival that it clears up, in which case unknown leases are added.
-    arrival: Option<u64>,
+    pub(in crate::slots) arrival: Option<u64>,
 }
 
 impl Member {
@@ -69,6 +71,7 @@ impl Member {
             if let Some(job) = self.remove(now, number)
                 && recount.arrival.is_none()
                 && job.deadline_ms.is_none()
+                && self.demand.intake != Intake::OnDemand
             {
                 if self.lingering.len() >= LINGERING_MAX.min(self.slots(now)) {
                     self.lingering.pop_front();
@@ -88,6 +91,7 @@ impl Member {
         self.is_recounting = false;
         self.recount_after_ms = match has_changed {
             true => RECOUNT_FIRST_MS,
+            false if self.demand.intake == Intake::OnDemand => RECOUNT_ON_DEMAND_MS,
             false => (2 * self.recount_after_ms).min(RECOUNT_LAST_MS),
         };
     }

@@ -17,7 +17,8 @@ fn call(rig: &Guarded, credentials: &str, line: &str, body: &Value) -> Value {
     socket.write_all(format!("{line} HTTP/1.0\r\n{headers}\r\n\r\n{body}").as_bytes()).unwrap();
     let mut answer = String::new();
     socket.read_to_string(&mut answer).unwrap();
-    serde_json::from_str(answer.split_once("\r\n\r\n").expect("a head").1).expect("JSON")
+    let body = answer.split_once("\r\n\r\n").expect("a head").1;
+    serde_json::from_str(body.trim_start_matches("event: ready\ndata: ")).expect("JSON")
 }
 
 /// Sends a job with a key, and leases it.
@@ -47,6 +48,8 @@ fn row(name: &str, handle: &str) -> (Value, &'static str) {
         }
         "extend" => (extension, consumers),
         "extendBatch" => (json!({ "entries": [extension] }), consumers),
+        "openSession" => (json!({ "session": "a@1", "forMs": 1_000 }), "no-group"),
+        "closeSession" => (json!({}), "no-group"),
         "status" | "statusByKey" => (json!({}), "no-topic"),
         _ => panic!("the call {name} has no row"),
     }
@@ -65,9 +68,14 @@ async fn every_call_rejects_exactly_the_users_who_lack_its_right() {
             let job = running_job(&rig, &key);
             let [id, handle] = ["messageId", "receiptHandle"].map(|it| job[it].as_str().unwrap());
             let mut line = format!("{} {path}", method.to_uppercase());
-            for (part, value) in
-                [("topic", "t"), ("group", "g"), ("id", id), ("key", &key), ("handle", handle)]
-            {
+            for (part, value) in [
+                ("topic", "t"),
+                ("group", "g"),
+                ("id", id),
+                ("key", &key),
+                ("handle", handle),
+                ("session", "a@1"),
+            ] {
                 line = line.replace(&format!("{{{part}}}"), value);
             }
             let (body, rejected) = row(name, handle);

@@ -77,7 +77,7 @@ impl Pop {
 }
 
 /// Hashes an attempt id; 0 stands for none. Collisions within one client are negligible.
-pub(in crate::core::receive) fn attempt_hash(attempt_id: Option<&str>) -> u32 {
+pub(in crate::core) fn attempt_hash(attempt_id: Option<&str>) -> u32 {
     match attempt_id {
         None | Some("") => 0,
         Some(id) => java_hash(id).cast_unsigned().max(1),

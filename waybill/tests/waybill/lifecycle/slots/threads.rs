@@ -158,27 +158,29 @@ async fn each_slot_of_an_ordered_group_gets_another_message_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_slot_of_a_cancelled_job_is_the_last_to_be_filled() {
+async fn a_cancelled_job_keeps_its_slot_until_its_listener_returns() {
     let rig = BrokerRig::with_slots("a", "1").await;
     let sidecar = rig.sidecar("s", "").await;
-    let busy = Client::new(&sidecar.endpoint, "busy", "g").await;
-    let idle = Client::new(&sidecar.endpoint, "idle", "g").await;
+    let mut busy = Client::new(&sidecar.endpoint, "busy", "g").await;
+    let mut idle = Client::new(&sidecar.endpoint, "idle", "g").await;
     rig.fill("t", 1).await;
-    served(poll(&busy, "t", "a")).await;
+    let cancelled = served(poll(&busy, "t", "a")).await;
     let longest_waiting = poll(&busy, "t", "a");
     assert_waiting(&[&longest_waiting]).await;
+    let other = poll(&idle, "t", "a");
+    rig.until_polls(1).await;
     let mut cancel = Command::request(own::CANCEL_MESSAGE);
     for (key, value) in [("consumerGroup", "g"), ("topic", "t"), ("queueId", "0"), ("offset", "0")]
     {
         cancel.ext.set(key, value);
     }
     rig.ok(cancel).await;
-    rig.until_polls(1).await;
-    let later = poll(&idle, "t", "a");
-    rig.until_polls(2).await;
-    assert_waiting(&[&later]).await;
-    for next in [later, longest_waiting] {
-        rig.fill("t", 1).await;
-        assert_eq!(served(next).await.len(), 1);
-    }
+    rig.fill("t", 3).await;
+    let other = served(other).await;
+    assert_waiting(&[&longest_waiting]).await;
+    idle.ack_all(&other).await;
+    assert_eq!(served(poll(&idle, "t", "a")).await.len(), 1);
+    assert_waiting(&[&longest_waiting]).await;
+    busy.ack(&cancelled[0]).await;
+    assert_eq!(served(longest_waiting).await.len(), 1);
 }

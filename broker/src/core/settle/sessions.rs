@@ -1,0 +1,191 @@
+//! Tells sidecars which jobs a worker's session has, and which were taken from it.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use waybill_protocol::internal::sessions::{
+    KnownSession, SessionLease, SessionState, StopReason, StoppedJob, is_session,
+};
+use waybill_protocol::message::properties::UNIQ_KEY;
+
+use super::Settler;
+use crate::core::ledger::{DeliveryRef, Lease, LeaseState, MessageReader as _};
+use crate::core::state::candidates::LogCandidates;
+use crate::core::state::filter::Filter;
+use crate::core::state::group_topic::GroupTopic;
+use crate::core::state::sessions::{DeliveryKey, SessionJob};
+use crate::rows::lease_state::ReleaseCause;
+
+/// Sidecars renew ten seconds ahead, so a lease with less left than this is sent to them again.
+const OVERDUE_MS: i64 = 8_000;
+
+impl Settler {
+    /// Records what a pop has delivered to a session.
+    pub(crate) fn add_session_jobs(
+        &self,
+        client: &str,
+        (group, topic): (&str, &str),
+        deliveries: impl Iterator<Item = DeliveryRef>,
+        leases_max: Option<usize>,
+    ) {
+        let Ok(Some(of)) = self.state.group_topic_by_name(group, topic) else { return };
+        let Some(ledger) = of.open_ledger() else { return };
+        let (client, like) = (
+            client.into(),
+            SessionJob { topic: topic.into(), leases_max, ..SessionJob::default() },
+        );
+        for DeliveryRef { queue, offset, pop_time_ms } in deliveries {
+            let attempt_id_hash = ledger.get(queue, offset).map_or(0, |it| it.attempt_id_hash);
+            let job = SessionJob { attempt_id_hash, ..like.clone() };
+            self.add_session_job(&client, (of.job(queue, offset), pop_time_ms), job);
+        }
+    }
+
+    fn add_session_job(&self, client: &Arc<str>, key: DeliveryKey, job: SessionJob) {
+        let now_ms = self.state.now();
+        if !self.state.sessions.lock().add(now_ms, client, key, job) {
+            self.state.metrics.client_not_watched();
+        }
+    }
+
+    /// Finds the jobs of sessions at the broker's start, which has stranded them all.
+    pub(in crate::core) fn restore_sessions(&self) {
+        for client in self.holders().iter().filter(|id| is_session(id)) {
+            let stranded = self.state.outages.read().map(|table| table.leases_of(client));
+            for it in stranded.unwrap_or_default() {
+                let Some(topic) = self.state.catalog.topic_by_id(it.job.queue.topic) else {
+                    continue;
+                };
+                let job = SessionJob {
+                    topic: topic.config.topic_name.as_str().into(),
+                    attempt_id_hash: it.lease.attempt_id_hash,
+                    ..SessionJob::default()
+                };
+                self.add_session_job(client, (it.job, it.lease.pop_time_ms), job);
+            }
+        }
+    }
+
+    /// Records outcomes before they take effect, so that the ends which they cause stop nobody.
+    pub(crate) fn end_session_jobs(
+        &self,
+        (group, topic): (&str, &str),
+        deliveries: impl Iterator<Item = DeliveryRef>,
+    ) {
+        let has_jobs = self.state.sessions.lock().has_jobs();
+        if has_jobs && let Ok(Some(of)) = self.state.group_topic_by_name(group, topic) {
+            let mut table = self.state.sessions.lock();
+            for DeliveryRef { queue, offset, pop_time_ms } in deliveries {
+                if let Some(job) = table.job((of.job(queue, offset), pop_time_ms)) {
+                    job.has_outcome = true;
+                }
+            }
+        }
+    }
+
+    /// Call it once a second.
+    pub(crate) fn expire_sessions(&self) {
+        let now_ms = self.state.now();
+        self.state.sessions.lock().expire(now_ms);
+    }
+
+    /// Returns the state of a session, unless the sidecar has it.
+    pub(crate) fn session_state(
+        &self,
+        known: KnownSession,
+        is_connected: bool,
+    ) -> Option<SessionState> {
+        let KnownSession { client, group, version, concurrency } = known;
+        let (state, now_ms) = (&*self.state, self.state.now());
+        let session = state.sessions.lock().session(now_ms, &client).map(|session| {
+            session.concurrency = concurrency.or(session.concurrency);
+            session.clone()
+        })?;
+        let group_id = state.catalog.group(&group).map(|it| it.id);
+        let (mut running, mut stops, mut digest) = (Vec::new(), Vec::new(), DefaultHasher::new());
+        for (key @ (job, pop_time_ms), SessionJob { leases_max, stop, .. }) in session.jobs {
+            let of = state.find_group_topic(job.group, job.queue.topic);
+            let row = of
+                .as_ref()
+                .and_then(|of| of.open_ledger()?.get(job.queue.queue, job.offset).copied());
+            match (of, row.filter(|row| row.pop_time_ms == pop_time_ms)) {
+                (Some(of), _) if Some(of.group) != group_id => {}
+                (Some(of), Some(lease)) if lease.is_leased(now_ms) => {
+                    if stop.is_some()
+                        && let Some(returned) = state.sessions.lock().job(key)
+                    {
+                        returned.stop = None;
+                    }
+                    (job.offset, pop_time_ms, lease.is_adoptable()).hash(&mut digest);
+                    running.push((of, job, lease, leases_max));
+                }
+                // Its leases go back as soon as the store takes writes again.
+                _ if self.is_cut_off(&client) => {}
+                (of, lease) => stops.extend(self.stop_of(key, of.as_deref(), lease)),
+            }
+        }
+        let ends_in_ms = state.client_ends_in_ms(&group, &client);
+        let has_suspects = group_id.is_some_and(|id| state.suspects.has(id));
+        let concurrency = session.concurrency;
+        (session.deliveries, concurrency, is_connected, has_suspects, ends_in_ms, &stops)
+            .hash(&mut digest);
+        let is_overdue = running.iter().any(|(_, _, it, _)| it.deadline_ms() - now_ms < OVERDUE_MS);
+        let leases = running.into_iter().filter_map(|(of, job, row, leases_max)| {
+            let lease = self.adoptable(&of, job.queue.queue, job.offset, &row)?;
+            Some(SessionLease { lease, is_adoptable: row.is_adoptable(), leases_max })
+        });
+        (is_overdue || digest.finish() != version).then(|| SessionState {
+            client,
+            version: digest.finish(),
+            concurrency,
+            is_connected,
+            has_suspects,
+            ends_in_ms,
+            leases: leases.collect(),
+            stops: stops.into_iter().map(Arc::unwrap_or_clone).collect(),
+        })
+    }
+
+    /// Explains the end of a delivery, or forgets it if its worker cannot be running it.
+    fn stop_of(
+        &self,
+        key: DeliveryKey,
+        of: Option<&GroupTopic>,
+        lease: Option<Lease>,
+    ) -> Option<Arc<StoppedJob>> {
+        let (state, (job, pop_time_ms)) = (&*self.state, key);
+        let was_released = |cause| lease.is_some_and(|it| it.state == LeaseState::Released(cause));
+        let known = state.sessions.lock().job(key)?.clone();
+        if known.has_outcome || was_released(ReleaseCause::Undelivered) {
+            state.sessions.lock().remove(key);
+            return None;
+        }
+        if let Some((stop, _)) = known.stop {
+            return Some(stop);
+        }
+        let (queue, offset) = (job.queue.queue, job.offset);
+        let mut stop = StoppedJob {
+            topic: known.topic.to_string(),
+            delivery: (queue, offset, pop_time_ms),
+            ..StoppedJob::default()
+        };
+        if let Some(of) = of {
+            let end = state.job_end(job).ok().flatten();
+            let note =
+                end.map_or_else(|| of.notes.get(&state.store, (queue, offset)), |it| it.note);
+            if was_released(ReleaseCause::TimedOut)
+                || note.history.iter().any(|it| it.pop == pop_time_ms && it.is_timed_out)
+            {
+                stop.reason = StopReason::Timeout;
+            } else if of.notes.is_skipped(queue, offset) {
+                stop.reason = StopReason::Cancelled;
+            }
+            let mut source =
+                LogCandidates::of_topic(state, of.topic, &of.group_name, &Filter::All, 0);
+            stop.message_id = source.property(queue, offset, UNIQ_KEY).unwrap_or_default();
+        }
+        let (stop, now_ms) = (Arc::new(stop), state.now());
+        state.sessions.lock().job(key)?.stop = Some((Arc::clone(&stop), now_ms));
+        Some(stop)
+    }
+}

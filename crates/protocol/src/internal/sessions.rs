@@ -1,0 +1,116 @@
+//! The bodies of SYNC_SESSIONS.
+//!
+//! The stream and the calls of a worker's session may reach different sidecars, so only the brokers
+//! know all its jobs.
+
+use serde::{Deserialize, Serialize};
+
+use crate::remoting::{AdoptableLease, JsonBody};
+
+/// The most sessions in one request.
+pub const SESSIONS_MAX: usize = 1_000;
+
+/// Returns whether a client id is `HOST@RANDOM@session`, perhaps followed by an access key.
+///
+/// The id says so because it is all that a broker stores of a holder.
+#[must_use]
+pub fn is_session(client: &str) -> bool {
+    let mut parts = client.split('@');
+    parts.nth(1) != Some("http") && parts.next() == Some("session")
+}
+
+/// The request.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SessionQuery {
+    /// The sessions that the sidecar follows.
+    pub sessions: Vec<KnownSession>,
+}
+
+/// What a sidecar knows of a session.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KnownSession {
+    /// Its client id.
+    pub client: String,
+    /// Its consumer group.
+    pub group: String,
+    /// The version of the broker's last answer, or 0.
+    pub version: u64,
+    /// The number of jobs that it runs at once, if it has told this sidecar.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub concurrency: Option<u16>,
+}
+
+/// The response.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SessionUpdates {
+    /// The sessions that have changed.
+    pub sessions: Vec<SessionState>,
+}
+
+/// The whole state of a session at one broker.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SessionState {
+    /// Its client id.
+    pub client: String,
+    /// Changes with the content.
+    pub version: u64,
+    /// The number of jobs that it runs at once, as any sidecar has said.
+    pub concurrency: Option<u16>,
+    /// Whether the broker takes it to be alive.
+    pub is_connected: bool,
+    /// Whether its group has jobs whose holder has died.
+    pub has_suspects: bool,
+    /// The time until its pod is killed, if that was announced.
+    pub ends_in_ms: Option<i64>,
+    /// Its running jobs.
+    pub leases: Vec<SessionLease>,
+    /// The jobs that were taken from it, and for which it has reported no outcome.
+    pub stops: Vec<StoppedJob>,
+}
+
+/// A running job of a session.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SessionLease {
+    /// The lease.
+    pub lease: AdoptableLease,
+    /// Whether any sidecar may renew it.
+    pub is_adoptable: bool,
+    /// The limit on the session's leases while it has this one, which is a suspect.
+    pub leases_max: Option<usize>,
+}
+
+/// A delivery that a session must stop working on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StoppedJob {
+    /// The topic.
+    pub topic: String,
+    /// Queue id, offset and pop time.
+    pub delivery: (u32, u64, i64),
+    /// Empty if the message is no longer stored.
+    pub message_id: String,
+    /// The reason.
+    pub reason: StopReason,
+}
+
+/// The reason why a delivery has ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum StopReason {
+    /// The job was cancelled.
+    Cancelled,
+    /// It has reached its job timeout or its stall timeout.
+    Timeout,
+    /// Any other reason, also that of a later release.
+    #[default]
+    #[serde(other)]
+    Lost,
+}
+
+impl JsonBody for SessionQuery {}
+impl JsonBody for SessionUpdates {}

@@ -1,0 +1,155 @@
+//! The sessions that this sidecar follows, and what brokers have said of them.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+use waybill_protocol::internal::sessions::{KnownSession, StoppedJob};
+
+use crate::limits;
+use crate::messaging::{Problem, Profile};
+
+/// One broker's latest answer, without the leases.
+#[derive(Default)]
+pub(super) struct BrokerNews {
+    pub(super) version: u64,
+    pub(super) concurrency: Option<u16>,
+    pub(super) is_connected: bool,
+    pub(super) has_suspects: bool,
+    pub(super) is_unsupported: bool,
+    pub(super) ends_at: Option<Instant>,
+    pub(super) stops: Vec<StoppedJob>,
+}
+
+#[derive(Default)]
+pub(super) struct SessionNews {
+    pub(super) brokers: Vec<(String, BrokerNews)>,
+    /// As a stream at this sidecar has stated it.
+    pub(super) concurrency: Option<u16>,
+    /// The number of clean stops, each of which ends the open streams.
+    pub(super) closes: u64,
+}
+
+impl SessionNews {
+    pub(super) fn has_suspects(&self) -> bool {
+        self.brokers.iter().any(|(_, it)| it.has_suspects)
+    }
+
+    pub(super) fn is_unsupported(&self) -> bool {
+        self.brokers.iter().any(|(_, it)| it.is_unsupported)
+    }
+}
+
+pub(super) struct Session {
+    pub(super) client: Arc<str>,
+    pub(super) group: Arc<str>,
+    pub(super) news: watch::Sender<SessionNews>,
+    /// Signals that the worker has stopped or is lost.
+    pub(super) departed: Notify,
+}
+
+impl Session {
+    pub(super) fn profile(&self) -> Profile {
+        let news = self.news.borrow();
+        let concurrency =
+            news.concurrency.or_else(|| news.brokers.iter().find_map(|(_, it)| it.concurrency));
+        Profile {
+            group: Some(Arc::clone(&self.group)),
+            concurrency,
+            is_session: true,
+            ..Profile::default()
+        }
+    }
+
+    pub(super) fn known_from(&self, broker: &str) -> KnownSession {
+        let news = self.news.borrow();
+        KnownSession {
+            client: self.client.to_string(),
+            group: self.group.to_string(),
+            version: news.brokers.iter().find(|it| it.0 == broker).map_or(0, |it| it.1.version),
+            concurrency: news.concurrency,
+        }
+    }
+
+    pub(super) fn record(&self, broker: &str, newer: BrokerNews) {
+        self.news.send_modify(|news| {
+            let older = news.brokers.extract_if(.., |it| it.0 == broker).next();
+            if older.is_some_and(|(_, it)| it.is_connected) && !newer.is_connected {
+                self.departed.notify_waiters();
+            }
+            news.brokers.reserve_exact(1);
+            news.brokers.push((broker.to_owned(), newer));
+        });
+    }
+}
+
+struct Entry {
+    /// Streams and calls hold further references.
+    session: Arc<Session>,
+    used_at: Instant,
+}
+
+#[derive(Default)]
+pub(in crate::messaging) struct FollowedSessions {
+    entries: Mutex<HashMap<Arc<str>, Entry>>,
+    pub(super) added: Notify,
+}
+
+impl FollowedSessions {
+    /// Also returns whether the session is new here.
+    pub(super) fn find_or_add(
+        &self,
+        client: &str,
+        group: &str,
+    ) -> Result<(Arc<Session>, bool), Problem> {
+        let mut entries = self.entries.lock();
+        if let Some(Entry { session, used_at }) = entries.get_mut(client) {
+            if *session.group != *group {
+                return Err(Problem::SessionOfOtherGroup);
+            }
+            *used_at = Instant::now();
+            return Ok((Arc::clone(session), false));
+        }
+        if entries.len() >= limits::CLIENTS {
+            return Err(Problem::TooManyClients);
+        }
+        let (news, departed) = (watch::Sender::default(), Notify::new());
+        let session =
+            Arc::new(Session { client: client.into(), group: group.into(), news, departed });
+        let entry = Entry { session: Arc::clone(&session), used_at: Instant::now() };
+        entries.insert(Arc::clone(&session.client), entry);
+        self.added.notify_one();
+        Ok((session, true))
+    }
+
+    pub(super) fn find(&self, client: &str) -> Option<Arc<Session>> {
+        self.entries.lock().get(client).map(|entry| Arc::clone(&entry.session))
+    }
+
+    pub(super) fn known_from(&self, broker: &str) -> Vec<KnownSession> {
+        self.entries.lock().values().map(|entry| entry.session.known_from(broker)).collect()
+    }
+
+    /// Drops the sessions that are no longer used here, and the news of brokers that have left.
+    /// Returns whether any session remains.
+    pub(super) fn sweep(&self, brokers: &[String], dropped: impl Fn(&str)) -> bool {
+        let (now, mut entries) = (Instant::now(), self.entries.lock());
+        entries.retain(|client, Entry { session, used_at }| {
+            if Arc::strong_count(session) > 1 {
+                *used_at = now;
+            }
+            session.news.send_if_modified(|news| {
+                news.brokers.retain(|(name, _)| brokers.contains(name));
+                false
+            });
+            let stays = now - *used_at < limits::SESSION_FOLLOWED_FOR;
+            if !stays {
+                dropped(client);
+            }
+            stays
+        });
+        !entries.is_empty()
+    }
+}

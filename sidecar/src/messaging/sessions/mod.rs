@@ -1,0 +1,81 @@
+//! Workers that prove their life with a stream, and make their calls through any sidecar.
+//!
+//! Only the sidecar with the stream registers such a worker, and so vouches for it or calls it dead.
+//! Each sidecar that it uses *follows* it for some seconds: the brokers say which leases to renew.
+//!
+//! - `followed`: those sessions, and what brokers have said of them
+//! - `sync`: the questions to brokers
+//! - `stream`: the events for the worker
+
+mod followed;
+mod stream;
+mod sync;
+
+use std::sync::Arc;
+
+use waybill_protocol::remoting::ConfirmedDeliveries;
+
+pub(super) use self::followed::FollowedSessions;
+use self::followed::Session;
+pub(crate) use self::stream::{SessionEvent, SessionStream, delivery_name};
+use super::{Caller, Delivery, Messaging, Problem, Receive, ReceivePermit, permissions, rules};
+use crate::backend::BackendError;
+
+impl Messaging {
+    /// Follows the session of a caller while the result is held.
+    async fn follow(&self, caller: &Caller, group: &str) -> Result<Arc<Session>, Problem> {
+        self.access.authorize(&caller.identity, [permissions::in_group(rules::group(group)?)])?;
+        let (session, is_new) = self.followed.find_or_add(&caller.client_id, group)?;
+        // To isolate a suspect, a receive must know what other sidecars have just delivered.
+        if is_new || session.news.borrow().has_suspects() {
+            self.sync_session(&session).await;
+        }
+        let is_unsupported = session.news.borrow().is_unsupported();
+        if is_unsupported { Err(BackendError::NotSupported.into()) } else { Ok(session) }
+    }
+
+    /// Like [`Self::receive`], for leases that last as long as the caller's session.
+    pub(crate) async fn receive_in_session(
+        self: &Arc<Self>,
+        caller: &Caller,
+        permit: ReceivePermit,
+        receive: Receive,
+    ) -> Result<Delivery, Problem> {
+        let (group, topic) = (permit.group.clone(), permit.topic.clone());
+        let session = self.follow(caller, &group).await?;
+        // It may have been lost here, and have opened its next stream elsewhere.
+        self.receipts.client_returned(&caller.client_id);
+        let receive = Receive { profile: session.profile(), ..receive };
+        let delivery = tokio::select! {
+            biased;
+            // The poll of a frozen worker must not fetch the jobs that the worker is about to lose.
+            () = session.departed.notified() => return Err(Problem::NoNewMessage),
+            delivery = self.receive(caller, permit, receive) => delivery?,
+        };
+        // Confirmed before the answer, a lease outlasts this sidecar from the first moment.
+        if let Some(first) = delivery.unwritten().first()
+            && self
+                .messages
+                .group_config(&group, Some(&topic))
+                .await
+                .map_or(true, |it| super::receive::renews(&it, &self.config.get()))
+        {
+            let handles = delivery.unwritten().iter().map(|message| &message.handle);
+            let deliveries = handles
+                .map(|it| (it.queue_id.cast_unsigned(), it.offset.cast_unsigned(), it.pop_time));
+            let body = ConfirmedDeliveries { group, topic, deliveries: deliveries.collect() };
+            Box::pin(self.messages.confirm_deliveries(&first.handle.broker_name, body)).await;
+        }
+        Ok(delivery)
+    }
+
+    /// Ends a session, and releases its leases without counting an attempt.
+    pub(crate) async fn close_session(&self, caller: &Caller, group: &str) -> Result<(), Problem> {
+        let session = self.follow(caller, group).await?;
+        session.departed.notify_waiters();
+        self.sync_session(&session).await;
+        self.join(caller, session.profile())?;
+        session.news.send_modify(|news| news.closes += 1);
+        self.leave(caller)
+    }
+}

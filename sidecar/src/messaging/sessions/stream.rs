@@ -1,0 +1,125 @@
+//! One stream of a session. Its events are states, so each new stream repeats them.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use waybill_protocol::internal::sessions::StoppedJob;
+
+use super::followed::{Session, SessionNews};
+use crate::access::CallerIdentity;
+use crate::limits;
+use crate::messaging::{Caller, Messaging, Problem, permissions};
+
+/// The end of a pod is announced again if it moves by more than this.
+const ENDING_SLACK: Duration = Duration::from_secs(3);
+
+pub(crate) enum SessionEvent {
+    /// The worker must stop the job that it got under this [`delivery_name`].
+    Stop(String, StoppedJob),
+    /// The worker's pod is killed after this time.
+    Ending(Duration),
+}
+
+/// Names a delivery. Unlike its handle, the name never changes.
+pub(crate) fn delivery_name(
+    broker: &str,
+    topic: &str,
+    (queue, offset, pop_time): (u32, u64, i64),
+) -> String {
+    format!("{topic}:{broker}:{queue}:{offset}:{pop_time}")
+}
+
+/// Keeps its worker alive until it is dropped.
+pub(crate) struct SessionStream {
+    core: Arc<Messaging>,
+    identity: CallerIdentity,
+    session: Arc<Session>,
+    news: watch::Receiver<SessionNews>,
+    number: u64,
+    closes: u64,
+    end: Instant,
+    sent_stops: HashSet<String>,
+    sent_ending: Option<Instant>,
+}
+
+impl Messaging {
+    /// Opens a stream that ends by itself after `length`, since a frozen worker cannot close it.
+    pub(crate) async fn open_session(
+        self: &Arc<Self>,
+        caller: Caller,
+        group: &str,
+        concurrency: Option<u16>,
+        length: Duration,
+    ) -> Result<SessionStream, Problem> {
+        let session = self.follow(&caller, group).await?;
+        session.news.send_modify(|news| news.concurrency = concurrency);
+        let number = self.sessions.next_stream();
+        let registered =
+            self.sessions.open_stream(&caller.client_id, session.profile(), number, &caller.link);
+        registered.map_err(|_full| Problem::TooManyClients)?;
+        let (news, closes) = (session.news.subscribe(), session.news.borrow().closes);
+        Ok(SessionStream {
+            core: Arc::clone(self),
+            identity: caller.identity,
+            session,
+            news,
+            number,
+            closes,
+            end: Instant::now() + length,
+            sent_stops: HashSet::new(),
+            sent_ending: None,
+        })
+    }
+}
+
+impl SessionStream {
+    /// Returns the next events, none if it is time for a keep-alive, or `None` at the end.
+    pub(crate) async fn next(&mut self) -> Option<Vec<SessionEvent>> {
+        let until = self.end.min(Instant::now() + limits::SESSION_KEEPALIVE);
+        loop {
+            let events = self.take_events().filter(|_| Instant::now() < self.end)?;
+            if !events.is_empty() || Instant::now() >= until {
+                return Some(events);
+            }
+            let needs = [permissions::in_group(&self.session.group)];
+            tokio::select! {
+                () = self.core.stop.cancelled() => return None,
+                _refusal = self.core.access.revoked(&self.identity, needs) => return None,
+                _changed = self.news.changed() => {}
+                () = sleep_until(until) => {}
+            }
+        }
+    }
+
+    /// Returns `None` after a clean stop.
+    fn take_events(&mut self) -> Option<Vec<SessionEvent>> {
+        let (news, mut events) = (self.news.borrow_and_update(), Vec::new());
+        let sent = std::mem::take(&mut self.sent_stops);
+        for (broker, from_broker) in &news.brokers {
+            for job in &from_broker.stops {
+                let name = delivery_name(broker, &job.topic, job.delivery);
+                if !sent.contains(&name) {
+                    events.push(SessionEvent::Stop(name.clone(), job.clone()));
+                }
+                self.sent_stops.insert(name);
+            }
+        }
+        let now = Instant::now();
+        if let Some(end) = news.brokers.iter().filter_map(|(_, it)| it.ends_at).min()
+            && self.sent_ending.is_none_or(|sent| (sent - now).abs_diff(end - now) > ENDING_SLACK)
+        {
+            self.sent_ending = Some(end);
+            events.push(SessionEvent::Ending(end - now));
+        }
+        (news.closes == self.closes).then_some(events)
+    }
+}
+
+impl Drop for SessionStream {
+    fn drop(&mut self) {
+        self.core.sessions.stream_closed(&self.session.client, self.number);
+    }
+}

@@ -1,0 +1,109 @@
+//! Keeps the tracked leases of sessions equal to those that the brokers list.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+use waybill_protocol::internal::sessions::{
+    KnownSession, SESSIONS_MAX, SessionQuery, SessionState,
+};
+
+use super::followed::{BrokerNews, Session};
+use crate::backend::BackendError;
+use crate::limits;
+use crate::messaging::Messaging;
+
+impl Messaging {
+    /// Asks each broker about all followed sessions, until it is dropped.
+    pub(crate) async fn follow_sessions(self: Arc<Self>) {
+        // One round at a time for each broker, so that a silent one delays no other.
+        let mut rounds: HashMap<String, JoinHandle<()>> = HashMap::new();
+        self.followed.added.notified().await;
+        loop {
+            sleep(limits::SESSION_SYNC_PERIOD).await;
+            let brokers = self.sessions.brokers().await;
+            let has_sessions = self.followed.sweep(&brokers, |client| {
+                self.receipts.hand_over(client);
+                self.sessions.members().leave(client);
+            });
+            if !has_sessions {
+                self.followed.added.notified().await;
+                continue;
+            }
+            rounds.retain(|_, round| !round.is_finished());
+            for broker in brokers {
+                let begin =
+                    |broker: &String| tokio::spawn(Arc::clone(&self).sync_all(broker.clone()));
+                rounds.entry(broker).or_insert_with_key(begin);
+            }
+        }
+    }
+
+    async fn sync_all(self: Arc<Self>, broker: String) {
+        let mut rest = self.followed.known_from(&broker);
+        while !rest.is_empty() {
+            self.sync(&broker, rest.split_off(rest.len().saturating_sub(SESSIONS_MAX))).await;
+        }
+    }
+
+    /// Asks all brokers about one session now. A slow one is left to the next round.
+    pub(super) async fn sync_session(&self, session: &Session) {
+        let ask = async {
+            let brokers = self.sessions.brokers().await;
+            join_all(brokers.iter().map(|it| self.sync(it, vec![session.known_from(it)]))).await;
+        };
+        let _late = timeout(limits::SESSION_SYNC_PERIOD, Box::pin(ask)).await;
+    }
+
+    async fn sync(&self, broker: &str, sessions: Vec<KnownSession>) {
+        let (asked_at, query) = (Instant::now(), SessionQuery { sessions });
+        match self.messages.sync_sessions(broker, &query).await {
+            Ok(updates) => {
+                updates.sessions.into_iter().for_each(|it| self.apply(broker, it, asked_at))
+            }
+            Err(BackendError::NotSupported) => {
+                for session in query.sessions.iter().filter_map(|it| self.followed.find(&it.client))
+                {
+                    session.record(
+                        broker,
+                        BrokerNews { is_unsupported: true, ..BrokerNews::default() },
+                    );
+                }
+            }
+            Err(error) => tracing::debug!(broker, %error, "cannot ask for the jobs of sessions"),
+        }
+    }
+
+    fn apply(&self, broker: &str, state: SessionState, asked_at: Instant) {
+        let SessionState {
+            client,
+            version,
+            concurrency,
+            is_connected,
+            has_suspects,
+            ends_in_ms,
+            leases,
+            stops,
+        } = state;
+        let Some(session) = self.followed.find(&client) else { return };
+        self.receipts.sync_leases((&client, broker), &leases, asked_at.elapsed());
+        let ends_at = ends_in_ms
+            .and_then(|ms| asked_at.checked_add(Duration::from_millis(ms.unsigned_abs())));
+        let is_unsupported = false;
+        session.record(
+            broker,
+            BrokerNews {
+                version,
+                concurrency,
+                is_connected,
+                has_suspects,
+                is_unsupported,
+                ends_at,
+                stops,
+            },
+        );
+    }
+}
