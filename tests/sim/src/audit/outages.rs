@@ -107,7 +107,8 @@ impl Audit {
                 return false;
             };
             its_group == group
-                && !self.is_dead(location, group)
+                // An ordered job's dead letter can go back only while no later job has begun.
+                && (self.plan.message_groups > 0 || !self.is_dead(location, group))
                 && delivery.alive <= end
                 && since <= end + self.pause_ms(end - delivery.alive) + RESUME_MS
                 && delivery.holder.as_deref() != Some(client)
