@@ -38,6 +38,8 @@ pub(super) enum Trouble {
     WrongRequest,
     /// A proxy cannot reach the application.
     BadGateway,
+    /// The handler has dropped several requests. A broker does not count those as failures.
+    Crash,
     /// The handler is overloaded, perhaps for a time that it has named.
     Overload(Option<Duration>),
     /// The handler accepts no connection, or says that it is not ready.
@@ -53,7 +55,7 @@ pub(super) enum Trouble {
 impl Trouble {
     /// Returns whether a single job can cause it too, as a deleted record causes a 404.
     pub(super) fn is_ambiguous(self) -> bool {
-        matches!(self, Self::MissingCommand | Self::WrongRequest | Self::BadGateway)
+        matches!(self, Self::MissingCommand | Self::WrongRequest | Self::BadGateway | Self::Crash)
     }
 }
 

@@ -297,6 +297,7 @@ impl Worker {
             Trouble::MissingCommand => ("the job cannot find or execute a command", None),
             Trouble::WrongRequest => ("the handler rejects the URL or the credentials", None),
             Trouble::BadGateway => ("a proxy cannot reach the application", None),
+            Trouble::Crash => ("the handler drops its requests", None),
             Trouble::NoResults => return self.wait_for_results(now),
             Trouble::Overload(requested) => ("the handler is overloaded", requested),
             // The report has got through, so the server is back.

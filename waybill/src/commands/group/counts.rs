@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use waybill_admin::groups;
 use waybill_ops::config::nearest;
-use waybill_protocol::blocked::{Backlog, Waiting};
+use waybill_protocol::blocked::{Backlog, Blocked, Waiting};
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::remoting::admin::{GroupCounts, TopicCounts};
 
@@ -107,6 +107,14 @@ impl Counts {
             for jobs in waiting.reasons() {
                 reasons += &format!("\nin {topic}, {}\n", count_text(jobs, group));
             }
+        }
+        let in_flight: u64 = self.topics.iter().map(|counts| counts.in_flight).sum();
+        let mut all = self.waiting.values().flat_map(|waiting| waiting.reasons());
+        if all.any(|it| matches!(it.reason, Blocked::Slots { busy } if u64::from(busy) > in_flight))
+        {
+            reasons += "\nmore slots are busy than jobs run: a cancelled or timed-out job keeps \
+                        its slot until it stops. If this lasts, restart the workers whose JOBS are \
+                        below their SLOTS.\n";
         }
         for (client, jobs) in &self.failing_workers {
             reasons += &format!("\n{}\n", failing_text(client, *jobs));

@@ -82,7 +82,12 @@ impl<'a> Exchange<'a> {
     }
 
     /// Posts a job whose `request` has this `checkpoint`.
-    pub(super) async fn post(&self, request: Request<Full<Bytes>>, checkpoint: &str) -> Ending {
+    pub(super) async fn post(
+        &self,
+        request: Request<Full<Bytes>>,
+        checkpoint: &str,
+        is_retry: bool,
+    ) -> Ending {
         if self.handler.ready_path.is_some()
             && let Err(reason) = Box::pin(self.handler.check_ready()).await
         {
@@ -120,7 +125,10 @@ impl<'a> Exchange<'a> {
         *self.hang_up.lock() = None;
         match read {
             Ok(ending) if ending.trouble == Some(Trouble::BadGateway) => {
-                self.judge_break(ending, began.elapsed() > TOGETHER).await
+                // Jobs that crash the application at once would otherwise fail together to the end.
+                let may_have_run =
+                    is_retry || self.handler.ready_path.is_some() || began.elapsed() > TOGETHER;
+                self.judge_break(ending, may_have_run).await
             }
             Ok(ending) => ending,
             Err(error) if error.is_parse() => failure(&error, began),
@@ -168,7 +176,7 @@ impl<'a> Exchange<'a> {
         if self.context.is_stopping().await {
             Ending::new(Outcome::Interrupted)
         } else if may_have_run && self.handler.breaks.has_other(at) {
-            Ending { outcome: Outcome::Crashed, ..failure }
+            Ending { outcome: Outcome::Crashed, trouble: Some(Trouble::Crash), ..failure }
         } else {
             failure
         }

@@ -189,17 +189,30 @@ impl Handler {
     ) -> Result<Ending, Failure> {
         let exchange = Exchange::new(self, context);
         let stop = {
-            let mut post = pin!(exchange.post(self.template.request(input)?, &input.checkpoint));
+            let mut post = pin!(exchange.post(
+                self.template.request(input)?,
+                &input.checkpoint,
+                delivery.attempt > 1
+            ));
             let stop = tokio::select! {
                 biased;
                 ending = &mut post => return Ok(ending),
                 stop = must_stop(context, delivery) => stop,
             };
             if !stop.is_shutdown() {
+                let mut late = None;
                 let ended = async {
-                    if self.keeps_open { drop(post.await) } else { exchange.hang_up().await }
+                    if self.keeps_open {
+                        late = Some(post.await);
+                    } else {
+                        exchange.hang_up().await;
+                    }
                 };
                 Box::pin(self.wait_for_end(context, delivery, ended)).await;
+                // It counts unless the job has ended otherwise.
+                if let Some(success) = late.filter(|it| it.outcome == Outcome::Succeeded) {
+                    return Ok(success);
+                }
             }
             stop
         };

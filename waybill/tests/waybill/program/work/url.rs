@@ -351,3 +351,30 @@ fn a_checkpoint_that_the_server_refuses_arrives_in_parts() {
         assert_eq!(BASE64_STANDARD.decode(parts.concat()).expect("Base64"), checkpoint.as_bytes());
     }
 }
+
+#[test]
+fn the_late_answer_to_a_request_that_is_kept_open_counts() {
+    let shop = Shop::open(&["--job-timeout", "1s", "--retry-delays", "2h", "--results", "on"]);
+    shop.submit("late", &[]).ok();
+    let (handler, worker) = shop.handler(&["--keep-open"]);
+    let request = handler.next();
+    until("the stop", || worker.log().contains("waiting for the handler"));
+    request.answer("200 OK", "");
+    shop.until_state("late", "succeeded");
+}
+
+#[test]
+fn retries_that_a_proxy_fails_together_at_once_are_isolated() {
+    let shop = Shop::open(&["--retry-max-times", "1", "--retry-delays", "1s", "--results", "on"]);
+    for key in ["a", "b"] {
+        shop.submit(key, &[]).ok();
+    }
+    let (handler, _worker) = shop.handler(&["--concurrency", "2"]);
+    for head in ["500 Failed", "502 Bad Gateway"] {
+        [handler.next(), handler.next()].into_iter().for_each(|it| it.answer(head, ""));
+    }
+    for _ in 0..2 {
+        handler.next().answer("200 OK", "");
+    }
+    shop.until_state("a", "succeeded");
+}
