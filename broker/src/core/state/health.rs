@@ -79,8 +79,10 @@ impl State {
         if now_ms - reviewed_ms >= REVIEW_MS {
             let ledger = of.open_ledger()?;
             of.health.update(|table| {
-                (table.reviewed_ms, table.has_sound_member) = (now_ms, None);
+                table.reviewed_ms = now_ms;
                 table.streaks.review(now_ms, ledger.leased(now_ms));
+                table.has_sound_member =
+                    table.streaks.has_sound_poller(ledger.leased(now_ms)).then_some(true);
             });
         }
         of.health.update(|HealthTable { streaks, has_sound_member, .. }| {

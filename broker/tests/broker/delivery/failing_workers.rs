@@ -1,8 +1,10 @@
 //! A worker that fails different jobs in a row backs off, if another one could do them.
 
 use waybill_protocol::job::JobOutcome;
-use waybill_protocol::remoting::codes::response;
-use waybill_protocol::remoting::{PopMessageRequestHeader, SubscriptionGroupConfig};
+use waybill_protocol::remoting::codes::{request, response};
+use waybill_protocol::remoting::{
+    Command, NAMED_BY_CLIENT, PopMessageRequestHeader, SubscriptionGroupConfig,
+};
 
 use crate::jobs::report;
 use crate::support::{Got, Rig};
@@ -80,6 +82,17 @@ async fn a_worker_whose_peers_have_left_does_not_back_off() {
     assert_eq!(fail(&rig, "sick", 5, HOUR_MS).await, 1);
     rig.clock.advance(60_000);
     assert_eq!(fail(&rig, "sick", 5, HOUR_MS).await, 5);
+}
+
+#[tokio::test]
+async fn a_poller_that_works_in_silence_is_a_sound_member() {
+    let rig = backlog(20).await;
+    let mut quiet = Command::request(request::POP_MESSAGE).with_header(&pop(&rig, "a@http", 1));
+    quiet.ext.set(NAMED_BY_CLIENT, "true");
+    rig.ok(quiet).await;
+    rig.clock.advance(120_000);
+    fail(&rig, "sick", 5, HOUR_MS).await;
+    assert_eq!(fail(&rig, "sick", 5, HOUR_MS).await, 1);
 }
 
 #[tokio::test]
