@@ -3,7 +3,7 @@
 //   npm install express
 //   node express_app.js &
 //   waybill group create renderers --update --results on
-//   waybill work --topic renders --group renderers --result --fail-on 400,422 \
+//   waybill work --topic renders --group renderers --result --keep-open --fail-on 400,422 \
 //       --content-type application/json --url http://127.0.0.1:8080/render &
 //   waybill message send --topic renders --wait --group renderers \
 //       --body '{"name": "intro", "seconds": 2}'

@@ -28,10 +28,10 @@ export async function call(path, fields, until, method = 'POST') {
 
 // Runs a job, and reports its outcome.
 export function run(job, signal) {
-  return greet(job, signal).then(
-    result => call(`leases/${job.receiptHandle}/ack`, { result }),
-    error => call(`leases/${job.receiptHandle}/nack`, { error: String(error).slice(0, 500) }),
-  );
+  const lease = `leases/${job.receiptHandle}`;
+  return greet(job, signal)
+    .then(result => call(`${lease}/ack`, { result }))
+    .catch(error => call(`${lease}/nack`, { error: String(error).slice(0, 500) }));
 }
 
 // Yields one job after the other, until SIGTERM.

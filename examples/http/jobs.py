@@ -47,11 +47,11 @@ def call(path: str, fields: object, until: Event | None = None, method: str = "P
 
 def run(work: Work, job: Job, stop: Event) -> None:
     """Runs a job, and reports its outcome."""
+    lease = f"leases/{job['receiptHandle']}"
     try:
-        verb, fields = "ack", {"result": work(job, stop)}
-    except Exception as error:
-        verb, fields = "nack", {"error": repr(error)[:500]}
-    call(f"leases/{job['receiptHandle']}/{verb}", fields)
+        call(f"{lease}/ack", {"result": work(job, stop)})
+    except Exception as error:  # A result that cannot be stored fails its job too.
+        call(f"{lease}/nack", {"error": repr(error)[:500]})
 
 
 def receive(handle: Callable[[Job], None], concurrency: int, **fields: object) -> None:
