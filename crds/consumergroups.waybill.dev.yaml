@@ -87,7 +87,7 @@ spec:
                       rule: self == oldSelf
                 consumeTimeoutMinutes:
                   default: 15
-                  description: "The length of a push consumer's lease if renewal is off, in minutes. Otherwise it has no\neffect, and leases.renewMaxMs limits the work. status.leases shows the limit in effect."
+                  description: "The length of a push consumer's lease if renewal is off, in minutes. Otherwise it has no\neffect, and leases.jobTimeoutMs limits the work. status.leases shows the limit in effect."
                   format: int32
                   maximum: 1440.0
                   minimum: 1.0
@@ -181,12 +181,26 @@ spec:
                       minimum: 1000.0
                       nullable: true
                       type: integer
+                    jobTimeoutMs:
+                      description: "How long one attempt may take if its lease is renewed, in milliseconds. Overrides\nrenewMaxTimeMillis."
+                      format: int64
+                      maximum: 31536000000.0
+                      minimum: 1000.0
+                      nullable: true
+                      type: integer
                     renew:
                       description: "Whether sidecars renew the leases of push consumers. If false, one lease covers the whole\nconsume timeout. Overrides enableGrpcChannelReceiptHandleRenew."
                       nullable: true
                       type: boolean
                     renewMaxMs:
-                      description: "How long a push consumer may work on a message whose lease is renewed, in milliseconds.\nOverrides renewMaxTimeMillis."
+                      description: Another name of jobTimeoutMs.
+                      format: int64
+                      maximum: 31536000000.0
+                      minimum: 1000.0
+                      nullable: true
+                      type: integer
+                    stallTimeoutMs:
+                      description: "How long an attempt may run without a progress or a checkpoint, in milliseconds. If absent,\nthere is no limit."
                       format: int64
                       maximum: 31536000000.0
                       minimum: 1000.0
@@ -497,7 +511,7 @@ spec:
                         description: The setting that decides workLimitMs.
                         type: string
                       workLimitMs:
-                        description: "How long a push consumer may work on a message, in milliseconds."
+                        description: "The job timeout in effect, in milliseconds."
                         format: int64
                         type: integer
                     type: object
