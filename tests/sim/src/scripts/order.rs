@@ -90,17 +90,19 @@ pub(super) async fn empty_turns(cluster: &Cluster) -> Verdict {
     const DELIVERIES: usize = 40;
     const RETRY_MS: i64 = 10_000;
     let Cluster { sim, net, .. } = cluster;
-    let workers = [Consumer::join(cluster, "even").await?, Consumer::join(cluster, "odd").await?];
+    // Beside another member, a worker that fails so many jobs would back off.
+    let even = Consumer::join(cluster, "even").await?;
     for _ in 0..DELIVERIES {
         cluster.send("r", ON_FIRST).await;
-        workers[0].settle(&workers[0].receive().await?, Some(RETRY_MS)).await?;
+        even.settle(&even.receive().await?, Some(RETRY_MS)).await?;
     }
     for _ in 0..DELIVERIES {
         cluster.send("n", ON_SECOND).await;
     }
     sim.sleep(RETRY_MS).await;
 
-    let mut job = workers[0].receive().await?;
+    let mut job = even.receive().await?;
+    let workers = [even, Consumer::join(cluster, "odd").await?];
     let mut kinds = job.body.clone();
     let mut empty = 0;
     for number in 1..DELIVERIES {
