@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use waybill_protocol::internal::members::{CANCELLED_JOBS, LONG_OUTAGE_END, UPTIME_MS};
+use waybill_protocol::internal::members::{LONG_OUTAGE_END, REVOKED_JOBS, UPTIME_MS};
 use waybill_protocol::internal::sessions::{SESSIONS_MAX, SessionQuery, SessionUpdates};
 use waybill_protocol::remoting::admin::{GroupLeaseSettings, LeaseList};
 use waybill_protocol::remoting::{
@@ -105,7 +105,7 @@ pub(super) fn list(broker: &Broker, command: &Command) -> HandlerResult {
     epoch.inspect(|epoch| answer.ext.set_number(SLOT_EPOCH, *epoch));
     let revoked = core.inspect.revoked_at_work(&query);
     if !revoked.is_empty() {
-        answer.ext.set(CANCELLED_JOBS, serde_json::json!(revoked).to_string());
+        answer.ext.set(REVOKED_JOBS, serde_json::json!(revoked).to_string());
     }
     let back_ms = query.client.and_then(|client| broker.long_outage_end_ms(&client));
     back_ms.inspect(|ms| answer.ext.set_number(LONG_OUTAGE_END, *ms));

@@ -131,17 +131,20 @@ impl Sessions {
         &self,
         client_id: &str,
         profile: Profile,
-        number: u64,
         link: &Arc<Link>,
     ) -> Result<(), RegistryFull> {
         let (now_ms, mut table) = (self.inner.clock.steady_ms(), self.inner.table.lock());
-        let stream: (u64, AdapterState) = (number, Arc::new(()));
-        if !table.continue_session(client_id, stream.clone(), link) {
-            table.register(now_ms, client_id, profile, Some(stream.clone()))?;
-            table.continue_session(client_id, stream, link);
+        if !table.session_opened(client_id, link) {
+            table.register(now_ms, client_id, profile, None)?;
+            table.session_opened(client_id, link);
             self.arrived(&table, client_id);
         }
         Ok(())
+    }
+
+    /// Records the end of such a stream.
+    pub(crate) fn close_stream(&self, client_id: &str) {
+        self.inner.table.lock().session_closed(self.inner.clock.steady_ms(), client_id);
     }
 
     /// Passes on a client's arrival or return.

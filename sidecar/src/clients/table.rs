@@ -68,7 +68,7 @@ struct Client<S> {
     closed_ms: i64,
     /// The client keeps calling without a stream.
     streamless: bool,
-    /// The number of waiting calls, any of which keeps the client alive.
+    /// The number of waiting calls or of a session's streams, any of which keeps the client alive.
     calls: usize,
     /// The connection of the last call.
     link: Option<Arc<Link>>,
@@ -255,15 +255,19 @@ impl<S> ClientTable<S> {
         self.find_registered(client_id).filter(|client| !client.is_session())
     }
 
-    /// Gives a registered session its next stream. Returns false if there is no such session.
-    pub(super) fn continue_session(
-        &mut self,
-        client_id: &str,
-        stream: (u64, S),
-        link: &Arc<Link>,
-    ) -> bool {
-        let client = self.find_registered(client_id).filter(|client| client.is_session());
-        client.map(|it| (it.stream, it.link) = (Some(stream), Some(Arc::clone(link)))).is_some()
+    /// Counts a further stream of a registered session. Returns false if there is no such session.
+    pub(super) fn session_opened(&mut self, client_id: &str, link: &Arc<Link>) -> bool {
+        let Some(client) = self.find_registered(client_id) else { return false };
+        (client.calls, client.streamless) = (client.calls + 1, false);
+        client.link = Some(Arc::clone(link));
+        true
+    }
+
+    /// Records the end of such a stream. Streams may overlap, and end in any order.
+    pub(super) fn session_closed(&mut self, now_ms: i64, client_id: &str) {
+        if let Some(client) = self.find_registered(client_id) {
+            (client.calls, client.active_ms) = (client.calls.saturating_sub(1), now_ms);
+        }
     }
 
     /// Records that a telemetry stream closed, unless a newer one has replaced it.

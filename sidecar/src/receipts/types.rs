@@ -7,7 +7,7 @@ use waybill_protocol::handle::ReceiptHandle;
 pub enum RenewalRule {
     /// It does, unless the group overrides it.
     Configured,
-    /// The leases are always renewed, as those of remoting clients are.
+    /// The leases are always renewed, as those of remoting clients and sessions are.
     Always,
 }
 

@@ -40,7 +40,8 @@ def stop(job, reason):
 
 
 def test_the_sidecar_of_the_stream_renews_what_a_dead_one_has_delivered(cluster):
-    queue, other = Queue(cluster, "q", group="--invisible-duration 10s"), cluster.add_sidecar()
+    queue = Queue(cluster, "q", group="--invisible-duration 10s --renew off")
+    other = cluster.add_sidecar()
     stream, name = Stream(other, "q"), queue.send()
     (job,) = queue.receive(session="pod@1")
     queue.sidecar.server.kill()
@@ -95,6 +96,27 @@ def test_a_repeated_receive_finds_its_job_through_another_sidecar(stack, folder,
         got.add((job["messageId"], job["deliveryAttempt"]))
     assert len(got) == 1
     assert [queue.status(it)["state"] for it in names].count("running") == 1
+    stream.close()
+
+
+def test_a_repeated_receive_that_gets_nothing_releases_the_missed_job(cluster):
+    queue = Queue(cluster, "q")
+    stream, name = Stream(queue.sidecar, "q"), queue.send()
+    queue.receive(session="pod@1", attemptId="a")
+    queue.sidecar = cluster.add_sidecar()
+    cluster.admin("group pause q")
+    assert not queue.receive(session="pod@1", attemptId="a", waitMs=0)
+    until("the release", lambda: queue.status(name)["state"] != "running")
+    stream.close()
+
+
+def test_the_end_of_a_newer_stream_leaves_the_older_one_in_force(cluster):
+    queue = Queue(cluster, "q")
+    stream = Stream(queue.sidecar, "q")
+    queue.send()
+    assert queue.receive(session="pod@1")
+    Stream(queue.sidecar, "q").close()
+    assert not queue.receive(worker="next", waitMs=8_000)
     stream.close()
 
 

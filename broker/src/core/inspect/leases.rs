@@ -2,11 +2,11 @@
 
 use std::cmp::Ordering;
 
+use waybill_protocol::internal::sessions::attempt_hash;
 use waybill_protocol::remoting::admin::LeaseView;
 
 use super::Inspector;
 use crate::core::ledger::Lease;
-use crate::core::receive::pop::request::attempt_hash;
 use crate::error::BrokerError;
 
 /// The longest time for which a revoked job keeps its slot, in case its ack is never seen.

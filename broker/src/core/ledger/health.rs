@@ -111,15 +111,19 @@ impl Streaks {
         self.0.get(&holder).filter(|streak| streak.is_failing()).map(|streak| streak.jobs)
     }
 
-    /// Returns whether a worker is failing while one that is not has a lease of its own length.
+    /// Returns whether a worker is failing while one that is not runs a job.
     ///
-    /// Such a worker may be silent for that long, and is then in no list of members.
-    pub(in crate::core) fn has_sound_poller<'a>(
+    /// The lists of members lack a poller that works in silence, and cannot tell that a worker with
+    /// free slots will ask again.
+    pub(in crate::core) fn has_sound_holder<'a>(
         &self,
         mut running: impl Iterator<Item = &'a Lease>,
     ) -> bool {
         self.0.values().any(Streak::is_failing)
-            && running.any(|it| it.client_chose_duration && self.failed_jobs(it.holder).is_none())
+            && running.any(|it| {
+                (it.client_chose_duration || it.is_adoptable())
+                    && self.failed_jobs(it.holder).is_none()
+            })
     }
 
     /// Decides on a receive beside a sound member. `running` has the holder's jobs.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use waybill_protocol::group_settings as settings;
+use waybill_protocol::internal::sessions::attempt_hash;
 use waybill_protocol::internal::turns::EndedLeases;
 use waybill_protocol::remoting::turns::{BrokerLeases, GroupLimits, LoadQuery};
 use waybill_protocol::remoting::{FairnessKeys, KeyLoad, Slots};
@@ -13,7 +14,6 @@ use super::cluster::{BrokerLoad, ClusterView};
 use super::limits::memory::LimitMemory;
 use super::limits::{Limiter, REPORTED_KEYS_MAX};
 use super::pick::Demand;
-use super::pop::request::attempt_hash;
 use crate::core::ledger::{Allowance, MessageReader, MessageRef};
 use crate::core::state::candidates::{LogCandidates, ResolvedPop};
 use crate::core::state::fairness::fairness;

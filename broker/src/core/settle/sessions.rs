@@ -132,7 +132,12 @@ impl Settler {
         let is_overdue = running.iter().any(|(_, _, it, _)| it.deadline_ms() - now_ms < OVERDUE_MS);
         let leases = running.into_iter().filter_map(|(of, job, row, leases_max)| {
             let lease = self.adoptable(&of, job.queue.queue, job.offset, &row)?;
-            Some(SessionLease { lease, is_adoptable: row.is_adoptable(), leases_max })
+            Some(SessionLease {
+                lease,
+                attempt: row.attempt_id_hash,
+                is_adoptable: row.is_adoptable(),
+                leases_max,
+            })
         });
         (is_overdue || digest.finish() != version).then(|| SessionState {
             client,

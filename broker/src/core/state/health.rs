@@ -82,7 +82,7 @@ impl State {
                 table.reviewed_ms = now_ms;
                 table.streaks.review(now_ms, ledger.leased(now_ms));
                 table.has_sound_member =
-                    table.streaks.has_sound_poller(ledger.leased(now_ms)).then_some(true);
+                    table.streaks.has_sound_holder(ledger.leased(now_ms)).then_some(true);
             });
         }
         of.health.update(|HealthTable { streaks, has_sound_member, .. }| {

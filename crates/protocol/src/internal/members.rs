@@ -13,9 +13,9 @@ pub const UPTIME_MS: &str = "uptimeMs";
 /// Ext field of the response to LIST_LEASES for one client: the lease time at which the client
 /// returned from an outage so long that it may have stopped retrying its acks.
 pub const LONG_OUTAGE_END: &str = "longOutageEnd";
-/// Ext field of the same response: the cancelled jobs on which the client may still be working, as
-/// a JSON list of topic, queue id, offset and pop time.
-pub const CANCELLED_JOBS: &str = "cancelledJobs";
+/// Ext field of the same response: the cancelled or timed-out jobs on which the client may still
+/// be working, as a JSON list of topic, queue id, offset and pop time.
+pub const REVOKED_JOBS: &str = "revokedJobs";
 /// The most members in one list.
 pub const MEMBERS_MAX: usize = 40_000;
 /// A member with more topics lists none, and is assumed to read all of its group's.

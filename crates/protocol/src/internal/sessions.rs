@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::message::java_hash;
 use crate::remoting::{AdoptableLease, JsonBody};
 
 /// The most sessions in one request.
@@ -17,6 +18,16 @@ pub const SESSIONS_MAX: usize = 1_000;
 pub fn is_session(client: &str) -> bool {
     let mut parts = client.split('@');
     parts.nth(1) != Some("http") && parts.next() == Some("session")
+}
+
+/// Hashes an attempt id; 0 stands for none. Collisions within one client are negligible.
+#[must_use]
+#[inline]
+pub fn attempt_hash(attempt_id: Option<&str>) -> u32 {
+    match attempt_id {
+        None | Some("") => 0,
+        Some(id) => java_hash(id).cast_unsigned().max(1),
+    }
 }
 
 /// The request.
@@ -78,6 +89,8 @@ pub struct SessionState {
 pub struct SessionLease {
     /// The lease.
     pub lease: AdoptableLease,
+    /// The [`attempt_hash`] of its receive.
+    pub attempt: u32,
     /// Whether any sidecar may renew it.
     pub is_adoptable: bool,
     /// The limit on the session's leases while it has this one, which is a suspect.

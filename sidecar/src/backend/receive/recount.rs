@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use waybill_protocol::internal::members::{CANCELLED_JOBS, LONG_OUTAGE_END};
+use waybill_protocol::internal::members::{LONG_OUTAGE_END, REVOKED_JOBS};
 use waybill_protocol::remoting::admin::{LeaseList, LeaseView};
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{CLIENT_SLOTS, ChangedBy, Command, SLOT_EPOCH};
@@ -77,9 +77,9 @@ impl MessageService {
                     list.leases.retain(|lease| lease.pop_time >= end_ms);
                 }
                 // A handler that is not told of a cancellation or a timeout keeps its thread.
-                let cancelled = answer.ext.get(CANCELLED_JOBS).filter(|_| due.sees_acks());
-                let cancelled = cancelled.and_then(|it| serde_json::from_str::<Vec<_>>(it).ok());
-                for (topic, queue_id, offset, pop_time) in cancelled.unwrap_or_default() {
+                let revoked = answer.ext.get(REVOKED_JOBS).filter(|_| due.sees_acks());
+                let revoked = revoked.and_then(|it| serde_json::from_str::<Vec<_>>(it).ok());
+                for (topic, queue_id, offset, pop_time) in revoked.unwrap_or_default() {
                     let deadline = i64::MAX;
                     list.leases.push(LeaseView {
                         topic,

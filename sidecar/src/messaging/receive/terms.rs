@@ -41,13 +41,17 @@ impl LeaseSource {
         Ok(())
     }
 
-    fn terms(self, group: &SubscriptionGroupConfig, config: &Config) -> LeaseTerms {
-        let rule = RenewalRule::Configured;
+    fn terms(
+        self,
+        rule: RenewalRule,
+        group: &SubscriptionGroupConfig,
+        config: &Config,
+    ) -> LeaseTerms {
         let timeout_minutes = group.consume_timeout_minute.into();
         if let Some(invisible_ms) = self.client_ms(config) {
             return LeaseTerms { rule, mode: None, invisible_ms };
         }
-        if !config.enable_proxy_auto_renew {
+        if !config.enable_proxy_auto_renew && rule == RenewalRule::Configured {
             let invisible_ms = receipts::group_lease_ms(config, timeout_minutes);
             return LeaseTerms { rule, mode: None, invisible_ms };
         }
@@ -75,7 +79,8 @@ impl ReceiveTerms {
         slots: Slots,
         config: &Config,
     ) -> Self {
-        let lease = source.terms(group, config);
+        let rule = if profile.is_session { RenewalRule::Always } else { RenewalRule::Configured };
+        let lease = source.terms(rule, group, config);
         let buffers = profile.buffers && matches!(source, LeaseSource::Sidecar { .. });
         let configured = if profile.buffers { stated::configured(config) } else { None };
         // A session keeps to its own number, and no single sidecar sees all its acks.
@@ -101,7 +106,8 @@ impl ReceiveTerms {
 
 /// Returns whether a sidecar renews the leases of a group's push consumers.
 pub(crate) fn renews(group: &SubscriptionGroupConfig, config: &Config) -> bool {
-    LeaseSource::Sidecar { fallback_ms: None }.terms(group, config).mode == Some(Mode::Renew)
+    LeaseSource::Sidecar { fallback_ms: None }.terms(RenewalRule::Configured, group, config).mode
+        == Some(Mode::Renew)
 }
 
 /// Returns the number of attempts before dead-lettering: the first plus the group's retries.

@@ -8,6 +8,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use waybill_protocol::internal::sessions::{KnownSession, StoppedJob};
 
+use super::missed::MissedAnswers;
 use crate::limits;
 use crate::messaging::{Problem, Profile};
 
@@ -32,25 +33,20 @@ pub(super) struct SessionNews {
     pub(super) closes: u64,
 }
 
-impl SessionNews {
-    pub(super) fn has_suspects(&self) -> bool {
-        self.brokers.iter().any(|(_, it)| it.has_suspects)
-    }
-
-    pub(super) fn is_unsupported(&self) -> bool {
-        self.brokers.iter().any(|(_, it)| it.is_unsupported)
-    }
-}
-
 pub(super) struct Session {
     pub(super) client: Arc<str>,
     pub(super) group: Arc<str>,
     pub(super) news: watch::Sender<SessionNews>,
     /// Signals that the worker has stopped or is lost.
     pub(super) departed: Notify,
+    pub(super) missed: Mutex<MissedAnswers>,
 }
 
 impl Session {
+    pub(super) fn has_broker(&self, test: impl Fn(&BrokerNews) -> bool) -> bool {
+        self.news.borrow().brokers.iter().any(|(_, it)| test(it))
+    }
+
     pub(super) fn profile(&self) -> Profile {
         let news = self.news.borrow();
         let concurrency =
@@ -116,8 +112,13 @@ impl FollowedSessions {
             return Err(Problem::TooManyClients);
         }
         let (news, departed) = (watch::Sender::default(), Notify::new());
-        let session =
-            Arc::new(Session { client: client.into(), group: group.into(), news, departed });
+        let session = Arc::new(Session {
+            client: client.into(),
+            group: group.into(),
+            news,
+            departed,
+            missed: Mutex::default(),
+        });
         let entry = Entry { session: Arc::clone(&session), used_at: Instant::now() };
         entries.insert(Arc::clone(&session.client), entry);
         self.added.notify_one();

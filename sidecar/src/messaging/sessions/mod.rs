@@ -5,21 +5,28 @@
 //!
 //! - `followed`: those sessions, and what brokers have said of them
 //! - `sync`: the questions to brokers
+//! - `missed`: the jobs of lost answers
 //! - `stream`: the events for the worker
 
 mod followed;
+mod missed;
 mod stream;
 mod sync;
 
 use std::sync::Arc;
 
+use tokio::time::{Instant, timeout};
+use waybill_protocol::internal::sessions::attempt_hash;
 use waybill_protocol::remoting::ConfirmedDeliveries;
 
 pub(super) use self::followed::FollowedSessions;
 use self::followed::Session;
+use self::missed::{EndedReceive, KnownLease};
 pub(crate) use self::stream::{SessionEvent, SessionStream, delivery_name};
 use super::{Caller, Delivery, Messaging, Problem, Receive, ReceivePermit, permissions, rules};
 use crate::backend::BackendError;
+use crate::limits::SESSION_SYNC_PERIOD;
+use crate::receipts::{Holder, RenewalRule};
 
 impl Messaging {
     /// Follows the session of a caller while the result is held.
@@ -27,11 +34,11 @@ impl Messaging {
         self.access.authorize(&caller.identity, [permissions::in_group(rules::group(group)?)])?;
         let (session, is_new) = self.followed.find_or_add(&caller.client_id, group)?;
         // To isolate a suspect, a receive must know what other sidecars have just delivered.
-        if is_new || session.news.borrow().has_suspects() {
-            self.sync_session(&session).await;
+        if is_new || session.has_broker(|it| it.has_suspects) {
+            // A slow broker is left to the next round.
+            let _late = timeout(SESSION_SYNC_PERIOD, self.sync_session(&session)).await;
         }
-        let is_unsupported = session.news.borrow().is_unsupported();
-        if is_unsupported { Err(BackendError::NotSupported.into()) } else { Ok(session) }
+        Ok(session)
     }
 
     /// Like [`Self::receive`], for leases that last as long as the caller's session.
@@ -43,6 +50,10 @@ impl Messaging {
     ) -> Result<Delivery, Problem> {
         let (group, topic) = (permit.group.clone(), permit.topic.clone());
         let session = self.follow(caller, &group).await?;
+        if session.has_broker(|it| it.is_unsupported) {
+            return Err(BackendError::NotSupported.into());
+        }
+        let (attempt, began) = (attempt_hash(receive.attempt_id.as_deref()), Instant::now());
         // It may have been lost here, and have opened its next stream elsewhere.
         self.receipts.client_returned(&caller.client_id);
         let receive = Receive { profile: session.profile(), ..receive };
@@ -50,16 +61,22 @@ impl Messaging {
             biased;
             // The poll of a frozen worker must not fetch the jobs that the worker is about to lose.
             () = session.departed.notified() => return Err(Problem::NoNewMessage),
-            delivery = self.receive(caller, permit, receive) => delivery?,
+            delivery = self.receive(caller, permit, receive) => delivery,
         };
+        // After any other error, the worker repeats the receive once more.
+        let is_empty = |it: &Problem| {
+            it.is_pause() || matches!(it, Problem::NoNewMessage | Problem::NoMatchingMessage)
+        };
+        if attempt != 0 && delivery.as_ref().err().is_none_or(is_empty) {
+            let first = delivery.as_ref().ok().and_then(|it| it.unwritten().first());
+            let pop_time = first.map(|it| it.handle.pop_time);
+            let missed =
+                session.missed.lock().add_receive(EndedReceive { attempt, began, pop_time });
+            self.release_missed(&session, missed);
+        }
+        let delivery = delivery?;
         // Confirmed before the answer, a lease outlasts this sidecar from the first moment.
-        if let Some(first) = delivery.unwritten().first()
-            && self
-                .messages
-                .group_config(&group, Some(&topic))
-                .await
-                .map_or(true, |it| super::receive::renews(&it, &self.config.get()))
-        {
+        if let Some(first) = delivery.unwritten().first() {
             let handles = delivery.unwritten().iter().map(|message| &message.handle);
             let deliveries = handles
                 .map(|it| (it.queue_id.cast_unsigned(), it.offset.cast_unsigned(), it.pop_time));
@@ -69,13 +86,23 @@ impl Messaging {
         Ok(delivery)
     }
 
+    fn release_missed(&self, session: &Session, leases: Vec<KnownLease>) {
+        for KnownLease { topic, handle, .. } in leases {
+            let holder = Holder { client: &session.client, group: &session.group, topic: &topic };
+            self.receipts.release_undelivered(holder, RenewalRule::Always, vec![handle]);
+        }
+    }
+
     /// Ends a session, and releases its leases without counting an attempt.
     pub(crate) async fn close_session(&self, caller: &Caller, group: &str) -> Result<(), Problem> {
         let session = self.follow(caller, group).await?;
         session.departed.notify_waiters();
-        self.sync_session(&session).await;
+        let is_complete = self.sync_session(&session).await;
         self.join(caller, session.profile())?;
         session.news.send_modify(|news| news.closes += 1);
-        self.leave(caller)
+        self.leave(caller)?;
+        let rest =
+            || BackendError::Unavailable("a broker may still have jobs of the session".into());
+        is_complete.then_some(()).ok_or_else(|| rest().into())
     }
 }

@@ -10,6 +10,7 @@ use waybill_protocol::internal::sessions::StoppedJob;
 
 use super::followed::{Session, SessionNews};
 use crate::access::CallerIdentity;
+use crate::backend::BackendError;
 use crate::limits;
 use crate::messaging::{Caller, Messaging, Problem, permissions};
 
@@ -38,7 +39,6 @@ pub(crate) struct SessionStream {
     identity: CallerIdentity,
     session: Arc<Session>,
     news: watch::Receiver<SessionNews>,
-    number: u64,
     closes: u64,
     end: Instant,
     sent_stops: HashSet<String>,
@@ -55,10 +55,15 @@ impl Messaging {
         length: Duration,
     ) -> Result<SessionStream, Problem> {
         let session = self.follow(&caller, group).await?;
+        // Beside one older broker, the jobs on the others still need the stream.
+        if session.has_broker(|it| it.is_unsupported)
+            && !session.has_broker(|it| !it.is_unsupported)
+        {
+            return Err(BackendError::NotSupported.into());
+        }
         session.news.send_modify(|news| news.concurrency = concurrency);
-        let number = self.sessions.next_stream();
         let registered =
-            self.sessions.open_stream(&caller.client_id, session.profile(), number, &caller.link);
+            self.sessions.open_stream(&caller.client_id, session.profile(), &caller.link);
         registered.map_err(|_full| Problem::TooManyClients)?;
         let (news, closes) = (session.news.subscribe(), session.news.borrow().closes);
         Ok(SessionStream {
@@ -66,7 +71,6 @@ impl Messaging {
             identity: caller.identity,
             session,
             news,
-            number,
             closes,
             end: Instant::now() + length,
             sent_stops: HashSet::new(),
@@ -120,6 +124,10 @@ impl SessionStream {
 
 impl Drop for SessionStream {
     fn drop(&mut self) {
-        self.core.sessions.stream_closed(&self.session.client, self.number);
+        // A clean stop has ended its registration, and a later one does not count this stream.
+        let is_counted = self.news.borrow().closes == self.closes;
+        if is_counted {
+            self.core.sessions.close_stream(&self.session.client);
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use waybill_protocol::internal::sessions::{
     KnownSession, SESSIONS_MAX, SessionQuery, SessionState,
 };
@@ -49,16 +49,15 @@ impl Messaging {
         }
     }
 
-    /// Asks all brokers about one session now. A slow one is left to the next round.
-    pub(super) async fn sync_session(&self, session: &Session) {
-        let ask = async {
-            let brokers = self.sessions.brokers().await;
+    /// Asks all brokers about one session now. Returns whether all have answered.
+    pub(super) async fn sync_session(&self, session: &Session) -> bool {
+        let brokers = self.sessions.brokers().await;
+        let answers =
             join_all(brokers.iter().map(|it| self.sync(it, vec![session.known_from(it)]))).await;
-        };
-        let _late = timeout(limits::SESSION_SYNC_PERIOD, Box::pin(ask)).await;
+        !answers.contains(&false)
     }
 
-    async fn sync(&self, broker: &str, sessions: Vec<KnownSession>) {
+    async fn sync(&self, broker: &str, sessions: Vec<KnownSession>) -> bool {
         let (asked_at, query) = (Instant::now(), SessionQuery { sessions });
         match self.messages.sync_sessions(broker, &query).await {
             Ok(updates) => {
@@ -73,8 +72,12 @@ impl Messaging {
                     );
                 }
             }
-            Err(error) => tracing::debug!(broker, %error, "cannot ask for the jobs of sessions"),
+            Err(error) => {
+                tracing::debug!(broker, %error, "cannot ask for the jobs of sessions");
+                return false;
+            }
         }
+        true
     }
 
     fn apply(&self, broker: &str, state: SessionState, asked_at: Instant) {
@@ -90,6 +93,8 @@ impl Messaging {
         } = state;
         let Some(session) = self.followed.find(&client) else { return };
         self.receipts.sync_leases((&client, broker), &leases, asked_at.elapsed());
+        let missed = session.missed.lock().set_leases(Instant::now(), broker, &leases);
+        self.release_missed(&session, missed);
         let ends_at = ends_in_ms
             .and_then(|ms| asked_at.checked_add(Duration::from_millis(ms.unsigned_abs())));
         let is_unsupported = false;

@@ -97,7 +97,7 @@ impl ReceiptTable {
         asked: i64,
     ) {
         let mut live = HashSet::new();
-        for SessionLease { lease, is_adoptable, leases_max } in listed {
+        for SessionLease { lease, is_adoptable, leases_max, .. } in listed {
             let is_new = *is_adoptable && self.adopt_lease(now, lease);
             let holder = Holder { client, group: &lease.group, topic: &lease.topic };
             let slot = lease.handle.parse().ok().and_then(|it| self.find_delivery(holder, &it));

@@ -1,6 +1,6 @@
 //! A pop or notification as it arrives, and the checks that resolve its names.
 
-use waybill_protocol::message::java_hash;
+use waybill_protocol::internal::sessions::attempt_hash;
 
 use crate::core::ledger::LeaseTerms;
 use crate::core::receive::Receiver;
@@ -73,14 +73,6 @@ impl Pop {
             client_chose_duration: self.named,
             is_transfer: false,
         }
-    }
-}
-
-/// Hashes an attempt id; 0 stands for none. Collisions within one client are negligible.
-pub(in crate::core) fn attempt_hash(attempt_id: Option<&str>) -> u32 {
-    match attempt_id {
-        None | Some("") => 0,
-        Some(id) => java_hash(id).cast_unsigned().max(1),
     }
 }
 
