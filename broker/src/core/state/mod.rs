@@ -8,13 +8,15 @@
 //! - `waiters`, `line`, `limit_waiters`: waiting polls, and their wake-ups
 //! - `fairness`, `readmission`: a group's use of its limits
 //! - `retry_backlog`: the bound on snoozed and retrying jobs
-//! - `holders`, `suspects`, `health`, `subscriptions`, `members`, `drains`, `outages`: consumers
+//! - `holders`, `suspects`, `subscriptions`, `members`, `sessions`, `drains`, `outages`: consumers
+//! - `health`, `backoff`: those that keep failing
 //! - `job_stats`: counters of outcomes and times
 //! - `notes`, `journal`, `redrive_marks`, `group_copies`: facts about single messages
 //! - `candidates`, `filter`, `positions`, `job_message`, `objects`, `floor`: reading messages
 //! - `lease_clock`, `record`: a ledger's time, and its rows
 
 pub(crate) mod attributes;
+mod backoff;
 pub(crate) mod candidates;
 pub mod catalog;
 pub(crate) mod create;
