@@ -52,7 +52,7 @@ def test_leases(page, worker):
     limits = page.locator("td[data-label='Job timeout']")
     expect(page.locator("tr", has_text="clip-").locator(limits)).to_have_text(["2h", "2h"])
     expect(limits).to_have_count(2)
-    jobs, heading = page.locator("td.name"), page.get_by_role("button", name="Job")
+    jobs, heading = page.locator("td.name"), page.get_by_role("button", name="Job").first
     heading.click()
     expect(jobs).to_have_text(["clip-9", "clip-10"])
     heading.click()
