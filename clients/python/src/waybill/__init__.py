@@ -1,0 +1,29 @@
+"""Job queues for long work. Begin with `Queue`."""
+
+from ._client import Client
+from ._errors import Error, JobFailed, JobNotFound, Rejected, Unavailable
+from ._function import Call, Function
+from ._job import Job
+from ._outcomes import Fail, RetryAfter, Snooze, Stopped
+from ._queue import Queue
+from ._run import Run
+from ._wire import Status
+
+__all__ = [
+    "Call",
+    "Client",
+    "Error",
+    "Fail",
+    "Function",
+    "Job",
+    "JobFailed",
+    "JobNotFound",
+    "Queue",
+    "Rejected",
+    "RetryAfter",
+    "Run",
+    "Snooze",
+    "Status",
+    "Stopped",
+    "Unavailable",
+]

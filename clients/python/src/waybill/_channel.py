@@ -1,0 +1,303 @@
+"""The calls on one job queue, with their retries. It knows messages, and no functions."""
+
+import asyncio
+import contextlib
+import functools
+import math
+import os
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections import defaultdict
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from typing import Literal, NamedTuple, TypeVar
+from urllib.parse import quote
+
+from msgspec.json import decode, encode
+
+from ._batching import Batcher, Results, Statuses, Watcher, batch_size
+from ._errors import Error, Rejected, Unavailable, is_invalid, is_queue_missing, read_error
+from ._threads import on_shared_loop
+from ._transport import Transport
+from ._wire import Fields, check_queue_name, has_ended, log, millis
+
+T = TypeVar("T")
+Report = Literal["ack", "nack", "extend"]
+Operation = Literal["send", "status"] | Report
+
+POLL_S = 20
+# The time for a response after the caller's own timeout, so that 0 still finds an ended job.
+LAST_LOOK_S = 5
+CANCELS_AT_ONCE = 16
+
+
+class QueueSpec(NamedTuple):
+    name: str
+    settings: bytes = b"{}"
+
+
+class Channel(ABC):
+    """One queue on one transport. The subclasses decide how concurrent calls share requests."""
+
+    _cancels: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
+
+    def __init__(
+        self, queue: QueueSpec, transport: Transport, find: Callable[[QueueSpec, bool], "Channel"]
+    ) -> None:
+        self.queue, self.transport, self._find = queue, transport, find
+        self.path = f"topics/{queue.name}/groups/{queue.name}"
+        self.timeout = transport.endpoint.timeout
+        self._settings: Fields | None = None
+
+    @abstractmethod
+    def _submit(self, operation: Operation, entry: bytes) -> Awaitable[Fields]:
+        """Makes one try of one entry."""
+
+    @abstractmethod
+    async def wait(self, id: str, timeout: float) -> Fields | None:
+        """Returns a job once it has ended, or None if there is none. Raises `TimeoutError`."""
+
+    def sibling(self, name: str) -> "Channel":
+        """Returns the channel of another queue on the same transport."""
+        return self._find(QueueSpec(check_queue_name(name)), self.transport.is_blocking)
+
+    def twin(self, is_blocking: bool) -> "Channel":
+        """Returns this queue's channel for the calling thread or task."""
+        return self._find(self.queue, is_blocking)
+
+    async def repeat(self, call: Callable[[], Awaitable[T]], patience: float = math.inf) -> T:
+        since = time.monotonic()
+        while True:
+            try:
+                return await call()
+            except Unavailable as error:
+                await self.transport.pause(error, since, patience)
+
+    async def declare(self) -> Fields:
+        """Creates the queue unless it is known to exist, and returns its effective settings."""
+        if (settings := self._settings) is None:
+            name, stated = self.queue
+            response = await self.transport.call("PUT", f"queues/{name}", stated)
+            for warning in response.get("warnings", ()):
+                log.warning("%s", warning)
+            settings = self._settings = dict(response["settings"])
+        return settings
+
+    async def send(self, message: Fields) -> str:
+        """Stores a job once, and returns its id. It adds to the message."""
+        if "messageId" not in message:
+            message["messageId"] = os.urandom(16).hex()
+        since = time.monotonic()
+        while True:
+            try:
+                return str((await self._submit("send", encode(message)))["messageId"])
+            except Unavailable as error:
+                if not error._had_no_effect:
+                    message["once"] = True
+                await self.transport.pause(error, since, self.timeout)
+
+    async def send_once(self, messages: list[Fields]) -> None:
+        """Makes one try to store jobs whose ids are derived."""
+        entries = [encode(message | {"once": True}) for message in messages]
+        while entries:
+            size = batch_size(entries)
+            for result in await self._batch("send", entries[:size]):
+                unwrap(result)
+            del entries[:size]
+
+    async def receive(self, session: str, count: int, wait_s: float) -> list[Fields]:
+        # With the same `attemptId`, a repeat gets the jobs of a response that was lost.
+        fields = {"session": session, "waitMs": millis(wait_s), "attemptId": os.urandom(16).hex()}
+
+        async def call() -> Fields:
+            # A longer response may have several jobs of one key, which must not run at once.
+            body = encode(fields | {"max": 1 if (await self.declare()).get("ordered") else count})
+            try:
+                path = f"{self.path}/receive"
+                return await self.transport.call("POST", path, body, wait_s + self.timeout)
+            except Rejected as error:
+                raise self._note_missing(error) from None
+
+        return list((await self.repeat(call))["messages"])
+
+    async def report(self, kind: Report, handle: str, fields: Fields) -> bool:
+        """Makes one try of a report about a delivery. Returns False if its lease is lost."""
+        with contextlib.suppress(Rejected):
+            await self._submit(kind, encode({"receiptHandle": handle, **fields}))
+            return True
+        # Only the status of a single call tells a late report from an invalid one.
+        try:
+            await self.transport.call("POST", f"leases/{handle}/{kind}", encode(fields))
+        except Rejected as error:
+            if error._http_status == 409 or is_queue_missing(error):
+                return False
+            raise
+        return True
+
+    async def status(self, id: str) -> Fields | None:
+        """Makes one try to read a job without its result. Returns None if there is none."""
+        return await self._submit("status", encode(id)) or None
+
+    async def statuses(self, ids: list[str], results: bool, wait_s: float = 0) -> Statuses:
+        """Makes one try to read jobs. A wait returns only those that have ended."""
+        body = encode({"ids": ids, "results": results, "waitMs": math.ceil(wait_s * 1000)})
+        timeout = wait_s + LAST_LOOK_S if wait_s else self.timeout
+        try:
+            response = await self.transport.call("POST", f"{self.path}/status", body, timeout)
+        except Rejected as error:
+            if is_queue_missing(error):
+                return dict.fromkeys(ids)
+            raise
+        found: Statuses = {job["messageId"]: job for job in response["jobs"]}
+        return found | dict.fromkeys(response["notFound"])
+
+    async def cancel(self, id: str) -> Fields | None:
+        """Returns the job as it was before, or None if it has ended otherwise or does not exist."""
+        path = f"{self.path}/jobs/{quote(id, safe='')}/cancel"
+        try:
+            async with self._cancels:
+                return await self.repeat(lambda: self.transport.call("POST", path), self.timeout)
+        except Rejected as error:
+            if error._http_status in (404, 409):
+                return None
+            raise
+
+    async def follow(self, id: str) -> AsyncGenerator[Fields, None]:
+        """Yields a job at each change, up to its end."""
+        path, since = f"{self.path}/jobs/{quote(id, safe='')}/events", time.monotonic()
+        while True:
+            try:
+                async with contextlib.aclosing(self.transport.events("GET", path)) as events:
+                    async for event, data in events:
+                        if event == "failure":
+                            raise read_error(data["error"])
+                        if event in ("status", "end"):
+                            yield data
+                        if event == "end":
+                            return
+                raise Unavailable(f"the events of job {id} were cut off")
+            except Unavailable as error:
+                await self.transport.pause(error, since)
+
+    async def _batch(self, operation: Operation, entries: list[bytes]) -> Results:
+        """Makes one try, and returns a result for each entry."""
+        if operation == "send" and self._settings is None:
+            try:
+                await self.declare()
+            except Unavailable as error:
+                error._had_no_effect = True
+                raise
+        try:
+            results = await self._post(operation, b",".join(entries))
+        except Rejected as error:
+            if len(entries) > 1 and is_invalid(error):
+                return await self._singly(operation, entries)
+            results = [error] * len(entries)
+        if operation == "send":
+            return [self._note_missing(it) if isinstance(it, Error) else it for it in results]
+        return results
+
+    async def _singly(self, operation: Operation, entries: list[bytes]) -> Results:
+        """Keeps one caller's invalid entry from failing the others."""
+        try:
+            return [(await self._batch(operation, [entry]))[0] for entry in entries]
+        except Unavailable as error:
+            error._had_no_effect = False  # The entries before it were stored.
+            raise
+
+    async def _post(self, operation: Operation, entries: bytes) -> Results:
+        if operation == "status":
+            ids = decode(b"[%b]" % entries)
+            jobs = await self.statuses(ids, results=False)
+            silent = Unavailable("a broker that may have the job does not respond")
+            return [jobs.get(id, silent) or {} for id in ids]
+        if operation == "send":
+            path, body = f"topics/{self.queue.name}/messages/batch", b'{"messages":[%b]}' % entries
+        else:
+            path, body = f"leases/{operation}", b'{"entries":[%b]}' % entries
+        results = (await self.transport.call("POST", path, body))["results"]
+        return [read_error(it["error"]) if "error" in it else it for it in results]
+
+    def _note_missing(self, error: Error) -> Error:
+        """Lets the next try create a queue that was deleted."""
+        if not is_queue_missing(error):
+            return error
+        self._settings = None
+        return Unavailable(str(error))
+
+
+class AsyncChannel(Channel):
+    def __init__(
+        self, queue: QueueSpec, transport: Transport, find: Callable[[QueueSpec, bool], Channel]
+    ) -> None:
+        super().__init__(queue, transport, find)
+        self._batchers: dict[Operation, Batcher] = {}
+        self._watcher = Watcher(lambda ids: self.repeat(lambda: self.statuses(ids, True, POLL_S)))
+        self._cancels = asyncio.Semaphore(CANCELS_AT_ONCE)
+
+    def _submit(self, operation: Operation, entry: bytes) -> Awaitable[Fields]:
+        if operation not in self._batchers:
+            self._batchers[operation] = Batcher(functools.partial(self._batch, operation))
+        return self._batchers[operation].submit(entry)
+
+    async def wait(self, id: str, timeout: float) -> Fields | None:
+        if timeout == math.inf:
+            return await self._watcher.wait(id)
+        with contextlib.suppress(asyncio.TimeoutError):
+            return await asyncio.wait_for(self._watcher.wait(id), timeout)
+        with contextlib.suppress(asyncio.TimeoutError, Unavailable):
+            if has_ended(await asyncio.wait_for(self.status(id), LAST_LOOK_S)):
+                return await asyncio.wait_for(self._watcher.wait(id), LAST_LOOK_S)
+        raise timed_out(id, timeout)
+
+
+class BlockingChannel(Channel):
+    """A lone call runs on its own thread. Those beside it are batched on the shared loop."""
+
+    def __init__(
+        self, queue: QueueSpec, transport: Transport, find: Callable[[QueueSpec, bool], Channel]
+    ) -> None:
+        super().__init__(queue, transport, find)
+        self._in_flight: dict[str, threading.Lock] = defaultdict(threading.Lock)
+
+    async def _submit(self, operation: Operation, entry: bytes) -> Fields:
+        if not (lock := self._in_flight[operation]).acquire(blocking=False):
+            return self._share(lambda twin: twin._submit(operation, entry))
+        try:
+            return unwrap((await self._batch(operation, [entry]))[0])
+        finally:
+            lock.release()
+
+    async def wait(self, id: str, timeout: float) -> Fields | None:
+        if not (lock := self._in_flight["wait"]).acquire(blocking=False):
+            return self._share(lambda twin: twin.wait(id, timeout))
+        deadline = time.monotonic() + timeout
+
+        def poll() -> Awaitable[Statuses]:
+            return self.statuses([id], True, min(max(deadline - time.monotonic(), 0.001), POLL_S))
+
+        try:
+            while id not in (ended := await self.repeat(poll, deadline - time.monotonic())):
+                if time.monotonic() >= deadline:
+                    raise timed_out(id, timeout)
+            return ended[id]
+        except Unavailable as error:
+            raise timed_out(id, timeout) from error
+        finally:
+            lock.release()
+
+    def _share(self, call: Callable[[Channel], Awaitable[T]]) -> T:
+        async def on_twin() -> T:
+            return await call(self.twin(is_blocking=False))
+
+        return on_shared_loop(on_twin())
+
+
+def unwrap(result: Fields | Error) -> Fields:
+    if isinstance(result, Error):
+        raise result
+    return result
+
+
+def timed_out(id: str, timeout: float) -> TimeoutError:
+    return TimeoutError(f"job {id} has not ended within {timeout:g} s; wait again, or cancel it")

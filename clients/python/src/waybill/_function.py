@@ -1,0 +1,150 @@
+"""A function whose calls can be sent as jobs."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Callable, Coroutine
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
+
+from . import _trace
+from ._channel import Channel, QueueSpec
+from ._client import Client
+from ._codec import Signature, dumps
+from ._outcomes import Fail
+from ._run import Run
+from ._transport import block
+from ._wire import Duration, Fields, check_name, millis, present
+
+if TYPE_CHECKING:
+    from ._job import Job
+
+P = ParamSpec("P")
+R = TypeVar("R", covariant=True)
+F = TypeVar("F", bound="Function[..., Any]")
+
+ID_BYTES = 512
+
+
+class Call(Generic[R]):
+    """A job that is not sent yet, for `Job.gather` and `Queue.schedule`."""
+
+    def __init__(self, function: Function[..., R], arguments: Fields) -> None:
+        self._function = function
+        self._message = function._fields | {"body": dumps(arguments)}
+
+
+class Function(Generic[P, R]):
+    """What `@queue.job` makes of a function."""
+
+    def __init__(
+        self, client: Client, queue: QueueSpec, handler: Callable[..., Any], name: str
+    ) -> None:
+        functools.update_wrapper(self, handler, updated=())
+        self._client, self._queue, self._handler = client, queue, handler
+        self._name = check_name(name)
+        self._signature = Signature(handler)
+        self._is_async = inspect.iscoroutinefunction(handler)
+        self._fields: Fields = {"tag": name}
+
+    def __repr__(self) -> str:
+        return f"<Function {self._name} of queue {self._queue.name}>"
+
+    def __call__(self, job: Job, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Runs the function here and now, as in a unit test."""
+        return cast(R, self._handler(job, *args, **kwargs))
+
+    def send(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+        """Sends a job, which is durable on return. Raises `Rejected` or `Unavailable`."""
+        return Run(self, block(self._channel(True).send(self._message(args, kwargs))))
+
+    async def asend(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
+        """Like `send`, for asyncio."""
+        return Run(self, await self._channel(False).send(self._message(args, kwargs)))
+
+    def call(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
+        """Describes a job for a join or a schedule, and sends nothing."""
+        return Call(self, self._signature.bind(args, kwargs))
+
+    def get(self, id: str) -> Run[R]:
+        """Returns the job with this id, without asking the server."""
+        return Run(self, check_id(id))
+
+    def options(
+        self: F,
+        *,
+        priority: int | None = None,
+        tenant: str | None = None,
+        delay: Duration | datetime | None = None,
+        expires: Duration | datetime | None = None,
+        unique_key: str | None = None,
+        id: str | None = None,
+        order_key: str | None = None,
+    ) -> F:
+        """Returns a copy whose jobs have these options.
+
+        Args:
+            priority: From 0 to 9, by default 5. Higher ones go first.
+            tenant: Tenants get fair shares of the workers.
+            delay: The job is due after this duration of up to a year, or at this time.
+            expires: No attempt begins this long after the job is due, or after this time.
+            unique_key: While a job with this key is unfinished, `send` returns that job.
+            id: While the server retains a job with this id, `send` returns that job.
+            order_key: In an ordered queue, jobs with the same key run one at a time, in order.
+        """
+        if priority is not None and priority not in range(10):
+            raise ValueError(f"priority must be from 0 to 9, not {priority!r}")
+        fields = self._fields | present(
+            priority=priority, tenant=tenant, uniqueKey=unique_key, messageGroup=order_key
+        )
+        if id is not None:
+            fields |= {"messageId": check_id(id), "once": True}
+        set_time(fields, delay, "delayMs", "deliverAt")
+        set_time(fields, expires, "expireAfterMs", "expireAt")
+        copy = object.__new__(type(self))
+        vars(copy).update(vars(self), _fields=fields)
+        return copy
+
+    def _channel(self, is_blocking: bool) -> Channel:
+        return self._client._channel(self._queue, is_blocking)
+
+    def _message(self, args: tuple[Any, ...], kwargs: Fields) -> Fields:
+        message = self._fields | {"body": dumps(self._signature.bind(args, kwargs))}
+        if trace := _trace.current():
+            message["properties"] = trace
+        return message
+
+    def _bind(self, job: Job, body: str) -> Callable[[], Any]:
+        try:
+            return functools.partial(self._handler, job, **self._signature.load_arguments(body))
+        except Exception as error:
+            raise Fail(f"invalid arguments for {self._name}: {error}") from error
+
+
+class AsyncFunction(Function[P, R]):
+    """Tells type checkers that a direct call of an `async def` must be awaited."""
+
+    if TYPE_CHECKING:
+
+        def __call__(  # type: ignore[override]
+            self, job: Job, /, *args: P.args, **kwargs: P.kwargs
+        ) -> Coroutine[Any, Any, R]: ...
+
+
+def check_id(id: str) -> str:
+    """An invalid id would fail the other callers of a shared wait."""
+    if not (id.strip() and id.isprintable() and "," not in id and len(id.encode()) <= ID_BYTES):
+        raise ValueError(f"a job's id must be 1 to {ID_BYTES} bytes of text without a comma")
+    return id
+
+
+def set_time(fields: Fields, value: Duration | datetime | None, after: str, at: str) -> None:
+    if isinstance(value, datetime):
+        if value.utcoffset() is None:
+            raise ValueError(f"{value} has no time zone; use datetime.now(timezone.utc) or tzinfo=")
+        fields.pop(after, None)
+        fields[at] = millis(value.timestamp())
+    elif value is not None:
+        fields.pop(at, None)
+        fields[after] = millis(value)

@@ -1,0 +1,110 @@
+"""A job as its function sees it."""
+
+import asyncio
+import inspect
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Any, Literal, TypeVar
+
+from . import _join
+from ._codec import Checkpoint, dumps
+from ._delivery import Delivery
+from ._function import Call
+from ._outcomes import Stopped, describe
+from ._run import EndedRun, Run
+from ._transport import block
+from ._wire import Fields, check_name, printable
+
+R = TypeVar("R")
+StopReason = Literal["cancelled", "timeout", "lost", "shutdown"]
+
+
+class Job:
+    """The first argument of a job's function. One that you create, for a test, needs no server.
+
+    Attributes:
+        id: The same in every attempt.
+        attempt: From 1.
+        tenant: The sender's option.
+        tick: The planned time in UTC, if a schedule has sent the job.
+        stopping: Why the job must stop, or None.
+    """
+
+    def __init__(
+        self,
+        *,
+        id: str = "test",
+        attempt: int = 1,
+        tenant: str | None = None,
+        tick: datetime | None = None,
+        checkpoint: object = None,
+    ) -> None:
+        self.id, self.attempt, self.tenant, self.tick = id, attempt, tenant, tick
+        self.stopping: StopReason | None = None
+        self._delivery: Delivery | None = None
+        self._checkpoint = Checkpoint()
+        if checkpoint is not None:
+            self._checkpoint.set(checkpoint)
+
+    def __repr__(self) -> str:
+        return f"<Job {self.id}, attempt {self.attempt}>"
+
+    @property
+    def checkpoint(self) -> Any:
+        """The value that this or an earlier attempt has saved last, as plain data, or None."""
+        return self._checkpoint.load()
+
+    def save(self, value: object) -> None:
+        """Stores a durable checkpoint of up to 8 KiB, then raises `Stopped` if `stopping`."""
+        self._checkpoint.set(value)
+        block(self._store(is_blocking=True))
+
+    async def asave(self, value: object) -> None:
+        """Like `save`, for asyncio."""
+        self._checkpoint.set(value)
+        await self._store(is_blocking=False)
+
+    def progress(self, fraction: float | None = None, text: str = "") -> None:
+        """Reports a fraction from 0 to 1 and a line of text, in the background."""
+        if self._delivery:
+            fraction = None if fraction is None else float(fraction)
+            self._delivery.report_progress({"fraction": fraction, "text": printable(text[:256])})
+
+    def gather(self, name: str, calls: Iterable[Call[R]]) -> list[Run[R]]:
+        """Sends each call once, and returns these children when all have ended.
+
+        Until then it snoozes this job, whose function later runs again from its top and must make
+        the same calls. `name` tells the joins of one job apart.
+        """
+        return block(self._gather(name, list(calls), is_blocking=True))
+
+    async def agather(self, name: str, calls: Iterable[Call[R]]) -> list[Run[R]]:
+        """Like `gather`, for asyncio."""
+        return await self._gather(name, list(calls), is_blocking=False)
+
+    async def _store(self, is_blocking: bool) -> None:
+        if self._delivery and not await self._delivery.save(is_blocking):
+            self.stopping = self.stopping or "lost"
+        if self.stopping:
+            raise Stopped(self.stopping)
+
+    async def _gather(self, name: str, calls: list[Call[R]], is_blocking: bool) -> list[Run[R]]:
+        ids = _join.child_ids(self.id, check_name(name), len(calls))
+        _join.check(calls)
+        children = dict(zip(ids, calls, strict=True))
+        if self._delivery and calls:
+            join = _join.Join(self._delivery, name, children, is_blocking)
+            ends = await join.run(lambda: self._store(is_blocking))
+        else:
+            ends = {id: await self._run_here(id, it, is_blocking) for id, it in children.items()}
+        return [EndedRun(call._function, id, ends[id]) for id, call in children.items()]
+
+    async def _run_here(self, id: str, call: Call[R], is_blocking: bool) -> Fields:
+        child = Job(id=id, tenant=call._message.get("tenant", self.tenant))
+        end = {"messageId": id, "attempts": 1, "endedAt": 0}
+        try:
+            if inspect.iscoroutine(result := call._function._bind(child, call._message["body"])()):
+                result = asyncio.run(result) if is_blocking else await result
+            return end | {"state": "succeeded", "result": dumps(result)}
+        except Exception as error:
+            return end | {"state": "failed", "error": describe(error)}

@@ -1,0 +1,58 @@
+"""The child process that holds a session's stream, where no job can block it.
+
+It prints each event as a line of JSON, and ends with its parent.
+"""
+
+import contextlib
+import os
+import sys
+import time
+from threading import Thread
+
+from msgspec.json import decode, encode
+
+from ._errors import Error, Rejected, is_queue_missing
+from ._transport import Endpoint, Transport, block
+from ._wire import Fields
+
+# A stream lasts 30 s, so the next one overlaps it.
+NEXT_STREAM_S = 19.5
+RETRY_S = 0.5
+
+
+def main() -> None:
+    if not (line := sys.stdin.buffer.readline()):
+        return
+    parent, endpoint, path, fields = decode(line, type=tuple[int, Endpoint, str, Fields])
+    transport = Transport(endpoint, is_blocking=True)
+    os.set_blocking(1, False)
+    Thread(target=open_streams, args=(transport, path, encode(fields)), daemon=True).start()
+    # A pipe would not show the parent's death, because a process that a job forks inherits it.
+    while os.getppid() == parent:
+        time.sleep(0.1)
+    os._exit(0)
+
+
+def open_streams(transport: Transport, path: str, body: bytes) -> None:
+    while True:
+        reader = Thread(target=block, args=(read_stream(transport, path, body),), daemon=True)
+        reader.start()
+        reader.join(NEXT_STREAM_S)
+        time.sleep(RETRY_S)
+
+
+async def read_stream(transport: Transport, path: str, body: bytes) -> None:
+    try:
+        async for event, data in transport.events("POST", path, body):
+            emit(event, data)
+    except Error as error:
+        if isinstance(error, Rejected) and not is_queue_missing(error):
+            emit("rejected", {"message": str(error), "code": error.code})
+        else:
+            emit("broken", {"message": str(error)})
+
+
+def emit(event: str, data: Fields) -> None:
+    # The pipe of a blocked parent may be full. Each new stream repeats the events that still hold.
+    with contextlib.suppress(OSError):
+        os.write(1, encode([event, data]) + b"\n")

@@ -1,0 +1,60 @@
+"""The exceptions that end an attempt, and the nack that each becomes."""
+
+import os
+import traceback
+
+from ._errors import JobFailed
+from ._wire import Duration, Fields, millis, printable
+
+# The server keeps less, also from both ends.
+ERROR_END_CHARS = 2000
+OWN_FILES = os.path.dirname(__file__) + os.sep
+
+
+class Fail(Exception):
+    """Raise it to fail the job without a retry."""
+
+
+class RetryAfter(Exception):
+    """Raise it to fail this attempt, and to choose the delay before the next."""
+
+    def __init__(self, delay: Duration, message: str = "") -> None:
+        super().__init__(delay, message)
+        self._nack = {"delayMs": millis(delay)}
+
+    def __str__(self) -> str:
+        return str(self.args[1])
+
+
+class Snooze(BaseException):
+    """Raise it to run the job again after a delay, without using an attempt."""
+
+    def __init__(self, delay: Duration) -> None:
+        super().__init__(delay)
+        self._nack: Fields = {"count": False, "delayMs": millis(delay)}
+
+
+class Stopped(BaseException):
+    """The job must stop, for the reason in `job.stopping`. Clean up, and let it pass."""
+
+
+def nack_for(error: BaseException) -> Fields:
+    if isinstance(error, Snooze):
+        return error._nack
+    if isinstance(error, RetryAfter):
+        return error._nack | {"error": describe(error)}
+    return {"retry": not isinstance(error, Fail | JobFailed), "error": describe(error)}
+
+
+def describe(error: BaseException) -> str:
+    if isinstance(error, Fail | RetryAfter):
+        text = str(error) or type(error).__name__
+    else:
+        # Unlike `str`, this survives an exception whose own `__str__` raises.
+        report = traceback.TracebackException.from_exception(error)
+        while report.stack and report.stack[0].filename.startswith(OWN_FILES):
+            del report.stack[0]  # The library's frames would crowd out the job's.
+        text = f"{type(error).__name__}: {report}\n{''.join(report.format()).rstrip()}"
+    if len(text) > 2 * ERROR_END_CHARS:
+        text = f"{text[:ERROR_END_CHARS]}…{text[-ERROR_END_CHARS:]}"
+    return printable(text)

@@ -1,0 +1,81 @@
+"""Bridges between threads and event loops."""
+
+import asyncio
+import contextlib
+import contextvars
+import os
+import queue
+import threading
+from collections.abc import Callable, Coroutine
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+# By process id, because a forked child has no thread that runs its parent's loop.
+shared_loops: dict[int, asyncio.AbstractEventLoop] = {}
+
+
+def on_shared_loop(call: Coroutine[Any, Any, T]) -> T:
+    """Runs a call on the process's background loop, where it can share a request."""
+    if not (loop := shared_loops.get(os.getpid())):
+        new = asyncio.new_event_loop()
+        if (loop := shared_loops.setdefault(os.getpid(), new)) is new:
+            threading.Thread(target=loop.run_forever, name="waybill-calls", daemon=True).start()
+        else:
+            new.close()
+    future = asyncio.run_coroutine_threadsafe(call, loop)
+    try:
+        return future.result()
+    finally:
+        future.cancel()
+
+
+def notify(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: object) -> None:
+    """Calls back on a loop, unless that has ended."""
+    with contextlib.suppress(RuntimeError):
+        loop.call_soon_threadsafe(callback, *args)
+
+
+class Threads:
+    """Runs blocking functions. Unlike an executor's, its threads never delay the process's exit.
+
+    With `uses_caller`, the first thread is the one that calls `serve`.
+    """
+
+    def __init__(self, uses_caller: bool = False) -> None:
+        self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._idle = int(uses_caller)
+
+    async def run(self, function: Callable[[], Any]) -> tuple[Any, BaseException | None]:
+        """Returns the result and the error, since no future can carry a `StopIteration`."""
+        loop, context = asyncio.get_running_loop(), contextvars.copy_context()
+        future: asyncio.Future[tuple[Any, BaseException | None]] = loop.create_future()
+
+        def finish(result: object, error: BaseException | None) -> None:
+            self._idle += 1
+            if not future.done():
+                future.set_result((result, error))
+
+        def call() -> None:
+            try:
+                notify(loop, finish, context.run(function), None)
+            except BaseException as error:
+                is_main = threading.current_thread() is threading.main_thread()
+                if is_main and isinstance(error, KeyboardInterrupt):
+                    raise
+                notify(loop, finish, None, error)
+
+        if self._idle:
+            self._idle -= 1
+        else:
+            threading.Thread(target=self.serve, name="waybill-job", daemon=True).start()
+        self._calls.put(call)
+        return await future
+
+    def serve(self) -> None:
+        while call := self._calls.get():
+            call()
+        self.close()  # for the next thread
+
+    def close(self) -> None:
+        self._calls.put(None)

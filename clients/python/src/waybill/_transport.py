@@ -1,0 +1,179 @@
+"""Calls and event streams over a pool of connections.
+
+Everything above this module is written once, as coroutines. On a blocking transport they never
+suspend, so `block` runs them without an event loop.
+"""
+
+import asyncio
+import functools
+import math
+import ssl
+import time
+from collections.abc import AsyncGenerator, Awaitable
+from typing import NamedTuple, TypeVar, cast
+
+import msgspec
+import sseclient
+
+from ._connection import AsyncConnection, BlockingConnection, Connection
+from ._errors import Error, Unavailable, read_error
+from ._wire import Fields, log
+
+T = TypeVar("T")
+
+IDLE_CONNECTIONS_MAX = 32
+CONNECT_TIMEOUT_S = 5
+# The server writes a comment every 10 s.
+STREAM_SILENCE_S = 25
+
+decode = msgspec.json.Decoder(Fields).decode
+inherited: list[Connection] = []
+
+
+def block(call: Awaitable[T]) -> T:
+    """Runs a coroutine that uses only a blocking transport."""
+    try:
+        call.__await__().send(None)
+    except StopIteration as end:
+        return cast(T, end.value)
+    raise AssertionError("a blocking call was suspended")
+
+
+class Endpoint(NamedTuple):
+    host: str
+    port: int
+    prefix: str
+    headers: str
+    has_tls: bool
+    tls_ca: str | None
+    timeout: float
+
+    def __repr__(self) -> str:
+        return f"{self.host}:{self.port}"  # The headers have the secret key.
+
+
+class Transport:
+    """The connections of all blocking calls, or those of one event loop."""
+
+    def __init__(self, endpoint: Endpoint, is_blocking: bool) -> None:
+        self.endpoint, self.is_blocking = endpoint, is_blocking
+        self._idle: list[Connection] = []
+        self._warned_at = -math.inf
+
+    async def call(self, method: str, path: str, body: bytes = b"", timeout: float = 0) -> Fields:
+        """Makes one try of a call."""
+        connection = self._take() or await self._connect()
+        try:
+            connection.write(self._request(method, path, body), timeout or self.endpoint.timeout)
+            while not connection.is_complete:
+                await connection.read()
+            return self._response(connection)
+        except OSError as error:
+            raise self._broken(error) from error
+        finally:
+            connection.body.clear()
+            is_sound = connection.is_complete and connection.keeps_alive
+            if is_sound and len(self._idle) < IDLE_CONNECTIONS_MAX:
+                self._idle.append(connection)
+            else:
+                connection.close()
+
+    async def events(
+        self, method: str, path: str, body: bytes = b""
+    ) -> AsyncGenerator[tuple[str, Fields], None]:
+        """Yields the name and data of each Server-Sent Event, until the server ends the stream."""
+        connection = await self._connect()
+        try:
+            connection.write(self._request(method, path, body), STREAM_SILENCE_S)
+            while True:
+                # The parser cannot wait for the rest of an event.
+                while connection.status == 200 and b"\n\n" in connection.body:
+                    whole, end, connection.body = connection.body.rpartition(b"\n\n")
+                    for event in sseclient.SSEClient([bytes(whole + end)]).events():
+                        yield event.event, decode(event.data)
+                if connection.is_complete:
+                    break
+                await connection.read()
+            if connection.status != 200:
+                self._response(connection)
+        except OSError as error:
+            raise self._broken(error) from error
+        finally:
+            connection.close()
+
+    async def pause(self, error: Unavailable, since: float, patience: float = math.inf) -> None:
+        """Waits before the next try of a call, or raises the error if its time is up."""
+        now = time.monotonic()
+        if now - since >= patience:
+            raise error
+        if now - since > 1 and now - self._warned_at > 10:
+            self._warned_at = now
+            log.warning("%s; retrying", error)
+        delay = min(max(now - since, 0.05), 1, since + patience - now)
+        if self.is_blocking:
+            time.sleep(delay)
+        else:
+            await asyncio.sleep(delay)
+
+    def close(self) -> None:
+        """Closes the idle connections."""
+        while connection := self._take():
+            connection.close()
+
+    def disown(self) -> None:
+        """After a fork, leaves the connections alone: even closing one can disturb the parent."""
+        inherited.extend(self._idle)
+        self._idle = []
+
+    def _take(self) -> Connection | None:
+        try:
+            while not (connection := self._idle.pop()).reuse():
+                connection.close()
+        except IndexError:
+            return None
+        return connection
+
+    @functools.cached_property
+    def _tls(self) -> ssl.SSLContext | None:
+        file = self.endpoint.tls_ca
+        try:
+            return ssl.create_default_context(cafile=file) if self.endpoint.has_tls else None
+        except OSError as error:
+            raise Error(f"cannot read {file}: {error}; tls_ca must be a PEM file") from error
+
+    async def _connect(self) -> Connection:
+        connection = BlockingConnection() if self.is_blocking else AsyncConnection()
+        to = self.endpoint
+        try:
+            await connection.open(to.host, to.port, self._tls, min(to.timeout, CONNECT_TIMEOUT_S))
+        except ssl.SSLCertVerificationError as error:
+            advice = "name its authority in tls_ca or WAYBILL_TLS_CA"
+            raise Error(f"cannot verify {to}: {error.verify_message}; {advice}") from error
+        except OSError as error:
+            advice = "start `waybill standalone`, or set WAYBILL_ENDPOINT"
+            unavailable = Unavailable(f"cannot connect to {to}: {error}; {advice}")
+            unavailable._had_no_effect = True
+            raise unavailable from error
+        return connection
+
+    def _request(self, method: str, path: str, body: bytes) -> bytes:
+        head = f"{method} {self.endpoint.prefix}/v1/{path} HTTP/1.1\r\n{self.endpoint.headers}"
+        return f"{head}content-length: {len(body)}\r\n\r\n".encode() + body
+
+    def _response(self, connection: Connection) -> Fields:
+        try:
+            response = decode(connection.body)
+            if connection.status == 200:
+                return response
+            error = read_error(response["error"], connection.status)
+        except (msgspec.DecodeError, LookupError, TypeError):
+            message = (
+                f"status {connection.status} from {self.endpoint} is not Waybill's response; "
+                f"check the endpoint and any proxy: {bytes(connection.body[:200])!r}"
+            )
+            error = read_error({"code": "", "message": message}, connection.status)
+        raise error
+
+    def _broken(self, error: OSError) -> Unavailable:
+        self.close()  # The idle connections have probably broken too.
+        return Unavailable(f"no response from {self.endpoint}: {error}")

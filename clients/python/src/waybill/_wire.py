@@ -1,0 +1,77 @@
+"""Values as the server takes and returns them."""
+
+import logging
+import re
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, Literal
+
+Fields = dict[str, Any]
+Duration = float | timedelta
+Unfinished = Literal["scheduled", "waiting", "running", "retrying"]
+Ended = Literal["succeeded", "failed", "cancelled", "expired", "finished"]
+
+log = logging.getLogger("waybill")
+
+
+@dataclass(frozen=True, kw_only=True)
+class Status:
+    """A job at one moment. Only the state `succeeded` proves a success."""
+
+    id: str
+    state: Unfinished | Ended
+    attempts: int
+    progress: float | None
+    progress_text: str | None
+    worker: str | None
+    error: str | None
+
+
+def read_status(job: Fields) -> Status:
+    progress = job.get("progress", {})
+    return Status(
+        id=job["messageId"],
+        state=job["state"],
+        attempts=job["attempts"],
+        progress=progress.get("fraction"),
+        progress_text=progress.get("text"),
+        worker=job.get("worker"),
+        error=job.get("error"),
+    )
+
+
+def has_ended(job: Fields | None) -> bool:
+    """A job that no broker has will never run either."""
+    return job is None or job["state"] not in ("scheduled", "waiting", "running", "retrying")
+
+
+def seconds(duration: Duration) -> float:
+    return max(duration.total_seconds() if isinstance(duration, timedelta) else duration, 0)
+
+
+def millis(duration: Duration | None) -> int | None:
+    return None if duration is None else round(seconds(duration) * 1000)
+
+
+def present(**fields: object) -> Fields:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def printable(text: str) -> str:
+    """Escapes what UTF-8 cannot hold, such as a part of an undecodable file name."""
+    return text.encode(errors="backslashreplace").decode()
+
+
+def check_name(name: str) -> str:
+    if not re.fullmatch(r"(?!waybill\.)[\w.:-]{1,64}", name, re.ASCII):
+        raise ValueError(
+            f"invalid name {name!r}: use 1 to 64 letters, digits or any of _-.:, "
+            "and do not begin with 'waybill.'"
+        )
+    return name
+
+
+def check_queue_name(name: str) -> str:
+    if not re.fullmatch(r"[\w-]+", name, re.ASCII):
+        raise ValueError(f"invalid queue name {name!r}: use letters, digits, _ and -")
+    return name

@@ -1,0 +1,289 @@
+"""Receives as many jobs as can begin, and stops cleanly. All of it runs on one event loop."""
+
+import asyncio
+import contextlib
+import functools
+import math
+import os
+import signal
+import threading
+from collections.abc import Callable, Coroutine, Iterator
+from concurrent.futures import Future
+from typing import Any
+
+from msgspec.json import encode
+
+from ._attempt import Attempt, Registry
+from ._channel import POLL_S, Channel
+from ._delivery import Delivery
+from ._errors import Rejected
+from ._job import StopReason
+from ._outcomes import Snooze, nack_for
+from ._session import Session
+from ._threads import Threads, notify
+from ._wire import Fields, log
+
+# The most that the server puts into one response.
+RECEIVE_JOBS = 32
+RECEIVERS_MAX = 8
+STOP_GRACE_S, BEFORE_END_S = 10, 15
+EARLY_STOPS_MAX = 1000
+
+
+class Worker:
+    """Works, then drains, then stops its jobs, and then closes its session."""
+
+    def __init__(
+        self,
+        channel: Channel,
+        registry: Registry,
+        threads: Threads,
+        concurrency: int = 1,
+        drain_timeout: float | None = None,
+    ) -> None:
+        if not 1 <= concurrency <= 65535:
+            raise ValueError(f"concurrency must be from 1 to 65535, not {concurrency}")
+        if not registry.functions:
+            raise ValueError(f"queue {channel.queue.name} has no functions; import them first")
+        for function in registry.functions.values():
+            _ = function._signature.arguments  # A bad annotation must not fail a whole backlog.
+        self.loop = asyncio.get_running_loop()
+        self._channel, self._registry, self._threads = channel, registry, threads
+        self._concurrency, self._drain_timeout = concurrency, drain_timeout
+        self._session = Session(channel, concurrency)
+        self._free, self._has_room = concurrency, asyncio.Event()
+        self._overlapping_acks = asyncio.Semaphore(concurrency)
+        self._attempts: dict[str, Attempt] = {}
+        self._early_stops: dict[str, StopReason] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._is_draining = self._was_interrupted = False
+        self._has_ended = asyncio.Event()
+        self._error: BaseException | None = None
+
+    async def run(self) -> None:
+        """A cancellation counts as an interrupt, and is raised at the end."""
+        serving, cancellation = asyncio.create_task(self._serve()), None
+        while not serving.done():
+            try:
+                await asyncio.wait([serving])
+            except asyncio.CancelledError as error:
+                cancellation = error
+                self.interrupt()
+        serving.result()
+        if failure := self._error or cancellation:
+            raise failure
+
+    def interrupt(self) -> None:
+        if self._was_interrupted:
+            self._stop_jobs()
+        elif self._attempts:
+            log.warning("finishing the running jobs; interrupt again to stop them")
+        self._was_interrupted = True
+        self._drain()
+
+    def abort(self) -> None:
+        self._has_ended.set()
+
+    async def _serve(self) -> None:
+        try:
+            self._spawn(self._start())
+            await self._has_ended.wait()
+        finally:
+            self._is_draining = True
+            for attempt in self._attempts.values():
+                attempt.stop("shutdown")
+                attempt.delivery.end()
+            for task in self._tasks:
+                task.cancel()
+            if self._tasks:
+                await asyncio.wait(self._tasks, timeout=1)
+            self._threads.close()
+            await self._session.close()
+
+    async def _open(self, patience: float) -> None:
+        await self._channel.repeat(self._channel.declare, patience)
+        self._spawn(self._session.hold(self._on_event))
+        await self._session.ready.wait()
+
+    async def _start(self) -> None:
+        await self._open(math.inf)
+        log.info("worker %s works on queue %s", self._session.name, self._channel.queue.name)
+        for schedule in self._registry.schedules.values():
+            self._spawn(schedule.keep_planned(self._channel))
+        for _ in range(min(math.ceil(self._concurrency / RECEIVE_JOBS), RECEIVERS_MAX)):
+            self._spawn(self._receive())
+
+    async def _receive(self) -> None:
+        while not self._is_draining:
+            if not (count := min(self._free, RECEIVE_JOBS)):
+                self._has_room.clear()
+                await self._has_room.wait()
+                continue
+            self._free -= count
+            # A drain lets this poll end: the jobs of an aborted one would stay with the session.
+            messages = await self._channel.receive(self._session.name, count, POLL_S)
+            self._release(count - len(messages))
+            for message in messages:
+                self._spawn(self._work_on(self._admit(message)))
+
+    def _admit(self, message: Fields) -> Attempt:
+        attempt = self._attempts[message["delivery"]] = Attempt(Delivery(self._channel, message))
+        attempt.job.stopping = self._early_stops.pop(message["delivery"], None)
+        return attempt
+
+    async def _work_on(self, attempt: Attempt) -> None:
+        try:
+            if self._is_draining:
+                await attempt.report("nack", nack_for(Snooze(0)))
+            elif not (outcome := await attempt.run(self._registry, self._threads)):
+                pass
+            elif outcome[0] == "ack":
+                # The next receive need not wait for the disk. The ack is still written first.
+                async with self._overlapping_acks:
+                    self.loop.call_soon(self._release, 1)
+                    await attempt.report(*outcome)
+            else:
+                # The server must know of a failure before it gives this worker another job.
+                await attempt.report(*outcome)
+                self._release(1)
+        finally:
+            if self._attempts.get(name := attempt.delivery.message["delivery"]) is attempt:
+                del self._attempts[name]
+            if self._is_draining and not self._attempts:
+                self._has_ended.set()
+
+    def _release(self, count: int) -> None:
+        if count:
+            self._free += count
+            self._has_room.set()
+
+    def _on_event(self, event: str, data: Fields) -> None:
+        if event == "stop" and (attempt := self._attempts.get(data["delivery"])):
+            attempt.stop(data["reason"])
+        elif event == "stop":
+            # After a job has blocked the interpreter, a stop can overtake its delivery.
+            self._early_stops[data["delivery"]] = data["reason"]
+            if len(self._early_stops) > EARLY_STOPS_MAX:
+                del self._early_stops[next(iter(self._early_stops))]
+        elif event == "ending":
+            self.loop.call_later(data["inMs"] / 1000 - BEFORE_END_S, self._stop_jobs)
+        elif event == "rejected":
+            self._fail(Rejected(data["message"], data["code"]))
+
+    def _drain(self) -> None:
+        if not self._is_draining and self._drain_timeout is not None:
+            self.loop.call_later(self._drain_timeout, self._stop_jobs)
+        self._is_draining = True
+        if not self._attempts:
+            self._has_ended.set()
+
+    def _stop_jobs(self) -> None:
+        self._drain()
+        for attempt in self._attempts.values():
+            attempt.stop("shutdown")
+        self.loop.call_later(STOP_GRACE_S, self.abort)
+
+    def _fail(self, error: BaseException) -> None:
+        if not self._error and self._attempts:
+            log.error("the worker finishes its jobs and ends: %s", error)
+        self._error = self._error or error
+        self._drain()
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        task = self.loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._reap)
+
+    def _reap(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()):
+            self._fail(error)
+
+
+class Drainer(Worker):
+    """Runs one job at a time until none is ready, and notes their `ids`.
+
+    It ends the snoozes of `parents`, which outlast it: their children may have another queue.
+    """
+
+    def __init__(
+        self, channel: Channel, code: Registry, threads: Threads, ids: set[str], parents: set[str]
+    ) -> None:
+        super().__init__(channel, code, threads)
+        self._ids, self._parents = ids, parents
+
+    async def _start(self) -> None:
+        channel, parents, has_news = self._channel, self._parents, True
+        await self._open(channel.timeout)
+        while not self._is_draining:
+            if messages := await channel.receive(self._session.name, 1, 0):
+                await self._work_on(attempt := self._admit(messages[0]))
+                self._ids.add(attempt.job.id)
+                if attempt.awaits_children:
+                    parents.add(attempt.job.id)
+                else:
+                    parents.discard(attempt.job.id)
+                    has_news = True
+            elif parents and has_news:
+                has_news, path = False, f"{channel.path}/retry"
+                for id in parents:
+                    await channel.transport.call("POST", path, encode({"id": id}))
+            else:
+                self._drain()
+
+
+def run_blocking(create: Callable[[Threads], Worker], uses_caller: bool, has_signals: bool) -> None:
+    """Runs a worker's loop on another thread, so that the calling one is free for a job."""
+    threads, started, ended = Threads(uses_caller), Future[Worker](), Future[None]()
+
+    async def work() -> None:
+        started.set_result(worker := create(threads))
+        await worker.run()
+
+    def run_loop() -> None:
+        try:
+            asyncio.run(work())
+            ended.set_result(None)
+        except BaseException as error:
+            (ended if started.done() else started).set_exception(error)
+
+    threading.Thread(target=run_loop, name="waybill-worker", daemon=True).start()
+    worker = started.result()
+    interrupt = functools.partial(notify, worker.loop, worker.interrupt)
+    has_signals &= threading.current_thread() is threading.main_thread()
+    try:
+        with on_signals(interrupt) if has_signals else contextlib.nullcontext():
+            if uses_caller:
+                threads.serve()
+            ended.result()
+    finally:
+        notify(worker.loop, worker.abort)
+        ended.exception()
+
+
+@contextlib.contextmanager
+def on_signals(interrupt: Callable[[], None]) -> Iterator[None]:
+    """Handles SIGTERM and Ctrl-C twice. A third one has its usual effect."""
+    previous = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
+    pid, count = os.getpid(), 0
+
+    def restore() -> None:
+        for number, handler in previous.items():
+            signal.signal(number, signal.SIG_DFL if handler is None else handler)
+
+    def handle(number: int, _frame: object) -> None:
+        nonlocal count
+        count += 1
+        # A process that a job has forked inherits this handler, and must still be terminable.
+        if count > 2 or os.getpid() != pid:
+            restore()
+            signal.raise_signal(number)
+        else:
+            interrupt()
+
+    for number in previous:
+        signal.signal(number, handle)
+    try:
+        yield
+    finally:
+        restore()

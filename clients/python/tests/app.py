@@ -1,0 +1,66 @@
+"""A worker for the tests that need its process. Its argument has the options of `work`, as JSON."""
+
+import json
+import multiprocessing
+import os
+import signal
+import sys
+import threading
+import time
+
+import waybill
+
+queue = waybill.Queue("q", retries=50)
+
+
+def note(line):
+    with open("notes", "a") as notes:
+        notes.write(f"{line}\n")
+
+
+@queue.job
+def gated(job, name):
+    """Runs until the file of its name exists."""
+    note(f"begin {name}")
+    while not os.path.exists(name):
+        if job.stopping:
+            job.save(job.stopping)
+        time.sleep(0.02)
+    return [job.attempt, job.checkpoint, threading.current_thread() is threading.main_thread()]
+
+
+@queue.job
+def forking(job, leaves_child):
+    context = multiprocessing.get_context("fork")
+    started = context.Event()
+
+    def idle():
+        started.set()
+        for _ in range(6000):
+            time.sleep(0.1)
+
+    child = context.Process(target=idle, daemon=True)
+    child.start()
+    started.wait()
+    if leaves_child and job.attempt == 1:
+        os.kill(os.getpid(), signal.SIGKILL)
+    child.terminate()
+    child.join()
+    return child.exitcode
+
+
+@queue.job
+async def leaf(job, number):
+    note(job.id)
+    return number
+
+
+@queue.job
+async def tree(job, leaves):
+    return sum(it.result() for it in await job.agather("leaves", map(leaf.call, range(leaves))))
+
+
+if __name__ == "__main__":
+    if cron := os.environ.get("CRON"):
+        queue.schedule(cron, leaf.call(0))
+    queue.work(**json.loads(sys.argv[1] if sys.argv[1:] else "{}"))

@@ -1,0 +1,100 @@
+"""The guide, the example, the types and the fixture, as a newcomer meets them."""
+
+import re
+import socket
+import subprocess
+import sys
+
+import pytest
+import waybill.testing
+from harness import ROOT, command
+from harness.waiting import until
+from support import SOURCE
+
+GUIDE = (ROOT / "docs/python.md").read_text()
+MISTAKES = """
+import waybill
+from videos import encode, videos
+
+@videos.job(name="other")
+async def count(job: waybill.Job, *, text: str) -> int:
+    number: int = await (await count.asend(text=text)).aresult() + await count(job, text=text)
+    count.send(text)  # wrong
+    text = (await job.agather("all", [count.call(text=text)]))[0].result()  # wrong
+    return number
+
+encode.send(17)  # wrong
+encode.send()  # wrong
+encode.options(priority=1).send("a", width=1)  # wrong
+encode.options(prio=1)  # wrong
+encode.call("a", "b")  # wrong
+size: int = encode.get("id").result()  # wrong
+videos.job(len)  # wrong
+"""
+
+
+def write_blocks(folder):
+    """Yields a file for each block of the guide. A first comment names a module."""
+    for index, code in enumerate(re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)):
+        name = re.match(r"# (\w+\.py)", code)
+        file = folder / (name[1] if name else f"block_{index}.py")
+        file.write_text(code)
+        yield file
+
+
+def test_the_guide_runs(site):
+    site.variables["WAYBILL_SERVER_BINARY"] = str(command.WAYBILL)
+    site.variables["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+    for file in write_blocks(site.folder):
+        if "__main__" in file.read_text():
+            site.start(file)
+        elif file.name.startswith("test_"):
+            assert "2 passed" in site.python("-m", "pytest", "-p", "waybill._fixture", file)
+        else:
+            site.python(file)
+
+
+def test_mypy_accepts_the_guide_and_finds_wrong_arguments(tmp_path):
+    (tmp_path / "mistakes.py").write_text(MISTAKES)
+    files = ["mistakes.py", *write_blocks(tmp_path)]
+    mypy = [sys.executable, "-m", "mypy", "--strict", "--cache-dir", ROOT / ".cache/mypy-guide"]
+    output = command.run(*mypy, *files, code=1, cwd=tmp_path, env={"MYPYPATH": str(SOURCE)})
+    lines = enumerate(MISTAKES.split("\n"), 1)
+    wrong = {f"mistakes.py:{number}" for number, line in lines if line.endswith("# wrong")}
+    assert set(re.findall(r"^(\S+): error", output, re.MULTILINE)) == wrong, output
+
+
+def test_the_guide_has_every_public_name():
+    classes = [getattr(waybill, name) for name in waybill.__all__]
+    members = [name for it in classes for name in vars(it) if not name.startswith("_")]
+    assert not [it for it in waybill.__all__ + members if not re.search(rf"[`.]{it}\b", GUIDE)]
+
+
+def test_the_example_service(site):
+    folder = ROOT / "examples/service"
+    site.variables["PYTHONPATH"] += f":{folder}"
+    worker = site.start(folder / "service.py", stdout=subprocess.PIPE)
+    site.python("-c", "from service import film; assert film.send(3).result() == 3")
+    worker.terminate()
+    assert (worker.stdout.read(), worker.wait()) == ("model loaded\n", 0)
+
+
+def test_a_test_server_ends_with_its_parent(site):
+    site.variables["WAYBILL_SERVER_BINARY"] = str(command.WAYBILL)
+    code = "import time, waybill.testing as t\nwith t.server() as at: print(at); time.sleep(600)"
+    parent = site.start("-uc", code, stdout=subprocess.PIPE)
+    host, port = parent.stdout.readline().split(":")
+
+    def is_open():
+        with socket.socket() as probe:
+            return probe.connect_ex((host, int(port))) == 0
+
+    assert is_open()
+    parent.kill()
+    until("the server ends", lambda: not is_open())
+
+
+def test_a_missing_server_program_is_explained(monkeypatch, tmp_path):
+    monkeypatch.setenv("WAYBILL_SERVER_BINARY", str(tmp_path / "absent"))
+    with pytest.raises(waybill.Error, match="install waybill-server"), waybill.testing.server():
+        pass

@@ -1,0 +1,155 @@
+"""Fan-out and join."""
+
+import asyncio
+import json
+from datetime import datetime, timezone
+
+import app
+import pytest
+import waybill
+from harness.waiting import until
+from support import APP, Cluster, echo_on, reaches
+
+
+def test_children_of_children_with_one_slot(site):
+    queue, leaves = site.queue(), []
+
+    @queue.job
+    def tree(job, depth: int) -> int:
+        if not depth:
+            leaves.append(job.id)
+            return 1
+        if not job.checkpoint:
+            job.save("mine")
+        left = job.gather("left" * 10, [tree.call(depth - 1)] * 2)
+        right = job.gather("right", [tree.call(0)]) + job.gather("none", [])
+        assert (job.attempt, job.checkpoint) == (1, "mine")
+        return sum(child.result() for child in left + right)
+
+    run = tree.options(tenant="acme", priority=7).send(3)
+    queue.drain()
+    assert run.result(0) == len(leaves) == len(set(leaves)) == 15
+    assert f"{run.id}/right/0" in leaves
+    for id in leaves:
+        message = site.job(id)["message"]
+        assert (message["properties"]["tenant"], message["priority"]) == ("acme", 7)
+    assert tree(waybill.Job(), 3) == 15
+
+
+def test_every_end_of_a_child_counts(stack, tmp_path):
+    site = Cluster(stack, tmp_path)
+    parents, children = site.queue(), site.queue("children")
+    purged = echo_on(site.queue("purged"))
+
+    @children.job
+    def child(job, fails=False):
+        if fails:
+            raise waybill.Fail("no")
+
+    @parents.job
+    def parent(job):
+        expired = child.options(expires=datetime(2020, 1, 1, tzinfo=timezone.utc))
+        calls = [child.call(), child.call(True), child.options(delay=600).call(), expired.call()]
+        states = [it.status().state for it in job.gather("a", calls)]
+        with pytest.raises(waybill.JobNotFound):
+            job.gather("b", [purged.call(1)])[0].result()
+        return states
+
+    run = parent.send()
+    for queue in (parents, children, parents):
+        queue.drain()
+    assert site.job(run.id)["progress"]["text"] == "3 of 4"
+    child.get(f"{run.id}/a/2").cancel()
+    parents.drain()
+    site.admin("topic purge purged --yes")
+    parents.drain()
+    assert run.result(0) == ["succeeded", "failed", "cancelled", "expired"]
+
+
+def test_a_redrive_runs_only_the_failed_child(site):
+    queue, begun = site.queue(), []
+
+    @queue.job
+    def child(job, number):
+        begun.append(number)
+        if number == 1 and begun.count(1) == 1:
+            raise waybill.Fail("broken")
+        return number
+
+    @queue.job
+    def parent(job):
+        return [it.result() for it in job.gather("a", map(child.call, range(3)))]
+
+    run = parent.send()
+    queue.drain()
+    assert "broken" in reaches(run, "failed").error
+    site.act("redrive", run.id)
+    site.act("redrive", f"{run.id}/a/1")
+    queue.drain()
+    assert run.result(0) == [0, 1, 2] and sorted(begun) == [0, 1, 1, 2]
+
+
+def test_a_parent_that_died_in_mid_send_sends_the_rest(site, monkeypatch):
+    monkeypatch.chdir(site.folder)
+    app.leaf.options(id="parent/leaves/0").send(0)
+    app.queue.drain()
+    run = app.tree.options(id="parent").send(300)
+    join = {"queue": "q", "count": 300, "hash": "js:0", "sent": 0, "ended": 0, "since": 2e12}
+    site.set_checkpoint({"$waybill": {"joins": {"leaves": join}}})
+    site.work(app.queue, 50)
+    assert run.result() == sum(range(300)) and len(site.notes()) == 300
+
+
+def test_changed_calls_fail_the_parent(site):
+    echo, values = echo_on(queue := site.queue()), iter(range(100))
+    run = queue.job(name="parent")(lambda job: job.gather("a", [echo.call(next(values))])).send()
+    queue.drain()
+    assert "have changed" in reaches(run, "failed").error
+
+
+def test_a_parent_in_an_ordered_queue_does_not_block_its_children(site):
+    echo = echo_on(queue := site.queue(ordered=True))
+    parent = queue.job(name="parent")(lambda job: job.gather("a", [echo.call(7)])[0].result())
+    run = parent.options(order_key="k").send()
+    queue.drain()
+    assert run.result(0) == 7
+
+
+@pytest.mark.parametrize("by_library", [True, False])
+def test_a_cancel_reaches_all_descendants(site, by_library):
+    queue, leaf = site.queue(), echo_on(site.queue("leaves"))
+    middle = queue.job(name="middle")(lambda job: job.gather("b", [leaf.call(1)]))
+    run = queue.job(name="root")(lambda job: job.gather("a", [middle.call()])).send()
+    queue.drain()
+    if by_library:
+        run.cancel()
+    else:
+        site.act("cancel", run.id)
+        queue.drain()
+    assert middle.get(f"{run.id}/a/0").status().state == "cancelled"
+    assert leaf.get(f"{run.id}/a/0/b/0").status().state == "cancelled"
+
+
+@pytest.mark.soak
+def test_ten_thousand_children_outlast_kills(stack, tmp_path):
+    site = Cluster(stack, tmp_path, brokers=3)
+    run = site.queue(retries=50).job(app.tree.__wrapped__).send(10_000)
+    for done, broker in zip((1, 3000, 6000), site.brokers, strict=True):
+        worker = site.start(APP, json.dumps({"concurrency": 50}))
+        until("children run", lambda done=done: len(site.notes()) >= done)
+        worker.kill()
+        broker.kill()
+        broker.start()
+    site.start(APP, json.dumps({"concurrency": 50}))
+    assert run.result() == sum(range(10_000))
+    assert len(set(site.notes())) == 10_000 and len(site.notes()) <= 10_000 + 3 * 100
+
+
+@pytest.mark.soak
+def test_a_thousand_waiting_parents_leave_room_for_their_children(site):
+    async def main():
+        runs = await asyncio.gather(*(app.tree.asend(3) for _ in range(1000)))
+        return await asyncio.gather(*(run.aresult() for run in runs))
+
+    site.start(APP, json.dumps({"concurrency": 10}))
+    assert asyncio.run(main()) == [3] * 1000 and len(site.notes()) == 3000

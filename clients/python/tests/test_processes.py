@@ -1,0 +1,111 @@
+"""How a worker's process ends. tests/conformance/contract has the failures of every worker."""
+
+import json
+import os
+import signal
+import socket
+import struct
+import subprocess
+from pathlib import Path
+
+import app
+import pytest
+from harness import LIMIT_S
+from harness.waiting import until
+from support import APP, Cluster
+
+
+def resumed(site, run):
+    (site.folder / "job").touch()
+    worker = site.start(APP)
+    result = run.result()
+    worker.terminate()
+    assert worker.wait(15) == 0, "an idle worker has waited for its poll of 20 s"
+    return result
+
+
+def test_ctrl_c_finishes_jobs_and_leaves_new_ones_to_others(site):
+    first = app.gated.send("first")
+    worker = site.start(APP, '{"concurrency": 2}', stderr=subprocess.PIPE)
+    site.noted("begin first")
+    os.killpg(worker.pid, signal.SIGINT)
+    assert any("finishing" in line for line in worker.stderr)
+    assert resumed(site, app.gated.send("job")) == [1, None, True]
+    (site.folder / "first").touch()
+    assert worker.wait(LIMIT_S) == 0 and "session's process" not in worker.stderr.read()
+    assert first.result(0) == [1, None, False]
+
+
+@pytest.mark.parametrize("options", ["{}", '{"drain_timeout": 0.1}'])
+def test_a_stopped_job_resumes_without_using_an_attempt(site, options):
+    run, worker = app.gated.send("job"), site.start(APP, options)
+    site.noted("begin job")
+    worker.terminate()
+    if options == "{}":
+        worker.send_signal(signal.SIGINT)
+    assert worker.wait(LIMIT_S) == 0
+    assert resumed(site, run) == [1, "shutdown", True]
+
+
+def test_a_job_moves_before_the_announced_end_of_its_pod(stack, tmp_path):
+    site = Cluster(stack, tmp_path)
+    run, worker = site.queue().job(app.gated.__wrapped__).send("job"), site.start(APP)
+    site.noted("begin job")
+    assert run.status().worker.startswith(f"{socket.gethostname()}@")
+    # DRAIN_WORKERS, as the operator sends it.
+    head = json.dumps({"code": 200907, "language": "RUST", "version": 0, "opaque": 1, "flag": 0})
+    body = json.dumps({"group": "q", "workers": {socket.gethostname(): {"endsInMs": 15_000}}})
+    with socket.create_connection(tuple(site.brokers[0].address.split(":"))) as broker:
+        broker.sendall(struct.pack(">II", 4 + len(head + body), len(head)) + (head + body).encode())
+        assert worker.wait(LIMIT_S) == 0
+    job = site.job(run.id)
+    assert job["state"] != "running" and job["checkpoint"] == '"shutdown"'
+
+
+def test_a_forked_child_keeps_no_job_and_can_be_terminated(site):
+    run = app.forking.send(leaves_child=True)
+    assert site.start(APP).wait(LIMIT_S) == -signal.SIGKILL
+    site.start(APP)
+    assert run.result(LIMIT_S) == -signal.SIGTERM
+
+
+def test_the_process_of_the_session_is_replaced(site):
+    def children():
+        found = []
+        for status in Path("/proc").glob("[0-9]*/status"):
+            try:
+                found += [status] * (f"\nPPid:\t{worker.pid}\n" in status.read_text())
+            except OSError:
+                pass
+        return {int(status.parent.name) for status in found}
+
+    run, worker = app.gated.send("job"), site.start(APP)
+    site.noted("begin job")
+    (keeper,) = children()
+    os.kill(keeper, signal.SIGKILL)
+    until("another process holds the session", lambda: children() - {keeper})
+    run.cancel()
+    assert app.leaf.send(7).result() == 7
+
+
+def test_the_end_of_an_event_loop_releases_its_jobs(site):
+    code = """
+import asyncio, waybill
+queue, begun = waybill.Queue("q"), asyncio.Event()
+
+@queue.job
+async def gated(job, name):
+    begun.set()
+    await asyncio.sleep(600)
+
+async def main():
+    worker = asyncio.create_task(queue.awork())
+    await begun.wait()
+
+asyncio.run(main())
+"""
+    run = app.gated.send("job")
+    process = site.start("-Wdefault", "-c", code, stderr=subprocess.PIPE)
+    output = process.stderr.read()
+    assert process.wait() == 0 and "Warning" not in output and "Traceback" not in output, output
+    assert resumed(site, run)[0] == 1
