@@ -17,6 +17,7 @@ binaries: ## Build the release binaries, with profile-guided optimisation
 
 OTHER_MACHINE = $(if $(filter aarch64,$(shell uname -m)),x86_64,aarch64)
 IMAGES ?= target/cross-images
+HAS_NPM = $(shell command -v npm)
 
 cross-binaries: ## Build the release binaries for the other of amd64 and arm64
 	scripts/cross $(OTHER_MACHINE) --release
@@ -24,10 +25,13 @@ cross-binaries: ## Build the release binaries for the other of amd64 and arm64
 target/cross-images: cross-binaries
 	scripts/images --from target/$(OTHER_MACHINE)-unknown-linux-gnu/release --out $@
 
-release: binaries $(IMAGES) ## Pack images, chart and manifests into target/dist (docs/releases.md)
+release: binaries $(IMAGES) ## Pack images, chart, manifests and packages into target/dist (docs/releases.md)
 	scripts/images --from target/release --out target/images
-	rm -rf target/dist
-	scripts/release --out target/dist --registry "$(REGISTRY)" target/images $(IMAGES)
+	rm -rf target/dist target/packages
+	$(if $(HAS_NPM),scripts/packages --out target/packages target/images $(IMAGES),\
+		@echo "release: the packages for pip and npm are left out: install Node to get them")
+	scripts/release --out target/dist --registry "$(REGISTRY)" \
+		$(if $(HAS_NPM),--packages target/packages) target/images $(IMAGES)
 	@scripts/test --due
 
 run: ## Build, and show jobs that outlive a killed worker and a stopped broker

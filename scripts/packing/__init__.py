@@ -1,1 +1,1 @@
-"""The formats of container images, for scripts/images and scripts/release."""
+"""The formats of container images, wheels and npm packages."""
