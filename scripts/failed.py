@@ -14,6 +14,7 @@ NAMES = [re.compile(pattern) for pattern in (
     r"\s*(?P<how>FAIL|TIMEOUT|ABORT|LEAK-FAIL|SIG\w+) \[ *>?[\d.]+s\] (?:\([ \d/]+\) )?(?P<name>.+)",  # nextest, which says each twice
     r"---- (?P<name>.+) stdout ----",  # cargo test
     r"(?P<name>(?:FAIL|ERROR): .+)",  # Python's unittest
+    r"\s*✖ (?P<name>.+) \([\d.]+ms\)",  # Node's runner
     r"(?P<name>(?:\w+ +)? *\d+\.\ds .* FAIL .*)",  # ours: a check of a published client, of a failure, of the real Kubernetes
     r"(?P<name>(?:lint: FAILED|seed \d+ FAILED).*)",  # ours: the sources, the simulation
     r"(?P<name>error(?:\[E\d+\])?: (?!test run failed).+)",  # cargo, and what it runs
@@ -28,6 +29,8 @@ NOT_WHY = re.compile(r"stack backtrace:|note: run with ")
 def told(text, most):
     """The names of the failed checks in the output `text`, under each the first lines of why, as far as `most` lines allow. The end of
     the output where none is named."""
+    # Node's runner gives the reasons in a list at its end.
+    text = text.rpartition("✖ failing tests:")[2]
     lines = [ESCAPES.sub("", line).rstrip() for line in text.splitlines()]
     found = {}
     for at, line in enumerate(lines):

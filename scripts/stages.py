@@ -204,6 +204,8 @@ def count(text):
             bad = number(line, r"failures=(\d+)") + number(line, r"errors=(\d+)")
             skipped = number(line, r"skipped=(\d+)")
             found = [-bad - skipped, bad, skipped]
+        elif re.fullmatch(r"ℹ \w+ \d+", line):  # Node's runner, which calls a test cancelled at its time limit
+            found = [number(line, rf"(?:{words}) (\d+)") for words in ("pass", "fail|cancelled", "skipped|todo")]
         elif re.fullmatch(r"(\w+: )?\d+ passed, \d+ failed(, \d+ skipped)?", line):  # our own
             found = [number(line, rf"(\d+) {word}\b") for word in ("passed", "failed", "skipped")]
         else:

@@ -1,5 +1,6 @@
 """Runs ruff and mypy on the Python files that unchecked.txt does not list."""
 
+import os
 import subprocess
 from pathlib import Path
 
@@ -7,7 +8,7 @@ from rules import tree
 from stages import ROOT
 
 TOOLS = ROOT / ".cache" / "tools" / "bin"
-TEST_FOLDERS = {"tests"}
+LIBRARY = "clients/python"
 
 
 def is_python(path: Path) -> bool:
@@ -28,22 +29,29 @@ def checked_files() -> list[Path]:
 
 def problems(tool: str, *arguments: str | Path) -> list[str]:
     """Returns the output of the tool if it fails."""
-    done = subprocess.run([TOOLS / tool, *arguments], cwd=ROOT, capture_output=True, text=True)
+    command, variables = [TOOLS / tool, *arguments], os.environ | {"MYPYPATH": f"{LIBRARY}/src"}
+    done = subprocess.run(command, cwd=ROOT, env=variables, capture_output=True, text=True)
     return [done.stdout + done.stderr] if done.returncode else []
 
 
 def lint() -> list[str]:
-    """Lints sources and tests."""
-    return problems("ruff", "check", "--quiet", *checked_files())
+    """Lints sources and tests, and checks the library's format."""
+    found = problems("ruff", "check", "--quiet", *checked_files())
+    return found + problems("ruff", "format", "--check", LIBRARY)
 
 
 def types() -> list[str]:
     """Checks the types of sources. Each folder is its own import root, so each is one run."""
     folders: dict[Path, list[Path]] = {}
     for path in checked_files():
-        if path.parts[0] not in TEST_FOLDERS and not path.name.startswith("test_"):
+        if not str(path).startswith(("tests/", LIBRARY)) and not path.name.startswith("test_"):
             folders.setdefault(path.parent, []).append(path)
     options = ["--strict", "--scripts-are-modules", "--cache-dir=.cache/mypy"]
+    found = problems("mypy", *options, f"{LIBRARY}/src")
     # Unchecked modules have no annotations, and new code may call them.
     options += ["--follow-imports=silent", "--allow-untyped-calls", "--ignore-missing-imports"]
-    return [found for paths in folders.values() for found in problems("mypy", *options, *paths)]
+    # The folder clients/ is not the module of that name in tests/conformance.
+    options.append("--no-namespace-packages")
+    for paths in folders.values():
+        found += problems("mypy", *options, *paths)
+    return found

@@ -37,6 +37,12 @@ class Count(unittest.TestCase):
         self.assertEqual(stages.count(line), (15, 4, 0))
         self.assertEqual(stages.count("\x1b[32m     Summary\x1b[0m [ 1s] 1 test run: 1 passed, 0 skipped"), (1, 0, 0))
 
+    def test_node(self):
+        said = "✖ sends (1.5ms)\nℹ tests 10\nℹ suites 1\nℹ pass 4\nℹ fail 1\nℹ cancelled 2\nℹ skipped 3\nℹ todo 0\nℹ duration_ms 70\n"
+        said += "✖ failing tests:\n\ntest at a.js:1:1\n✖ sends (1.5ms)\n  Error: refused\n"
+        self.assertEqual(stages.count(said), (4, 3, 3))
+        self.assertEqual(failed.told(said, 10), ["sends", "    Error: refused"])
+
     def test_cargo_test(self):
         line = "test result: FAILED. 19 passed; 1 failed; 2 ignored; 0 measured; 0 filtered out; finished in 0.42s"
         self.assertEqual(stages.count(line + "\n" + line), (38, 2, 4))
