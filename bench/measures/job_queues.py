@@ -12,7 +12,7 @@ import tempfile
 import time
 
 from measures.limit import Stage
-from rig import paths
+from rig import paths, usage
 from rig.effort import Effort, say
 from rig.load import LoadError
 from rig.rows import Bar, Row
@@ -21,7 +21,7 @@ import servers
 
 CLIENTS, CACHE = paths.HERE / "peer-clients", paths.ROOT / ".cache" / "peers"
 INSTALL = """python3 -m venv venv
-venv/bin/pip install -q 'celery[redis]==5.7.0' rocketmq-python-client==5.1.2
+venv/bin/pip install -q 'celery[redis]==5.7.0' gevent==26.9.0 rocketmq-python-client==5.1.2
 npm install --silent --ignore-scripts --no-audit --prefix . \
     bullmq@6.9.0 ioredis@6.2.0 rocketmq-client-nodejs@1.0.8"""
 COMMANDS = {
@@ -92,21 +92,21 @@ def install() -> None:
         stamp.write_text(INSTALL)
 
 
-def start_redis(stack: contextlib.ExitStack, folder: str) -> int:
-    """Returns the port of a new Redis."""
+def start_redis(stack: contextlib.ExitStack, folder: str, *more: str) -> tuple[int, int]:
+    """Returns the port and the process id of a new Redis."""
     # Debian's redis-server is a link to this program, plus a service that nobody wants here.
     program = shutil.which("redis-server") or shutil.which("redis-check-rdb")
     if not program:
         raise LoadError("Redis is missing: install the package redis-tools, then repeat")
     port: int = servers.free_ports(1)[0]
     options = f"--bind 127.0.0.1 --port {port} --appendonly yes --appendfsync always --save"
-    command = ["redis-server", *options.split(), ""]
+    command = ["redis-server", *options.split(), "", *more]
     redis = subprocess.Popen(command, executable=program, cwd=folder, stdout=subprocess.DEVNULL)
     stack.enter_context(redis)
     stack.callback(redis.terminate)
     for _ in range(300):
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port)):
-            return port
+            return port, redis.pid
         time.sleep(0.1)
     raise LoadError("Redis did not start")
 
@@ -117,7 +117,7 @@ class Rig:
     def __init__(self, stack: contextlib.ExitStack) -> None:
         install()
         self.folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="waybill-"))
-        self.redis_port = start_redis(stack, self.folder)
+        self.redis_port, _ = start_redis(stack, self.folder)
         self.waybill = stack.enter_context(servers.standalone("--no-console"))
         self.program = str(servers.BIN / "waybill")
         self.queues = (f"queue-{number}" for number in itertools.count())
@@ -140,24 +140,20 @@ class Rig:
         load["program"] = self.program
         return float(self.run(*COMMANDS[case.language], json.dumps(load)).split()[-1])
 
-    def cpu_us(self) -> float:
-        """Returns the CPU time of Waybill, from the clock that Linux keeps for each process."""
-        return time.clock_gettime(~self.waybill["pid"] << 3 | 2) * 1e6
-
     def measure(self, case: Case, system: str) -> dict[str, float]:
         """Runs the actions of a case on a new queue."""
         queue = next(self.queues)
         for kind in ("topic", "group"):
             self.run(self.program, kind, "create", queue, "--broker", self.waybill["broker"])
         if "cpu" in case.bars:
-            before = self.cpu_us()
+            before = usage.cpu_us(self.waybill["pid"])
             if system == "grpc":
                 load = f"--rate {case.rate} --count {case.count} --topic {queue} --duration 100s"
                 one = f"--in-flight 1 --connections 1 --endpoint {self.waybill['endpoint']}"
                 self.run(self.program, *f"bench send --warmup 0s {load} {one}".split())
             else:
                 self.client(case, system, queue, "send")
-            return {"cpu": (self.cpu_us() - before) / case.count}
+            return {"cpu": (usage.cpu_us(self.waybill["pid"]) - before) / case.count}
         if list(case.bars) == ["work"]:
             sender = "http" if system == "url" else system
             self.client(dataclasses.replace(case, batch=25), sender, queue, "send")

@@ -8,6 +8,7 @@ import platform
 import resource
 import subprocess
 import tempfile
+import time
 
 TICKS = os.sysconf("SC_CLK_TCK")
 SESSION_NICENESS = "-10"
@@ -17,6 +18,11 @@ def cpu_seconds(pid):
     """User and system CPU time of a process, all its threads, since it started."""
     fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / TICKS
+
+
+def cpu_us(pid: int) -> float:
+    """Like `cpu_seconds`, from the finer clock that Linux keeps for each process."""
+    return time.clock_gettime(~pid << 3 | 2) * 1e6
 
 
 def resident_mib(pid):

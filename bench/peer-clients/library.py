@@ -1,0 +1,145 @@
+"""One Python process for bench/libraries, with the input and output of library.js."""
+
+import json
+import sys
+from types import SimpleNamespace
+
+LOAD = SimpleNamespace(**json.loads(sys.argv[1]))
+if LOAD.system == "gevent":
+    from gevent import monkey
+
+    monkey.patch_all()
+
+# gevent must patch these modules before their import.
+# ruff: noqa: E402
+import asyncio
+import itertools
+import os
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+BODY = "x" * 1024
+
+
+def begin() -> float:
+    os.write(1, b"begun\n")
+    return time.monotonic()
+
+
+def finish(began: float, last: str) -> None:
+    os.write(1, f"{json.dumps([LOAD.count / (time.monotonic() - began), last])}\n".encode())
+    time.sleep(60)
+    os._exit(0)
+
+
+def time_sends(send_all: Callable[[Iterator[int]], list[str]]) -> None:
+    """`send_all` sends a job for each number, and returns their ids."""
+    send_all(iter(range(LOAD.warm)))
+    began = begin()
+    finish(began, send_all(iter(range(LOAD.count)))[-1])
+
+
+def timed_handler(stored: Callable[[], object]) -> Callable[[str], int]:
+    """Returns the work of a job. `stored` waits for the result of the last job that was sent."""
+    numbers, began = itertools.count(1), 0.0
+
+    def end() -> None:
+        assert stored() == len(BODY)
+        finish(began, LOAD.last)
+
+    def handle(body: str) -> int:
+        nonlocal began
+        if (number := next(numbers)) == LOAD.warm:
+            began = begin()
+        elif number == LOAD.warm + LOAD.count:
+            threading.Thread(target=end).start()
+        return len(body)
+
+    return handle
+
+
+def with_waybill() -> None:
+    import waybill
+
+    queue = waybill.Queue(LOAD.queue)
+    handle = timed_handler(lambda: measure.get(LOAD.last).result())
+
+    @queue.job
+    def measure(job: waybill.Job, body: str) -> int:
+        return handle(body)
+
+    if LOAD.action == "work":
+        queue.work()
+    else:
+        time_sends(lambda numbers: [measure.send(BODY).id for _ in numbers])
+
+
+def with_asyncio() -> None:
+    import waybill
+
+    queue = waybill.Queue(LOAD.queue)
+    handle = timed_handler(lambda: measure.get(LOAD.last).result())
+
+    @queue.job
+    async def measure(job: waybill.Job, body: str) -> int:
+        return handle(body)
+
+    async def send_all(numbers: Iterator[int]) -> list[str]:
+        ids = []
+
+        async def lane() -> None:
+            for _ in numbers:
+                ids.append((await measure.asend(BODY)).id)
+
+        await asyncio.gather(*(lane() for _ in range(LOAD.at_once)))
+        return ids
+
+    with asyncio.Runner() as runner:
+        if LOAD.action == "work":
+            runner.run(queue.awork(concurrency=LOAD.at_once))
+        else:
+            time_sends(lambda numbers: runner.run(send_all(numbers)))
+
+
+def with_celery() -> None:
+    """The system is the name of Celery's pool."""
+    from celery import Celery
+
+    url = f"redis://{os.environ['WAYBILL_ENDPOINT']}"
+    # A sender that knows the backend would subscribe to each result, which takes time.
+    app = Celery(broker=url, backend=url if LOAD.action == "work" else None)
+    app.conf.update(task_acks_late=True, task_default_queue=LOAD.queue)
+    # At a limit of the prefetch, the pools pause for up to seconds.
+    app.conf.update(worker_prefetch_multiplier=0, broker_pool_limit=LOAD.at_once)
+    # Otherwise each greenlet opens a connection of its own for its one result.
+    app.conf.result_backend_thread_safe = True
+
+    def stored() -> object:
+        while (result := app.backend.get_task_meta(LOAD.last)["result"]) is None:
+            time.sleep(0.001)
+        return result
+
+    task = app.task(name="measure")(timed_handler(stored))
+
+    def send_all(numbers: Iterator[int]) -> list[str]:
+        ids = []
+
+        def lane(_: int) -> None:
+            with app.producer_or_acquire() as producer:
+                for _ in numbers:
+                    ids.append(task.apply_async([BODY], producer=producer).id)
+
+        with ThreadPoolExecutor(LOAD.at_once) as pool:
+            list(pool.map(lane, range(LOAD.at_once)))
+        return ids
+
+    if LOAD.action == "work":
+        quiet = "--without-gossip --without-mingle --without-heartbeat -l error"
+        app.worker_main(f"-q worker -P {LOAD.system} -c {LOAD.at_once} {quiet}".split())
+    else:
+        time_sends(send_all)
+
+
+{"waybill": with_waybill, "asyncio": with_asyncio}.get(LOAD.system, with_celery)()
