@@ -12,8 +12,6 @@ import time
 from forwarder import Forwarder
 from harness import ports, servers
 
-from contract.scene import GROUP
-
 TIMEOUT_S = 15
 # The sidecar finds a lease that has ended elsewhere within 16 s, and might then reuse its slot.
 RECOUNT_S = 20
@@ -30,7 +28,8 @@ class Cases:
 
     def create_group(self, options="", concurrency=1):
         own = self.kind.group_options.format(concurrency=concurrency)
-        self.scene.create_group(f"{options} {own}")
+        create = self.scene.create_queue if self.kind.is_library else self.scene.create_group
+        create(f"{options} {own}")
 
     def route(self):
         return self.kind.route(self.scene, self.shared)
@@ -189,7 +188,7 @@ class Cases:
         self.finish("other")
         for job in backlog:
             scene.reaches(job)
-        assert "jobs in a row" in scene.admin(f"group describe {GROUP}")
+        assert "jobs in a row" in scene.admin(f"group describe {scene.group}")
         failures = sum(event.worker == "sick" for event in scene.events("begin", "backlog"))
         return "others take over" if failures <= len(backlog) / 2 else f"{failures} attempts fail"
 

@@ -21,6 +21,7 @@ class Worker:
     column = ""  # in the table
     sidecars = 1
     group_options = ""
+    is_library = False
 
     def __init__(self, scene, name, endpoint, concurrency=1):
         self.scene, self.name, self.endpoint, self.concurrency = scene, name, endpoint, concurrency
@@ -37,8 +38,10 @@ class Worker:
 
     def start(self, words):
         variables = {"WORKER_NAME": self.name, "CONCURRENCY": self.concurrency}
-        variables |= {"ROCKETMQ_ENDPOINTS": self.endpoint, "PYTHONPATH": ROOT / "examples/http"}
-        return self.scene.start(self.name, *words, **variables)
+        return self.scene.start(self.name, *words, **variables, **self.variables())
+
+    def variables(self):
+        return {"ROCKETMQ_ENDPOINTS": self.endpoint, "PYTHONPATH": ROOT / "examples/http"}
 
     def signal_all(self, number):
         for process in self.processes:
@@ -50,6 +53,24 @@ class Worker:
             if process.poll() is not None:
                 command.kill(process)
                 self.processes[index] = self.start(process.args)
+
+
+class Library(Worker):
+    column = "Library"
+    is_library = True
+
+    def variables(self):
+        return {"WAYBILL_ENDPOINT": self.endpoint, "PYTHONPATH": ROOT / "clients/python/src"}
+
+
+class Python(Library):
+    def commands(self):
+        return [[sys.executable, WORKERS / "library.py"]]
+
+
+class TypeScript(Library):
+    def commands(self):
+        return [["node", WORKERS / "library.mjs"]]
 
 
 class Program(Worker):
@@ -128,4 +149,4 @@ class Push(Worker):
         return [[environment.python(), WORKERS / "push.py"]]
 
 
-KINDS = (Program, Handler, Session, Balanced, Nginx, Polling, Push)
+KINDS = (Python, TypeScript, Program, Handler, Session, Balanced, Nginx, Polling, Push)

@@ -37,10 +37,10 @@ class Scene:
     def __init__(self, stack, folder, interrupted):
         self.stack, self.folder, self.interrupted = stack, folder, interrupted
         self.sidecars, self.gates, self.ids = [], {}, {}
+        self.group, self.has_functions = GROUP, False
         self.broker = servers.broker(folder, mappedFileSizeCommitLog=SEGMENT_BYTES)
         stack.callback(self.broker.kill)
         (folder / "events.log").touch()
-        self.admin(f"topic create {TOPIC}")
         self.add_sidecar()
 
     def add_sidecar(self):
@@ -55,7 +55,15 @@ class Scene:
         return command.run(command.WAYBILL, *line.split(), "--broker", self.broker.address)
 
     def create_group(self, options=""):
+        self.admin(f"topic create {TOPIC}")
         self.admin(f"group create {GROUP} --results on {options}")
+
+    def create_queue(self, options=""):
+        """Creates a job queue instead, whose jobs call a library's function `run`."""
+        self.group, self.has_functions = TOPIC, True
+        self.admin(f"queue create {TOPIC}")
+        if options.strip():
+            self.admin(f"group update {TOPIC} {options}")
 
     def start(self, name, *words, **variables):
         """Starts a process in the scene's folder, with its output in NAME.log."""
@@ -85,11 +93,13 @@ class Scene:
         return json.loads(response)
 
     def send(self, name, **fields):
-        sent = self.call(f"topics/{TOPIC}/messages", {"body": name, **fields})
+        job = {"tag": "run", "body": {"name": name}} if self.has_functions else {"body": name}
+        sent = self.call(f"topics/{TOPIC}/messages", job | fields)
         self.ids[name] = sent["messageId"]
 
     def status(self, name, suffix="", fields=None):
-        return self.call(f"topics/{TOPIC}/groups/{GROUP}/jobs/{self.ids[name]}{suffix}", fields)
+        path = f"topics/{TOPIC}/groups/{self.group}/jobs/{self.ids[name]}"
+        return self.call(path + suffix, fields)
 
     def cancel(self, name):
         self.status(name, "/cancel", {})
@@ -107,9 +117,11 @@ class Scene:
     def hold(self, gate):
         self.gates[gate] = self.stack.enter_context((self.folder / f"{gate}.gate").open("w"))
         fcntl.flock(self.gates[gate], fcntl.LOCK_EX)
+        (self.folder / f"{gate}.held").touch()  # Node has no flock.
 
     def release(self, gate):
         self.gates.pop(gate).close()
+        (self.folder / f"{gate}.held").unlink()
 
     def events(self, event, name):
         """Returns the events of the job NAME, or of the jobs NAME-…."""

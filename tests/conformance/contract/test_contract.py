@@ -15,6 +15,8 @@ pytestmark = pytest.mark.xdist_group("contract")
 
 # The slowest come first. Each other case waits long, and has its subject in one of these.
 QUICK = "blocked sidecar_crash frozen poison killed timed_out cancelled stopped sick".split()
+# The libraries' own tests have the other subjects.
+QUICK_LIBRARY = "blocked killed cancelled".split()
 # For a busy machine. A death that only `clientGoneAfter` or the lease reveals still fails.
 SLACK_S = 20
 ROWS = {row.case.__name__: row for row in table.ROWS}
@@ -23,6 +25,7 @@ CELLS = {
     for length, cases in (("quick", QUICK), ("long", [*QUICK, *ROWS]))
     for case in cases
     for kind in KINDS
+    if length == "long" or not kind.is_library or case in QUICK_LIBRARY
 }
 
 

@@ -34,7 +34,7 @@ def report_progress(token):
     urlopen(url, b'{"progress": {"text": "working"}}').close()
 
 
-def run(name, attempt, token, is_told, victim=None):
+def run(name, attempt, token, is_told, victim=None, report=report_progress):
     """Returns if the job succeeds. `is_told(seconds)` waits for the request to stop.
 
     A poison job kills the process `victim`, by default its own.
@@ -50,7 +50,7 @@ def run(name, attempt, token, is_told, victim=None):
     if name == "blocking":
         block_interpreter(name)
     while is_held(f"{name}-progress"):
-        report_progress(token)
+        report(token)
         time.sleep(1)
     while is_held(name):
         if is_told(0.25):
