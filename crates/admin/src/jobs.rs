@@ -1,8 +1,15 @@
-//! Jobs: the status of one, and those of a group by state.
+//! Jobs: the status of one, and the lists, counts and changes of many.
 
+mod cluster;
+mod merge;
+
+use waybill_protocol::internal::jobs::{
+    ACTION, ChangedJobs, JobAction, JobFilter, JobPage, PageQuery,
+};
 use waybill_protocol::job::{JobList, JobName, JobState, JobStatus, status_request};
 use waybill_protocol::remoting::codes::{own, response};
 
+pub use self::cluster::{Brokers, Changed, Counted, Jobs, JobsError, Listed, Unavailable};
 use crate::Request;
 use crate::request::{field, with_fields};
 
@@ -25,4 +32,32 @@ pub fn list(group: &str, topic: Option<&str>, state: JobState, max: usize) -> Re
         ("max", field(max)),
     ];
     Request::json(with_fields(own::LIST_JOBS, &fields))
+}
+
+/// Counts one broker's jobs by state.
+pub fn count(group: &str, topic: &str) -> Request<JobPage> {
+    page(group, topic, &PageQuery::default())
+}
+
+fn page(group: &str, topic: &str, query: &PageQuery) -> Request<JobPage> {
+    let fields = [("consumerGroup", field(group)), ("topic", field(topic))];
+    Request::json(with_fields(own::BROWSE_JOBS, &fields).with_json(query))
+}
+
+/// Changes one page of the selected jobs on one broker.
+pub fn change(
+    group: &str,
+    topic: &str,
+    action: JobAction,
+    filter: &JobFilter,
+) -> Request<ChangedJobs> {
+    // Older brokers know the first two requests, but would ignore a state or an error in them.
+    let code = match (action, filter.state, &filter.error) {
+        (JobAction::Cancel, None, None) => own::CANCEL_JOBS,
+        (JobAction::Retry, None, None) => own::RETRY_JOBS,
+        _ => own::CHANGE_JOBS,
+    };
+    let fields =
+        [("consumerGroup", field(group)), ("topic", field(topic)), (ACTION, field(action.word()))];
+    Request::json(with_fields(code, &fields).with_json(filter))
 }

@@ -122,12 +122,6 @@ pub fn cancel(group: &str, topic: &str, job: Job<'_>, dry_run: bool) -> Request<
     })
 }
 
-/// Cancels one page of the selected jobs for one group.
-pub fn cancel_jobs(group: &str, topic: &str, selection: &JobSelection) -> Request<SelectedJobs> {
-    let fields = [("consumerGroup", field(group)), ("topic", field(topic))];
-    Request::json(with_fields(own::CANCEL_JOBS, &fields).with_json(selection))
-}
-
 /// Ends the retry delays of one page of the selected jobs.
 pub fn retry_jobs(group: &str, topic: &str, selection: &JobSelection) -> Request<SelectedJobs> {
     let fields = [("consumerGroup", field(group)), ("topic", field(topic))];
