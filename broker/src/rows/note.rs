@@ -8,7 +8,7 @@
 //! A row with a checkpoint or `put_off_pops` raises the format version.
 
 use serde::{Deserialize, Serialize};
-use waybill_protocol::job::Attempt;
+use waybill_protocol::job::{Attempt, Progress};
 use waybill_store::QueueKey;
 
 pub(crate) const NOTES: &[u8] = b"note/";
@@ -63,7 +63,21 @@ pub(crate) struct JobNote {
     /// The pop time of a delivery, and the milliseconds by which a report renews its lease.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lease_length: Option<(i64, i64)>,
+    /// The progress that the last snooze has reported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) snooze: Option<Box<NotedProgress>>,
 }
+
+/// A progress with the pop time of its delivery.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct NotedProgress {
+    pub(crate) pop: i64,
+    pub(crate) progress: Progress,
+}
+
+// The fraction comes from JSON, which has no NaN.
+impl Eq for NotedProgress {}
 
 /// An attempt with the pop time that names it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,6 +94,11 @@ pub(crate) struct NotedAttempt {
 }
 
 impl JobNote {
+    /// Returns the progress with which a delivery has snoozed its job.
+    pub(crate) fn snoozed_at(&self, pop_time_ms: i64) -> Option<&Progress> {
+        self.snooze.as_ref().filter(|it| it.pop == pop_time_ms).map(|it| &it.progress)
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut value = serde_json::to_vec(self).unwrap_or_default();
         if let Some(checkpoint) = &self.checkpoint {

@@ -1,19 +1,24 @@
-//! REPORT_JOBS, NOTE_ERROR, JOB_STATUS and LIST_JOBS: what workers say, and callers learn.
+//! The reports of workers, and the statuses, lists and counts that callers ask for.
 
 use std::time::Duration;
 
+use waybill_protocol::internal::jobs::{
+    IDS_MAX, JobFilter, JobPage, PageQuery, SEEN, StatusesQuery,
+};
 use waybill_protocol::job::{
-    JobName, JobState, LIST_MAX, Report, ReportAnswer, ReportAnswers, ReportBatch, ReportEntry,
+    JobList, JobName, JobState, Report, ReportAnswer, ReportAnswers, ReportBatch, ReportEntry,
     WAIT_MS_MAX, WITH_MESSAGE,
 };
 use waybill_protocol::remoting::Command;
 
 use super::ack::refused;
+use super::jobs::names;
 use super::{HandlerResult, ok, ok_json, optional_number, required_field, required_number};
-use crate::core::inspect::job_list::ListQuery;
 use crate::core::inspect::job_status::StatusQuery;
+use crate::core::ledger::outage::SignOfWork;
 use crate::core::{DeliveryRef, Effect};
 use crate::error::BrokerError;
+use crate::limits::BATCH_BODY_BYTES_MAX;
 use crate::{Broker, Peer};
 
 /// The most reports of one request, as many as one call of a sidecar has.
@@ -30,7 +35,8 @@ pub(super) async fn report(broker: &Broker, command: &Command) -> HandlerResult 
     for ReportEntry { queue_id, offset, pop_time, report } in entries {
         reports.push((DeliveryRef { queue: queue_id, offset, pop_time_ms: pop_time }, report));
     }
-    broker.record_work(command, reports.iter().map(|(delivery, _)| *delivery));
+    broker
+        .record_work(command, reports.iter().map(|(delivery, _)| (*delivery, SignOfWork::Report)));
     let rejection = |error: BrokerError| ReportAnswer {
         code: error.code(),
         remark: error.to_string(),
@@ -94,12 +100,12 @@ pub(super) async fn status(broker: &Broker, peer: &Peer, command: &Command) -> H
         (None, Some(key)) if !key.is_empty() => JobName::Key(key),
         _ => return Err(BrokerError::InvalidParameter("name the job by messageId or key".into())),
     };
-    let wait_ms: i64 = optional_number(command, "waitMs")?.unwrap_or(0);
     let query = StatusQuery {
         group: required_field(command, "consumerGroup")?,
         topic: required_field(command, "topic")?,
         name,
-        wait: Duration::from_millis(wait_ms.clamp(0, WAIT_MS_MAX).unsigned_abs()),
+        wait: wait(command)?,
+        seen: command.ext.get(SEEN),
         waits_at: broker.waiting_sidecar(peer, command),
         with_message: command.ext.get(WITH_MESSAGE) == Some("true"),
     };
@@ -109,11 +115,39 @@ pub(super) async fn status(broker: &Broker, peer: &Peer, command: &Command) -> H
 pub(super) async fn list(broker: &Broker, command: &Command) -> HandlerResult {
     let word = required_field(command, "state")?;
     let unknown = || BrokerError::InvalidParameter(format!("{word:?} is no state of a job"));
-    let query = ListQuery {
-        group: required_field(command, "consumerGroup")?,
-        topic: command.ext.get("topic"),
-        state: JobState::of_word(word).ok_or_else(unknown)?,
-        max: LIST_MAX.min(required_number(command, "max")?),
+    let state = Some(JobState::of_word(word).ok_or_else(unknown)?);
+    let filter = JobFilter { state, ..JobFilter::default() };
+    let query = PageQuery { filter, max: required_number(command, "max")?, ..PageQuery::default() };
+    let names = (required_field(command, "consumerGroup")?, command.ext.get("topic"));
+    let page = broker.core().inspect.list_jobs(names, &query, broker).await?;
+    let mut jobs = Vec::from_iter(page.jobs.into_iter().map(|listed| listed.job));
+    jobs.sort_by_key(|job| std::cmp::Reverse(job.ended_at));
+    Ok(ok_json(&JobList { jobs, truncated: page.reached.is_some() }))
+}
+
+pub(super) async fn browse(broker: &Broker, command: &Command) -> HandlerResult {
+    super::bounded_body(command)?;
+    let (group, topic) = names(command)?;
+    let (query, core) = (command.json::<PageQuery>()?, broker.core());
+    if query.filter.state.is_some() {
+        return Ok(ok_json(&core.inspect.list_jobs((group, Some(topic)), &query, broker).await?));
+    }
+    let (counts, approximate) = core.inspect.job_counts(group, topic).await?;
+    Ok(ok_json(&JobPage { counts, approximate, ..JobPage::default() }))
+}
+
+pub(super) async fn statuses(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
+    let query =
+        (command.body.len() <= BATCH_BODY_BYTES_MAX).then(|| command.json::<StatusesQuery>());
+    let Some(query) = query.transpose()?.filter(|query| query.ids.len() <= IDS_MAX) else {
+        let reason = format!("a request may have {IDS_MAX} ids in {BATCH_BODY_BYTES_MAX} bytes");
+        return Err(BrokerError::InvalidParameter(reason));
     };
-    Ok(ok_json(&broker.core().inspect.list_jobs(&query, broker).await?))
+    let (wait, core) = ((wait(command)?, broker.waiting_sidecar(peer, command)), broker.core());
+    Ok(ok_json(&core.inspect.job_statuses(names(command)?, &query, wait, &peer.closed).await?))
+}
+
+fn wait(command: &Command) -> Result<Duration, BrokerError> {
+    let wait_ms: i64 = optional_number(command, "waitMs")?.unwrap_or(0);
+    Ok(Duration::from_millis(wait_ms.clamp(0, WAIT_MS_MAX).unsigned_abs()))
 }

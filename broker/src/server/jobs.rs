@@ -1,8 +1,10 @@
-//! CANCEL_MESSAGE and PREVIEW_CANCEL, Waybill's requests about a single job.
+//! Waybill's requests that cancel a single job, or change many.
 
+use waybill_protocol::internal::jobs::{ACTION, JobAction, JobFilter};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{canonical, own};
 
+use super::admin::redrive::redrive_jobs;
 use super::{HandlerResult, ok, required_field, required_number};
 use crate::Broker;
 use crate::core::{JobSelector, MessageSelector};
@@ -30,19 +32,36 @@ pub(super) async fn cancel(broker: &Broker, command: &Command) -> HandlerResult 
     Ok(ok().with_body(serde_json::json!({ "cancelled": jobs }).to_string()))
 }
 
-/// CANCEL_JOBS and RETRY_JOBS.
+/// CHANGE_JOBS, and its older forms CANCEL_JOBS and RETRY_JOBS.
 pub(super) async fn change_selected(broker: &Broker, command: &Command) -> HandlerResult {
     super::bounded_body(command)?;
     let (group, topic) = names(command)?;
-    let (selection, core) = (command.json()?, broker.core());
-    let page = if canonical(command.code) == own::RETRY_JOBS {
-        core.manage.retry_jobs(group, topic, &selection).await?
-    } else {
-        core.manage.cancel_jobs(group, topic, &selection).await?
+    let (filter, core) = (command.json::<JobFilter>()?, broker.core());
+    let action = match canonical(command.code) {
+        own::CANCEL_JOBS => JobAction::Cancel,
+        own::RETRY_JOBS => JobAction::Retry,
+        _ => JobAction::of_word(required_field(command, ACTION)?).ok_or_else(|| {
+            BrokerError::InvalidParameter("the action is unknown to this broker".into())
+        })?,
+    };
+    if let Some(state) = filter.state.filter(|state| !action.states().contains(state)) {
+        let states = Vec::from_iter(action.states().iter().map(|state| state.word())).join(" or ");
+        let reason =
+            format!("{} is for jobs that are {states}, not {}", action.word(), state.word());
+        return Err(BrokerError::InvalidParameter(reason));
+    }
+    let page = match action {
+        JobAction::Retry => core.manage.retry_jobs(group, topic, &filter).await?,
+        JobAction::Run => core.manage.run_jobs(group, topic, &filter).await?,
+        JobAction::Cancel => core.manage.cancel_jobs(group, topic, &filter).await?,
+        JobAction::Redrive => {
+            let page = redrive_jobs(broker, (group, topic), filter).await?;
+            return Ok(ok().with_json(&page));
+        }
     };
     Ok(ok().with_json(&page))
 }
 
-fn names(command: &Command) -> Result<(&str, &str), BrokerError> {
+pub(super) fn names(command: &Command) -> Result<(&str, &str), BrokerError> {
     Ok((required_field(command, "consumerGroup")?, required_field(command, "topic")?))
 }

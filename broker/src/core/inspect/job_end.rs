@@ -49,6 +49,8 @@ impl EndSearch<'_> {
 
 impl Inspector {
     /// Finds the end of a job. `known` is the status of its `message`, which it may have outlived.
+    ///
+    /// The end must have been committed.
     pub(super) async fn find_end(
         &self,
         group: &GroupInfo,
@@ -56,8 +58,6 @@ impl Inspector {
         name: JobName<'_>,
         (known, message): (Option<JobStatus>, Option<&Match>),
     ) -> Result<Option<JobRecord>, BrokerError> {
-        // Memory is ahead of the log, in which the end is looked for.
-        self.state.store.barrier().await?;
         let search = EndSearch {
             group: &group.config.group_name,
             topic: &topic.config.topic_name,
@@ -208,7 +208,7 @@ impl Inspector {
         })
     }
 
-    pub(super) fn letter_status(&self, group: &str, found: &Match) -> Option<JobStatus> {
+    pub(in crate::core) fn letter_status(&self, group: &str, found: &Match) -> Option<JobStatus> {
         let message = StoredMessage::decode(&mut found.payload.clone()).ok()?;
         let cause = properties::get(&message.properties, CAUSE);
         let has_expired = cause == Some(JobState::Expired.word());

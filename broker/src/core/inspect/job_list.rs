@@ -1,27 +1,24 @@
-//! Lists some of a group's jobs in one state, with a bounded effort.
+//! Lists a group's jobs in one state, page by page and with a bounded effort for each page.
+//!
+//! A cursor has a point for each queue, so a job that keeps its state is listed exactly once.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
-use std::sync::Arc;
+use std::collections::VecDeque;
 
-use waybill_protocol::job::{JobList, JobState, JobStatus, results};
-use waybill_protocol::names::dlq_topic;
-use waybill_protocol::remoting::admin::DescribeAnswer;
+use waybill_protocol::internal::jobs::{JobPage, ListPoint, ListedJob, PageQuery};
+use waybill_protocol::job::{JobState, JobStatus, LIST_MAX};
+use waybill_store::{Location, QueueKey};
 
 use super::Inspector;
-use super::lease_page::oldest_leases;
+use super::job_filter::Conditions;
+use super::job_sources::{Scan, Source};
 use super::members::ClientDirectory;
-use crate::core::state::filter::tag_hash;
-use crate::core::state::group_topic::GroupTopic;
-use crate::core::state::notes::{Job, keeps_results};
-use crate::core::state::positions::{CHUNK, Match};
+use crate::core::settle::results::key_of_id;
+use crate::core::state::positions::Match;
 use crate::core::state::queues::queues;
 use crate::error::BrokerError;
-use crate::rows::group::GroupInfo;
-use waybill_store::{Keyspace, QueueKey};
 
-/// The most entries of queues that are looked at.
-const ENTRIES_MAX: usize = 50_000;
+/// The most steps through a source, beside the two that each queue needs to find its first job.
+const STEPS_MAX: usize = 256;
 /// The most bytes of messages that are read.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
 /// A read counts as at least this many bytes, which bounds the number of reads too.
@@ -29,256 +26,180 @@ const READ_BYTES_MIN: usize = 8 * 1024;
 /// The most keys of a listed job.
 const KEYS_MAX: usize = 8;
 
-/// A request for a list of jobs.
-pub(crate) struct ListQuery<'a> {
-    pub(crate) group: &'a str,
-    pub(crate) topic: Option<&'a str>,
-    pub(crate) state: JobState,
-    pub(crate) max: usize,
-}
-
-/// A queued job that may belong into the list. Lower ranks come first.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Candidate {
-    rank: i64,
-    topic: u32,
-    job: Job,
+/// The part of one queue that remains to be listed.
+struct QueueRest {
+    key: QueueKey,
+    found: VecDeque<Location>,
+    /// The start of the step that follows `found`.
+    next: Option<ListPoint>,
 }
 
 struct Listing<'a> {
-    inspector: &'a Inspector,
-    query: &'a ListQuery<'a>,
-    group: Arc<GroupInfo>,
-    list: JobList,
-    entries: usize,
+    scan: Scan<'a>,
+    topic: Option<&'a str>,
+    conditions: Conditions<'a>,
+    page: JobPage,
+    steps_left: usize,
     bytes: usize,
 }
 
 impl Inspector {
+    /// Lists the jobs on one topic. Without one, it lists a first page of those on all topics.
     pub(crate) async fn list_jobs(
         &self,
-        query: &ListQuery<'_>,
+        (group, topic): (&str, Option<&str>),
+        query: &PageQuery,
         clients: &(dyn ClientDirectory + Sync),
-    ) -> Result<JobList, BrokerError> {
-        let group = self.state.group(query.group)?;
-        let mut read = self.state.group_topics_of(group.id);
-        if let Some(topic) = query.topic.map(|name| self.state.topic(name)).transpose()? {
-            read.retain(|of| of.topic == topic.id);
-        }
-        let has_results = keeps_results(&group.config);
-        let list = JobList::default();
-        let mut listing = Listing { inspector: self, query, group, list, entries: 0, bytes: 0 };
-        match query.state {
-            JobState::Finished => {
-                let reason = "finished jobs leave no trace; switch the group's results on";
-                return Err(BrokerError::InvalidParameter(reason.into()));
-            }
-            JobState::Scheduled => listing.add_scheduled(&read).await?,
-            JobState::Failed => listing.add_ends(EndTopic::DeadLetters).await?,
-            JobState::Succeeded => listing.add_ends(EndTopic::Results).await?,
-            JobState::Cancelled | JobState::Expired if has_results => {
-                listing.add_ends(EndTopic::Results).await?;
-            }
-            JobState::Expired => {
-                listing.add_ends(EndTopic::DeadLetters).await?;
-                if listing.list.jobs.is_empty() {
-                    listing.add_skipped(&read).await?;
-                }
-            }
-            JobState::Cancelled => listing.add_skipped(&read).await?,
-            _ => listing.add_unfinished(&read).await?,
-        }
-        let Listing { group, mut list, .. } = listing;
-        list.jobs.sort_by_key(|job| Reverse(job.ended_at));
-        self.add_reasons(&group, &mut list.jobs, clients);
-        Ok(list)
+    ) -> Result<JobPage, BrokerError> {
+        let group = self.state.group(group)?;
+        let Some(state) = query.filter.state.filter(|state| *state != JobState::Finished) else {
+            let reason = "finished jobs leave no trace; switch the group's results on";
+            return Err(BrokerError::InvalidParameter(reason.into()));
+        };
+        let scan =
+            Scan { inspector: self, group: &group, state, source: Source::of(state, &group) };
+        let conditions = Conditions::new(&query.filter, &group)?;
+        let rests = self.queues_to_list(scan, topic, query).await?;
+        let page =
+            JobPage { next: query.from.clone(), reached: Some(i64::MIN), ..JobPage::default() };
+        let steps_left = STEPS_MAX + 2 * rests.len();
+        let mut listing = Listing { scan, topic, conditions, page, steps_left, bytes: 0 };
+        listing.fill(rests, query.max.min(LIST_MAX)).await?;
+        self.add_reasons(&group, listing.page.jobs.iter_mut().map(|it| &mut it.job), clients);
+        Ok(listing.page)
     }
-}
 
-#[derive(Clone, Copy)]
-enum EndTopic {
-    /// Without those that were redriven or dismissed.
-    DeadLetters,
-    Results,
+    async fn queues_to_list(
+        &self,
+        scan: Scan<'_>,
+        topic: Option<&str>,
+        query: &PageQuery,
+    ) -> Result<Vec<QueueRest>, BrokerError> {
+        let Scan { group, source, .. } = scan;
+        let topics = match (source, topic.map(|name| self.state.topic(name)).transpose()?) {
+            (Source::DeadLetters | Source::Results, _) => {
+                Vec::from_iter(self.end_topic(&group.config.group_name, source))
+            }
+            (_, Some(topic)) => vec![topic],
+            (_, None) => {
+                let read = self.state.group_topics_of(group.id).into_iter();
+                read.filter_map(|of| self.state.catalog.topic_by_id(of.topic)).collect()
+            }
+        };
+        let mut names = query.filter.selection.clone();
+        if let Some(id) = names.id.take_if(|_| source == Source::Results) {
+            names.key = Some(key_of_id(&id));
+        }
+        let mut rests = Vec::new();
+        for topic in topics {
+            let mut named = self.locate_named(topic.id, &names).await?;
+            if let Some(named) = &mut named {
+                named.sort_by_key(|it| source.order(it).1);
+            }
+            let count =
+                if matches!(source, Source::Ledger | Source::Notes) { queues(&topic) } else { 1 };
+            for queue in 0..count {
+                let key = QueueKey { topic: topic.id, queue };
+                let from = query.from.get(&queue).copied().unwrap_or_default();
+                let is_wanted =
+                    |it: &Location| source.order(it).1 >= from && scan.may_want(key, it);
+                let found = named.iter().flatten().copied().filter(is_wanted).collect();
+                rests.push(QueueRest { key, found, next: named.is_none().then_some(from) });
+            }
+        }
+        Ok(rests)
+    }
 }
 
 impl Listing<'_> {
-    /// Returns whether the next candidate has to be left out, and records that.
-    fn stops(&mut self) -> bool {
-        let is_full = self.list.jobs.len() >= self.query.max || self.bytes >= BYTES_MAX;
-        self.list.truncated |= is_full;
-        is_full
-    }
-
-    /// Counts a chunk of entries, and returns whether it may be read.
-    fn may_scan(&mut self) -> bool {
-        self.entries += CHUNK as usize;
-        self.list.truncated |= self.entries > ENTRIES_MAX;
-        self.entries <= ENTRIES_MAX
-    }
-
-    fn add(&mut self, job: Option<JobStatus>) {
-        let ListQuery { state, topic, .. } = *self.query;
-        let is_wanted =
-            |job: &JobStatus| job.state == state && topic.is_none_or(|it| it == job.topic);
-        if let Some(mut job) = job.filter(is_wanted) {
-            job.keys.truncate(KEYS_MAX);
-            let job = JobStatus { checkpoint: None, result: None, ..job };
-            // A transfer copies a result for each group that has yet to read it.
-            if !self.list.jobs.contains(&job) {
-                self.list.jobs.push(job);
-            }
-        }
-    }
-
-    async fn read(&mut self, position: u64) -> Result<Option<bytes::Bytes>, BrokerError> {
-        tokio::task::coop::consume_budget().await;
-        let payload = self.inspector.state.search_body(position, &mut self.bytes).await?;
-        self.bytes += payload.as_ref().map_or(0, |payload| payload.len()).max(READ_BYTES_MIN);
-        Ok(payload)
-    }
-
-    async fn add_scheduled(&mut self, read: &[Arc<GroupTopic>]) -> Result<(), BrokerError> {
-        let inspector = self.inspector;
-        let (mut rows, mut search) = (Vec::new(), DescribeAnswer::default());
-        for of in read {
-            if inspector.state.store.delayed_count(of.topic) > 0 {
-                rows.extend(inspector.first_parked(Keyspace::Timer, of.topic, &mut search).await?);
-            }
-        }
-        self.list.truncated = search.held_cut;
-        rows.sort_by_key(|row| row.time_ms);
-        for row in rows {
-            if self.stops() {
-                break;
-            }
-            let Some(payload) = self.read(row.position).await? else { continue };
-            self.add(inspector.scheduled_status(&self.group, &row, &payload, row.time_ms));
-        }
-        Ok(())
-    }
-
-    async fn add_unfinished(&mut self, read: &[Arc<GroupTopic>]) -> Result<(), BrokerError> {
-        let (state, max, now) = (self.query.state, self.query.max, self.inspector.state.now());
-        let (cursors, is_cut) = oldest_leases(read, state, now, max + 1);
-        self.list.truncated = is_cut || cursors.len() > max;
-        let mut candidates = Vec::with_capacity(cursors.len());
-        for [pop_time_ms, _, _, topic, queue, offset] in cursors {
-            let job = (queue as u32, offset.cast_unsigned());
-            // Negative, because these are older than all unread messages.
-            candidates.push(Candidate { rank: pop_time_ms - now, topic: topic as u32, job });
-        }
-        if state == JobState::Waiting {
-            for of in read {
-                self.find_unread(of, &mut candidates).await?;
-            }
-        }
-        self.add_by_rank(candidates).await
-    }
-
-    async fn add_skipped(&mut self, read: &[Arc<GroupTopic>]) -> Result<(), BrokerError> {
-        let mut candidates = Vec::new();
-        for of in read {
-            let candidate =
-                |job: Job| Candidate { rank: -job.1.cast_signed(), topic: of.topic, job };
-            candidates.extend(of.notes.last_skipped(ENTRIES_MAX).into_iter().map(candidate));
-        }
-        self.add_by_rank(candidates).await
-    }
-
-    async fn add_by_rank(&mut self, candidates: Vec<Candidate>) -> Result<(), BrokerError> {
-        let inspector = self.inspector;
-        let mut candidates: BinaryHeap<_> = candidates.into_iter().map(Reverse).collect();
-        while let Some(Reverse(Candidate { topic, job: (queue, offset), .. })) = candidates.pop() {
-            if self.stops() {
-                break;
-            }
-            let entry = inspector.state.entry_at(QueueKey { topic, queue }, offset)?;
-            let Some(entry) = entry else { continue };
-            let Some(payload) = self.read(entry.position).await? else { continue };
-            self.add(inspector.queued_status(
-                &self.group,
-                topic,
-                &Match { queue, entry, payload },
-            )?);
-        }
-        Ok(())
-    }
-
-    async fn find_unread(
-        &mut self,
-        of: &GroupTopic,
-        candidates: &mut Vec<Candidate>,
-    ) -> Result<(), BrokerError> {
-        let state = &self.inspector.state;
-        for queue in 0..state.catalog.topic_by_id(of.topic).map_or(0, |topic| queues(&topic)) {
-            let key = QueueKey { topic: of.topic, queue };
-            let (min, end) = state.floor.bounds(key, &state.store);
-            let first = of.open_ledger().map(|ledger| ledger.first_unread(queue));
-            let mut next = first.filter(|_| !state.reads_lite_topics(of)).unwrap_or(0).max(min);
-            let enough = candidates.len() + self.query.max;
-            if let Some(ledger) = of.open_ledger() {
-                let candidate =
-                    |offset| Candidate { rank: 0, topic: of.topic, job: (queue, offset) };
-                candidates.extend(ledger.deferred(queue).take(self.query.max + 1).map(candidate));
-            }
-            while next < end && candidates.len() <= enough && self.may_scan() {
-                tokio::task::yield_now().await;
-                let entries = state.store.entries(key, next, CHUNK as usize)?;
-                next = entries.last().map_or(end, |last| last.offset + 1);
-                for entry in entries {
-                    let Some(ledger) = of.open_ledger() else { return Ok(()) };
-                    if candidates.len() <= enough
-                        && ledger.get(queue, entry.offset).is_none()
-                        && state.is_unfinished(of, &ledger, queue, entry.offset)
-                    {
-                        let job = (queue, entry.offset);
-                        candidates.push(Candidate {
-                            rank: entry.store_time_ms,
-                            topic: of.topic,
-                            job,
-                        });
-                    }
-                }
-            }
-            self.list.truncated |= candidates.len() > enough;
-        }
-        Ok(())
-    }
-
-    async fn add_ends(&mut self, kind: EndTopic) -> Result<(), BrokerError> {
-        let (inspector, group) = (self.inspector, self.query.group);
-        let state = &inspector.state;
-        let name = match kind {
-            EndTopic::DeadLetters => dlq_topic(group),
-            EndTopic::Results => results::topic(group),
-        };
-        let Some(topic) = state.catalog.topic(&name) else { return Ok(()) };
-        let key = QueueKey { topic: topic.id, queue: 0 };
-        let tag = tag_hash(Some(self.query.state.word()));
-        let (min, mut end) = state.store.bounds(key);
-        while end > min && self.may_scan() {
-            let from = end.saturating_sub(CHUNK).max(min);
-            for entry in state.store.entries(key, from, CHUNK as usize)?.into_iter().rev() {
-                let is_wanted = match kind {
-                    EndTopic::DeadLetters => !state.redrive_marks.0.lock().has(key, entry.offset),
-                    EndTopic::Results => entry.tag_hash == tag,
-                };
-                if !is_wanted || entry.offset >= end {
-                    continue;
-                }
-                if self.stops() {
+    async fn fill(&mut self, mut rests: Vec<QueueRest>, max: usize) -> Result<(), BrokerError> {
+        let source = self.scan.source;
+        loop {
+            for rest in &mut rests {
+                if !self.find_next(rest).await? {
                     return Ok(());
                 }
-                let Some(payload) = self.read(entry.position).await? else { continue };
-                let found = Match { queue: 0, entry, payload };
-                self.add(match kind {
-                    EndTopic::DeadLetters => inspector.letter_status(group, &found),
-                    EndTopic::Results => inspector.result_status(&found),
-                });
             }
-            end = from;
+            rests.retain(|rest| !rest.found.is_empty());
+            let first = rests
+                .iter_mut()
+                .min_by_key(|rest| rest.found.front().map(|it| (source.order(it).0, position(it))));
+            let Some((location, queue)) =
+                first.and_then(|it| Some((it.found.pop_front()?, it.key.queue)))
+            else {
+                self.page.reached = None;
+                return Ok(());
+            };
+            let (rank, point) = source.order(&location);
+            self.page.reached = Some(rank);
+            if self.page.jobs.len() >= max || self.bytes >= BYTES_MAX {
+                return Ok(());
+            }
+            let next = (queue, (point.0, point.1 + 1));
+            self.page.next.extend([next]);
+            // A transfer copies a result for each group that has yet to read it.
+            if let Some(job) = self.read(location).await?
+                && !self.page.jobs.iter().any(|listed| listed.job == job)
+            {
+                self.page.jobs.push(ListedJob { job, rank, next });
+            }
         }
-        Ok(())
+    }
+
+    /// Searches a queue up to its next candidate or its end. Returns `false` at the bound.
+    async fn find_next(&mut self, rest: &mut QueueRest) -> Result<bool, BrokerError> {
+        while rest.found.is_empty()
+            && let Some(from) = rest.next
+        {
+            if from != ListPoint::default() {
+                self.page.next.insert(rest.key.queue, from);
+            }
+            let Some(steps_left) = self.steps_left.checked_sub(1) else { return Ok(false) };
+            self.steps_left = steps_left;
+            tokio::task::yield_now().await;
+            let (found, next) = self.scan.step(rest.key, from)?;
+            rest.found = found.into_iter().filter(|it| self.scan.may_want(rest.key, it)).collect();
+            rest.next = next;
+        }
+        Ok(true)
+    }
+
+    /// Returns the status of a candidate, if it belongs into the list.
+    async fn read(&mut self, location: Location) -> Result<Option<JobStatus>, BrokerError> {
+        let Scan { inspector, group, source, .. } = self.scan;
+        tokio::task::coop::consume_budget().await;
+        let payload = inspector.state.search_body(position(&location), &mut self.bytes).await?;
+        self.bytes += payload.as_ref().map_or(0, |payload| payload.len()).max(READ_BYTES_MIN);
+        let Some(payload) = payload else { return Ok(None) };
+        let job = match location {
+            Location::Parked(_, row) => {
+                inspector.scheduled_status(group, &row, &payload, row.time_ms)
+            }
+            Location::Queued(key, entry) => {
+                let found = Match { queue: key.queue, entry, payload: payload.clone() };
+                match source {
+                    Source::DeadLetters => {
+                        inspector.letter_status(&group.config.group_name, &found)
+                    }
+                    Source::Results => inspector.result_status(&found),
+                    _ => inspector.queued_status(group, key.topic, &found)?,
+                }
+            }
+        };
+        let job = job.filter(|job| {
+            self.topic.is_none_or(|topic| topic == job.topic)
+                && self.conditions.matches_status(job, &payload)
+        });
+        Ok(job.map(|mut job| {
+            job.keys.truncate(KEYS_MAX);
+            JobStatus { checkpoint: None, result: None, ..job }
+        }))
+    }
+}
+
+fn position(location: &Location) -> u64 {
+    match location {
+        Location::Queued(_, entry) => entry.position,
+        Location::Parked(_, row) => row.position,
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use waybill_protocol::blocked::Blocked;
+use waybill_protocol::internal::jobs::outline;
 use waybill_protocol::job::{CHECKPOINT, JobName, JobRecord, JobState, JobStatus};
 use waybill_protocol::message::{StoredMessage, peek_properties, properties};
 use waybill_store::{Keyspace, Location, QueueKey};
@@ -16,7 +17,7 @@ use super::query::{MessageSelector, Query, QueryAnswer};
 use crate::core::ledger::MessageRef;
 use crate::core::ledger::outage::SidecarLink;
 use crate::core::state::job_message::is_job_of;
-use crate::core::state::notes::Job;
+use crate::core::state::notes::{Job, JobSignals};
 use crate::core::state::positions::Match;
 use crate::error::BrokerError;
 use crate::rows::group::GroupInfo;
@@ -25,9 +26,10 @@ use crate::rows::topic::TopicInfo;
 /// The most messages with one id or key that are read in each topic.
 const MATCHES_MAX: usize = 16;
 /// The interval at which a wait looks for what no settlement announces, such as a reset.
-const RECHECK: Duration = Duration::from_millis(500);
+pub(super) const RECHECK: Duration = Duration::from_millis(500);
 
 /// A request for the status of a job.
+#[derive(Clone, Copy)]
 pub(crate) struct StatusQuery<'a> {
     pub(crate) group: &'a str,
     pub(crate) topic: &'a str,
@@ -38,6 +40,8 @@ pub(crate) struct StatusQuery<'a> {
     pub(crate) waits_at: Option<SidecarLink>,
     /// Whether to add the job's message.
     pub(crate) with_message: bool,
+    /// The outline of the status that the caller has. Any other ends the wait too.
+    pub(crate) seen: Option<&'a str>,
 }
 
 impl Inspector {
@@ -50,32 +54,67 @@ impl Inspector {
     ) -> Result<JobRecord, BrokerError> {
         let deadline = tokio::time::Instant::now() + query.wait;
         let mut may_wait = !query.wait.is_zero();
+        let mut signals: Option<Arc<JobSignals>> = None;
         loop {
+            let watched = signals.take();
+            // The wait begins before the look, so that no change falls between them.
+            let changed = watched.as_ref().map(|it| it.change.notified());
             let topic = self.state.topic(query.topic)?;
-            let (group, mut job) = self.find_job(query, &topic).await?;
+            let (group, mut job) = self.find_job(query, &topic, None).await?;
             let status = &mut job.status;
-            let mut watched = status.queue_id.zip(status.offset);
-            if status.state == JobState::Failed
-                && let Some((failed, sidecar)) = watched.zip(query.waits_at)
-                && self.may_resume(group.id, topic.id, failed, sidecar)
-            {
-                (status.state, status.ended_at, watched) = (JobState::Waiting, None, None);
-            }
-            if status.state.has_ended() || !may_wait {
-                self.add_reasons(&group, std::slice::from_mut(status), clients);
+            let is_withheld = self.withhold_failure((group.id, topic.id), status, query.waits_at);
+            let queued = status.queue_id.zip(status.offset).filter(|_| !is_withheld);
+            let is_news = query.seen.is_some_and(|seen| seen != outline(status));
+            if status.state.has_ended() || is_news || !may_wait {
+                self.add_reasons(&group, [&mut *status], clients);
                 if let Some(position) = status.position.filter(|_| query.with_message) {
                     job.stored_message = self.state.search_body(position, &mut 0).await?;
                 }
                 return Ok(job);
             }
-            may_wait = tokio::select! {
-                biased;
-                () = tokio::time::sleep_until(deadline) => false,
-                () = gone.cancelled() => false,
-                () = self.receive.stop.cancelled() => false,
-                () = self.await_change(group.id, topic.id, watched) => true,
+            let notes = self.state.notes.open(group.id, topic.id);
+            signals = query.seen.and(queued).map(|job| notes.watch(job));
+            let change = async {
+                if signals.is_none() {
+                    self.await_end(group.id, topic.id, queued).await;
+                } else if let Some(changed) = changed {
+                    let _recheck = tokio::time::timeout(RECHECK, changed).await;
+                }
             };
+            may_wait = self.wait_for(change, deadline, gone).await;
         }
+    }
+
+    /// Returns whether `change` has come before the deadline, the caller's end and the broker's.
+    pub(super) async fn wait_for(
+        &self,
+        change: impl Future,
+        deadline: tokio::time::Instant,
+        gone: &CancellationToken,
+    ) -> bool {
+        tokio::select! {
+            biased;
+            () = tokio::time::sleep_until(deadline) => false,
+            () = gone.cancelled() => false,
+            () = self.receive.stop.cancelled() => false,
+            _ = change => true,
+        }
+    }
+
+    /// Shows a waiting caller a failed job as waiting while it may resume. Returns whether it did.
+    pub(super) fn withhold_failure(
+        &self,
+        (group, topic): (u32, u32),
+        status: &mut JobStatus,
+        waits_at: Option<SidecarLink>,
+    ) -> bool {
+        let both = status.queue_id.zip(status.offset).zip(waits_at);
+        let may_resume = status.state == JobState::Failed
+            && both.is_some_and(|(job, sidecar)| self.may_resume(group, topic, job, sidecar));
+        if may_resume {
+            (status.state, status.ended_at) = (JobState::Waiting, None);
+        }
+        may_resume
     }
 
     /// Returns whether a caller may be back from an outage before the worker of its failed job.
@@ -87,13 +126,13 @@ impl Inspector {
         is_awaited || self.is_open(group, topic, job)
     }
 
-    async fn await_change(&self, group: u32, topic: u32, job: Option<Job>) {
+    async fn await_end(&self, group: u32, topic: u32, job: Option<Job>) {
         let Some(job) = job else { return tokio::time::sleep(RECHECK).await };
         let notes = self.state.notes.open(group, topic);
         loop {
-            let signal = notes.watch(job);
+            let signals = notes.watch(job);
             // The wait begins before the look, so that no end falls between them.
-            let ended = signal.notified();
+            let ended = signals.end.notified();
             if !self.is_open(group, topic, job) {
                 return tokio::task::yield_now().await;
             }
@@ -110,10 +149,12 @@ impl Inspector {
         of.open_ledger().is_some_and(|ledger| self.state.is_unfinished(&of, &ledger, queue, offset))
     }
 
-    async fn find_job(
+    /// `committed` has the jobs that had ended before a barrier, if the caller has awaited one.
+    pub(super) async fn find_job(
         &self,
         query: &StatusQuery<'_>,
         topic: &TopicInfo,
+        committed: Option<&[Job]>,
     ) -> Result<(Arc<GroupInfo>, JobRecord), BrokerError> {
         let not_found = || {
             BrokerError::NotFound(format!("topic {} has no such job on this broker", query.topic))
@@ -159,6 +200,11 @@ impl Inspector {
             status => {
                 let position = status.as_ref().and_then(|status| status.position);
                 let own = found.matches.iter().find(|it| Some(it.entry.position) == position);
+                let queued = own.map(|it| (it.queue, it.entry.offset));
+                // Memory is ahead of the log, in which the end is looked for.
+                if committed.is_none_or(|all| queued.is_some_and(|job| !all.contains(&job))) {
+                    self.state.store.barrier().await?;
+                }
                 self.find_end(&group, topic, query.name, (status, own)).await?
             }
         };
@@ -300,6 +346,7 @@ impl Inspector {
             let ended_at = note.cancelled_ms.map(|ms| ms + shift);
             return Ok(Some(JobStatus { ended_at, checkpoint: None, ..status }));
         }
+        status.progress = lease.and_then(|lease| note.snoozed_at(lease.pop_time_ms)).cloned();
         status.error = note.error;
         status.checkpoint = note.checkpoint.or(status.checkpoint).filter(|it| !it.is_empty());
         let Some(lease) = lease.filter(|lease| !lease.is_deferred()) else {
@@ -322,14 +369,14 @@ impl Inspector {
     }
 
     /// Says why the waiting jobs wait.
-    pub(super) fn add_reasons(
+    pub(super) fn add_reasons<'a>(
         &self,
         group: &Arc<GroupInfo>,
-        jobs: &mut [JobStatus],
+        jobs: impl IntoIterator<Item = &'a mut JobStatus>,
         clients: &dyn ClientDirectory,
     ) {
         let mut members = None;
-        for job in jobs.iter_mut().filter(|job| job.state == JobState::Waiting) {
+        for job in jobs.into_iter().filter(|job| job.state == JobState::Waiting) {
             let Some((queue, offset)) = job.queue_id.zip(job.offset) else { continue };
             let topic = self.state.catalog.topic(&job.topic);
             if topic.and_then(|topic| self.state.find_group_topic(group.id, topic.id)).is_none() {

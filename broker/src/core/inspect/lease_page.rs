@@ -41,8 +41,6 @@ struct LeaseSearch<'a> {
     now: i64,
     order: LeaseOrder,
     holder: Option<u32>,
-    /// Leaves out the leases of jobs in other states.
-    state: Option<JobState>,
     max: usize,
     budget: RecountBudget,
     tally: Tally,
@@ -62,7 +60,6 @@ impl<'a> LeaseSearch<'a> {
                 _ => LeaseOrder::Deadline,
             },
             holder,
-            state: query.running.then_some(JobState::Running),
             max,
             budget: RecountBudget::PAGE,
             tally: Tally::default(),
@@ -79,7 +76,7 @@ impl<'a> LeaseSearch<'a> {
 
     fn wants(&self, lease: &Lease) -> bool {
         !lease.is_deferred()
-            && self.state.is_none_or(|state| state == job_state(lease, self.now))
+            && (!self.query.running || job_state(lease, self.now) == JobState::Running)
             && self.holder.is_none_or(|holder| holder == lease.holder)
     }
 
@@ -124,12 +121,8 @@ impl<'a> LeaseSearch<'a> {
             }
             return;
         }
-        let kinds: &[RowKind] = match self.state {
-            Some(JobState::Running) => &[RowKind::Unreleased],
-            Some(JobState::Waiting) if !ledger.has_due_retries(now) => &[RowKind::Unreleased],
-            Some(JobState::Retrying) => &[RowKind::Released],
-            _ => &RowKind::ALL,
-        };
+        let kinds: &[RowKind] =
+            if self.query.running { &[RowKind::Unreleased] } else { &RowKind::ALL };
         let mut censuses = Vec::new();
         for &kind in kinds {
             let of_kind = ledger.censuses(kind, now, max_attempts, &mut self.budget);
@@ -143,7 +136,7 @@ impl<'a> LeaseSearch<'a> {
             });
             let Some(tally) = tally else { continue };
             self.tally.add(tally);
-            if self.order == LeaseOrder::Deadline && self.holder.is_none() && self.state.is_none() {
+            if self.order == LeaseOrder::Deadline && self.holder.is_none() && !self.query.running {
                 // One walk has the rows of both kinds.
                 if walked.replace(queue) != Some(queue) {
                     let from = self.resume_at(of, queue);
@@ -191,7 +184,7 @@ impl<'a> LeaseSearch<'a> {
     }
 }
 
-fn job_state(lease: &Lease, now: i64) -> JobState {
+pub(super) fn job_state(lease: &Lease, now: i64) -> JobState {
     match (lease.is_live(now), lease.is_released()) {
         (false, _) => JobState::Waiting,
         (true, false) => JobState::Running,
@@ -201,19 +194,6 @@ fn job_state(lease: &Lease, now: i64) -> JobState {
 
 fn by_age() -> LeasesQuery {
     LeasesQuery { order: "age".to_owned(), ..LeasesQuery::default() }
-}
-
-/// Returns the `max` oldest leases in a state, unsorted, and whether the scan limit cut the search.
-pub(super) fn oldest_leases(
-    ledgers: &[Arc<GroupTopic>],
-    state: JobState,
-    now: i64,
-    max: usize,
-) -> (Vec<LeaseCursor>, bool) {
-    let query = by_age();
-    let mut search = LeaseSearch { state: Some(state), ..LeaseSearch::new(&query, now, None, max) };
-    let truncated = !search.run(ledgers);
-    (search.found.into_vec(), truncated)
 }
 
 impl Inspector {

@@ -10,10 +10,14 @@ pub(super) mod describe;
 pub(super) mod drain_report;
 mod find_id;
 mod history;
+mod job_counts;
 mod job_end;
-pub(crate) mod job_list;
+pub(super) mod job_filter;
+mod job_list;
 pub(super) mod job_names;
+mod job_sources;
 pub(crate) mod job_status;
+mod job_statuses;
 mod lease_page;
 pub(super) mod leases;
 pub(crate) mod lite;
@@ -23,6 +27,7 @@ pub(crate) mod members;
 mod oldest;
 pub(super) mod query;
 mod readers;
+mod sent_ids;
 mod summary;
 mod trouble;
 mod unfinished;
@@ -44,6 +49,7 @@ pub struct Inspector {
     append: Arc<Appender>,
     receive: Arc<Receiver>,
     job_names: JobNames,
+    end_tallies: job_counts::EndTallies,
 }
 
 impl Inspector {
@@ -53,6 +59,7 @@ impl Inspector {
             append: Arc::clone(append),
             receive: Arc::clone(receive),
             job_names: JobNames::default(),
+            end_tallies: job_counts::EndTallies::default(),
         }
     }
 }

@@ -1,14 +1,17 @@
-//! Cancels selected jobs page by page.
+//! Cancels selected jobs page by page, or makes the delayed ones among them due.
 //!
 //! Delayed messages come first, so that one that becomes due meanwhile is found in its queue.
 
 use bytes::Bytes;
-use waybill_protocol::remoting::{JobSelection, SelectedJobs, SelectionCursor};
-use waybill_store::{Admit, Entry, Keyspace, ParkedMessage, QueueKey};
+use waybill_protocol::internal::jobs::JobFilter;
+use waybill_protocol::job::JobState;
+use waybill_protocol::remoting::{SelectedJobs, SelectionCursor};
+use waybill_store::{Admit, Keyspace, Location, ParkedMessage, QueueKey};
 
 use super::Manager;
-use super::selection::{Conditions, PAGE_MAX, count};
+use super::selection::{PAGE_MAX, count, queued_from};
 use crate::core::append::delay::deliver::readable;
+use crate::core::inspect::job_filter::Conditions;
 use crate::core::ledger::Ending;
 use crate::core::settle::outcome::ForcedEnd;
 use crate::core::state::group_topic::GroupTopic;
@@ -16,6 +19,8 @@ use crate::core::state::lite::check_plain;
 use crate::core::state::queues::queues;
 use crate::error::BrokerError;
 use crate::limits;
+use crate::rows::group::GroupInfo;
+use crate::rows::topic::TopicInfo;
 use crate::rows::undue;
 
 /// A delayed message and its payload.
@@ -27,6 +32,8 @@ struct Walk<'a> {
     conditions: Conditions<'a>,
     group: u32,
     topic: u32,
+    /// All messages that can be selected, if the index knows them.
+    named: Option<Vec<Location>>,
     cursor: SelectionCursor,
     page: SelectedJobs,
     bytes: usize,
@@ -38,8 +45,9 @@ impl Manager {
         &self,
         group: &str,
         topic: &str,
-        selection: &JobSelection,
+        filter: &JobFilter,
     ) -> Result<SelectedJobs, BrokerError> {
+        let selection = &filter.selection;
         if selection.at.is_some() {
             let reason = "a job at an offset is cancelled with CANCEL_MESSAGE";
             return Err(BrokerError::InvalidParameter(reason.into()));
@@ -47,20 +55,7 @@ impl Manager {
         let (group_info, topic_info) = (self.state.group(group)?, self.state.topic(topic)?);
         check_plain(&group_info, topic)?;
         self.check_reader(&group_info, &topic_info)?;
-        let start = || SelectionCursor {
-            log_end: self.state.store.log_end(),
-            delayed: (self.append.delayed(&topic_info) > 0).then_some((0, 0)),
-            ..SelectionCursor::default()
-        };
-        let mut walk = Walk {
-            manager: self,
-            conditions: Conditions::new(selection, &group_info)?,
-            group: group_info.id,
-            topic: topic_info.id,
-            cursor: selection.from.clone().unwrap_or_else(start),
-            page: SelectedJobs::default(),
-            bytes: 0,
-        };
+        let mut walk = Walk::new(self, &group_info, &topic_info, filter).await?;
         let (delayed, queued) = match walk.cursor.delayed {
             Some(from) => (walk.delayed(from).await?, Vec::new()),
             None => (Vec::new(), walk.queued().await?),
@@ -74,7 +69,36 @@ impl Manager {
             page.jobs = page.delayed + ended as u64;
             tracing::info!(group, topic, jobs = page.jobs, "selected jobs were cancelled");
         }
-        page.next = (cursor.queue < queues(&topic_info)).then_some(cursor);
+        let wants_queued = filter.state != Some(JobState::Scheduled);
+        let has_more =
+            cursor.delayed.is_some() || (wants_queued && cursor.queue < queues(&topic_info));
+        page.next = has_more.then_some(cursor);
+        Ok(page)
+    }
+
+    /// Durably queues one page of the selected delayed jobs, for all groups.
+    pub(crate) async fn run_jobs(
+        &self,
+        group: &str,
+        topic: &str,
+        filter: &JobFilter,
+    ) -> Result<SelectedJobs, BrokerError> {
+        if filter.selection.at.is_some() {
+            let reason = "a scheduled job has no offset yet; name it by its id or key";
+            return Err(BrokerError::InvalidParameter(reason.into()));
+        }
+        let (group_info, topic_info) = (self.state.group(group)?, self.state.topic(topic)?);
+        let mut walk = Walk::new(self, &group_info, &topic_info, filter).await?;
+        let Some(from) = walk.cursor.delayed else { return Ok(walk.page) };
+        let jobs = walk.delayed(from).await?;
+        let Walk { mut page, cursor, .. } = walk;
+        if !filter.selection.dry_run && !jobs.is_empty() {
+            let rows = Vec::from_iter(jobs.into_iter().map(|(row, _)| row));
+            page.jobs = self.append.deliver_early(&rows).await? as u64;
+            page.delayed = page.jobs;
+            tracing::info!(group, topic, jobs = page.jobs, "scheduled jobs were made due");
+        }
+        page.next = cursor.delayed.is_some().then_some(cursor);
         Ok(page)
     }
 
@@ -131,7 +155,26 @@ pub(super) fn moving() -> BrokerError {
     BrokerError::Busy("a delayed job is being moved just now; cancel it again".into())
 }
 
-impl Walk<'_> {
+impl<'a> Walk<'a> {
+    async fn new(
+        manager: &'a Manager,
+        group: &'a GroupInfo,
+        topic: &TopicInfo,
+        filter: &'a JobFilter,
+    ) -> Result<Self, BrokerError> {
+        let conditions = Conditions::new(filter, group)?;
+        let wants_delayed = conditions.matches_state(JobState::Scheduled, None);
+        let mut cursor = filter.selection.from.clone().unwrap_or_else(|| SelectionCursor {
+            log_end: manager.state.store.log_end(),
+            delayed: (manager.append.delayed(topic) > 0).then_some((0, 0)),
+            ..SelectionCursor::default()
+        });
+        cursor.delayed = cursor.delayed.filter(|_| wants_delayed);
+        let named = manager.inspect.locate_named(topic.id, &filter.selection).await?;
+        let (group, topic, page) = (group.id, topic.id, SelectedJobs::default());
+        Ok(Self { manager, conditions, group, topic, named, cursor, page, bytes: 0 })
+    }
+
     /// Counts a message and returns it, if it is selected.
     async fn select(&mut self, position: u64) -> Result<Option<Bytes>, BrokerError> {
         if position >= self.cursor.log_end {
@@ -143,10 +186,21 @@ impl Walk<'_> {
 
     async fn delayed(&mut self, from: (u64, u64)) -> Result<Vec<DelayedJob>, BrokerError> {
         let state = &*self.manager.state;
-        let first = ParkedMessage::key(from.0, from.1);
-        let found = state.store.range(Keyspace::Timer, &first, &[], PAGE_MAX)?;
-        let is_full = found.len() == PAGE_MAX;
-        let rows = readable(found, &mut Vec::new());
+        let (rows, is_full) = if let Some(named) = &self.named {
+            let mut rows = Vec::from_iter(named.iter().filter_map(|location| match location {
+                Location::Parked(Keyspace::Timer, row) if (row.time_ms, row.position) >= from => {
+                    Some(*row)
+                }
+                _ => None,
+            }));
+            rows.sort_by_key(|row| (row.time_ms, row.position));
+            (rows, false)
+        } else {
+            let first = ParkedMessage::key(from.0, from.1);
+            let found = state.store.range(Keyspace::Timer, &first, &[], PAGE_MAX)?;
+            let is_full = found.len() == PAGE_MAX;
+            (readable(found, &mut Vec::new()), is_full)
+        };
         let last = rows.last().filter(|_| is_full);
         self.cursor.delayed = last.map(|row| (row.time_ms, row.position + 1));
         let mut jobs = Vec::new();
@@ -166,36 +220,37 @@ impl Walk<'_> {
         Ok(jobs)
     }
 
-    /// Returns queue and offset of the next selected jobs in the cursor's queue.
+    /// Returns queue and offset of the next selected jobs.
     async fn queued(&mut self) -> Result<Vec<(u32, u64)>, BrokerError> {
-        let state = &*self.manager.state;
-        let queue = self.cursor.queue;
-        let of = state.find_group_topic(self.group, self.topic);
-        let committed = of.as_ref().and_then(|of| of.open_ledger()?.committed(queue));
-        let from = self.cursor.offset.max(committed.unwrap_or(0));
-        let entries = state.store.entries(QueueKey { topic: self.topic, queue }, from, PAGE_MAX)?;
+        let Manager { state, inspect, .. } = self.manager;
+        let SelectionCursor { queue, offset, .. } = self.cursor;
+        let (candidates, next_queue) = if let Some(named) = &self.named {
+            (queued_from(named, (queue, offset)), u32::MAX)
+        } else {
+            let of = state.find_group_topic(self.group, self.topic);
+            let committed = of.as_ref().and_then(|of| of.open_ledger()?.committed(queue));
+            let from = offset.max(committed.unwrap_or(0));
+            let entries =
+                state.store.entries(QueueKey { topic: self.topic, queue }, from, PAGE_MAX)?;
+            (
+                entries.into_iter().map(|it| ((queue, it.offset), it.position)).collect(),
+                queue.saturating_add(1),
+            )
+        };
         let mut jobs = Vec::new();
-        for &Entry { offset, position, .. } in &entries {
+        for &(job, position) in &candidates {
             if self.bytes >= limits::QUERY_BYTES_MAX {
                 return Ok(jobs);
             }
-            self.cursor.offset = offset + 1;
-            let mut is_running = false;
-            if let Some(of) = &of {
-                let Some(ledger) = of.open_ledger() else { continue };
-                if !state.is_unfinished(of, &ledger, queue, offset) {
-                    continue;
-                }
-                is_running = ledger.get(queue, offset).is_some_and(|it| it.is_leased(state.now()));
-            }
-            if self.select(position).await?.is_some() {
-                self.page.running += u64::from(is_running);
-                jobs.push((queue, offset));
+            (self.cursor.queue, self.cursor.offset) = (job.0, job.1 + 1);
+            let found = inspect.selected_state(&self.conditions, (self.group, self.topic), job)?;
+            if found.is_some() && self.select(position).await?.is_some() {
+                self.page.running += u64::from(found == Some(JobState::Running));
+                jobs.push(job);
             }
         }
-        if entries.len() < PAGE_MAX {
-            self.cursor.queue = queue.saturating_add(1);
-            self.cursor.offset = 0;
+        if candidates.len() < PAGE_MAX {
+            (self.cursor.queue, self.cursor.offset) = (next_queue, 0);
         }
         Ok(jobs)
     }

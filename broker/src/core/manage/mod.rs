@@ -2,7 +2,7 @@
 //!
 //! It may use every other layer, and none uses it.
 //!
-//! - `update`, `shrink`, `delete`: topics and groups
+//! - `update`, `shrink`, `delete`, `job_queues`: topics and groups
 //! - `reset`, `lite_reset`, `cancel`: a group's position, and single jobs
 //! - `redrive`, `dismiss`, `stranded`: dead letters, and retries that nobody reads
 //! - `transfer`: the messages of a draining broker
@@ -13,6 +13,7 @@ mod cancel_many;
 mod check;
 mod delete;
 mod dismiss;
+mod job_queues;
 pub(crate) mod lite_reset;
 pub(crate) mod redrive;
 pub(crate) mod reset;

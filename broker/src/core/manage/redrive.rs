@@ -9,18 +9,23 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tracing::info;
+use waybill_protocol::internal::jobs::JobFilter;
 use waybill_protocol::message::{StoredMessage, java_hash, properties, sys_flag};
 use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX, dlq_topic};
 use waybill_protocol::remoting::admin::{RedriveAnswer, RedrivenMessage};
 use waybill_protocol::topic::perm;
 
 use super::Manager;
+use super::selection::queued_from;
 use crate::core::append::deduplication::claims::Claim;
 use crate::core::append::deduplication::copies::leave_window;
 use crate::core::append::deduplication::{Digest, retake_key};
 use crate::core::append::lite::Quota;
 use crate::core::append::send::{EncodedMessage, check_queue, encode};
+use crate::core::inspect::job_filter::Conditions;
 use crate::core::settle::origin;
+use crate::core::state::notes::Job;
+use crate::core::state::positions::Match;
 use crate::core::state::redrive_marks::MarkTable;
 use crate::error::BrokerError;
 use crate::limits;
@@ -42,6 +47,16 @@ pub struct Redrive {
     pub max: usize,
     /// Report the selection without moving anything.
     pub dry_run: bool,
+    /// Only the jobs of this topic that meet these conditions. A dismissal ignores it.
+    pub jobs: Option<(String, JobFilter)>,
+}
+
+/// The resolved form of [`Redrive::jobs`].
+struct WantedJobs<'a> {
+    topic: &'a str,
+    conditions: Conditions<'a>,
+    /// All dead letters that can be among them, in order, if the index knows those.
+    named: Option<Vec<(Job, u64)>>,
 }
 
 /// A dead letter that can be redriven.
@@ -101,14 +116,25 @@ pub(crate) fn key_taken_by(id: &str) -> String {
 impl Manager {
     /// Selects the dead letters to redrive, up to the limits of one request.
     pub(crate) async fn plan_redrive(&self, redrive: &Redrive) -> Result<RedrivePlan, BrokerError> {
-        self.state.group(&redrive.group)?;
+        let group = self.state.group(&redrive.group)?;
+        let mut wanted = None;
+        if let Some((topic, filter)) = &redrive.jobs {
+            self.state.topic(topic)?;
+            let named = match self.state.catalog.topic(&dlq_topic(&redrive.group)) {
+                Some(dead) => self.inspect.locate_named(dead.id, &filter.selection).await?,
+                None => None,
+            };
+            let named = named.map(|named| queued_from(&named, redrive.from));
+            wanted =
+                Some(WantedJobs { topic, conditions: Conditions::new(filter, &group)?, named });
+        }
         let mut fetches = 0;
         loop {
             let mut plan = RedrivePlan::default();
             plan.answer.now = self.state.date();
             plan.dead = self.state.catalog.topic(&dlq_topic(&redrive.group));
             let Some(dead) = &plan.dead else { return Ok(plan) };
-            match self.dead_letters_for(redrive, dead, &mut plan.answer) {
+            match self.dead_letters_for(redrive, wanted.as_ref(), dead, &mut plan.answer) {
                 Err(StoreError::Away(position)) => {
                     self.state.refetch_body(position, &mut fetches).await?
                 }
@@ -154,6 +180,7 @@ impl Manager {
     fn dead_letters_for(
         &self,
         redrive: &Redrive,
+        wanted: Option<&WantedJobs<'_>>,
         dead: &TopicInfo,
         answer: &mut RedriveAnswer,
     ) -> Result<Vec<RedriveCandidate>, StoreError> {
@@ -166,7 +193,13 @@ impl Manager {
             let (min, end) = self.state.store.bounds(key);
             let mut at = if queue == redrive.from.0 { redrive.from.1.max(min) } else { min };
             while at < end {
-                let entries = self.state.store.entries(key, at, limits::REDRIVE_SCAN_MAX)?;
+                let mut count = limits::REDRIVE_SCAN_MAX;
+                if let Some(named) = wanted.and_then(|it| it.named.as_ref()) {
+                    let next = named.iter().find(|(job, _)| job.0 == queue && job.1 >= at);
+                    let Some(&((_, offset), _)) = next else { break };
+                    (at, count) = (offset, 1);
+                }
+                let entries = self.state.store.entries(key, at, count)?;
                 if entries.is_empty() {
                     break;
                 }
@@ -207,6 +240,15 @@ impl Manager {
                         payload => payload?,
                     };
                     bytes += payload.len();
+                    if let Some(WantedJobs { topic, conditions, .. }) = wanted {
+                        let found = Match { queue, entry, payload: payload.clone() };
+                        let job = self.inspect.letter_status(&redrive.group, &found);
+                        if !job.is_some_and(|it| {
+                            it.topic == *topic && conditions.matches_status(&it, &payload)
+                        }) {
+                            continue;
+                        }
+                    }
                     match self.check_letter(&redrive.group, queue, &entry, payload) {
                         Ok(letter) if redrive.wants(&letter.letter) => ready.push(letter),
                         Err(letter) if redrive.wants(&letter) => answer.refused.push(letter),

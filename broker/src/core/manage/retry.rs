@@ -1,10 +1,12 @@
 //! Ends the retry delays of selected jobs. Running jobs stay with their holders.
 
+use waybill_protocol::internal::jobs::JobFilter;
 use waybill_protocol::remoting::{JobSelection, SelectedJobs, SelectionCursor};
-use waybill_store::{Admit, QueueKey};
+use waybill_store::{Admit, Location, QueueKey};
 
 use super::Manager;
-use super::selection::{Conditions, PAGE_MAX, count};
+use super::selection::{PAGE_MAX, count, queued_from};
+use crate::core::inspect::job_filter::Conditions;
 use crate::core::ledger::{DeliveryRef, Lease, LeaseChange, LeaseEvent};
 use crate::core::settle::outcome::Outcome;
 use crate::core::state::group_topic::GroupTopic;
@@ -21,18 +23,22 @@ impl Manager {
         &self,
         group: &str,
         topic: &str,
-        selection: &JobSelection,
+        filter: &JobFilter,
     ) -> Result<SelectedJobs, BrokerError> {
         let (group, topic) = (self.state.group(group)?, self.state.topic(topic)?);
-        let conditions = Conditions::new(selection, &group)?;
+        let (selection, conditions) = (&filter.selection, Conditions::new(filter, &group)?);
         let mut page = SelectedJobs::default();
         let Some(of) = self.state.find_group_topic(group.id, topic.id) else { return Ok(page) };
         let (mut chosen, mut bytes) = (Vec::new(), 0);
-        for (index, (queue, offset)) in self.awaiting_retry(&of, selection).into_iter().enumerate()
-        {
+        let named = self.inspect.locate_named(topic.id, selection).await?;
+        let jobs = self.awaiting_retry(&of, selection, named.as_deref());
+        for (index, job @ (queue, offset)) in jobs.into_iter().enumerate() {
             if index == PAGE_MAX || bytes >= limits::QUERY_BYTES_MAX {
                 page.next = Some(SelectionCursor { queue, offset, ..SelectionCursor::default() });
                 break;
+            }
+            if self.inspect.selected_state(&conditions, (group.id, topic.id), job)?.is_none() {
+                continue;
             }
             let entry = self.state.entry_at(QueueKey { topic: topic.id, queue }, offset)?;
             let Some(entry) = entry else { continue };
@@ -51,10 +57,21 @@ impl Manager {
     }
 
     /// Returns queue and offset of a page of jobs, and of the next one.
-    fn awaiting_retry(&self, of: &GroupTopic, selection: &JobSelection) -> Vec<(u32, u64)> {
+    fn awaiting_retry(
+        &self,
+        of: &GroupTopic,
+        selection: &JobSelection,
+        named: Option<&[Location]>,
+    ) -> Vec<(u32, u64)> {
         let Some(ledger) = of.open_ledger() else { return Vec::new() };
         let now_ms = self.state.now();
         let from = selection.from.as_ref().map_or((0, 0), |it| (it.queue, it.offset));
+        if let Some(named) = named.filter(|_| selection.at.is_none()) {
+            let jobs = queued_from(named, from).into_iter().map(|(job, _)| job);
+            return jobs
+                .filter(|job| ledger.get(job.0, job.1).is_some_and(|it| awaits_retry(it, now_ms)))
+                .collect();
+        }
         ledger
             .iter_from(from.max(selection.at.unwrap_or_default()))
             .take_while(|(queue, offset, _)| selection.at.is_none_or(|at| at == (*queue, *offset)))

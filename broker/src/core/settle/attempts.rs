@@ -66,7 +66,9 @@ impl Edit<'_> {
                 {
                     state.note_attempt(note, &lease, Some(now_ms));
                 }
-                LeaseState::Released(Snoozed) => note.interrupted = None,
+                LeaseState::Released(Snoozed) if note.snoozed_at(pop_time_ms).is_none() => {
+                    note.interrupted = None;
+                }
                 _ if lease.is_interrupted() && of.expires.load(Ordering::Relaxed) => {
                     note.interrupted = Some(lease.attempts);
                 }

@@ -15,7 +15,7 @@ use crate::core::state::journal::EndCause;
 use crate::core::state::notes::{Job, MarkEvent};
 use crate::core::state::positions::Match;
 use crate::rows::end::JobEnd;
-use crate::rows::note::{JobNote, NOTES};
+use crate::rows::note::{JobNote, NOTES, NotedProgress};
 
 impl Edit<'_> {
     pub(super) fn report(&mut self, statement: &Statement<'_>) -> Effect {
@@ -47,6 +47,7 @@ impl Edit<'_> {
         };
         if let (Effect::Ended | Effect::Changed { .. }, Some(lease)) = (effect, lease) {
             self.note(delivery, &lease, report);
+            self.group_topic.notes.announce_change((delivery.queue, delivery.offset));
         }
         effect
     }
@@ -329,7 +330,15 @@ impl Edit<'_> {
         note.checkpoint = report.checkpoint.clone().or(note.checkpoint);
         if ends_delivery {
             note.add_outcome(delivery.pop_time_ms);
-            note.interrupted = None;
+            let (pop, progress) = (delivery.pop_time_ms, report.progress.clone());
+            note.snooze = progress
+                .filter(|_| is_snooze)
+                .map(|progress| Box::new(NotedProgress { pop, progress }));
+            // A job that snoozes in mid-work goes on with its attempt, and has got over its errors.
+            note.interrupted = note.snooze.is_some().then_some(lease.attempts);
+            if note.snooze.is_some() && report.error.is_none() {
+                note.error = None;
+            }
         }
         notes.put(job, note, &mut self.ends().rows);
     }

@@ -1,8 +1,9 @@
 //! Waybill's requests for dead letters, which the command repeats until done, and for a purge.
 
-use waybill_protocol::remoting::Command;
-use waybill_protocol::remoting::admin::RedriveBody;
+use waybill_protocol::internal::jobs::{ChangedJobs, EXAMPLES_MAX, JobFilter};
+use waybill_protocol::remoting::admin::{RedriveAnswer, RedriveBody};
 use waybill_protocol::remoting::codes::{canonical, own};
+use waybill_protocol::remoting::{Command, SelectedJobs, SelectionCursor};
 
 use super::counts::json_body;
 use crate::Broker;
@@ -15,8 +16,54 @@ use crate::server::send_once::{Firsts, find_firsts};
 use crate::server::{HandlerResult, optional_number};
 
 pub(crate) async fn redrive(broker: &Broker, command: &Command) -> HandlerResult {
-    let (core, selection) = (broker.core(), selection(command)?);
-    let mut plan = core.manage.plan_redrive(&selection).await?;
+    json_body(&redrive_page(broker, &selection(command)?).await?)
+}
+
+/// Redrives one page of the selected jobs of a topic.
+pub(crate) async fn redrive_jobs(
+    broker: &Broker,
+    (group, topic): (&str, &str),
+    filter: JobFilter,
+) -> Result<ChangedJobs, BrokerError> {
+    if filter.selection.at.is_some() {
+        let reason = "a failed job is not selected by its offset; name it by its id or key";
+        return Err(BrokerError::InvalidParameter(reason.into()));
+    }
+    // A redrive is bounded by the time of its first page, which takes the place of the log's end.
+    let start = SelectionCursor {
+        log_end: broker.core().state.date().unsigned_abs(),
+        ..SelectionCursor::default()
+    };
+    let from = filter.selection.from.clone().unwrap_or(start);
+    let selection = Redrive {
+        group: group.to_owned(),
+        from: (from.queue, from.offset),
+        stored_until_ms: Some(from.log_end.cast_signed()),
+        max: usize::MAX,
+        dry_run: filter.selection.dry_run,
+        jobs: Some((topic.to_owned(), filter)),
+        ..Redrive::default()
+    };
+    let RedriveAnswer { moved, refused, next, .. } = redrive_page(broker, &selection).await?;
+    Ok(ChangedJobs {
+        selected: SelectedJobs {
+            jobs: moved.len() as u64,
+            examples: moved.into_iter().take(EXAMPLES_MAX).map(|it| it.message_id).collect(),
+            next: next.map(|(queue, offset)| SelectionCursor { queue, offset, ..from }),
+            ..SelectedJobs::default()
+        },
+        refused: refused.len() as u64,
+        refusals: refused
+            .into_iter()
+            .take(EXAMPLES_MAX)
+            .map(|it| (it.message_id, it.refused.unwrap_or_default()))
+            .collect(),
+    })
+}
+
+async fn redrive_page(broker: &Broker, selection: &Redrive) -> Result<RedriveAnswer, BrokerError> {
+    let core = broker.core();
+    let mut plan = core.manage.plan_redrive(selection).await?;
     let origin = KeyOrigin { sender: None, redriver: Some(&selection.group) };
     for (topic, keys) in plan.unique_keys() {
         let Firsts { claim, receipts, unchecked } =
@@ -28,7 +75,7 @@ pub(crate) async fn redrive(broker: &Broker, command: &Command) -> HandlerResult
         });
         plan.apply_keys(topic.id, claim, refusals.collect());
     }
-    json_body(&core.manage.redrive(&selection, plan).await?)
+    core.manage.redrive(selection, plan).await
 }
 
 /// LIST_DEAD_LETTERS and DISMISS_DEAD_LETTERS.
@@ -79,5 +126,6 @@ fn selection(command: &Command) -> Result<Redrive, BrokerError> {
         stored_until_ms: optional_number(command, "storedUntil")?,
         max: optional_number(command, "max")?.unwrap_or(usize::MAX),
         dry_run: is_dry_run(command)?,
+        jobs: None,
     })
 }

@@ -29,7 +29,7 @@ use waybill_protocol::job::Progress;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 pub(in crate::core) use self::history::TimeLimit;
-use self::job_set::JobSet;
+pub(in crate::core) use self::job_set::JobSet;
 pub(in crate::core) use self::mark_table::MarkEvent;
 use self::mark_table::MarkTable;
 use crate::core::ledger::DeliveryRef;
@@ -78,6 +78,8 @@ pub(in crate::core) struct JobNotes {
 struct Table {
     /// The cancelled and expired jobs, whose notes last as long as their messages.
     skipped: JobSet,
+    /// The expired ones among them.
+    expired: JobSet,
     /// All other jobs with a note.
     noted: JobSet,
     /// Those with a delivery that a report has put off.
@@ -86,8 +88,15 @@ struct Table {
     unwritten: BTreeMap<Job, (u64, JobNote)>,
     writes: u64,
     progress: BTreeMap<Job, LastReport>,
-    /// Signalled at the end of a job.
-    watchers: BTreeMap<Job, Arc<Notify>>,
+    watchers: BTreeMap<Job, Arc<JobSignals>>,
+}
+
+/// Wakes the callers that wait for one job.
+#[derive(Debug, Default)]
+pub(in crate::core) struct JobSignals {
+    pub(in crate::core) end: Notify,
+    /// Signalled at a delivery, at a report and at the end.
+    pub(in crate::core) change: Notify,
 }
 
 /// The latest progress or checkpoint of a delivery.
@@ -105,6 +114,7 @@ impl Table {
 
     fn index(&mut self, job: Job, note: &JobNote) {
         self.skipped.set(job, note.cancelled_ms.is_some());
+        self.expired.set(job, note.is_expired);
         self.noted.set(job, note.cancelled_ms.is_none() && *note != JobNote::default());
         self.put_off.set(job, !note.put_off_pops.is_empty());
     }
@@ -194,9 +204,16 @@ impl JobNotes {
         self.table.lock().skipped.first(queue, offsets)
     }
 
-    /// Returns up to `max` of those jobs, from the ends of the queues.
-    pub(in crate::core) fn last_skipped(&self, max: usize) -> Vec<Job> {
-        self.table.lock().skipped.iter().rev().take(max).collect()
+    /// Returns the offsets of up to `max` such jobs, from `last` down to the start of its queue.
+    pub(in crate::core) fn last_skipped(&self, last: Job, max: usize) -> Vec<u64> {
+        self.table.lock().skipped.down_from(last).take(max).collect()
+    }
+
+    /// Counts the cancelled and the expired ones among `offsets`.
+    pub(in crate::core) fn count_skipped(&self, queue: u32, offsets: Range<u64>) -> (u64, u64) {
+        let table = self.table.lock();
+        let expired = table.expired.count(queue, offsets.clone());
+        (table.skipped.count(queue, offsets).saturating_sub(expired), expired)
     }
 
     /// Returns whether a report has put off this delivery, which later requests must not undo.
@@ -327,8 +344,8 @@ impl JobNotes {
         (last.pop_time_ms == delivery.pop_time_ms).then_some(last.at_ms)
     }
 
-    /// Returns the signal of [`Self::announce_end`].
-    pub(in crate::core) fn watch(&self, job: Job) -> Arc<Notify> {
+    /// Returns the signals of [`Self::announce_end`] and [`Self::announce_change`].
+    pub(in crate::core) fn watch(&self, job: Job) -> Arc<JobSignals> {
         Arc::clone(self.lock_for_use().watchers.entry(job).or_default())
     }
 
@@ -336,8 +353,16 @@ impl JobNotes {
     pub(in crate::core) fn announce_end(&self, job: Job) {
         let mut table = self.table.lock();
         table.progress.remove(&job);
-        if let Some(signal) = table.watchers.remove(&job) {
-            signal.notify_waiters();
+        if let Some(signals) = table.watchers.remove(&job) {
+            signals.end.notify_waiters();
+            signals.change.notify_waiters();
+        }
+    }
+
+    /// Wakes the callers that follow a job.
+    pub(in crate::core) fn announce_change(&self, job: Job) {
+        if let Some(signals) = self.table.lock().watchers.get(&job) {
+            signals.change.notify_waiters();
         }
     }
 }
