@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use waybill_protocol::internal::jobs::{SEEN, StatusesQuery};
 use waybill_protocol::job::{
-    JobName, JobRecord, JobStatus, ReportAnswer, ReportAnswers, ReportBatch, WITH_MESSAGE,
-    status_request,
+    JobName, JobOutcome, JobRecord, JobStatus, ReportAnswer, ReportAnswers, ReportBatch,
+    ReportEntry, WITH_MESSAGE, status_request,
 };
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, JsonBody as _};
@@ -22,6 +23,8 @@ pub(crate) struct JobQuery<'a> {
     pub(crate) with_message: bool,
     /// Whether the caller waits for the job's end.
     pub(crate) is_wait: bool,
+    /// The outline of the status that the caller has. Any other ends a wait too.
+    pub(crate) seen: Option<&'a str>,
 }
 
 /// The answers of a topic's brokers to a [`JobQuery`].
@@ -31,6 +34,17 @@ pub(crate) struct FoundJobs {
     pub(crate) jobs: Vec<JobRecord>,
     /// The error of a broker whose answer is missing.
     pub(crate) incomplete: Option<BackendError>,
+}
+
+impl FoundJobs {
+    /// Chooses the job that the answers stand for.
+    pub(crate) fn choose(&mut self) -> Option<JobRecord> {
+        // Of equal ends the last is chosen, and a drained broker keeps only the bare end.
+        self.jobs.sort_by_key(|JobRecord { status, .. }| {
+            (status.result.is_some(), status.checkpoint.is_some(), status.attempts)
+        });
+        JobRecord::choose(&self.jobs)
+    }
 }
 
 /// The answer of one broker to a [`JobQuery`].
@@ -49,6 +63,31 @@ impl MessageService {
         batch: &ReportBatch,
     ) -> Result<Vec<Result<ReportAnswer, BackendError>>, BackendError> {
         let subject = Subject { topic, group, by_handle: true };
+        if batch.entries.iter().any(snoozes_with_progress) {
+            // A broker without this request would drop the progress, and let the job expire.
+            let probe =
+                self.statuses_at(broker, subject, &StatusesQuery::default(), Duration::ZERO).await;
+            if let Err(error) = probe {
+                let mut others = batch.clone();
+                others.entries.retain(|entry| !snoozes_with_progress(entry));
+                let mut answers = self.send_reports(broker, subject, &others).await?.into_iter();
+                let answer = |entry: &ReportEntry| match snoozes_with_progress(entry) {
+                    true => Some(Err(error.clone())),
+                    false => answers.next(),
+                };
+                return Ok(batch.entries.iter().filter_map(answer).collect());
+            }
+        }
+        self.send_reports(broker, subject, batch).await
+    }
+
+    async fn send_reports(
+        &self,
+        broker: &str,
+        subject: Subject<'_>,
+        batch: &ReportBatch,
+    ) -> Result<Vec<Result<ReportAnswer, BackendError>>, BackendError> {
+        let Subject { group, topic, .. } = subject;
         let mut request = Command::request(own::REPORT_JOBS).with_json(batch);
         request.ext.set("consumerGroup", group);
         request.ext.set("topic", topic);
@@ -94,10 +133,6 @@ impl MessageService {
                 || status.offset.is_some()
                 || Some(status.stored_at) >= dropped_ms
         });
-        // Of equal ends the last is chosen, and a drained broker keeps only the bare end.
-        found.jobs.sort_by_key(|JobRecord { status, .. }| {
-            (status.result.is_some(), status.checkpoint.is_some(), status.attempts)
-        });
         Ok(found)
     }
 
@@ -105,13 +140,16 @@ impl MessageService {
     pub(crate) async fn job_at(
         &self,
         broker: &str,
-        JobQuery { group, topic, name, with_message, is_wait }: JobQuery<'_>,
+        JobQuery { group, topic, name, with_message, is_wait, seen }: JobQuery<'_>,
         wait: Duration,
     ) -> Result<JobAnswer, BackendError> {
         let wait_ms = i64::try_from(wait.as_micros().div_ceil(1_000)).unwrap_or(i64::MAX);
         let mut request = status_request(group, topic, name, wait_ms);
         if is_wait {
             self.add_uptime(&mut request);
+        }
+        if let Some(seen) = seen {
+            request.ext.set(SEEN, seen);
         }
         if with_message {
             request.ext.set(WITH_MESSAGE, "true");
@@ -159,4 +197,8 @@ impl MessageService {
 
 fn cannot_tell(cause: &str) -> BackendError {
     BackendError::Unavailable(format!("cannot tell the state of the job, retry: {cause}"))
+}
+
+fn snoozes_with_progress(ReportEntry { report, .. }: &ReportEntry) -> bool {
+    report.progress.is_some() && matches!(report.outcome, JobOutcome::Snooze { .. })
 }

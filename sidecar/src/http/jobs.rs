@@ -1,4 +1,4 @@
-//! The status and the cancellation of a job.
+//! The status, the cancellation and the recall of a job.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::call::Call;
 use super::errors::{Failure, Reply, json};
 use super::receive::add_content;
 use super::routes::decode;
-use super::wire::{Attempt, Job, JobMessage, Progress, ReceivedMessage};
+use super::wire::{Attempt, Job, JobMessage, Progress, Recall, RecallAnswer, ReceivedMessage};
 use crate::limits::HTTP_STATUS_WAIT_MS;
 use crate::messaging::{StatusOptions, Subscription};
 
@@ -53,14 +53,8 @@ pub(super) async fn status(call: &Call<'_>) -> Reply {
     if include.is_some_and(|part| part != "message") {
         return Err(Failure::invalid("include can only be message"));
     }
-    let wait_ms = query.get("waitMs").and_then(Value::as_u64).unwrap_or(0);
-    if wait_ms > HTTP_STATUS_WAIT_MS {
-        return Err(Failure::invalid(format!(
-            "waitMs is at most {HTTP_STATUS_WAIT_MS}; repeat the call to wait longer"
-        )));
-    }
-    let options =
-        StatusOptions { wait: Duration::from_millis(wait_ms), with_message: include.is_some() };
+    let wait = wait(query.get("waitMs").and_then(Value::as_u64))?;
+    let options = StatusOptions { wait, with_message: include.is_some() };
     answer(
         call,
         call.core.job_status(&call.caller(), path.subscription(), path.name(), options).await?,
@@ -72,19 +66,40 @@ pub(super) async fn cancel(call: &Call<'_>) -> Reply {
     answer(call, call.core.cancel_job(&call.caller(), path.subscription(), path.name()).await?)
 }
 
-fn answer(call: &Call<'_>, job: JobRecord) -> Reply {
-    let JobRecord { status, cause, history, key_held_by, stored_message, .. } = job;
-    let stored = stored_message.and_then(|mut bytes| StoredMessage::decode(&mut bytes).ok());
-    let result = status.result.as_deref();
+pub(super) async fn recall(call: &Call<'_>) -> Reply {
+    let Recall { recall_handle } = parse(&call.body)?;
+    let message_id = call.core.recall(&call.caller(), &call.topic()?, &recall_handle).await?;
+    Ok(json(&RecallAnswer { message_id }))
+}
+
+pub(super) fn wait(wait_ms: Option<u64>) -> Result<Duration, Failure> {
+    if wait_ms > Some(HTTP_STATUS_WAIT_MS) {
+        return Err(Failure::invalid(format!(
+            "waitMs is at most {HTTP_STATUS_WAIT_MS}; repeat the call to wait longer"
+        )));
+    }
+    Ok(Duration::from_millis(wait_ms.unwrap_or(0)))
+}
+
+fn answer(call: &Call<'_>, mut job: JobRecord) -> Reply {
+    let stored = job.stored_message.take().and_then(|mut it| StoredMessage::decode(&mut it).ok());
+    let message = stored.map(|stored| message(&stored, call.core.body_max()));
     let is_hidden = !call.core.shows_details(&call.caller(), &call.group()?);
-    Ok(json(&Job {
+    Ok(json(&Job { message, ..to_wire(job, &decode(call.target.topic)?, is_hidden) }))
+}
+
+/// `topic` is the caller's name for it, without the namespace.
+pub(super) fn to_wire(job: JobRecord, topic: &str, is_hidden: bool) -> Job {
+    let JobRecord { status, cause, history, key_held_by, .. } = job;
+    let result = status.result.as_deref();
+    Job {
         state: status.state,
         cause,
         history: (!history.is_empty()).then(|| history.into_iter().map(attempt).collect()),
         key_held_by: Some(key_held_by).filter(|groups| !groups.is_empty()),
-        message: stored.map(|stored| message(&stored, call.core.body_max())),
+        message: None,
         message_id: status.message_id,
-        topic: decode(call.target.topic)?.into_owned(),
+        topic: topic.to_owned(),
         keys: status.keys,
         attempts: status.attempts,
         broker: status.broker,
@@ -106,7 +121,7 @@ fn answer(call: &Call<'_>, job: JobRecord) -> Reply {
         result_base64: result.map(|bytes| BASE64_STANDARD.encode(bytes)),
         other_unfinished: status.other_unfinished,
         details_hidden: is_hidden.then_some(true),
-    }))
+    }
 }
 
 fn attempt(job::Attempt { attempt, worker, started_at, ended_at, error }: job::Attempt) -> Attempt {

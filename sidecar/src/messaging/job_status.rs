@@ -10,9 +10,9 @@ use crate::access::{Action, Need, Resource};
 use crate::backend::{BackendError, FoundJobs, JobQuery};
 
 /// The longest wait at one broker, after which all are asked again.
-const BROKER_WAIT: Duration = Duration::from_secs(10);
+pub(super) const BROKER_WAIT: Duration = Duration::from_secs(10);
 /// The pause after a wait that has failed or was cut short.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// The most bytes of an id or a key.
 const NAME_BYTES_MAX: usize = 16 * 1024;
 
@@ -47,8 +47,7 @@ impl Messaging {
         };
         let query =
             JobQuery { with_message, is_wait: !wait.is_zero(), ..query(subscription, name)? };
-        let any_of: &[_] = if with_message { &[Action::Sub] } else { &[Action::Pub, Action::Sub] };
-        let on_topic = Need { resource: Resource::Topic(query.topic), any_of };
+        let on_topic = status_need(query.topic, with_message);
         self.access.authorize(&caller.identity, [on_topic])?;
         let status = tokio::select! {
             biased;
@@ -85,8 +84,8 @@ impl Messaging {
         let _permit = self.call_limits.call(Family::Producer)?;
         self.access.authorize(&caller.identity, subscription.needs())?;
         let query = query(subscription, name)?;
-        let found = self.messages.find_jobs(query).await?;
-        let before = choose(&found, query)?;
+        let mut found = self.messages.find_jobs(query).await?;
+        let before = choose(&mut found, query)?;
         let status = &before.status;
         if status.state.has_ended() && status.state != JobState::Cancelled {
             let reason = format!("the job has already ended: {}", status.state.word());
@@ -104,13 +103,13 @@ impl Messaging {
         Ok(before)
     }
 
-    async fn find_job(&self, query: JobQuery<'_>) -> Result<JobRecord, BackendError> {
-        let job = choose(&self.messages.find_jobs(query).await?, query)?;
+    pub(super) async fn find_job(&self, query: JobQuery<'_>) -> Result<JobRecord, BackendError> {
+        let job = choose(&mut self.messages.find_jobs(query).await?, query)?;
         if job.cause.is_none() {
             return Ok(job);
         }
         // A transfer between the answers of two brokers hides the job from both.
-        choose(&self.messages.find_jobs(query).await?, query)
+        choose(&mut self.messages.find_jobs(query).await?, query)
     }
 
     async fn await_end(&self, query: JobQuery<'_>, wait: Duration) -> Result<JobRecord, Problem> {
@@ -155,7 +154,10 @@ impl Messaging {
     }
 }
 
-fn query<'a>(subscription: Subscription<'a>, name: JobName<'a>) -> Result<JobQuery<'a>, Problem> {
+pub(super) fn query<'a>(
+    subscription: Subscription<'a>,
+    name: JobName<'a>,
+) -> Result<JobQuery<'a>, Problem> {
     subscription.validate()?;
     match name {
         JobName::Id("") => Err(Problem::MessageIdBlank),
@@ -169,13 +171,14 @@ fn query<'a>(subscription: Subscription<'a>, name: JobName<'a>) -> Result<JobQue
             name,
             with_message: false,
             is_wait: false,
+            seen: None,
         }),
     }
 }
 
-fn choose(found: &FoundJobs, query: JobQuery<'_>) -> Result<JobRecord, BackendError> {
+fn choose(found: &mut FoundJobs, query: JobQuery<'_>) -> Result<JobRecord, BackendError> {
     let is_key = matches!(query.name, JobName::Key(_));
-    match (JobRecord::choose(&found.jobs), &found.incomplete) {
+    match (found.choose(), &found.incomplete) {
         // The silent broker may have a newer job with the key, or this job's true end.
         (Some(job), Some(error))
             if (is_key && job.status.state.has_ended()) || job.cause.is_some() =>
@@ -189,4 +192,10 @@ fn choose(found: &FoundJobs, query: JobQuery<'_>) -> Result<JobRecord, BackendEr
             query.topic
         ))),
     }
+}
+
+/// Returns the permission to ask for the status of a topic's jobs.
+pub(super) fn status_need(topic: &str, with_message: bool) -> Need<'_> {
+    let any_of: &[_] = if with_message { &[Action::Sub] } else { &[Action::Pub, Action::Sub] };
+    Need { resource: Resource::Topic(topic), any_of }
 }

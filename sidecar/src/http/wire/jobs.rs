@@ -132,3 +132,19 @@ pub struct JobMessage {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub traceparent: Option<String>,
 }
+
+/// Removes a delayed message, for all groups.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Recall {
+    /// The handle from the answer to its send.
+    pub recall_handle: String,
+}
+
+/// A message that was recalled.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RecallAnswer {
+    /// Its id.
+    pub message_id: String,
+}

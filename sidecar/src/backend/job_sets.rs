@@ -1,0 +1,121 @@
+//! Requests about many jobs, to all brokers of their topic.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use waybill_admin::jobs::{Brokers, Counted, Jobs, JobsError};
+use waybill_protocol::internal::jobs::{Statuses, StatusesQuery};
+use waybill_protocol::remoting::codes::{own, response};
+use waybill_protocol::remoting::{Command, JsonBody as _};
+
+use super::error::{BackendError, Subject, from_response, unreadable};
+use super::routes::TopicRoute;
+use super::service::MessageService;
+
+/// The brokers that may have a group's jobs on a topic.
+pub(crate) struct TopicBrokers<'a> {
+    service: &'a MessageService,
+    route: Arc<TopicRoute>,
+    subject: Subject<'a>,
+}
+
+impl MessageService {
+    pub(crate) async fn topic_brokers<'a>(
+        &'a self,
+        group: &'a str,
+        topic: &'a str,
+    ) -> Result<TopicBrokers<'a>, BackendError> {
+        let subject = Subject { topic, group, by_handle: false };
+        Ok(TopicBrokers { service: self, route: self.route(topic).await?, subject })
+    }
+
+    /// Counts a group's jobs on a topic by state.
+    pub(crate) async fn job_counts(
+        &self,
+        group: &str,
+        topic: &str,
+    ) -> Result<Counted, BackendError> {
+        let brokers = self.topic_brokers(group, topic).await?;
+        brokers.jobs().counts().await.map_err(|error| brokers.error(error))
+    }
+
+    /// Asks one broker for many jobs. It waits for the first end among those that it has.
+    pub(super) async fn statuses_at(
+        &self,
+        broker: &str,
+        subject: Subject<'_>,
+        query: &StatusesQuery,
+        wait: Duration,
+    ) -> Result<Statuses, BackendError> {
+        let mut request = Command::request(own::JOB_STATUSES).with_json(query);
+        request.ext.set("consumerGroup", subject.group);
+        request.ext.set("topic", subject.topic);
+        request.ext.set("waitMs", wait.as_micros().div_ceil(1_000).to_string());
+        if query.only_ends {
+            self.add_uptime(&mut request);
+        }
+        let answer =
+            self.call(broker, subject.topic, request, self.request_timeout() + wait).await?;
+        match answer.code {
+            response::SUCCESS => Statuses::from_json(&answer.body).map_err(unreadable),
+            response::TOPIC_NOT_EXIST => Ok(Statuses::default()),
+            _ => Err(from_response(&answer, subject)),
+        }
+    }
+}
+
+impl TopicBrokers<'_> {
+    pub(crate) fn jobs(&self) -> Jobs<'_> {
+        Jobs { brokers: self, group: self.subject.group, topic: self.subject.topic }
+    }
+
+    pub(crate) fn error(&self, error: JobsError) -> BackendError {
+        match error {
+            JobsError::Cursor => BackendError::Illegal(error.to_string()),
+            JobsError::Unavailable(reason) => BackendError::Unavailable(reason),
+            JobsError::Broker(waybill_admin::Error::Unreadable(reason)) => unreadable(reason),
+            JobsError::Broker(waybill_admin::Error::Refused { code, remark }) => {
+                from_response(&Command::response(code, remark), self.subject)
+            }
+        }
+    }
+
+    pub(crate) async fn statuses(
+        &self,
+        broker: &str,
+        query: &StatusesQuery,
+        wait: Duration,
+    ) -> Result<Statuses, BackendError> {
+        self.check(broker)?;
+        self.service.statuses_at(broker, self.subject, query, wait).await
+    }
+
+    fn check(&self, name: &str) -> Result<(), BackendError> {
+        if self.route.silent_sources.iter().any(|source| source == name) {
+            return Err(BackendError::Unavailable(format!("{name} does not answer")));
+        }
+        Ok(())
+    }
+}
+
+impl Brokers for TopicBrokers<'_> {
+    /// A source that has not named its broker is listed by its address.
+    fn names(&self) -> Vec<String> {
+        let named = self.route.brokers.iter().map(|broker| &broker.broker_name);
+        named.chain(&self.route.silent_sources).cloned().collect()
+    }
+
+    fn call<'a>(
+        &'a self,
+        name: &'a str,
+        request: Command,
+    ) -> BoxFuture<'a, Result<Command, String>> {
+        Box::pin(async move {
+            self.check(name).map_err(|error| error.to_string())?;
+            let timeout = self.service.request_timeout();
+            let answer = self.service.call(name, self.subject.topic, request, timeout).await;
+            answer.map_err(|silent| silent.error.to_string())
+        })
+    }
+}

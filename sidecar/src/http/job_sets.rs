@@ -1,0 +1,139 @@
+//! The calls about many jobs: their statuses, lists, counts and changes.
+
+use std::collections::HashSet;
+
+use serde_json::Value;
+use waybill_admin::jobs::{Changed, Counted, Listed, Unavailable};
+use waybill_protocol::internal::jobs::{IDS_MAX, JobAction, JobFilter};
+use waybill_protocol::job::{JobState, LIST_MAX};
+use waybill_protocol::remoting::JobSelection;
+
+use super::body::parse;
+use super::call::Call;
+use super::errors::{Failure, Reply, json};
+use super::jobs::{to_wire, wait};
+use super::routes::decode;
+use super::wire::{
+    ChangeAnswer, CountsAnswer, JobChange, JobIds, JobList, JobStatuses, Refusal, UnavailableBroker,
+};
+use crate::messaging::{Finding, Problem, Subscription};
+
+const LIST_DEFAULT: u64 = 50;
+/// The most bytes of all ids of one call. Even with escapes, they fit into a request to a broker.
+const IDS_BYTES_MAX: usize = 512 * 1024;
+const CONDITION_BYTES_MAX: usize = 16 * 1024;
+
+pub(super) async fn statuses(call: &Call<'_>) -> Reply {
+    let JobIds { mut ids, wait_ms, results } = parse(&call.body)?;
+    let bytes: usize = ids.iter().map(String::len).sum();
+    if !(1..=IDS_MAX).contains(&ids.len()) || bytes > IDS_BYTES_MAX {
+        return Err(Failure::invalid(format!(
+            "ids must have 1 to {IDS_MAX} entries, with at most {IDS_BYTES_MAX} bytes in all"
+        )));
+    }
+    if ids.iter().any(String::is_empty) {
+        return Err(Problem::MessageIdBlank.into());
+    }
+    let mut seen = HashSet::new();
+    ids.retain(move |id| seen.insert(id.clone()));
+    let (caller, group, topic) = (call.caller(), call.group()?, call.topic()?);
+    let of = Subscription { group: &group, topic: &topic };
+    let found =
+        call.core.job_statuses(&caller, of, &ids, results.unwrap_or(true), wait(wait_ms)?).await?;
+    let (topic, is_hidden) =
+        (decode(call.target.topic)?, !call.core.shows_details(&caller, &group));
+    let mut answer =
+        JobStatuses { unavailable: missing(found.unavailable), ..JobStatuses::default() };
+    for (id, finding) in ids.into_iter().zip(found.each) {
+        match finding {
+            Finding::Job(job) => answer.jobs.push(to_wire(*job, &topic, is_hidden)),
+            Finding::NotFound => answer.not_found.push(id),
+            Finding::Pending => answer.pending.push(id),
+        }
+    }
+    Ok(json(&answer))
+}
+
+pub(super) async fn counts(call: &Call<'_>) -> Reply {
+    let (group, topic) = (call.group()?, call.topic()?);
+    let of = Subscription { group: &group, topic: &topic };
+    let Counted { counts, approximate, unavailable } =
+        call.core.count_job_states(&call.caller(), of).await?;
+    let (approximate, unavailable) = (approximate.then_some(true), missing(unavailable));
+    Ok(json(&CountsAnswer { counts: counts.into(), approximate, unavailable }))
+}
+
+pub(super) async fn list(call: &Call<'_>) -> Reply {
+    let mut query = call.query()?;
+    let max = query.remove("max").as_ref().and_then(Value::as_u64).unwrap_or(LIST_DEFAULT);
+    let Some(max) = usize::try_from(max).ok().filter(|max| (1..=LIST_MAX).contains(max)) else {
+        return Err(Failure::invalid(format!("max must be from 1 to {LIST_MAX}")));
+    };
+    // The other parameters are texts that a change takes too.
+    let wanted: JobChange = serde_json::from_value(query.into()).map_err(|_| Problem::Defect)?;
+    state(wanted.state.as_deref().unwrap_or_default())?;
+    let (filter, cursor) = (filter(&wanted)?, wanted.cursor.as_deref());
+    let (group, topic) = (call.group()?, call.topic()?);
+    let of = Subscription { group: &group, topic: &topic };
+    let Listed { jobs, next, unavailable } =
+        call.core.list_jobs(&call.caller(), of, &filter, max, cursor).await?;
+    let topic = decode(call.target.topic)?;
+    let jobs = jobs.into_iter().map(|(_, job)| to_wire(job.into(), &topic, false)).collect();
+    Ok(json(&JobList { jobs, next, unavailable: missing(unavailable) }))
+}
+
+pub(super) async fn change(call: &Call<'_>, action: JobAction) -> Reply {
+    let wanted: JobChange = parse(&call.body)?;
+    let has_condition = conditions(&wanted).iter().any(|(_, text)| text.is_some());
+    if has_condition == wanted.all.unwrap_or(false) {
+        return Err(Failure::invalid(
+            "select the jobs by id, key, tenant, error or state, or else with all: true",
+        ));
+    }
+    let (filter, cursor) = (filter(&wanted)?, wanted.cursor.as_deref());
+    let (group, topic) = (call.group()?, call.topic()?);
+    let of = Subscription { group: &group, topic: &topic };
+    let Changed { total, next, unavailable } =
+        call.core.change_jobs(&call.caller(), of, action, &filter, cursor).await?;
+    let refusals =
+        total.refusals.into_iter().map(|(message_id, reason)| Refusal { message_id, reason });
+    Ok(json(&ChangeAnswer {
+        jobs: total.selected.jobs,
+        examples: total.selected.examples,
+        refused: (total.refused > 0).then_some(total.refused),
+        refusals: (total.refused > 0).then(|| refusals.collect()),
+        next,
+        unavailable: missing(unavailable),
+    }))
+}
+
+fn conditions(wanted: &JobChange) -> [(&'static str, &Option<String>); 5] {
+    let JobChange { id, key, tenant, error, state, .. } = wanted;
+    [("id", id), ("key", key), ("tenant", tenant), ("error", error), ("state", state)]
+}
+
+fn filter(wanted: &JobChange) -> Result<JobFilter, Failure> {
+    // An unset variable must not select every job.
+    for (name, text) in conditions(wanted) {
+        if text.as_ref().is_some_and(|text| !(1..=CONDITION_BYTES_MAX).contains(&text.len())) {
+            let advice = format!("{name} must have 1 to {CONDITION_BYTES_MAX} bytes");
+            return Err(Failure::invalid(advice));
+        }
+    }
+    let JobChange { id, key, tenant, error, .. } = wanted.clone();
+    let dry_run = wanted.dry_run.unwrap_or(false);
+    let selection = JobSelection { id, key, tenant, dry_run, ..JobSelection::default() };
+    Ok(JobFilter { selection, state: wanted.state.as_deref().map(state).transpose()?, error })
+}
+
+fn state(word: &str) -> Result<JobState, Failure> {
+    let listed = || JobState::ALL.into_iter().filter(|state| *state != JobState::Finished);
+    listed().find(|state| state.word() == word).ok_or_else(|| {
+        let words = Vec::from_iter(listed().map(JobState::word));
+        Failure::invalid(format!("state must be one of {}", words.join(", ")))
+    })
+}
+
+fn missing(brokers: Vec<Unavailable>) -> Option<Vec<UnavailableBroker>> {
+    (!brokers.is_empty()).then(|| brokers.into_iter().map(Into::into).collect())
+}
