@@ -83,7 +83,22 @@ impl Client {
         }
     }
 
-    async fn json(
+    /// Creates a job queue, unless it or a plain topic or group of its name exists.
+    pub(crate) async fn open_queue(&self, name: &str) -> Result<(), CallError> {
+        let path = format!("/v1/queues/{}", segment(name));
+        let call = self.connection.exchange(Method::PUT, &path, Bytes::from_static(b"{}"));
+        let answer = timeout(CALL_TIMEOUT, call).await.map_err(|_| CallError::late())??;
+        match answer.status() {
+            _ if answer.headers().contains_key("grpc-status") => Err(refusal(
+                Code::NotImplemented,
+                "the server has no job queues; use --topic and --group",
+            )),
+            StatusCode::OK | StatusCode::CONFLICT => Ok(()),
+            status => Err(read_error(status, answer.body())),
+        }
+    }
+
+    pub(super) async fn json(
         &self,
         method: Method,
         path: &str,
@@ -127,6 +142,6 @@ fn refusal(code: Code, message: &str) -> CallError {
 }
 
 /// Encodes a name as one segment of a path.
-fn segment(name: &str) -> String {
+pub(super) fn segment(name: &str) -> String {
     form_urlencoded::byte_serialize(name.as_bytes()).collect::<String>().replace('+', "%20")
 }

@@ -3,6 +3,7 @@
 use serde_json::Value;
 use waybill_admin::search::{self, Job, Term};
 use waybill_ops::text::printable;
+use waybill_protocol::internal::jobs::JobAction;
 use waybill_protocol::job::{JobName, JobStatus};
 
 use super::selection::{Selection, Tally};
@@ -46,13 +47,16 @@ pub(super) async fn run(mut args: CancelArgs, format: Format) -> Result<(), Fail
 impl CancelArgs {
     /// Cancels the job without printing, and returns the report.
     pub(crate) async fn apply(&self, broker: &Broker) -> Result<String, Failure> {
+        if !self.jobs.names_one() {
+            return Ok(self.summary(&self.jobs.walk(broker, JobAction::Cancel, false).await?));
+        }
         Ok(self.text(&self.cancel(broker, false).await?, false))
     }
 
     async fn cancel_many(&self, format: Format) -> Result<(), Failure> {
         let Self { jobs, consent } = self;
         let walk = async |dry_run| {
-            let cancel = async |at: &Broker| jobs.walk(at, search::cancel_jobs, dry_run).await;
+            let cancel = async |at: &Broker| jobs.walk(at, JobAction::Cancel, dry_run).await;
             jobs.address.each(cancel).await
         };
         if consent.asks(format) {

@@ -34,7 +34,7 @@ Examples:
   waybill message send --topic videos --body intro.mov --wait --group encoders
   seq 1000 | waybill message send --topic jobs --lines
   waybill message send --topic orders --json-lines --file orders.jsonl")]
-    Send(SendArgs),
+    Send(Box<SendArgs>),
     /// Show the state of a job, with its progress, error and result, or wait for its end
     #[command(after_help = "\
 States: scheduled, waiting, running, retrying, succeeded, failed, cancelled, expired. In a group
@@ -98,7 +98,7 @@ impl Command {
             Self::Ack(args) => args.endpoint.endpoint.clone(),
         };
         let done = match self {
-            Self::Send(args) => send(args, format).await,
+            Self::Send(args) => send(*args, format).await,
             Self::Status(args) => status(args, format).await,
             Self::Recall(args) => recall(args, format).await,
             Self::Receive(args) => receive(args, format).await,

@@ -7,19 +7,27 @@ mod describe;
 mod lines;
 mod peek;
 mod printed;
+mod progress_bar;
 mod query;
 mod reader;
 mod recall;
 mod receive;
 mod redrive;
+mod redrive_jobs;
 mod resend;
 mod retry;
+mod run;
 mod selection;
 mod send;
 mod send_lines;
 mod status;
 
+pub(crate) use self::cancel::CancelArgs;
+pub(crate) use self::redrive::RedriveArgs;
+pub(crate) use self::retry::RetryArgs;
+pub(crate) use self::run::RunArgs;
 pub(crate) use self::send::SendArgs;
+pub(crate) use self::status::{StatusArgs, progress_text};
 use crate::failure::Failure;
 use crate::output::Format;
 
@@ -70,8 +78,8 @@ Example:
     /// Cancel delayed, waiting or running jobs for one consumer group
     #[command(after_help = "\
 The group is done with the message: it gets no further attempt and no dead letter. `waybill work`
-stops a running job within seconds; other consumers are not told. The command needs SUB on the topic
-and the group.
+and workers with a session stop a running job within seconds; RocketMQ's clients are not told. The
+command needs SUB on the topic and the group.
 
 Examples:
   waybill message cancel --topic renders --group renderers --key scene-17 --dry-run
@@ -87,6 +95,13 @@ Examples:
   waybill message retry --topic renders --group renderers --key scene-17
   waybill message retry --topic renders --group renderers --all --dry-run")]
     Retry(retry::RetryArgs),
+    /// Make scheduled jobs due now
+    #[command(after_help = "\
+The messages become due for every group, so the command needs PUB as well as SUB and the group.
+
+Example:
+  waybill message run --topic reports --group reporters --key monthly")]
+    Run(run::RunArgs),
     /// List a group's dead letters with their origin and cause, oldest first
     #[command(after_help = "\
 Redriven and dismissed ones are left out. `waybill message query --topic %DLQ%GROUP --id ID` shows
@@ -114,6 +129,7 @@ Examples:
   waybill message redrive --group billing --all --dry-run
   waybill message redrive --group billing --all
   waybill message redrive --group billing --max 10
+  waybill message redrive --topic orders --group billing --error TimeoutError
   waybill message redrive --group billing --id 01AABBCCDDEEFF1234071A2B3C00000001")]
     Redrive(redrive::RedriveArgs),
     /// Send a copy of a stored message, which every group receives
@@ -136,6 +152,7 @@ impl Command {
             Self::Describe(args) => describe::run(args, format).await,
             Self::Cancel(args) => cancel::run(args, format).await,
             Self::Retry(args) => args.run(format).await,
+            Self::Run(args) => args.run(format).await,
             Self::Resend(args) => resend::run(args, format).await,
             Self::DeadLetters(args) => dead_letters::list(args, format).await,
             Self::Dismiss(args) => args.run(format).await,

@@ -5,6 +5,7 @@ use serde::Serialize;
 use waybill_admin::messages::{self, Redrive};
 use waybill_protocol::remoting::admin::RedrivenMessage;
 
+use super::redrive_jobs::{self, Conditions};
 use crate::broker::{Address, Broker};
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -12,18 +13,24 @@ use crate::{names, timestamp};
 
 /// Maximum dead letters listed individually. The rest are only counted.
 const LISTED_MAX: usize = 1_000;
+const SELECTORS: [&str; 7] = ["ids", "all", "max", "key", "tenant", "error", "state"];
 
 #[derive(Debug, clap::Args)]
-#[command(group = ArgGroup::new("which").args(["ids", "all", "max"]).required(true).multiple(true))]
+#[command(group = ArgGroup::new("which").args(SELECTORS).required(true).multiple(true))]
 pub(crate) struct RedriveArgs {
     #[command(flatten)]
-    address: Address,
+    pub(super) address: Address,
     /// The consumer group whose dead letters to redrive
     #[arg(long, value_parser = names::group)]
-    group: String,
+    pub(super) group: String,
+    /// Only the jobs of this topic. The command then needs no super user
+    #[arg(long, value_parser = names::topic, conflicts_with = "max")]
+    topic: Option<String>,
     /// Only the message with this id; may be repeated
     #[arg(long = "id", value_name = "MESSAGE_ID")]
-    ids: Vec<String>,
+    pub(super) ids: Vec<String>,
+    #[command(flatten)]
+    pub(super) conditions: Conditions,
     /// Redrive all dead letters of the group
     #[arg(long, conflicts_with = "ids")]
     all: bool,
@@ -32,7 +39,7 @@ pub(crate) struct RedriveArgs {
     max: Option<u64>,
     /// List the dead letters without redriving them
     #[arg(long)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
 }
 
 /// The printed result.
@@ -48,6 +55,9 @@ struct RedriveReport {
 }
 
 pub(crate) async fn run(args: RedriveArgs, format: Format) -> Result<(), Failure> {
+    if let Some(topic) = &args.topic {
+        return redrive_jobs::run(&args, topic, format).await;
+    }
     let (brokers, mut done) = (args.address.brokers(), args.empty_report());
     for broker in crate::commands::group::brokers_with(&brokers, &args.group).await? {
         redrive_all(broker, &args, &mut done, format).await?;
@@ -63,6 +73,9 @@ impl RedriveArgs {
 
     /// Redrives without printing, and returns the report. A failure includes the report.
     pub(crate) async fn apply(&self, broker: &Broker) -> Result<String, Failure> {
+        if let Some(topic) = &self.topic {
+            return redrive_jobs::apply(self, topic, broker).await;
+        }
         let mut done = self.empty_report();
         redrive_all(broker, self, &mut done, Format::Json).await?;
         match check(self, &done) {

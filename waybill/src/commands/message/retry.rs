@@ -1,6 +1,6 @@
 //! `waybill message retry`: ends the retry delay of waiting jobs.
 
-use waybill_admin::search::retry_jobs;
+use waybill_protocol::internal::jobs::JobAction;
 
 use super::selection::{Selection, Tally};
 use crate::broker::Broker;
@@ -31,12 +31,12 @@ impl RetryArgs {
     }
 
     async fn retry(&self, broker: &Broker) -> Result<Tally, Failure> {
-        let tally = self.jobs.walk(broker, retry_jobs, self.dry_run).await?;
+        let tally = self.jobs.walk(broker, JobAction::Retry, self.dry_run).await?;
         if tally.jobs == 0 && self.jobs.names_one() {
             let reason = format!("no such job waits for a retry in {}", self.jobs.group);
             return Err(Failure::failed(reason).absent().hint(
                 "waybill message status shows its state; waybill message redrive retries a dead \
-                 letter",
+                 letter, and waybill message run starts a scheduled job",
             ));
         }
         Ok(tally)

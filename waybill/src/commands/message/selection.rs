@@ -1,23 +1,27 @@
-//! The options by which `cancel` and `retry` name jobs, and the walk over a broker's pages.
+//! The options by which `cancel`, `retry` and `run` name jobs, and the walk over a broker's pages.
 
 use clap::ArgGroup;
 use clap::builder::NonEmptyStringValueParser;
 use serde::Serialize;
-use waybill_admin::Request;
 use waybill_ops::text::printable;
+use waybill_protocol::internal::jobs::{ChangedJobs, JobAction, JobFilter};
+use waybill_protocol::job::JobState;
 use waybill_protocol::remoting::{JobSelection, SelectedJobs};
 
 use crate::broker::{Address, Broker};
+use crate::commands::job::state_parser;
 use crate::failure::Failure;
 use crate::{names, output};
 
-/// The most ids that a report names.
-const EXAMPLES_MAX: usize = 10;
-const FILTERS: [&str; 3] = ["tenant", "tags", "sql"];
+const FILTERS: [&str; 4] = ["tenant", "tags", "sql", "error"];
 const ALONE: [&str; 4] = ["id", "key", "offset", "all"];
 
+fn selectors() -> ArgGroup {
+    ArgGroup::new("which").args(ALONE).args(FILTERS).arg("state")
+}
+
 #[derive(Debug, clap::Args)]
-#[command(group = ArgGroup::new("which").args(ALONE).args(FILTERS).multiple(true).required(true))]
+#[command(group = selectors().multiple(true).required(true))]
 #[command(group = ArgGroup::new("alone").args(ALONE).conflicts_with_all(FILTERS))]
 pub(super) struct Selection {
     #[command(flatten)]
@@ -25,7 +29,7 @@ pub(super) struct Selection {
     /// The topic
     #[arg(long, value_parser = names::topic)]
     pub(super) topic: String,
-    /// The consumer group. Other groups are not affected
+    /// The consumer group whose jobs are meant
     #[arg(long, value_parser = names::group)]
     pub(super) group: String,
     /// The job with this message id
@@ -50,6 +54,12 @@ pub(super) struct Selection {
     /// All jobs whose properties meet this SQL92 condition
     #[arg(long, value_name = "CONDITION", value_parser = NonEmptyStringValueParser::new())]
     sql: Option<String>,
+    /// All jobs whose last error contains this text
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    error: Option<String>,
+    /// All jobs in this state that meet the other conditions
+    #[arg(long, value_parser = state_parser(), conflicts_with_all = ["offset", "queue"])]
+    state: Option<JobState>,
     /// All jobs of the group on the topic
     #[arg(long)]
     all: bool,
@@ -68,17 +78,17 @@ pub(super) struct Tally {
 
 impl Selection {
     pub(super) fn names_one(&self) -> bool {
-        self.id.is_some() || self.key.is_some() || self.offset.is_some()
+        self.state.is_none() && (self.id.is_some() || self.key.is_some() || self.offset.is_some())
     }
 
-    /// Sends `request` for one page after the other.
+    /// Changes the selected jobs of one broker.
     pub(super) async fn walk(
         &self,
         broker: &Broker,
-        request: fn(&str, &str, &JobSelection) -> Request<SelectedJobs>,
+        action: JobAction,
         dry_run: bool,
     ) -> Result<Tally, Failure> {
-        let mut selection = JobSelection {
+        let selection = JobSelection {
             id: self.id.clone(),
             key: self.key.clone(),
             at: self.queue.zip(self.offset),
@@ -88,37 +98,50 @@ impl Selection {
             dry_run,
             from: None,
         };
-        let mut tally = Tally { dry_run, ..Tally::default() };
-        loop {
-            let request = request(&self.group, &self.topic, &selection).if_supported();
-            let page = match broker.ask(request).await {
-                Ok(Some(page)) => page,
-                Ok(None) => {
-                    return Err(Failure::failed("this server cannot select jobs in this way")
-                        .hint(
-                            "give --broker the address of a Waybill broker as new as this command",
-                        ));
-                }
-                Err(failure) if dry_run || tally.jobs == 0 => return Err(failure),
-                Err(failure) => {
-                    let done = format!("stopped after {}, so repeat the command", tally.count());
-                    return Err(failure.after(&done));
-                }
-            };
-            tally.jobs += page.jobs;
-            tally.running += page.running;
-            tally.delayed += page.delayed;
-            tally.examples.extend(page.examples);
-            tally.examples.truncate(EXAMPLES_MAX);
-            if page.next.is_none() {
-                return Ok(tally);
+        let filter = JobFilter { selection, state: self.state, error: self.error.clone() };
+        let total = change_all(broker, (&self.group, &self.topic), action, filter).await?;
+        Ok(Tally::new(total.selected, dry_run))
+    }
+}
+
+/// Requests one page after the other.
+pub(super) async fn change_all(
+    broker: &Broker,
+    (group, topic): (&str, &str),
+    action: JobAction,
+    mut filter: JobFilter,
+) -> Result<ChangedJobs, Failure> {
+    let mut total = ChangedJobs::default();
+    loop {
+        let request = waybill_admin::jobs::change(group, topic, action, &filter).if_supported();
+        let page = match broker.ask(request).await {
+            Ok(Some(page)) => page,
+            Ok(None) => {
+                return Err(Failure::failed("this server cannot select jobs in this way")
+                    .hint("give --broker the address of a Waybill broker as new as this command"));
             }
-            selection.from = page.next;
+            Err(failure) if filter.selection.dry_run || total.selected.jobs == 0 => {
+                return Err(failure);
+            }
+            Err(failure) => {
+                let done = output::counted(total.selected.jobs, "job", "jobs");
+                return Err(failure.after(&format!("stopped after {done}, so repeat the command")));
+            }
+        };
+        total.add(&page);
+        if page.selected.next.is_none() {
+            return Ok(total);
         }
+        filter.selection.from = page.selected.next;
     }
 }
 
 impl Tally {
+    pub(super) fn new(selected: SelectedJobs, dry_run: bool) -> Self {
+        let SelectedJobs { jobs, running, delayed, examples, .. } = selected;
+        Self { jobs, running, delayed, examples, dry_run }
+    }
+
     /// The fields that add up over brokers.
     pub(super) const TOTALS: &[&str] = &["jobs", "running", "delayed"];
 

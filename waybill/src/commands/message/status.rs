@@ -10,6 +10,7 @@ use waybill_protocol::job::{
 };
 
 use super::client::Endpoint;
+use super::progress_bar::ProgressBar;
 use crate::client::{CallError, Client, SeenJob};
 use crate::failure::{Failure, FailureKind};
 use crate::monitor::remedy_text;
@@ -28,6 +29,7 @@ const ERROR_BYTES: usize = 160;
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("job").required(true))]
+#[command(group = clap::ArgGroup::new("waits").args(["wait", "follow"]).multiple(true))]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     pub(super) endpoint: Endpoint,
@@ -46,11 +48,14 @@ pub(crate) struct StatusArgs {
     /// Wait until the job has ended, and exit with its outcome
     #[arg(long)]
     wait: bool,
+    /// Like --wait, and show the state and the progress on standard error meanwhile
+    #[arg(long)]
+    follow: bool,
     /// Stop waiting after this time, with exit code 75. The job goes on
-    #[arg(long, requires = "wait", value_name = "DURATION", value_parser = quantity::duration)]
+    #[arg(long, requires = "waits", value_name = "DURATION", value_parser = quantity::duration)]
     timeout: Option<Duration>,
     /// Print only the result, byte for byte
-    #[arg(long, requires = "wait")]
+    #[arg(long, requires = "waits")]
     raw: bool,
     /// Also print the job itself: body, tag and properties
     #[arg(long, conflicts_with = "raw")]
@@ -72,11 +77,12 @@ pub(super) async fn status(args: StatusArgs, format: Format) -> Result<(), Failu
         group: &args.group,
         name,
         with_message: args.message,
+        follow: args.follow,
     };
     if args.raw {
         return query.print_result(args.timeout, format).await;
     }
-    if !args.wait {
+    if !args.wait && !args.follow {
         return print(&query.found(query.ask(Duration::ZERO).await)?, query.group, format);
     }
     let job = query.wait(args.timeout, format).await?;
@@ -92,6 +98,8 @@ pub(super) struct JobQuery<'a> {
     pub(super) group: &'a str,
     pub(super) name: JobName<'a>,
     pub(super) with_message: bool,
+    /// Whether a wait shows the state and the progress.
+    pub(super) follow: bool,
 }
 
 type Answer = Result<Option<SeenJob>, CallError>;
@@ -130,18 +138,27 @@ impl JobQuery<'_> {
         // A later job with the same key must not take the place of the first one found.
         let mut id: Option<String> = None;
         let mut has_warned = false;
+        let mut bar = self.follow.then(ProgressBar::new);
+        // Short waits are often enough for the eye, and work with every server that has a status.
+        let length = if self.follow { RETRY_PAUSE } else { POLL_WAIT };
         loop {
             let query = JobQuery { name: id.as_deref().map_or(self.name, JobName::Id), ..self };
             let pause = sleep(RETRY_PAUSE.min(left()));
-            match query.ask(POLL_WAIT.min(left())).await {
+            match query.ask(length.min(left())).await {
                 answer if left().is_zero() => return self.found(answer),
                 Ok(Some(job)) if !job.record.status.state.has_ended() => {
+                    if let Some(bar) = &mut bar {
+                        bar.show_job(&job.record.status);
+                    }
                     id = Some(job.record.status.message_id)
                 }
                 // The first worker may yet create the group.
                 Err(error) if error.is_outage() || error.is(Code::ConsumerGroupNotFound) => {
-                    if !std::mem::replace(&mut has_warned, true) {
-                        output::progress(format, &format!("{}; retrying", error.message()));
+                    let warning = format!("{}; retrying", error.message());
+                    if let Some(bar) = &mut bar {
+                        bar.show(&warning);
+                    } else if !std::mem::replace(&mut has_warned, true) {
+                        output::progress(format, &warning);
                     }
                 }
                 answer => return self.found(answer),
@@ -274,7 +291,7 @@ fn attempt_line(Attempt { attempt, worker, started_at, ended_at, error }: &Attem
     format!("{attempt}. {}\n", printable(&Vec::from_iter(parts.into_iter().flatten()).join(", ")))
 }
 
-fn progress_text(Progress { fraction, text }: &Progress) -> String {
+pub(crate) fn progress_text(Progress { fraction, text }: &Progress) -> String {
     match fraction {
         Some(fraction) => format!("{:.0}% {text}", fraction * 100.0).trim_end().to_owned(),
         None => text.clone(),

@@ -1,0 +1,93 @@
+//! `waybill message redrive --topic`: redrives selected jobs with the permissions of a worker.
+
+use clap::builder::NonEmptyStringValueParser;
+use serde_json::json;
+use waybill_ops::text::printable;
+use waybill_protocol::internal::jobs::{ChangedJobs, JobAction, JobFilter};
+use waybill_protocol::job::JobState;
+use waybill_protocol::remoting::JobSelection;
+
+use super::redrive::RedriveArgs;
+use super::selection::{Tally, change_all};
+use crate::broker::Broker;
+use crate::commands::job::state_parser;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+
+#[derive(Debug, clap::Args)]
+#[group(requires = "topic", conflicts_with_all = ["all", "max"])]
+pub(super) struct Conditions {
+    /// Only the jobs with this key
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    key: Option<String>,
+    /// Only the jobs with this value of the group's fairness key
+    #[arg(long, value_name = "VALUE", value_parser = NonEmptyStringValueParser::new())]
+    tenant: Option<String>,
+    /// Only the jobs whose last error contains this text
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    error: Option<String>,
+    /// Only the failed jobs, or only the expired ones
+    #[arg(long, value_parser = state_parser(), hide_possible_values = true)]
+    state: Option<JobState>,
+}
+
+pub(super) async fn run(args: &RedriveArgs, topic: &str, format: Format) -> Result<(), Failure> {
+    let results = args.address.each(async |broker| redrive(args, topic, broker).await).await?;
+    let mut total = ChangedJobs::default();
+    results.found.iter().for_each(|(_, part)| total.add(part));
+    let ChangedJobs { selected, refused, refusals } = &total;
+    let refusals = refusals.iter().map(|(id, reason)| json!({"messageId": id, "reason": reason}));
+    let printed = json!({
+        "jobs": selected.jobs, "examples": selected.examples, "dryRun": args.dry_run,
+        "refused": refused, "refusals": Vec::from_iter(refusals),
+    });
+    output::print(format, &printed, |_json| text(args, &total))?;
+    results.outcome?;
+    if *refused > 0 {
+        let jobs = output::counted(*refused, "job", "jobs");
+        return Err(Failure::failed(format!("{jobs} cannot be redriven")));
+    }
+    if selected.jobs < args.ids.len().max(usize::from(args.conditions.key.is_some())) as u64 {
+        let reason = format!("a named job is not among the dead letters of {}", args.group);
+        return Err(Failure::failed(reason).hint("waybill job list --state failed"));
+    }
+    Ok(())
+}
+
+/// Redrives without printing, and returns the report, also as a failure.
+pub(super) async fn apply(
+    args: &RedriveArgs,
+    topic: &str,
+    broker: &Broker,
+) -> Result<String, Failure> {
+    let total = redrive(args, topic, broker).await?;
+    let report = text(args, &total);
+    if total.refused == 0 { Ok(report) } else { Err(Failure::failed(report)) }
+}
+
+fn text(args: &RedriveArgs, total: &ChangedJobs) -> String {
+    let tally = Tally::new(total.selected.clone(), args.dry_run);
+    let done = if args.dry_run { "would be redriven" } else { "redriven" };
+    let mut text = format!("{} of {} {done}\n{}", tally.count(), args.group, tally.ids());
+    for (id, reason) in &total.refusals {
+        text += &format!("{} stays: {}\n", printable(id), printable(reason));
+    }
+    text
+}
+
+async fn redrive(args: &RedriveArgs, topic: &str, broker: &Broker) -> Result<ChangedJobs, Failure> {
+    let Conditions { key, tenant, error, state } = &args.conditions;
+    let mut total = ChangedJobs::default();
+    for index in 0..args.ids.len().max(1) {
+        let selection = JobSelection {
+            id: args.ids.get(index).cloned(),
+            key: key.clone(),
+            tenant: tenant.clone(),
+            dry_run: args.dry_run,
+            ..JobSelection::default()
+        };
+        let filter = JobFilter { selection, state: *state, error: error.clone() };
+        total.add(&change_all(broker, (&args.group, topic), JobAction::Redrive, filter).await?);
+    }
+    Ok(total)
+}
