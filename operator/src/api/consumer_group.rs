@@ -90,6 +90,10 @@ pub struct ConsumerGroupSpec {
     /// Whether each end of a job, with its result, becomes a message in the topic `%RESULT%GROUP`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub results: Option<bool>,
+    /// How long a dead letter stays, in milliseconds, whatever the retention of other messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = settings::KEEP_FAILED.least(), max = settings::KEEP_FAILED.most()))]
+    pub keep_failed_ms: Option<i64>,
     /// Whether deliveries have the property `WAYBILL_DELIVERY`, with which a worker on any client
     /// can report over HTTP.
     #[serde(default, skip_serializing_if = "Option::is_none")]

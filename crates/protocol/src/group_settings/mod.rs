@@ -169,6 +169,16 @@ settings! {
         absent: Absent::Means("off"),
     }
 
+    /// How long a dead letter stays, whatever the retention of other messages
+    KEEP_FAILED {
+        key: "waybill.keep.failed",
+        option: "keep-failed",
+        field: "keepFailedMs",
+        label: "failed jobs stay for",
+        kind: Kind::Millis(1_000, 315_360_000_000),
+        absent: Absent::Means("30d in a job queue, and otherwise as long as other messages"),
+    }
+
     /// Whether deliveries have the property WAYBILL_DELIVERY, with which a worker on any client
     /// can report over HTTP
     DELIVERY_TOKEN {
@@ -322,6 +332,7 @@ pub fn find(key: &str) -> Option<&'static Setting> {
 pub fn check(attributes: &Attributes) -> Result<(), OverrideError> {
     attributes.iter().try_for_each(|(key, value)| match find(key) {
         Some(setting) => setting.check(value),
+        None if key == crate::internal::job_queue::MARK && value == "true" => Ok(()),
         None if key.starts_with(PREFIX) => Err(OverrideError::Unknown(key.clone())),
         None => Ok(()),
     })

@@ -1,0 +1,226 @@
+//! A job queue: a topic and a group of one name, with the settings that jobs need. Pure.
+
+mod settings;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::settings::{Difference, FIELDS, Field, Kind, Settings};
+use crate::deduplication::{self, DedupBy};
+use crate::group_settings::{
+    Attributes, FAIRNESS_KEY, KEEP_FAILED, ON_EXPIRY, RESULTS, SLOTS, TOPICS,
+};
+use crate::job::results;
+use crate::names::{MAX_TOPIC, NAMESPACE_SEPARATOR, validate_group, validate_topic};
+use crate::remoting::codes::own;
+use crate::remoting::{Command, JsonBody, SubscriptionGroupConfig, TopicConfig};
+use crate::topic::{DEFAULT_PRIORITY, KEEP_UNFINISHED, MessageType};
+
+/// The attribute that is `true` in the topic and in the group of a job queue.
+pub const MARK: &str = "waybill.job.queue";
+/// The property with a job's tenant.
+pub const TENANT: &str = "tenant";
+/// The field of a broker's summary with the names of its job queues, separated by spaces.
+pub const JOB_QUEUES: &str = "jobQueues";
+/// The property with a job's unique key.
+pub const UNIQUE_KEY: &str = "uniqueKey";
+/// The longest delay of a job, unless the server allows more for all topics.
+pub const DELAY_MAX_MS: i64 = 366 * DAY_MS;
+/// The field of SEND_ONCE that says that the sidecar knows of other brokers.
+pub const HAS_OTHER_BROKERS: &str = "hasOtherBrokers";
+
+const DAY_MS: i64 = 86_400_000;
+const KEEP_FAILED_MS: i64 = 30 * DAY_MS;
+/// The message queues of the topic, which are its priorities unless it is ordered.
+const MESSAGE_QUEUES: i32 = 10;
+/// In the middle, so that a job can be more or less urgent than the usual ones.
+const USUAL_PRIORITY: i32 = 5;
+
+/// Returns whether a topic belongs to a job queue.
+#[must_use]
+pub fn is_queue_topic(attributes: &Attributes) -> bool {
+    attributes.contains_key(MARK)
+}
+
+/// Returns whether a group belongs to a job queue.
+#[must_use]
+pub fn is_queue_group(attributes: &Attributes) -> bool {
+    attributes.contains_key(MARK)
+}
+
+/// Returns the time for which a group keeps its dead letters, if retention does not decide.
+#[must_use]
+pub fn keep_failed_ms(group: &Attributes) -> Option<i64> {
+    KEEP_FAILED.number(group).or_else(|| is_queue_group(group).then_some(KEEP_FAILED_MS))
+}
+
+/// Checks the name of a job queue, which includes any namespace.
+///
+/// # Errors
+/// The text describes the valid names.
+pub fn check_name(name: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+    let is_word = |part: &str| !part.is_empty() && part.bytes().all(is_allowed);
+    let max = MAX_TOPIC - results::PREFIX.len();
+    if name.len() > max || !name.splitn(2, NAMESPACE_SEPARATOR).all(is_word) {
+        return Err(format!("the name of a job queue has 1 to {max} letters, digits, _ or -"));
+    }
+    validate_topic(name).and(validate_group(name)).map_err(|error| error.to_string())
+}
+
+/// All that a broker stores of a job queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Definition {
+    /// The topic.
+    pub topic: TopicConfig,
+    /// The group, which has all [`Settings`].
+    pub group: SubscriptionGroupConfig,
+}
+
+impl Definition {
+    /// Defines a job queue. Settings that are not stated get their defaults.
+    ///
+    /// # Errors
+    /// Two settings exclude each other.
+    pub fn new(name: &str, settings: &Settings) -> Result<Self, String> {
+        Self::with_order(name, settings.is_ordered(), settings)
+    }
+
+    fn with_order(name: &str, is_ordered: bool, settings: &Settings) -> Result<Self, String> {
+        let mut group = SubscriptionGroupConfig {
+            group_name: name.to_owned(),
+            consume_message_orderly: is_ordered,
+            attributes: attributes(&[
+                (MARK, "true"),
+                (SLOTS.key, "auto"),
+                (TOPICS.key, name),
+                (RESULTS.key, "true"),
+                (ON_EXPIRY.key, "dead-letter"),
+            ]),
+            ..SubscriptionGroupConfig::default()
+        };
+        // In an ordered group, the message groups take turns instead.
+        if !is_ordered {
+            group.attributes.insert(FAIRNESS_KEY.key.to_owned(), TENANT.to_owned());
+        }
+        Settings::defaults().apply(&mut group)?;
+        settings.apply(&mut group)?;
+        Ok(Self::of_group(group))
+    }
+
+    /// Adds the topic that suits a job queue's group.
+    #[must_use]
+    pub fn of_group(group: SubscriptionGroupConfig) -> Self {
+        let mut attributes = attributes(&[
+            (MARK, "true"),
+            (KEEP_UNFINISHED, "true"),
+            (deduplication::WINDOW, "0"),
+            (deduplication::BY, &DedupBy::Property(UNIQUE_KEY).to_string()),
+            (deduplication::UNFINISHED, "true"),
+        ]);
+        if group.consume_message_orderly {
+            attributes.extend([MessageType::Mixed.attribute()]);
+        } else {
+            let usual = (DEFAULT_PRIORITY.to_owned(), USUAL_PRIORITY.to_string());
+            attributes.extend([MessageType::Priority.attribute(), usual]);
+        }
+        let topic = TopicConfig {
+            topic_name: group.group_name.clone(),
+            read_queue_nums: MESSAGE_QUEUES,
+            write_queue_nums: MESSAGE_QUEUES,
+            attributes,
+            ..TopicConfig::default()
+        };
+        Self { topic, group }
+    }
+}
+
+fn attributes(pairs: &[(&str, &str)]) -> Attributes {
+    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+}
+
+/// The body of OPEN_JOB_QUEUE.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum QueueRequest {
+    /// Changes nothing.
+    Find(String),
+    /// Creates the parts that the broker lacks, unless it has a plain topic or group of the name.
+    Complete(Box<Definition>),
+}
+
+impl QueueRequest {
+    /// Returns the request, whose response has [`Parts`].
+    #[must_use]
+    pub fn command(&self) -> Command {
+        Command::request(own::OPEN_JOB_QUEUE).with_json(self)
+    }
+}
+
+/// The topic and the group of one name, at one broker or at any.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Parts {
+    /// The topic, which may be a plain one.
+    pub topic: Option<TopicConfig>,
+    /// The group, which may be a plain one. One without settings that has read nothing is left
+    /// out: a worker that starts before its job queue exists leaves such a group behind.
+    pub group: Option<SubscriptionGroupConfig>,
+    /// Whether a first use may create topic and group.
+    pub may_create: bool,
+    /// Whether other brokers are configured.
+    pub has_peers: bool,
+}
+
+impl JsonBody for QueueRequest {}
+impl JsonBody for Parts {}
+
+impl Parts {
+    /// Joins the parts of several brokers. Where they differ, the first counts.
+    #[must_use]
+    pub fn join(all: &[Self]) -> Self {
+        Self {
+            topic: all.iter().find_map(|it| it.topic.clone()),
+            group: all.iter().find_map(|it| it.group.clone()),
+            may_create: all.iter().all(|it| it.may_create),
+            has_peers: all.iter().all(|it| it.has_peers),
+        }
+    }
+
+    /// Checks that the parts at `broker`, if there are any, are those of a job queue.
+    ///
+    /// # Errors
+    /// The text names the plain topic or group, and the remedy.
+    pub fn check(&self, broker: &str) -> Result<(), String> {
+        let (kind, name) = match (&self.topic, &self.group) {
+            (Some(it), _) if !is_queue_topic(&it.attributes) => ("topic", &it.topic_name),
+            (_, Some(it)) if !is_queue_group(&it.attributes) => ("group", &it.group_name),
+            _ => return Ok(()),
+        };
+        Err(format!(
+            "{name} is a plain {kind} on the broker {broker}, not a job queue; choose another \
+             name, or remove the {kind} there with `waybill {kind} delete {name}`"
+        ))
+    }
+
+    /// Returns the job queue if both parts exist.
+    #[must_use]
+    pub fn definition(&self) -> Option<Definition> {
+        Some(Definition { topic: self.topic.clone()?, group: self.group.clone()? })
+    }
+
+    /// Defines the missing parts so that they suit the others. `settings` are for a missing group.
+    ///
+    /// # Errors
+    /// Two settings exclude each other.
+    pub fn completed(self, name: &str, settings: &Settings) -> Result<Definition, String> {
+        match (self.topic, self.group) {
+            (Some(topic), Some(group)) => Ok(Definition { topic, group }),
+            (None, Some(group)) => Ok(Definition::of_group(group)),
+            (Some(topic), None) => {
+                let is_ordered = MessageType::of(&topic.attributes) != MessageType::Priority;
+                Ok(Definition { topic, ..Definition::with_order(name, is_ordered, settings)? })
+            }
+            (None, None) => Definition::new(name, settings),
+        }
+    }
+}
