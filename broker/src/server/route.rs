@@ -16,7 +16,7 @@ use waybill_protocol::remoting::{
 };
 use waybill_protocol::topic::perm;
 
-use super::{HandlerResult, is_from_rocketmq, ok, ok_json, required_field};
+use super::{HandlerResult, is_from_rocketmq, job_queues, ok, ok_json, required_field};
 use crate::Broker;
 use crate::config::BrokerConfig;
 use crate::error::BrokerError;
@@ -133,8 +133,14 @@ pub(super) fn topic(broker: &Broker, name: &str) -> Result<TopicConfig, BrokerEr
         .ok_or_else(|| BrokerError::TopicNotFound(name.to_owned()))
 }
 
-pub(super) fn route(broker: &Broker, command: &Command) -> HandlerResult {
+pub(super) async fn route(broker: &Broker, command: &Command) -> HandlerResult {
     let header: GetRouteInfoRequestHeader = command.header()?;
+    let is_missing = broker.core().state.catalog().topic(&header.topic).is_none();
+    let leads_to_first_use =
+        !is_from_rocketmq(command) || broker.effective_config().route_uncreated_topics;
+    if is_missing && leads_to_first_use {
+        job_queues::adopt(broker, &header.topic).await?;
+    }
     let config = broker.effective_config();
     // Proxies discover brokers by looking up a topic named after the broker or cluster.
     let (read, write, perm) =

@@ -1,9 +1,9 @@
-//! SEND_MESSAGE, SEND_MESSAGE_V2, SEND_BATCH_MESSAGE and CONSUMER_SEND_MSG_BACK.
+//! SEND_MESSAGE, SEND_MESSAGE_V2, SEND_BATCH_MESSAGE, SEND_ONCE and CONSUMER_SEND_MSG_BACK.
 
 use waybill_ops::access::remoting::UNVERIFIED_ORIGIN;
 use waybill_protocol::deduplication::Deduplication;
 use waybill_protocol::message::{decode_batch, offset_msg_id, properties};
-use waybill_protocol::remoting::codes::request;
+use waybill_protocol::remoting::codes::{canonical, own, request};
 use waybill_protocol::remoting::{
     Command, ConsumerSendMsgBackRequestHeader, SendMessageRequestHeader, SendMessageResponseHeader,
 };
@@ -27,6 +27,8 @@ pub(super) enum SendFormat {
     SingleLetters,
     /// Header fields are single letters, and the body contains several messages.
     Batch,
+    /// Like `SingleLetters`. A message whose id a broker knows is not stored.
+    Once,
 }
 
 pub(super) async fn send(
@@ -37,7 +39,7 @@ pub(super) async fn send(
 ) -> HandlerResult {
     let header = match form {
         SendFormat::LongNames => SendMessageRequestHeader::decode_v1(&command.ext)?,
-        SendFormat::SingleLetters | SendFormat::Batch => {
+        SendFormat::SingleLetters | SendFormat::Batch | SendFormat::Once => {
             SendMessageRequestHeader::decode_v2(&command.ext)?
         }
     };
@@ -93,6 +95,9 @@ pub(super) async fn send(
             "the message of a transaction cannot be delayed ({name} is set)"
         )));
     }
+    if form == SendFormat::Once {
+        return Box::pin(send_once::send_by_id(broker, command, send, half_of)).await;
+    }
     let core = broker.core();
     let mut claim = None;
     if let Some(info) = core.append.deduplicated_topic(&send.topic)
@@ -100,9 +105,9 @@ pub(super) async fn send(
     {
         let window = (&*info, policy);
         match send_once::claim_new(broker, &core, command, window, &mut send) {
-            Ok(new) => claim = Some(new),
+            Ok(new) => claim = new,
             Err(keys) => {
-                let once = send_once::send(broker, command, &info, (send, keys), half_of);
+                let once = send_once::send(broker, command, &info, (send, keys), None, half_of);
                 return Box::pin(once).await;
             }
         }
@@ -135,9 +140,9 @@ pub(super) async fn send(
 
 /// Counts a refused request, if it is a send.
 pub(super) fn count_refusal(broker: &Broker, command: &Command, error: &BrokerError) {
-    let field = match command.code {
+    let field = match canonical(command.code) {
         request::SEND_MESSAGE => "topic",
-        request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE => "b",
+        request::SEND_MESSAGE_V2 | request::SEND_BATCH_MESSAGE | own::SEND_ONCE => "b",
         _ => return,
     };
     // Unknown names share one label, or a producer could create series without limit.

@@ -69,8 +69,8 @@ impl Appender {
         if self.admission.allowance.load(Relaxed) <= 0 {
             return Err(BrokerError::SendsSuspended(format!(
                 "topic {} keeps unfinished messages, and the log has reached \
-                 diskMaxUsedSpaceRatio or logBytesMax; let its consumer groups catch up, or \
-                 delete unused ones",
+                 diskMaxUsedSpaceRatio or logBytesMax; let its consumer groups catch up, \
+                 delete unused ones, or dismiss failed jobs",
                 topic.config.topic_name
             )));
         }

@@ -56,7 +56,7 @@ impl Appender {
         forget_delivery(&mut send.messages);
         let delays = match due_ms {
             Some(_) => vec![due_ms; send.messages.len()],
-            None => self.delays_of(&mut send.messages)?,
+            None => self.delays_of(&send.topic, &mut send.messages)?,
         };
         let Target { topic, queues, queue } = self.target(&send).await?;
         let is_parent = lite::is_parent(&topic);

@@ -73,7 +73,7 @@ impl Manager {
             reconsume_times: 0,
             messages: vec![message],
         };
-        self.append.delays_of(&mut send.messages)?;
+        self.append.delays_of(&send.topic, &mut send.messages)?;
         self.append.target(&send).await.map(drop)
     }
 

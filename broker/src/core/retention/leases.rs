@@ -77,8 +77,9 @@ impl Retainer {
     pub(crate) async fn apply_topic_retention(&self, uptime: &Uptime) -> Result<u64, BrokerError> {
         let mut messages = 0;
         for topic in self.state.catalog.topics() {
-            if let Some(hours) = reserved_hours(&topic.config) {
-                messages += self.drop_old_of_topic(&topic, hours, uptime).await?;
+            let own_ms = reserved_hours(&topic.config).map(|it| it.saturating_mul(3_600_000));
+            if let Some(age_ms) = own_ms.into_iter().chain(self.keep_failed_ms(&topic)).min() {
+                messages += self.drop_old_of_topic(&topic, age_ms, uptime).await?;
             }
         }
         Ok(messages)
@@ -87,10 +88,10 @@ impl Retainer {
     async fn drop_old_of_topic(
         &self,
         topic: &TopicInfo,
-        hours: i64,
+        age_ms: i64,
         uptime: &Uptime,
     ) -> Result<u64, BrokerError> {
-        let is_old = |stored_ms| uptime.age_ms(stored_ms) > hours.saturating_mul(3_600_000);
+        let is_old = |stored_ms| uptime.age_ms(stored_ms) > age_ms;
         let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
         let (mut mins, pins) = (HashMap::new(), self.pins_of(topic, PinScope::Waiting));
         for queue in 0..u32::try_from(queues).unwrap_or(0) {

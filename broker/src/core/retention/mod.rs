@@ -6,7 +6,7 @@
 //! - `fit`: whether truncations fit on a nearly full disk; pure
 //! - `uptime`: measures message age; pure
 //! - `pass`, `state`: one pass over the log, and the state kept between passes
-//! - `pins`: the queued messages to keep
+//! - `pins`, `failed`: the queued messages and the dead letters to keep
 //! - `lite_expiry`, `lite_unread`: idle lite topics, and the unread messages of lite groups
 //! - `leases`: coordination with consumers
 //! - `purge`: removes a topic's messages on request
@@ -34,6 +34,7 @@
 //! - The log may always use a twentieth of the disk. If other files exceed the ratio on their own,
 //!   shrinking the log to nothing would not help.
 
+mod failed;
 mod fit;
 mod forecast;
 mod leases;

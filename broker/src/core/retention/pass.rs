@@ -229,7 +229,10 @@ impl Retention<'_> {
         retainer.expire_lite(&self.uptime(retainer)).await?;
         if messages > 0 {
             self.retainer.state.metrics.dropped_of_topics(messages);
-            info!(messages, "dropped messages older than their topic's reserve.time");
+            info!(
+                messages,
+                "dropped messages older than their topic's reserve.time or --keep-failed"
+            );
         }
         Ok(messages)
     }

@@ -36,6 +36,7 @@ impl Retainer {
         let mut pins = Pins::new();
         for topic in self.state.catalog.topics() {
             let mut of_topic = self.pins_of(&topic, keep);
+            self.pin_failed(&topic, &mut of_topic);
             if arrivals != Arrivals::All {
                 self.unpin_arrivals(&topic, arrivals, &mut of_topic);
             }

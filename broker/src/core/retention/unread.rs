@@ -44,6 +44,8 @@ impl Retainer {
         for (topic, mut spans) in of_topic {
             spans.sort_unstable();
             let topic = self.state.catalog.topic_by_id(topic);
+            // Such dead letters end at the time that their group has chosen, and never earlier.
+            let topic = topic.filter(|topic| self.keep_failed_ms(topic).is_none());
             let Some(topic) = topic.filter(|topic| !keeps_unfinished(&topic.config)) else {
                 continue;
             };

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use waybill_protocol::deduplication::{self, Deduplication};
+use waybill_protocol::internal::job_queue;
 use waybill_protocol::lite::{EXPIRATION, EXPIRATION_MINUTES_MAX, expiration_minutes};
 use waybill_protocol::remoting::TopicConfig;
 use waybill_protocol::topic::{
@@ -107,6 +108,7 @@ pub(in crate::core) fn check(attributes: &BTreeMap<String, String>) -> Result<()
             }
             EXPIRATION => &["-1", "1 to 43200 (minutes)"],
             MESSAGE_TYPE => &types,
+            job_queue::MARK => &["true"],
             KEEP_UNFINISHED | deduplication::UNFINISHED => &["true", "false"],
             DEFAULT_PRIORITY if topic::default_priority(attributes).is_some() => continue,
             DEFAULT_PRIORITY => &["a number from 0"],

@@ -6,11 +6,12 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use serde::Serialize;
+use waybill_protocol::internal::job_queue::{is_queue_group, is_queue_topic};
 use waybill_protocol::names::DLQ_PREFIX;
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 
@@ -33,6 +34,8 @@ pub const TOPICS_MAX: usize = 100_000;
 pub const GROUPS_MAX: usize = 100_000;
 /// Maximum encoded size of the settings of one topic or group.
 const ROW_BYTES_MAX: usize = 64 * 1024;
+/// Maximum number of deleted job queues whose names are remembered.
+const DELETED_QUEUES_MAX: usize = 256;
 
 /// All topics and groups.
 #[derive(Debug)]
@@ -41,6 +44,8 @@ pub struct Catalog {
     /// Topic names by id.
     topic_names: RwLock<HashMap<u32, String>>,
     groups: RwLock<BTreeMap<String, Arc<GroupInfo>>>,
+    /// Job queues that were deleted since the start, the latest first.
+    deleted_queues: Mutex<VecDeque<String>>,
     writer: Mutex<u32>,
 }
 
@@ -59,6 +64,7 @@ impl Catalog {
             topics: RwLock::default(),
             topic_names: RwLock::default(),
             groups: RwLock::default(),
+            deleted_queues: Mutex::default(),
             writer: Mutex::new(1),
         }
     }
@@ -118,6 +124,19 @@ impl Catalog {
     /// Returns all groups, sorted by name.
     pub fn groups(&self) -> Vec<Arc<GroupInfo>> {
         self.groups.read().values().cloned().collect()
+    }
+
+    /// Returns whether a name is that of a job queue, so that no first use may create it.
+    ///
+    /// Half a queue counts, and so does a deleted one, whose senders and workers may still run.
+    pub(in crate::core) fn is_job_queue(&self, name: &str) -> bool {
+        match (self.topic(name), self.group(name)) {
+            (None, None) => self.deleted_queues.lock().iter().any(|deleted| deleted == name),
+            (topic, group) => {
+                topic.is_some_and(|it| is_queue_topic(&it.config.attributes))
+                    || group.is_some_and(|it| is_queue_group(&it.config.attributes))
+            }
+        }
     }
 
     /// Locks the catalog for a change.
@@ -210,6 +229,11 @@ impl Writer<'_> {
 
     /// Removes a group from the catalog. The caller must drop its leases and progress.
     pub fn delete_group(&mut self, name: &str, batch: &mut Batch) -> Option<Arc<GroupInfo>> {
+        if is_queue_group(&self.catalog.group(name)?.config.attributes) {
+            let mut deleted = self.catalog.deleted_queues.lock();
+            deleted.push_front(name.to_owned());
+            deleted.truncate(DELETED_QUEUES_MAX);
+        }
         let info = self.catalog.groups.write().remove(name)?;
         batch.delete(Keyspace::Group, name.as_bytes());
         Some(info)

@@ -64,6 +64,7 @@ impl State {
         if !config.auto_create_topic_enable
             || validate_topic(name).is_err()
             || name.starts_with('%')
+            || self.catalog.is_job_queue(name)
         {
             return None;
         }
@@ -81,15 +82,11 @@ impl State {
         match self.group(name) {
             Err(_)
                 if self.config.load().auto_create_subscription_group
-                    && validate_group(name).is_ok() =>
+                    && validate_group(name).is_ok()
+                    && !self.catalog.is_job_queue(name) =>
             {
-                let fresh = SubscriptionGroupConfig {
-                    group_name: name.to_owned(),
-                    attributes: new_group_attributes(),
-                    ..SubscriptionGroupConfig::default()
-                };
                 // Boxed, so that waiting pops and pulls stay small.
-                Box::pin(self.create_group(fresh)).await
+                Box::pin(self.create_group(new_group(name))).await
             }
             found => found,
         }
@@ -141,6 +138,15 @@ impl State {
         let ordered = info.config.consume_message_orderly;
         info!(group = info.config.group_name, ordered, "consumer group created or changed");
         Ok(info)
+    }
+}
+
+/// Returns the group that a first use creates.
+pub(in crate::core) fn new_group(name: &str) -> SubscriptionGroupConfig {
+    SubscriptionGroupConfig {
+        group_name: name.to_owned(),
+        attributes: new_group_attributes(),
+        ..SubscriptionGroupConfig::default()
     }
 }
 

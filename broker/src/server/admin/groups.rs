@@ -12,7 +12,7 @@ use super::{paging, topics};
 use crate::Broker;
 use crate::core::state::create::new_group_attributes;
 use crate::error::BrokerError;
-use crate::server::{HandlerResult, bounded_body, ok, ok_json};
+use crate::server::{HandlerResult, bounded_body, job_queues, ok, ok_json};
 
 pub(crate) async fn create(broker: &Broker, command: &Command) -> HandlerResult {
     let config: SubscriptionGroupConfig = command.json()?;
@@ -81,6 +81,7 @@ pub(crate) async fn delete_all(broker: &Broker, command: &Command) -> HandlerRes
 
 pub(crate) async fn get(broker: &Broker, command: &Command) -> HandlerResult {
     let header: GetSubscriptionGroupConfigRequestHeader = command.header()?;
+    job_queues::adopt_for_group(broker, &header.group).await?;
     let group = broker.core().state.group_for_pop(&header.group).await?;
     Ok(ok_json(&group.config))
 }

@@ -1,4 +1,4 @@
-//! Sends to a topic with a window of deduplication, and FIND_FIRST_SENDS, which brokers exchange.
+//! Sends that may be repeats, by a topic's rule or by id, and FIND_FIRST_SENDS between brokers.
 //!
 //! A message is stored where its producer sent it, so order, transactions and recalls work as
 //! ever. Before that, the broker claims its key and asks the other brokers. If one of them has
@@ -6,13 +6,14 @@
 
 pub(super) mod stop;
 
-use std::collections::btree_map::{BTreeMap, Entry};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use waybill_protocol::deduplication::{
     Deduplication, REPEAT_INDEXES, REPEATS, Receipt, Receipts, SENDER, UNCHECKED,
 };
+use waybill_protocol::internal::job_queue::{HAS_OTHER_BROKERS, is_queue_topic};
 use waybill_protocol::message::{java_hash, offset_msg_id, properties};
 use waybill_protocol::remoting::codes::own;
 use waybill_protocol::remoting::{Command, JsonBody, SendMessageResponseHeader};
@@ -20,7 +21,7 @@ use waybill_protocol::remoting::{Command, JsonBody, SendMessageResponseHeader};
 use super::{HandlerResult, conventions, is_from_rocketmq, ok_json, peers, send};
 use crate::absent_keys::TakenKeys;
 use crate::core::append::deduplication;
-use crate::core::append::deduplication::{Digest, DigestText, KeyOrigin};
+use crate::core::append::deduplication::{Digest, DigestText, KeyOrigin, id_digest};
 use crate::core::{Claim, Core, Send};
 use crate::error::BrokerError;
 use crate::rows::topic::TopicInfo;
@@ -40,6 +41,9 @@ struct FirstSendsQuery {
     keys: Vec<String>,
     /// The id of the message with each key.
     ids: Vec<String>,
+    /// Whether the ids are looked up, and not the keys.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    by_id: bool,
     /// The user who sends, if known.
     sender: Option<String>,
     /// The group that redrives, if this is no send.
@@ -59,13 +63,25 @@ struct FirstSends {
     pending: bool,
     /// Its name, unless it is stopping. The keys that it announced earlier no longer count.
     serving: Option<String>,
+    /// Whether it has looked up the ids, which an older broker does not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    by_id: bool,
+}
+
+/// What makes a message a repeat.
+#[derive(Clone, Copy)]
+enum Search<'a> {
+    /// Its key, by the rule of its topic.
+    Key(KeyOrigin<'a>),
+    /// Its id.
+    Id,
 }
 
 impl JsonBody for FirstSendsQuery {}
 impl JsonBody for FirstSends {}
 
-/// Gives the messages their digests. Returns a claim if they can be stored like any others, as
-/// nearly all can, and otherwise the keys for [`send`].
+/// Gives the messages their digests. Succeeds if they can be stored like any others, as nearly all
+/// can, and otherwise returns the keys for [`send`].
 #[inline(never)]
 pub(super) fn claim_new(
     broker: &Broker,
@@ -73,7 +89,25 @@ pub(super) fn claim_new(
     command: &Command,
     (topic, policy): (&TopicInfo, Deduplication<'_>),
     send: &mut Send,
-) -> Result<Claim, Vec<Option<Digest>>> {
+) -> Result<Option<Claim>, Vec<Option<Digest>>> {
+    let keys = stamp(command, policy, send);
+    if keys.iter().all(Option::is_none) && !expects_keys(topic) {
+        return Ok(None);
+    }
+    if keys.len() > limits::SEND_BATCH_MAX || peers::has_any(broker) {
+        return Err(keys);
+    }
+    core.append.claim_new(topic, policy.window_ms, &keys).map(Some).ok_or(keys)
+}
+
+/// Returns whether a message without a key hints at a mistake. Most jobs have no unique key.
+fn expects_keys(topic: &TopicInfo) -> bool {
+    let attributes = &topic.config.attributes;
+    !is_queue_topic(attributes) && Deduplication::of(attributes).is_some()
+}
+
+#[inline]
+fn stamp(command: &Command, policy: Deduplication<'_>, send: &mut Send) -> Vec<Option<Digest>> {
     let keys: Vec<_> =
         send.messages.iter_mut().map(|one| deduplication::stamp(policy.by, one)).collect();
     if let Some(user) = command.ext.get(SENDER) {
@@ -85,10 +119,44 @@ pub(super) fn claim_new(
             }
         }
     }
-    if keys.len() > limits::SEND_BATCH_MAX || peers::has_any(broker) {
-        return Err(keys);
+    keys
+}
+
+fn ids_of(send: &Send) -> Vec<&str> {
+    let ids = send.messages.iter().map(|it| properties::get(&it.properties, properties::UNIQ_KEY));
+    ids.map(Option::unwrap_or_default).collect()
+}
+
+fn cannot_check(cause: &str) -> BrokerError {
+    BrokerError::PeerUnavailable(format!(
+        "nothing was stored: once needs every broker, but {cause}"
+    ))
+}
+
+/// SEND_ONCE. The topic's own rule applies to the messages whose ids are new.
+pub(super) async fn send_by_id(
+    broker: &Broker,
+    command: &Command,
+    mut messages: Send,
+    half_of: Option<&str>,
+) -> HandlerResult {
+    let core = broker.core();
+    core.append.check_messages(&messages)?;
+    if command.ext.get(HAS_OTHER_BROKERS).is_some() && !peers::has_any(broker) {
+        return Err(cannot_check("they do not know each other; list them in clusterBrokers"));
     }
-    core.append.claim_new(topic, policy.window_ms, &keys).ok_or(keys)
+    let ids = ids_of(&messages);
+    if ids.contains(&"") {
+        return Err(BrokerError::Illegal("a message that is sent once needs an id".into()));
+    }
+    let topic = core.state.topic_for_send(&messages.topic, messages.default_queues).await?;
+    let claimed: Vec<_> = ids.iter().map(|id| Some(id_digest(id))).collect();
+    let by_id = search(broker, &core, &topic, (&claimed, &ids), Search::Id).await?;
+    let keys = match Deduplication::of(&topic.config.attributes) {
+        Some(policy) => stamp(command, policy, &mut messages),
+        None => vec![None; claimed.len()],
+    };
+    Box::pin(send(broker, command, &topic, (messages, keys), Some(by_id), half_of)).await
 }
 
 /// Stores the messages that are no repeats. Each repeat gets the answer of the first send.
@@ -96,34 +164,47 @@ pub(super) async fn send(
     broker: &Broker,
     command: &Command,
     topic: &TopicInfo,
-    (mut send, keys): (Send, Vec<Option<Digest>>),
+    (mut send, mut keys): (Send, Vec<Option<Digest>>),
+    by_id: Option<Firsts>,
     half_of: Option<&str>,
 ) -> HandlerResult {
-    let core = broker.core();
+    let (core, is_once) = (broker.core(), by_id.is_some());
     core.append.check_messages(&send)?;
+    let keyless = keys.iter().filter(|key| key.is_none()).count();
+    // The job of a known id may have ended, and left its key to another message of the batch.
+    for (key, known) in keys.iter_mut().zip(by_id.iter().flat_map(|it| &it.receipts)) {
+        key.take_if(|_| known.is_some());
+    }
     let origin = KeyOrigin { sender: command.ext.get(SENDER), redriver: None };
-    let ids = send.messages.iter().map(|it| properties::get(&it.properties, properties::UNIQ_KEY));
-    let ids: Vec<_> = ids.map(Option::unwrap_or_default).collect();
-    let Firsts { claim, mut receipts, unchecked } =
-        find_firsts(broker, &core, topic, (&keys, &ids), origin).await?;
+    let Firsts { mut claim, mut receipts, unchecked } =
+        find_firsts(broker, &core, topic, (&keys, &ids_of(&send)), origin).await?;
+    if let Some(by_id) = by_id {
+        if unchecked + by_id.unchecked > 0 {
+            return Err(cannot_check("one does not answer; retry"));
+        }
+        claim.absorb(by_id.claim);
+        receipts = by_id.receipts.into_iter().zip(receipts).map(|(id, key)| id.or(key)).collect();
+    }
     if unchecked > 0 {
         let new = keys.iter().zip(&receipts).filter(|(_, first)| first.is_none());
         stop::check_keys(broker, &topic.config.topic_name, new.map(|(key, _)| *key))?;
     }
 
-    // A batch may repeat itself. `firsts` has the index of the first message with each key.
+    // A batch may repeat itself. `firsts` has the index of the first message with each id or key.
     let (mut seen, mut firsts, mut ids) = (BTreeMap::new(), Vec::new(), Vec::new());
     let mut repeats = Vec::new();
     for (at, message) in std::mem::take(&mut send.messages).into_iter().enumerate() {
-        let first = match keys.get(at).copied().flatten().map(|key| seen.entry(key)) {
-            Some(Entry::Occupied(earlier)) => *earlier.get(),
-            Some(Entry::Vacant(new)) => *new.insert(at),
-            None => at,
+        let id = properties::get(&message.properties, properties::UNIQ_KEY).unwrap_or_default();
+        let own = is_once.then(|| id_digest(id));
+        let first = match (own.and_then(|own| seen.get(&own).copied()), keys.get(at)) {
+            (Some(earlier), _) => earlier,
+            (None, Some(Some(key))) => *seen.entry(*key).or_insert(at),
+            (None, _) => at,
         };
+        seen.extend(own.map(|own| (own, first)));
         firsts.push(first);
         if first == at && receipts.get(at) == Some(&None) {
-            let id = properties::get(&message.properties, properties::UNIQ_KEY);
-            ids.push((at, id.unwrap_or_default().to_owned()));
+            ids.push((at, id.to_owned()));
             send.messages.push(message);
         } else {
             repeats.push(at);
@@ -150,7 +231,7 @@ pub(super) async fn send(
             }
         }
     }
-    let keyless = keys.iter().filter(|key| key.is_none()).count();
+    let keyless = if keyless > 0 && expects_keys(topic) { keyless } else { 0 };
     broker.metrics.deduplicated(name, repeats.len(), keyless);
     let receipts = match repeats.len() {
         0 => receipts.into_iter().flatten().collect(),
@@ -207,21 +288,50 @@ pub(super) async fn find_firsts(
     broker: &Broker,
     core: &Core,
     topic: &TopicInfo,
-    (keys, ids): (&[Option<Digest>], &[&str]),
+    messages: (&[Option<Digest>], &[&str]),
     origin: KeyOrigin<'_>,
+) -> Result<Firsts, BrokerError> {
+    search(broker, core, topic, messages, Search::Key(origin)).await
+}
+
+/// Returns the first send of each message that this broker has.
+async fn search_here(
+    core: &Core,
+    topic: &TopicInfo,
+    (keys, ids): (&[Option<Digest>], &[&str]),
+    by: Search<'_>,
+) -> Result<Vec<Option<Receipt>>, BrokerError> {
+    let Search::Key(origin) = by else { return Box::pin(core.inspect.sent_ids(topic, ids)).await };
+    let mut receipts = Vec::with_capacity(keys.len());
+    for (at, key) in keys.iter().enumerate() {
+        let id = ids.get(at).copied().unwrap_or_default();
+        receipts.push(match key {
+            Some(key) => core.append.first_send(topic, *key, id, origin).await?,
+            None => None,
+        });
+    }
+    Ok(receipts)
+}
+
+async fn search(
+    broker: &Broker,
+    core: &Core,
+    topic: &TopicInfo,
+    (keys, ids): (&[Option<Digest>], &[&str]),
+    by: Search<'_>,
 ) -> Result<Firsts, BrokerError> {
     let name = &topic.config.topic_name;
     let id = |at: usize| ids.get(at).copied().unwrap_or_default();
+    let (origin, by_id) = match by {
+        Search::Key(origin) => (origin, false),
+        Search::Id => (KeyOrigin::default(), true),
+    };
     for round in 0..ROUNDS {
         let claim = core.append.claim(topic, keys).await;
-        let (mut receipts, mut unknown) = (Vec::with_capacity(keys.len()), Vec::new());
-        for (at, key) in keys.iter().enumerate() {
-            let first = match key {
-                Some(key) => core.append.first_send(topic, *key, id(at), origin).await?,
-                None => None,
-            };
+        let mut receipts = search_here(core, topic, (keys, ids), by).await?;
+        let mut unknown = Vec::new();
+        for (at, (key, first)) in keys.iter().zip(&receipts).enumerate() {
             unknown.extend(key.filter(|_| first.is_none()).map(|key| (at, key)));
-            receipts.push(first);
         }
         if unknown.is_empty() || !peers::has_any(broker) {
             return Ok(Firsts { claim, receipts, unchecked: 0 });
@@ -233,12 +343,16 @@ pub(super) async fn find_firsts(
             topic: name.clone(),
             keys,
             ids: unknown.iter().map(|(at, _)| id(*at).to_owned()).collect(),
+            by_id,
             sender: origin.sender.map(str::to_owned),
             redriver: origin.redriver.map(str::to_owned),
             taken: TakenKeys::new(),
         };
         let request = Command::request(own::FIND_FIRST_SENDS).with_json(&query);
         let (answers, are_all) = Box::pin(peers::ask::<FirstSends>(broker, &request)).await;
+        if answers.iter().any(|answer| answer.by_id != by_id) {
+            return Err(BrokerError::NotSupported("another broker is too old for once".into()));
+        }
         for name in answers.iter().filter_map(|answer| answer.serving.as_deref()) {
             broker.absent_keys.lock().remove(name);
         }
@@ -274,17 +388,26 @@ pub(super) async fn first_sends(broker: &Broker, command: &Command) -> HandlerRe
         broker.absent_keys.lock().insert(now_ms, query.from.clone(), query.taken);
     }
     let serving = (!broker.absent_keys.lock().is_leaving).then(|| broker.name().to_owned());
-    let mut answer = FirstSends { serving, ..FirstSends::default() };
-    let topic =
-        core.append.deduplicated_topic(&query.topic).filter(|_| query.from != broker.name());
-    let Some(topic) = topic else { return Ok(ok_json(&answer)) };
+    let mut answer = FirstSends { serving, by_id: query.by_id, ..FirstSends::default() };
     let origin = KeyOrigin { sender: query.sender.as_deref(), redriver: query.redriver.as_deref() };
-    for (index, key) in query.keys.iter().enumerate() {
+    let (topic, by) = match query.by_id {
+        true => (core.state.catalog().topic(&query.topic), Search::Id),
+        false => (core.append.deduplicated_topic(&query.topic), Search::Key(origin)),
+    };
+    let Some(topic) = topic.filter(|_| query.from != broker.name()) else {
+        return Ok(ok_json(&answer));
+    };
+    let (mut keys, mut claimed) = (Vec::new(), Vec::new());
+    for key in &query.keys {
         let key = Digest::from_str_radix(key, 16)
             .map_err(|_| BrokerError::InvalidParameter("a key is no digest".into()))?;
-        let is_claimed = core.append.is_claimed(&topic, key);
-        let id = query.ids.get(index).map_or("", String::as_str);
-        match core.append.first_send(&topic, key, id, origin).await? {
+        keys.push(Some(key));
+        claimed.push(core.append.is_claimed(&topic, key));
+    }
+    let ids: Vec<_> = query.ids.iter().take(keys.len()).map(String::as_str).collect();
+    let receipts = search_here(&core, &topic, (&keys, &ids), by).await?;
+    for (index, (receipt, is_claimed)) in receipts.into_iter().zip(claimed).enumerate() {
+        match receipt {
             Some(receipt) => answer.found.push((index, receipt)),
             None => answer.pending |= is_claimed,
         }

@@ -2,6 +2,7 @@
 
 mod crash;
 mod full_disk;
+mod job_queue;
 mod pins;
 mod small_disk;
 

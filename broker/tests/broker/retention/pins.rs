@@ -5,7 +5,7 @@ use waybill_protocol::remoting::SendMessageResponseHeader;
 use super::*;
 
 /// Reopens the broker without its index, once the dropped segments are gone.
-async fn rebuilt(rig: Rig) -> Rig {
+pub(super) async fn rebuilt(rig: Rig) -> Rig {
     until_removed(&rig).await;
     rig.broker.close();
     std::fs::remove_dir_all(rig.dir.path().join("index")).unwrap();
@@ -13,7 +13,7 @@ async fn rebuilt(rig: Rig) -> Rig {
 }
 
 /// Lets four segments of another topic pass through the log.
-async fn next_round(rig: &Rig) -> RetentionReport {
+pub(super) async fn next_round(rig: &Rig) -> RetentionReport {
     rig.topic("busy", 1).await;
     fill(rig, "busy", 0, 45).await;
     rig.clock.advance(73 * HOUR);

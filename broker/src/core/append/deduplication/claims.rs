@@ -64,6 +64,11 @@ impl Claims {
 }
 
 impl Claim {
+    /// Adds the keys of another claim, which then last as long as these.
+    pub(crate) fn absorb(&mut self, mut other: Self) {
+        self.keys.append(&mut other.keys);
+    }
+
     /// Ends the right once the send has its result.
     pub(crate) fn end(mut self) {
         self.pending_in = None;

@@ -56,6 +56,11 @@ impl DigestText {
     }
 }
 
+/// Returns the key under which a send with `once` claims its id. No stored digest equals it.
+pub(crate) fn id_digest(id: &str) -> Digest {
+    SipHasher13::new_with_keys(1, 0).hash(id.as_bytes()).as_u128()
+}
+
 /// Returns the stored form of a user's name, which consumers of the message can see.
 fn sender_text(user: &str) -> DigestText {
     DigestText::of(SipHasher13::new().hash(user.as_bytes()).as_u128())
@@ -240,7 +245,7 @@ impl Appender {
         Ok(None)
     }
 
-    fn receipt(
+    pub(in crate::core) fn receipt(
         &self,
         message: &StoredMessage,
         position: u64,

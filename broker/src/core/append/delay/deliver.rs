@@ -12,6 +12,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tracing::{error, warn};
+use waybill_protocol::internal::job_queue::DELAY_MAX_MS;
 
 use super::{Timer, TimerStep, parse_delay};
 use crate::config::BrokerConfig;
@@ -91,6 +92,7 @@ impl Appender {
     /// Also rewrites the delay properties to the form in which they are delivered.
     pub(in crate::core) fn delays_of(
         &self,
+        topic: &str,
         messages: &mut [OutgoingMessage],
     ) -> Result<Vec<Option<u64>>, BrokerError> {
         let config = self.state.config.load();
@@ -98,9 +100,13 @@ impl Appender {
         let now = self.state.date();
         let mut delays = Vec::with_capacity(messages.len());
         for message in messages {
-            let request =
-                parse_delay(&message.properties, now, max_ms, &config.message_delay_level)
-                    .map_err(|refused| BrokerError::Illegal(refused.to_string()))?;
+            let levels = &config.message_delay_level;
+            let request = parse_delay(&message.properties, now, max_ms, levels)
+                .or_else(|refused| match self.state.catalog.is_job_queue(topic) {
+                    true => parse_delay(&message.properties, now, max_ms.max(DELAY_MAX_MS), levels),
+                    false => Err(refused),
+                })
+                .map_err(|refused| BrokerError::Illegal(refused.to_string()))?;
             if request.is_some() {
                 self.check_space_for_delay()?;
             }
@@ -170,6 +176,35 @@ impl Appender {
         }
         self.report_lost(&due.lost);
         Ok(DeliveryStep::Moved(due.rows.len()))
+    }
+
+    /// Durably moves delayed messages to their queues before they are due. Returns their number.
+    ///
+    /// It leaves out those that the timer, a recall or a transfer has claimed.
+    pub(in crate::core) async fn deliver_early(
+        self: &Arc<Self>,
+        rows: &[ParkedMessage],
+    ) -> Result<usize, BrokerError> {
+        self.state.store.admit(Admit::State)?;
+        let (appender, mut rows) = (Arc::clone(self), rows.to_vec());
+        // The claim has to outlast the commit even if the request is dropped, or the timer could
+        // queue a message again.
+        let task = tokio::spawn(async move {
+            let claim = appender.borrow_delayed(&rows);
+            rows.retain(|row| claim.has(row));
+            let cancellations = appender.state.cancellations_of(&rows)?;
+            let due = DueRows { rows, damaged: Vec::new(), lost: Vec::new(), cancellations };
+            let PendingDelivery { commit, queues, moved } = appender.link(&due);
+            commit.await?;
+            queues.iter().for_each(|(key, topic)| topic.arrived(key.queue));
+            for (topic, count) in moved.into_values() {
+                if let Some(topic) = topic {
+                    appender.state.metrics.timer_moved(&topic.config.topic_name, count);
+                }
+            }
+            Ok::<_, BrokerError>(due.rows.len())
+        });
+        task.await.map_err(|error| BrokerError::Internal(error.to_string()))?
     }
 
     fn report_lost(&self, lost: &[ParkedMessage]) {

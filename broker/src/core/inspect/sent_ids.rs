@@ -1,0 +1,75 @@
+//! Finds out whether this broker still knows of a send with some id.
+
+use waybill_protocol::deduplication::Receipt;
+use waybill_protocol::internal::job_queue::is_queue_topic;
+use waybill_protocol::job::results;
+use waybill_protocol::message::{StoredMessage, properties};
+use waybill_protocol::names::dlq_topic;
+use waybill_store::Lookup;
+
+use super::Inspector;
+use crate::core::settle::results::key_of_id;
+use crate::error::BrokerError;
+use crate::rows::topic::TopicInfo;
+
+/// The newest messages with one id that are examined. All topics share the index of ids.
+const CANDIDATES_MAX: usize = 4_096;
+
+impl Inspector {
+    /// Returns for each id the receipt of a message of the topic that has it, in any state.
+    ///
+    /// In a job queue, a dead letter or a result counts too, since both outlast their message.
+    pub(crate) async fn sent_ids(
+        &self,
+        topic: &TopicInfo,
+        ids: &[&str],
+    ) -> Result<Vec<Option<Receipt>>, BrokerError> {
+        if !self.state.store.is_indexed(Some(topic.id)) {
+            return Err(BrokerError::Busy("older messages are still being indexed, retry".into()));
+        }
+        // A first send without `once` has no claim, and may have timed out on a slow commit.
+        self.state.store.barrier().await?;
+        let name = &topic.config.topic_name;
+        let is_queue = is_queue_topic(&topic.config.attributes);
+        let [letters, ends] = [dlq_topic(name), results::topic(name)]
+            .map(|name| self.state.catalog.topic(&name).filter(|_| is_queue).map(|it| it.id));
+        let topics = [topic.id, letters.unwrap_or(topic.id)];
+        let mut receipts = Vec::with_capacity(ids.len());
+        for id in ids {
+            let mut found = self.sent_id(Lookup::Id(id), &topics, properties::UNIQ_KEY, id).await?;
+            if let Some(ends) = ends.filter(|_| found.is_none()) {
+                let key = key_of_id(id);
+                let lookup = Lookup::Key { topic: ends, key: &key };
+                found = self.sent_id(lookup, &[ends], results::JOB_ID, id).await?;
+            }
+            receipts.push(found);
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(receipts)
+    }
+
+    async fn sent_id(
+        &self,
+        lookup: Lookup<'_>,
+        topics: &[u32],
+        property: &str,
+        id: &str,
+    ) -> Result<Option<Receipt>, BrokerError> {
+        for position in self.state.store.find(lookup, 0..u64::MAX, CANDIDATES_MAX)? {
+            let Some(mut payload) = self.state.search_body(position, &mut 0).await? else {
+                continue;
+            };
+            if let Ok(message) = StoredMessage::decode(&mut payload)
+                && properties::get(&message.properties, property) == Some(id)
+                && let Some(location) = self.state.store.locate(position)?
+                && topics.contains(&location.queue().topic)
+            {
+                let receipt = self.append.receipt(&message, position, location)?;
+                // Knowing an id must not be enough to recall another user's message.
+                let message_id = id.to_owned();
+                return Ok(Some(Receipt { message_id, recall_handle: None, ..receipt }));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,142 @@
+//! A job queue keeps its jobs, whatever the other topics do.
+
+use waybill_protocol::deduplication::REPEATS;
+use waybill_protocol::internal::job_queue::{Definition, FIELDS, QueueRequest, Settings};
+use waybill_protocol::job::{JobName, JobOutcome, JobState, JobStatus, Report, status_request};
+use waybill_protocol::remoting::codes::own;
+
+use super::pins::{next_round, rebuilt};
+use super::*;
+use crate::jobs::{codes, command, reports, send};
+
+const DAY: i64 = 24 * HOUR;
+
+/// Creates the job queue `t`.
+async fn create(rig: &Rig, settings: &Settings) {
+    let definition = Definition::new("t", settings).unwrap();
+    rig.ok(QueueRequest::Complete(Box::new(definition)).command()).await;
+}
+
+/// Ends the next job.
+async fn end(rig: &Rig, outcome: JobOutcome) {
+    let got = rig.pop("t", "t", 1, HOUR).await.pop().expect("a job");
+    let error = matches!(outcome, JobOutcome::Fail).then(|| "broken".to_owned());
+    let mut request = reports([(&got, Report { error, ..outcome.into() })]);
+    request.ext.set("consumerGroup", "t");
+    assert_eq!(codes(&rig.ok(request).await), [response::SUCCESS]);
+}
+
+async fn status(rig: &Rig, id: &str) -> Option<JobStatus> {
+    let answer = rig.call(status_request("t", "t", JobName::Id(id), 0)).await;
+    (answer.code != response::QUERY_NOT_FOUND).then(|| answer.json().unwrap())
+}
+
+/// Sends a job once, and returns whether it was a repeat.
+async fn is_repeat(rig: &Rig, id: &str) -> bool {
+    rig.ok(Command { code: own::SEND_ONCE, ..send(id, &[]) }).await.ext.get(REPEATS).is_some()
+}
+
+async fn pass(rig: &Rig, ms: i64) {
+    rig.clock.advance(ms);
+    rig.broker.apply_topic_retention().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_failed_job_stays_for_30_days_and_a_waiting_one_for_good() {
+    let mut rig = rig();
+    create(&rig, &Settings::default()).await;
+    for (id, outcome) in [("failed", JobOutcome::Fail), ("done", JobOutcome::Succeed)] {
+        assert!(!is_repeat(&rig, id).await);
+        end(&rig, outcome).await;
+    }
+    rig.send("t", "waiting").await;
+    for _ in 0..2 {
+        assert_eq!(next_round(&rig).await.moved, 2);
+        rig = rebuilt(rig).await;
+    }
+    pass(&rig, 30 * DAY - 147 * HOUR).await;
+    assert_eq!(bounds(&rig, "%DLQ%t").await, (0, 1));
+    let failed = status(&rig, "failed").await.expect("the failed job");
+    assert_eq!((failed.state, failed.error.as_deref()), (JobState::Failed, Some("broken")));
+    assert!(is_repeat(&rig, "failed").await && is_repeat(&rig, "waiting").await);
+    assert!(status(&rig, "done").await.is_none());
+    assert!(rig.broker.forecast_unread().await.unwrap().iter().all(|it| it.topic != "%DLQ%t"));
+    pass(&rig, 2 * HOUR).await;
+    assert_eq!(bounds(&rig, "%DLQ%t").await, (1, 1));
+    assert_eq!(next_round(&rig).await.moved, 1);
+    assert!(status(&rig, "failed").await.is_none());
+    assert_eq!(rig.drain_ids("t", "t").await, ["waiting"]);
+}
+
+#[tokio::test]
+async fn a_queue_sets_that_time_and_a_redrive_needs_only_the_dead_letter() {
+    let (rig, mut settings) = (rig(), Settings::default());
+    let field = FIELDS.iter().find(|field| field.name == "keepFailedMs").unwrap();
+    settings.set(field, &(100 * DAY).into()).unwrap();
+    create(&rig, &settings).await;
+    rig.send("t", "failed").await;
+    end(&rig, JobOutcome::Fail).await;
+    pass(&rig, 90 * DAY).await;
+    assert_eq!(next_round(&rig).await.moved, 1);
+    rig.redrive("t").await;
+    assert_eq!(rig.drain_in_order("t", "t").await, ["failed"]);
+    assert_eq!(next_round(&rig).await.moved, 0, "a redriven letter is not kept");
+}
+
+#[tokio::test]
+async fn a_result_that_outlasts_its_message_still_makes_a_repeat() {
+    let rig = rig();
+    create(&rig, &Settings::default()).await;
+    rig.send("t", "an id").await;
+    end(&rig, JobOutcome::Succeed).await;
+    rig.ok(command(own::PURGE_TOPIC, &[])).await;
+    assert!(is_repeat(&rig, "an id").await);
+    assert!(!is_repeat(&rig, "an_id").await, "its result has the same key");
+}
+
+#[tokio::test]
+async fn only_a_job_queue_takes_a_delay_of_a_year() {
+    let delayed =
+        |days: i64| send("due", &[(properties::TIMER_DELAY_MS, &(days * DAY).to_string())]);
+    let (plain, rig) = (rig(), rig());
+    plain.topic("t", 1).await;
+    assert_eq!(plain.call(delayed(4)).await.code, response::MESSAGE_ILLEGAL);
+    create(&rig, &Settings::default()).await;
+    assert_eq!(rig.call(delayed(367)).await.code, response::MESSAGE_ILLEGAL);
+    rig.ok(delayed(366)).await;
+    assert_eq!(next_round(&rig).await.moved, 1);
+    let rig = rebuilt(rig).await;
+    assert!(is_repeat(&rig, "due").await);
+    pass(&rig, 366 * DAY - 74 * HOUR).await;
+    assert_eq!(rig.broker.deliver_due().await.unwrap(), 0);
+    pass(&rig, HOUR).await;
+    assert_eq!(rig.broker.deliver_due().await.unwrap(), 1);
+    for _ in 0..2 {
+        next_round(&rig).await;
+    }
+    assert_eq!(rig.drain_ids("t", "t").await, ["due"]);
+}
+
+#[tokio::test]
+async fn failed_jobs_that_fill_the_log_stop_sends_until_they_are_dismissed() {
+    let rig = Rig::with(|config| {
+        small(config);
+        config.log_bytes_max = 4 * SEGMENT;
+    });
+    create(&rig, &Settings::default()).await;
+    let mut sent = 0;
+    loop {
+        rig.broker.truncate_log().await.unwrap();
+        let job = Rig::send_command("t", &format!("m{sent}"), None, &"x".repeat(BODY));
+        if rig.call(job).await.code == response::SERVICE_NOT_AVAILABLE {
+            break;
+        }
+        end(&rig, JobOutcome::Fail).await;
+        sent += 1;
+        assert!(sent < 100, "no send is refused");
+    }
+    assert_eq!(bounds(&rig, "%DLQ%t").await, (0, sent));
+    rig.ok(command(own::DISMISS_DEAD_LETTERS, &[("consumerGroup", "t")])).await;
+    assert!(dropped(&rig).await > 0);
+    rig.send("t", "accepted").await;
+}
