@@ -34,6 +34,8 @@ impl From<Message> for NewMessage {
             priority: system.priority,
             may_ignore_priority: system.message_type != i32::from(MessageType::Priority),
             due_ms: system.delivery_timestamp.map(epoch_ms),
+            may_wait_long: false,
+            is_once: false,
             recovery_ms: system.orphaned_transaction_recovery_duration.map(recovery_ms),
             delivery_attempt: system.delivery_attempt.unwrap_or_default(),
             born_ms: system.born_timestamp.map_or(0, epoch_ms),

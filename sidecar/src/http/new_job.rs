@@ -1,7 +1,7 @@
 //! The meaning of a job in JSON, for sends over HTTP and for `waybill message send`. Pure.
 
 use waybill_protocol::expiry::{DEADLINE, parse_deadline};
-use waybill_protocol::message::properties::SHARDING_KEY;
+use waybill_protocol::internal::job_queue::{TENANT, UNIQUE_KEY};
 
 use super::body::{signed, text_or_base64};
 use super::errors::Failure;
@@ -13,69 +13,68 @@ use crate::messaging::NewMessage;
 pub struct NewJob {
     /// The message without its topic. Its id is empty unless the sender has chosen one.
     pub message: NewMessage,
-    /// The fields that have no effect, or another than they seem to.
-    pub warnings: Vec<String>,
+    /// Whether the sender relies on a unique key, and has not only set a property of that name.
+    pub has_unique_key: bool,
 }
 
 impl NewJob {
     /// Interprets the fields of a job that is sent at `now_ms`.
     ///
     /// # Errors
-    /// A time or the Base64 is invalid. The text names the field.
+    /// A value is invalid, or two fields exclude each other. The text names the field.
     pub fn new(fields: Message, now_ms: i64) -> Result<Self, String> {
         interpret(fields, now_ms).map_err(|failure| failure.into_detail().message)
     }
 }
 
-fn interpret(mut job: Message, now_ms: i64) -> Result<NewJob, Failure> {
-    let warnings = drop_ineffective(&mut job);
+fn interpret(job: Message, now_ms: i64) -> Result<NewJob, Failure> {
+    if let Some(name) = job.copied_fields.first() {
+        return Err(Failure::invalid(format!("unknown field `{name}`; leave it out")));
+    }
     let due_ms = time(now_ms, ("delayMs", job.delay_ms), ("deliverAt", job.deliver_at))?;
     let (after, at) = (("expireAfterMs", job.expire_after_ms), ("expireAt", job.expire_at));
     let mut user_properties = job.properties.unwrap_or_default();
     if let Some(deadline) = time(due_ms.unwrap_or(0).max(now_ms), after, at)? {
         user_properties.insert(DEADLINE.to_owned(), deadline.to_string());
     }
-    // A printed message has its message group among its properties too.
-    if job.message_group.is_some() {
-        user_properties.remove(SHARDING_KEY);
+    if user_properties.get(DEADLINE).is_some_and(|value| parse_deadline(value).is_none()) {
+        return Err(Failure::invalid("WAYBILL_DEADLINE is not a time in milliseconds since 1970"));
+    }
+    // The stored form would drop the priority, and split the key.
+    if job.priority.is_some() && job.message_group.is_some() {
+        return Err(Failure::both("priority", "messageGroup"));
+    }
+    let mut keys = job.keys.unwrap_or_default();
+    if keys.iter().any(|key| key.is_empty() || key.contains(' ')) {
+        return Err(Failure::invalid("a key cannot be empty or contain a space"));
+    }
+    let (is_once, has_unique_key) = (job.once == Some(true), job.unique_key.is_some());
+    if is_once && job.message_id.is_none() {
+        return Err(Failure::invalid("once needs a messageId, by which a repeat is recognised"));
+    }
+    // As a key, it also finds the job.
+    keys.extend(job.unique_key.clone().filter(|key| !key.contains(' ') && !keys.contains(key)));
+    for (name, value) in [(TENANT, job.tenant), (UNIQUE_KEY, job.unique_key)] {
+        let Some(value) = value else { continue };
+        if value.is_empty() {
+            return Err(Failure::invalid(format!("{name} cannot be empty; leave it out")));
+        }
+        user_properties.insert(name.to_owned(), value);
     }
     let message = NewMessage {
-        message_id: job.message_id.filter(|_| job.copied_fields.is_empty()).unwrap_or_default(),
+        message_id: job.message_id.unwrap_or_default(),
+        is_once,
         body: text_or_base64("body", job.body, job.body_base64)?.unwrap_or_default(),
         user_properties,
         tag: job.tag.unwrap_or_default(),
-        keys: job.keys.unwrap_or_default(),
+        keys,
         message_group: job.message_group.unwrap_or_default(),
         lite_topic: job.lite_topic.unwrap_or_default(),
         priority: job.priority,
         due_ms,
         ..NewMessage::default()
     };
-    Ok(NewJob { message, warnings })
-}
-
-/// Removes the fields that others overrule, and returns all warnings.
-fn drop_ineffective(job: &mut Message) -> Vec<String> {
-    let mut warnings = Vec::new();
-    // A printed message has a binary body in both forms.
-    if job.body_base64.is_some() && job.body.take().is_some() && job.copied_fields.is_empty() {
-        warnings.push("body has no effect beside bodyBase64".to_owned());
-    }
-    if job.message_group.as_ref().is_some_and(|it| !it.is_empty()) && job.priority.take().is_some()
-    {
-        warnings.push("priority has no effect beside messageGroup".to_owned());
-    }
-    if job.message_id.take_if(|id| id.trim().is_empty()).is_some() {
-        warnings.push("a blank messageId has no effect".to_owned());
-    }
-    if job.keys.iter().flatten().any(|key| key.is_empty() || key.contains(' ')) {
-        warnings.push("keys are split at each space, and an empty one has no effect".to_owned());
-    }
-    let deadline = job.properties.as_ref().and_then(|it| it.get(DEADLINE));
-    if deadline.is_some_and(|value| parse_deadline(value).is_none()) {
-        warnings.push(format!("{DEADLINE} has no effect: it is not in milliseconds since 1970"));
-    }
-    warnings
+    Ok(NewJob { message, has_unique_key })
 }
 
 /// Reads a time that one field gives as a duration from `start_ms`, or another as it is.

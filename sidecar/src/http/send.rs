@@ -16,6 +16,37 @@ use crate::messaging::{IGNORED_DEADLINE, Problem, SentMessage, rules};
 const TRACEPARENT: HeaderName = HeaderName::from_static(job::TRACEPARENT);
 /// A valid trace context has 55 bytes, and its standard says to ignore an invalid one.
 const TRACEPARENT_BYTES_MAX: usize = 128;
+const IGNORED_UNIQUE_KEY: &str = "the unique key has no effect: this topic is not a job queue; \
+    create one with waybill queue create";
+
+/// The options of a job that a topic may ignore.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Options {
+    deadline: bool,
+    unique_key: bool,
+}
+
+impl Options {
+    fn of(job: &NewJob) -> Self {
+        Self { deadline: job.message.has_deadline(), unique_key: job.has_unique_key }
+    }
+
+    /// Returns the options among those of `jobs` that have no effect.
+    async fn ignored(call: &Call<'_>, topic: &str, jobs: &[Self]) -> Self {
+        let has_deadline = jobs.iter().any(|job| job.deadline);
+        let has_unique_key = jobs.iter().any(|job| job.unique_key);
+        Self {
+            deadline: has_deadline && call.core.ignores_deadlines(topic).await,
+            unique_key: has_unique_key && call.core.ignores_unique_keys(topic).await,
+        }
+    }
+
+    fn warnings(self, ignored: Self) -> Vec<String> {
+        let deadline = (self.deadline && ignored.deadline).then_some(IGNORED_DEADLINE);
+        let unique_key = (self.unique_key && ignored.unique_key).then_some(IGNORED_UNIQUE_KEY);
+        deadline.into_iter().chain(unique_key).map(str::to_owned).collect()
+    }
+}
 
 pub(super) async fn one(call: &Call<'_>, ids: &MessageIds) -> Reply {
     // Lists have a path of their own only so that generated clients get one type for each call.
@@ -30,7 +61,7 @@ pub(super) async fn raw(call: &Call<'_>, ids: &MessageIds) -> Reply {
     let mut query = call.query()?;
     let kept = query.remove("headers").unwrap_or_default();
     let fields = serde_json::from_value(query.into()).map_err(|error| explain(&error))?;
-    let NewJob { mut message, warnings } = convert(call, ids, call.topic()?, fields)?;
+    let NewJob { mut message, has_unique_key } = convert(call, ids, call.topic()?, fields)?;
     for name in kept.as_array().into_iter().flatten().filter_map(Value::as_str) {
         let name = name.parse::<HeaderName>().ok();
         let Some(name) = name.filter(|name| name != AUTHORIZATION && name != PROXY_AUTHORIZATION)
@@ -44,7 +75,7 @@ pub(super) async fn raw(call: &Call<'_>, ids: &MessageIds) -> Reply {
             .extend(header(call, name.as_str()).map(|it| (name.to_string(), it)));
     }
     message.body = call.body.clone();
-    store(call, NewJob { message, warnings }).await
+    store(call, NewJob { message, has_unique_key }).await
 }
 
 /// Returns the lines of a header as one value, unless that is empty.
@@ -54,14 +85,16 @@ fn header(call: &Call<'_>, name: &str) -> Option<String> {
     Some(lines.join(",").replace('\t', " ")).filter(|value| !value.is_empty())
 }
 
-async fn store(call: &Call<'_>, NewJob { message, mut warnings }: NewJob) -> Reply {
-    let (has_deadline, mut one) = (message.has_deadline(), vec![message]);
+async fn store(call: &Call<'_>, job: NewJob) -> Reply {
+    let (options, mut one) = (Options::of(&job), vec![job.message]);
     if one.iter().any(|it| it.due_ms.is_some()) {
         Box::pin(call.core.drop_needless_delays(&call.caller(), &mut one)).await;
     }
     let sent = call.core.send(&call.caller(), one).await?.pop().ok_or(Problem::Defect)??;
-    if has_deadline && Box::pin(call.core.ignores_deadlines(&call.topic()?)).await {
-        warnings.push(IGNORED_DEADLINE.to_owned());
+    let mut warnings = Vec::new();
+    if options != Options::default() {
+        let ignored = Box::pin(Options::ignored(call, &call.topic()?, &[options])).await;
+        warnings = options.warnings(ignored);
     }
     Ok(json(&answer(Ok(sent), warnings)))
 }
@@ -72,20 +105,18 @@ pub(super) async fn list(call: &Call<'_>, ids: &MessageIds) -> Reply {
     rules::topic(&topic)?;
     let Messages { messages } = parse_leniently(&call.body)?;
     let mut converted = Vec::with_capacity(messages.len());
-    let mut remarks = Vec::with_capacity(messages.len());
+    let mut options = Vec::with_capacity(messages.len());
     for (index, message) in messages.into_iter().enumerate() {
         let job = convert(call, ids, topic.clone(), message);
         let job = job.map_err(|failure| failure.in_entry("messages", index))?;
-        remarks.push((job.message.has_deadline(), job.warnings));
+        options.push(Options::of(&job));
         converted.push(job.message);
     }
     call.core.drop_needless_delays(&call.caller(), &mut converted).await;
     let sent = call.core.send_each(&call.caller(), &topic, converted).await?;
-    let is_ignored = remarks.iter().any(|it| it.0) && call.core.ignores_deadlines(&topic).await;
-    let results = sent.into_iter().zip(remarks).map(|(result, (has_deadline, mut warnings))| {
-        warnings.extend((has_deadline && is_ignored).then(|| IGNORED_DEADLINE.to_owned()));
-        answer(result, warnings)
-    });
+    let ignored = Options::ignored(call, &topic, &options).await;
+    let results =
+        sent.into_iter().zip(options).map(|(sent, it)| answer(sent, it.warnings(ignored)));
     Ok(json(&SendAnswers { results: results.collect() }))
 }
 
@@ -96,14 +127,11 @@ fn convert(
     fields: Message,
 ) -> Result<NewJob, Failure> {
     let now_ms = call.core.clock.now_ms();
-    let copied = (!fields.copied_fields.is_empty()).then(|| fields.copied_fields.join(", "));
+    let has_id = fields.message_id.is_some();
     let mut new = NewJob::new(fields, now_ms).map_err(Failure::invalid)?;
-    if let Some(names) = copied {
-        new.warnings.push(format!("{names}: no effect; the job is a copy, with a new messageId"));
-    }
     let message = &mut new.message;
     message.topic = topic;
-    if message.message_id.is_empty() {
+    if !has_id {
         message.message_id = ids.next(now_ms);
     }
     let trace = call.head.headers.get(TRACEPARENT).filter(|it| it.len() <= TRACEPARENT_BYTES_MAX);

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use waybill_protocol::expiry::{DEADLINE, parse_deadline};
 use waybill_protocol::group_settings::Attributes;
+use waybill_protocol::internal::job_queue::DELAY_MAX_MS;
 use waybill_protocol::job::TRACESTATE;
 use waybill_protocol::message::{properties, properties::PropertyError, sys_flag};
 use waybill_protocol::topic::MessageType as TopicType;
@@ -47,6 +48,10 @@ pub struct NewMessage {
     pub may_ignore_priority: bool,
     /// The due time in milliseconds since the epoch.
     pub due_ms: Option<i64>,
+    /// The topic was found to be a job queue, which takes a longer delay.
+    pub may_wait_long: bool,
+    /// It is a repeat if any broker knows its id. The messages of one send agree in this.
+    pub is_once: bool,
     /// This is a half message, which a transaction commits later.
     pub is_half: bool,
     /// The time before the first transaction check.
@@ -79,6 +84,11 @@ impl NewMessage {
         } else {
             TopicType::Normal
         }
+    }
+
+    /// Returns whether the delay exceeds `max_ms`, unless that is 0 or less.
+    pub(super) fn is_due_after(&self, now_ms: i64, max_ms: i64) -> bool {
+        self.due_ms.is_some_and(|at| exceeds(at.saturating_sub(now_ms), max_ms))
     }
 
     pub(super) fn has_delay_and_priority(&self) -> bool {
@@ -240,9 +250,12 @@ fn one_message(message: &NewMessage, config: &Config, now_ms: i64) -> Result<(),
             return Err(Problem::TextControl(name));
         }
     }
-    if message.due_ms.is_some_and(|at| exceeds(at.saturating_sub(now_ms), config.max_delay_time_ms))
-    {
-        return Err(Problem::DeliveryTooFar(config.max_delay_time_ms));
+    if message.is_due_after(now_ms, config.max_delay_time_ms) {
+        let own_ms = if message.may_wait_long { DELAY_MAX_MS } else { 0 };
+        let max_ms = config.max_delay_time_ms.max(own_ms);
+        if message.is_due_after(now_ms, max_ms) {
+            return Err(Problem::DeliveryTooFar(max_ms));
+        }
     }
     if message.is_half && message.due_ms.is_some() {
         return Err(Problem::TransactionDelayed);

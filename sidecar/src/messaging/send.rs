@@ -58,6 +58,11 @@ impl Messaging {
                 .user_properties
                 .retain(|name, _| name != job::CHECKPOINT && name != job::DELIVERY);
         }
+        if messages.iter().any(|message| message.due_ms.is_some()) {
+            let allowed = Box::pin(self.allow_long_delays(&mut messages)).await;
+            allowed.map_err(|problem| self.refuse(&messages, problem))?;
+        }
+        let is_once = messages.first().is_some_and(|message| message.is_once);
         let now_ms = self.clock.now_ms();
         let refuse = |problem| self.refuse(&messages, problem);
         let topic = validate(&messages, &self.config.get(), now_ms).map_err(refuse)?;
@@ -81,7 +86,9 @@ impl Messaging {
         let mut results = Vec::with_capacity(messages.len());
         for request in requests {
             let batch = messages.iter_mut().skip(results.len()).take(request.messages.len());
-            let answer = if one_by_one {
+            let answer = if is_once {
+                Box::pin(async move { self.messages.store(&request, true).await }).await
+            } else if one_by_one {
                 self.messages.send(request).await
             } else {
                 self.messages.send_plain(request).await

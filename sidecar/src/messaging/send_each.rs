@@ -13,6 +13,8 @@ use crate::limits;
 const LANES_IN_FLIGHT: usize = 256;
 /// Room for what the stored form adds to a message.
 const OVERHEAD_BYTES: usize = 256;
+/// The size of a batch with `once`, whose ids must fit into one question between brokers.
+const ONCE_BYTES: usize = 512 * 1024;
 
 type SendResult = Result<SentMessage, Problem>;
 
@@ -24,6 +26,8 @@ struct LaneKey {
     message_group: String,
     lite_topic: String,
     priority: Option<i32>,
+    /// False for ordered messages, which must share their lane.
+    is_once: bool,
 }
 
 impl Messaging {
@@ -37,10 +41,11 @@ impl Messaging {
         &self,
         caller: &Caller,
         topic: &str,
-        messages: Vec<NewMessage>,
+        mut messages: Vec<NewMessage>,
     ) -> Result<Vec<SendResult>, Problem> {
         let admitted = self.admit_list(caller, topic, messages.len()).await;
         admitted.inspect_err(|problem| self.count_refusal(topic, problem))?;
+        self.allow_long_delays(&mut messages).await?;
         let mut sends = Vec::new();
         for lane in lanes(messages) {
             sends.push(self.send_lane(caller, lane));
@@ -66,11 +71,13 @@ impl Messaging {
         let mut results = Vec::with_capacity(lane.len());
         let mut rest = lane.into_iter().peekable();
         let mut is_broken = false;
-        while rest.peek().is_some() && !is_broken {
+        while !is_broken && let Some(is_once) = rest.peek().map(|(_, next)| next.is_once) {
+            let bytes_max = if is_once { bytes_max.min(ONCE_BYTES) } else { bytes_max };
             let (mut indexes, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
             while !is_broken
-                && let Some((index, message)) =
-                    rest.next_if(|(_, next)| bytes == 0 || bytes + size(next) <= bytes_max)
+                && let Some((index, message)) = rest.next_if(|(_, next)| {
+                    next.is_once == is_once && (bytes == 0 || bytes + size(next) <= bytes_max)
+                })
             {
                 if let Err(problem) = validate(slice::from_ref(&message), &config, now_ms) {
                     self.count_refusal(&message.topic, &problem);
@@ -83,7 +90,7 @@ impl Messaging {
                 batch.push(message);
             }
             if batch.is_empty() {
-                break;
+                continue;
             }
             let sent = Box::pin(self.send_batch(caller, batch, true)).await;
             let sent = sent.unwrap_or_else(|problem| vec![Err(problem); indexes.len()]);
@@ -106,6 +113,7 @@ fn lanes(messages: Vec<NewMessage>) -> Vec<Lane> {
                 message_group: message.message_group.clone(),
                 lite_topic: message.lite_topic.clone(),
                 priority: message.priority,
+                is_once: message.is_once && message.order_key().is_none(),
             };
             number = *numbers.entry(key).or_insert(number);
         }

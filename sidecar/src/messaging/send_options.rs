@@ -1,9 +1,11 @@
-//! The options of a send that have no effect on its topic.
+//! The options of a send whose effect depends on its topic.
 
+use waybill_protocol::deduplication::{DedupBy, Deduplication, is_unique};
 use waybill_protocol::expiry::DEADLINE;
+use waybill_protocol::internal::job_queue::{UNIQUE_KEY, is_queue_topic};
 use waybill_protocol::topic::MessageType;
 
-use super::{Caller, Messaging, NewMessage, Problem, permissions};
+use super::{Caller, Messaging, NewMessage, Problem, permissions, rules};
 
 /// The warning about a deadline, which over gRPC is the message of the status `OK`.
 pub const IGNORED_DEADLINE: &str = "the job's expiry has no effect so far: no group that reads \
@@ -19,6 +21,30 @@ impl Messaging {
     /// Returns whether no reader of a topic has expiry on, and false if that is unknown.
     pub(crate) async fn ignores_deadlines(&self, topic: &str) -> bool {
         self.messages.has_expiring_reader(topic).await == Some(false)
+    }
+
+    /// Returns whether a topic is known not to keep the unique keys of jobs.
+    pub(crate) async fn ignores_unique_keys(&self, topic: &str) -> bool {
+        self.messages.topic_config(topic).await.is_ok_and(|topic| {
+            let by = Deduplication::of(&topic.attributes).map(|rule| rule.by);
+            !is_unique(&topic.attributes) || by != Some(DedupBy::Property(UNIQUE_KEY))
+        })
+    }
+
+    /// Lifts the limit on the delays of messages that go to a job queue.
+    pub(super) async fn allow_long_delays(
+        &self,
+        messages: &mut [NewMessage],
+    ) -> Result<(), Problem> {
+        let (now_ms, max_ms) = (self.clock.now_ms(), self.config.get().max_delay_time_ms);
+        let first = messages.iter().find(|it| it.is_due_after(now_ms, max_ms));
+        let Some(topic) = first.and_then(|it| rules::topic(&it.topic).ok()) else { return Ok(()) };
+        let is_queue = match self.messages.topic_config(topic).await {
+            Err(error) if error.is_retryable() => return Err(error.into()),
+            found => found.is_ok_and(|topic| is_queue_topic(&topic.attributes)),
+        };
+        messages.iter_mut().for_each(|message| message.may_wait_long = is_queue);
+        Ok(())
     }
 
     /// Removes due times that have come, if the messages' topic would reject them as delays.

@@ -128,6 +128,13 @@ impl<V: Send + Sync + 'static> Cache<V> {
         }
     }
 
+    /// Removes what is known of `key`, unless it is a value that `is_current`.
+    pub(crate) fn forget_unless(&self, key: &str, is_current: impl FnOnce(&V) -> bool) {
+        if !self.peek(key).is_some_and(|value| is_current(&value)) {
+            self.slots.lock().by_key.remove(key);
+        }
+    }
+
     /// Marks all values for a background refresh on their next use.
     pub(crate) fn outdate_all(&self) {
         self.slots.lock().outdated_at = Some(Instant::now());

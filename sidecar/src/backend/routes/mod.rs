@@ -191,6 +191,11 @@ impl Routes {
         self.topic(topic).await
     }
 
+    /// Forgets the route of `topic` unless it `is_current`.
+    pub(crate) fn forget_unless(&self, topic: &str, is_current: impl FnOnce(&TopicRoute) -> bool) {
+        self.inner.topics.forget_unless(topic, is_current);
+    }
+
     /// Returns the name of the broker at this address, if any route has named it.
     pub(crate) fn broker_at(&self, address: &str) -> Option<String> {
         let brokers = self.inner.brokers.read();
@@ -256,6 +261,7 @@ impl Routes {
                 found.extend(older.as_ref().map(|older| older.part_of(&missing)));
                 let mut route = TopicRoute::merge(found);
                 route.is_partial = !failures.is_empty();
+                route.silent_sources = failures.iter().map(|(it, _)| it.to_string()).collect();
                 if route.is_partial && hides_queues {
                     let config = self.inner.config.get();
                     let age_max = seconds(config.topic_route_service_cache_expired_seconds);

@@ -62,7 +62,7 @@ impl MessageService {
         };
         let result = tokio::select! {
             biased;
-            result = self.store(&request) => result,
+            result = self.store(&request, false) => result,
             () = abandoned => return,
         };
         match result {

@@ -10,12 +10,13 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use waybill_protocol::deduplication::UNCHECKED;
+use waybill_protocol::internal::job_queue::HAS_OTHER_BROKERS;
 use waybill_protocol::{
     deduplication::SENDER,
     message::{BatchItem, encode_batch, java_hash},
     remoting::{
         Command, SendMessageRequestHeader, SendMessageResponseHeader,
-        codes::{request, response},
+        codes::{own, request, response},
     },
 };
 
@@ -44,12 +45,24 @@ impl MessageService {
     /// retryable error. After `Timeout` or `Unavailable` the messages may have been stored.
     pub async fn send(&self, request: SendRequest) -> Result<SendResult, BackendError> {
         // Boxed, because the futures of all callers would otherwise be copied at this size.
-        Box::pin(self.store(&request)).await
+        Box::pin(self.store(&request, false)).await
     }
 
-    pub(super) async fn store(&self, request: &SendRequest) -> Result<SendResult, BackendError> {
-        let command = command(request)?;
+    /// With `is_once`, no message is stored whose id a broker knows, or may know.
+    pub(crate) async fn store(
+        &self,
+        request: &SendRequest,
+        is_once: bool,
+    ) -> Result<SendResult, BackendError> {
+        let mut command = command(request)?;
         let mut route = self.route(&request.topic).await?;
+        if is_once {
+            // An older broker would ignore a field, but rejects a code.
+            command.code = own::SEND_ONCE;
+            if route.brokers.len() > 1 || route.is_partial {
+                command.ext.set(HAS_OTHER_BROKERS, "true");
+            }
+        }
         if request.message_group.is_some() && route.group_queues().is_none() {
             route = Box::pin(self.inner.routes.refreshed_topic(&request.topic)).await?;
         }

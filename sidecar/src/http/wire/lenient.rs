@@ -82,7 +82,7 @@ fn fields(json: &str) -> Result<Map<String, Value>> {
                 let wrong = || Error::custom(format!("{name} is not a whole number from 0"));
                 whole(&text(value)?).ok_or_else(wrong)?.into()
             }
-            "count" | "retry" => serde_json::from_str(value)?,
+            "count" | "retry" | "once" => serde_json::from_str(value)?,
             _ => text(value)?.into(),
         };
         fields.insert(name, value);

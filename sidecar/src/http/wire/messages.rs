@@ -53,9 +53,18 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("format" = "int64"))]
     pub expire_at: Option<u64>,
-    /// An id of the caller's choice, for a topic that deduplicates by id.
+    /// An id of the caller's choice, for `once` or a topic that deduplicates by id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_id: Option<String>,
+    /// If true, nothing is stored if a broker knows the id, or cannot be asked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub once: Option<bool>,
+    /// The tenant, with which the others share the workers fairly. It is the property `tenant`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tenant: Option<String>,
+    /// A job queue has one unfinished job with this key. It is the property `uniqueKey`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unique_key: Option<String>,
     /// The fields of an earlier send, if this is the copy of a printed message.
     #[serde(skip)]
     pub copied_fields: Vec<&'static str>,

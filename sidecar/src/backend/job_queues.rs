@@ -1,0 +1,95 @@
+//! Finds and creates the parts of a job queue on all brokers.
+
+use futures::future::join_all;
+use waybill_protocol::internal::job_queue::{
+    Definition, Parts, QueueRequest, is_queue_group, is_queue_topic,
+};
+use waybill_protocol::remoting::codes::response;
+
+use super::error::{BackendError, Subject, from_response, unreadable};
+use super::service::MessageService;
+
+/// What the brokers have under one name.
+pub(crate) struct QueueSurvey {
+    /// The brokers that have responded, in the same order at every sidecar. There is at least one.
+    pub(crate) brokers: Vec<String>,
+    /// One for each of them.
+    pub(crate) parts: Vec<Parts>,
+    /// The error of another broker.
+    pub(crate) silent: Option<BackendError>,
+}
+
+impl MessageService {
+    /// Asks all brokers, past the caches.
+    pub(crate) async fn survey_queue(&self, name: &str) -> Result<QueueSurvey, BackendError> {
+        let cluster = self.inner.routes.cluster().await?;
+        let request = QueueRequest::Find(name.to_owned());
+        let mut calls = Vec::new();
+        for broker in &cluster.brokers {
+            calls.push(self.queue_request(&broker.broker_name, name, &request));
+        }
+        let results = join_all(calls).await;
+        let (mut brokers, mut parts, mut silent) = (Vec::new(), Vec::new(), cluster.silent.clone());
+        for (broker, result) in cluster.brokers.iter().zip(results) {
+            match result {
+                Ok(found) => {
+                    brokers.push(broker.broker_name.clone());
+                    parts.push(found);
+                }
+                Err(error) if error.is_retryable() => silent = Some(error),
+                Err(error) => return Err(error),
+            }
+        }
+        if brokers.is_empty() {
+            let none = || BackendError::Unavailable("there is no broker".to_owned());
+            return Err(silent.unwrap_or_else(none));
+        }
+        Ok(QueueSurvey { brokers, parts, silent })
+    }
+
+    /// Sends a request about the job queue `name` to one broker.
+    pub(crate) async fn queue_request(
+        &self,
+        broker: &str,
+        name: &str,
+        request: &QueueRequest,
+    ) -> Result<Parts, BackendError> {
+        let answer = self.call(broker, name, request.command(), self.request_timeout()).await?;
+        match answer.code {
+            response::SUCCESS => answer.json().map_err(unreadable),
+            _ => Err(from_response(&answer, Subject::topic(name))),
+        }
+    }
+
+    /// Returns whether the cached settings of a group are those of a job queue.
+    pub(crate) fn is_queue_group(&self, group: &str) -> bool {
+        self.inner.groups.peek(group).is_some_and(|it| is_queue_group(&it.attributes))
+    }
+
+    /// Reports a topic as missing unless it is a job queue, even if a send would create it.
+    pub(crate) async fn require_queue(&self, name: &str) -> Result<(), BackendError> {
+        for _cached_then_current in 0..2 {
+            if is_queue_topic(&self.topic_config(name).await?.attributes) {
+                return Ok(());
+            }
+            // The queue may be created through another sidecar.
+            self.inner.routes.forget_unless(name, |_| false);
+            self.inner.topics.forget_unless(name, |_| false);
+            self.inner.groups.forget_unless(name, |it| is_queue_group(&it.attributes));
+        }
+        Err(BackendError::TopicNotFound(name.to_owned()))
+    }
+
+    /// Forgets what was cached before a job queue came to exist on this many brokers.
+    pub(crate) fn refresh_queue(&self, Definition { topic, group }: &Definition, brokers: usize) {
+        let name = &topic.topic_name;
+        self.inner.routes.forget_unless(name, |route| {
+            let has_queue =
+                route.queues.iter().filter(|it| it.read_queue_nums == topic.read_queue_nums);
+            has_queue.count() >= brokers
+        });
+        self.inner.topics.forget_unless(name, |known| known == topic);
+        self.inner.groups.forget_unless(name, |known| known == group);
+        self.inner.expiring_readers.forget_unless(name, |known| *known == Some(true));
+    }
+}

@@ -1,0 +1,107 @@
+//! The calls about job queues.
+
+use hyper::StatusCode;
+use hyper::header::HeaderName;
+use serde_json::{Map, Value};
+use waybill_protocol::internal::job_queue::{Difference, FIELDS, Settings, check_name};
+
+use super::body::parse;
+use super::call::Call;
+use super::errors::{Failure, Reply, json};
+use super::routes::{Operation, decode};
+use super::wire::{OpenedQueue, Queue, QueueSettings, SettingDifference};
+use crate::messaging::job_queues::{OpenQueue, QueueError};
+
+/// With the value `true`, a send or receive is for a job queue, and never creates a plain topic.
+const REQUIRED: HeaderName = HeaderName::from_static("waybill-queue");
+
+pub(super) fn is_required(call: &Call<'_>) -> bool {
+    use Operation::{Receive, Send, SendBatch, SendRaw};
+    matches!(call.target.route.operation, Send | SendBatch | SendRaw | Receive)
+        && call.head.headers.get(REQUIRED).is_some_and(|value| value == "true")
+}
+
+pub(super) async fn require(call: &Call<'_>) -> Result<(), Failure> {
+    Ok(call.core.require_queue(&call.caller(), &name(call)?).await?)
+}
+
+pub(super) async fn open(call: &Call<'_>) -> Reply {
+    let (name, settings) = (name(call)?, settings(&call.body)?);
+    let opened = call.core.open_queue(&call.caller(), &name, &settings).await;
+    let OpenQueue { group, is_new, mut warnings } =
+        opened.map_err(|error| failure(error, &name, &settings))?;
+    let differences = settings.differences(&group);
+    warnings.extend(Difference::explain(&name, &differences));
+    let convert = |Difference { field, requested, actual }| SettingDifference {
+        setting: field.name.to_owned(),
+        requested,
+        actual,
+    };
+    Ok(json(&OpenedQueue {
+        name: decode(call.target.topic)?.into_owned(),
+        created: is_new,
+        paused: !group.consume_enable,
+        settings: QueueSettings(Settings::of(&group)),
+        command: Difference::command(&name, &differences),
+        differences: unless_empty(differences.into_iter().map(convert).collect()),
+        warnings: unless_empty(warnings),
+    }))
+}
+
+pub(super) async fn describe(call: &Call<'_>) -> Reply {
+    let name = name(call)?;
+    let found = call.core.describe_queue(&call.caller(), &name).await;
+    let (queue, counted) = found.map_err(|error| failure(error, &name, &Settings::default()))?;
+    Ok(json(&Queue {
+        name: decode(call.target.topic)?.into_owned(),
+        paused: !queue.group.consume_enable,
+        settings: QueueSettings(Settings::of(&queue.group)),
+        counts: counted.counts.into(),
+        approximate: counted.approximate.then_some(true),
+        unavailable: unless_empty(counted.unavailable.into_iter().map(Into::into).collect()),
+    }))
+}
+
+fn unless_empty<T>(items: Vec<T>) -> Option<Vec<T>> {
+    (!items.is_empty()).then_some(items)
+}
+
+fn name(call: &Call<'_>) -> Result<String, Failure> {
+    let name = call.topic()?;
+    check_name(&name).map_err(|why| Failure::new(StatusCode::BAD_REQUEST, "ILLEGAL_TOPIC", why))?;
+    Ok(name)
+}
+
+fn settings(body: &[u8]) -> Result<Settings, Failure> {
+    let mut settings = Settings::default();
+    for (name, value) in parse::<Map<String, Value>>(body)? {
+        let Some(field) = FIELDS.iter().find(|field| field.name == name) else {
+            let known: Vec<_> = FIELDS.iter().map(|field| field.name).collect();
+            return Err(Failure::unknown_field(&name, &known));
+        };
+        if !value.is_null() {
+            settings.set(field, &value).map_err(Failure::invalid)?;
+        }
+    }
+    Ok(settings)
+}
+
+fn failure(error: QueueError, name: &str, settings: &Settings) -> Failure {
+    match error {
+        QueueError::NotFound => {
+            let mut command = format!("waybill queue create {name}");
+            for (field, value) in settings.rows() {
+                match value.as_bool() {
+                    Some(false) => {}
+                    Some(true) => command.extend([" --", field.option]),
+                    None => command += &format!(" --{} {}", field.option, field.typed(value)),
+                }
+            }
+            let text = format!("the job queue {name} does not exist; create it with `{command}`");
+            Failure::new(StatusCode::NOT_FOUND, "QUEUE_NOT_FOUND", text)
+        }
+        QueueError::Plain(text) => Failure::new(StatusCode::CONFLICT, "NOT_A_JOB_QUEUE", text),
+        QueueError::Invalid(text) => Failure::invalid(text),
+        QueueError::Other(problem) => problem.into(),
+    }
+}
