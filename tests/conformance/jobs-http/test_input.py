@@ -3,7 +3,7 @@
 import json
 import time
 
-from caller import Cluster, Queue
+from caller import Cluster, Queue, codes
 from harness.command import WAYBILL, attempt, run, running, waybill
 from harness.waiting import until
 
@@ -19,7 +19,7 @@ def send_command(cluster, topic, *options, line=""):
 
 
 def test_one_reader(cluster: Cluster) -> None:
-    """A single send, a list and --json-lines store the same job, with the same warning."""
+    """A single send, a list and --json-lines store the same job, or only a line is taken."""
     queue = Queue(cluster, "q", "--type mixed")
     for fields, stored, warning in (
         (f'"body": {WRITTEN}', {"body": WRITTEN}, ""),
@@ -28,20 +28,32 @@ def test_one_reader(cluster: Cluster) -> None:
         ('"body": [], "properties": [], "delayMs": 1.0', {"body": "[]"}, ""),
         ('"body": "x", "messageId": "order-17"', {"messageId": "order-17"}, ""),
         ('"body": "x", "keys": ["my film"]', {"keys": ["my", "film"]}, "space"),
+        ('"body": "x", "keys": [""]', {"keys": []}, "empty"),
+        ('"body": "x", "properties": {"WAYBILL_DEADLINE": "1"}', {"body": "x"}, "1970"),
         ('"body": "x", "bodyBase64": "eQ=="', {"body": "y"}, "body has no effect"),
         ('"body": "x", "messageGroup": "m", "priority": "1"', {"messageGroup": "m"}, "priority"),
     ):
         line = f"{{{fields}}}"
-        single = queue.sidecar.call(queue.messages, line.encode())
-        listed = f'{{"messages": [{line}]}}'.encode()
-        (entry,) = queue.sidecar.call(queue.messages, listed)["results"]
-        warned = ["".join(answer.get("warnings", [])) for answer in (single, entry)]
-        for said in [*warned, send_command(cluster, "q", "--json-lines", line=line)]:
-            assert warning in said and bool(said) == bool(warning), (line, said)
+        for body in (line, f'{{"messages": [{line}]}}'):
+            answer = queue.sidecar.call(queue.messages, body.encode(), 400 if warning else 200)
+            assert codes([answer]) == ["BAD_REQUEST" if warning else "OK"], line
+        said = send_command(cluster, "q", "--json-lines", line=line)
+        assert warning in said and bool(said) == bool(warning), (line, said)
+        for _ in range(1 if warning else 3):
             (job,) = queue.receive()
             assert job == job | stored, line
             queue.report("ack", job)
-    assert queue.send(messageId="printed", topic="earlier") != "printed"
+    for fields, code in (
+        ({"messageId": "printed", "topic": "earlier"}, "BAD_REQUEST"),
+        ({"messageId": ""}, "ILLEGAL_MESSAGE_ID"),
+        ({"messageGroup": "m", "properties": {"__SHARDINGKEY": "m"}},
+         "ILLEGAL_MESSAGE_PROPERTY_KEY"),
+    ):
+        job = {"body": "x", **fields}
+        assert codes([queue.sidecar.call(queue.messages, job, 400)]) == [code]
+        send_command(cluster, "q", "--json-lines", line=json.dumps(job))
+    results = queue.send_list([{"body": "x", "messageId": " "}, {"body": "x"}])
+    assert codes(results) == ["ILLEGAL_MESSAGE_ID", "OK"]
     send_command(cluster, "q", "--json-lines", line='{"body":1,"messageId":"l","delayMs":600000}')
     assert queue.status("l")["state"] == "scheduled"
 

@@ -8,9 +8,12 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 use tokio::sync::mpsc;
 use waybill_ops::clock;
-use waybill_protocol::expiry::DEADLINE;
+use waybill_protocol::expiry::{DEADLINE, parse_deadline};
+use waybill_protocol::message::properties::SHARDING_KEY;
 use waybill_sidecar::http::NewJob;
 use waybill_sidecar::http::wire::{Lenient as _, Message};
+
+use crate::client::JobOptions;
 
 /// Maximum size of a body or a line. The server's own limit defaults to 4 MiB.
 pub(super) const BODY_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -23,6 +26,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 pub(super) struct JsonOptions {
     pub(super) delay: Option<Duration>,
     pub(super) has_expiry: bool,
+    pub(super) is_once: bool,
 }
 
 /// The parts of a message that a line gives.
@@ -37,6 +41,7 @@ pub(super) struct Content {
     pub(super) priority: Option<i32>,
     pub(super) lite_topic: Option<String>,
     pub(super) due_ms: Option<i64>,
+    pub(super) options: JobOptions,
     /// Whether the line may be a printed message, which has fields of an earlier send.
     pub(super) is_copy: bool,
     pub(super) warnings: Vec<String>,
@@ -137,21 +142,64 @@ fn from_json(object: &str, options: JsonOptions) -> Result<Content, String> {
         // The line's expiry counts from the end of the option's delay.
         fields.delay_ms = options.delay.and_then(|delay| delay.as_millis().try_into().ok());
     }
+    fields.once = fields.once.or(Some(options.is_once));
+    let mut warnings = drop_ineffective(&mut fields);
+    // The reader would reject some values of these, which lines have always been allowed.
+    let mut keys = fields.keys.take().unwrap_or_default();
+    if keys.iter().any(|key| key.is_empty() || key.contains(' ')) {
+        warnings.push("keys are split at each space, and an empty one has no effect".to_owned());
+    }
+    let deadline = fields.properties.as_mut().and_then(|it| it.remove(DEADLINE));
     // Even an empty text replaces the value of an option.
     let [tag, message_group, lite_topic] =
-        [&fields.tag, &fields.message_group, &fields.lite_topic].map(Clone::clone);
-    let NewJob { message, warnings } = NewJob::new(fields, clock::now_ms())?;
+        [fields.tag.take(), fields.message_group.take(), fields.lite_topic.take()];
+    let NewJob { mut message, has_unique_key } = NewJob::new(fields, clock::now_ms())?;
+    message.keys.retain(|key| !keys.contains(key));
+    keys.append(&mut message.keys);
+    if let Some(deadline) = deadline {
+        if parse_deadline(&deadline).is_none() {
+            let why = "it is not in milliseconds since 1970";
+            warnings.push(format!("{DEADLINE} has no effect: {why}"));
+        }
+        message.user_properties.entry(DEADLINE.to_owned()).or_insert(deadline);
+    }
     Ok(Content {
         id: Some(message.message_id).filter(|id| !id.is_empty()),
         body: message.body,
         tag,
-        keys: message.keys,
+        keys,
         properties: message.user_properties,
         message_group,
         priority: message.priority,
         lite_topic,
         due_ms: message.due_ms.filter(|_| has_due_time),
+        options: JobOptions { is_once: message.is_once, has_unique_key },
         is_copy,
         warnings,
     })
+}
+
+/// Removes the fields that others overrule, or that a copy does not keep. Returns warnings.
+fn drop_ineffective(job: &mut Message) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let is_printed = !std::mem::take(&mut job.copied_fields).is_empty();
+    // A printed message has a binary body in both forms, and its message group as a property too.
+    if job.body_base64.is_some() && job.body.take().is_some() && !is_printed {
+        warnings.push("body has no effect beside bodyBase64".to_owned());
+    }
+    if let (Some(properties), Some(_)) = (&mut job.properties, &job.message_group) {
+        properties.remove(SHARDING_KEY);
+    }
+    if job.message_group.as_ref().is_some_and(|it| !it.is_empty()) && job.priority.take().is_some()
+    {
+        warnings.push("priority has no effect beside messageGroup".to_owned());
+    }
+    if job.message_id.take_if(|id| id.trim().is_empty()).is_some() {
+        warnings.push("a blank messageId has no effect".to_owned());
+    }
+    // With once, a copy keeps its id, so that the copying can be repeated.
+    if is_printed && job.once != Some(true) {
+        job.message_id = None;
+    }
+    warnings
 }

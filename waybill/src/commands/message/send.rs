@@ -5,10 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::builder::NonEmptyStringValueParser;
 use waybill_ops::clock;
 use waybill_protocol::deduplication::{REPEAT_STATUS, UNCHECKED_STATUS};
 use waybill_protocol::expiry::DEADLINE;
 use waybill_protocol::grpc::v2;
+use waybill_protocol::internal::job_queue::{TENANT, UNIQUE_KEY};
 use waybill_protocol::job::{JobName, TRACESTATE};
 use waybill_protocol::recall::RecallHandle;
 use waybill_sidecar::messaging::IGNORED_DEADLINE;
@@ -17,12 +19,13 @@ use super::client::Endpoint;
 use super::lines::{BODY_BYTES_MAX, Content};
 use super::send_lines;
 use super::status::JobQuery;
-use crate::client::{Client, MessageIds, Session, resource};
+use crate::client::{Client, JobOptions, MessageIds, Session, resource};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::{names, quantity, timestamp};
 
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("waits").args(["wait", "follow"]).multiple(true))]
 pub(crate) struct SendArgs {
     #[command(flatten)]
     pub(super) endpoint: Endpoint,
@@ -40,8 +43,8 @@ pub(crate) struct SendArgs {
     lines: bool,
     /// Like --lines, with a JSON object per line, as for a send over HTTP: body or bodyBase64, and
     /// optionally tag, keys, properties, messageGroup, priority, liteTopic, delayMs, deliverAt,
-    /// expireAfterMs, expireAt and messageId. `waybill message tail --output json` writes such
-    /// lines
+    /// expireAfterMs, expireAt, tenant, uniqueKey, messageId and once. `waybill message tail
+    /// --output json` writes such lines
     #[arg(long, group = "by_line", conflicts_with_all = ["body", "lines"])]
     pub(super) json_lines: bool,
     /// Send lines with different keys, message groups or lite topics at the same time. Lines behind
@@ -51,11 +54,14 @@ pub(crate) struct SendArgs {
     /// Wait until --group has ended the job, print its result, and exit with its outcome
     #[arg(long, requires = "group", conflicts_with_all = ["lines", "json_lines"])]
     wait: bool,
+    /// Like --wait, and show the state and the progress on standard error meanwhile
+    #[arg(long, requires = "group", conflicts_with_all = ["lines", "json_lines"])]
+    follow: bool,
     /// The consumer group to wait for
-    #[arg(long, requires = "wait", value_parser = names::group)]
+    #[arg(long, requires = "waits", value_parser = names::group)]
     group: Option<String>,
     /// Stop waiting after this time, with exit code 75. The job goes on
-    #[arg(long, requires = "wait", value_name = "DURATION", value_parser = quantity::duration)]
+    #[arg(long, requires = "waits", value_name = "DURATION", value_parser = quantity::duration)]
     timeout: Option<Duration>,
     /// A tag that consumers can filter by
     #[arg(long)]
@@ -85,6 +91,15 @@ pub(crate) struct SendArgs {
     /// The message id, by which a topic with deduplication recognises a repeated command
     #[arg(long, value_name = "MESSAGE_ID", conflicts_with_all = ["lines", "json_lines"])]
     id: Option<String>,
+    /// Store nothing if a broker knows the --id, or a line's messageId; fail if one cannot be asked
+    #[arg(long, conflicts_with = "lines")]
+    pub(super) once: bool,
+    /// The job's tenant. The tenants of a job queue share its workers fairly
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    tenant: Option<String>,
+    /// Store nothing while the job queue has an unfinished job with this key
+    #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
+    pub(super) unique_key: Option<String>,
 }
 
 impl SendArgs {
@@ -99,6 +114,10 @@ pub(super) async fn send(args: SendArgs, format: Format) -> Result<(), Failure> 
     if args.lines || args.json_lines {
         return send_lines::run(&args, format).await;
     }
+    if args.once && args.id.is_none() {
+        return Err(Failure::usage("--once needs an id to recognise a repeat").hint("--id ID"));
+    }
+    let options = JobOptions { is_once: args.once, has_unique_key: args.unique_key.is_some() };
     let content = Content { body: body(&args)?, ..Content::default() };
     let client = Client::connect(&args.endpoint.endpoint, "send", 0).await?;
     let session = Session::producer(&client, &args.topic).await?;
@@ -113,13 +132,13 @@ pub(super) async fn send(args: SendArgs, format: Format) -> Result<(), Failure> 
         .as_ref()
         .and_then(|system| system.delivery_timestamp.as_ref())
         .map(millis);
-    let results = client.send(vec![message]).await?;
+    let (result, warnings) = client.send_job(message, options).await?;
     session.close().await?;
-    let Some(result) = results.into_iter().next() else {
+    let Some(result) = result else {
         return Err(Failure::failed("the server answered OK, but without a message id"));
     };
     note_unchecked("the message", &result);
-    if let Some(warning) = deadline_warning(&result) {
+    for warning in deadline_warning(&result).map(str::to_owned).iter().chain(&warnings) {
         output::note(warning);
     }
     if is_repeat(&result, &id) {
@@ -128,8 +147,14 @@ pub(super) async fn send(args: SendArgs, format: Format) -> Result<(), Failure> 
     if let Some(group) = &args.group {
         let (id, topic) = (&result.message_id, &args.topic);
         output::progress(format, &format!("sent {id} to {topic}, waiting for {group}"));
-        let query =
-            JobQuery { client: &client, topic, group, name: JobName::Id(id), with_message: false };
+        let query = JobQuery {
+            client: &client,
+            topic,
+            group,
+            name: JobName::Id(id),
+            with_message: false,
+            follow: args.follow,
+        };
         return query.print_result(args.timeout, format).await;
     }
     if !result.recall_handle.is_empty() {
@@ -149,7 +174,8 @@ pub(super) async fn send(args: SendArgs, format: Format) -> Result<(), Failure> 
             )
         });
     }
-    let printed = serde_json::json!({"messageId": result.message_id, "queueOffset": result.offset});
+    let offset = Some(result.offset).filter(|_| !options.need_http());
+    let printed = serde_json::json!({"messageId": result.message_id, "queueOffset": offset});
     output::print(format, &printed, |_json| format!("sent {} to {}", result.message_id, args.topic))
 }
 
@@ -163,7 +189,7 @@ pub(super) fn is_repeat(result: &v2::SendResultEntry, id: &str) -> bool {
 pub(super) fn note_repeat(subject: &str, result: &v2::SendResultEntry, topic: &str) {
     output::note(&format!(
         "{subject} was not stored: it is a repeat of {} within the deduplication window of \
-         {topic}, or while that job has its unique key",
+         {topic}, or while that job has its unique key or, with once, its id",
         result.message_id
     ));
 }
@@ -247,9 +273,11 @@ pub(super) fn message(args: &SendArgs, content: Content, message_id: String) -> 
     let trace_state = trace_context.as_ref().and_then(|_| trace_variable("TRACESTATE"));
     let trace_state = trace_state.map(|state| (TRACESTATE.to_owned(), state));
     let properties = trace_state.into_iter().chain(args.properties.iter().cloned()).chain(deadline);
+    let own = [(TENANT, &args.tenant), (UNIQUE_KEY, &args.unique_key)].into_iter();
+    let own = own.filter_map(|(name, value)| Some((name.to_owned(), value.clone()?)));
     v2::Message {
         topic: resource(&args.topic),
-        user_properties: properties.chain(content.properties).collect(),
+        user_properties: properties.chain(own).chain(content.properties).collect(),
         system_properties: Some(v2::SystemProperties {
             tag: content.tag.or_else(|| args.tag.clone()),
             keys: [args.keys.clone(), content.keys].concat(),

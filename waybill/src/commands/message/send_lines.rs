@@ -13,7 +13,7 @@ use super::lines;
 use super::send::{
     SendArgs, deadline_warning, input, is_repeat, message, note_repeat, note_unchecked,
 };
-use crate::client::{CallError, Client, MessageIds, Session};
+use crate::client::{CallError, Client, JobOptions, MessageIds, Session};
 use crate::failure::Failure;
 use crate::output::{self, Format};
 use crate::shutdown;
@@ -28,6 +28,7 @@ struct Line {
     id: String,
     /// Like a key, such an id may choose the broker.
     has_own_id: bool,
+    options: JobOptions,
     message: v2::Message,
 }
 
@@ -48,7 +49,9 @@ impl Round {
     /// Adds a line, or returns it if it must wait for this round.
     fn add(&mut self, line: Line) -> Option<Line> {
         let system = line.message.system_properties.clone().unwrap_or_default();
-        let is_plain = system.message_type() == v2::MessageType::Normal && !line.has_own_id;
+        let is_plain = system.message_type() == v2::MessageType::Normal
+            && !line.has_own_id
+            && !line.options.need_http();
         let fits_batch = is_plain && self.batch_keys.as_ref() == Some(&system.keys);
         let names = system.keys.iter().chain(&system.message_group).chain(&system.lite_topic);
         let names = names.chain(line.has_own_id.then_some(&system.message_id));
@@ -87,7 +90,11 @@ struct Sender<'a> {
 }
 
 pub(super) async fn run(args: &SendArgs, format: Format) -> Result<(), Failure> {
-    let json = lines::JsonOptions { delay: args.delay, has_expiry: args.expire_after.is_some() };
+    let json = lines::JsonOptions {
+        delay: args.delay,
+        has_expiry: args.expire_after.is_some(),
+        is_once: args.once,
+    };
     let mut chunks = lines::read(input(args)?, args.json_lines.then_some(json));
     let client = Client::connect(&args.endpoint.endpoint, "send", 0).await?;
     let session = Session::producer(&client, &args.topic).await?;
@@ -161,8 +168,10 @@ impl Sender<'_> {
                     content.warnings.iter().for_each(|warning| self.warn_once(number, warning));
                     let has_own_id = content.id.is_some();
                     let id = content.id.take().unwrap_or_else(|| self.ids.next());
+                    let mut options = content.options;
+                    options.has_unique_key |= self.args.unique_key.is_some();
                     let message = message(self.args, content, id.clone());
-                    next = round.add(Line { number, id, has_own_id, message });
+                    next = round.add(Line { number, id, has_own_id, options, message });
                 }
                 Err(reason) => {
                     self.send(&round).await?;
@@ -211,11 +220,15 @@ impl Sender<'_> {
 
     async fn send_each(&mut self, lines: &[Line]) -> Result<(), Failure> {
         let client = self.client;
-        let answers = join_all(lines.iter().map(|it| client.send(vec![it.message.clone()]))).await;
+        let answers =
+            join_all(lines.iter().map(|it| client.send_job(it.message.clone(), it.options))).await;
         let mut failures = Vec::new();
         for (line, answer) in lines.iter().zip(answers) {
             match answer {
-                Ok(results) => self.record(line, results.first()),
+                Ok((result, warnings)) => {
+                    warnings.iter().for_each(|warning| self.warn_once(line.number, warning));
+                    self.record(line, result.as_ref());
+                }
                 Err(error) => failures.push((line.number, error)),
             }
         }

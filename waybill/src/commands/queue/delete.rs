@@ -1,0 +1,58 @@
+//! `waybill queue delete`.
+
+use futures::future::join_all;
+use waybill_admin::{groups, topics};
+use waybill_protocol::internal::jobs::JobCounts;
+use waybill_protocol::job::results;
+use waybill_protocol::names::{dlq_topic, retry_topic_of_group};
+
+use super::{DeleteArgs, find_all, is_absent, missing, show};
+use crate::broker::Broker;
+use crate::commands::consent::on_brokers;
+use crate::failure::Failure;
+use crate::output::{self, Format};
+
+pub(super) async fn run(args: &DeleteArgs, format: Format) -> Result<(), Failure> {
+    let (name, brokers, consent) = (&args.queue.name, args.queue.address.brokers(), args.consent);
+    if is_absent(&find_all(&brokers, name).await?) {
+        return Err(missing(name));
+    }
+    let mut counts = JobCounts::default();
+    for broker in &brokers {
+        counts.add(&show::count(broker, name).await?.0);
+    }
+    let unfinished = counts.scheduled + counts.waiting + counts.running + counts.retrying;
+    let loss = format!(
+        "{}, with {unfinished} unfinished and {} failed jobs, and all results",
+        on_brokers(brokers.len()),
+        counts.failed
+    );
+    if counts != JobCounts::default() {
+        consent.ask(format, &format!("Delete job queue {name}{loss}?")).await?;
+    }
+    if !consent.dry_run {
+        // All at once, because a broker that lacks the queue copies it from one that has it.
+        for deleted in join_all(brokers.iter().map(|broker| delete(broker, name))).await {
+            deleted.map_err(|failure| failure.after("partly deleted, so repeat the command"))?;
+        }
+        if !is_absent(&find_all(&brokers, name).await?) {
+            let text = format!("the jobs are deleted, but a client has created {name} again");
+            return Err(Failure::failed(text).hint("stop its workers and senders first"));
+        }
+    }
+    let result = consent.outcome("deleted");
+    let printed = serde_json::json!({
+        "queue": name, "result": result, "dryRun": consent.dry_run, "counts": counts,
+    });
+    output::print(format, &printed, |_json| format!("job queue {name} {result}{loss}"))
+}
+
+/// The group goes last, so that a repeated command still finds the queue.
+async fn delete(broker: &Broker, name: &str) -> Result<(), Failure> {
+    for topic in
+        [name.to_owned(), dlq_topic(name), results::topic(name), retry_topic_of_group(name)]
+    {
+        broker.ask(topics::delete(&topic, false)).await?;
+    }
+    broker.ask(groups::delete(name)).await
+}

@@ -1,0 +1,112 @@
+//! `waybill queue`.
+
+mod change;
+mod delete;
+mod settings;
+mod show;
+
+use waybill_admin::queues;
+use waybill_protocol::internal::job_queue::{Parts, check_name};
+
+use self::change::Change;
+use self::settings::SettingArgs;
+pub(crate) use self::settings::setting_rows;
+use super::consent::Consent;
+use crate::broker::{Address, Broker};
+use crate::failure::Failure;
+use crate::output::Format;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Create a job queue, or complete it on the brokers that lack it
+    Create(ChangeArgs),
+    /// List the job queues, with the number of their jobs
+    List(ListArgs),
+    /// Show the settings of a job queue, and the number of its jobs in each state
+    Describe(NameArgs),
+    /// Change the settings that are named; the value default restores a default
+    #[command(mut_arg("ordered", |option| option.hide(true)))]
+    Update(ChangeArgs),
+    /// Give workers no new job; running jobs and sends go on
+    Pause(NameArgs),
+    /// End a pause
+    Resume(NameArgs),
+    /// Delete a job queue with all its jobs and results
+    Delete(DeleteArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    address: Address,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct NameArgs {
+    #[command(flatten)]
+    address: Address,
+    /// The job queue
+    #[arg(value_name = "QUEUE", value_parser = queue_name)]
+    name: String,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ChangeArgs {
+    #[command(flatten)]
+    queue: NameArgs,
+    #[command(flatten)]
+    settings: SettingArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    queue: NameArgs,
+    #[command(flatten)]
+    consent: Consent,
+}
+
+impl Command {
+    pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
+        let (change, queue) = match &self {
+            Self::List(args) => return show::list(&args.address, format).await,
+            Self::Describe(queue) => return show::describe(queue, format).await,
+            Self::Delete(args) => return delete::run(args, format).await,
+            Self::Create(args) => (Change::Create(&args.settings.0), &args.queue),
+            Self::Update(args) => (Change::Update(&args.settings.0), &args.queue),
+            Self::Pause(queue) => (Change::Pause, queue),
+            Self::Resume(queue) => (Change::Resume, queue),
+        };
+        change.run(queue, format).await
+    }
+}
+
+fn queue_name(text: &str) -> Result<String, String> {
+    check_name(text).map(|()| text.to_owned())
+}
+
+/// Returns a broker's parts of a job queue, and fails for a plain topic or group.
+async fn find(broker: &Broker, name: &str) -> Result<Parts, Failure> {
+    let parts = broker.ask(queues::find(name)).await?;
+    parts.check(&broker.address).map_err(Failure::failed)?;
+    Ok(parts)
+}
+
+/// Asks every broker, so that a command changes none unless all respond.
+async fn find_all(brokers: &[Broker], name: &str) -> Result<Vec<Parts>, Failure> {
+    let mut all = Vec::new();
+    for broker in brokers {
+        all.push(find(broker, name).await?);
+    }
+    Ok(all)
+}
+
+fn is_absent(all: &[Parts]) -> bool {
+    all.iter().all(|parts| parts.topic.is_none() && parts.group.is_none())
+}
+
+fn missing(name: &str) -> Failure {
+    Failure::failed(format!("the job queue {name} does not exist"))
+        .absent()
+        .hint("waybill queue list")
+}
