@@ -36,8 +36,8 @@ pub struct Facts {
     pub may_dead_letter: bool,
     /// Present if the receiving client is just back from an outage.
     pub spared: Option<Box<SparedJobs>>,
-    /// Whether the receiving client keeps failing, and must leave a job's last retry to others.
-    pub spares_last_retries: bool,
+    /// The time for which the receiving client, after its failures, leaves a last retry to others.
+    pub head_start_ms: Option<i64>,
 }
 
 impl Facts {
@@ -65,7 +65,7 @@ impl Default for Facts {
             max_attempts: u32::MAX,
             may_dead_letter: true,
             spared: None,
-            spares_last_retries: false,
+            head_start_ms: None,
         }
     }
 }
@@ -207,11 +207,6 @@ impl Allowance {
                     return Err(Blocked::Suspect);
                 }
                 if !lease.is_exhausted(facts.max_attempts) {
-                    if facts.spares_last_retries
-                        && lease.counted() >= facts.max_attempts.saturating_sub(1).max(1)
-                    {
-                        return Err(Blocked::FailingWorker);
-                    }
                     holder_max = holder_max.min(lease.next_load_limit(facts.max_attempts));
                 } else if !facts.may_dead_letter {
                     return Err(Blocked::StoreUnavailable);
@@ -244,6 +239,13 @@ impl Allowance {
         }
         if load.holder.leased >= holder_max {
             return Err(Blocked::Suspect);
+        }
+        if let (Some(head_start_ms), Candidate::Row(lease)) = (facts.head_start_ms, candidate)
+            && lease.counted() >= facts.max_attempts.saturating_sub(1).max(1)
+            && !lease.is_exhausted(facts.max_attempts)
+            && queue.clock_ms().saturating_sub(lease.deadline_ms()) < head_start_ms
+        {
+            return Err(Blocked::FailingWorker);
         }
         Ok(())
     }

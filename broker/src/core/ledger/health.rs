@@ -4,6 +4,9 @@
 //! retry that fails says more about its job, so it does not count. Beside a member that is not
 //! failing, such a worker gets one *trial* job at a time, after growing pauses. Without one, a
 //! pause would save no job and only prolong a run of bad ones.
+//!
+//! Until then, the worker would use up the retries of its first few jobs. So from its first failure
+//! on, it takes a job's last retry only if it finds nothing else and no other member comes for it.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +16,9 @@ use super::types::Lease;
 const FAILED_JOBS_MIN: u32 = 5;
 /// The pause by the number of failed trials. The first are short, as chance causes streaks too.
 const PAUSES_MS: [i64; 6] = [0, 250, 1_000, 4_000, 16_000, 30_000];
+/// The time for an idle member to receive a last retry. A worker that is probably sound must not
+/// idle for much longer beside a job.
+const HEAD_START_MS: i64 = 300;
 /// A job that runs this much longer than twice the slowest failure counts as a success. A healthy
 /// worker would otherwise have one slot for as many hours as its trial takes.
 const OUTLASTED_MS: i64 = 10_000;
@@ -38,13 +44,27 @@ impl Streak {
     }
 }
 
-/// The limit on a receive of a failing worker.
+/// The limit on a receive of a worker with a streak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::core) enum Backoff {
+    /// It is not failing yet, and only avoids last retries.
+    Caution,
     /// It gets no job, because its pause or its trial has not ended.
     Wait,
     /// It gets one job. After a failed trial, that is no job's last retry.
-    Trial { spares_last_retries: bool },
+    Trial { follows_failed_trial: bool },
+}
+
+impl Backoff {
+    /// Returns the time for which a last retry that is due is left to other members.
+    pub(in crate::core) fn head_start_ms(self, may_find_other_job: bool) -> i64 {
+        match self {
+            Self::Caution | Self::Trial { follows_failed_trial: false } if !may_find_other_job => {
+                HEAD_START_MS
+            }
+            _ => i64::MAX,
+        }
+    }
 }
 
 /// The streaks by holder.
@@ -106,6 +126,11 @@ impl Streaks {
         }
     }
 
+    /// Returns the length of a holder's streak; 0 without one.
+    pub(in crate::core) fn length(&self, holder: u32) -> u32 {
+        self.0.get(&holder).map_or(0, |streak| streak.jobs)
+    }
+
     /// Returns the length of a holder's streak, if the holder is failing.
     pub(in crate::core) fn failed_jobs(&self, holder: u32) -> Option<u32> {
         self.0.get(&holder).filter(|streak| streak.is_failing()).map(|streak| streak.jobs)
@@ -136,7 +161,7 @@ impl Streaks {
         let streak = self.0.get(&holder).filter(|streak| streak.is_failing())?;
         let waits = now_ms < streak.failed_ms + PAUSES_MS.get(streak.failed_trials)?
             || running.any(|lease| lease.pop_time_ms >= streak.began_ms);
-        let spares_last_retries = streak.failed_trials > 0;
-        Some(if waits { Backoff::Wait } else { Backoff::Trial { spares_last_retries } })
+        let follows_failed_trial = streak.failed_trials > 0;
+        Some(if waits { Backoff::Wait } else { Backoff::Trial { follows_failed_trial } })
     }
 }

@@ -186,19 +186,19 @@ impl<'a> Picker<'a> {
         }
         match self.allowance.permits(queue, candidate, &self.load) {
             Ok(()) => Ok(()),
-            Err(reason) => Err(self.refuse(queue, reason)),
+            Err(reason) => Err(self.refuse(queue, candidate, reason)),
         }
     }
 
     #[cold]
-    fn refuse(&mut self, queue: &mut Queue, reason: Blocked) -> Refusal {
+    fn refuse(&mut self, queue: &mut Queue, candidate: Candidate<'_>, reason: Blocked) -> Refusal {
+        let is_suspect = matches!(candidate, Candidate::Row(lease) if lease.is_suspect());
         let is_in_flight = matches!(reason, Blocked::InFlight { .. });
         let is_about_queue = is_in_flight
             || self.allowance.facts.closed.is_some()
-            || matches!(
-                reason,
-                Blocked::Pulled | Blocked::RetryBacklog { .. } | Blocked::FailingWorker
-            );
+            || matches!(reason, Blocked::Pulled | Blocked::RetryBacklog { .. })
+            // Retries may be too many to pass over. Suspects are few, and the next may pass.
+            || (reason == Blocked::FailingWorker && !is_suspect);
         queue.limited |= is_in_flight;
         self.batch.note(reason);
         if is_about_queue {

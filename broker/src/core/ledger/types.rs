@@ -138,6 +138,8 @@ pub struct LeasedBatch {
     pub is_in_flight_limited: bool,
     /// Whether a limit of the group or of a key did, which any of the group's topics may lift.
     pub is_group_limited: bool,
+    /// Whether a message was refused because of the client's failures.
+    pub is_left_to_others: bool,
     /// The first of the reasons for which candidates were refused.
     pub blocked: Option<Blocked>,
     /// For a question, the level at which a pop would find a message.
@@ -155,11 +157,11 @@ impl LeasedBatch {
     pub(super) fn note(&mut self, reason: Blocked) {
         match reason {
             Blocked::InFlight { .. } => self.is_in_flight_limited = true,
+            Blocked::FailingWorker => self.is_left_to_others = true,
             // An ack or a deadline on this topic ends these waits.
             Blocked::MessageGroup
             | Blocked::StoreUnavailable
             | Blocked::Pulled
-            | Blocked::FailingWorker
             | Blocked::Suspect => {}
             _ => self.is_group_limited = true,
         }

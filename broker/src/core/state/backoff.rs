@@ -13,7 +13,6 @@ const REVIEW_MS: i64 = 100;
 /// A worker that keeps failing.
 #[derive(Clone, Copy)]
 pub(in crate::core) struct FailingWorker {
-    holder: u32,
     /// The jobs that it has failed in a row.
     pub(in crate::core) jobs: u32,
     /// Whether another member of the topic is not failing.
@@ -33,7 +32,7 @@ impl State {
         if now_ms - reviewed_ms >= REVIEW_MS {
             let ledger = of.open_ledger()?;
             of.health.update(|table| {
-                table.reviewed_ms = now_ms;
+                (table.reviewed_ms, table.soundest_holder) = (now_ms, None);
                 table.streaks.review(now_ms, ledger.leased(now_ms));
                 table.has_sound_member =
                     table.streaks.has_sound_holder(ledger.leased(now_ms)).then_some(true);
@@ -41,36 +40,67 @@ impl State {
         }
         of.health.update(|HealthTable { streaks, has_sound_member, .. }| {
             let jobs = streaks.failed_jobs(holder)?;
-            let is_sound = |id: &str| streaks.failed_jobs(self.holders.find(Some(id))).is_none();
             // The other members of a lite group may subscribe to other lite topics.
             let backs_off = of.lite.get().is_none()
                 && *has_sound_member.get_or_insert_with(|| {
-                    let name = &topic.config.topic_name;
-                    let readers = self.members.lock().readers(now_ms, &of.group_name, name);
-                    let stays = |id: &str| self.drains.find(of.group, Some(id)).is_none();
-                    readers.iter().any(|id| is_sound(id) && stays(id))
+                    let mut readers = self.staying_readers(of, &topic.config.topic_name);
+                    readers.any(|it| streaks.failed_jobs(it).is_none())
                 });
             if !backs_off {
                 streaks.record_common_failure(holder);
             }
-            Some(FailingWorker { holder, jobs, backs_off })
+            Some(FailingWorker { jobs, backs_off })
         })
     }
 
-    /// Returns the limit on a client's receive, with a lock to keep until the end of its pick.
+    /// Returns the limit on a client's receive, with any lock to keep until the end of its pick.
     #[cold]
     pub(in crate::core) fn backoff<'a>(
         &self,
         of: &'a GroupTopic,
         client: Option<&str>,
-    ) -> Option<(Backoff, MutexGuard<'a, ()>)> {
-        let holder = self.failing_worker(of, client?).filter(|it| it.backs_off)?.holder;
+    ) -> Option<(Backoff, Option<MutexGuard<'a, ()>>)> {
+        let holder = self.holders.find(client);
+        match self.failing_worker(of, client?) {
+            Some(worker) if worker.backs_off => {}
+            None if self.needs_caution(of, holder) => return Some((Backoff::Caution, None)),
+            _ => return None,
+        }
         let trial = of.health.trial.lock();
         let mut ledger = of.open_ledger()?;
         let now_ms = self.now();
         let leases = ledger.of_holder(holder).map(|(.., lease)| lease);
         let running = leases.filter(|lease| lease.is_leased(now_ms));
         let backoff = of.health.table.lock().streaks.backoff(now_ms, holder, running)?;
-        Some((backoff, trial))
+        Some((backoff, Some(trial)))
+    }
+
+    /// Returns whether a retry is due, and another member has failed fewer jobs in a row.
+    fn needs_caution(&self, of: &GroupTopic, holder: u32) -> bool {
+        let own = of.health.table.lock().streaks.length(holder);
+        if own == 0
+            || of.lite.get().is_some()
+            || !of.open_ledger().is_some_and(|mut ledger| ledger.has_due_retries(self.now()))
+        {
+            return false;
+        }
+        let Some(topic) = self.catalog.topic_by_id(of.topic) else { return false };
+        of.health.update(|HealthTable { streaks, soundest_holder, .. }| {
+            let soundest = *soundest_holder.get_or_insert_with(|| {
+                let readers = self.staying_readers(of, &topic.config.topic_name);
+                readers.min_by_key(|it| streaks.length(*it)).unwrap_or(holder)
+            });
+            streaks.length(soundest) < own
+        })
+    }
+
+    /// Returns the holders that take a topic's jobs, and are not draining.
+    fn staying_readers(&self, of: &GroupTopic, topic: &str) -> impl Iterator<Item = u32> {
+        let now_ms = self.now();
+        let readers = self.members.lock().readers(now_ms, &of.group_name, topic);
+        readers
+            .into_iter()
+            .filter(move |id| self.drains.find(of.group, Some(id.as_str())).is_none())
+            .map(move |id| self.holders.find(Some(id.as_str())))
     }
 }

@@ -25,6 +25,8 @@ pub(super) struct HealthTable {
     pub(super) reviewed_ms: i64,
     /// `None` until a failing worker asks.
     pub(super) has_sound_member: Option<bool>,
+    /// The member with the shortest streak; `None` until a worker with a streak meets a retry.
+    pub(super) soundest_holder: Option<u32>,
 }
 
 impl WorkerHealth {

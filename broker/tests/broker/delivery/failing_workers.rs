@@ -129,3 +129,34 @@ async fn a_trial_can_be_received_again_and_a_long_one_frees_the_other_slots() {
     rig.clock.advance(1_000);
     assert_eq!(receive(&rig, "unlucky", 8).await.len(), 8);
 }
+
+#[tokio::test]
+async fn after_one_failure_a_last_retry_waits_briefly_for_another_worker() {
+    let rig = backlog(2).await;
+    fail(&rig, "sick", 2, 1_000).await;
+    rig.clock.advance(1_299);
+    assert!(receive(&rig, "sick", 8).await.is_empty());
+    assert_eq!(receive(&rig, "sound", 1).await.len(), 1);
+    rig.clock.advance(1);
+    assert_eq!(receive(&rig, "sick", 8).await.len(), 1);
+}
+
+#[tokio::test]
+async fn a_worker_that_fails_slowly_backs_off_before_it_gets_a_last_retry() {
+    let rig = backlog(6).await;
+    for _ in 0..6 {
+        assert_eq!(fail(&rig, "sick", 1, 0).await, 1);
+        rig.clock.advance(2_000);
+    }
+    assert!(receive(&rig, "sick", 8).await.is_empty());
+    assert_eq!(receive(&rig, "sound", 8).await.len(), 6);
+}
+
+#[tokio::test]
+async fn a_last_retry_waits_only_for_a_worker_that_has_failed_fewer_jobs() {
+    let rig = backlog(3).await;
+    fail(&rig, "sound", 1, HOUR_MS).await;
+    fail(&rig, "sick", 2, 0).await;
+    assert!(receive(&rig, "sick", 8).await.is_empty());
+    assert_eq!(receive(&rig, "sound", 8).await.len(), 2);
+}
