@@ -43,10 +43,7 @@ fn outcome(request: &ChangeInvisibleDurationRequest, profile: Option<Profile>) -
     let attempt = if !suspend {
         AttemptCount::Counted
     } else if profile.concurrency.is_some() && ms == stated::INTERRUPTED_DELAY_MS {
-        match request.invisible_duration.as_ref().map(|delay| delay.nanos) {
-            Some(stated::CRASHED_DELAY_NS) => AttemptCount::Crashed,
-            _ => AttemptCount::Interrupted,
-        }
+        AttemptCount::Interrupted
     } else {
         AttemptCount::Uncounted
     };
