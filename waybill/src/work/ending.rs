@@ -23,7 +23,7 @@ pub(super) enum Outcome {
     Released,
     /// Like `Released`, for a job that has begun and may have caused its own interruption.
     Interrupted,
-    /// Like `Released`, for one of several jobs with which the handler has died.
+    /// Like `Released`, for one of several jobs with which the handler has died or was blocked.
     Crashed,
 }
 
@@ -42,7 +42,7 @@ pub(super) enum Trouble {
     Crash,
     /// The handler is overloaded, perhaps for a time that it has named.
     Overload(Option<Duration>),
-    /// The handler accepts no connection, or says that it is not ready.
+    /// The handler accepts no connection, is blocked, or says that it is not ready.
     NotReady,
     /// The group would reject the job's result.
     NoResults,

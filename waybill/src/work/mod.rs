@@ -148,10 +148,17 @@ impl Args {
         let endpoint = &self.endpoint.endpoint;
         // Workers in containers share their process id, and may start in the same millisecond.
         let client = Client::connect(endpoint, WORK, rand::random::<u32>() as usize).await?;
-        let consumer =
-            PushConsumer::open(client.clone(), &self.topics, &self.group, self.concurrency)
-                .await
-                .map_err(|error| Failure::from(error).expecting(endpoint, Protocol::Grpc))?;
+        // A job that stops at --offline-timeout must not begin elsewhere before that.
+        let departs_early = self.offline_timeout.is_none();
+        let consumer = PushConsumer::open(
+            client.clone(),
+            &self.topics,
+            &self.group,
+            self.concurrency,
+            departs_early,
+        )
+        .await
+        .map_err(|error| Failure::from(error).expecting(endpoint, Protocol::Grpc))?;
         // The first receive may yet create the group.
         if self.result
             && let Some(topic) = self.topics.first()
@@ -172,7 +179,7 @@ impl Args {
             keeps_result: self.result,
             kill_after: self.kill_after,
             offline_timeout: self.offline_timeout,
-            check_every: watch::check_interval(concurrency, self.offline_timeout),
+            check_every: watch::check_interval(self.offline_timeout),
             drain_deadline: std::sync::OnceLock::new(),
             abort: CancellationToken::new(),
             signalled: CancellationToken::new(),

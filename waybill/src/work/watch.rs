@@ -12,10 +12,8 @@ use super::report::is_lasting;
 use crate::client::{CallError, Delivery};
 use crate::failure::Failure;
 
-/// The least and the most time between two checks of a running job's lease.
-const CHECK_EVERY: (Duration, Duration) = (Duration::from_millis(1_500), Duration::from_secs(5));
-/// Within that range, a full worker makes one check in this time.
-const CHECK_SPACING: Duration = Duration::from_millis(50);
+/// The time between two checks of a running job's lease, within the 2 s that a cancel may take.
+const CHECK_EVERY: Duration = Duration::from_millis(1_500);
 /// The interval after a signal, which the news of the pod's end follows, and the number of checks.
 const QUICK_EVERY: Duration = Duration::from_secs(1);
 const QUICK_CHECKS: u32 = 10;
@@ -47,6 +45,11 @@ impl Stop {
         matches!(self.cause, Cause::Shutdown)
     }
 
+    /// Returns whether the server has said that the lease is over.
+    pub(super) fn has_lost_lease(self) -> bool {
+        matches!(self.cause, Cause::LeaseLost)
+    }
+
     /// Returns the end of the stopped job, whose last `output` may become its error.
     pub(super) fn ending(self, output: &str) -> Ending {
         let interrupted = Ending::new(Outcome::Interrupted);
@@ -64,9 +67,8 @@ impl Stop {
 }
 
 /// Returns the time between two checks of a lease, and so the time to notice a cancel.
-pub(super) fn check_interval(concurrency: u16, offline_timeout: Option<Duration>) -> Duration {
-    let usual = (CHECK_SPACING * u32::from(concurrency)).clamp(CHECK_EVERY.0, CHECK_EVERY.1);
-    offline_timeout.map_or(usual, |limit| usual.min(limit / 3))
+pub(super) fn check_interval(offline_timeout: Option<Duration>) -> Duration {
+    offline_timeout.map_or(CHECK_EVERY, |limit| CHECK_EVERY.min(limit / 3))
 }
 
 /// Returns when a job that has just begun must stop.

@@ -46,6 +46,11 @@ pub(super) fn judge(
         502 if delay.is_none() => verdict.trouble = Some(Trouble::BadGateway),
         429 | 503 => verdict.trouble = Some(Trouble::Overload(delay)),
         431 => verdict.remark = "; --envelope moves properties and checkpoint into the body",
+        504 => {
+            verdict.remark = "; if a proxy has given up, the handler still runs beside the next \
+                              job, so raise the proxy's time limit (nginx: proxy_read_timeout) \
+                              above the longest job";
+        }
         _ => {}
     }
     verdict

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -76,6 +77,8 @@ pub(super) struct Connections {
     tls: Option<Connector>,
     /// At most one for each job that has run at the same time.
     idle: Arc<Mutex<Vec<Connection>>>,
+    /// The server was seen to close a connection after a hang-up, which some proxies never do.
+    answers_hang_ups: Arc<AtomicBool>,
 }
 
 impl Connections {
@@ -90,7 +93,12 @@ impl Connections {
         let port = url.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 });
         let idle = Arc::default();
         tokio::spawn(close_stale(Arc::downgrade(&idle)));
-        Ok(Self { address: format!("{}:{port}", url.host().unwrap_or_default()), tls, idle })
+        Ok(Self {
+            address: format!("{}:{port}", url.host().unwrap_or_default()),
+            tls,
+            idle,
+            answers_hang_ups: Arc::default(),
+        })
     }
 
     /// Returns the connection of a job that has just ended, or else a new one.
@@ -111,6 +119,27 @@ impl Connections {
     pub(super) fn keep(&self, mut connection: Connection) {
         connection.idle_since = Some(Instant::now());
         self.idle.lock().push(connection);
+    }
+
+    /// Closes an unused connection, and learns in the background whether the server does so too.
+    pub(super) fn discard(&self, connection: Connection) {
+        let answers = Arc::clone(&self.answers_hang_ups);
+        tokio::spawn(async move {
+            let has_closed = timeout(CONNECT_TIMEOUT, connection.hang_up.run()).await.is_ok();
+            answers.fetch_or(has_closed, Ordering::Relaxed);
+            drop(connection);
+        });
+    }
+
+    /// Returns when the server reacts, or at once if that cannot be seen.
+    ///
+    /// The kernel accepts a connection for a blocked server, but only the server closes it.
+    pub(super) async fn reaction(&self) {
+        if self.answers_hang_ups.load(Ordering::Relaxed)
+            && let Ok(connection) = self.open().await
+        {
+            connection.hang_up.run().await;
+        }
     }
 
     pub(super) async fn open(&self) -> io::Result<Connection> {

@@ -230,7 +230,7 @@ async fn read_body(body: &mut Incoming, bytes: &mut Vec<u8>, limit: usize) -> hy
     Ok(())
 }
 
-fn unsent(reason: &str) -> Ending {
+pub(super) fn unsent(reason: &str) -> Ending {
     tracing::warn!(reason, "a job did not reach the handler");
     Ending { trouble: Some(Trouble::NotReady), ..Ending::new(Outcome::Released) }
 }

@@ -1,25 +1,31 @@
 //! `--url`: a job is one POST to a web server, and the answer is its outcome.
 
 mod answer;
+mod blockage;
 mod connections;
 mod exchange;
 mod request;
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Uri};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use waybill_ops::logs::LogLimiter;
+use waybill_protocol::job::JobState;
 
+use self::blockage::Blockage;
 use self::connections::Connections;
-use self::exchange::{Breaks, Exchange};
+use self::exchange::{Breaks, Exchange, unsent};
 use self::request::{HeaderSource, Template};
-use super::ending::{Ending, Outcome};
+use super::ending::{Ending, Outcome, Trouble};
 use super::input::Input;
 use super::job::JobContext;
+use super::report::is_lasting;
 use super::watch::must_stop;
 use crate::client::Delivery;
 use crate::failure::Failure;
@@ -30,6 +36,10 @@ const PROBE_PAUSE: Duration = Duration::from_millis(200);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default of the sidecar's limit on a delay.
 const USUAL_DELAY_MAX: Duration = Duration::from_secs(12 * 3_600);
+/// A server that takes longer to react counts as blocked.
+const REACTION_TIME: Duration = Duration::from_millis(250);
+const STOP_TIMEOUT: Duration = Duration::from_secs(3_600);
+const BLOCKED: &str = "its server does not react, so a job blocks its event loop or all threads";
 const HEADING: &str = "Options for a web server";
 
 #[derive(Debug, clap::Args)]
@@ -59,10 +69,11 @@ pub(super) struct Options {
     /// would let its handler run on unseen, such as uvicorn, Express and nginx
     #[arg(long, help_heading = HEADING)]
     keep_open: bool,
-    /// Longest time that the handler of a cancelled or lost job keeps its slot
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = quantity::duration)]
+    /// Longest time that the handler of a cancelled or lost job keeps its slot. By default 1h, or
+    /// none for a job that has timed out without --keep-open
+    #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
     #[arg(help_heading = HEADING)]
-    stop_timeout: Duration,
+    stop_timeout: Option<Duration>,
 }
 
 fn parse_path(text: &str) -> Result<Uri, &'static str> {
@@ -91,7 +102,12 @@ pub(super) struct Handler {
     ready_path: Option<Uri>,
     keeps_open: bool,
     stop_timeout: Duration,
+    /// Whether a job that has timed out keeps its slot too, although it may hang.
+    awaits_timed_out: bool,
     breaks: Breaks,
+    blockage: Mutex<Blockage>,
+    /// The message ids of the jobs that have a slot.
+    open_jobs: Mutex<HashSet<String>>,
 }
 
 impl Handler {
@@ -106,8 +122,11 @@ impl Handler {
             template,
             ready_path,
             keeps_open: options.keep_open,
-            stop_timeout: options.stop_timeout,
+            stop_timeout: options.stop_timeout.unwrap_or(STOP_TIMEOUT),
+            awaits_timed_out: options.keep_open || options.stop_timeout.is_some(),
             breaks: Breaks::default(),
+            blockage: Mutex::default(),
+            open_jobs: Mutex::default(),
         }))
     }
 
@@ -118,6 +137,10 @@ impl Handler {
             Some(_) => ("the handler is not ready", "the handler is ready"),
             None => ("cannot connect to the handler", "the handler accepts connections"),
         };
+        let was_blocked = self.is_blocked();
+        if was_blocked {
+            let _late = timeout(self.stop_timeout, self.connections.reaction()).await;
+        }
         let mut log = LogLimiter::default();
         while let Err(error) = self.check_ready().await {
             if log.record(Instant::now().into_std()).is_some() {
@@ -125,13 +148,23 @@ impl Handler {
             }
             sleep(PROBE_PAUSE).await;
         }
+        if was_blocked {
+            self.blockage.lock().end(Instant::now());
+        }
         tracing::info!(address, "{news}");
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.blockage.lock().lasts()
     }
 
     /// Connects, and asks `--ready-path` if there is one.
     async fn check_ready(&self) -> Result<(), String> {
         let mut connection = self.connections.open().await.map_err(|error| error.to_string())?;
-        let Some(path) = &self.ready_path else { return Ok(()) };
+        let Some(path) = &self.ready_path else {
+            self.connections.discard(connection);
+            return Ok(());
+        };
         let request = self.template.probe(path).map_err(|error| error.message().to_owned())?;
         match timeout(PROBE_TIMEOUT, connection.sender.send_request(request)).await {
             Ok(Ok(response)) if response.status().is_success() => Ok(()),
@@ -139,6 +172,36 @@ impl Handler {
             Ok(Err(error)) => Err(format!("{path}: {error}")),
             Err(_) => Err(format!("{path} does not answer within {PROBE_TIMEOUT:?}")),
         }
+    }
+
+    /// Finds out whether the server is blocked. `stopped` has just lost its lease there.
+    async fn check_blockage(&self, stopped: Option<&str>) {
+        let reacts = match self.ready_path {
+            Some(_) => timeout(REACTION_TIME, self.check_ready()).await.is_ok(),
+            None => timeout(REACTION_TIME, self.connections.reaction()).await.is_ok(),
+        };
+        if reacts {
+            self.blockage.lock().end(Instant::now());
+        } else {
+            self.blockage.lock().record_silence(stopped);
+        }
+    }
+
+    /// Returns the ending of a job that must not be posted, because of a blockage.
+    async fn withhold(&self, job: &str, is_repeat: bool) -> Option<Ending> {
+        let is_trusted = self.blockage.lock().has_just_ended(Instant::now());
+        if !is_trusted {
+            // A retry can arrive before its earlier attempt has noticed the end of its lease.
+            self.check_blockage(is_repeat.then_some(job)).await;
+        }
+        if self.is_blocked() {
+            return Some(unsent(BLOCKED));
+        }
+        let reason = "it timed out with other jobs, of which one has blocked the handler's server";
+        self.blockage.lock().take_suspicion(job).then(|| Ending {
+            trouble: Some(Trouble::NotReady),
+            ..Ending::with_error(Outcome::Crashed, "", reason)
+        })
     }
 
     /// Runs a job until the handler has answered, or the job must stop.
@@ -151,7 +214,12 @@ impl Handler {
         let Delivery { message_id, attempt, .. } = delivery;
         tracing::info!(message_id, attempt, "job started");
         let began = Instant::now();
-        let ending = self.supervise(context, delivery, &input).await?;
+        let is_repeat = !self.open_jobs.lock().insert(message_id.clone());
+        let ending = self.supervise(context, delivery, &input, is_repeat).await;
+        if !is_repeat {
+            self.open_jobs.lock().remove(message_id);
+        }
+        let ending = ending?;
         if let Outcome::Failed(Some(delay)) | Outcome::Snoozed(Some(delay)) = ending.outcome
             && delay > USUAL_DELAY_MAX
         {
@@ -181,12 +249,20 @@ impl Handler {
     }
 
     /// Posts a job, and keeps its slot until the handler has ended.
+    ///
+    /// `is_repeat` says that an earlier attempt of the job still has a slot.
     async fn supervise(
         &self,
         context: &JobContext,
         delivery: &Delivery,
         input: &Input,
+        is_repeat: bool,
     ) -> Result<Ending, Failure> {
+        let job = delivery.message_id.as_str();
+        let needs_probe = is_repeat || self.blockage.lock().concerns(job);
+        if needs_probe && let Some(ending) = Box::pin(self.withhold(job, is_repeat)).await {
+            return Ok(ending);
+        }
         let exchange = Exchange::new(self, context);
         let stop = {
             let mut post = pin!(exchange.post(
@@ -208,7 +284,11 @@ impl Handler {
                         exchange.hang_up().await;
                     }
                 };
-                Box::pin(self.wait_for_end(context, delivery, ended)).await;
+                if stop.has_lost_lease() {
+                    Box::pin(self.wait_unless_hung(context, delivery, ended, is_repeat)).await;
+                } else {
+                    Box::pin(self.wait_for_end(context, delivery, ended)).await;
+                }
                 // It counts unless the job has ended otherwise.
                 if let Some(success) = late.filter(|it| it.outcome == Outcome::Succeeded) {
                     return Ok(success);
@@ -224,6 +304,30 @@ impl Handler {
         Ok(ending)
     }
 
+    /// Waits for the end of a job that has lost its lease, unless such waits could fill all slots.
+    async fn wait_unless_hung(
+        &self,
+        context: &JobContext,
+        delivery: &Delivery,
+        ended: impl Future<Output = ()>,
+        is_repeat: bool,
+    ) {
+        let message_id = &delivery.message_id;
+        let may_hang = async {
+            is_repeat || (!self.awaits_timed_out && was_given_up(context, delivery).await)
+        };
+        let wait = async {
+            tokio::select! {
+                biased;
+                () = self.wait_for_end(context, delivery, ended) => {}
+                true = may_hang => {
+                    tracing::warn!(message_id, "the job's handler may hang, freeing its slot");
+                }
+            }
+        };
+        tokio::join!(wait, self.check_blockage(Some(message_id)));
+    }
+
     async fn wait_for_end(
         &self,
         context: &JobContext,
@@ -236,5 +340,14 @@ impl Handler {
         if timeout(self.stop_timeout, ended).await.is_err() {
             tracing::warn!(message_id, "the handler outlasts --stop-timeout, freeing its slot");
         }
+    }
+}
+
+/// Returns whether the server has given up an attempt, as at a time-out and unlike a cancel.
+async fn was_given_up(context: &JobContext, delivery: &Delivery) -> bool {
+    use JobState::{Cancelled, Finished};
+    match context.consumer.job_state(delivery).await {
+        Ok(state) => !matches!(state, None | Some(Cancelled | Finished)),
+        Err(error) => is_lasting(&error),
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 struct Handler {
     url: String,
     requests: Receiver<Request>,
+    /// While it is locked for writing, the server closes only its first connection.
+    event_loop: Arc<parking_lot::RwLock<()>>,
 }
 
 struct Request {
@@ -32,15 +35,21 @@ impl Handler {
         let listener = TcpListener::bind(address).expect("a port");
         let url = format!("http://{}/job?v=1", listener.local_addr().expect("bound"));
         let (sender, requests) = channel();
+        let event_loop = Arc::new(parking_lot::RwLock::new(()));
+        let shared = Arc::clone(&event_loop);
         std::thread::spawn(move || {
-            for socket in listener.incoming().map_while(Result::ok) {
+            for (index, socket) in listener.incoming().map_while(Result::ok).enumerate() {
                 let (sender, mut reader) = (sender.clone(), BufReader::new(socket));
+                let event_loop = Arc::clone(&shared);
                 std::thread::spawn(move || {
                     while Request::read(&mut reader).is_some_and(|it| sender.send(it).is_ok()) {}
+                    if index > 0 {
+                        drop(event_loop.read());
+                    }
                 });
             }
         });
-        Self { url, requests }
+        Self { url, requests, event_loop }
     }
 
     fn assert_idle(&self) {
@@ -141,6 +150,7 @@ fn each_answer_has_its_outcome() {
         ("nonsense\r\n\r\n", "retrying", "not HTTP/1"),
         ("HTTP/1.1 500 Oops\r\n\r\nno disk", "retrying", "no disk\n(HTTP 500"),
         ("HTTP/1.1 302 Found\r\nLocation: /login\r\n\r\n", "retrying", "not followed"),
+        ("HTTP/1.1 504 Late\r\n\r\n", "retrying", "raise the proxy's time limit"),
         ("HTTP/1.1 422 No\r\n\r\nno video", "failed", "no video"),
         ("HTTP/1.1 200 OK\r\nWaybill-Outcome: fail\r\n\r\nno codec", "failed", "no codec"),
         ("HTTP/1.1 200 OK\r\nWaybill-Outcome: failed\r\n\r\n", "retrying", "fail or snooze"),
@@ -377,4 +387,64 @@ fn retries_that_a_proxy_fails_together_at_once_are_isolated() {
         handler.next().answer("200 OK", "");
     }
     shop.until_state("a", "succeeded");
+}
+
+#[test]
+fn a_job_that_hangs_until_its_timeout_stops_no_other() {
+    for retries in ["0", "1"] {
+        let shop = Shop::open(&[
+            "--job-timeout",
+            "1s",
+            "--retry-delays",
+            "2h",
+            "--retry-max-times",
+            retries,
+        ]);
+        shop.send(&["hung", "next"]);
+        let (handler, _worker) = shop.handler(&[]);
+        let _hung = handler.next();
+        assert_eq!(handler.next().body, "next");
+    }
+}
+
+#[test]
+fn the_attempts_of_a_hung_job_keep_only_one_slot() {
+    let shop = Shop::open(&["--job-timeout", "1s", "--retry-delays", "1s"]);
+    shop.send(&["hung"]);
+    let (handler, _worker) = shop.handler(&["--keep-open", "--concurrency", "2"]);
+    let _more_than_its_slots = [handler.next(), handler.next(), handler.next()];
+}
+
+#[test]
+fn jobs_that_time_out_in_a_blocked_server_wait_for_it_and_then_run_alone() {
+    let retries = ["--retry-max-times", "1", "--retry-delays", "1s"];
+    let shop = Shop::open(&[&["--job-timeout", "3s"][..], &retries].concat());
+    shop.send(&["a", "b"]);
+    let (handler, worker) = shop.handler(&["--concurrency", "3"]);
+    let blocked = handler.event_loop.write();
+    let _first_attempts = [handler.next(), handler.next()];
+    until("both have stopped", || worker.log().matches("job failed").count() == 2);
+    worker.until_logged("does not react");
+    shop.waybill.admin(&["group", "update", "workers", "--job-timeout", "1h"]).ok();
+    handler.assert_idle();
+    drop(blocked);
+    for _ in 0..2 {
+        let request = handler.next();
+        assert_eq!(request.headers["Waybill-Attempt"], "2");
+        handler.assert_idle();
+        request.answer("200 OK", "");
+    }
+}
+
+#[test]
+fn a_server_that_ignores_every_hang_up_does_not_count_as_blocked() {
+    let shop = Shop::open(&["--job-timeout", "1s", "--retry-delays", "2h"]);
+    shop.send(&["hung", "next"]);
+    let handler = Handler::at("127.0.0.1:0");
+    let _closes_none = handler.event_loop.write();
+    let address = handler.url.split('/').nth(2).expect("an address");
+    let _first = TcpStream::connect(address).expect("a connection");
+    let _worker = shop.worker(&["--url", &handler.url]);
+    let _hung = handler.next();
+    assert_eq!(handler.next().body, "next");
 }
