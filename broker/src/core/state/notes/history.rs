@@ -32,10 +32,10 @@ impl JobNote {
         self.history.iter_mut().rfind(|noted| noted.pop == pop_time_ms)
     }
 
-    /// Stores a worker's error, without the control characters that delimit properties.
+    /// Stores a worker's error, without colours and the control characters that delimit properties.
     pub(in crate::core) fn set_error(&mut self, pop_time_ms: i64, error: &str) {
         let is_unwanted = |c: char| c.is_control() && c != '\n' && c != '\t';
-        let mut error = error.replace(is_unwanted, " ");
+        let mut error = without_ansi(error).replace(is_unwanted, " ");
         if let Some(noted) = self.attempt(pop_time_ms) {
             // The worker knows only that its lease is gone.
             if noted.is_timed_out {
@@ -163,4 +163,15 @@ impl State {
             facts.error = facts.error.take().or(cause);
         }
     }
+}
+
+/// Removes the sequences with which programs colour their output or move the cursor.
+fn without_ansi(text: &str) -> String {
+    let mut parts = text.split("\x1b[");
+    let first = parts.next();
+    let rest = parts.map(|part| {
+        let end = part.trim_start_matches(|c| matches!(c, '0'..='?'));
+        end.strip_prefix(|c| matches!(c, '@'..='~')).unwrap_or(end)
+    });
+    first.into_iter().chain(rest).collect()
 }
