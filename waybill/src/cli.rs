@@ -1,8 +1,12 @@
 //! The arguments of the program.
 
+pub(crate) mod first_use;
 #[cfg(test)]
 mod page;
+mod queue_option;
 pub(crate) mod wording;
+
+use std::ffi::OsString;
 
 use clap::CommandFactory;
 use clap::error::ErrorKind;
@@ -29,10 +33,13 @@ pub(crate) struct Cli {
 enum Command {
     /// Run a broker and a sidecar in this process: everything a client needs
     Standalone(standalone::Args),
-    /// Serve web pages that show and manage topics, groups, leases and messages
+    /// Serve web pages that show and manage job queues, topics, groups and messages
     Console(console::Args),
     /// Show the console's overview in the terminal
     Top(top::Args),
+    /// Manage job queues
+    #[command(subcommand, arg_required_else_help = true)]
+    Queue(commands::queue::Command),
     /// Manage topics
     #[command(subcommand, arg_required_else_help = true)]
     Topic(commands::topic::Command),
@@ -47,8 +54,8 @@ enum Command {
     Message(commands::message::Command),
     /// Run a program, or call a web server, for each message of a topic
     #[command(arg_required_else_help = true)]
-    Work(work::Args),
-    /// Inside a job: store a checkpoint, report progress, put the job off or fail it for good
+    Work(Box<work::Args>),
+    /// List, send, follow, retry and cancel jobs; inside a job, report its progress or outcome
     #[command(subcommand, arg_required_else_help = true)]
     Job(commands::job::Command),
     /// List, release and extend the leases on delivered messages
@@ -79,23 +86,42 @@ Examples:
   waybill completion zsh > \"${fpath[1]}/_waybill\"
   waybill completion fish > ~/.config/fish/completions/waybill.fish
 
-These three also complete topics, groups and contexts, and wait at most a second for the server.")]
+These three also complete job queues, topics, groups and contexts, and wait at most a second for
+the server.")]
     Completion {
         /// The shell
         shell: clap_complete::Shell,
     },
 }
 
+/// Returns all commands, with the options that help and completion show.
+pub(crate) fn command() -> clap::Command {
+    queue_option::declare(Cli::command())
+}
+
+/// The arguments of this process.
+pub(crate) struct Arguments {
+    /// The words as [`Cli`] reads them.
+    pub(crate) words: Vec<OsString>,
+    pub(crate) matches: clap::ArgMatches,
+    /// The job queue that `--queue` has named.
+    queue: Option<String>,
+}
+
 /// Parses the arguments of this process, or exits with help or an error.
-pub(crate) fn matches() -> clap::ArgMatches {
-    Cli::command().try_get_matches().unwrap_or_else(|error| {
+pub(crate) fn arguments() -> Arguments {
+    let command = command();
+    let expanded = queue_option::expand(&command, std::env::args_os().collect());
+    let (words, queue) = expanded.unwrap_or_else(|error| error.exit());
+    let matches = command.try_get_matches_from(&words).unwrap_or_else(|error| {
         let is_value = error.kind() == ErrorKind::ValueValidation;
         let Some(message) = wording::plain(&error.to_string()).filter(|_| is_value) else {
             error.exit()
         };
         output::note(message.trim_end());
         std::process::exit(error.exit_code())
-    })
+    });
+    Arguments { words, matches, queue }
 }
 
 impl Cli {
@@ -118,6 +144,7 @@ impl Cli {
             Command::Standalone(args) => args.run(self.output).await,
             Command::Console(args) => args.run(self.output).await,
             Command::Top(args) => args.run(self.output).await,
+            Command::Queue(command) => command.run(self.output).await,
             Command::Topic(command) => command.run(self.output).await,
             Command::Group(command) => command.run(self.output).await,
             Command::Import(args) => commands::import::run(args, self.output).await,
@@ -142,13 +169,13 @@ mod tests {
 
     #[test]
     fn arguments_are_well_formed() {
-        Cli::command().debug_assert();
+        command().debug_assert();
     }
 
     #[test]
     fn generated_docs_of_the_command_line() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cli.md");
-        let page = page::render(Cli::command());
+        let page = page::render(command());
         if std::env::var_os("WAYBILL_WRITE_DOCS").is_some() {
             std::fs::write(path, &page).expect("docs/cli.md");
         }

@@ -37,22 +37,23 @@ pub fn main() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|first| first == completion::QUESTION) {
         return completion::answer();
     }
-    let matches = cli::matches();
-    let format = matches.get_one("output").copied().unwrap_or_default();
-    match run(&matches) {
+    let arguments = cli::arguments();
+    let format = arguments.matches.get_one("output").copied().unwrap_or_default();
+    match run(&arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(format),
     }
 }
 
-fn run(matches: &clap::ArgMatches) -> Result<(), failure::Failure> {
+fn run(arguments: &cli::Arguments) -> Result<(), failure::Failure> {
     let runtime = waybill_ops::runtime::build()
         .map_err(|error| failure::Failure::failed(format!("cannot start the runtime: {error}")))?;
     runtime.block_on(async {
         let command = async {
-            profile::select(matches).await?;
+            profile::select(&arguments.matches).await?;
+            cli::first_use::open_queue(arguments).await?;
             // The profile has changed the defaults of the addresses.
-            cli::Cli::parse().run().await
+            cli::Cli::parse_from(&arguments.words).run().await
         };
         match command.await {
             Ok(()) => Ok(()),

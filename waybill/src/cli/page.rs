@@ -16,6 +16,10 @@ const INTRO: &str = "\
 too. Every command has `--output`, and those that talk to a server have `--tls`, `--tls-ca`,
 [`--cluster` and `--context`](contexts.md). Options after *Also* or *take* are
 [common ones](#common-options); there, `--topic` and `--group` are those of `waybill bench`.
+
+`--queue NAME` stands for the topic and the group of a job queue. Where `--queue` also takes the
+number of a message queue, a job queue whose name is a number needs `--topic` and `--group`.
+`send`, `receive` and `work` create a missing job queue where the server allows that.
 ";
 /// The options that [`INTRO`] covers.
 const EVERYWHERE: [&str; 5] = ["output", "tls", "tls-ca", "cluster", "context"];
@@ -27,8 +31,8 @@ const GUIDES: [(&str, &str); 19] = [
     ("import", "coming-from-rocketmq.md"),
     ("message status", "jobs.md#status-and-waiting"),
     ("message query", "find.md"),
-    ("message cancel", "jobs.md#cancel-a-job"),
-    ("message retry", "jobs.md#retry-a-job-now"),
+    ("message cancel", "managing-jobs.md#cancel-a-job"),
+    ("message retry", "managing-jobs.md#retry-run-and-redrive"),
     ("message dismiss", "retries.md#dead-letters"),
     ("message redrive", "retries.md#dead-letters"),
     ("work", "work.md"),

@@ -7,6 +7,7 @@ const CONNECTION: [&str; 5] = ["broker", "cluster", "context", "tls", "tls-ca"];
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum NameKind {
+    Queue,
     Topic,
     Group,
     Context,
@@ -81,6 +82,7 @@ fn find_option<'c>(root: &'c Command, command: &'c Command, name: &str) -> Optio
 fn kind_of_option(name: &str) -> Option<NameKind> {
     match name {
         "topic" | "topics" | "lite-parent" => Some(NameKind::Topic),
+        "queue" => Some(NameKind::Queue),
         "group" => Some(NameKind::Group),
         "context" => Some(NameKind::Context),
         _ => None,
@@ -91,6 +93,7 @@ fn kind_of_option(name: &str) -> Option<NameKind> {
 fn kind_of_argument(path: &[&str]) -> Option<NameKind> {
     match path {
         [_, "create"] => None,
+        ["queue", _] => Some(NameKind::Queue),
         ["topic", _] => Some(NameKind::Topic),
         ["group", _] => Some(NameKind::Group),
         ["context", _] => Some(NameKind::Context),

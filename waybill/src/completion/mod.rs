@@ -1,7 +1,7 @@
 //! Shell completion: clap's scripts for commands and options, and ours for names.
 //!
-//! Ours run `waybill __complete WORD…` with the words up to the cursor. It prints the topics,
-//! groups or contexts that fit the last word, or fails if no such name belongs there.
+//! Ours run `waybill __complete WORD…` with the words up to the cursor. It prints the job queues,
+//! topics, groups or contexts that fit the last word, or fails if no such name belongs there.
 
 mod line;
 
@@ -10,13 +10,11 @@ use std::process::{Command, ExitCode, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use clap::CommandFactory;
 use clap_complete::Shell;
 
 use self::line::{Line, NameKind};
-use crate::cli::Cli;
 use crate::failure::Failure;
-use crate::{output, profile};
+use crate::{cli, output, profile};
 
 /// The first argument of a shell's question. As a subcommand, shells would offer it.
 pub(crate) const QUESTION: &str = "__complete";
@@ -25,7 +23,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) fn print_script(shell: Shell) -> Result<(), Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "waybill", &mut script);
+    clap_complete::generate(shell, &mut cli::command(), "waybill", &mut script);
     let script = String::from_utf8_lossy(&script).into_owned();
     let script = match shell {
         Shell::Bash => {
@@ -44,8 +42,9 @@ pub(crate) fn print_script(shell: Shell) -> Result<(), Failure> {
 pub(crate) fn answer() -> ExitCode {
     let words = std::env::args_os().skip(2).map(|word| word.to_string_lossy().into_owned());
     let words: Vec<_> = words.collect();
-    let Some(line) = Line::read(&Cli::command(), &words) else { return ExitCode::FAILURE };
+    let Some(line) = Line::read(&cli::command(), &words) else { return ExitCode::FAILURE };
     let names = match line.wanted {
+        NameKind::Queue => list("queue", &line),
         NameKind::Topic => list("topic", &line),
         NameKind::Group => list("group", &line),
         NameKind::Context => profile::file::load().ok().map(|it| it.contexts.into_keys().collect()),

@@ -7,4 +7,4 @@ function __fish_waybill_wants_name
 end
 complete -c waybill -n __fish_waybill_wants_name -f -a '$__fish_waybill_names'
 complete -c waybill -n __fish_waybill_wants_name -x -a '$__fish_waybill_names' \
-    -l topic -l topics -l lite-parent -l group -l context
+    -l queue -l topic -l topics -l lite-parent -l group -l context

@@ -32,7 +32,10 @@ fn names_come_from_the_server_that_the_line_names() {
     for line in ["topic create jobs", "topic create jam|jar", "group create judges"] {
         shell.run(&format!("{line} --context prod")).ok();
     }
+    shell.run("queue create videos --context prod").ok();
     for (typed, names) in [
+        ("--context prod work --queue ", "videos"),
+        ("work --que", "--queue"),
         ("context use ", "prod"),
         ("top --context p", "prod"),
         ("--context prod topic describe j", r"jam\|jar jobs"),

@@ -6,6 +6,7 @@ mod contexts;
 mod hidden_result;
 mod manners;
 mod named_server;
+mod queue_option;
 
 use std::io::Write;
 use std::process::{Output, Stdio};
