@@ -75,7 +75,7 @@ pub(crate) struct Members {
     /// Why the group needs a number of slots, if it does.
     pub(crate) slots_advice: Option<String>,
     pub(crate) by_id: BTreeMap<String, Member>,
-    /// The lowest limit on work that the members' sidecars report.
+    /// The lowest job timeout that the members' sidecars report.
     pub(crate) sidecar_work_limit_ms: Option<i64>,
 }
 

@@ -255,10 +255,12 @@ async fn describe(args: NameArgs, format: Format) -> Result<(), Failure> {
         );
         let details = settings::details(&group.attributes);
         format!(
-            "group {}: {}\n{counts}{}\nlimit on work: {}\nwaits before a retry: {waits}\n{details}",
+            "group {}: {}\n{counts}{}\njob timeout: {}\nlimit on work: {}\n\
+             waits before a retry: {waits}\n{details}",
             group.name,
             group.settings(),
             members::text(&group.name, &members),
+            group.work_limit.duration(),
             group.work_limit.text()
         )
     })?;

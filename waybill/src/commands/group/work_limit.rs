@@ -84,11 +84,16 @@ impl WorkLimit {
         }
     }
 
+    /// Words the limit alone.
+    pub(crate) fn duration(self) -> String {
+        quantity::exact(self.millis)
+    }
+
     /// Words the limit with its source.
     pub(crate) fn text(self) -> String {
         let source = match self.source {
             LimitSource::ConsumeTimeout => "the group's consume-timeout, because renewal is off",
-            LimitSource::RenewMaxTime => "the group's renew-max-time (job timeout)",
+            LimitSource::RenewMaxTime => "the group's renew-max-time",
             LimitSource::Sidecar => {
                 "the renewMaxTimeMillis of its members' sidecars, if they renew"
             }
@@ -96,7 +101,7 @@ impl WorkLimit {
                 "unless the sidecars have another renewMaxTimeMillis or do not renew"
             }
         };
-        format!("{}, {source}", quantity::exact(self.millis))
+        format!("{}, {source}", self.duration())
     }
 }
 
