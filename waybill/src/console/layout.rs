@@ -11,8 +11,9 @@ use super::widgets::time;
 use crate::monitor::{counted, pace, span};
 
 const REFRESH: Duration = Duration::from_secs(2);
-const SECTIONS: [(&str, &str); 5] = [
-    ("/", "Overview"),
+const SECTIONS: [(&str, &str); 6] = [
+    ("/queues", "Queues"),
+    ("/overview", "Overview"),
     ("/topics", "Topics"),
     ("/groups", "Groups"),
     ("/leases", "Leases"),
@@ -79,18 +80,25 @@ pub(super) fn render(visit: &Visit, page: Page) -> String {
             }
         }
     };
-    document.into_string()
+    visit.base.relocate(document.into_string())
 }
 
 fn navigation(visit: &Visit) -> Markup {
     let section =
         |path: &str| path.split('/').nth(1).map(|name| name.trim_end_matches('s').to_owned());
+    let has_queues = visit.has_queues();
+    let shown = match visit.path.as_str() {
+        "/" if has_queues => "/queues",
+        "/" => "/overview",
+        "/job" | "/message" if visit.sees_queue(visit.get("topic")) => "/queues",
+        path => path,
+    };
     html! {
         header {
             a.brand href="/" { img src="/icon.svg" alt="" width="24" height="24"; "Waybill" }
             nav aria-label="Sections" {
-                @for (path, name) in SECTIONS {
-                    @let current = (section(path) == section(&visit.path)).then_some("page");
+                @for (path, name) in SECTIONS.into_iter().skip(usize::from(!has_queues)) {
+                    @let current = (section(path) == section(shown)).then_some("page");
                     a href=(path) aria-current=[current] { (name) }
                 }
             }

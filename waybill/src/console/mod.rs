@@ -5,10 +5,13 @@
 
 mod access;
 mod actions;
+mod base_path;
+mod job_source;
 mod layout;
 mod pages;
 mod plot;
 mod problem;
+mod readable;
 mod server;
 mod visit;
 mod widgets;
@@ -30,6 +33,7 @@ use waybill_ops::config::Live;
 use waybill_ops::logs::{self, LogFormat};
 use waybill_ops::signal::shutdown_requested;
 
+pub(crate) use self::base_path::BasePath;
 use crate::address::reachable;
 use crate::failure::Failure;
 use crate::monitor::{Brokers, Cluster, FIRST_INTERVAL, Monitor, pace};
@@ -53,6 +57,10 @@ pub(crate) struct Args {
     /// Address for browsers; by default 127.0.0.1:8090, or a free port if that is taken
     #[arg(long, value_name = "IP:PORT", value_parser = to_listen_on)]
     listen: Option<SocketAddr>,
+    /// The path below which a proxy serves the console, such as /waybill; by default that of the
+    /// header X-Forwarded-Prefix
+    #[arg(long, value_name = "PATH", value_parser = BasePath::parse)]
+    base_path: Option<BasePath>,
     #[command(flatten)]
     brokers: Brokers,
     /// The sidecars' users file, reloaded when it changes; required beyond loopback
@@ -78,6 +86,7 @@ impl Args {
             .map(|(certificate, key)| CertificateSource::Files { certificate, key });
         let options = Options {
             listen: self.listen,
+            base_path: self.base_path.unwrap_or_default(),
             users_file: self.users_file,
             endpoint: None,
             certificate,
@@ -98,6 +107,7 @@ impl Args {
 
 pub(crate) struct Options {
     pub(crate) listen: Option<SocketAddr>,
+    pub(crate) base_path: BasePath,
     pub(crate) users_file: Option<PathBuf>,
     /// The address for clients, if known. It appears in commands.
     pub(crate) endpoint: Option<String>,
@@ -107,6 +117,7 @@ pub(crate) struct Options {
 /// The state that all requests share.
 struct State {
     monitor: Monitor,
+    base_path: BasePath,
     /// Requests an early sample, after an action.
     resample: Notify,
     users: Option<Arc<Live<Users>>>,
@@ -151,6 +162,7 @@ impl Console {
         let listener = listener.map_err(failed)?;
         let state = Arc::new(State {
             monitor: Monitor::new(cluster),
+            base_path: options.base_path,
             resample: Notify::new(),
             users,
             endpoint: options.endpoint,
@@ -163,7 +175,7 @@ impl Console {
 
     pub(crate) fn url(&self) -> String {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
-        format!("{scheme}://{}", reachable(self.address))
+        format!("{scheme}://{}{}", reachable(self.address), self.state.base_path.as_str())
     }
 
     /// Serves until `stop`, then lets running actions finish.

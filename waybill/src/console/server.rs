@@ -102,8 +102,9 @@ async fn serve_connection(
 }
 
 async fn respond(state: Arc<State>, peer: IpAddr, head: Parts) -> Response {
+    let base = state.base_path.or_forwarded(&head.headers);
     if let Some((_, content_type, content)) =
-        FILES.iter().find(|(path, ..)| *path == head.uri.path())
+        FILES.iter().find(|(path, ..)| *path == base.strip(head.uri.path()))
     {
         return response(StatusCode::OK, content_type, *content);
     }
@@ -120,7 +121,7 @@ async fn respond(state: Arc<State>, peer: IpAddr, head: Parts) -> Response {
             return rejected;
         }
     };
-    let visit = Visit::new(state, viewer, &head.uri);
+    let visit = Visit::new(state, viewer, base, &head.uri);
     let routed = timeout(PAGE_TIMEOUT, route(&head.method, &visit)).await;
     let routed = routed
         .unwrap_or_else(|_late| Err(Problem::unavailable("The brokers do not answer in time.")));
@@ -129,7 +130,8 @@ async fn respond(state: Arc<State>, peer: IpAddr, head: Parts) -> Response {
     })
 }
 
-fn redirect(target: &str) -> Response {
+fn redirect(visit: &Visit, target: &str) -> Response {
+    let target = format!("{}{target}", visit.base.as_str());
     let mut redirect = response(StatusCode::SEE_OTHER, HTML, "");
     redirect.headers_mut().extend(HeaderValue::try_from(target).map(|target| (LOCATION, target)));
     redirect
@@ -139,20 +141,23 @@ async fn route(method: &Method, visit: &Visit) -> Result<Response, Problem> {
     let _permit = visit.state.renders.acquire().await;
     if (method, visit.path.as_str()) == (&Method::POST, "/action") {
         actions::start(visit).await?;
-        return Ok(redirect(&visit.link_with(&[])));
+        return Ok(redirect(visit, &visit.link_with(&[])));
     }
     if method != Method::GET && method != Method::HEAD {
         return Err(Problem::new(StatusCode::METHOD_NOT_ALLOWED, "This address can only be read."));
     }
     let page = match visit.path.as_str() {
-        "/" => pages::overview::show(visit),
+        "/" if visit.has_queues() => pages::queues::show(visit).await,
+        "/" | "/overview" => pages::overview::show(visit),
+        "/queues" => pages::queues::show(visit).await,
+        "/queue" => pages::queue::show(visit).await?,
         "/topics" => pages::lists::topics(visit).await?,
         "/topic" => pages::topic::show(visit).await?,
         "/topic/edit" => pages::topic::edit(visit).await?,
         "/groups" => pages::lists::groups(visit).await?,
         "/group" => pages::group::show(visit).await?,
         "/job" => match pages::job::locate(visit).await? {
-            pages::job::Location::Message(address) => return Ok(redirect(&address)),
+            pages::job::Location::Message(address) => return Ok(redirect(visit, &address)),
             pages::job::Location::Alone(page) => page,
         },
         "/leases" => pages::leases::show(visit).await?,
@@ -170,6 +175,7 @@ async fn route(method: &Method, visit: &Visit) -> Result<Response, Problem> {
         }
         "/confirm" => actions::confirm(visit).await?,
         "/action" => actions::outcome(visit)?,
+        path if path == visit.base.as_str() => return Ok(redirect(visit, "/")),
         _other => return Err(Problem::not_found("There is no such page.")),
     };
     Ok(response(StatusCode::OK, HTML, layout::render(visit, page)))

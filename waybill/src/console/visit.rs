@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 use waybill_protocol::remoting::inspect::View;
 use waybill_protocol::remoting::{Command, JsonBody};
 
-use super::State;
 use super::access::Viewer;
 use super::problem::Problem;
+use super::{BasePath, State};
 use crate::broker::{Broker, body};
 use crate::failure::Failure;
 use crate::monitor::{Snapshot, request};
@@ -26,6 +26,8 @@ pub(super) struct Visit {
     pub(super) state: Arc<State>,
     pub(super) viewer: Viewer,
     pub(super) snapshot: Arc<Snapshot>,
+    pub(super) base: BasePath,
+    /// The path below `base`.
     pub(super) path: String,
     parameters: Vec<(String, String)>,
     /// The CPU time that the page has cost a broker so far.
@@ -35,13 +37,14 @@ pub(super) struct Visit {
 }
 
 impl Visit {
-    pub(super) fn new(state: Arc<State>, viewer: Viewer, uri: &Uri) -> Self {
+    pub(super) fn new(state: Arc<State>, viewer: Viewer, base: BasePath, uri: &Uri) -> Self {
         let query = uri.query().unwrap_or_default().as_bytes();
         Self {
             snapshot: state.monitor.snapshot(),
             state,
             viewer,
-            path: uri.path().to_owned(),
+            path: base.strip(uri.path()).to_owned(),
+            base,
             parameters: form_urlencoded::parse(query).into_owned().collect(),
             cost: Mutex::default(),
             gaps: Mutex::default(),
@@ -103,6 +106,30 @@ impl Visit {
             .ok_or_else(|| Problem::not_found(format!("This console has no broker \"{address}\".")))
     }
 
+    /// Only the sampler retries a failed broker, so that it cannot slow down every page.
+    pub(super) fn known_error(&self, broker: &Broker) -> Option<String> {
+        self.snapshot.broker(&broker.address)?.error.clone()
+    }
+
+    /// Returns whether the name is a job queue whose jobs the viewer may see.
+    pub(super) fn sees_queue(&self, name: &str) -> bool {
+        self.snapshot.job_queues.contains(name)
+            && self.viewer.sees_group(name)
+            && self.viewer.reads_topic(name)
+    }
+
+    pub(super) fn has_queues(&self) -> bool {
+        self.snapshot.job_queues.iter().any(|name| self.sees_queue(name))
+    }
+
+    /// Returns the address of a group's jobs. Topic and state may be empty.
+    pub(super) fn jobs_address(&self, group: &str, topic: &str, state: &str) -> String {
+        match self.sees_queue(group) && ["", group].contains(&topic) {
+            true => link("/queue", &[("queue", group), ("jobs", state)]),
+            false => link("/group", &[("group", group), ("topic", topic), ("jobs", state)]),
+        }
+    }
+
     /// Sends a request to one broker. Returns `None` if the broker lacks its subject.
     pub(super) async fn call(
         &self,
@@ -135,11 +162,8 @@ impl Visit {
         let brokers = self.brokers();
         let mut calls = Vec::new();
         for (number, broker) in brokers.iter().enumerate() {
-            // Only the sampler retries a failed broker, so that it cannot slow down every page.
-            let known =
-                self.snapshot.broker(&broker.address).and_then(|status| status.error.clone());
             calls.push(async move {
-                match known {
+                match self.known_error(broker) {
                     Some(error) => Err(Failure::unavailable(error)),
                     None => broker.inspect(request(number)).await,
                 }

@@ -13,18 +13,11 @@ use crate::timestamp;
 pub(super) const ROWS: usize = 50;
 const NOTICES_FOLDED: usize = 6;
 const NOTICES_MAX: usize = 500;
-pub(super) const GROUP_METRICS: [Metric; 8] = [
-    Metric::In,
-    Metric::Out,
-    Metric::Lag,
-    Metric::Ready,
-    Metric::InFlight,
-    Metric::Waiting,
-    Metric::Delayed,
-    Metric::DeadLetters,
-];
+/// Ready and waiting messages are mostly the lag again. "Why jobs wait" explains any difference.
+pub(super) const GROUP_METRICS: [Metric; 6] =
+    [Metric::In, Metric::Out, Metric::Lag, Metric::InFlight, Metric::Delayed, Metric::DeadLetters];
 /// Dead letters are counted by group only.
-pub(super) const TOPIC_METRICS: &[Metric] = GROUP_METRICS.split_at(7).0;
+pub(super) const TOPIC_METRICS: &[Metric] = GROUP_METRICS.split_at(5).0;
 
 /// The link in the heading of a column that the server sorts.
 pub(super) struct SortLink {
@@ -133,7 +126,10 @@ fn notice(visit: &Visit, notice: &Notice) -> Markup {
     let nearest = nearest_text(nearest);
     let remedy = match notice.remedy {
         Remedy::None => None,
-        Remedy::Group if visit.path == "/group" => None,
+        Remedy::Group if matches!(visit.path.as_str(), "/group" | "/queue") => None,
+        Remedy::Group if visit.sees_queue(group) => {
+            Some(("Open queue", visit.jobs_address(group, "", "")))
+        }
         Remedy::Group => Some(("Open group", link("/group", &[("group", group)]))),
         Remedy::Leases => Some(("See leases", leases(""))),
         Remedy::FailingLeases => Some(("See messages", leases("attempts"))),
@@ -167,7 +163,7 @@ pub(super) fn client_link(client: &str) -> Markup {
             span.muted { "an unnamed client" }
         } @else {
             a.mono.clip href=(link("/leases", &[("client", client)])) title=(printable(client)) {
-                (printable(client))
+                (super::readable::worker(client))
             }
         }
     }
@@ -218,13 +214,19 @@ pub(super) fn hidden(name: &str, value: &str) -> Markup {
 
 /// Renders the links of a list that is paged by the parameter `after`.
 pub(super) fn pager(visit: &Visit, next: Option<&str>) -> Markup {
+    pager_with(visit, &[], next)
+}
+
+/// Like [`pager`], with further changes to the address.
+pub(super) fn pager_with(visit: &Visit, changes: &[(&str, &str)], next: Option<&str>) -> Markup {
+    let address = |after: &str| visit.link_with(&[changes, &[("after", after)]].concat());
     html! {
         div.pager {
             @if !visit.get("after").is_empty() {
-                a.button href=(visit.link_with(&[("after", "")])) { "First page" }
+                a.button href=(address("")) { "First page" }
             }
             @if let Some(next) = next {
-                a.button rel="next" href=(visit.link_with(&[("after", next)])) { "Next page" }
+                a.button rel="next" href=(address(next)) { "Next page" }
             }
         }
     }

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use waybill_broker::takeover::{HOSTED_BY, STALLED};
 use waybill_ops::clock;
 use waybill_protocol::blocked::Explanation;
+use waybill_protocol::internal::job_queue::JOB_QUEUES;
 use waybill_protocol::remoting::inspect::SummaryQuery;
 
 pub(crate) use attention::{Notice, Remedy, Severity};
@@ -77,7 +78,10 @@ impl Monitor {
         let field = |name| answer.as_ref()?.ext.get(name).map(str::to_owned);
         let (hosted_by, is_stalled) = (field(HOSTED_BY), field(STALLED).is_some());
         let explanation = answer.as_ref().and_then(Explanation::of).unwrap_or_default();
-        Ok(Sample { at: self.started.elapsed(), cost, summary, explanation, hosted_by, is_stalled })
+        let job_queues =
+            field(JOB_QUEUES).unwrap_or_default().split_whitespace().map(str::to_owned).collect();
+        let at = self.started.elapsed();
+        Ok(Sample { at, cost, summary, explanation, job_queues, hosted_by, is_stalled })
     }
 
     /// Samples every broker once. Returns the highest CPU time that this cost a broker.

@@ -13,6 +13,7 @@ pub(super) struct Sample {
     pub(super) cost: Duration,
     pub(super) summary: Summary,
     pub(super) explanation: Explanation,
+    pub(super) job_queues: Vec<String>,
     /// The peer that hosts the broker's log.
     pub(super) hosted_by: Option<String>,
     /// The object store accepts no writes.

@@ -1,6 +1,6 @@
 //! Merges the summaries of all brokers into figures. Pure.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::Serialize;
 use waybill_protocol::blocked::Backlog;
@@ -42,6 +42,7 @@ pub(crate) struct Snapshot {
     pub(crate) topics: Vec<String>,
     /// Groups, by falling lag and rate.
     pub(crate) groups: Vec<String>,
+    pub(crate) job_queues: BTreeSet<String>,
 }
 
 impl Snapshot {
@@ -60,6 +61,7 @@ impl Snapshot {
                 let before = before.and_then(|before| before.sample.as_ref().ok());
                 snapshot.has_rates &= before.is_some();
                 snapshot.truncated |= sample.summary.truncated;
+                snapshot.job_queues.extend(sample.job_queues.iter().cloned());
                 snapshot.add_broker(sample, before.unwrap_or(sample));
             }
         }

@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::LazyLock;
 
 use rustix::time::{ClockId, clock_gettime};
+use waybill_protocol::internal::job_queue::{JOB_QUEUES, is_queue_group};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::inspect::{
     COST_MICROS, CheckAnswer, CheckQuery, GroupDetail, GroupQuery, GroupsQuery, IdQuery, LeaseRow,
@@ -27,6 +28,8 @@ const SUMMARY_CLIENTS_MAX: usize = 2_048;
 const GROUP_JOBS_MAX: usize = 200;
 const SUMMARY_JOBS_MAX: usize = 20;
 const SUMMARY_GROUPS_WITH_JOBS: usize = 16;
+/// The job queues that a summary names.
+const JOB_QUEUES_MAX: usize = 10_000;
 /// The client ids that a summary reports as shared.
 const SHARED_IDS_MAX: usize = 64;
 /// The lite topics that the view of a group lists.
@@ -63,7 +66,11 @@ async fn view(broker: &Broker, command: &Command) -> HandlerResult {
     }
     let core = broker.core();
     Ok(match command.ext.get(VIEW).unwrap_or_default() {
-        SummaryQuery::NAME => explain::summary(broker, command, &summary(broker)?),
+        SummaryQuery::NAME => {
+            let mut answer = explain::summary(broker, command, &summary(broker)?);
+            answer.ext.set(JOB_QUEUES, job_queues(broker));
+            answer
+        }
         TopicsQuery::NAME => ok_json(&core.inspect.topic_page(&command.json()?)),
         GroupsQuery::NAME => ok_json(&core.inspect.group_page(&command.json()?)),
         TopicQuery::NAME => {
@@ -102,7 +109,14 @@ async fn view(broker: &Broker, command: &Command) -> HandlerResult {
     })
 }
 
-/// Fills in the sidecar's limit on work where the group has none.
+fn job_queues(broker: &Broker) -> String {
+    let groups = broker.core().state.catalog().groups();
+    let queues = groups.iter().filter(|group| is_queue_group(&group.config.attributes));
+    let names = queues.map(|group| group.config.group_name.as_str());
+    names.take(JOB_QUEUES_MAX).collect::<Vec<_>>().join(" ")
+}
+
+/// Fills in the sidecar's job timeout where the group has none.
 fn add_work_limits(broker: &Broker, rows: &mut [LeaseRow]) {
     for row in rows {
         row.work_limit = row.work_limit.or_else(|| broker.work_limit_ms(&row.lease.holder));

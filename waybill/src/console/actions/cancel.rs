@@ -7,14 +7,14 @@ use super::step::CommandLine;
 use crate::commands::lease::table::printable;
 use crate::console::access::Right;
 use crate::console::problem::Problem;
-use crate::console::visit::{Visit, link};
+use crate::console::visit::Visit;
 
 pub(super) async fn plan(visit: &Visit) -> Result<Plan, Problem> {
     let (group, topic): (String, String) = (visit.required("group")?, visit.required("topic")?);
     let mut plan = Plan {
         title: "Cancel 1 job".to_owned(),
         destructive: true,
-        back: link("/group", &[("group", &group)]),
+        back: visit.jobs_address(&group, &topic, visit.get("jobs")),
         ..Plan::default()
     };
     plan.require(visit, Right::Group(group.clone()))?;

@@ -28,6 +28,7 @@ async fn begin(visit: &Visit, verb: &str) -> Result<(Plan, String, Answers<Group
 pub(super) async fn pause_or_resume(visit: &Visit, action: &str) -> Result<Plan, Problem> {
     let pauses = action == "pause";
     let (mut plan, name, parts) = begin(visit, if pauses { "Pause" } else { "Resume" }).await?;
+    plan.back = visit.jobs_address(&name, "", "");
     for (broker, detail) in &parts {
         // An older broker does not tell the state.
         if detail.config.is_none() || is_paused(detail) != pauses {

@@ -6,6 +6,7 @@ mod cancel;
 mod check;
 mod dead_letters;
 mod groups;
+pub(super) mod jobs;
 mod leases;
 mod messages;
 mod retry;
@@ -142,6 +143,7 @@ pub(super) async fn confirm(visit: &Visit) -> Result<Page, Problem> {
         action @ ("release" | "extend") => leases::change(visit, action).await?,
         "cancel" => cancel::plan(visit).await?,
         "retry" => retry::plan(visit).await?,
+        "jobs" => jobs::plan(visit).await?,
         "reset" => messages::reset(visit).await?,
         "settings" | "slots" => groups::change(visit).await?,
         action @ ("pause" | "resume") => groups::pause_or_resume(visit, action).await?,

@@ -7,12 +7,12 @@ use super::Plan;
 use super::step::CommandLine;
 use crate::console::access::Right;
 use crate::console::problem::Problem;
-use crate::console::visit::{Visit, link};
+use crate::console::visit::Visit;
 
 pub(super) async fn plan(visit: &Visit) -> Result<Plan, Problem> {
     let (group, topic): (String, String) = (visit.required("group")?, visit.required("topic")?);
     let (queue, offset): (u32, u64) = (visit.required("queue")?, visit.required("offset")?);
-    let back = link("/group", &[("group", &group)]);
+    let back = visit.jobs_address(&group, &topic, visit.get("jobs"));
     let mut plan = Plan { title: "Retry 1 job now".to_owned(), back, ..Plan::default() };
     plan.require(visit, Right::Group(group.clone()))?;
     plan.require(visit, Right::Consume(topic.clone()))?;

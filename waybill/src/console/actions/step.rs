@@ -148,6 +148,7 @@ impl Step {
             }
             Operation::Message(message::Command::Cancel(args)) => args.apply(broker).await,
             Operation::Message(message::Command::Retry(args)) => args.apply(broker).await,
+            Operation::Message(message::Command::Run(args)) => args.apply(broker).await,
             Operation::Message(message::Command::Redrive(args)) => args.apply(broker).await,
             Operation::Message(message::Command::Resend(args)) => {
                 Ok(format!("sent again as {}", args.apply(broker).await?))

@@ -39,7 +39,7 @@ function span(ms) {
 function sortKey(cell) {
   const text = cell.textContent.trim();
   if (text === "–") return -Infinity;
-  const plain = text.replaceAll(",", "").replace(/ (ago|%)$/, "");
+  const plain = text.replaceAll(",", "").replace(/^(in |~)| (ago|%)$/g, "");
   const parts = [...plain.matchAll(/(\d+(?:\.\d+)?)(ms|[kMGsmhd])? ?/gy)];
   const isNumber = plain && parts.map(([part]) => part).join("") === plain;
   if (!isNumber || cell.matches(".name")) return text;
@@ -104,11 +104,12 @@ function showReadout() {
   cursor.style.height = `${box.height}px`;
 }
 
-// An update must not discard input or a selection.
+// An update must not discard input or a selection, nor fold what the user reads.
 function isInUse() {
   return (
     !getSelection().isCollapsed ||
     document.activeElement.matches("input, select") ||
+    all("details").some((details) => details.open) ||
     all("input").some((input) => input.checked || input.value !== input.defaultValue) ||
     all("option").some((option) => option.defaultSelected && !option.selected)
   );

@@ -15,6 +15,7 @@ use waybill_sidecar::grpc::decompress::decompressed;
 use crate::broker::Broker;
 use crate::console::access::Right;
 use crate::console::problem::Problem;
+use crate::console::readable;
 use crate::console::visit::{Visit, link};
 use crate::console::widgets::card;
 use crate::monitor::counted;
@@ -80,7 +81,7 @@ impl Body {
         let shown = self.bytes.get(..max).unwrap_or(&self.bytes);
         let text = match format {
             "bytes" => hex_dump(shown),
-            "json" => indent(&String::from_utf8_lossy(shown)),
+            "json" => indent(&readable::json(&String::from_utf8_lossy(shown))),
             _ => String::from_utf8_lossy(shown).into_owned(),
         };
         let tabs = html! {

@@ -8,6 +8,7 @@ use waybill_protocol::remoting::removal::{DeadLetter, DeadLetterPage};
 use crate::commands::lease::table::printable;
 use crate::console::access::Right;
 use crate::console::problem::Problem;
+use crate::console::readable;
 use crate::console::visit::{Answers, Visit, decode};
 use crate::console::widgets::{ROWS, hidden, message_address, pager, table, time, topic_link};
 
@@ -131,7 +132,7 @@ fn row(visit: &Visit, broker: &str, letter: &DeadLetter) -> Markup {
             td.wide data-label="Dead since" { (time(letter.died_at)) }
             td data-label="Attempts" { (letter.attempts) }
             td.wide.cause data-label="Cause" {
-                div { (super::job::listed_error(&letter.cause)) }
+                div { (readable::exception(&letter.cause)) }
             }
         }
     }

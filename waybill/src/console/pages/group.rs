@@ -1,6 +1,7 @@
 //! One consumer group: its jobs, members and lag, and the forms for a reset and its settings.
 
 use std::cmp::Reverse;
+use std::collections::HashSet;
 
 use maud::{Markup, html};
 use waybill_protocol::blocked::{Backlog, Explanation};
@@ -21,20 +22,70 @@ use crate::monitor::{Members, Metric, Subject, counted, exact, request, span};
 
 const SHARED_ID: &str = "Both get the same messages. Give each an instanceName of its own.";
 
+/// A group over all brokers.
+pub(super) struct GroupView {
+    pub(super) name: String,
+    pub(super) parts: Answers<GroupDetail>,
+    pub(super) backlog: Backlog,
+    pub(super) members: Members,
+    explanations: Vec<Explanation>,
+}
+
+impl GroupView {
+    pub(super) async fn fetch(visit: &Visit, name: &str) -> Result<Self, Problem> {
+        let name = name.to_owned();
+        visit.viewer.require(&Right::Group(name.clone()))?;
+        let query = Explanation::request(request(&GroupQuery { group: name.clone() }));
+        let answers = visit.call_all(&|_| query.clone()).await?;
+        let explanations: Vec<_> =
+            answers.iter().filter_map(|(_, it)| Explanation::of(it)).collect();
+        let parts: Answers<GroupDetail> = decode(answers)?;
+        let backlog = if explanations.len() == parts.len() {
+            let backlogs = explanations.iter().filter_map(|part| part.groups.get(&name).cloned());
+            Backlog::over_brokers(&backlogs.collect::<Vec<_>>())
+        } else {
+            // Only the sample has the counts of an older broker.
+            visit.snapshot.backlogs.get(&name).cloned().unwrap_or_default()
+        };
+        let mut members = Members::default();
+        parts.iter().for_each(|(_, detail)| members.add(detail));
+        Ok(Self { name, parts, backlog, members, explanations })
+    }
+
+    pub(super) fn paused_badge(&self) -> Markup {
+        html! {
+            @if self.parts.iter().any(|(_, it)| is_paused(it)) { " " span.badge.warn { "Paused" } }
+        }
+    }
+
+    pub(super) fn pause_buttons(&self, visit: &Visit) -> Markup {
+        let offers = |paused| {
+            visit.viewer.is_administrator()
+                && self.parts.iter().any(|(_, it)| is_paused(it) == paused)
+        };
+        let actions = [(false, "Pause", "pause"), (true, "Resume", "resume")];
+        html! {
+            @for (paused, label, action) in actions {
+                @if offers(paused) {
+                    (button(label, "/confirm", &[("action", action), ("group", &self.name)]))
+                }
+            }
+        }
+    }
+
+    /// Returns the topics whose jobs the viewer may see, also those that are newer than the sample.
+    fn job_topics<'a>(&'a self, visit: &Visit, sampled: &[&'a String]) -> Vec<&'a String> {
+        let leased = self.parts.iter().flat_map(|(_, it)| &it.jobs).map(|row| &row.lease.topic);
+        let all = leased.chain(sampled.iter().copied()).chain(self.backlog.topics.keys());
+        let mut seen = HashSet::new();
+        all.filter(|topic| visit.viewer.reads_topic(topic) && seen.insert(*topic)).collect()
+    }
+}
+
 pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
     let name: String = visit.required("group")?;
-    visit.viewer.require(&Right::Group(name.clone()))?;
-    let query = Explanation::request(request(&GroupQuery { group: name.clone() }));
-    let answers = visit.call_all(&|_| query.clone()).await?;
-    let explanations: Vec<_> = answers.iter().filter_map(|(_, it)| Explanation::of(it)).collect();
-    let parts: Answers<GroupDetail> = decode(answers)?;
-    let backlog = if explanations.len() == parts.len() {
-        let backlogs = explanations.iter().filter_map(|part| part.groups.get(&name).cloned());
-        Backlog::over_brokers(&backlogs.collect::<Vec<_>>())
-    } else {
-        // Only the sample has the counts of an older broker.
-        visit.snapshot.backlogs.get(&name).cloned().unwrap_or_default()
-    };
+    let view = GroupView::fetch(visit, &name).await?;
+    let GroupView { parts, backlog, members, explanations, .. } = &view;
     let (_, first) = parts.first().ok_or_else(|| visit.missing("group", &name))?;
     let subscriptions = visit
         .snapshot
@@ -49,7 +100,7 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
         @for topic in &topics {
             tr {
                 td.name { (topic_link(topic)) }
-                td data-label="Oldest unfinished" { (oldest(&parts, topic)) }
+                td data-label="Oldest unfinished" { (oldest(parts, topic)) }
                 (figures(visit, &subject(topic), TOPIC_METRICS))
             }
         }
@@ -60,45 +111,38 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
         rows,
         "The group has not read any topic.",
     );
-    let mut members = Members::default();
-    parts.iter().for_each(|(_, detail)| members.add(detail));
-    let jobs = super::jobs::card_of(visit, &name, &parts, &backlog).await?;
+    let jobs = super::jobs::card_of(visit, &view, &view.job_topics(visit, &topics)).await?;
     let content = html! {
         (notices(visit, |notice| notice.group.as_ref() == Some(&name)).unwrap_or_default())
-        (super::waiting::card_of(visit, &name, &backlog))
+        (super::waiting::card_of(visit, &name, backlog))
         (jobs)
-        (members_card(&name, &members, &parts))
+        (members_card(&name, members, parts))
         (tiles(visit, &Subject::Group(name.clone()), &GROUP_METRICS))
-        (super::fairness::bypassed(&parts))
+        (super::fairness::bypassed(parts))
         (outdated(parts.iter().map(|(_, detail)| (detail.now, detail.counted_at))))
-        (super::fairness::keys(visit, &parts, &explanations, &backlog))
+        (super::fairness::keys(visit, parts, explanations, backlog))
         (card("Topics", shown, table))
-        (super::lite::of_group(visit, &parts))
+        (super::lite::of_group(visit, parts))
         (queues(visit, &name))
         (reset_form(&name, &topics))
         @if !first.slots.is_empty() { (super::group_settings::form(visit, &name, first)) }
     };
-    let paused = parts.iter().filter(|(_, detail)| is_paused(detail)).count();
     let subtitle = html! {
         "Consumer group, " (counted(first.max_attempts.into(), "attempt")) " per message"
         @if first.ordered { ", ordered" }
         @if let Some(config) = &first.config {
-            ". Job timeout / Limit on work: " (WorkLimit::of(config).with_members(&members).text())
+            @let limit = WorkLimit::of(config).with_members(members);
+            ". "
+            span title={ "Limit on work: " (limit.text()) } { "Job timeout: " (limit.duration()) }
         }
-        @if paused > 0 { " " span.badge.warn { "Paused" } }
+        (view.paused_badge())
     };
     let buttons = html! {
+        @if visit.sees_queue(&name) { (button("Job queue", "/queue", &[("queue", &name)])) }
         (button("Leases", "/leases", &[("group", &name)]))
         (button("Dead letters", "/messages", &[("topic", &dlq_topic(&name))]))
-        @if visit.viewer.is_administrator() {
-            a.button href="#settings" { "Change" }
-            @if paused < parts.len() {
-                (button("Pause", "/confirm", &[("action", "pause"), ("group", &name)]))
-            }
-            @if paused > 0 {
-                (button("Resume", "/confirm", &[("action", "resume"), ("group", &name)]))
-            }
-        }
+        @if visit.viewer.is_administrator() { a.button href="#settings" { "Change" } }
+        (view.pause_buttons(visit))
     };
     Ok(Page { title: name, subtitle, buttons, content, live: true })
 }

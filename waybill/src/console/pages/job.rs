@@ -4,26 +4,26 @@ use std::collections::BTreeSet;
 
 use maud::{Markup, html};
 use waybill_admin::jobs;
-use waybill_protocol::job::{
-    JobName, JobRecord, JobState, JobStatus, Progress, error_line, results,
-};
+use waybill_protocol::internal::jobs::JobAction;
+use waybill_protocol::job::{JobName, JobRecord, JobState, JobStatus, Progress, results};
+use waybill_protocol::names::dlq_topic;
 use waybill_protocol::remoting::admin::MessageDescription;
 
 use crate::broker::{Broker, body};
 use crate::commands::lease::table::printable;
 use crate::console::access::Right;
+use crate::console::actions::jobs::{label as action_label, offered};
 use crate::console::layout::Page;
 use crate::console::problem::Problem;
+use crate::console::readable;
 use crate::console::visit::{Visit, link};
 use crate::console::widgets::{button, card, client_link, message_address, time, topic_link};
-use crate::monitor::counted;
+use crate::monitor::{counted, span};
 
 /// Groups that get a card. The history shows all.
 const GROUPS_MAX: usize = 8;
 /// The start of a result that is shown.
 const RESULT_CHARS_MAX: usize = 2_000;
-/// The length of an error in a list. The job's page has the rest.
-const LISTED_ERROR_BYTES: usize = 280;
 
 /// Where a job is shown.
 pub(in crate::console) enum Location {
@@ -46,12 +46,26 @@ pub(in crate::console) async fn locate(visit: &Visit) -> Result<Location, Proble
     if let Some(position) = job.status.position.filter(|_| job.status.offset.is_some()) {
         return Ok(Location::Message(message_address(&broker.address, &topic, position)));
     }
+    let buttons = html! {
+        @if matches!(job.status.state, JobState::Failed | JobState::Expired) {
+            (button("Dead letter", "/messages", &[("topic", &dlq_topic(&group)), ("id", &id)]))
+        }
+    };
     Ok(Location::Alone(Page {
+        buttons,
         title: "Job".to_owned(),
-        subtitle: html! { span.mono { (printable(&id)) } " in " (topic_link(&topic)) },
-        content: card_of(&broker.address, &group, &job),
+        subtitle: html! { span.mono { (printable(&id)) } " in " (origin(visit, &topic)) },
+        content: card_of(visit, &broker.address, &group, &job),
         ..Page::default()
     }))
+}
+
+/// Links to the job queue of a topic, or else to the topic.
+pub(super) fn origin(visit: &Visit, topic: &str) -> Markup {
+    match visit.sees_queue(topic) {
+        true => html! { a href=(visit.jobs_address(topic, topic, "")) { (topic) } },
+        false => topic_link(topic),
+    }
 }
 
 /// Renders a card for each group that reads the message's topic.
@@ -70,16 +84,19 @@ pub(super) async fn cards(
     for group in groups.into_iter().take(GROUPS_MAX) {
         let request = jobs::status(group, &message.topic, JobName::Id(&message.message_id), 0);
         if let Some(answer) = visit.call(broker, request.command()).await? {
-            cards.push(card_of(&broker.address, group, &body(&answer)?));
+            cards.push(card_of(visit, &broker.address, group, &body(&answer)?));
         }
     }
     Ok(html! { @for card in cards { (card) } })
 }
 
-fn card_of(broker: &str, group: &str, record: &JobRecord) -> Markup {
+fn card_of(visit: &Visit, broker: &str, group: &str, record: &JobRecord) -> Markup {
     let job = &record.status;
     let times = [("Began", job.started_at), ("Due", job.next_at), ("Ended", job.ended_at)];
     let facts = html! {
+        @if let Some(error) = job.error.as_ref().filter(|_| job.state == JobState::Failed) {
+            p.banner.mono { (readable::exception(error)) }
+        }
         dl.facts {
             dt { "State" } dd { (badge(job.state)) }
             @if let Some(cause) = &record.cause { dt { "Cause" } dd { (printable(cause)) } }
@@ -95,12 +112,14 @@ fn card_of(broker: &str, group: &str, record: &JobRecord) -> Markup {
                 dd {
                     (time(attempt.started_at))
                     @if let Some(worker) = &attempt.worker { " by " (client_link(worker)) }
-                    @if let Some(error) = &attempt.error { (lines(error)) }
+                    @if let Some(error) = &attempt.error {
+                        details { summary.mono { (readable::exception(error)) } (lines(error)) }
+                    }
                 }
             }
         }
     };
-    card(&format!("Job of {group}"), buttons(broker, group, job), facts)
+    card(&format!("Job of {group}"), buttons(visit, broker, group, job), facts)
 }
 
 fn result(group: &str, job: &JobStatus, bytes: &[u8]) -> Markup {
@@ -113,48 +132,63 @@ fn result(group: &str, job: &JobStatus, bytes: &[u8]) -> Markup {
     }
 }
 
-pub(super) fn listed_error(error: &str) -> String {
-    printable(&error_line(error, LISTED_ERROR_BYTES))
-}
-
 fn lines(text: &str) -> Markup {
-    html! { pre { (text.lines().map(printable).collect::<Vec<_>>().join("\n")) } }
+    html! { pre.scroll { (readable::output(&readable::json(text))) } }
 }
 
 /// Renders the actions that the job's state allows.
-pub(super) fn buttons(broker: &str, group: &str, job: &JobStatus) -> Markup {
-    let name = match (job.queue_id, job.offset) {
-        (Some(queue), Some(offset)) => {
-            vec![("queue", queue.to_string()), ("offset", offset.to_string())]
-        }
-        _ => vec![("id", job.message_id.clone())],
-    };
-    let action = |label: &str, action: &str| {
+pub(super) fn buttons(visit: &Visit, broker: &str, group: &str, job: &JobStatus) -> Markup {
+    let (id, ticked) = (job.message_id.as_str(), format!("{broker},{}", job.message_id));
+    let at =
+        job.queue_id.zip(job.offset).map(|(queue, offset)| (queue.to_string(), offset.to_string()));
+    let action = |action: JobAction| {
         let mut parameters =
-            vec![("action", action), ("broker", broker), ("group", group), ("topic", &job.topic)];
-        parameters.extend(name.iter().map(|(key, value)| (*key, value.as_str())));
-        button(label, "/confirm", &parameters)
+            vec![("group", group), ("topic", job.topic.as_str()), ("jobs", job.state.word())];
+        // Outside a job queue, a message may lack an id or be on an older broker.
+        if matches!(action, JobAction::Retry | JobAction::Cancel) && !visit.sees_queue(group) {
+            parameters.splice(..0, [("action", action.word()), ("broker", broker)]);
+            match &at {
+                Some((queue, offset)) => {
+                    parameters.extend([("queue", &**queue), ("offset", &**offset)])
+                }
+                None => parameters.push(("id", id)),
+            }
+        } else {
+            parameters
+                .splice(..0, [("action", "jobs"), ("do", action.word()), ("job", ticked.as_str())]);
+        }
+        button(&action_label(action, None), "/confirm", &parameters)
     };
-    html! {
-        @if job.state == JobState::Retrying { (action("Retry now", "retry")) " " }
-        @if !job.state.has_ended() { (action("Cancel", "cancel")) }
-    }
+    html! { @for offer in offered(job.state) { " " (action(*offer)) } }
 }
 
 pub(super) fn label(state: JobState) -> String {
-    let (initial, rest) = state.word().split_at(1);
-    initial.to_uppercase() + rest
+    capitalized(state.word())
+}
+
+pub(super) fn capitalized(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
+}
+
+/// Formats the time that an attempt took.
+pub(super) fn duration(ms: i64) -> String {
+    if ms < 1_000 { format!("{}ms", ms.max(0)) } else { span(ms) }
 }
 
 pub(super) fn badge(state: JobState) -> Markup {
-    let tone = match state {
+    html! { span.badge.(tone(state)) { (label(state)) } }
+}
+
+/// Returns the class that colours a state.
+pub(super) fn tone(state: JobState) -> &'static str {
+    match state {
         JobState::Running => "inFlight",
         JobState::Succeeded => "good",
         JobState::Failed | JobState::Expired => "bad",
         JobState::Retrying | JobState::Cancelled => "warn",
         JobState::Scheduled | JobState::Waiting | JobState::Finished => "",
-    };
-    html! { span.badge.(tone) { (label(state)) } }
+    }
 }
 
 pub(super) fn progress(progress: Option<&Progress>) -> Markup {
@@ -163,7 +197,7 @@ pub(super) fn progress(progress: Option<&Progress>) -> Markup {
             @if let Some(fraction) = progress.fraction {
                 progress value=(fraction) {} (format!("{:.0} % ", fraction * 100.0))
             }
-            (printable(&progress.text))
+            span.muted { (printable(&progress.text)) }
         } @else {
             span.muted { "–" }
         }

@@ -14,8 +14,7 @@ use crate::console::layout::Page;
 use crate::console::problem::Problem;
 use crate::console::visit::Visit;
 use crate::console::widgets::{
-    GROUP_METRICS, ROWS, button, field, figures, group_table, hidden, pager, sorted_table,
-    topic_link,
+    ROWS, button, field, figures, group_table, hidden, pager, sorted_table, topic_link,
 };
 use crate::monitor::{Metric, Subject, exact};
 
@@ -99,8 +98,7 @@ impl<T> Listing<T> {
 }
 
 pub(in crate::console) async fn topics(visit: &Visit) -> Result<Page, Problem> {
-    const METRICS: [Metric; 5] =
-        [Metric::In, Metric::Out, Metric::Lag, Metric::Ready, Metric::Delayed];
+    const METRICS: [Metric; 4] = [Metric::In, Metric::Out, Metric::Lag, Metric::Delayed];
     let order = Order::of(visit, &["Topic", "Type"]);
     let (mut listing, search) = (Listing::<(TopicConfig, u64)>::new(visit, &order), visit.get("q"));
     while let Some((after, max)) = listing.next.take() {
@@ -121,7 +119,7 @@ pub(in crate::console) async fn topics(visit: &Visit) -> Result<Page, Problem> {
             // The default is also the longest.
             "Retention" => topic::retention_hours(&config.attributes).unwrap_or(i64::MAX) as f64,
             "Stored" => parts.iter().map(|(_, stored)| *stored as f64).sum(),
-            _other => return order.figure(&Subject::Topic(name.to_owned()), &METRICS),
+            _other => return order.figure(&Subject::Topic(name.to_owned())),
         }))
     });
     let rows = html! {
@@ -162,7 +160,7 @@ pub(in crate::console) async fn groups(visit: &Visit) -> Result<Page, Problem> {
     }
     listing.sort(&order, |name, _| match order.column {
         "Members" => Some(Cell::Number(*visit.snapshot.members.get(name).unwrap_or(&0) as f64)),
-        _other => order.figure(&Subject::Group(name.to_owned()), &GROUP_METRICS),
+        _other => order.figure(&Subject::Group(name.to_owned())),
     });
     let names: Vec<_> = listing.rows.iter().take(ROWS).map(|(name, _)| name).collect();
     Ok(listing.page(

@@ -16,8 +16,9 @@ use crate::commands::lease::table::printable;
 use crate::console::access::Right;
 use crate::console::layout::Page;
 use crate::console::problem::Problem;
+use crate::console::readable;
 use crate::console::visit::Visit;
-use crate::console::widgets::{button, cancel_button, card, topic_link};
+use crate::console::widgets::{button, cancel_button, card};
 use crate::monitor::request;
 
 pub(in crate::console) async fn fetch(
@@ -53,9 +54,14 @@ pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
         }
     };
     let subtitle = html! {
-        span.mono { (id(message)) } " in " (topic_link(&message.topic)) " on " (broker.address)
+        span.mono { (id(message)) } " in " (super::job::origin(visit, &message.topic))
+        " on " (broker.address)
     };
+    // The tag of a job names its function.
+    let function =
+        message.properties.get(properties::TAGS).map(|it| format!("Job {}", printable(it)));
     let title = match message.state.as_str() {
+        _ if visit.sees_queue(&message.topic) => function.as_deref().unwrap_or("Job"),
         "Timing" => "Delayed message",
         "Half" => "Half message",
         _ if message.topic.starts_with(DLQ_PREFIX) => "Dead letter",
@@ -83,18 +89,22 @@ fn buttons(visit: &Visit, history: &MessageHistory) -> Markup {
     };
     let message = &history.message.description;
     let is_open = |row: &&MessageRow| !row.redriven && !row.dismissed;
+    // The card of the job has these actions.
+    let has_card = |group: &str| group == message.topic && visit.sees_queue(group);
     let may_send = visit.viewer.require(&Right::Send(message.topic.clone())).is_ok();
     html! {
         @for row in history.copies.iter().chain([&history.message]).filter(is_open) {
             @let owner = row.description.topic.strip_prefix(DLQ_PREFIX);
             @if let Some(group) = owner.filter(|group| visit.viewer.sees_group(group)) {
-                (action(&format!("Redrive for {group}"), "redrive-one", &row.description))
+                @if !has_card(group) {
+                    (action(&format!("Redrive for {group}"), "redrive-one", &row.description))
+                }
                 (action(&format!("Dismiss for {group}"), "dismiss-one", &row.description))
             }
         }
         @for state in message.groups.iter().filter(|state| visit.viewer.sees_group(&state.group)) {
             @let is_open = matches!(state.state.as_str(), "Ready" | "Inflight" | "WaitingRetry");
-            @if let Some(offset) = message.offset.filter(|_| is_open) {
+            @if let Some(offset) = message.offset.filter(|_| is_open && !has_card(&state.group)) {
                 @let names = [visit.get("broker"), state.group.as_str(), message.topic.as_str()];
                 @let label = format!("Cancel for {}", state.group);
                 (cancel_button(&label, names, (message.queue_id, offset)))
@@ -116,7 +126,8 @@ fn property_list(message: &MessageDescription) -> Markup {
         dl.mono {
             @for (name, value) in all {
                 dt.muted[properties::is_reserved(name)] { (printable(name)) }
-                dd { (printable(value)) }
+                @if name == properties::LAST_ERROR { dd { pre { (readable::output(value)) } } }
+                @else { dd { (printable(value)) } }
             }
         }
     };

@@ -13,6 +13,8 @@ pub(super) mod lists;
 mod lite;
 pub(super) mod message;
 pub(super) mod overview;
+pub(super) mod queue;
+pub(super) mod queues;
 pub(super) mod search;
 mod sort;
 mod timeline;

@@ -12,6 +12,7 @@ use crate::commands::lease::table::printable;
 use crate::console::access::Right;
 use crate::console::layout::Page;
 use crate::console::problem::Problem;
+use crate::console::readable;
 use crate::console::visit::{Answers, Visit, parse_time};
 use crate::console::widgets::{
     ROWS, button, card, choice, field, group_link, message_address, pager, table, time, topic_link,
@@ -311,7 +312,7 @@ fn row(visit: &Visit, broker: &str, row: &MessageRow) -> Markup {
             td data-label="Keys" { (property(properties::KEYS)) }
             td.wide.preview.mono.muted data-label="Body" {
                 @if row.preview.is_empty() { (counted(message.body_bytes as u64, "byte")) }
-                @else { (printable(&row.preview)) }
+                @else { (printable(&readable::json(&row.preview))) }
             }
         }
     }

@@ -48,9 +48,11 @@ impl<'a> Order<'a> {
     }
 
     /// Returns a subject's value in the sorted column, if that is one of the metrics.
-    pub(super) fn figure(&self, subject: &Subject, metrics: &[Metric]) -> Option<Cell> {
-        let metric = metrics.iter().find(|metric| metric.label() == self.column)?;
-        Some(Cell::Number(self.visit.snapshot.value(subject, *metric).unwrap_or(0.0)))
+    pub(super) fn figure(&self, subject: &Subject) -> Option<Cell> {
+        // A bookmark may sort by a metric that has no column.
+        let mut metrics = Metric::ALL.into_iter().chain([Metric::Ready]);
+        let metric = metrics.find(|metric| metric.label() == self.column)?;
+        Some(Cell::Number(self.visit.snapshot.value(subject, metric).unwrap_or(0.0)))
     }
 
     /// Sorts rows by their cells. Equal ones keep their order.

@@ -10,6 +10,7 @@ use waybill_protocol::remoting::inspect::{LeaseRow, MessageHistory, MessageRow, 
 use super::leases::{deadline_reason, work_limit};
 use super::waiting;
 use crate::commands::lease::table::printable;
+use crate::console::readable;
 use crate::console::visit::Visit;
 use crate::console::widgets::{card, client_link, group_link, message_address, time};
 use crate::monitor::{counted, lacks_group, span};
@@ -116,7 +117,7 @@ pub(super) fn render(
             @for (kind, since) in horizons.into_iter().filter(|(_, since)| *since >= stored) {
                 (kind) " before " (time(since)) " are no longer known. "
             }
-            "Only waybill work and HTTP workers report why a job failed; other consumers log it."
+            "RocketMQ's consumers do not report why a job failed; they log it."
             @if history.truncated { " The search for copies hit its limit; some may be missing." }
         }
     };
@@ -142,8 +143,7 @@ fn reason_in(
 fn last_error(error: Option<&String>) -> Markup {
     html! {
         @if let Some(error) = error {
-            br; "Last error:"
-            @for line in error.lines() { br; code { (printable(line)) } }
+            br; "Last error: " code title=(readable::output(error)) { (readable::exception(error)) }
         }
     }
 }
@@ -218,10 +218,7 @@ impl Timeline<'_> {
 
     fn add_past(&mut self, past: &PastDelivery) {
         let (group, shift) = (group_link(&past.group), self.now - self.lease_now);
-        let took = match past.end_time - past.pop_time {
-            ms @ ..1_000 => format!("{} ms", ms.max(0)),
-            ms => span(ms),
-        };
+        let took = super::job::duration(past.end_time - past.pop_time);
         let (delivered, holder) = (past.pop_time + shift, client_link(&past.holder));
         let reason = match past.outcome.as_str() {
             "acked" => {

@@ -189,7 +189,7 @@ fn a_group_is_paused_changed_and_resumed() {
     let (browser, page) = (&shop.browser, "/group?group=billing");
     let pause = browser.get(&browser.get(page).lacks("action=resume").link("action=pause"));
     browser.confirm(&pause.has(&["1 unfinished message and", "waybill group pause billing"]));
-    browser.get(page).has(&["Limit on work: 3h"]);
+    browser.get(page).has(&[">Job timeout: 3h<", "Limit on work: 3h"]);
     let timeout = "/confirm?action=settings&group=billing&consume-timeout-minutes=1";
     browser.get(timeout).has(&["--consume-timeout has no effect"]);
     let form = "retry-max-times=3&retry-delays=10s,1m&consume-timeout-minutes=&orderly=";

@@ -2,9 +2,11 @@
 
 mod access;
 mod actions;
+mod base_path;
 mod dead_letters;
 mod pages;
 mod previews;
+mod queues;
 pub(crate) mod rig;
 mod traps;
 mod waiting;

@@ -18,7 +18,7 @@ pub(crate) struct Browser {
 
 impl Browser {
     pub(crate) fn new(url: &str) -> Self {
-        let address = url.strip_prefix("http://").expect("an HTTP URL").to_owned();
+        let address = url.split('/').nth(2).expect("a URL").to_owned();
         Self { headers: format!("Host: {address}\r\n"), address }
     }
 

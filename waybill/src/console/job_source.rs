@@ -1,0 +1,140 @@
+//! The brokers of a request, as `waybill_admin::jobs` reaches them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use waybill_admin::jobs::{self, Brokers, Counted, Jobs, JobsError, Listed, Unavailable};
+use waybill_protocol::internal::jobs::JobFilter;
+use waybill_protocol::job::{JobList, JobState};
+use waybill_protocol::remoting::Command;
+use waybill_protocol::remoting::codes::response;
+use waybill_protocol::remoting::inspect::COST_MICROS;
+
+use super::problem::Problem;
+use super::visit::Visit;
+use super::widgets::ROWS;
+use crate::broker::body;
+
+/// Returns the filter for the search in the parameters `by` and `q`.
+pub(super) fn filter(visit: &Visit, state: JobState) -> Result<JobFilter, Problem> {
+    let mut filter = JobFilter { state: Some(state), ..JobFilter::default() };
+    let condition = match visit.get("by") {
+        "" | "id" => &mut filter.selection.id,
+        "key" => &mut filter.selection.key,
+        "tenant" => &mut filter.selection.tenant,
+        "error" => &mut filter.error,
+        _other => return Err(Problem::invalid("Search by id, key, tenant or error.")),
+    };
+    *condition = Some(visit.get("q").to_owned()).filter(|text| !text.is_empty());
+    Ok(filter)
+}
+
+/// The jobs of a group on a topic.
+pub(super) struct JobSource<'a> {
+    visit: &'a Visit,
+    pub(super) group: &'a str,
+    pub(super) topic: &'a str,
+    addresses: Vec<String>,
+    /// The brokers that have turned out too old to count, search and page.
+    older: Mutex<BTreeSet<String>>,
+}
+
+impl<'a> JobSource<'a> {
+    pub(super) fn new(visit: &'a Visit, group: &'a str, topic: &'a str) -> Self {
+        let addresses = visit.brokers().iter().map(|broker| broker.address.clone()).collect();
+        Self { visit, group, topic, addresses, older: Mutex::default() }
+    }
+
+    pub(super) fn only_on(self, address: &str) -> Self {
+        Self { addresses: vec![address.to_owned()], ..self }
+    }
+
+    pub(super) fn jobs(&self) -> Jobs<'_> {
+        Jobs { brokers: self, group: self.group, topic: self.topic }
+    }
+
+    pub(super) fn has_older_broker(&self) -> bool {
+        !self.older.lock().is_empty()
+    }
+
+    /// Returns `None` if the counts are unknown.
+    pub(super) async fn counts(&self) -> Option<Counted> {
+        let counted = self.jobs().counts().await.ok()?;
+        self.report(&counted.unavailable);
+        (!self.has_older_broker()).then_some(counted)
+    }
+
+    /// Returns the page that the request's search and cursor select.
+    pub(super) async fn page(&self, state: JobState) -> Result<Listed, Problem> {
+        let filter = filter(self.visit, state)?;
+        let cursor = Some(self.visit.get("after")).filter(|text| !text.is_empty());
+        let mut page = match self.jobs().list(&filter, ROWS, cursor).await {
+            Err(_) if self.has_older_broker() => Listed::default(),
+            listed => listed?,
+        };
+        self.report(&page.unavailable);
+        let is_plain = cursor.is_none() && self.visit.get("q").is_empty();
+        let older = if is_plain { self.older.lock().clone() } else { BTreeSet::new() };
+        for address in older {
+            let request = jobs::list(self.group, Some(self.topic), state, ROWS).command();
+            let broker = self.visit.broker(&address)?;
+            if let Some(answer) = self.visit.call(&broker, request).await? {
+                let found = body::<JobList>(&answer)?.jobs;
+                page.jobs.extend(found.into_iter().map(|job| (address.clone(), job)));
+            }
+        }
+        Ok(page)
+    }
+
+    fn report(&self, unavailable: &[Unavailable]) {
+        let mut gaps = self.visit.gaps.lock();
+        for part in unavailable {
+            if !self.older.lock().contains(&part.broker) && !gaps.contains(&part.message) {
+                gaps.insert(part.to_string());
+            }
+        }
+    }
+}
+
+impl Brokers for JobSource<'_> {
+    fn names(&self) -> Vec<String> {
+        self.addresses.clone()
+    }
+
+    fn call<'a>(
+        &'a self,
+        name: &'a str,
+        request: Command,
+    ) -> BoxFuture<'a, Result<Command, String>> {
+        Box::pin(async move {
+            let broker = self.visit.broker(name).map_err(|problem| problem.text)?;
+            let answer = match self.visit.known_error(&broker) {
+                Some(error) => Err(error),
+                None => broker.call(request).await.map_err(|failure| failure.message().to_owned()),
+            };
+            let answer =
+                answer.inspect_err(|error| self.visit.gaps.lock().extend([error.clone()]))?;
+            if answer.code == response::REQUEST_CODE_NOT_SUPPORTED {
+                self.older.lock().insert(name.to_owned());
+            }
+            let micros = answer.ext.get(COST_MICROS).and_then(|it| it.parse::<u64>().ok());
+            let mean = micros.unwrap_or(0) / self.addresses.len().max(1) as u64;
+            *self.visit.cost.lock() += Duration::from_micros(mean);
+            Ok(answer)
+        })
+    }
+}
+
+impl From<JobsError> for Problem {
+    fn from(error: JobsError) -> Self {
+        match error {
+            JobsError::Cursor => {
+                Self::invalid("The page's address is damaged. Start at the first page.")
+            }
+            JobsError::Broker(error) => Self::new(http::StatusCode::CONFLICT, error.to_string()),
+            JobsError::Unavailable(text) => Self::unavailable(text),
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! One job queue: its jobs, workers and settings.
+
+use maud::{Markup, html};
+use waybill_protocol::internal::job_queue::is_queue_group;
+
+use super::group::GroupView;
+use super::job::capitalized;
+use crate::commands::group::WorkLimit;
+use crate::commands::queue::setting_rows;
+use crate::console::access::Right;
+use crate::console::layout::Page;
+use crate::console::plot::tile;
+use crate::console::problem::Problem;
+use crate::console::visit::{Visit, link};
+use crate::console::widgets::{card, client_link, notices, table};
+use crate::monitor::{Metric, Remedy, Subject, counted, exact};
+
+const PLOTS: [(Metric, &str); 3] =
+    [(Metric::In, "Queued/s"), (Metric::Out, "Started/s"), (Metric::InFlight, "Running")];
+
+pub(in crate::console) async fn show(visit: &Visit) -> Result<Page, Problem> {
+    let name: String = visit.required("queue")?;
+    visit.viewer.require(&Right::Consume(name.clone()))?;
+    let view = GroupView::fetch(visit, &name).await?;
+    let config = view
+        .parts
+        .iter()
+        .find_map(|(_, detail)| detail.config.as_ref().filter(|it| is_queue_group(&it.attributes)));
+    let config = config.ok_or_else(|| visit.missing("job queue", &name))?;
+    let jobs = super::jobs::card_of(visit, &view, &[&name]).await?;
+    // A tab has the failed jobs.
+    let notices =
+        notices(visit, |it| it.group.as_ref() == Some(&name) && it.remedy != Remedy::DeadLetters);
+    let settings = html! {
+        dl.facts {
+            @for (label, value) in setting_rows(config) {
+                dt { (capitalized(label)) } dd { (value) }
+            }
+        }
+    };
+    let change = html! { "Change them with " code { "waybill queue update" } };
+    let subject = Subject::Group(name.clone());
+    let content = html! {
+        (notices.unwrap_or_default())
+        (jobs)
+        div.tiles { @for (metric, label) in PLOTS { (tile(visit, &subject, metric, label)) } }
+        div.columns { div { (workers(&view)) } div { (card("Settings", change, settings)) } }
+    };
+    let subtitle = html! {
+        "Job queue on a " a href=(link("/topic", &[("topic", &name)])) { "topic" }
+        " and a " a href=(link("/group", &[("group", &name)])) { "group" }
+        ". Job timeout: " (WorkLimit::of(config).with_members(&view.members).duration())
+        (view.paused_badge())
+    };
+    let buttons = view.pause_buttons(visit);
+    Ok(Page { title: name, subtitle, buttons, content, live: true })
+}
+
+fn workers(view: &GroupView) -> Markup {
+    let rows = html! {
+        @for (id, worker) in &view.members.by_id {
+            tr {
+                td.name { (client_link(id)) }
+                td data-label="Running" { (exact(worker.jobs)) }
+                td data-label="Concurrency" { (worker.slots_text()) }
+                td data-label="State" {
+                    @if !worker.is_connected {
+                        span.badge.warn { "Left or lost" }
+                    } @else if let Some(jobs) = view.backlog.failing.get(id) {
+                        span.badge.bad { "Failed " (counted(u64::from(*jobs), "job")) " in a row" }
+                    } @else {
+                        span.badge.good { "Connected" }
+                    }
+                }
+            }
+        }
+    };
+    let note = html! { @if view.parts.iter().any(|(_, it)| it.truncated) { "Not all are listed" } };
+    let headings = ["Worker", "Running", "Concurrency", "State"];
+    card("Workers", note, table(&headings, &[], rows, "No worker is connected."))
+}
