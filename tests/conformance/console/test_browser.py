@@ -147,7 +147,6 @@ def test_jobs(page, server):
     expect(states).to_have_text(["Running"])
 
 
-@pytest.mark.soak
 def test_job_queue(page, server):
     waybill("queue", "create", "clips", "--broker", server["broker"])
     for key in ("first", "second", "third"):
