@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -123,6 +124,19 @@ def test_callers_and_workers_outlast_a_crash(stack, tmp_path):
         site.act("run", later.id)
         assert [wait.result() for wait in waits] == [2, 2]
     assert list(statuses)[-1].state == "succeeded"
+
+
+def test_a_queue_comes_back_after_a_restart_without_data(stack, tmp_path):
+    site = Cluster(stack, tmp_path)
+    echo = echo_on(queue := site.queue())
+    site.work(queue)
+    assert echo.send(1).result() == 1
+    site.sidecar.kill()
+    site.brokers[0].kill()
+    shutil.rmtree(tmp_path / "broker-0/data")
+    site.brokers[0].start()
+    site.sidecar.start()
+    assert echo.send(2).result() == 2
 
 
 def test_errors_say_what_to_do(stack, tmp_path):

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 from datetime import datetime, timezone
 
 import app
@@ -100,6 +101,19 @@ def test_a_parent_that_died_in_mid_send_sends_the_rest(site, monkeypatch):
     assert run.result() == sum(range(300)) and len(site.notes()) == 300
 
 
+def test_a_parent_looks_less_often_while_no_child_has_begun(site):
+    queue, child = site.queue(), echo_on(site.queue("children"))
+    run = queue.job(name="parent")(lambda job: job.gather("a", [child.call(1)] * 2)).send()
+    join = {"queue": "children", "count": 2, "hash": "js:0", "sent": 0, "ended": 0}
+    site.set_checkpoint({"$waybill": {"joins": {"a": join | {"since": (time.time() - 200) * 1e3}}}})
+    before = time.time()
+    queue.drain()
+    assert site.job(run.id)["nextAt"] / 1000 > before + 50
+    child.get(f"{run.id}/a/1").cancel()
+    queue.drain()
+    assert site.job(run.id)["nextAt"] / 1000 < time.time() + 40
+
+
 def test_changed_calls_fail_the_parent(site):
     echo, values = echo_on(queue := site.queue()), iter(range(100))
     run = queue.job(name="parent")(lambda job: job.gather("a", [echo.call(next(values))])).send()
@@ -131,6 +145,7 @@ def test_a_cancel_reaches_all_descendants(site, by_library):
 
 
 @pytest.mark.soak
+@pytest.mark.timeout(900)
 def test_ten_thousand_children_outlast_kills(stack, tmp_path):
     site = Cluster(stack, tmp_path, brokers=3)
     run = site.queue(retries=50).job(app.tree.__wrapped__).send(10_000)
@@ -146,6 +161,7 @@ def test_ten_thousand_children_outlast_kills(stack, tmp_path):
 
 
 @pytest.mark.soak
+@pytest.mark.timeout(900)
 def test_a_thousand_waiting_parents_leave_room_for_their_children(site):
     async def main():
         runs = await asyncio.gather(*(app.tree.asend(3) for _ in range(1000)))

@@ -107,11 +107,11 @@ class Channel(ABC):
 
     async def receive(self, session: str, count: int, wait_s: float) -> list[Fields]:
         # With the same `attemptId`, a repeat gets the jobs of a response that was lost.
-        fields = {"session": session, "waitMs": millis(wait_s), "attemptId": os.urandom(16).hex()}
+        fields = {"session": session, "max": count, "attemptId": os.urandom(16).hex()}
+        body = encode(fields | {"waitMs": millis(wait_s)})
 
         async def call() -> Fields:
-            # A longer response may have several jobs of one key, which must not run at once.
-            body = encode(fields | {"max": 1 if (await self.declare()).get("ordered") else count})
+            await self.declare()
             try:
                 path = f"{self.path}/receive"
                 return await self.transport.call("POST", path, body, wait_s + self.timeout)

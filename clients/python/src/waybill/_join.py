@@ -47,6 +47,7 @@ class Join:
                 "so derive them from its arguments or its checkpoint, and give each join its name"
             )
         self._ended_count: int = self._state["ended"]
+        self._is_queued = False
 
     async def run(self, save: Callable[[], Awaitable[None]]) -> Statuses:
         """Returns the end of every child, or raises `Waiting`."""
@@ -59,7 +60,9 @@ class Join:
             log.warning(
                 "cannot join job %s: %s; retrying", self._parent.message["messageId"], error
             )
-        waiting = Waiting(min(max((time.time() - self._state["since"] / 1000) / 10, 1), 60))
+        # Snoozed jobs go before new ones, so parents that look often keep their children waiting.
+        waited = time.time() - self._state["since"] / 1000
+        waiting = Waiting(min(max(waited if self._is_queued else waited / 10, 1), 60))
         ended, count = self._ended_count, len(self._ids)
         waiting._nack["progress"] = {"fraction": ended / count, "text": f"{ended} of {count}"}
         waiting._nack["checkpoint"] = self._parent.checkpoint.text()
@@ -89,6 +92,8 @@ class Join:
             # Large results take several responses.
             while unread and (jobs := await self._channel.statuses(unread, results)):
                 ends.update((id, job) for id, job in jobs.items() if has_ended(job))
+                states = {job and job["state"] for job in jobs.values()}
+                self._is_queued = not first and states == {"waiting"}
                 unread = [id for id in unread if id not in jobs]
             self._ended_count = start + len(ends)
             for index, id in enumerate(ids, first):
