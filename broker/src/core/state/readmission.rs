@@ -4,6 +4,7 @@
 //! the latest turn, and divide what the limit has left by one rule.
 
 use std::collections::BTreeMap;
+use std::iter::once;
 
 use waybill_protocol::internal::turns::LeaseCount;
 use waybill_schedule::Usage;
@@ -15,8 +16,11 @@ use crate::rows::limits::PeerRow;
 pub(in crate::core) struct TurnCounts {
     /// Each broker, this one too. Empty if the group's pops take no turns.
     pub(in crate::core) brokers: BTreeMap<String, PeerRow>,
-    /// The last time at which a broker is known to have taken more of a limit than it had.
-    grown_ms: i64,
+    /// Whether a count has grown beside ended leases, so that two leases may claim one place.
+    /// Otherwise all counted leases have run together, and only a lowered limit is too small.
+    is_contested: bool,
+    /// The last time at which a lease has gone back that may have taken the place of another.
+    readmitted_ms: i64,
 }
 
 /// A lease that an outage has ended.
@@ -31,18 +35,19 @@ impl TurnCounts {
     /// Takes over the counts that have changed.
     pub(in crate::core) fn update<'a>(
         &mut self,
-        rows: impl Iterator<Item = (&'a str, &'a PeerRow)>,
+        rows: impl Iterator<Item = (&'a str, &'a PeerRow)> + Clone,
     ) {
+        let has_ended = rows.clone().any(|(_, row)| !row.ended.is_empty());
+        self.is_contested &= has_ended;
         for (broker, row) in rows {
-            let old = self.brokers.get(broker);
-            if old.is_some_and(|old| old.has_counts_of(row)) {
-                continue;
+            let old = match self.brokers.get_mut(broker) {
+                Some(old) => old,
+                None => self.brokers.entry(broker.to_owned()).or_default(),
+            };
+            if !old.has_counts_of(row) {
+                self.is_contested = self.is_contested || (has_ended && has_grown(old, row));
+                old.clone_from(row);
             }
-            let before = old.map(totals_of).unwrap_or_default();
-            if totals_of(row).iter().any(|(key, total)| total > before.get(key).unwrap_or(&0)) {
-                self.grown_ms = self.grown_ms.max(row.counted_ms);
-            }
-            self.brokers.insert(broker.to_owned(), row.clone());
         }
     }
 
@@ -54,17 +59,23 @@ impl TurnCounts {
         ReturningLease { key, quiet_since_ms }: ReturningLease,
         own: &mut Usage,
     ) -> bool {
-        // A lower limit stops no running job, so a place that nobody has taken needs no check.
-        if quiet_since_ms.is_none_or(|since_ms| since_ms < self.grown_ms) {
-            let fills_group = |max| own.leases >= self.part_of(max, broker, None);
-            let fills_key =
-                |(max, key)| own.key(key).leases >= self.part_of(max, broker, Some(key));
-            if own.limits.group.is_some_and(fills_group)
-                || own.limits.key.zip(key).is_some_and(fills_key)
-            {
-                return false;
-            }
-            self.grown_ms = now_ms;
+        let is_untaken = (!self.is_contested || self.brokers.is_empty())
+            && quiet_since_ms >= Some(self.readmitted_ms);
+        let part = |max: u32, key| match is_untaken {
+            false => self.part_of(max, broker, key),
+            // A lower limit stops no running job.
+            true if self.brokers.is_empty() => u32::MAX,
+            true => self.part_of(max.max(total_of(self.brokers.values(), key)), broker, key),
+        };
+        let fills_group = |max| own.leases >= part(max, None);
+        let fills_key = |(max, key)| own.key(key).leases >= part(max, Some(key));
+        if own.limits.group.is_some_and(fills_group)
+            || own.limits.key.zip(key).is_some_and(fills_key)
+        {
+            return false;
+        }
+        if !is_untaken {
+            self.readmitted_ms = now_ms;
         }
         own.leases += 1;
         own.add_key_leases(key.map(|key| (key, 1)));
@@ -93,14 +104,15 @@ impl TurnCounts {
     }
 }
 
-/// Adds up the live and the ended leases of the group, and of each key.
-fn totals_of(row: &PeerRow) -> BTreeMap<Option<u64>, u64> {
-    let others = &row.ended.others;
-    let mut totals = BTreeMap::from([(None, u64::from(row.leases) + u64::from(others.leases))]);
-    for (key, leases) in row.key_leases.iter().map(|it| (&it.0, &it.1)).chain(&others.keys) {
-        *totals.entry(Some(*key)).or_default() += u64::from(*leases);
-    }
-    totals
+/// Returns whether the group or any key has more leases than before.
+fn has_grown(old: &PeerRow, new: &PeerRow) -> bool {
+    let keys = new.key_leases.iter().map(|it| it.0).chain(new.ended.others.keys.keys().copied());
+    once(None).chain(keys.map(Some)).any(|key| total_of(once(new), key) > total_of(once(old), key))
+}
+
+/// Adds up the live and the ended leases of the group, or of a key.
+fn total_of<'a>(rows: impl Iterator<Item = &'a PeerRow>, key: Option<u64>) -> u32 {
+    rows.flat_map(|row| needs_of(row, key)).fold(0, u32::saturating_add)
 }
 
 fn needs_of(row: &PeerRow, key: Option<u64>) -> [u32; 3] {

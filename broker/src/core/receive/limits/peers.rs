@@ -45,7 +45,7 @@ impl Peers {
             .filter(|row| row.leases > 0 || !row.ended.is_empty())
     }
 
-    pub(super) fn rows(&self) -> impl Iterator<Item = (&str, &PeerRow)> {
+    pub(super) fn rows(&self) -> impl Iterator<Item = (&str, &PeerRow)> + Clone {
         self.brokers.iter().map(|(name, peer)| (name.as_str(), &peer.row))
     }
 
