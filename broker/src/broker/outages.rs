@@ -1,17 +1,19 @@
-//! Keeps the jobs of living workers through the absence of their sidecar.
+//! Keeps the jobs of living workers while they have no sidecar.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use waybill_net::remoting::server::Peer;
-use waybill_protocol::internal::members::UPTIME_MS;
+use waybill_protocol::internal::members::{MemberList, UPTIME_MS};
+use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::{canonical, own};
 
 use super::Broker;
 use crate::clients::liveness::OVERDUE_MS;
 use crate::core::ledger::DeliveryRef;
-use crate::core::ledger::outage::SidecarLink;
+use crate::core::ledger::outage::{SidecarLink, SignOfWork};
 
 impl Broker {
     /// Records that clients have been without a sidecar, each from its own time.
@@ -25,6 +27,26 @@ impl Broker {
 
     /// Ends the outage of clients that a sidecar's request names. Call it before serving that.
     pub(crate) fn record_contact(&self, request: &Command, ids: &[impl AsRef<str>]) {
+        // Sidecars go on polling and asking for a dead session, which only a stream proves alive.
+        let is_proof = |id: &&str| !(is_session(id) && self.core().settle.has_departed(id));
+        self.record_returns(request, ids.iter().map(AsRef::as_ref).filter(is_proof));
+    }
+
+    /// Takes note of the members in a sidecar's report.
+    pub(crate) fn record_members(&self, request: &Command, list: &MemberList) {
+        let settle = &self.core().settle;
+        let members = || list.members.iter().filter(|it| !it.is_remoting);
+        settle.remember_clients(&Vec::from_iter(members().map(|it| &it.client)));
+        // A list may lag behind a departure.
+        let ids = members().map(|it| it.client.as_str());
+        self.record_returns(request, ids.filter(|id| !settle.has_departed(id)));
+        if let Some(mut liveness) = self.liveness.as_ref().map(Mutex::lock) {
+            members().for_each(|it| liveness.set_several_jobs(&it.client, it.has_several_jobs));
+        }
+    }
+
+    /// Ends the outage of clients that a sidecar's request proves alive.
+    pub(crate) fn record_returns<'a>(&self, request: &Command, ids: impl Iterator<Item = &'a str>) {
         let settle = &self.core().settle;
         if !settle.has_cut_off() {
             return;
@@ -36,7 +58,7 @@ impl Broker {
             return;
         }
         let sidecar_ms = uptime_ms.map(|ms| now_ms.saturating_sub_unsigned(ms).max(0));
-        for id in ids.iter().map(AsRef::as_ref) {
+        for id in ids {
             if let Some(comeback) = settle.end_absence(id, sidecar_ms)
                 && let Some(liveness) = &self.liveness
             {
@@ -63,7 +85,7 @@ impl Broker {
     pub(crate) fn record_work(
         &self,
         request: &Command,
-        deliveries: impl Iterator<Item = DeliveryRef>,
+        deliveries: impl Iterator<Item = (DeliveryRef, SignOfWork)>,
     ) {
         let settle = &self.core().settle;
         if settle.has_cut_off()

@@ -49,7 +49,8 @@ impl Broker {
     /// Applies a sidecar's report on its clients.
     ///
     /// Returns the clients that this sidecar has lost but another one vouches for. `silent` means
-    /// that the sidecar has only noticed silence from them, not a closed connection.
+    /// that the sidecar has only noticed silence from them, not a closed connection. Those in
+    /// `reached_ms` can get their jobs back.
     ///
     /// # Errors
     /// Client watching is disabled, or the sidecar has replaced this connection.
@@ -58,6 +59,7 @@ impl Broker {
         peer: &Peer,
         body: &VouchBody,
         silent: bool,
+        mut reached_ms: BTreeMap<String, u32>,
     ) -> Result<Vec<String>, BrokerError> {
         let Some(liveness) = &self.liveness else {
             return Err(BrokerError::NotSupported(
@@ -93,7 +95,12 @@ impl Broker {
         let mut elsewhere = body.gone.clone();
         elsewhere.retain(|client| liveness.departed(now, &sidecar, client, presence));
         drop(liveness);
-        body.gone.iter().chain(&body.left).for_each(|id| self.core().settle.forget_cut_off(id));
+        for id in &elsewhere {
+            reached_ms.remove(id);
+        }
+        let others = body.gone.iter().chain(&body.left).filter(|id| !reached_ms.contains_key(*id));
+        others.for_each(|id| self.core().settle.forget_cut_off(id));
+        self.core().settle.record_departures(reached_ms);
         self.core().state.members.lock().inferred.forget(&left);
         Ok(elsewhere)
     }
@@ -137,7 +144,9 @@ impl Broker {
         // A client that no sidecar had listed is missed only here.
         let missed = cut_off.iter().filter(|id| !self.core().settle.is_cut_off(id));
         self.record_cut_off(&last_vouches(liveness, missed), None);
-        self.core().settle.record_likely_deaths(&cut_off);
+        self.core()
+            .settle
+            .record_likely_deaths(&cut_off, |id| liveness.lock().has_several_jobs(id));
         self.core().state.members.lock().inferred.forget(&cut_off);
         let (least_ms, most_ms) = limits::MEMBER_LIST_MS.into_inner();
         let silence_ms = self.config.client_gone_after.clamp(least_ms, most_ms).cast_signed();
@@ -161,6 +170,7 @@ impl Broker {
             &gone,
             |id, expiry| liveness.lock().is_expired(id, expiry),
             |id| liveness.lock().has_left(id),
+            |id| liveness.lock().has_several_jobs(id),
         );
         liveness.lock().forget(&mut gone);
         self.core().state.members.lock().inferred.forget(&gone.lost);

@@ -33,6 +33,8 @@ struct Client {
     location: Option<Location>,
     /// The limit on work of its sidecar.
     work_limit_ms: Option<i64>,
+    /// Over all brokers, as a sidecar has last listed it.
+    has_several_jobs: bool,
     /// The time at which watching began.
     since_ms: i64,
     /// Leases up to this pop time may have come through a sidecar that no longer renews them.
@@ -190,6 +192,7 @@ impl Liveness {
             evidence,
             location: None,
             work_limit_ms: None,
+            has_several_jobs: false,
             since_ms: now_ms,
             shared_until_ms: None,
             awaited_until_ms: i64::MIN,
@@ -394,6 +397,17 @@ impl Liveness {
     /// Returns the limit on work of a watched client's sidecar.
     pub(crate) fn work_limit_ms(&self, client: &str) -> Option<i64> {
         self.clients.get(client)?.work_limit_ms
+    }
+
+    /// Records whether a watched client has several jobs, which may be on other brokers.
+    pub(crate) fn set_several_jobs(&mut self, client: &str, has_several_jobs: bool) {
+        if let Some(known) = self.clients.get_mut(client) {
+            known.has_several_jobs = has_several_jobs;
+        }
+    }
+
+    pub(crate) fn has_several_jobs(&self, client: &str) -> bool {
+        self.clients.get(client).is_some_and(|known| known.has_several_jobs)
     }
 
     /// Returns the number of watched clients.

@@ -16,6 +16,7 @@ use waybill_protocol::remoting::{
 use super::pop::number;
 use super::{HandlerResult, ok, ok_json, ok_with};
 use crate::Broker;
+use crate::core::ledger::outage::SignOfWork;
 use crate::core::ledger::{LeaseChange, LeaseEvent};
 use crate::core::{DeliveryRef, Effect};
 use crate::error::BrokerError;
@@ -219,9 +220,13 @@ fn bounded<B: waybill_protocol::remoting::JsonBody>(command: &Command) -> Result
 
 /// Treats the changes that a holder has asked for as signs of its life.
 fn record_work(broker: &Broker, command: &Command, changes: &[LeaseChange]) {
-    use ChangedBy::{Client, Extension, Renewal};
-    let own = changes.iter().filter(|it| matches!(it.by, Client | Extension | Renewal));
-    broker.record_work(command, own.map(|change| change.lease));
+    let sign = |by| match by {
+        ChangedBy::Client => Some(SignOfWork::End),
+        ChangedBy::Extension => Some(SignOfWork::Call),
+        ChangedBy::Renewal => Some(SignOfWork::Renewal),
+        _ => None,
+    };
+    broker.record_work(command, changes.iter().filter_map(|it| Some((it.lease, sign(it.by)?))));
 }
 
 fn too_many(entries: usize, max: usize) -> BrokerError {

@@ -35,6 +35,7 @@ pub(super) async fn heartbeat(broker: &Broker, peer: &Peer, command: &Command) -
     let core = broker.core();
     for (group, retry_topic) in groups {
         if broker.effective_config().auto_create_subscription_group {
+            Box::pin(super::job_queues::adopt_for_group(broker, &group)).await?;
             core.state.group_for_pop(&group).await?;
         }
         // Tools find groups by their retry topics.
@@ -110,12 +111,12 @@ pub(super) fn consumers(broker: &Broker, peer: &Peer, command: &Command) -> Hand
 }
 
 pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerResult {
-    let SidecarReport { liveness, member_list } = command.json()?;
+    let SidecarReport { liveness, member_list, reached_ms } = command.json()?;
     let VouchRequest { clients: body, addresses } = liveness;
     if body.sidecar_id.is_empty() {
         return Err(BrokerError::InvalidParameter("sidecarId is empty".into()));
     }
-    let count = body.alive.len() + body.gone.len() + body.left.len();
+    let count = body.alive.len() + body.gone.len().max(reached_ms.len()) + body.left.len();
     if count > limits::VOUCHES_PER_REQUEST_MAX {
         let max = limits::VOUCHES_PER_REQUEST_MAX;
         return Err(BrokerError::InvalidParameter(format!(
@@ -123,12 +124,11 @@ pub(super) fn vouch(broker: &Broker, peer: &Peer, command: &Command) -> HandlerR
         )));
     }
     let silent = command.ext.get(SILENT).is_some();
-    let elsewhere = broker.vouch(peer, &body, silent)?;
-    broker.record_contact(command, &body.alive);
-    let members = member_list.iter().flat_map(|list| &list.members);
-    let listed: Vec<_> = members.filter(|it| !it.is_remoting).map(|it| &it.client).collect();
-    broker.core().settle.remember_clients(&listed);
-    broker.record_contact(command, &listed);
+    let elsewhere = broker.vouch(peer, &body, silent, reached_ms)?;
+    broker.record_returns(command, body.alive.iter().map(String::as_str));
+    if let Some(list) = &member_list {
+        broker.record_members(command, list);
+    }
     broker.locate_clients(peer, &addresses);
     if let Some(limit_ms) = command.ext.get(WORK_LIMIT).and_then(|text| text.parse().ok()) {
         broker.record_work_limit(&body.alive, limit_ms);

@@ -12,6 +12,7 @@ use waybill_protocol::remoting::{
 use super::{HandlerResult, bounded_body, ok, ok_json, optional_number, selector_field};
 use crate::Broker;
 use crate::core::ledger::DeliveryRef;
+use crate::core::ledger::outage::SignOfWork;
 use crate::core::{ClientDirectory as _, LeaseQuery};
 use crate::error::BrokerError;
 use crate::limits;
@@ -55,8 +56,8 @@ pub(super) fn list(broker: &Broker, command: &Command) -> HandlerResult {
         if let Some((queue, offset)) = query.queue.zip(query.offset)
             && let Some(pop_time_ms) = optional_number(command, "popTime")?
         {
-            broker
-                .record_work(command, std::iter::once(DeliveryRef { queue, offset, pop_time_ms }));
+            let delivery = DeliveryRef { queue, offset, pop_time_ms };
+            broker.record_work(command, std::iter::once((delivery, SignOfWork::Call)));
         }
     }
     // From here on, no pop of another sidecar adds a lease that the list lacks.

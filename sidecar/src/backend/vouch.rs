@@ -207,7 +207,11 @@ impl Vouch for Voucher {
 
 fn empty_body(sidecar_id: &str) -> SidecarReport {
     let clients = VouchBody { sidecar_id: sidecar_id.to_owned(), ..VouchBody::default() };
-    SidecarReport { liveness: VouchRequest { clients, addresses: [].into() }, member_list: None }
+    SidecarReport {
+        liveness: VouchRequest { clients, addresses: [].into() },
+        member_list: None,
+        reached_ms: [].into(),
+    }
 }
 
 /// Splits a report into bodies within the size limit, each flagged if its `gone` clients are merely
@@ -232,6 +236,8 @@ fn bodies(sidecar_id: &str, mut report: LivenessReport) -> Vec<(SidecarReport, b
             *field(&mut body.liveness.clients) = part.to_vec();
             body.liveness.addresses =
                 part.iter().filter_map(|id| report.addresses.remove_entry(id)).collect();
+            body.reached_ms =
+                part.iter().filter_map(|id| report.reached_ms.remove_entry(id)).collect();
             bodies.push((body, silent));
         }
     }

@@ -95,7 +95,9 @@ impl Cause {
             Self::Extension { .. } => (ChangedBy::Extension, "Extension"),
             Self::Nack { .. } | Self::Interrupted => (ChangedBy::Client, "Client"),
             Self::WorkLimit => (ChangedBy::Return, "WorkLimit"),
-            Self::Release | Self::Stopped | Self::HolderDied { .. } | Self::HandlerDied => {
+            // The client has ended the delivery, so its return must not bring the job back.
+            Self::HandlerDied => (ChangedBy::Client, "Disconnect"),
+            Self::Release | Self::Stopped | Self::HolderDied { .. } => {
                 (ChangedBy::Return, "Disconnect")
             }
             Self::Undelivered | Self::Rejected => (ChangedBy::Return, "Undelivered"),

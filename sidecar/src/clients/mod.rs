@@ -72,12 +72,8 @@ impl Sessions {
         config: Arc<Live<Config>>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let mut table = ClientTable::default();
-        // Whoever pings later wants to bear longer silences.
-        table.worker_silence_ms =
-            table.worker_silence_ms.max(config.get().grpc_client_idle_time_ms);
         let inner = Inner {
-            table: Mutex::new(table),
+            table: Mutex::default(),
             ignored: Mutex::default(),
             members: Members::new(Arc::clone(&clock)),
             vouch,
@@ -111,10 +107,13 @@ impl Sessions {
     pub fn register(
         &self,
         client_id: &str,
-        profile: Profile,
+        mut profile: Profile,
         stream: u64,
         sender: AdapterState,
     ) -> Result<(), RegistryFull> {
+        // A sidecar that pings later is meant to bear longer silences.
+        let ping_ms = self.inner.config.get().grpc_client_idle_time_ms;
+        profile.silence_ms.take_if(|ms| i64::from(*ms) < ping_ms);
         let consumes = profile.group.is_some();
         let (now_ms, mut table) = (self.inner.clock.steady_ms(), self.inner.table.lock());
         table.register(now_ms, client_id, profile, Some((stream, sender)))?;

@@ -20,8 +20,8 @@ pub struct Profile {
     pub buffers: bool,
     /// The number of jobs that the consumer says it runs at once.
     pub concurrency: Option<u16>,
-    /// Only its stream proves its life, since its calls may reach any sidecar.
-    pub is_session: bool,
+    /// The time without a call after which the consumer says it has departed.
+    pub silence_ms: Option<u32>,
     /// The consumer reads lite topics.
     pub is_lite: bool,
     /// The group's rules as last sent to the consumer. They apply while no broker can be asked.

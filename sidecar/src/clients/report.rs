@@ -32,6 +32,8 @@ pub struct LivenessReport {
     pub left: Vec<String>,
     /// The known addresses of the clients in `alive`.
     pub addresses: BTreeMap<String, SocketAddr>,
+    /// For the clients in `gone` and `silent`: the age from which their jobs have reached them.
+    pub reached_ms: BTreeMap<String, u32>,
     /// All members, unless the broker has this list already.
     pub members: Option<Arc<MemberList>>,
 }

@@ -55,7 +55,7 @@ impl Sessions {
 
     /// Wakes the reporters when the members or the connections change, until it is dropped.
     pub(super) async fn sample_members(&self) {
-        let Inner { members, vouch, table, changed, .. } = &*self.inner;
+        let Inner { members, vouch, table, changed, receipts, .. } = &*self.inner;
         let mut ticks = interval(limits::MEMBER_SAMPLE_PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut known = Vec::new();
@@ -63,7 +63,10 @@ impl Sessions {
             ticks.tick().await;
             let brokers = table.lock().brokers();
             let connections: Vec<_> = brokers.iter().map(|it| vouch.connection(it)).collect();
-            if members.sample(|client, group| self.slot_usage(client, group))
+            // A single broker counts for itself.
+            let has_several_jobs = |client: &str| brokers.len() > 1 && receipts.has_several(client);
+            if members
+                .sample(|client, group| (self.slot_usage(client, group), has_several_jobs(client)))
                 || connections != known
             {
                 changed.send_replace(());
@@ -93,6 +96,7 @@ impl Sessions {
             let is_reconnected = ![0, connection].contains(&self.inner.vouch.connection(&broker));
             let is_full = began >= full_at || is_reconnected;
             let mut report = self.inner.table.lock().take_report(&broker, is_full);
+            self.inner.table.lock().add_reached(self.inner.clock.steady_ms(), &mut report);
             let list = self.inner.members.list();
             let lacks_list = |known: Option<u64>| known.is_some_and(|it| it != list.version);
             report.members = lacks_list(members_version).then(|| Arc::clone(&list));

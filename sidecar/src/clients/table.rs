@@ -10,6 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use waybill_protocol::internal::sessions::is_session;
+
 use super::profile::Profile;
 use super::report::{LivenessReport, Presence};
 use crate::limits;
@@ -62,6 +64,8 @@ struct Client<S> {
     changed_ms: i64,
     fate: Option<DepartureOutcome>,
     active_ms: i64,
+    /// The start of its last call. Unlike other activity, a call shows that the client is reachable.
+    called_ms: i64,
     /// The number and sender of the open telemetry stream.
     stream: Option<(u64, S)>,
     /// The time at which the stream closed.
@@ -85,6 +89,7 @@ impl<S> Client<S> {
             changed_ms: now_ms,
             fate: None,
             active_ms: now_ms,
+            called_ms: now_ms,
             stream: None,
             closed_ms: now_ms,
             streamless: true,
@@ -98,13 +103,14 @@ impl<S> Client<S> {
         self.presence == Presence::Alive
     }
 
-    fn is_session(&self) -> bool {
-        self.profile.as_ref().is_some_and(|profile| profile.is_session)
+    /// Only the stream of a session proves its life, since its calls may reach any sidecar.
+    fn is_session(&self, id: &str) -> bool {
+        // Most calls come from clients with a telemetry stream, which are spared the parsing.
+        self.stream.is_none() && is_session(id)
     }
 
-    /// Returns whether it is `waybill work`, the only other client that states its concurrency.
-    fn is_own_worker(&self) -> bool {
-        self.profile.as_ref().is_some_and(|it| it.concurrency.is_some() && !it.is_session)
+    fn silence_ms(&self) -> Option<i64> {
+        self.profile.as_ref()?.silence_ms.map(i64::from)
     }
 
     fn set_presence(&mut self, now_ms: i64, presence: Presence) {
@@ -122,13 +128,13 @@ impl<S> Client<S> {
     }
 
     /// Returns whether the grace period of a present client is over.
-    fn departs(&self, idle_ms: i64, worker_silence_ms: i64) -> bool {
+    fn departs(&self, id: &str, idle_ms: i64) -> bool {
         let grace_ms = match self.streamless {
-            _ if self.is_session() => limits::SESSION_GRACE_MS,
+            _ if self.is_session(id) => limits::SESSION_GRACE_MS,
             true => limits::STREAMLESS_GRACE_MS,
             false => limits::STREAM_CLOSED_GRACE_MS,
         };
-        let is_frozen = self.is_own_worker() && idle_ms >= worker_silence_ms;
+        let is_frozen = self.silence_ms().is_some_and(|ms| idle_ms >= ms);
         self.is_present() && (is_frozen || (self.stream.is_none() && idle_ms >= grace_ms))
     }
 }
@@ -160,17 +166,11 @@ pub(super) struct ClientTable<S> {
     /// The number of clients that have a profile.
     registered: usize,
     unreported: PendingReports,
-    pub(super) worker_silence_ms: i64,
 }
 
 impl<S> Default for ClientTable<S> {
     fn default() -> Self {
-        Self {
-            clients: HashMap::new(),
-            registered: 0,
-            unreported: PendingReports::default(),
-            worker_silence_ms: limits::WORKER_SILENCE_MS,
-        }
+        Self { clients: HashMap::new(), registered: 0, unreported: PendingReports::default() }
     }
 }
 
@@ -252,7 +252,7 @@ impl<S> ClientTable<S> {
 
     /// Finds a registered client whose calls are signs of life.
     fn find_caller(&mut self, client_id: &str) -> Option<&mut Client<S>> {
-        self.find_registered(client_id).filter(|client| !client.is_session())
+        self.find_registered(client_id).filter(|client| !client.is_session(client_id))
     }
 
     /// Counts a further stream of a registered session. Returns false if there is no such session.
@@ -287,7 +287,7 @@ impl<S> ClientTable<S> {
         link: Option<&Arc<Link>>,
     ) -> bool {
         let Some(client) = self.find_caller(client_id) else { return false };
-        client.active_ms = now_ms;
+        (client.active_ms, client.called_ms) = (now_ms, now_ms);
         if client.link.as_ref().map(Arc::as_ptr) != link.map(Arc::as_ptr) {
             client.link = link.cloned();
         }
@@ -313,7 +313,7 @@ impl<S> ClientTable<S> {
         if let Some(client) = self.find_caller(client_id) {
             client.calls = client.calls.saturating_sub(1);
             // A frozen client's poll ends too.
-            if !client.is_own_worker() {
+            if client.silence_ms().is_none() {
                 client.active_ms = now_ms;
             }
         }
@@ -355,11 +355,11 @@ impl<S> ClientTable<S> {
     /// Excludes the last `gap_ms` from the inactivity of the clients for which it matters.
     pub(super) fn discount_stall(&mut self, now_ms: i64, gap_ms: i64) {
         let is_long = gap_ms >= limits::STALL_THRESHOLD_MS;
-        for client in
-            self.clients.values_mut().filter(|it| is_long || it.is_own_worker() || it.is_session())
-        {
-            client.active_ms =
-                client.active_ms.saturating_add(gap_ms).min(now_ms).max(client.active_ms);
+        for (id, client) in &mut self.clients {
+            if is_long || client.silence_ms().is_some() || client.is_session(id) {
+                client.active_ms =
+                    client.active_ms.saturating_add(gap_ms).min(now_ms).max(client.active_ms);
+            }
         }
     }
 
@@ -374,12 +374,12 @@ impl<S> ClientTable<S> {
                 // The entry only serves stragglers and the brokers' answers.
                 return now_ms.saturating_sub(client.changed_ms) < limits::TERMINATION_GRACE_MS;
             }
-            let expired = match client.is_session() {
+            let expired = match client.is_session(client_id) {
                 // Each of its streams brings its settings.
-                true => client.departs(idle_ms, self.worker_silence_ms),
+                true => client.departs(client_id, idle_ms),
                 false => is_registered && idle_ms >= expired_ms,
             };
-            if client.calls > 0 || !(expired || client.departs(idle_ms, self.worker_silence_ms)) {
+            if client.calls > 0 || !(expired || client.departs(client_id, idle_ms)) {
                 return true;
             }
             let silent = client.is_only_silent();
@@ -490,6 +490,17 @@ impl<S> ClientTable<S> {
             report.list_mut(presence).push(client_id);
         }
         report
+    }
+
+    /// Adds to a report which jobs have reached each departed client.
+    pub(super) fn add_reached(&self, now_ms: i64, report: &mut LivenessReport) {
+        let age_ms = |id: &String| match is_session(id) {
+            // It repeats its receives, which reveals the jobs of lost responses.
+            true => Some(0),
+            false => u32::try_from(now_ms.saturating_sub(self.clients.get(id)?.called_ms)).ok(),
+        };
+        let departed = report.gone.iter().chain(&report.silent);
+        report.reached_ms = departed.filter_map(|id| Some((id.clone(), age_ms(id)?))).collect();
     }
 
     /// Keeps the departures of a failed report for the next, unless the client has changed since.

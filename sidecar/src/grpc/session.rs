@@ -38,7 +38,7 @@ impl ClientSettings {
         let agent = self.own.user_agent.as_ref();
         let max_attempts = self.merged.backoff_policy.as_ref().map_or(1, |it| it.max_attempts);
         Profile {
-            is_session: false,
+            silence_ms: agent.and_then(|agent| stated::silence_ms(&agent.version)),
             group,
             subscribed: self.subscribed().join(",").into(),
             published: self.published().iter().map(|topic| topic.name.clone()).collect(),

@@ -227,6 +227,12 @@ impl Receipts {
         self.shared.read(|core, _| core.unfinished_handles(client))
     }
 
+    /// Returns whether a client has more than one unfinished message.
+    #[must_use]
+    pub fn has_several(&self, client: &str) -> bool {
+        self.shared.read(|core, _| core.has_several(client))
+    }
+
     /// Returns the number of earlier deliveries, or `None` if the lease is untracked.
     #[must_use]
     pub fn earlier_deliveries(&self, holder: Holder<'_>, handle: &ReceiptHandle) -> Option<i32> {

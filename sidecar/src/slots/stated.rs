@@ -2,19 +2,19 @@
 //!
 //! The API has no field for it, so `waybill work` names it as its platform. Other servers ignore
 //! that. For any other client, its sidecar's `consumerConcurrency` can state it.
+//!
+//! The silence that a consumer bears follows its version, since 0.3.0 reads no longer platform.
 
 use waybill_protocol::remoting::Slots;
 
 use crate::config::Config;
 
 const PREFIX: &str = "waybill-work/";
+const SILENCE_MARK: &str = "+silence-ms.";
 
 /// The delay in the uncounted release of a job that such a worker has interrupted. Only a
 /// few of these are uncounted. A job that never began is released without a delay or a limit.
 pub const INTERRUPTED_DELAY_MS: i64 = 1;
-/// The delay, in nanoseconds, in the release of a job whose handler has died with several jobs.
-/// Sidecars up to 0.3.0 round it to [`INTERRUPTED_DELAY_MS`], and so count no attempt either.
-pub const CRASHED_DELAY_NS: i32 = 1_000_001;
 
 /// Returns the platform of a user agent that runs up to `concurrency` jobs at once.
 #[must_use]
@@ -40,4 +40,15 @@ pub(crate) fn slots(group: Slots, stated: Option<u16>) -> Slots {
 pub(crate) fn concurrency(platform: &str) -> Option<u16> {
     let number = platform.strip_prefix(PREFIX)?;
     number.parse().ok().filter(|number| *number > 0)
+}
+
+/// Returns the version of a user agent that is to count as departed after `silence_ms`.
+#[must_use]
+pub fn version(own: &str, silence_ms: u32) -> String {
+    format!("{own}{SILENCE_MARK}{silence_ms}")
+}
+
+/// Returns the silence that a client's version states.
+pub(crate) fn silence_ms(version: &str) -> Option<u32> {
+    version.split_once(SILENCE_MARK)?.1.parse().ok()
 }

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use waybill_protocol::grpc::v2::{self, retry_policy::Strategy, telemetry_command::Command};
 use waybill_protocol::grpc::{CheckLeaseResponse, NoteErrorRequest};
-use waybill_protocol::job::{DeliveryToken, JobOutcome, Report};
+use waybill_protocol::job::{DeliveryToken, JobName, JobOutcome, JobState, Report};
 use waybill_protocol::remoting::{ExponentialRetryPolicy, RetrySchedule};
 use waybill_sidecar::slots::stated;
 
@@ -21,6 +21,8 @@ use super::{CallError, Client, Receipt, ReceiveOptions, error, method, receipt, 
 const REGISTER_PAUSE: Duration = Duration::from_millis(500);
 /// The servers' shortest long poll, because a worker that stops waits for its end.
 const POLL_WAIT: Duration = Duration::from_secs(5);
+/// Three missed heartbeats, which no job can block.
+const SILENCE_MS: u32 = 32_000;
 /// Shorter delays have meanings of their own: the group's delay, and an interruption.
 const DELAY_MIN: Duration = Duration::from_millis(stated::INTERRUPTED_DELAY_MS.unsigned_abs() + 1);
 
@@ -92,11 +94,14 @@ pub(crate) struct PushConsumer {
 impl PushConsumer {
     /// Registers `client` as a consumer of all messages of some topics in `group`, which runs up to
     /// `concurrency` of them at once.
+    ///
+    /// With `departs_early`, its jobs move to others before the sidecar's ping would miss it.
     pub(crate) async fn open(
         client: Client,
         topic_names: &[String],
         group: &str,
         concurrency: u16,
+        departs_early: bool,
     ) -> Result<Self, CallError> {
         let mut subscription = v2::Subscription { group: resource(group), ..Default::default() };
         let mut topics = Vec::new();
@@ -110,7 +115,11 @@ impl PushConsumer {
         }
         let subscription = v2::settings::PubSub::Subscription(subscription);
         let mut settings = session::settings(v2::ClientType::PushConsumer, subscription);
-        settings.user_agent.get_or_insert_default().platform = stated::platform(concurrency);
+        let agent = settings.user_agent.get_or_insert_default();
+        agent.platform = stated::platform(concurrency);
+        if departs_early {
+            agent.version = stated::version(&agent.version, SILENCE_MS);
+        }
         let (stream, first) = session::open_stream(&client, settings.clone()).await?;
         let (sender, rules) = watch::channel(GroupRules::default());
         let registration =
@@ -241,20 +250,39 @@ impl PushConsumer {
 
     /// Like [`Self::release`], for one of several jobs of which any may have killed their handler.
     pub(crate) async fn release_crashed(&self, delivery: &Delivery) -> Result<(), CallError> {
-        let delay = Duration::new(0, stated::CRASHED_DELAY_NS.unsigned_abs());
-        let names = (&*delivery.topic, &*self.group);
-        self.client.change_lease(names, delivery.receipt(), delay, Some(true)).await.map(drop)
+        let body = self.lease_request(delivery);
+        let answer: Result<v2::ChangeInvisibleDurationResponse, _> =
+            self.client.unary(method!("WaybillReleaseSuspect"), &body).await;
+        match answer {
+            // An older sidecar isolates nothing, but need not count the attempt either.
+            Err(CallError::Transport { code: tonic::Code::Unimplemented, .. }) => {
+                self.release_interrupted(delivery).await
+            }
+            answer => error::check(answer?.status),
+        }
+    }
+
+    /// Returns the state of a delivery's job; `None` if no broker has it.
+    pub(crate) async fn job_state(
+        &self,
+        delivery: &Delivery,
+    ) -> Result<Option<JobState>, CallError> {
+        let name = JobName::Id(&delivery.message_id);
+        let seen =
+            self.client.job_status(&delivery.topic, &self.group, name, Duration::ZERO, false);
+        Ok(seen.await?.map(|job| job.record.status.state))
     }
 
     /// Returns whether the broker of a delivery says that the group keeps no results.
     ///
     /// A worker cannot read its group's settings, so it offers a result for an impossible job.
+    /// That is a bad request in such a group, and an invalid handle in any other.
     pub(crate) async fn rejects_results(&self, delivery: &Delivery) -> bool {
         let Ok(mut token) = self.token(delivery).parse::<DeliveryToken>() else { return false };
         token.handle.offset = i64::MAX / 2;
         let report = Report { result: Some("?".into()), ..JobOutcome::Succeed.into() };
         let answer = self.client.report(&token.to_string(), &report).await;
-        answer.is_err_and(|error| error.message().contains("keeps no results"))
+        answer.is_err_and(|error| error.is(v2::Code::BadRequest))
     }
 
     /// Fails with INVALID_RECEIPT_HANDLE if the lease has ended. Only Waybill has this call.
@@ -264,16 +292,20 @@ impl PushConsumer {
         &self,
         delivery: &Delivery,
     ) -> Result<Option<Duration>, CallError> {
-        let body = v2::ChangeInvisibleDurationRequest {
-            group: resource(self.group()),
-            topic: resource(&delivery.topic),
-            receipt_handle: delivery.receipt_handle.clone(),
-            ..Default::default()
-        };
+        let body = self.lease_request(delivery);
         let answer: CheckLeaseResponse =
             self.client.unary(method!("WaybillCheckLease"), &body).await?;
         error::check(answer.status)?;
         Ok(answer.holder_ends_in_ms.map(Duration::from_millis))
+    }
+
+    fn lease_request(&self, delivery: &Delivery) -> v2::ChangeInvisibleDurationRequest {
+        v2::ChangeInvisibleDurationRequest {
+            group: resource(self.group()),
+            topic: resource(&delivery.topic),
+            receipt_handle: delivery.receipt_handle.clone(),
+            ..Default::default()
+        }
     }
 
     /// Stores why a delivery failed. Only Waybill has this call.

@@ -4,6 +4,9 @@
 //! available as usual. A client that returns gets back those that nobody has begun. It also leaves
 //! alone the jobs of the clients that were cut off with it, while those may still be reconnecting.
 //! That wait binds no other client, and moves no deadline.
+//!
+//! A client has *departed* if its own sidecar has lost it. Most such clients are dead, so only
+//! their own calls bring their jobs back, and only other departed clients wait for them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,6 +15,7 @@ use waybill_protocol::internal::sessions::is_session;
 
 use super::Ledger;
 use super::types::{ChangedBy, DeliveryRef, Lease, LeaseChange, LeaseEvent, LedgerChange};
+use crate::rows::lease_state::LeaseState;
 
 /// Time for a client that has reconnected to make a call, and for its sidecar to adopt its leases.
 pub(crate) const RESUME_MS: i64 = 10_000;
@@ -21,6 +25,10 @@ pub(crate) const RECONNECT_PAUSE_MAX_MS: i64 = 144_000;
 const SAME_OUTAGE_MS: i64 = 60_000;
 /// After an outage of this length, a client may have stopped retrying its acks.
 const LONG_OUTAGE_MS: i64 = 300_000;
+/// The same from a departure, which takes a while to notice.
+const LONG_DEPARTURE_MS: i64 = 240_000;
+/// The time after which a client is taken to be gone for good.
+const OUTAGE_MAX_MS: i64 = 24 * 3_600_000;
 /// The most time that an HTTP worker's lease gets back. A new process may use a dead one's name.
 const HTTP_LEFT_MAX_MS: i64 = 120_000;
 
@@ -59,6 +67,31 @@ impl Reconnect {
     }
 }
 
+/// A request that suggests that a delivery's holder lives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SignOfWork {
+    /// A sidecar renews the lease.
+    Renewal,
+    /// The job reports on itself.
+    Report,
+    /// The holder checks or extends the lease.
+    Call,
+    /// The holder ends the delivery.
+    End,
+}
+
+impl SignOfWork {
+    /// Returns whether the sign outweighs a sidecar's report that this holder has departed.
+    pub(crate) fn disproves_death_of(self, client: &str) -> bool {
+        match self {
+            Self::Renewal => false,
+            // A program or a handler can outlive its `waybill work`.
+            Self::Report => is_session(client),
+            Self::Call | Self::End => true,
+        }
+    }
+}
+
 /// The sidecar through which a caller waits for a job.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SidecarLink {
@@ -73,9 +106,19 @@ pub(crate) struct Absence {
     /// The time of the broker's start, if the outage includes it.
     pub(crate) restart_ms: Option<i64>,
     pub(crate) reconnect: Reconnect,
+    pub(crate) has_departed: bool,
 }
 
 impl Absence {
+    /// Returns whether it is too late for the client's jobs to go back.
+    pub(crate) fn is_over(self, now_ms: i64) -> bool {
+        match self.reconnect {
+            // A job whose ack it has dropped would be renewed up to the job timeout.
+            Reconnect::Backoff if self.has_departed => now_ms - self.since_ms >= LONG_DEPARTURE_MS,
+            _ => now_ms - self.restart_ms.unwrap_or(self.since_ms) >= OUTAGE_MAX_MS,
+        }
+    }
+
     /// Returns the time by which a living holder is heard of, if a sidecar is back at `back_ms`.
     pub(crate) fn overdue_ms(self, left_ms: i64, back_ms: i64) -> i64 {
         Comeback { absence: self, sidecar_ms: Some(back_ms), back_ms }.expected_ms(left_ms)
@@ -106,7 +149,7 @@ impl Comeback {
 
     /// Returns the time from which a call of the client was sure to reach the broker.
     fn outage_end_ms(&self) -> i64 {
-        let Absence { since_ms, restart_ms, reconnect } = self.absence;
+        let Absence { since_ms, restart_ms, reconnect, .. } = self.absence;
         let new_sidecar_ms = self.sidecar_ms.filter(|ms| *ms > since_ms);
         let connected_ms = new_sidecar_ms.map(|ms| ms + reconnect.delay_ms(ms - since_ms));
         connected_ms.max(restart_ms).unwrap_or(self.back_ms)
@@ -115,10 +158,15 @@ impl Comeback {
     /// Returns the time until which this client leaves alone a lease of another.
     fn spares_until_ms(&self, other: Absence, left_ms: i64) -> Option<i64> {
         let own = self.absence;
+        let is_same_outage = (own.since_ms - other.since_ms).abs() <= SAME_OUTAGE_MS;
+        if own.has_departed || other.has_departed {
+            return (own.has_departed && other.has_departed && is_same_outage)
+                .then(|| self.back_ms + Reconnect::Prompt.delay_ms(self.back_ms - own.since_ms));
+        }
         let since_ms = match own.restart_ms.and(other.restart_ms) {
             // Only the start of a holder's outage is stored.
             Some(_) => own.since_ms.min(other.since_ms),
-            None if (own.since_ms - other.since_ms).abs() <= SAME_OUTAGE_MS => own.since_ms,
+            None if is_same_outage => own.since_ms,
             None => return None,
         };
         Some(Self { absence: Absence { since_ms, ..other }, ..*self }.expected_ms(left_ms))
@@ -154,10 +202,11 @@ impl SparedJobs {
 }
 
 impl Lease {
-    /// Returns whether nobody has ended the delivery but the broker, for the lack of news.
+    /// Returns whether nothing has ended the delivery but the lack of news from its holder.
     pub(in crate::core) fn may_be_running(&self) -> bool {
         match self.changed_by {
             ChangedBy::Broker => true,
+            ChangedBy::Return if matches!(self.state, LeaseState::PresumedDead(_)) => true,
             ChangedBy::Operator => false,
             _ => !self.is_released() && self.may_still_succeed(),
         }

@@ -75,6 +75,8 @@ impl Receiver {
             let is_spared = spared.is_some_and(|it| it.contains(row.unwrap_or(&before), now_ms));
             let may_return = match row {
                 Some(row) => !row.is_leased(now_ms) && row.is_stranded_since(&before),
+                // It is likely a poison job, and would keep the leases of others from going back.
+                None if !is_spared && stranded.has_departed => false,
                 // Only a reservation keeps others waiting, and so must be up to date.
                 None if !is_spared && table.letters.contains_key(&job) => true,
                 None => matches!(self.state.job_end(job), Ok(Some(end)) if end.is_open()),

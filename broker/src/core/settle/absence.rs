@@ -78,7 +78,14 @@ impl Settler {
                 let left_ms =
                     lease.deadline_ms() - restart_ms.unwrap_or(since_ms).max(lease.pop_time_ms);
                 if left_ms > 0 && lease.may_be_running() {
-                    leases.push(StrandedLease { job, client, since_ms, left_ms, lease: *lease });
+                    leases.push(StrandedLease {
+                        job,
+                        client,
+                        since_ms,
+                        left_ms,
+                        has_departed: false,
+                        lease: *lease,
+                    });
                 }
             }
             let now_ms = state.now();
@@ -96,7 +103,30 @@ impl Settler {
         self.state.outages.update(|table| table.record_sidecar(now_ms, connection, is_open));
     }
 
-    /// Stops waiting for a client that a sidecar saw depart.
+    pub(crate) fn has_departed(&self, id: &str) -> bool {
+        self.state.outages.has_departed(Some(id))
+    }
+
+    /// Copies the leases that a sidecar is about to release, since it has lost their holders.
+    ///
+    /// Each client comes with the age from which its jobs have reached it. If a younger one went
+    /// back, it might be renewed although nobody runs it.
+    pub(crate) fn record_departures(&self, mut reached_ms: BTreeMap<String, u32>) {
+        reached_ms.retain(|id, _| !self.has_departed(id));
+        if reached_ms.is_empty() {
+            return;
+        }
+        let now_ms = self.state.now();
+        self.strand_leases(now_ms, |id| reached_ms.contains_key(id).then_some(now_ms), None);
+        for (id, age_ms) in reached_ms {
+            let may_return = |StrandedLease { lease, .. }: &StrandedLease| {
+                !lease.client_chose_duration && lease.pop_time_ms <= now_ms - i64::from(age_ms)
+            };
+            self.state.outages.update(|table| table.add_departure(now_ms, &id.into(), may_return));
+        }
+    }
+
+    /// Stops waiting for a client.
     pub(crate) fn forget_cut_off(&self, id: &str) {
         if self.is_cut_off(id) {
             self.state.outages.update(|table| table.remove_client(id, None));

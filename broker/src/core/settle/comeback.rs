@@ -12,7 +12,7 @@ use waybill_store::{Admit, Batch, QueueKey};
 use super::Settler;
 use super::adoption::OFFER_AGAIN_MS;
 use super::ends::NO_ATTEMPT_LEFT;
-use crate::core::ledger::outage::{Comeback, Reconnect};
+use crate::core::ledger::outage::{Comeback, Reconnect, SignOfWork};
 use crate::core::ledger::{DeliveryRef, Lease, Ledger, MessageReader as _};
 use crate::core::state::candidates::LogCandidates;
 use crate::core::state::filter::Filter;
@@ -57,16 +57,21 @@ impl Settler {
     pub(crate) fn resume_deliveries(
         &self,
         (group, topic): (&str, &str),
-        deliveries: impl Iterator<Item = DeliveryRef>,
+        deliveries: impl Iterator<Item = (DeliveryRef, SignOfWork)>,
     ) -> Vec<Arc<str>> {
-        let (mut leases, mut holders) = (Vec::new(), Vec::new());
+        let (mut leases, mut ending, mut holders) = (Vec::new(), Vec::new(), Vec::new());
         if self.state.store.admit(Admit::State).is_ok()
             && let Ok(Some(of)) = self.state.group_topic_by_name(group, topic)
             && let Some(table) = self.state.outages.read()
         {
-            for DeliveryRef { queue, offset, pop_time_ms } in deliveries {
-                let known = table.lease(of.job(queue, offset));
-                leases.extend(known.filter(|it| it.lease.pop_time_ms == pop_time_ms).cloned());
+            for (DeliveryRef { queue, offset, pop_time_ms }, sign) in deliveries {
+                if let Some(known) = table.lease(of.job(queue, offset))
+                    && known.lease.pop_time_ms == pop_time_ms
+                    && (!known.has_departed || sign.disproves_death_of(&known.client))
+                {
+                    leases.push(known.clone());
+                    ending.extend((sign == SignOfWork::End).then_some(known.job));
+                }
             }
         }
         let now_ms = self.state.now();
@@ -76,6 +81,10 @@ impl Settler {
                 now_ms + stranded.left_ms
             })
         });
+        // The row does not always show that the holder has given up the job.
+        for job in ending {
+            self.state.outages.update(|table| table.remove_lease(job));
+        }
         holders
     }
 

@@ -7,6 +7,7 @@
 //! - `ends`, `dead_letters`, `results`, `origin`, `attempts`: the other rows that an outcome writes
 //! - `late_acks`: successes that withdraw a dead letter
 //! - `expiry`: jobs that have not begun by their deadline
+//! - `slow_pops`: leases whose first write is slow
 //! - `stalls`: attempts whose reports have ceased
 //! - `grace`, `absence`, `comeback`, `adoption`: keep leases through an outage, or give them back
 
@@ -30,6 +31,7 @@ mod reports;
 pub(crate) mod results;
 pub(crate) mod send_back;
 mod sessions;
+mod slow_pops;
 mod stalls;
 mod statements;
 

@@ -39,6 +39,7 @@ impl Settler {
         gone: &ExpiredClients,
         is_expired: impl Fn(&str, Expiry) -> bool,
         has_left: impl Fn(&str) -> bool,
+        has_several_jobs: impl Fn(&str) -> bool,
     ) -> Result<(u64, Vec<Commit>), BrokerError> {
         let lost = gone.lost.iter().map(|id| (&**id, Expiry::Lost));
         let clients = lost.chain(gone.silent.iter().map(|id| (&**id, Expiry::Silent)));
@@ -58,7 +59,7 @@ impl Settler {
         };
         let left = holders.iter().filter(|(_, (id, _))| has_left(id));
         let left: HashSet<u32> = left.map(|(holder, _)| *holder).collect();
-        let mut leased = self.count_by_holder(&group_topics, is_over);
+        let mut leased = self.count_by_holder(&group_topics, is_over, has_several_jobs);
         leased.extend(self.state.suspects.last_loads.lock().iter());
         let mut released = 0;
         let mut commits = Vec::new();
@@ -88,7 +89,11 @@ impl Settler {
     /// A lease shorter than `clientGoneAfter` would otherwise expire as an ordinary failure, and a
     /// poison message would use up the attempts of its whole batch. A client that comes back can
     /// still acknowledge and extend.
-    pub(crate) fn record_likely_deaths(&self, cut_off: &[Arc<str>]) {
+    pub(crate) fn record_likely_deaths(
+        &self,
+        cut_off: &[Arc<str>],
+        has_several_jobs: impl Fn(&str) -> bool,
+    ) {
         let holders = self.state.holders.numbers(cut_off);
         let mut loads = self.state.suspects.last_loads.lock();
         loads.retain(|holder, _| holders.contains(holder));
@@ -107,7 +112,7 @@ impl Settler {
         if expiring.is_empty() {
             return;
         }
-        for (holder, load) in self.count_by_holder(&group_topics, is_cut_off) {
+        for (holder, load) in self.count_by_holder(&group_topics, is_cut_off, has_several_jobs) {
             loads.entry(holder).or_insert(load);
         }
         for group_topic in expiring {
@@ -133,12 +138,19 @@ impl Settler {
         &self,
         group_topics: &[Arc<GroupTopic>],
         include: impl Fn(&Lease) -> bool,
+        has_several_jobs: impl Fn(&str) -> bool,
     ) -> HashMap<u32, u32> {
-        let mut leased = HashMap::new();
+        let mut leased = HashMap::<u32, u32>::new();
         for group_topic in group_topics {
             let Some(ledger) = group_topic.open_ledger() else { continue };
             for lease in ledger.leased(self.state.now()).filter(|lease| include(lease)) {
                 *leased.entry(lease.holder).or_default() += 1;
+            }
+        }
+        for (holder, leases) in &mut leased {
+            // Its other jobs may be on other brokers.
+            if self.state.holders.name(*holder).is_some_and(|id| has_several_jobs(&id)) {
+                *leases = (*leases).max(2);
             }
         }
         leased

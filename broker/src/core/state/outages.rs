@@ -19,8 +19,6 @@ use crate::limits;
 use crate::rows::note::JobKey;
 use crate::rows::stranded::StrandedLease;
 
-/// The time after which a client is taken to be gone for good.
-const OUTAGE_MAX_MS: i64 = 24 * 3_600_000;
 const REVIEW_INTERVAL_MS: i64 = 60_000;
 /// Most clients return within this time, and so cost no write.
 const SAVE_AFTER_MS: i64 = 5_000;
@@ -51,6 +49,12 @@ impl Outages {
         let result = change(&mut table);
         self.is_used.store(!table.clients.is_empty(), Ordering::Release);
         result
+    }
+
+    /// Returns whether a sidecar has seen a client depart, and the client is not back.
+    #[inline]
+    pub(in crate::core) fn has_departed(&self, client: Option<&str>) -> bool {
+        self.read().and_then(|table| table.absence(client?)).is_some_and(|it| it.has_departed)
     }
 
     /// Returns the jobs that a client must leave to others, if it is just back from an outage.
@@ -117,7 +121,9 @@ impl CutOffClients {
     /// not yet had the time to reconnect.
     pub(in crate::core) fn is_awaited(&self, job: JobKey, at: SidecarLink, now_ms: i64) -> bool {
         let Some(StrandedLease { client, left_ms, .. }) = self.lease(job) else { return false };
-        let Some(absence) = self.absence(client) else { return false };
+        let Some(absence) = self.absence(client).filter(|it| !it.has_departed) else {
+            return false;
+        };
         let own_ms = self.sidecars.get(&at.connection).map_or(at.started_ms, |(ms, _)| *ms);
         // Every new pod has a new sidecar, and only the first one after the outage is waited at.
         let all = self.sidecars.values().map(|(since_ms, _)| *since_ms);
@@ -154,13 +160,32 @@ impl CutOffClients {
         }
     }
 
+    /// Records that a sidecar has seen a client depart. Only the leases that `may_return` stay.
+    pub(in crate::core) fn add_departure(
+        &mut self,
+        now_ms: i64,
+        id: &Arc<str>,
+        may_return: impl Fn(&StrandedLease) -> bool,
+    ) {
+        let leases = self.leases_of(id);
+        self.remove_client(id, None);
+        for lease in leases.into_iter().filter(may_return) {
+            self.add_lease(now_ms, StrandedLease { has_departed: true, ..lease }, None);
+        }
+        self.add_client(id, now_ms, None);
+        if let Some((absence, _)) = self.clients.get_mut(id) {
+            absence.has_departed = true;
+        }
+    }
+
     fn client(
         &mut self,
         id: &Arc<str>,
         since_ms: i64,
         restart_ms: Option<i64>,
     ) -> &mut (Absence, BTreeSet<JobKey>) {
-        let absence = Absence { since_ms, restart_ms, reconnect: Reconnect::of(id) };
+        let absence =
+            Absence { since_ms, restart_ms, reconnect: Reconnect::of(id), has_departed: false };
         self.clients.entry(Arc::clone(id)).or_insert((absence, BTreeSet::new()))
     }
 
@@ -183,6 +208,8 @@ impl CutOffClients {
         self.remove_lease(new.job);
         let (absence, jobs) = self.client(&new.client, new.since_ms, restart_ms);
         jobs.insert(new.job);
+        absence.has_departed |= new.has_departed;
+        let new = StrandedLease { has_departed: absence.has_departed, ..new };
         let absent = (*absence, new.left_ms);
         Arc::make_mut(&mut self.absent).insert(delivery(&new), absent);
         let ending_ms = Lease::restore(new.lease).deadline_ms() - SAVE_AFTER_MS;
@@ -211,7 +238,7 @@ impl CutOffClients {
         Some(lease)
     }
 
-    /// Removes a client that has returned or, without a comeback, that a sidecar saw depart.
+    /// Removes a client that has returned or, without a comeback, that is no longer expected.
     pub(in crate::core) fn remove_client(&mut self, id: &str, comeback: Option<Comeback>) {
         let Some((id, (_, jobs))) = self.clients.remove_entry(id) else { return };
         for job in jobs {
@@ -266,10 +293,8 @@ impl CutOffClients {
                 self.remove_lease(lost.job);
             }
         }
-        let is_over = |it: &Absence| {
-            self.leases.is_empty() || now_ms - it.restart_ms.unwrap_or(it.since_ms) >= OUTAGE_MAX_MS
-        };
-        let over = self.clients.iter().filter(|(_, (absence, _))| is_over(absence));
+        let over =
+            self.clients.iter().filter(|(_, (it, _))| self.leases.is_empty() || it.is_over(now_ms));
         for id in over.map(|(id, _)| Arc::clone(id)).collect::<Vec<_>>() {
             self.remove_client(&id, None);
         }

@@ -27,7 +27,7 @@ use crate::support::{Got, Rig};
 const LEASE_MS: i64 = 12_000;
 
 /// Pops as a sidecar that has just started.
-async fn pop(rig: &Rig, client: &str, is_managed: bool) -> Option<Got> {
+pub(super) async fn pop(rig: &Rig, client: &str, is_managed: bool) -> Option<Got> {
     pop_after(rig, client, is_managed, 0).await
 }
 
@@ -45,7 +45,7 @@ async fn pop_after(rig: &Rig, client: &str, is_managed: bool, uptime_ms: i64) ->
     Some(got)
 }
 
-async fn vouch(rig: &Rig, sidecar: &str, client: &str) -> Handover {
+pub(super) async fn vouch(rig: &Rig, sidecar: &str, client: &str) -> Handover {
     let alive = vec![client.to_owned()];
     let body = VouchBody { sidecar_id: sidecar.into(), alive, ..Default::default() };
     rig.ok(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await.json().unwrap()
@@ -66,7 +66,11 @@ async fn outage(is_managed: bool, seconds: i64) -> Rig {
 }
 
 /// Gives each of these workers a job with its name.
-async fn working(clients: &[&str], is_managed: bool, retry_max_times: i32) -> (Rig, Vec<Got>) {
+pub(super) async fn working(
+    clients: &[&str],
+    is_managed: bool,
+    retry_max_times: i32,
+) -> (Rig, Vec<Got>) {
     let rig = Rig::with(|config| config.client_gone_after = 30_000);
     rig.topic("t", 1).await;
     rig.group_with(SubscriptionGroupConfig {
@@ -84,7 +88,7 @@ async fn working(clients: &[&str], is_managed: bool, retry_max_times: i32) -> (R
     (rig, jobs)
 }
 
-async fn restart(rig: Rig) -> Rig {
+pub(super) async fn restart(rig: Rig) -> Rig {
     // This write follows those that nothing awaits.
     rig.topic("other", 1).await;
     rig.reopen()
@@ -100,7 +104,7 @@ async fn report(rig: &Rig, job: &Got, report: Report) {
     assert_eq!(answers.entries[0].code, response::SUCCESS);
 }
 
-async fn status(rig: &Rig, id: &str) -> JobStatus {
+pub(super) async fn status(rig: &Rig, id: &str) -> JobStatus {
     rig.ok(status_request("g", "t", JobName::Id(id), 0)).await.json().unwrap()
 }
 
@@ -116,7 +120,7 @@ async fn dead_lettered() -> (Rig, Got) {
 }
 
 /// Like [`pass`], and dead-letters the last attempts as they end.
-async fn pass_without_polls(rig: &Rig, seconds: i64) {
+pub(super) async fn pass_without_polls(rig: &Rig, seconds: i64) {
     for _ in 0..seconds {
         pass(rig, 1).await;
         let settle = &rig.broker.core().settle;
@@ -402,6 +406,21 @@ async fn a_lowered_limit_lets_running_jobs_go_back_unless_another_has_begun() {
 }
 
 #[tokio::test]
+async fn of_two_leases_that_had_the_same_place_only_one_goes_back() {
+    for (peer, returning) in [("0", 0), ("~", 1)] {
+        let (rig, _) = working(&["a"], true, 16).await;
+        super::oldest::set(&rig, &[(MAX_LEASES, "1")]).await;
+        // An earlier outage has ended the peer's lease.
+        turn(&rig, "a", peer, ["", "x"]).await;
+        pass(&rig, 1).await;
+        vouch(&rig, "old", "a").await;
+        pass(&rig, 40).await;
+        turn(&rig, "new", peer, ["", "x"]).await;
+        assert_eq!(vouch(&rig, "next", "a").await.leases.len(), returning, "{peer}");
+    }
+}
+
+#[tokio::test]
 async fn a_worker_that_only_seems_to_return_adds_no_second_failure() {
     for is_alive in [false, true] {
         let (rig, jobs) = working(&["a"], true, 0).await;
@@ -504,7 +523,7 @@ async fn the_lease_of_a_remoting_consumer_lasts_until_its_sidecar_is_lost() {
     let member_list = Some(MemberList { version: 1, members: vec![member] });
     let clients = VouchBody { sidecar_id: "old".into(), ..Default::default() };
     let liveness = VouchRequest { clients, addresses: Default::default() };
-    let body = SidecarReport { liveness, member_list };
+    let body = SidecarReport { liveness, member_list, reached_ms: [].into() };
     rig.ok(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&body)).await;
     pass(&rig, 29).await;
     assert!(pop(&rig, "new", true).await.is_none());

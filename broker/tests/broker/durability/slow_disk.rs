@@ -13,7 +13,8 @@ use parking_lot::{Condvar, Mutex};
 use waybill_broker::Peer;
 use waybill_ops::clock::ManualClock;
 use waybill_protocol::remoting::Command;
-use waybill_protocol::remoting::codes::response;
+use waybill_protocol::remoting::admin::LeaseList;
+use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_store::{Disk, RealDisk};
 
 const LEASE_MS: i64 = 10_000;
@@ -120,6 +121,41 @@ async fn a_lease_renewed_in_time_is_not_redelivered_however_slow_the_sync() {
         assert_eq!(rig.ack("g", "t", &handle.unwrap()).await, response::SUCCESS);
     }
     assert!(rig.pop("g", "t", 20, LEASE_MS).await.is_empty());
+}
+
+#[tokio::test]
+async fn a_managed_lease_lasts_through_a_slow_pop_and_its_time_from_the_response() {
+    const LEASE_MS: i64 = 1_000;
+    let (rig, disk) = rig_with(1).await;
+    if disk.bucket.is_some() {
+        // Blocked puts are an outage, in which no lease can be listed.
+        return;
+    }
+    let mut header = rig.pop_command("g", "t", 1, LEASE_MS);
+    header.client_id = Some("worker".into());
+    let deadline = async || {
+        let list: LeaseList = rig.ok(Command::request(own::LIST_LEASES)).await.json().unwrap();
+        list.leases.first().map(|lease| lease.deadline - list.now)
+    };
+    disk.hold(true);
+    let sync = async {
+        let prolonged = async {
+            for _ in 0..3 {
+                while deadline().await < Some(LEASE_MS) {
+                    tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+                }
+                rig.clock.advance(LEASE_MS - 100);
+            }
+        };
+        let prolonged = tokio::time::timeout(LIMIT, prolonged).await;
+        disk.hold(false);
+        prolonged.expect("the lease is prolonged while it is written");
+    };
+    tokio::join!(rig.ok(Command::request(request::POP_MESSAGE).with_header(&header)), sync);
+    rig.clock.advance(LEASE_MS - 1);
+    assert!(rig.pop("g", "t", 1, LEASE_MS).await.is_empty());
+    rig.clock.advance(1);
+    assert_eq!(rig.pop("g", "t", 1, LEASE_MS).await.len(), 1);
 }
 
 #[tokio::test]

@@ -37,7 +37,7 @@ async fn vouch(rig: &Rig, client: &str) {
         VouchBody { sidecar_id: "s".into(), alive: vec![client.into()], ..Default::default() };
     let liveness: VouchRequest = serde_json::from_value(serde_json::json!(body)).unwrap();
     let member_list = Some(MemberList { version: 1, members: vec![member] });
-    let report = SidecarReport { liveness, member_list };
+    let report = SidecarReport { liveness, member_list, reached_ms: [].into() };
     rig.ok(Command::request(own::VOUCH_FOR_CLIENTS).with_json(&report)).await;
 }
 

@@ -1,5 +1,7 @@
 //! The members that a sidecar lists in VOUCH_FOR_CLIENTS.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::remoting::{JsonBody, VouchRequest};
@@ -60,6 +62,9 @@ pub struct MemberReport {
     /// Whether it is a remoting consumer, whose pops and leases carry no client id.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_remoting: bool,
+    /// Whether it has more than one job. Stated only if there are several brokers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_several_jobs: bool,
     /// Its state.
     pub state: MemberState,
 }
@@ -84,6 +89,10 @@ pub struct SidecarReport {
     /// Absent if the broker has the current list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member_list: Option<MemberList>,
+    /// For each client that is gone and may return: the age, in milliseconds, from which its jobs
+    /// are known to have reached it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reached_ms: BTreeMap<String, u32>,
 }
 
 impl JsonBody for SidecarReport {}

@@ -14,7 +14,7 @@ use waybill_protocol::internal::members::MemberList;
 
 pub use self::table::SlotUsage;
 pub(crate) use self::table::{ClientKind, MemberTerms};
-use self::table::{Member, MemberTable};
+use self::table::{Member, MemberLoad, MemberTable};
 
 /// The table of members under its lock, which is taken before that of the slots.
 pub(crate) struct Members {
@@ -70,8 +70,8 @@ impl Members {
     }
 
     /// Samples all members. Returns whether the list is outdated.
-    pub(super) fn sample(&self, usage: impl Fn(&str, &str) -> Option<SlotUsage>) -> bool {
-        self.table.lock().sample(self.clock.steady_ms(), usage)
+    pub(super) fn sample(&self, load: impl Fn(&str, &str) -> MemberLoad) -> bool {
+        self.table.lock().sample(self.clock.steady_ms(), load)
     }
 
     pub(super) fn list(&self) -> Arc<MemberList> {

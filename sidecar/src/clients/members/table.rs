@@ -33,6 +33,9 @@ pub struct SlotUsage {
     pub leases: usize,
 }
 
+/// A member's slots if they are counted, and [`MemberReport::has_several_jobs`].
+pub(super) type MemberLoad = (Option<SlotUsage>, bool);
+
 /// The way in which a client's membership ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ClientKind {
@@ -97,7 +100,7 @@ impl Member {
         }
     }
 
-    fn observe(&self, kind: &ClientKind, usage: Option<SlotUsage>) -> MemberReport {
+    fn observe(&self, kind: &ClientKind, (usage, has_several_jobs): MemberLoad) -> MemberReport {
         let slots = match self.slots {
             Slots::Exact(slots) => Some(slots),
             Slots::Auto => usage.map(|usage| usage.slots),
@@ -123,13 +126,14 @@ impl Member {
             slots: slots.and_then(|slots| slots.try_into().ok()),
             is_auto: self.slots == Slots::Auto,
             is_remoting: matches!(kind, ClientKind::Remoting(_)),
+            has_several_jobs,
             state,
         }
     }
 
     /// Takes a sample. Returns whether the list changes.
-    fn sample(&mut self, now_ms: i64, kind: &ClientKind, usage: Option<SlotUsage>) -> bool {
-        let seen = self.observe(kind, usage);
+    fn sample(&mut self, now_ms: i64, kind: &ClientKind, load: MemberLoad) -> bool {
+        let (seen, (usage, has_several_jobs)) = (self.observe(kind, load), load);
         let is_waiting = self.receives > 0 && seen.state == MemberState::Receiving;
         // Jobs must not be said to lack a worker while one waits for them.
         let has_more_room = |old: &MemberReport| old.state != seen.state || old.slots < seen.slots;
@@ -140,7 +144,8 @@ impl Member {
         if is_news && !is_due {
             return false;
         }
-        self.is_idle = is_waiting && usage.is_none_or(|usage| usage.leases == 0);
+        self.is_idle =
+            is_waiting && !has_several_jobs && usage.is_none_or(|usage| usage.leases == 0);
         (self.listed, self.agreed_ms) = (Some(seen), now_ms);
         is_news
     }
@@ -250,11 +255,7 @@ impl MemberTable {
     }
 
     /// Samples all members. Returns whether the list is outdated.
-    pub(super) fn sample(
-        &mut self,
-        now_ms: i64,
-        usage: impl Fn(&str, &str) -> Option<SlotUsage>,
-    ) -> bool {
+    pub(super) fn sample(&mut self, now_ms: i64, load: impl Fn(&str, &str) -> MemberLoad) -> bool {
         self.sampled_ms = now_ms;
         self.members.retain(|_, member| {
             if member.is_idle {
@@ -265,8 +266,8 @@ impl MemberTable {
                 member.called_ms = now_ms;
             }
             if client.kind != ClientKind::Stateless || now_ms - member.called_ms < IDLE_MS {
-                let usage = usage(&member.client, &member.group);
-                self.is_list_outdated |= member.sample(now_ms, &client.kind, usage);
+                let load = load(&member.client, &member.group);
+                self.is_list_outdated |= member.sample(now_ms, &client.kind, load);
                 return true;
             }
             client.members.remove(&member.group);

@@ -287,12 +287,17 @@ fn a_client_that_returned_is_not_reported_to_a_broker_that_missed_its_departure(
 #[test]
 fn a_frozen_worker_departs_although_its_stream_is_open_and_its_poll_ends() {
     let mut table = with_client();
-    let worker = Profile { concurrency: Some(2), ..profile() };
+    let patient = Profile { concurrency: Some(2), ..profile() };
+    let worker = Profile { silence_ms: Some(32_000), ..patient.clone() };
+    table.register(0, "patient", patient, Some((3, ()))).expect("room");
     table.register(0, "w", worker, Some((2, ()))).expect("room");
     table.call_began("w");
     table.call_ended(20_000, "w");
     table.discount_stall(30_000, 5_000);
     assert_eq!(table.sweep(36_999, EXPIRED_MS), []);
     assert_eq!(table.sweep(37_000, EXPIRED_MS), away("w"));
+    let mut report = LivenessReport { gone: vec!["w".into()], ..LivenessReport::default() };
+    table.add_reached(37_000, &mut report);
+    assert_eq!(report.reached_ms["w"], 37_000, "the response to its poll may be lost");
     assert!(table.record_activity(50_000, "w", None), "it is back");
 }

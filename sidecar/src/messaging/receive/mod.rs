@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout_at};
+use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::lite::parent_of;
 use waybill_protocol::remoting::{Slots, SubscriptionGroupConfig};
 
@@ -152,6 +153,9 @@ impl Messaging {
             self.read_group(caller, subscription, profile, receive.lease, deadline).await?;
         let batch_max =
             i32::try_from(config.grpc_client_consumer_long_polling_batch_size).unwrap_or(1).max(1);
+        // A batch may have several jobs of one message group, which a worker would run at once.
+        let is_ordered_queue = group_rules.fifo && self.messages.is_queue_group(&group);
+        let batch_max = if is_ordered_queue { 1 } else { batch_max };
         let singly =
             self.resets.is_limited_to_one(self.clock.steady_ms(), &caller.client_id, &group);
         let pop = Arc::new(PopRequest {
@@ -218,8 +222,8 @@ impl Messaging {
         let PopRequest { client_id: client, group, topic, .. } = pop;
         let slots = stated::slots(slots, profile.concurrency);
         let terms = MemberTerms { client, group, subscribed: &profile.subscribed, slots };
-        let kind = if profile.is_session { ClientKind::Session } else { ClientKind::Stateless };
-        let kind = profile.settings.is_none().then_some(kind);
+        let kind = || if is_session(client) { ClientKind::Session } else { ClientKind::Stateless };
+        let kind = profile.settings.is_none().then(kind);
         self.sessions.members().begin_receive(kind, terms, topic)
     }
 
@@ -235,7 +239,7 @@ impl Messaging {
         let Subscription { group, topic } = subscription;
         let lookup = timeout_at(deadline.limit, self.messages.group_config(group, Some(topic)));
         let found = lookup.await.map_err(|_elapsed| BackendError::Timeout)?;
-        let config = self.config.get();
+        let (config, client) = (self.config.get(), (&*caller.client_id, profile));
         match (found, profile.group_rules) {
             (Ok(known), _) => {
                 lite::check_member(profile.is_lite, (group, topic), parent_of(&known.attributes))?;
@@ -244,14 +248,14 @@ impl Messaging {
                     fifo: known.consume_message_orderly,
                     max_attempts: max_attempts(&known),
                 };
-                Ok((ReceiveTerms::new(lease, profile, &known, slots, &config), rules))
+                Ok((ReceiveTerms::new(lease, client, &known, slots, &config), rules))
             }
             (Err(error), Some(rules))
                 if error.is_retryable() && profile.group.as_deref() == Some(group) =>
             {
                 let slots = self.messages.slots().setting(&caller.client_id, group);
                 let unknown = SubscriptionGroupConfig::default();
-                Ok((ReceiveTerms::new(lease, profile, &unknown, slots, &config), rules))
+                Ok((ReceiveTerms::new(lease, client, &unknown, slots, &config), rules))
             }
             (Err(error), _) => Err(error.into()),
         }
@@ -274,7 +278,8 @@ impl Messaging {
                 continue;
             };
             let slots = Slots::of(&group.attributes);
-            let newer = ReceiveTerms::new(lease, profile, &group, slots, &self.config.get());
+            let client = (&*pop.client_id, profile);
+            let newer = ReceiveTerms::new(lease, client, &group, slots, &self.config.get());
             if terms.is_outdated_by(newer) {
                 return;
             }
@@ -330,7 +335,8 @@ fn demand(
     }
     let source = hash((&pop.topic, pop.broker_name.as_ref().filter(|_| !anywhere)));
     // Any other consumer has chosen the size of its batch.
-    let has_pool = profile.buffers || (profile.concurrency.is_some() && !profile.is_session);
+    let has_pool =
+        profile.buffers || (profile.concurrency.is_some() && !is_session(&pop.client_id));
     let is_serial = has_pool && (pop.fifo || pop.is_lite);
     let attempt = pop.attempt_id.as_ref().map(hash);
     Demand { slots, messages, source, attempt, is_serial, intake, unrenewed_ms }

@@ -1,5 +1,6 @@
 //! Derives the terms of a receive from its consumer, its group and the configuration. Pure.
 
+use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::remoting::turns::GroupLimits;
 use waybill_protocol::remoting::{GroupOverrides, Slots, SubscriptionGroupConfig};
 
@@ -74,17 +75,19 @@ impl ReceiveTerms {
     /// `slots` is the group's setting.
     pub(super) fn new(
         source: LeaseSource,
-        profile: &Profile,
+        (client, profile): (&str, &Profile),
         group: &SubscriptionGroupConfig,
         slots: Slots,
         config: &Config,
     ) -> Self {
-        let rule = if profile.is_session { RenewalRule::Always } else { RenewalRule::Configured };
+        // Only gRPC clients have settings, which spares their receives the parsing.
+        let is_session = profile.settings.is_none() && is_session(client);
+        let rule = if is_session { RenewalRule::Always } else { RenewalRule::Configured };
         let lease = source.terms(rule, group, config);
         let buffers = profile.buffers && matches!(source, LeaseSource::Sidecar { .. });
         let configured = if profile.buffers { stated::configured(config) } else { None };
         // A session keeps to its own number, and no single sidecar sees all its acks.
-        let concurrency = profile.concurrency.filter(|_| !profile.is_session);
+        let concurrency = profile.concurrency.filter(|_| !is_session);
         let slots = match stated::slots(slots, concurrency.or(configured)) {
             // Such a consumer asks only for what it can begin.
             Slots::Auto if !buffers => Slots::Unlimited,

@@ -120,20 +120,28 @@ impl ReceiptTable {
         self.unfinished(client).filter_map(named).collect()
     }
 
+    /// Returns whether a client has more than one such message.
+    #[must_use]
+    pub fn has_several(&self, client: &str) -> bool {
+        self.unfinished(client).nth(1).is_some()
+    }
+
     /// Returns the messages that a client has received, and neither acked nor nacked.
     fn unfinished(&self, client: &str) -> impl Iterator<Item = &TrackedLease> {
         let client = self.names.find_client(client).and_then(|it| self.names.clients.get(it));
-        let ids = client.map(|client| self.entries_of(&client.owners)).unwrap_or_default();
-        ids.into_iter().filter_map(|id| self.unfinished_entry(id))
+        let owners = client.into_iter().flat_map(|client| &client.owners);
+        owners
+            .map(move |owner| self.entries.get(self.names.owners.get(*owner)?.head))
+            .flat_map(move |head| std::iter::successors(head, move |it| self.entries.get(it.next)))
+            .filter(|entry| is_unfinished(entry))
     }
 
     pub(super) fn unfinished_entry(&self, id: Id) -> Option<&TrackedLease> {
-        self.entries.get(self.slot_of(id)?).filter(|entry| {
-            entry.operations == 0
-                && matches!(
-                    entry.action,
-                    DueAction::Renew | DueAction::Keep | DueAction::RenewalFailed
-                )
-        })
+        self.entries.get(self.slot_of(id)?).filter(|entry| is_unfinished(entry))
     }
+}
+
+fn is_unfinished(entry: &TrackedLease) -> bool {
+    entry.operations == 0
+        && matches!(entry.action, DueAction::Renew | DueAction::Keep | DueAction::RenewalFailed)
 }

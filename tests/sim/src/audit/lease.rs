@@ -148,6 +148,14 @@ impl MessageHistory {
         wrong
     }
 
+    /// Records that the broker may have begun a lease anew at `clock`, after a slow write.
+    pub fn written_late(&mut self, (asked, step): (u64, u64), pop_time: i64, clock: i64) {
+        if let Some(last) = self.last.as_mut().filter(|last| last.pop_time == pop_time) {
+            let (answered, deadline) = (Some(step), clock + last.popped_for);
+            last.claims.push(DeadlineClaim { asked, answered, confirmed: false, deadline });
+        }
+    }
+
     /// A change reached the broker at its time `clock`.
     pub fn change_asked(
         &mut self,

@@ -32,10 +32,13 @@ use crate::limits;
 const YIELD_MS: i64 = 50;
 /// The time after the count of a turn beyond which the turn may have expired.
 const COUNT_VALID_MS: i64 = 2_000;
-/// The interval at which the poll of a draining worker checks whether that has ended.
+/// The interval at which the poll of a draining or departed worker checks whether that has ended.
 const DRAIN_RECHECK_MS: i64 = 1_000;
 /// The same for a worker that backs off, which any success ends.
 const BACKOFF_RECHECK_MS: i64 = 100;
+
+/// A lease of the default duration outlasts a slow write, so its pop needs no timer.
+const LONG_LEASE_MS: i64 = 60_000;
 
 /// The result of a notification request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,6 +77,7 @@ impl Receiver {
             self.release_undelivered(&resolved, &pick.batch);
             return Err(BrokerError::PollingTimeout);
         }
+        self.settle.make_up_for_slow_pop(&resolved.group_topic, &pick.batch);
         // The other members of a lite group may have no timer for the new leases.
         if pick.batch.rest > 0 || pop.is_lite {
             resolved.group_topic.waiters.wake_each_queue();
@@ -134,6 +138,10 @@ impl Poll for PopPoll<'_> {
         if receiver.state.drains.find(resolved.group.id, pop.client_id.as_deref()).is_some() {
             return Ok(self.stand_aside(DRAIN_RECHECK_MS));
         }
+        // The poll that a departed client has left behind would redeliver that client's own jobs.
+        if mode == Mode::Lease && receiver.state.outages.has_departed(pop.client_id.as_deref()) {
+            return Ok(self.stand_aside(DRAIN_RECHECK_MS));
+        }
         let mut lite_member = None;
         if pop.is_lite {
             let client = pop.client_id.as_deref().unwrap_or_default();
@@ -148,7 +156,17 @@ impl Poll for PopPoll<'_> {
             }
         }
         let (mut pick, limit_ms) = self.admit_and_pick(resolved, scan)?;
-        pick.wait_durable(resolved).await?;
+        if pop.invisible_ms < LONG_LEASE_MS
+            && !pop.named
+            && pop.client_id.is_some()
+            && !pick.batch.messages.is_empty()
+        {
+            let (of, popped) = (&*resolved.group_topic, pick.batch.clone());
+            let write = pick.wait_durable(resolved);
+            Box::pin(receiver.settle.keep_leases_during(of, popped, write)).await?;
+        } else {
+            pick.wait_durable(resolved).await?;
+        }
         let is_found = match mode {
             Mode::Lease => !pick.batch.messages.is_empty(),
             // Only a pop fetches a message, and finds out.
@@ -162,6 +180,10 @@ impl Poll for PopPoll<'_> {
             return Ok(Attempt::Again);
         }
         if pick.batch.more || !pick.batch.dead.is_empty() {
+            return Ok(Attempt::Again);
+        }
+        // The first attempt passes over all last retries, in search of another job.
+        if pick.batch.is_left_to_others && scan.attempts == 0 {
             return Ok(Attempt::Again);
         }
         if pick.is_backing_off {
@@ -270,7 +292,7 @@ impl<'a> PopPoll<'a> {
         let backoff =
             if of.health.has_streaks() { receiver.state.backoff(of, demand.client) } else { None };
         if let Some((backoff, _)) = &backoff {
-            restrict(*backoff, &mut facts, &mut demand);
+            restrict(*backoff, scan, &mut facts, &mut demand);
         }
         let limiter = OnceCell::new();
         let mut usage = LockedUsage::new(receiver, resolved, &facts, cluster, &limiter);
@@ -283,9 +305,7 @@ impl<'a> PopPoll<'a> {
             pick.shortfall = allowance.shortfall();
         }
         if let Some((backoff, _)) = &backoff {
-            // The batch keeps one reason only, which may hide a spared retry.
-            let may_have_spared = pick.batch.blocked.is_some() && !pick.batch.is_group_limited;
-            pick.is_backing_off = *backoff == Backoff::Wait || may_have_spared;
+            pick.is_backing_off = *backoff == Backoff::Wait || pick.batch.is_left_to_others;
         }
         // Its view of the throttles would make the charge copy them.
         drop(allowance);
@@ -317,12 +337,13 @@ impl<'a> PopPoll<'a> {
 
 /// Limits the receive of a failing worker. A repeated receive still gets its lost messages.
 #[cold]
-fn restrict(backoff: Backoff, facts: &mut Facts, demand: &mut Demand<'_>) {
+fn restrict(backoff: Backoff, scan: Scan, facts: &mut Facts, demand: &mut Demand<'_>) {
     demand.arms_timer = false;
+    facts.head_start_ms = Some(backoff.head_start_ms(scan.attempts == 0));
     match backoff {
+        Backoff::Caution => {}
         Backoff::Wait => facts.closed = Some(Blocked::FailingWorker),
-        Backoff::Trial { spares_last_retries } => {
-            facts.spares_last_retries = spares_last_retries;
+        Backoff::Trial { .. } => {
             demand.max = 1;
             // A new job is the fairer test, and has the most attempts left.
             demand.precedence.new_first = Some(true);
