@@ -102,41 +102,46 @@ impl Broker {
     /// # Errors
     /// The store rejects writes. The next call retries.
     pub async fn check_transactions(&self) -> Result<u64, BrokerError> {
-        let mut sent = 0;
+        // What falls due during this call waits for the next, so that the call ends.
+        let (mut sent, began_ms) = (0, self.core().state.date());
         loop {
             let core = self.core();
-            let due = core.append.transactions_due(limits::CHECKS_PER_BATCH).await?;
+            // The clock may have been set back.
+            let now_ms = began_ms.min(core.state.date());
+            let due = core.append.transactions_due(now_ms, limits::CHECKS_PER_BATCH).await?;
             if due.is_empty() {
                 return Ok(sent);
             }
-            let (mut checked, mut postponed) = (Vec::new(), Vec::new());
+            let (mut checked, mut postponed, mut refused) = (Vec::new(), Vec::new(), Vec::new());
             // A transaction may have been decided in the meantime.
             for check in due.iter().filter(|check| core.append.open_half(check.position).is_some())
             {
-                let list = if self.send_check(check) { &mut checked } else { &mut postponed };
+                let list = match self.send_check(check) {
+                    Some(true) => &mut checked,
+                    Some(false) => &mut refused,
+                    None => &mut postponed,
+                };
                 list.push(check.position);
             }
             self.metrics.transaction_checks(checked.len() as u64);
-            self.metrics.checks_postponed(postponed.len() as u64);
+            self.metrics.checks_postponed((postponed.len() + refused.len()) as u64);
             sent += checked.len() as u64;
             // Only checks that were sent count. A crash at this point loses the count of one check.
-            core.append.record_checks(&checked, &postponed).await?;
+            core.append.record_checks(&checked, &postponed, &refused).await?;
         }
     }
 
-    /// Sends a transaction check to one producer. Returns `false` if none is reachable.
-    fn send_check(&self, check: &TransactionCheck) -> bool {
+    /// Sends a transaction check to one producer. Returns whether a connection has taken it, or
+    /// `None` if there is no producer.
+    fn send_check(&self, check: &TransactionCheck) -> Option<bool> {
         // Any user can name any producer group, so the topic decides.
         let producers = self.clients().producers(&check.producer_group, |principal| {
             principal.may_send(&check.message.topic, &self.gate.access)
         });
-        if producers.is_empty() {
-            return false;
-        }
         // Rotate through the producers from one check to the next.
-        let first = check.checks as usize % producers.len();
-        producers[first..].iter().chain(&producers[..first]).any(|(producer, is_sidecar)| {
+        let first = (check.checks as usize).checked_rem(producers.len())?;
+        Some(producers[first..].iter().chain(&producers[..first]).any(|(producer, is_sidecar)| {
             check_request(self, check, *is_sidecar).is_some_and(|request| producer.send(request))
-        })
+        }))
     }
 }

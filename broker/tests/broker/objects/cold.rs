@@ -158,11 +158,13 @@ async fn a_missing_object_is_named_and_nothing_is_skipped() {
         assert!(parts.iter().any(|part| remark.contains(part)), "{remark}");
     }
     rig.clock.advance(600_000);
-    assert!(rig.broker.core().append.transactions_due(9).await.unwrap().is_empty());
+    assert!(
+        rig.broker.core().append.transactions_due(rig.clock_now(), 9).await.unwrap().is_empty()
+    );
     parts.iter().for_each(|part| bucket.memory.set(part, intact.memory.get(part)));
     let rig = rig.reopen();
     assert_eq!(
-        rig.broker.core().append.transactions_due(9).await.unwrap().len(),
+        rig.broker.core().append.transactions_due(rig.clock_now(), 9).await.unwrap().len(),
         1,
         "it is still open"
     );

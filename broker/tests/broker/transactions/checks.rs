@@ -18,11 +18,17 @@ struct Producer {
 
 impl Producer {
     async fn new(rig: &Rig, id: &str, groups: &[&str], listens: bool) -> Self {
+        Self::with_capacity(rig, id, groups, if listens { usize::MAX } else { 0 }).await
+    }
+
+    /// Its connection refuses the checks that it records beyond the first `capacity`.
+    async fn with_capacity(rig: &Rig, id: &str, groups: &[&str], capacity: usize) -> Self {
         let asked: Arc<Mutex<Vec<Command>>> = Arc::default();
         let kept = Arc::clone(&asked);
         let channel = Channel::new(move |command| {
-            kept.lock().push(command);
-            listens
+            let mut kept = kept.lock();
+            kept.push(command);
+            kept.len() <= capacity
         });
         let producer_data_set =
             groups.iter().map(|group| ProducerData { group_name: (*group).into() }).collect();
@@ -251,4 +257,23 @@ async fn many_open_transactions_are_all_checked() {
     asked.dedup();
     assert_eq!(asked.len(), 600);
     assert_eq!(check(&rig).await, 0);
+}
+
+#[tokio::test]
+async fn checks_that_fill_a_connection_do_not_starve_the_later_ones() {
+    let rig = rig().await;
+    let producer = Producer::with_capacity(&rig, "c", &[GROUP], 2).await;
+    let ids = ["a", "b", "c", "d", "e"];
+    for id in ids {
+        send(&rig, half(id)).await;
+    }
+    let mut asked = Vec::new();
+    for _ in 0..30 {
+        rig.clock.advance(1_000);
+        check(&rig).await;
+        asked.extend(
+            producer.take().iter().take(2).map(|it| it.ext.get("msgId").unwrap().to_owned()),
+        );
+    }
+    assert_eq!(asked, ids);
 }

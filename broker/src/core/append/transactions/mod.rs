@@ -212,8 +212,12 @@ impl Appender {
     ///
     /// # Errors
     /// The store rejects writes.
-    pub async fn transactions_due(&self, max: usize) -> Result<Vec<TransactionCheck>, BrokerError> {
-        let due = self.transactions.lock().due(self.state.date(), max);
+    pub async fn transactions_due(
+        &self,
+        now_ms: i64,
+        max: usize,
+    ) -> Result<Vec<TransactionCheck>, BrokerError> {
+        let due = self.transactions.lock().due(now_ms, max);
         if !due.is_empty() {
             self.state.store.admit(Admit::State)?;
         }
@@ -266,7 +270,8 @@ impl Appender {
         Ok(due_checks)
     }
 
-    /// Records the positions that were `checked`, and those `postponed` for lack of a producer.
+    /// Records the positions that were `checked`, `postponed` for lack of a producer, or `refused`
+    /// by full connections.
     ///
     /// # Errors
     /// The store rejects writes.
@@ -274,6 +279,7 @@ impl Appender {
         &self,
         checked: &[u64],
         postponed: &[u64],
+        refused: &[u64],
     ) -> Result<(), BrokerError> {
         let commit = {
             let (mut transactions, mut changes, mut batch) =
@@ -281,6 +287,9 @@ impl Appender {
             let now = self.state.date();
             for position in postponed {
                 transactions.postpone(now, *position);
+            }
+            for position in refused {
+                transactions.retry(now, *position);
             }
             for position in checked {
                 transactions.record_check(now, *position, &mut changes);

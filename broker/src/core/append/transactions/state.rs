@@ -11,6 +11,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use crate::rows::decision::{Decision, DecisionRow, PAST_CHECKS};
 use waybill_store::ParkedMessage;
 
+/// The number of times per interval that a check is offered to a producer's full connection.
+const RETRIES_PER_INTERVAL: i64 = 8;
+
 /// The check schedule and memory limits. Times are in milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckPolicy {
@@ -240,6 +243,15 @@ impl Transactions {
     pub fn postpone(&mut self, now_ms: i64, position: u64) {
         let Some(half) = self.open.get(&position) else { return };
         self.set(position, half.checks, now_ms.saturating_add(self.rules.interval_ms));
+    }
+
+    /// Retries a check soon without counting it, because its producers' connections are full.
+    ///
+    /// After a whole interval, the checks that have filled them would go first again.
+    pub fn retry(&mut self, now_ms: i64, position: u64) {
+        let Some(half) = self.open.get(&position) else { return };
+        let delay_ms = (self.rules.interval_ms / RETRIES_PER_INTERVAL).max(1);
+        self.set(position, half.checks, now_ms.saturating_add(delay_ms));
     }
 
     fn set(&mut self, position: u64, checks: u32, next_check_ms: i64) {
