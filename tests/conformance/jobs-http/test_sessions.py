@@ -135,6 +135,30 @@ def test_a_clean_stop_at_any_sidecar_costs_no_attempt(cluster):
     assert time.monotonic() - began < 30
 
 
+def test_a_clean_stop_while_the_broker_is_away_costs_no_attempt(cluster):
+    queue = Queue(cluster, "q")
+    stream, _ = Stream(queue.sidecar, "q"), queue.send()
+    queue.receive(session="pod@1")
+    cluster.brokers[0].server.kill()
+    with queue.sidecar.begin("DELETE /v1/groups/q/sessions/pod%401 HTTP/1.1\r\n\r\n") as connection:
+        assert connection.recv(999).startswith(b"HTTP/1.1 503")
+    stream.close()
+    cluster.brokers[0].server.start()
+    queue.sidecar = cluster.add_sidecar()
+    (job,) = until("the job's return", lambda: queue.receive(worker="next"))
+    assert job["deliveryAttempt"] == 1
+
+
+def test_a_raised_job_timeout_saves_a_running_job(cluster):
+    queue = Queue(cluster, "q", group="--job-timeout 12s")
+    name = queue.send()
+    stream = Stream(queue.sidecar, "q", forMs=15_000)
+    queue.receive(session="pod@1")
+    cluster.admin("group update q --job-timeout 1h")
+    assert stream.next() is None
+    assert queue.status(name)["state"] == "running"
+
+
 def test_the_poll_of_a_frozen_worker_does_not_get_its_job_again(cluster):
     queue, other = Queue(cluster, "q"), cluster.add_sidecar()
     queue.send()

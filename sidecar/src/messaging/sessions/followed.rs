@@ -1,6 +1,6 @@
 //! The sessions that this sidecar follows, and what brokers have said of them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -18,6 +18,7 @@ pub(super) struct BrokerNews {
     pub(super) version: u64,
     pub(super) concurrency: Option<u16>,
     pub(super) is_connected: bool,
+    pub(super) has_jobs: bool,
     pub(super) has_suspects: bool,
     pub(super) is_unsupported: bool,
     pub(super) ends_at: Option<Instant>,
@@ -51,12 +52,7 @@ impl Session {
         let news = self.news.borrow();
         let concurrency =
             news.concurrency.or_else(|| news.brokers.iter().find_map(|(_, it)| it.concurrency));
-        Profile {
-            group: Some(Arc::clone(&self.group)),
-            concurrency,
-            is_session: true,
-            ..Profile::default()
-        }
+        Profile { group: Some(Arc::clone(&self.group)), concurrency, ..Profile::default() }
     }
 
     pub(super) fn known_from(&self, broker: &str) -> KnownSession {
@@ -134,8 +130,13 @@ impl FollowedSessions {
     }
 
     /// Drops the sessions that are no longer used here, and the news of brokers that have left.
-    /// Returns whether any session remains.
-    pub(super) fn sweep(&self, brokers: &[String], dropped: impl Fn(&str)) -> bool {
+    /// Returns the groups of the sessions that have jobs, or `None` if no session remains.
+    pub(super) fn sweep(
+        &self,
+        brokers: &[String],
+        dropped: impl Fn(&str),
+    ) -> Option<BTreeSet<Arc<str>>> {
+        let mut busy_groups = BTreeSet::new();
         let (now, mut entries) = (Instant::now(), self.entries.lock());
         entries.retain(|client, Entry { session, used_at }| {
             if Arc::strong_count(session) > 1 {
@@ -143,6 +144,9 @@ impl FollowedSessions {
             }
             session.news.send_if_modified(|news| {
                 news.brokers.retain(|(name, _)| brokers.contains(name));
+                if news.brokers.iter().any(|(_, it)| it.has_jobs) {
+                    busy_groups.insert(Arc::clone(&session.group));
+                }
                 false
             });
             let stays = now - *used_at < limits::SESSION_FOLLOWED_FOR;
@@ -151,6 +155,6 @@ impl FollowedSessions {
             }
             stays
         });
-        !entries.is_empty()
+        (!entries.is_empty()).then_some(busy_groups)
     }
 }

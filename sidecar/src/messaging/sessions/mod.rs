@@ -75,7 +75,8 @@ impl Messaging {
             self.release_missed(&session, missed);
         }
         let delivery = delivery?;
-        // Confirmed before the answer, a lease outlasts this sidecar from the first moment.
+        // Confirmed before the answer, a lease outlasts this sidecar from the first moment. If this
+        // request is lost, the periodic confirmation of all leases makes up for it.
         if let Some(first) = delivery.unwritten().first() {
             let handles = delivery.unwritten().iter().map(|message| &message.handle);
             let deliveries = handles

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::join_all;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -25,13 +26,17 @@ impl Messaging {
         loop {
             sleep(limits::SESSION_SYNC_PERIOD).await;
             let brokers = self.sessions.brokers().await;
-            let has_sessions = self.followed.sweep(&brokers, |client| {
+            let busy_groups = self.followed.sweep(&brokers, |client| {
                 self.receipts.hand_over(client);
                 self.sessions.members().leave(client);
             });
-            if !has_sessions {
+            let Some(busy_groups) = busy_groups else {
                 self.followed.added.notified().await;
                 continue;
+            };
+            // A busy worker makes no receive that would refresh its group's job timeout.
+            for group in busy_groups {
+                let _refreshing = self.messages.group_config(&group, None).now_or_never();
             }
             rounds.retain(|_, round| !round.is_finished());
             for broker in brokers {
@@ -104,6 +109,7 @@ impl Messaging {
                 version,
                 concurrency,
                 is_connected,
+                has_jobs: !leases.is_empty(),
                 has_suspects,
                 is_unsupported,
                 ends_at,
