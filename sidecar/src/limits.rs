@@ -54,8 +54,6 @@ pub const TELEMETRY_QUEUE: usize = 16;
 /// Inactivity after which a client whose telemetry stream closed is lost. Clients reopen the stream
 /// after a second.
 pub const STREAM_CLOSED_GRACE_MS: i64 = 5_000;
-/// Silence after which `waybill work` has departed. No job can block its heartbeats.
-pub const WORKER_SILENCE_MS: i64 = 32_000;
 /// The time that a session has to open its next stream.
 pub const SESSION_GRACE_MS: i64 = 4_000;
 /// Interval between comments on a session's stream, since proxies close one that is idle.
@@ -131,6 +129,8 @@ pub const TOPICS_PER_ANNOUNCEMENT: usize = 100;
 pub const CALLS_IN_FLIGHT: usize = 10_000;
 /// Maximum concurrent receives, most of which are idle long polls.
 pub const RECEIVES_IN_FLIGHT: usize = 20_000;
+/// Open streams of events about single jobs.
+pub const FOLLOWERS: usize = 2_000;
 /// Delay before rejecting a receive for overload, since clients retry within milliseconds.
 pub const REJECTION_DELAY: Duration = Duration::from_secs(1);
 /// Maximum receives delayed like that. Further ones are rejected at once.

@@ -20,3 +20,8 @@ pub(crate) fn prefix(row: &ParkedMessage) -> Vec<u8> {
 pub(crate) fn key(row: &ParkedMessage, group: u32) -> Vec<u8> {
     [&prefix(row)[..], &group.to_be_bytes()].concat()
 }
+
+/// Returns the key of a row's message in keyspace `Timer`, if the row is that of `group`.
+pub(crate) fn timer_key(key: &[u8], group: u32) -> Option<&[u8]> {
+    key.strip_prefix(FIRST)?.strip_suffix(&group.to_be_bytes())
+}

@@ -8,6 +8,7 @@ mod connections;
 mod conventions;
 mod group_limits;
 mod job_life;
+mod job_queues;
 mod jobs;
 mod leases;
 mod listener;
@@ -163,6 +164,8 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         RECALL_MESSAGE => recall::recall(broker, command).await,
         END_TRANSACTION => transaction::end(broker, command).await,
         SEND_REPLY_MESSAGE | SEND_REPLY_MESSAGE_V2 => reply::reply(broker, peer, command).await,
+        SEND_ONCE => send::send(broker, peer, command, send::SendFormat::Once).await,
+        OPEN_JOB_QUEUE => job_queues::open(broker, command).await,
         FIND_FIRST_SENDS => send_once::first_sends(broker, command).await,
         CONSUMER_SEND_MSG_BACK => send::send_back(broker, command).await,
         POLLING_INFO => pop::polling_info(broker, command),
@@ -171,7 +174,9 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         DRAIN_WORKERS => leases::drain_workers(broker, command),
         SYNC_SESSIONS => leases::sync_sessions(broker, command),
         LIST_LEASES => leases::list(broker, command),
-        CANCEL_JOBS | RETRY_JOBS => jobs::change_selected(broker, command).await,
+        BROWSE_JOBS => inspect::with_cost(job_life::browse(broker, command)).await,
+        JOB_STATUSES => job_life::statuses(broker, peer, command).await,
+        CHANGE_JOBS | CANCEL_JOBS | RETRY_JOBS => jobs::change_selected(broker, command).await,
         CANCEL_MESSAGE | PREVIEW_CANCEL => jobs::cancel(broker, command).await,
         NOTE_ERROR => job_life::note_error(broker, command).await,
         REPORT_JOBS => job_life::report(broker, command).await,
@@ -181,7 +186,7 @@ fn handler<'a>(broker: &'a Broker, peer: &'a Peer, command: &'a Command, code: i
         GET_BROKER_LITE_INFO..=GET_LITE_GROUP_INFO => lite::describe(broker, command),
         TRIGGER_LITE_DISPATCH => lite::dispatch_again(broker, command),
 
-        GET_ROUTEINFO_BY_TOPIC => route::route(broker, command),
+        GET_ROUTEINFO_BY_TOPIC => route::route(broker, command).await,
         GET_BROKER_CLUSTER_INFO => Ok(route::cluster_info(broker)),
         DESCRIBE_CLUSTER => Ok(route::cluster_outline(broker)),
         WIPE_WRITE_PERM_OF_BROKER => route::set_writable(broker, command, false),

@@ -161,6 +161,13 @@ spec:
                   x-kubernetes-validations:
                     - message: this name belongs to the system
                       rule: "!self.startsWith('CID_RMQ_SYS_')"
+                keepFailedMs:
+                  description: "How long a dead letter stays, in milliseconds, whatever the retention of other messages."
+                  format: int64
+                  maximum: 315360000000.0
+                  minimum: 1000.0
+                  nullable: true
+                  type: integer
                 leases:
                   default: {}
                   description: Lease settings that override the sidecar configuration for this group.

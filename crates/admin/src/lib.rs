@@ -14,6 +14,7 @@ pub mod logs;
 pub mod messages;
 pub mod offsets;
 mod pages;
+pub mod queues;
 mod request;
 pub mod search;
 pub mod topics;

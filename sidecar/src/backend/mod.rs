@@ -11,6 +11,8 @@
 mod broker_features;
 mod error;
 mod job_count;
+mod job_queues;
+mod job_sets;
 mod jobs;
 mod leases;
 mod lite;
@@ -36,6 +38,8 @@ pub use waybill_net::remoting::{
 
 pub use self::error::BackendError;
 pub(crate) use self::job_count::{JobCount, Jobs};
+pub(crate) use self::job_queues::QueueSurvey;
+pub(crate) use self::job_sets::TopicBrokers;
 pub(crate) use self::jobs::{FoundJobs, JobQuery};
 pub use self::local::LocalTransport;
 pub use self::metrics::BackendMetrics;

@@ -16,7 +16,8 @@ use super::resource_names::ResourceNames;
 use super::rpc::{
     ack_message, change_invisible_duration, check_lease, end_transaction, forward_to_dlq,
     heartbeat, note_error, notify_client_termination, query_assignment, query_route,
-    recall_message, receive_message, send_message, sync_lite_subscription, telemetry,
+    recall_message, receive_message, release_suspect, send_message, sync_lite_subscription,
+    telemetry,
 };
 use crate::grpc::call::{self, Reply, Requests};
 use crate::grpc::{PROTOCOL, errors};
@@ -106,6 +107,7 @@ impl MessagingService {
             }
             "WaybillCheckLease" => unary!("WaybillCheckLease", Consumer, check_lease::answer),
             "WaybillNoteError" => unary!("WaybillNoteError", Consumer, note_error::answer),
+            "WaybillReleaseSuspect" => unary!("WaybillReleaseSuspect", release_suspect::answer),
             "PullMessage" => call::respond(|| self.unimplemented("PullMessage", call)),
             "UpdateOffset" => call::respond(|| self.unimplemented("UpdateOffset", call)),
             "GetOffset" => call::respond(|| self.unimplemented("GetOffset", call)),

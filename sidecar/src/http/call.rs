@@ -127,6 +127,10 @@ impl Call<'_> {
                 (Value::Array(texts), _) => texts.push(text.into()),
                 (field @ Value::Null, ValueType::Text) => *field = text.into(),
                 (field @ Value::Null, ValueType::Texts) => *field = vec![text].into(),
+                (field @ Value::Null, ValueType::Boolean) => {
+                    let wrong = |_| Failure::invalid(format!("{name} must be true or false"));
+                    *field = text.parse::<bool>().map_err(wrong)?.into();
+                }
                 (field @ Value::Null, ValueType::Number) => {
                     *field = text.parse::<u64>().map_err(no_number)?.into();
                 }

@@ -26,7 +26,7 @@ pub(super) struct Failure {
     status: StatusCode,
     code: &'static str,
     message: String,
-    allowed_method: Option<&'static str>,
+    allowed_method: Option<Box<str>>,
     retry_after_seconds: u64,
 }
 
@@ -57,10 +57,10 @@ impl Failure {
         Self::invalid(format!("unknown field `{name}`; {advice}"))
     }
 
-    pub(super) fn wrong_method(allowed: &'static str) -> Self {
-        let text = format!("this call needs the method {allowed}");
+    pub(super) fn wrong_method(allowed: &[&str]) -> Self {
+        let text = format!("this call needs the method {}", allowed.join(" or "));
         let failure = Self::new(StatusCode::METHOD_NOT_ALLOWED, "UNKNOWN_CALL", text);
-        Self { allowed_method: Some(allowed), ..failure }
+        Self { allowed_method: Some(allowed.join(", ").into()), ..failure }
     }
 
     pub(super) fn retry_after(self, seconds: u64) -> Self {
@@ -87,8 +87,8 @@ impl Failure {
 
     pub(super) fn into_response(self) -> Response<Body> {
         let status = self.status;
-        let header = if let Some(method) = self.allowed_method {
-            Some((ALLOW, HeaderValue::from_static(method)))
+        let header = if let Some(methods) = &self.allowed_method {
+            HeaderValue::from_str(methods).ok().map(|methods| (ALLOW, methods))
         } else if status == StatusCode::UNAUTHORIZED {
             Some((WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"Waybill\"")))
         } else if self.is_retryable() {
@@ -110,7 +110,8 @@ impl From<Problem> for Failure {
             Problem::Backend(BackendError::NotSupported) => "; it needs a newer Waybill broker",
             Problem::TypeConflict { .. } => {
                 "; a delay, a message group, a priority and a lite topic each need their type of \
-                 topic: see `waybill topic create --help`"
+                 topic: see `waybill topic create --help`; a job queue takes message groups if \
+                 it is ordered, and otherwise priorities"
             }
             _ => "",
         };

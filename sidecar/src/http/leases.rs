@@ -42,8 +42,12 @@ impl LeaseRequest for Nack {
             (false, false) => return Err(Failure::both("retry: false", "count: false")),
         };
         let result = text_or_base64("result", self.result, self.result_base64)?;
+        if self.progress.is_some() && !matches!(outcome, JobOutcome::Snooze { .. }) {
+            return Err(Failure::invalid("only a snooze has a progress; add count: false"));
+        }
+        let progress = self.progress.map(Progress::from);
         let Self { error, checkpoint, .. } = self;
-        Ok((self.receipt_handle, Report { error, checkpoint, result, ..outcome.into() }))
+        Ok((self.receipt_handle, Report { outcome, error, checkpoint, progress, result }))
     }
 }
 

@@ -9,15 +9,19 @@ mod body;
 mod call;
 mod errors;
 mod guard;
+mod job_events;
+mod job_sets;
 mod jobs;
 mod leases;
 mod message_ids;
 mod new_job;
 mod openapi;
+mod queues;
 mod receive;
 mod routes;
 mod send;
 mod sessions;
+mod sse;
 pub mod wire;
 
 use std::sync::Arc;
@@ -86,6 +90,9 @@ impl Adapter {
         let (body, _memory) = body::read(core, &head.headers, body).await?;
         let owned = Call { core, link, identity, head: &head, target, body };
         let call = &owned;
+        if queues::is_required(call) {
+            Box::pin(queues::require(call)).await?;
+        }
         // Boxed, so that a receive does not have the size of the largest while it waits.
         match operation {
             Operation::Send => Box::pin(send::one(call, &self.ids)).await,
@@ -101,9 +108,17 @@ impl Adapter {
             Operation::Nack => Box::pin(leases::answer::<Nack>(call)).await,
             Operation::Extend => Box::pin(leases::answer::<Extend>(call)).await,
             Operation::Status => Box::pin(jobs::status(call)).await,
+            Operation::Statuses => Box::pin(job_sets::statuses(call)).await,
+            Operation::Events => Box::pin(job_events::follow(call)).await,
+            Operation::List => Box::pin(job_sets::list(call)).await,
+            Operation::Counts => Box::pin(job_sets::counts(call)).await,
+            Operation::Change(action) => Box::pin(job_sets::change(call, action)).await,
+            Operation::Recall => Box::pin(jobs::recall(call)).await,
             Operation::Cancel => Box::pin(jobs::cancel(call)).await,
             Operation::OpenSession => Box::pin(sessions::open(call)).await,
             Operation::CloseSession => Box::pin(sessions::close(call)).await,
+            Operation::OpenQueue => Box::pin(queues::open(call)).await,
+            Operation::DescribeQueue => Box::pin(queues::describe(call)).await,
             Operation::Document => Ok(errors::json(&openapi::document())),
         }
     }

@@ -6,8 +6,9 @@ use serde_json::{Map, Value, json};
 
 use super::routes::{Operation, ROUTES, Route, ValueType};
 use super::wire::{
-    Ack, Entries, ErrorAnswer, Extend, Job, LeaseAnswer, LeaseAnswers, Message, Messages, Nack,
-    OpenSession, Receive, ReceiveAnswer, SendAnswer, SendAnswers,
+    Ack, ChangeAnswer, CountsAnswer, Entries, ErrorAnswer, Extend, Job, JobChange, JobIds, JobList,
+    JobStatuses, LeaseAnswer, LeaseAnswers, Message, Messages, Nack, OpenSession, OpenedQueue,
+    Queue, QueueSettings, Recall, RecallAnswer, Receive, ReceiveAnswer, SendAnswer, SendAnswers,
 };
 
 const FAILURES: [(&str, &str); 13] = [
@@ -16,7 +17,7 @@ const FAILURES: [(&str, &str); 13] = [
     ("403", "The caller lacks a permission, or is a web page."),
     ("404", "There is no such topic, group or job."),
     ("408", "The request came too slowly."),
-    ("409", "The lease is lost, or the job has ended."),
+    ("409", "The lease is lost, the job has ended, or the name is not that of a job queue."),
     ("413", "The request or a part of it is too large."),
     ("415", "The request is compressed."),
     ("429", "There are too many calls. Retry."),
@@ -33,7 +34,7 @@ pub(super) fn document() -> Value {
     let mut paths = Map::new();
     for route in ROUTES {
         let method = route.operation.method().to_lowercase();
-        paths.insert(route.path.to_owned(), json!({ method: operation(route, &mut schemas) }));
+        paths.entry(route.path).or_insert(json!({}))[method] = operation(route, &mut schemas);
     }
     json!({
         "openapi": "3.1.0",
@@ -66,7 +67,7 @@ fn operation(route: &Route, schemas: &mut SchemaGenerator) -> Value {
         "responses": responses,
     });
     if let Some(content) = request {
-        let may_be_empty = matches!(route.name, "receive" | "ack" | "nack");
+        let may_be_empty = matches!(route.name, "openQueue" | "receive" | "ack" | "nack");
         operation["requestBody"] = json!({ "required": !may_be_empty, "content": content });
     }
     operation
@@ -81,19 +82,28 @@ fn bodies(route: &Route, schemas: &mut SchemaGenerator) -> (Option<Value>, Value
             let bytes = json!({ "schema": { "type": "string", "format": "binary" } });
             (Some(json!({ "application/octet-stream": bytes })), content::<SendAnswer>(schemas))
         }
+        Operation::OpenQueue => pair::<QueueSettings, OpenedQueue>(schemas),
+        Operation::DescribeQueue => (None, content::<Queue>(schemas)),
         Operation::Receive => pair::<Receive, ReceiveAnswer>(schemas),
         Operation::Ack => lease_bodies::<Ack>(route, schemas),
         Operation::Nack => lease_bodies::<Nack>(route, schemas),
         Operation::Extend => lease_bodies::<Extend>(route, schemas),
         Operation::Status | Operation::Cancel => (None, content::<Job>(schemas)),
-        Operation::OpenSession => {
-            let events = json!({ "text/event-stream": { "schema": { "type": "string" } } });
-            (Some(content::<OpenSession>(schemas)), events)
-        }
+        Operation::Statuses => pair::<JobIds, JobStatuses>(schemas),
+        Operation::Events => (None, events()),
+        Operation::List => (None, content::<JobList>(schemas)),
+        Operation::Counts => (None, content::<CountsAnswer>(schemas)),
+        Operation::Change(_) => pair::<JobChange, ChangeAnswer>(schemas),
+        Operation::Recall => pair::<Recall, RecallAnswer>(schemas),
+        Operation::OpenSession => (Some(content::<OpenSession>(schemas)), events()),
         Operation::CloseSession | Operation::Document => {
             (None, content::<Map<String, Value>>(schemas))
         }
     }
+}
+
+fn events() -> Value {
+    json!({ "text/event-stream": { "schema": { "type": "string" } } })
 }
 
 fn lease_bodies<T: JsonSchema>(
@@ -124,12 +134,14 @@ fn parameters(route: &Route) -> Vec<Value> {
     for (name, kind) in route.operation.parameters() {
         let schema = match kind {
             ValueType::Text => text.clone(),
+            ValueType::Boolean => json!({ "type": "boolean" }),
             ValueType::Texts => json!({ "type": "array", "items": text }),
             ValueType::Number => json!({ "type": "integer", "format": "int64", "minimum": 0 }),
         };
-        all.push(json!({ "name": name, "in": "query", "schema": schema }));
+        let required = *name == "state";
+        all.push(json!({ "name": name, "in": "query", "required": required, "schema": schema }));
     }
-    if route.path.contains("{topic}") || route.path.contains("{group}") {
+    if ["{topic}", "{group}", "{queue}"].iter().any(|name| route.path.contains(name)) {
         let name = json!({ "type": "string", "pattern": "^[a-zA-Z0-9_-]*$" });
         all.push(json!({ "name": "x-mq-namespace", "in": "header", "schema": name }));
     }

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use hyper::{Method, StatusCode, Uri};
+use waybill_protocol::internal::jobs::JobAction;
 
 use super::errors::Failure;
 
@@ -16,9 +17,17 @@ pub(super) enum Operation {
     Nack,
     Extend,
     Status,
+    Statuses,
+    Events,
+    List,
+    Counts,
+    Change(JobAction),
+    Recall,
     Cancel,
     OpenSession,
     CloseSession,
+    OpenQueue,
+    DescribeQueue,
     Document,
 }
 
@@ -27,6 +36,7 @@ pub(super) enum Operation {
 pub(super) enum ValueType {
     Text,
     Texts,
+    Boolean,
     Number,
 }
 
@@ -35,6 +45,9 @@ impl Operation {
         match self {
             Self::Status | Self::Document => "GET",
             Self::CloseSession => "DELETE",
+            Self::OpenQueue => "PUT",
+            Self::DescribeQueue => "GET",
+            Self::Events | Self::List | Self::Counts => "GET",
             _ => "POST",
         }
     }
@@ -43,6 +56,14 @@ impl Operation {
         use ValueType::{Number, Text, Texts};
         match self {
             Self::Status => &[("waitMs", Number), ("include", Text)],
+            Self::List => &[
+                ("state", Text),
+                ("key", Text),
+                ("tenant", Text),
+                ("error", Text),
+                ("max", Number),
+                ("cursor", Text),
+            ],
             Self::SendRaw => &[
                 ("tag", Text),
                 ("keys", Texts),
@@ -54,6 +75,9 @@ impl Operation {
                 ("expireAfterMs", Number),
                 ("expireAt", Number),
                 ("messageId", Text),
+                ("once", ValueType::Boolean),
+                ("tenant", Text),
+                ("uniqueKey", Text),
                 ("headers", Texts),
             ],
             _ => &[],
@@ -132,6 +156,12 @@ pub(super) const ROUTES: &[Route] = &[
         summary: "Extend several leases",
     },
     Route {
+        name: "getStatuses",
+        operation: Operation::Statuses,
+        path: "/v1/topics/{topic}/groups/{group}/status",
+        summary: "Get the status of many jobs, or wait for the first of their ends",
+    },
+    Route {
         name: "status",
         operation: Operation::Status,
         path: "/v1/topics/{topic}/groups/{group}/jobs/{id}",
@@ -156,6 +186,54 @@ pub(super) const ROUTES: &[Route] = &[
         summary: "Cancel the unfinished job with a key",
     },
     Route {
+        name: "followJob",
+        operation: Operation::Events,
+        path: "/v1/topics/{topic}/groups/{group}/jobs/{id}/events",
+        summary: "Follow the state and the progress of a job as a stream of events",
+    },
+    Route {
+        name: "listJobs",
+        operation: Operation::List,
+        path: "/v1/topics/{topic}/groups/{group}/jobs",
+        summary: "List the jobs in a state",
+    },
+    Route {
+        name: "countJobs",
+        operation: Operation::Counts,
+        path: "/v1/topics/{topic}/groups/{group}/counts",
+        summary: "Count the jobs by state",
+    },
+    Route {
+        name: "retryJobs",
+        operation: Operation::Change(JobAction::Retry),
+        path: "/v1/topics/{topic}/groups/{group}/retry",
+        summary: "Retry jobs now that wait for a delay",
+    },
+    Route {
+        name: "runJobs",
+        operation: Operation::Change(JobAction::Run),
+        path: "/v1/topics/{topic}/groups/{group}/run",
+        summary: "Make scheduled jobs due now",
+    },
+    Route {
+        name: "redriveJobs",
+        operation: Operation::Change(JobAction::Redrive),
+        path: "/v1/topics/{topic}/groups/{group}/redrive",
+        summary: "Run failed or expired jobs again",
+    },
+    Route {
+        name: "cancelJobs",
+        operation: Operation::Change(JobAction::Cancel),
+        path: "/v1/topics/{topic}/groups/{group}/cancel",
+        summary: "Cancel unfinished jobs",
+    },
+    Route {
+        name: "recall",
+        operation: Operation::Recall,
+        path: "/v1/topics/{topic}/messages/recall",
+        summary: "Remove a delayed message",
+    },
+    Route {
         name: "openSession",
         operation: Operation::OpenSession,
         path: "/v1/groups/{group}/sessions",
@@ -166,6 +244,18 @@ pub(super) const ROUTES: &[Route] = &[
         operation: Operation::CloseSession,
         path: "/v1/groups/{group}/sessions/{session}",
         summary: "End a session, and give its jobs back",
+    },
+    Route {
+        name: "openQueue",
+        operation: Operation::OpenQueue,
+        path: "/v1/queues/{queue}",
+        summary: "Create a job queue unless it exists, and compare its settings",
+    },
+    Route {
+        name: "describeQueue",
+        operation: Operation::DescribeQueue,
+        path: "/v1/queues/{queue}",
+        summary: "Get the settings of a job queue, and the number of its jobs",
     },
     Route {
         name: "openapi",
@@ -187,14 +277,19 @@ pub(super) struct Target<'a> {
 
 impl<'a> Target<'a> {
     pub(super) fn find(method: &Method, uri: &'a Uri) -> Result<Self, Failure> {
-        let Some(target) = ROUTES.iter().find_map(|route| Self::fit(route, uri.path())) else {
+        let Some(mut target) = ROUTES.iter().find_map(|route| Self::fit(route, uri.path())) else {
             let text = "there is no such call; GET /v1/openapi.json lists them";
             return Err(Failure::new(StatusCode::NOT_FOUND, "UNKNOWN_CALL", text));
         };
-        let operation = target.route.operation;
-        if method != operation.method() {
-            return Err(Failure::wrong_method(operation.method()));
+        if method != target.route.operation.method() {
+            let path = target.route.path;
+            let routes = || ROUTES.iter().filter(|route| route.path == path);
+            target.route =
+                routes().find(|it| method == it.operation.method()).ok_or_else(|| {
+                    Failure::wrong_method(&Vec::from_iter(routes().map(|it| it.operation.method())))
+                })?;
         }
+        let operation = target.route.operation;
         if operation.parameters().is_empty() && uri.query().is_some_and(|it| !it.is_empty()) {
             return Err(Failure::invalid("this call takes no query; put its fields in the body"));
         }
@@ -207,7 +302,7 @@ impl<'a> Target<'a> {
         for expected in route.path.split('/') {
             let segment = segments.next()?;
             match expected {
-                "{topic}" => target.topic = segment,
+                "{topic}" | "{queue}" => target.topic = segment,
                 "{group}" => target.group = segment,
                 "{id}" | "{session}" => target.id = segment,
                 "{key}" => target.key = Some(segment),

@@ -1,22 +1,16 @@
 //! Opens a worker's session as Server-Sent Events, and closes it.
 
-use std::convert::Infallible;
 use std::future::ready;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use http_body_util::StreamBody;
-use hyper::Response;
-use hyper::body::Frame;
-use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
-use serde_json::{Value, json};
-use tonic::body::Body;
+use serde_json::json;
 
 use super::body::parse;
 use super::call::Call;
 use super::errors::{self, Failure, Reply};
 use super::routes::decode;
+use super::sse::{self, encode};
 use super::wire::OpenSession;
 use crate::messaging::{SessionEvent, SessionStream};
 
@@ -42,15 +36,7 @@ pub(super) async fn open(call: &Call<'_>) -> Reply {
     let namespace = group.strip_suffix(&*decode(call.target.group)?).unwrap_or_default().to_owned();
     let first = stream::once(ready(encode("ready", &json!({ "forMs": for_ms }))));
     let parts = first.chain(stream::unfold((events, namespace), next_part));
-    let frames = parts.map(|text| Ok::<_, Infallible>(Frame::data(Bytes::from(text))));
-
-    let mut response = Response::new(Body::new(StreamBody::new(frames)));
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, no-transform"));
-    // nginx would otherwise keep the events until its buffer is full.
-    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
-    Ok(response)
+    Ok(sse::response(parts))
 }
 
 pub(super) async fn close(call: &Call<'_>) -> Reply {
@@ -72,9 +58,5 @@ async fn next_part(
         SessionEvent::Ending(left) => encode("ending", &json!({ "inMs": left.as_millis() })),
     });
     let text = Some(texts.collect::<String>()).filter(|text| !text.is_empty());
-    Some((text.unwrap_or_else(|| ":\n\n".to_owned()), (events, namespace)))
-}
-
-fn encode(event: &str, data: &Value) -> String {
-    format!("event: {event}\ndata: {data}\n\n")
+    Some((text.unwrap_or_else(|| sse::COMMENT.to_owned()), (events, namespace)))
 }

@@ -27,6 +27,8 @@ pub(crate) enum Family {
     Client,
     /// All calls of KEDA.
     Scaler,
+    /// The streams of events about single jobs.
+    Follower,
 }
 
 /// One semaphore per kind of call.
@@ -37,6 +39,7 @@ pub(crate) struct CallLimits {
     consumer: Arc<Semaphore>,
     client: Arc<Semaphore>,
     scaler: Arc<Semaphore>,
+    follower: Arc<Semaphore>,
     receives: Arc<Semaphore>,
     refusals: Semaphore,
     /// In units of a kibibyte.
@@ -52,6 +55,7 @@ impl Default for CallLimits {
             consumer: semaphore(limits::CALLS_IN_FLIGHT),
             client: semaphore(limits::CALLS_IN_FLIGHT),
             scaler: semaphore(limits::SCALER_CALLS),
+            follower: semaphore(limits::FOLLOWERS),
             receives: semaphore(limits::RECEIVES_IN_FLIGHT),
             refusals: Semaphore::new(limits::REJECTIONS_DELAYED),
             send_kib: semaphore(limits::SEND_BYTES_IN_FLIGHT / 1024),
@@ -67,6 +71,7 @@ impl CallLimits {
             Family::Consumer => &self.consumer,
             Family::Client => &self.client,
             Family::Scaler => &self.scaler,
+            Family::Follower => &self.follower,
         };
         semaphore.clone().try_acquire_owned().map_err(|_| Problem::FlowLimit)
     }

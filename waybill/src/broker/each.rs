@@ -30,7 +30,7 @@ impl Address {
         self.named_brokers().into_iter().map(|(_, broker)| broker).collect()
     }
 
-    fn named_brokers(&self) -> Vec<(String, Broker)> {
+    pub(crate) fn named_brokers(&self) -> Vec<(String, Broker)> {
         match profile::members() {
             [] => vec![(self.broker.clone(), self.broker())],
             all => all.iter().map(|it| (it.name.clone(), self.broker_at(&it.address))).collect(),

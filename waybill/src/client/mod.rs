@@ -6,6 +6,7 @@ mod error;
 mod identity;
 mod jobs;
 mod push;
+mod send_job;
 mod session;
 mod socket;
 
@@ -21,6 +22,7 @@ pub(crate) use error::CallError;
 pub(crate) use identity::{MessageIds, WORK, is_worker};
 pub(crate) use jobs::SeenJob;
 pub(crate) use push::{Delivery, PushConsumer};
+pub(crate) use send_job::JobOptions;
 pub(crate) use session::Session;
 
 use self::connection::{Connection, Requests};

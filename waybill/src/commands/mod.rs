@@ -11,6 +11,7 @@ pub(crate) mod import;
 pub(crate) mod job;
 pub(crate) mod lease;
 pub(crate) mod message;
+pub(crate) mod queue;
 pub(crate) mod retention;
 pub(crate) mod store;
 pub(crate) mod topic;

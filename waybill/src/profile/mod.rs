@@ -97,6 +97,7 @@ pub(crate) async fn select(matches: &ArgMatches) -> Result<(), Failure> {
     let tls = has("tls").then(|| TlsOptions::from_arg_matches(command).ok()).flatten();
     let value = |id| command.try_get_one::<String>(id).ok().flatten().cloned();
     let follows_worker = matches.subcommand_name() == Some("job")
+        && !has("topic")
         && options.cluster.is_none()
         && options.context.is_none();
     let given = Settings {

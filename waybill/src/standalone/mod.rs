@@ -270,6 +270,7 @@ impl Args {
             crate::broker::Broker::local(transport, reachable(addresses.broker).to_string());
         let options = console::Options {
             listen: self.console_listen,
+            base_path: console::BasePath::default(),
             users_file: sidecar
                 .authentication_enabled
                 .then(|| PathBuf::from(&sidecar.users_file_path)),

@@ -152,12 +152,6 @@ impl Ledger {
         self.queues.get(&queue).map(|queue| queue.rows(offsets)).into_iter().flatten()
     }
 
-    /// Returns the offsets of the rows that wait behind their message groups, in order.
-    pub(in crate::core) fn deferred(&self, queue: u32) -> impl Iterator<Item = u64> {
-        let rows = self.queues.get(&queue).into_iter().flat_map(|queue| queue.deadlines((0, 0)));
-        rows.take_while(|(deadline, _)| *deadline == 0).map(|(_, offset)| offset)
-    }
-
     /// Visits (rank, offset) in deadline order, starting at `from`, while `visit` returns true.
     pub(in crate::core) fn walk_deadlines(
         &self,

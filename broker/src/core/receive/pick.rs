@@ -192,6 +192,7 @@ impl Receiver {
             );
             for message in &pick.batch.messages {
                 let note = group_topic.notes.read(&state.store, (message.queue, message.offset));
+                group_topic.notes.announce_change((message.queue, message.offset));
                 pick.checkpoints.push(note.map(|note| note.checkpoint));
             }
         }

@@ -191,6 +191,14 @@ async fn row(code: i32) -> bool {
             let answer = rig.ok(Command::request(code)).await;
             assert!(String::from_utf8_lossy(&answer.body).contains(r#""brokers":[]"#));
         }
+        own::SEND_ONCE => {
+            let again = Command { code, ..Rig::send_command("t", "m001", None, "x") };
+            assert_eq!(rig.ok(again).await.ext.get("repeats"), Some("1"));
+        }
+        own::OPEN_JOB_QUEUE => {
+            let parts = body(&rig.ok(ask.with_body(r#"{"find":"t"}"#)).await);
+            assert!(parts["topic"].is_object() && parts["group"].is_null(), "{parts}");
+        }
         own::FIND_FIRST_SENDS => {
             let body = r#"{"from":"other","topic":"t","keys":["ff"]}"#;
             let answer = rig.ok(Command::request(code).with_body(body)).await;
@@ -272,6 +280,16 @@ async fn row(code: i32) -> bool {
             let expected = json!({"permission": 6, "unread": 1, "inFlight": 2, "delayed": 0, "half": 0, "deadLetters": 0,
                                   "topics": ["never-read", "t"]});
             assert_eq!(left, expected);
+        }
+        own::BROWSE_JOBS | own::JOB_STATUSES | own::CHANGE_JOBS => {
+            let ask = with(ask, &[("consumerGroup", "g"), ("topic", "t"), ("action", "cancel")]);
+            let (query, field, expected) = match code {
+                own::BROWSE_JOBS => (json!({}), "/counts/running", json!(3)),
+                own::CHANGE_JOBS => (json!({"id": "m000"}), "/running", json!(1)),
+                _ => (json!({"ids": ["m000"]}), "/jobs/0/1/state", json!("running")),
+            };
+            let answer = body(&rig.ok(ask.with_body(query.to_string())).await);
+            assert_eq!(answer.pointer(field), Some(&expected));
         }
         own::CANCEL_JOBS | own::RETRY_JOBS => {
             let ask = with(ask, &[("consumerGroup", "g"), ("topic", "t")]).with_body("{}");

@@ -231,6 +231,14 @@ requests! {
     CANCEL_JOBS = 200996:             Consume,      Never,       Put,     [];
     /// Ends the retry delays of one page of a `JobSelection`. Header: consumerGroup, topic.
     RETRY_JOBS = 200997:              Consume,      Never,       Put,     [];
+    /// Lists or counts jobs. Header: consumerGroup, topic. Bodies: `PageQuery`, `JobPage`.
+    BROWSE_JOBS = 200980:             Consume,      Never,       Read,    [];
+    /// Returns the status of many jobs. Header: consumerGroup, topic; optionally waitMs. Bodies:
+    /// `StatusesQuery`, `Statuses`.
+    JOB_STATUSES = 200981:            Consume,      Never,       Read,    [polls];
+    /// Changes one page of jobs. Header: consumerGroup, topic, action. Bodies: `JobFilter`,
+    /// `ChangedJobs`. `run` also needs PUB, and `redrive` SUB on the dead-letter topic.
+    CHANGE_JOBS = 200982:             Consume,      Never,       Put,     [];
     QUERY_ASSIGNMENT:                 Assignment,   AllBrokers,  Read,    [merged_for_tools];
     CHECK_CLIENT_CONFIG:              Subscription, AllBrokers,  Exempt,  [];
     // Go's client reads any error as an empty list, and gives up its queues.
@@ -251,6 +259,10 @@ requests! {
     VIEW_MESSAGE_BY_ID:               Position,     Broker,      Read,    [read_only];
 
     // Sidecars
+    /// Like SEND_MESSAGE_V2, but stores no message whose id a broker knows, or may know.
+    SEND_ONCE = 200965:               SuperUser,    Never,       Read,    [];
+    /// Finds or completes a job queue. Body: `QueueRequest`. Response: `Parts`.
+    OPEN_JOB_QUEUE = 200966:          SuperUser,    Never,       Lenient, [];
     BATCH_ACK_MESSAGE:                SuperUser,    Never,       Read,    [];
     BATCH_CHANGE_MESSAGE_INVISIBLETIME: SuperUser,    Never,       Read,    [];
     /// Marks renewed leases as received by their client. Body: `ConfirmedDeliveries`.

@@ -37,6 +37,8 @@ pub struct TopicRoute {
     pub brokers: Vec<BrokerData>,
     /// A source did not respond, so brokers may be missing.
     pub(crate) is_partial: bool,
+    /// The addresses of those sources.
+    pub(crate) silent_sources: Vec<String>,
     write_queues: Vec<WriteQueue>,
     group_queues: GroupQueues,
     /// The time of the lookup.
@@ -102,6 +104,7 @@ impl TopicRoute {
             queues,
             brokers,
             is_partial: false,
+            silent_sources: Vec::new(),
             write_queues: Vec::new(),
             group_queues: GroupQueues::Writable,
             at: Instant::now(),

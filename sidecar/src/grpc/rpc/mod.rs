@@ -12,6 +12,7 @@ pub(super) mod query_assignment;
 pub(super) mod query_route;
 pub(super) mod recall_message;
 pub(super) mod receive_message;
+pub(super) mod release_suspect;
 pub(super) mod send_message;
 pub(super) mod sync_lite_subscription;
 pub(super) mod telemetry;

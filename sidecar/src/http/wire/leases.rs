@@ -41,6 +41,9 @@ pub struct Nack {
     /// False makes the job a dead letter at once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry: Option<bool>,
+    /// With `count: false`, how far the job is. The status shows it, and the job does not expire.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Progress>,
     /// Up to 8 KiB of text or JSON for later deliveries. An empty text removes the checkpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<serde_json::Value>")]

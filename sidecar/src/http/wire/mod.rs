@@ -2,22 +2,29 @@
 //!
 //! Times are Unix milliseconds.
 
+mod job_sets;
 mod jobs;
 mod leases;
 mod lenient;
 mod messages;
 mod progress;
+mod queues;
 mod sessions;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::jobs::{Attempt, Job, JobMessage};
+pub use self::job_sets::{
+    ChangeAnswer, CountsAnswer, JobChange, JobCounts, JobIds, JobList, JobStatuses, Refusal,
+    UnavailableBroker,
+};
+pub use self::jobs::{Attempt, Job, JobMessage, Recall, RecallAnswer};
 pub use self::leases::{Ack, Entries, Extend, LeaseAnswer, LeaseAnswers, Nack, Progress};
 pub use self::lenient::Lenient;
 pub use self::messages::{
     Message, Messages, Receive, ReceiveAnswer, ReceivedMessage, SendAnswer, SendAnswers,
 };
+pub use self::queues::{OpenedQueue, Queue, QueueSettings, SettingDifference};
 pub use self::sessions::OpenSession;
 
 /// The body of every answer whose status is not 200.

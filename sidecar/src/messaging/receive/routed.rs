@@ -195,6 +195,8 @@ impl PopSource for RoutedSource<'_> {
     }
 
     async fn watch(&mut self, poll: &LongPoll<'_>) -> Result<bool, BackendError> {
+        // No broker refuses the consumer now, and the next refusal may be a short one.
+        self.refusal_pause = REFUSAL_PAUSE.0;
         match &mut self.search {
             Some(search) => search.watch(poll, &self.request.topic).await,
             None => Ok(true),

@@ -18,6 +18,7 @@ fn call(rig: &Guarded, credentials: &str, line: &str, body: &Value) -> Value {
     let mut answer = String::new();
     socket.read_to_string(&mut answer).unwrap();
     let body = answer.split_once("\r\n\r\n").expect("a head").1;
+    let body = body.trim_start_matches("id: end\nevent: end\ndata: ");
     serde_json::from_str(body.trim_start_matches("event: ready\ndata: ")).expect("JSON")
 }
 
@@ -38,6 +39,16 @@ fn row(name: &str, handle: &str) -> (Value, &'static str) {
     let (senders, consumers) = ("no-topic no-pub", "no-topic no-sub no-group");
     let extension = json!({ "receiptHandle": handle, "invisibleMs": 600_000 });
     match name {
+        "openQueue" => (json!({}), "no-topic"),
+        // The queue `t` would have the group `t`.
+        "describeQueue" => (json!({}), "no-topic no-pub no-sub no-group no-letters"),
+        "getStatuses" => (json!({ "ids": ["none"] }), "no-topic"),
+        "followJob" => (json!({}), "no-topic"),
+        "listJobs" | "countJobs" => (json!({}), consumers),
+        "redriveJobs" => (json!({ "id": "none" }), "no-topic no-sub no-group no-letters"),
+        "retryJobs" | "cancelJobs" => (json!({ "id": "none" }), consumers),
+        "runJobs" => (json!({ "id": "none" }), "no-topic no-sub no-group no-pub"),
+        "recall" => (json!({ "recallHandle": handle }), senders),
         "openapi" => (json!({}), ""),
         "send" | "sendRaw" => (json!({ "body": "x" }), senders),
         "sendBatch" => (json!({ "messages": [{ "body": "x" }] }), senders),
@@ -59,8 +70,10 @@ fn row(name: &str, handle: &str) -> (Value, &'static str) {
 async fn every_call_rejects_exactly_the_users_who_lack_its_right() {
     let rig = Guarded::start().await;
     let document = call(&rig, "", "GET /v1/openapi.json", &json!({}));
-    for (path, methods) in document["paths"].as_object().unwrap() {
-        let (method, operation) = methods.as_object().unwrap().iter().next().unwrap();
+    let calls = document["paths"].as_object().unwrap().iter().flat_map(|(path, methods)| {
+        methods.as_object().unwrap().iter().map(move |call| (path, call))
+    });
+    for (path, (method, operation)) in calls {
         let name = operation["operationId"].as_str().unwrap();
         // The name of the call stands for an unknown user.
         for user in USERS.map(|(user, _)| user).into_iter().chain([name]) {
@@ -70,6 +83,7 @@ async fn every_call_rejects_exactly_the_users_who_lack_its_right() {
             let mut line = format!("{} {path}", method.to_uppercase());
             for (part, value) in [
                 ("topic", "t"),
+                ("queue", "t"),
                 ("group", "g"),
                 ("id", id),
                 ("key", &key),
@@ -78,13 +92,28 @@ async fn every_call_rejects_exactly_the_users_who_lack_its_right() {
             ] {
                 line = line.replace(&format!("{{{part}}}"), value);
             }
-            let (body, rejected) = row(name, handle);
+            let mut handle = handle.to_owned();
+            match name {
+                "listJobs" => line += "?state=failed",
+                // The stream closes at the end of the job.
+                "followJob" => {
+                    _ = call(&rig, "root:s", &format!("POST /v1/leases/{handle}/ack"), &json!({}))
+                }
+                "recall" => {
+                    let delayed = json!({ "body": "x", "delayMs": 3_600_000 });
+                    let sent = call(&rig, "root:s", "POST /v1/topics/t/messages", &delayed);
+                    handle = sent["recallHandle"].as_str().expect("a handle").to_owned();
+                }
+                _ => {}
+            }
+            let (body, rejected) = row(name, &handle);
             let answer = call(&rig, &format!("{user}:s"), &line, &body);
             let expected = if user == name && name != "openapi" {
                 Some("UNAUTHORIZED")
             } else {
                 rejected.split(' ').any(|it| it == user).then_some("FORBIDDEN")
             };
+            let expected = expected.or(name.ends_with("Queue").then_some("NOT_A_JOB_QUEUE"));
             let entry = answer.pointer("/results/0").unwrap_or(&answer);
             assert_eq!(entry["error"]["code"].as_str(), expected, "{key}: {answer}");
             if name.starts_with("status") && expected.is_none() {
@@ -115,4 +144,18 @@ async fn messages_pass_between_http_and_remoting() {
         call(&rig, "root:s", "POST /v1/topics/own/messages", &json!({ "bodyBase64": "/wA=" }));
     }
     assert_eq!(rig.pull("g", "own").await[0].body, [0xff, 0][..]);
+}
+
+#[tokio::test]
+async fn only_a_new_job_queue_needs_every_permission() {
+    let rig = Guarded::start().await;
+    let open = |user: &str| call(&rig, &format!("{user}:s"), "PUT /v1/queues/t", &json!({}));
+    let limited = ["no-pub", "no-sub", "no-group"];
+    for user in limited {
+        assert_eq!(open(user)["error"]["code"], "FORBIDDEN", "{user}");
+    }
+    assert_eq!(open("no-admin")["created"], true);
+    for user in limited {
+        assert_eq!(open(user)["created"], false, "{user}");
+    }
 }

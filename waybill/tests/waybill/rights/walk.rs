@@ -64,7 +64,8 @@ const CLIENT_REQUESTS: &[(&[i32], &str)] = &[
     ),
     (&[QUERY_MESSAGE, VIEW_MESSAGE_BY_ID], NEEDS_SUB),
     (&[own::CANCEL_MESSAGE, own::PREVIEW_CANCEL, own::REPORT_JOBS, own::JOB_STATUS], NEEDS_BOTH),
-    (&[own::CANCEL_JOBS, own::RETRY_JOBS], NEEDS_BOTH),
+    (&[own::CANCEL_JOBS, own::RETRY_JOBS, own::BROWSE_JOBS, own::JOB_STATUSES], NEEDS_BOTH),
+    (&[own::CHANGE_JOBS], "no-topic no-sub no-group no-pub"),
 ];
 const BROKER_ONLY: &[i32] = &[
     own::CANCEL_MESSAGE,
@@ -73,6 +74,9 @@ const BROKER_ONLY: &[i32] = &[
     own::JOB_STATUS,
     own::CANCEL_JOBS,
     own::RETRY_JOBS,
+    own::BROWSE_JOBS,
+    own::JOB_STATUSES,
+    own::CHANGE_JOBS,
     own::DESCRIBE_CLUSTER,
 ];
 
@@ -97,6 +101,7 @@ async fn every_request_rejects_a_user_who_lacks_one_right() {
                      commitOrRollback=8 msgId=id"
                 ),
                 CONSUMER_SEND_MSG_BACK | VIEW_MESSAGE_BY_ID => format!("topic= offset={position}"),
+                own::CHANGE_JOBS => "action=run".to_owned(),
                 _ => String::new(),
             };
             command(code, &fields).with_body(BODY.replace("USER", user))
@@ -143,6 +148,10 @@ const ACTIONS: &[(&str, &str, &str)] = &[
     ("extend", "group=g&topic=t&by=1m", NEEDS_BOTH),
     ("cancel", "MESSAGE&group=g&queue=0&offset=1", NEEDS_BOTH),
     ("retry", "MESSAGE&group=g&queue=0&offset=1", NEEDS_BOTH),
+    ("jobs", "group=g&topic=t&jobs=waiting&do=cancel", NEEDS_BOTH),
+    ("jobs", "group=g&topic=t&jobs=retrying&do=retry", NEEDS_BOTH),
+    ("jobs", "group=g&topic=t&jobs=scheduled&do=run", "no-topic no-sub no-pub no-group"),
+    ("jobs", "group=g&topic=t&jobs=failed&do=redrive", "no-topic no-sub no-group no-letters"),
     ("reset", "group=g&topic=t&to=latest", NEEDS_BOTH),
     ("redrive", "group=g", "no-topic no-sub no-group no-letters"),
     ("redrive-one", "LETTER", "no-topic no-sub no-group no-letters"),

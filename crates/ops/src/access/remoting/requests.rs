@@ -1,7 +1,8 @@
 //! Reads a request's destination and required permissions, as its row in the table says. Pure.
 
-use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX};
-use waybill_protocol::remoting::codes::{canonical, request, response};
+use waybill_protocol::internal::jobs::{ACTION, JobAction};
+use waybill_protocol::names::{DLQ_PREFIX, RETRY_PREFIX, dlq_topic};
+use waybill_protocol::remoting::codes::{canonical, own, request, response};
 use waybill_protocol::remoting::requests::{Needs, Relay};
 use waybill_protocol::remoting::{
     AssignmentQuery, BodyError, Command, HeaderError, HeartbeatData, JsonBody, QueueLockBody,
@@ -135,6 +136,16 @@ impl RequestPlan {
             Needs::Decision => {
                 let topic = optional("topic").filter(|topic| topic != HALF_TOPIC);
                 topic.into_iter().fold(self, Self::send)
+            }
+            Needs::Consume if canonical(command.code) == own::CHANGE_JOBS => {
+                let (group, topic) = (field("consumerGroup")?, field("topic")?);
+                let plan = match command.ext.get(ACTION).and_then(JobAction::of_word) {
+                    // The messages become due for every group, as if they were sent now.
+                    Some(JobAction::Run) => self.topic(topic.clone(), PUB),
+                    Some(JobAction::Redrive) => self.topic(dlq_topic(&group), SUB),
+                    _ => self,
+                };
+                plan.group(group).topic(topic, SUB)
             }
             Needs::Consume => self.group(field("consumerGroup")?).topic(field("topic")?, SUB),
             Needs::SendBack => {
