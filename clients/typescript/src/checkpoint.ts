@@ -1,0 +1,30 @@
+// A stored checkpoint has the job's own value, and in an envelope the library's state.
+import { decode, encode, isObject } from "./json.js";
+
+/** The state of one join. `sent` and `ended` count children from the front. */
+export interface Join {
+  queue: string;
+  count: number;
+  hash: string;
+  sent: number;
+  ended: number;
+  since: number;
+}
+
+export interface Checkpoint {
+  value: unknown;
+  state: { unknownSince?: number; joins?: Record<string, Join> };
+}
+
+export function readCheckpoint(text: string | undefined): Checkpoint {
+  const value = decode(text);
+  if (isObject(value) && isObject(value.$waybill)) {
+    return { value: value.value, state: value.$waybill };
+  }
+  return { value, state: {} };
+}
+
+export function writeCheckpoint({ value, state }: Checkpoint): string {
+  const needsEnvelope = Object.keys(state).length > 0 || (isObject(value) && "$waybill" in value);
+  return encode(needsEnvelope ? { $waybill: state, value } : value) ?? "";
+}

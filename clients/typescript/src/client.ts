@@ -1,0 +1,82 @@
+import { readFileSync } from "node:fs";
+import { Connection } from "./connection.js";
+import type { Target } from "./events.js";
+import { rejectUnknown } from "./message.js";
+import { globals, TEST_SERVER } from "./test-endpoint.js";
+
+/** How to reach a server. Variables are read at the first call. */
+export interface ClientOptions {
+  /** `HOST:PORT` or a URL; by default `WAYBILL_ENDPOINT`, or `127.0.0.1:8081`. */
+  endpoint?: string | undefined;
+  /** By default `WAYBILL_ACCESS_KEY`. */
+  accessKey?: string | undefined;
+  /** By default `WAYBILL_SECRET_KEY`. */
+  secretKey?: string | undefined;
+  /** A PEM file of authorities, which turns TLS on; by default `WAYBILL_TLS_CA`. */
+  tlsCa?: string | undefined;
+  /** By default `WAYBILL_NAMESPACE`. */
+  namespace?: string | undefined;
+  /** The time during which a call is repeated; by default 30,000. */
+  timeoutMs?: number | undefined;
+  /** Gets failed attempts, outages and the server's warnings; by default `console`. */
+  logger?: { warn(message: string): void } | undefined;
+}
+
+/** The connections to one server. A client needs no closing. */
+export class Client {
+  readonly #connect: (testServer?: ClientOptions) => Connection;
+  #connection?: Connection;
+  #testServer?: ClientOptions;
+
+  constructor(options: ClientOptions = {}) {
+    const { timeoutMs = 30_000, logger = console, ...address } = options;
+    const { endpoint, accessKey, secretKey, tlsCa, namespace, ...unknown } = address;
+    rejectUnknown(unknown);
+    if (!(timeoutMs >= 0)) throw new RangeError("timeoutMs must be 0 or more");
+    this.#connect = (testServer) => {
+      const target = testServer
+        ? targetOf(
+            { ...testServer, namespace },
+            { WAYBILL_NAMESPACE: process.env.WAYBILL_NAMESPACE },
+          )
+        : targetOf({ endpoint, accessKey, secretKey, tlsCa, namespace }, process.env);
+      return new Connection(target, timeoutMs, (text) => logger.warn(`waybill: ${text}`));
+    };
+  }
+
+  /** @internal */
+  get connection(): Connection {
+    if (!this.#connection || this.#testServer !== globals[TEST_SERVER]) {
+      this.#connection = this.#connect(globals[TEST_SERVER]);
+      this.#testServer = globals[TEST_SERVER];
+    }
+    return this.#connection;
+  }
+}
+
+function targetOf(options: ClientOptions, variables: Record<string, string | undefined>): Target {
+  const {
+    endpoint = variables.WAYBILL_ENDPOINT || "127.0.0.1:8081",
+    accessKey = variables.WAYBILL_ACCESS_KEY,
+    secretKey = variables.WAYBILL_SECRET_KEY,
+    tlsCa = variables.WAYBILL_TLS_CA,
+    namespace = variables.WAYBILL_NAMESPACE,
+  } = options;
+  const scheme = tlsCa || variables.WAYBILL_TLS === "true" ? "https" : "http";
+  const text = endpoint.includes("://") ? endpoint : `${scheme}://${endpoint}`;
+  const url = URL.canParse(text) ? new URL(text) : undefined;
+  if (!url || url.username || ![`${scheme}:`, "https:"].includes(url.protocol)) {
+    throw new TypeError(`the endpoint must be HOST:PORT, or an ${scheme} URL without credentials`);
+  }
+  if (!accessKey !== !secretKey) {
+    throw new TypeError("give both accessKey and secretKey, or neither");
+  }
+  // With this header, the server reports a missing queue instead of creating a plain topic.
+  const headers: Record<string, string> = { "waybill-queue": "true" };
+  if (accessKey) {
+    headers.authorization = `Basic ${Buffer.from(`${accessKey}:${secretKey}`).toString("base64")}`;
+  }
+  if (namespace) headers["x-mq-namespace"] = namespace;
+  const ca = tlsCa ? readFileSync(tlsCa, "utf8") : undefined;
+  return { origin: url.origin, prefix: `${url.pathname.replace(/\/$/, "")}/v1`, headers, ca };
+}

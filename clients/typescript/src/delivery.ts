@@ -1,0 +1,209 @@
+import { type Checkpoint, readCheckpoint, writeCheckpoint } from "./checkpoint.js";
+import { Fail, JobFailed, RetryAfter, Snooze, Stopped } from "./errors.js";
+import type { Call, JobFunction } from "./job-function.js";
+import { describeError, Job } from "./job.js";
+import { joinChildren, parentOf, Waiting } from "./join.js";
+import type { RemoteQueue } from "./remote-queue.js";
+import type { Outcome, Reports } from "./reports.js";
+import { Run } from "./run.js";
+import { type Schedule, TICK_PROPERTY, TICK_TAG } from "./schedule.js";
+import { pause } from "./time.js";
+import { traced } from "./trace.js";
+import type * as wire from "./wire.js";
+
+const SNOOZE_MS = 10_000;
+const ROLLOUT_MS = 600_000;
+const PROGRESS_INTERVAL_MS = 250;
+
+/** What the code has defined for a queue. */
+export interface Definitions {
+  functions: Map<string, JobFunction<never, unknown>>;
+  schedules: Map<string, Schedule>;
+}
+
+/** A job that a worker has received. It runs the handler, and decides the outcome. */
+export class Delivery extends Job {
+  readonly #queue: RemoteQueue;
+  readonly #reports: Reports;
+  readonly #message: wire.Received;
+  readonly #stored: Checkpoint;
+  // Most short jobs never read their signal, which Node then does not create.
+  readonly #controller = new AbortController();
+  #stopped?: Stopped;
+  #waiting?: Waiting;
+  #saves?: Promise<unknown>;
+  #joins?: Promise<unknown>;
+  #progress?: wire.Progress;
+  #isReporting = false;
+  #hasEnded = false;
+
+  constructor(queue: RemoteQueue, reports: Reports, message: wire.Received) {
+    const stored = readCheckpoint(message.checkpoint);
+    const { tenant, [TICK_PROPERTY]: tick } = message.properties;
+    super({
+      id: message.messageId,
+      attempt: message.deliveryAttempt,
+      tenant,
+      tick: tick ? new Date(tick) : undefined,
+      checkpoint: stored.value,
+    });
+    this.#queue = queue;
+    this.#reports = reports;
+    this.#message = message;
+    this.#stored = stored;
+  }
+
+  override get signal(): AbortSignal {
+    return this.#controller.signal;
+  }
+
+  stop(reason: Stopped["reason"]): void {
+    this.#controller.abort((this.#stopped ??= new Stopped(reason)));
+  }
+
+  /** Returns the outcome, or `undefined` if the end of the session is to release the job. */
+  async run({ functions, schedules }: Definitions): Promise<Outcome | undefined> {
+    const { tag = "", body } = this.#message;
+    if (tag === TICK_TAG) return this.#fire(schedules);
+    const target = functions.get(tag);
+    if (!target?.hasHandler) return this.#leaveToOthers(`no handler for "${tag}"`);
+    delete this.#stored.state.unknownSince;
+
+    let outcome: Outcome | undefined;
+    try {
+      const parent = parentOf(this.#message);
+      if (parent) await this.#followCancel(...parent);
+      if (this.#stopped) throw this.#stopped;
+      const result = await traced(this.#queue.name, this.#message, () =>
+        target.execute(body, this),
+      );
+      outcome = ["ack", { result }];
+    } catch (error) {
+      outcome = this.#outcomeOf(error);
+    } finally {
+      this.#hasEnded = true;
+    }
+    // `Promise.all` of two joins rejects while the second is still sending.
+    if (this.#joins) await this.#joins;
+    if (this.#saves) await this.#saves;
+    return this.#waiting ? this.#outcomeOf(this.#waiting) : outcome;
+  }
+
+  protected override storeValue(value: unknown): Promise<void> {
+    return this.#store({ value });
+  }
+
+  protected override reportProgress(fraction: number, text?: string): void {
+    this.#progress = { fraction, text };
+    if (!this.#isReporting) void this.#sendProgress();
+  }
+
+  protected override join(
+    name: string,
+    calls: readonly Call[],
+  ): Promise<PromiseSettledResult<unknown>[]> {
+    const store = () => this.#store().then(() => this.signal.throwIfAborted());
+    const parent = { queue: this.#queue, message: this.#message, state: this.#stored.state, store };
+    const outcomes = joinChildren(parent, name, calls);
+    // JavaScript's `catch` takes everything, so the snooze must not depend on the handler.
+    const noted = outcomes.catch((error: unknown) => {
+      if (error instanceof Waiting) this.#waiting ??= error;
+    });
+    this.#joins = Promise.all([this.#joins, noted]);
+    return outcomes;
+  }
+
+  #outcomeOf(thrown: unknown): Outcome | undefined {
+    if (this.#stopped?.reason === "shutdown") return undefined;
+    if (this.#stopped) return ["nack", { error: this.#stopped.message }];
+    if (thrown instanceof Snooze) {
+      const snooze = { count: false, delayMs: thrown.delayMs };
+      if (!(thrown instanceof Waiting)) return ["nack", snooze];
+      return [
+        "nack",
+        { ...snooze, checkpoint: writeCheckpoint(this.#stored), progress: thrown.progress },
+      ];
+    }
+    const error = describeError(thrown);
+    if (thrown instanceof RetryAfter) return ["nack", { error, delayMs: thrown.delayMs }];
+    return ["nack", { error, retry: !(thrown instanceof Fail || thrown instanceof JobFailed) }];
+  }
+
+  /** Stores checkpoints one after another, so that a repeated one never replaces a newer one. */
+  #store(change?: { value: unknown }): Promise<void> {
+    const saved = Promise.resolve(this.#saves).then(async () => {
+      const { receiptHandle } = this.#message;
+      const checkpoint = writeCheckpoint({ ...this.#stored, ...change });
+      if (await this.#reports.extend.add({ receiptHandle, checkpoint }, Infinity)) {
+        Object.assign(this.#stored, change);
+      } else await this.#stopAsLost();
+    });
+    this.#saves = saved.catch(() => undefined);
+    return saved;
+  }
+
+  /** A rejected checkpoint can overtake the session's event, which has the reason. */
+  async #stopAsLost(): Promise<void> {
+    if (!this.#stopped) this.stop((await isCancelled(this.#queue, this.id)) ? "cancelled" : "lost");
+  }
+
+  async #sendProgress(): Promise<void> {
+    this.#isReporting = true;
+    while (this.#progress && !this.#hasEnded) {
+      const report = { receiptHandle: this.#message.receiptHandle, progress: this.#progress };
+      this.#progress = undefined;
+      const isLeased = await this.#reports.extend.add(report, 0).catch(() => true);
+      if (!isLeased && !this.#hasEnded) await this.#stopAsLost();
+      await pause(PROGRESS_INTERVAL_MS);
+    }
+    this.#isReporting = false;
+  }
+
+  /** A parent that is cancelled by a command never runs again, so it cannot tell its children. */
+  async #followCancel(queue: string, id: string): Promise<void> {
+    if (!(await isCancelled(this.#queue.neighbour(queue), id))) return;
+    await new Run(this.#queue, this.id).cancel();
+    this.stop("cancelled");
+  }
+
+  async #fire(schedules: Definitions["schedules"]): Promise<Outcome> {
+    for (const schedule of schedules.values()) {
+      const time = schedule.timeOf(this.#message.body);
+      if (time === undefined) continue;
+      try {
+        await schedule.fire(this.#queue, time);
+        return ["ack", {}];
+      } catch (error) {
+        this.#queue.connection.warnRarely(
+          `schedule ${schedule.name} is late, retrying: ${String(error)}`,
+        );
+        return ["nack", { count: false, delayMs: SNOOZE_MS }];
+      }
+    }
+    return this.#leaveToOthers(`no schedule for ${this.id}`);
+  }
+
+  /** During a rollout, another worker may know this job. */
+  #leaveToOthers(lack: string): Outcome {
+    const { state } = this.#stored;
+    const { connection, name } = this.#queue;
+    const problem = `a worker of ${name} has ${lack}`;
+    if (Date.now() < (state.unknownSince ??= Date.now()) + ROLLOUT_MS) {
+      connection.warnRarely(`${problem}, and leaves the job to others for ten minutes`);
+      return [
+        "nack",
+        { count: false, delayMs: SNOOZE_MS, checkpoint: writeCheckpoint(this.#stored) },
+      ];
+    }
+    if (this.#message.tag === TICK_TAG) return ["ack", {}];
+    delete state.unknownSince;
+    const error = `${problem}; deploy one, and redrive the job`;
+    return ["nack", { retry: false, error, checkpoint: writeCheckpoint(this.#stored) }];
+  }
+}
+
+/** Asks once, and takes a job that it cannot read for not cancelled. */
+async function isCancelled(queue: RemoteQueue, id: string): Promise<boolean> {
+  const job = await queue.statuses.add(id, 0).catch(() => undefined);
+  return job?.state === "cancelled";
+}

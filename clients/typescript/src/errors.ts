@@ -1,0 +1,123 @@
+import type { Status } from "./status.js";
+import { milliseconds } from "./time.js";
+import type * as wire from "./wire.js";
+
+/** The base of the errors that calls to the server throw. */
+export class WaybillError extends Error {
+  override name = "WaybillError";
+}
+
+/** The server has refused the call, and would refuse it again. */
+export class Rejected extends WaybillError {
+  override name = "Rejected";
+
+  constructor(
+    /** A stable name, such as `FORBIDDEN`. */
+    readonly code: string,
+    message: string,
+  ) {
+    super(message);
+  }
+}
+
+/** The server was unreachable, full or overloaded. The call may have taken effect. */
+export class Unavailable extends WaybillError {
+  override name = "Unavailable";
+}
+
+/** The server has no such job, or no longer has its result. */
+export class JobNotFound extends WaybillError {
+  override name = "JobNotFound";
+
+  constructor(id: string) {
+    super(`job ${id} or its result is not stored; check the id, the queue and its retention`);
+  }
+}
+
+/** The job has ended without a success. */
+export class JobFailed extends WaybillError {
+  override name = "JobFailed";
+
+  constructor(readonly status: Status) {
+    super(
+      `job ${status.id} has ended as ${status.state}${status.error ? `: ${status.error}` : ""}`,
+    );
+  }
+}
+
+/** Throw it to fail the job without a retry. */
+export class Fail extends Error {
+  override name = "Fail";
+}
+
+/** Throw it to retry the job after a delay of your choice. The attempt counts. */
+export class RetryAfter extends Error {
+  override name = "RetryAfter";
+
+  constructor(
+    readonly delayMs: number,
+    message = `the job asked for a retry in ${delayMs} ms`,
+  ) {
+    super(message);
+    this.delayMs = milliseconds("delayMs", delayMs) ?? 0;
+  }
+}
+
+/** Throw it to run the job again after a delay, without using an attempt. */
+export class Snooze extends Error {
+  override name = "Snooze";
+
+  constructor(readonly delayMs: number) {
+    super(`the job runs again in ${delayMs} ms; let this error pass`);
+    this.delayMs = milliseconds("delayMs", delayMs) ?? 0;
+  }
+}
+
+/** The reason of `job.signal`. Let it pass, after any cleanup. */
+export class Stopped extends Error {
+  override name = "Stopped";
+
+  constructor(readonly reason: "cancelled" | "timeout" | "lost" | "shutdown") {
+    super(`the job must stop: ${reason}`);
+  }
+}
+
+export function fromFailure({ code, message, retryable }: wire.Failure): WaybillError {
+  if (retryable) return new Unavailable(message, { cause: { code } });
+  const advice = code === "UNKNOWN_CALL" ? "; this library needs a server newer than 0.3.0" : "";
+  return new Rejected(code, message + advice);
+}
+
+export function fromResponse(status: number, body: string): WaybillError {
+  try {
+    const { error } = JSON.parse(body) as { error: wire.Failure };
+    if (typeof error.retryable === "boolean") {
+      return fromFailure({ ...error, retryable: error.retryable || status === 500 });
+    }
+  } catch {
+    // The response is a proxy's.
+  }
+  return fromFailure({
+    code: status === 413 ? "PAYLOAD_TOO_LARGE" : "UNEXPECTED_RESPONSE",
+    message: `status ${status} is not from Waybill; check the endpoint: ${body.slice(0, 200)}`,
+    retryable: status === 408 || status === 429 || status >= 500,
+  });
+}
+
+export function unreachable(url: string, cause: unknown): Unavailable {
+  const advice = "check WAYBILL_ENDPOINT, or start a server with `waybill standalone`";
+  return new Unavailable(`no response from ${url} (${String(cause)}); ${advice}`, { cause });
+}
+
+export function hasCode(error: unknown, ...codes: string[]): boolean {
+  return codes.includes((error as { code?: string } | undefined)?.code ?? "");
+}
+
+export function isQueueMissing(error: unknown): boolean {
+  return hasCode(error, "TOPIC_NOT_FOUND", "CONSUMER_GROUP_NOT_FOUND");
+}
+
+/** Returns whether the server has rejected a request for its content. */
+export function isInvalid(error: unknown): error is Rejected {
+  return error instanceof Rejected && /^BAD_REQUEST$|^ILLEGAL_|_TOO_LARGE$/.test(error.code);
+}

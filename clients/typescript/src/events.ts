@@ -1,0 +1,57 @@
+// Reads Server-Sent Events. The session's thread has a copy, which stays small without undici.
+import { request as http, type IncomingMessage } from "node:http";
+import { request as https } from "node:https";
+import { text } from "node:stream/consumers";
+import { createParser } from "eventsource-parser";
+import { fromResponse, unreachable, WaybillError } from "./errors.js";
+
+/** The server sends a comment every 10 s. */
+const SILENCE_MS = 25_000;
+
+/** A server and the credentials for it. */
+export interface Target {
+  origin: string;
+  prefix: string;
+  headers: Record<string, string>;
+  ca?: string;
+}
+
+export async function* readEvents<Event>(
+  { origin, prefix, headers, ca }: Target,
+  path: string,
+  { body, signal }: { body?: object; signal?: AbortSignal },
+): AsyncGenerator<Event, void> {
+  const method = body ? "POST" : "GET";
+  const options = {
+    method,
+    path: prefix + path,
+    headers,
+    ca,
+    signal,
+    agent: false,
+    timeout: SILENCE_MS,
+  };
+  const request = (origin.startsWith("https:") ? https : http)(origin, options);
+  request.on("timeout", () => request.destroy(new Error("the stream is silent")));
+  try {
+    const response = await new Promise<IncomingMessage>((resolve, reject) => {
+      request.on("response", resolve).on("error", reject).end(JSON.stringify(body));
+    });
+    if (response.statusCode !== 200) {
+      throw fromResponse(response.statusCode ?? 0, await text(response));
+    }
+    const events: Event[] = [];
+    const parser = createParser({
+      onEvent: ({ event, data }) => events.push({ ...JSON.parse(data), event } as Event),
+    });
+    for await (const part of response.setEncoding("utf8")) {
+      parser.feed(part as string);
+      yield* events.splice(0);
+    }
+  } catch (error) {
+    signal?.throwIfAborted();
+    throw error instanceof WaybillError ? error : unreachable(origin, error);
+  } finally {
+    request.destroy();
+  }
+}

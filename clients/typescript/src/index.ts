@@ -1,0 +1,21 @@
+export { Client, type ClientOptions } from "./client.js";
+export {
+  Fail,
+  JobFailed,
+  JobNotFound,
+  Rejected,
+  RetryAfter,
+  Snooze,
+  Stopped,
+  Unavailable,
+  WaybillError,
+} from "./errors.js";
+export type { Call, JobFunction } from "./job-function.js";
+export { Job } from "./job.js";
+export type { Json } from "./json.js";
+export type { SendOptions } from "./message.js";
+export { Queue, type QueueOptions } from "./queue.js";
+export type { Run } from "./run.js";
+export type { ScheduleOptions } from "./schedule.js";
+export type { Status } from "./status.js";
+export type { WorkOptions } from "./worker.js";

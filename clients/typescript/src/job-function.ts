@@ -1,0 +1,149 @@
+import { Fail } from "./errors.js";
+import { Job } from "./job.js";
+import { decode, encode, isObject, type Json } from "./json.js";
+import { checkId, checkName, newMessage, type SendOptions } from "./message.js";
+import type { Queue } from "./queue.js";
+import { Run } from "./run.js";
+import { currentTrace } from "./trace.js";
+import type * as wire from "./wire.js";
+
+export type Handler<Args, Result, Checkpoint> = (
+  args: Args,
+  job: Job<Checkpoint>,
+) => Result | PromiseLike<Result>;
+
+/** The part of a Standard Schema that the library uses. */
+export interface Schema<Input = unknown, Output = unknown> {
+  readonly "~standard": {
+    readonly types?: { readonly input: Input; readonly output: Output } | undefined;
+    readonly validate: (value: unknown) => Validation | Promise<Validation>;
+  };
+}
+
+interface Validation {
+  readonly value?: unknown;
+  readonly issues?: readonly Issue[] | undefined;
+}
+
+interface Issue {
+  readonly message: string;
+  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
+}
+
+type AnyHandler = (args: never, job: never) => unknown;
+export type Implementation = [AnyHandler] | [Schema, AnyHandler];
+
+/** Arguments must arrive with the type with which they were sent. */
+type Sendable<Args> = Args & Json<Args>;
+
+declare const RESULT: unique symbol;
+
+/** A job that is not yet sent, for `job.gather` and `queue.schedule`. */
+export interface Call<Result = unknown> {
+  /** Exists only for the compiler. */
+  readonly [RESULT]: Result;
+  /** @internal */
+  readonly target: JobFunction<never, unknown>;
+  /** @internal */
+  readonly message: wire.Message;
+}
+
+/** A kind of job in a queue, with the types of its arguments and its result. */
+export class JobFunction<Args, Result> {
+  /** @internal */
+  readonly queue: Queue;
+  /** @internal */
+  readonly name: string;
+  #schema?: Schema;
+  #handler?: AnyHandler;
+
+  /** @internal */
+  constructor(queue: Queue, name: string, implementation: Implementation | []) {
+    this.queue = queue;
+    this.name = checkName(name);
+    if (implementation.length !== 0) this.#implement(implementation);
+  }
+
+  /** Stores a job durably. Sends that are made at the same time share a request. */
+  async send(args: Sendable<Args>, options?: SendOptions): Promise<Run<Json<Result>>> {
+    const { remote } = this.queue;
+    const message = newMessage(this.name, args, options);
+    message.properties = currentTrace();
+    return new Run(remote, await remote.sends.add(message));
+  }
+
+  /** Returns the job with this id, without asking the server. */
+  get(id: string): Run<Json<Result>> {
+    return new Run(this.queue.remote, checkId(id));
+  }
+
+  /** Describes a job for `job.gather` or `queue.schedule`, and sends nothing. */
+  call(args: Sendable<Args>, options?: Omit<SendOptions, "id" | "uniqueKey">): Call<Json<Result>> {
+    const message = newMessage(this.name, args, options);
+    if (message.once || message.uniqueKey !== undefined) {
+      throw new TypeError("a join or a schedule names its jobs itself; leave out id and uniqueKey");
+    }
+    return { target: this, message } as unknown as Call<Json<Result>>;
+  }
+
+  /** Sets the handler, which replaces any earlier one. */
+  handle<Checkpoint>(handler: Handler<Args, Result, Checkpoint>): this;
+  /** Sets a handler whose arguments a Standard Schema checks first. */
+  handle<Parsed, Checkpoint>(
+    schema: Schema<Args, Parsed>,
+    handler: Handler<Parsed, Result, Checkpoint>,
+  ): this;
+  handle(...implementation: Implementation): this {
+    this.#implement(implementation);
+    return this;
+  }
+
+  /** Runs the handler here, without a server. Arguments and result still pass through JSON. */
+  async invoke<Checkpoint>(
+    args: Sendable<Args>,
+    job = new Job<Checkpoint>(),
+  ): Promise<Json<Result>> {
+    return decode(await this.execute(newMessage(this.name, args).body, job as Job)) as Json<Result>;
+  }
+
+  /** @internal */
+  get hasHandler(): boolean {
+    return this.#handler !== undefined;
+  }
+
+  /** @internal Runs the handler on the body of a message, and returns the result as JSON. */
+  async execute(body: string | undefined, job: Job): Promise<string | undefined> {
+    if (!this.#handler) throw new TypeError(`${this.name} has no handler; set one with handle()`);
+    let args = decode(body);
+    if (!isObject(args)) throw new Fail(`invalid arguments of ${this.name}: send a JSON object`);
+    if (this.#schema) {
+      const { value, issues } = await this.#schema["~standard"].validate(args);
+      if (issues) {
+        throw new Fail(
+          `invalid arguments of ${this.name}: ${issues.map(describeIssue).join("; ")}`,
+        );
+      }
+      args = value;
+    }
+    const result = await this.#handler(args as never, job as never);
+    try {
+      return encode(result);
+    } catch (error) {
+      throw new Fail(`the result cannot be stored: ${String(error)}`);
+    }
+  }
+
+  #implement(parts: Implementation): void {
+    const [schema, handler] = parts.length === 2 ? parts : [undefined, parts[0]];
+    if (typeof handler !== "function" || (schema && !("~standard" in schema))) {
+      throw new TypeError(`${this.name} needs a handler, or a Standard Schema and then a handler`);
+    }
+    this.#schema = schema;
+    this.#handler = handler;
+  }
+}
+
+function describeIssue({ message, path = [] }: Issue): string {
+  const keys = path.map((part) => String(typeof part === "object" ? part.key : part));
+  return keys.length > 0 ? `${keys.join(".")}: ${message}` : message;
+}

@@ -1,0 +1,134 @@
+import { inspect } from "node:util";
+import { Fail, JobFailed, RetryAfter } from "./errors.js";
+import type { Call } from "./job-function.js";
+import { decode, encode, type Json } from "./json.js";
+import { checkName, childId } from "./message.js";
+
+/** The server keeps less, from both ends. */
+const ERROR_CHARACTERS = 8000;
+
+type ResultOf<Child> = Child extends Call<infer Result> ? Result : never;
+type Results<Calls> = { -readonly [Index in keyof Calls]: ResultOf<Calls[Index]> };
+type Outcomes<Calls> = {
+  -readonly [Index in keyof Calls]: PromiseSettledResult<ResultOf<Calls[Index]>>;
+};
+
+/** What a handler knows about its job. A `Job` that a test creates needs no server. */
+export class Job<Checkpoint = unknown> {
+  /** The same in every attempt. */
+  readonly id: string;
+  /** Counts from 1. */
+  readonly attempt: number;
+  readonly tenant: string | undefined;
+  /** The planned time, if a schedule has sent the job. */
+  readonly tick: Date | undefined;
+  #checkpoint: Checkpoint | undefined;
+  #signal: AbortSignal | undefined;
+
+  constructor(
+    fields: {
+      id?: string;
+      attempt?: number;
+      tenant?: string;
+      tick?: Date;
+      checkpoint?: Checkpoint;
+      signal?: AbortSignal;
+    } = {},
+  ) {
+    this.id = fields.id ?? "test";
+    this.attempt = fields.attempt ?? 1;
+    this.tenant = fields.tenant;
+    this.tick = fields.tick;
+    this.#checkpoint = fields.checkpoint;
+    this.#signal = fields.signal;
+  }
+
+  /** The last saved value, of this attempt or an earlier one. */
+  get checkpoint(): Checkpoint | undefined {
+    return this.#checkpoint;
+  }
+
+  /** Aborts with a `Stopped` when the job must stop. */
+  get signal(): AbortSignal {
+    return (this.#signal ??= new AbortController().signal);
+  }
+
+  /** Stores a durable checkpoint of up to 8 KiB, and then throws `Stopped` if the job must stop. */
+  async save(value: Checkpoint & Json<Checkpoint>): Promise<void> {
+    const text = encode(value);
+    await this.storeValue?.(decode(text));
+    this.#checkpoint = decode(text) as Checkpoint;
+    this.signal.throwIfAborted();
+  }
+
+  /** Reports a fraction from 0 to 1, and a line, in the background. It never waits or fails. */
+  progress(fraction: number, text?: string): void {
+    this.reportProgress?.(fraction, text);
+  }
+
+  /**
+   * Sends each call once, and returns the results when all these children have ended.
+   *
+   * Until then it throws `Snooze`, and the handler later runs again from its top. It throws
+   * `JobFailed` for the first child that has not succeeded.
+   */
+  async gather<const Calls extends readonly Call[]>(
+    name: string,
+    calls: Calls,
+  ): Promise<Results<Calls>> {
+    const outcomes = await this.join(checkName(name), calls);
+    return outcomes.map((outcome) => {
+      if (outcome.status === "rejected") throw outcome.reason;
+      return outcome.value;
+    }) as Results<Calls>;
+  }
+
+  /** Like `gather`, but returns the outcome of every child, as `Promise.allSettled` does. */
+  async gatherSettled<const Calls extends readonly Call[]>(
+    name: string,
+    calls: Calls,
+  ): Promise<Outcomes<Calls>> {
+    return (await this.join(checkName(name), calls)) as Outcomes<Calls>;
+  }
+
+  /** @internal */
+  protected storeValue?(value: unknown): Promise<void>;
+
+  /** @internal */
+  protected reportProgress?(fraction: number, text?: string): void;
+
+  /** @internal */
+  protected join(name: string, calls: readonly Call[]): Promise<PromiseSettledResult<unknown>[]> {
+    const children = calls.map(async ({ target, message }, index) => {
+      const id = childId(this.id, name, index);
+      const child = new Job({ id, tenant: message.tenant ?? this.tenant, signal: this.signal });
+      try {
+        return decode(await target.execute(message.body, child));
+      } catch (error) {
+        throw new JobFailed({ id, state: "failed", attempts: 1, error: describeError(error) });
+      }
+    });
+    return Promise.allSettled(children);
+  }
+}
+
+/** Returns the text that is stored for whatever a handler has thrown. */
+export function describeError(error: unknown): string {
+  let text =
+    error instanceof Fail || error instanceof RetryAfter ? error.message : stackOf(error, 3);
+  if (text.length > ERROR_CHARACTERS) {
+    text = `${text.slice(0, ERROR_CHARACTERS / 2)}…${text.slice(-ERROR_CHARACTERS / 2)}`;
+  }
+  // This replaces half of a surrogate pair, which the server would reject.
+  return Buffer.from(text).toString();
+}
+
+/** Leaves out an error's properties: those of HTTP clients have the request's credentials. */
+function stackOf(error: unknown, causesMax: number): string {
+  if (!(error instanceof Error)) return inspect(error);
+  const name = error.name === "Error" ? error.constructor.name : error.name;
+  const frames = String(error.stack).match(/^ +at .*/gm) ?? [];
+  const cause =
+    error.cause && causesMax > 0 ? [`Caused by ${stackOf(error.cause, causesMax - 1)}`] : [];
+  return [`${name}: ${error.message}`, ...frames, ...cause].join("\n");
+}

@@ -1,0 +1,95 @@
+// Turns a call into a message, and names jobs.
+import { createHash, randomUUID } from "node:crypto";
+import { encode } from "./json.js";
+import { milliseconds } from "./time.js";
+import type * as wire from "./wire.js";
+
+const ID_BYTES_MAX = 256;
+const PREFIX_BYTES_MAX = 100;
+
+/** The options of one job. */
+export interface SendOptions {
+  /** From 0 to 9, by default 5. Higher ones go first. */
+  priority?: number | undefined;
+  /** Tenants get fair shares of the workers. */
+  tenant?: string | undefined;
+  /** The time until the job is due, up to a year. */
+  delayMs?: number | undefined;
+  /** The time at which it is due, instead. */
+  runAt?: Date | undefined;
+  /** No attempt begins later than this after the job is due. */
+  expireAfterMs?: number | undefined;
+  /** The time after which no attempt begins, instead. */
+  expireAt?: Date | undefined;
+  /** While a job with this key is unfinished, `send` returns that job. */
+  uniqueKey?: string | undefined;
+  /** While the server retains a job with this id, in any state, `send` returns that job. */
+  id?: string | undefined;
+  /** In an ordered queue, jobs with the same key run one at a time, in order. */
+  orderKey?: string | undefined;
+}
+
+export function newMessage(tag: string, args: unknown, options: SendOptions = {}): wire.Message {
+  const {
+    id,
+    priority,
+    tenant,
+    delayMs,
+    runAt,
+    expireAfterMs,
+    expireAt,
+    uniqueKey,
+    orderKey,
+    ...unknown
+  } = options;
+  rejectUnknown(unknown);
+  const body = encode(args) ?? "{}";
+  if (!body.startsWith("{")) throw new TypeError(`the arguments of ${tag} must be one object`);
+  return {
+    tag,
+    body,
+    messageId: id === undefined ? randomId() : checkId(id),
+    once: id === undefined ? undefined : true,
+    uniqueKey,
+    messageGroup: orderKey,
+    tenant,
+    priority,
+    delayMs: milliseconds("delayMs", delayMs),
+    deliverAt: milliseconds("runAt", runAt?.getTime()),
+    expireAfterMs: milliseconds("expireAfterMs", expireAfterMs),
+    expireAt: milliseconds("expireAt", expireAt?.getTime()),
+    properties: undefined,
+  };
+}
+
+/** JavaScript has no compiler to notice a misspelt option. */
+export function rejectUnknown(options: object): void {
+  for (const name in options) throw new TypeError(`there is no option ${name}; check its spelling`);
+}
+
+/** Checks the name of a function, a schedule or a join. */
+export function checkName(name: string): string {
+  if (/^[\w.:-]{1,64}$/.test(name) && !name.startsWith("waybill.")) return name;
+  throw new TypeError(
+    `invalid name "${name}"; use 1 to 64 letters, digits or any of _-.: and no prefix "waybill."`,
+  );
+}
+
+/** Ids share requests, so an invalid one must not get into any. */
+export function checkId(id: string): string {
+  if (id.trim() && !/[\p{Cc}\p{Cs}]/u.test(id) && Buffer.byteLength(id) <= ID_BYTES_MAX) return id;
+  throw new TypeError(`a job's id must have 1 to ${ID_BYTES_MAX} bytes, and no control character`);
+}
+
+export function randomId(): string {
+  return randomUUID().replaceAll("-", "");
+}
+
+export function digest(text: string): string {
+  return createHash("sha256").update(text).digest("hex").slice(0, 32);
+}
+
+export function childId(parentId: string, joinName: string, index: number): string {
+  const prefix = `${parentId}/${joinName}`;
+  return `${Buffer.byteLength(prefix) > PREFIX_BYTES_MAX ? digest(prefix) : prefix}/${index}`;
+}

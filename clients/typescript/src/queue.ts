@@ -1,0 +1,122 @@
+import { Client } from "./client.js";
+import type { Definitions } from "./delivery.js";
+import { drain } from "./drain.js";
+import {
+  type Call,
+  type Handler,
+  type Implementation,
+  JobFunction,
+  type Schema,
+} from "./job-function.js";
+import { RemoteQueue } from "./remote-queue.js";
+import { Schedule, type ScheduleOptions } from "./schedule.js";
+import { Worker, type WorkOptions } from "./worker.js";
+
+/** Jobs a second, or a text such as `30/m`. */
+type Rate = number | `${number}/${"s" | "m" | "h"}`;
+
+/** The settings apply when the queue is created. The library logs any that differ later. */
+export interface QueueOptions {
+  /** By default, a client that reads the `WAYBILL_` variables. */
+  client?: Client | undefined;
+  /** Jobs with the same `orderKey` run one at a time, in order. There are no priorities then. */
+  ordered?: boolean | undefined;
+  /** The attempts after the first; by default 5. */
+  retries?: number | undefined;
+  /** The delay before the first retry, which doubles with each one; by default 5 s. */
+  retryDelayMs?: number | undefined;
+  /** By default an hour. */
+  maxRetryDelayMs?: number | undefined;
+  /** The longest time of one attempt; by default 3 hours. */
+  jobTimeoutMs?: number | undefined;
+  /** The longest time without progress or a checkpoint. */
+  stallTimeoutMs?: number | undefined;
+  /** No attempt begins later than this after a job is due. */
+  expireAfterMs?: number | undefined;
+  /** The time for which a failed job can be redriven; by default 30 days. */
+  keepFailedMs?: number | undefined;
+  /** The most running jobs, over all workers. */
+  concurrencyLimit?: number | undefined;
+  /** The most running jobs of one tenant. */
+  tenantConcurrencyLimit?: number | undefined;
+  /** The rate at which jobs begin, over all workers. */
+  rateLimit?: Rate | undefined;
+  /** The rate at which the jobs of one tenant begin. */
+  tenantRateLimit?: Rate | undefined;
+}
+
+const defaultClient = new Client();
+
+/** A job queue. Its first send or worker creates it on the server. */
+export class Queue {
+  readonly #client: Client;
+  readonly #settings: object;
+  readonly #definitions: Definitions = { functions: new Map(), schedules: new Map() };
+  #remote?: RemoteQueue;
+
+  constructor(
+    readonly name: string,
+    options: QueueOptions = {},
+  ) {
+    if (!/^[\w-]+$/.test(name)) {
+      throw new TypeError(`invalid queue name "${name}"; use letters, digits, _ and -`);
+    }
+    const { client = defaultClient, ...settings } = options;
+    this.#client = client;
+    this.#settings = settings;
+  }
+
+  /** Defines a kind of job. Without a handler, it can be sent, and `handle` adds one later. */
+  job<Args extends object | void = void, Result = void, Checkpoint = unknown>(
+    name: string,
+    handler?: Handler<Args, Result, Checkpoint>,
+  ): JobFunction<Args, Result>;
+  /** Defines a kind of job whose arguments a Standard Schema checks before the handler runs. */
+  job<Args extends object, Parsed, Result, Checkpoint>(
+    name: string,
+    schema: Schema<Args, Parsed>,
+    handler: Handler<Parsed, Result, Checkpoint>,
+  ): JobFunction<Args, Result>;
+  job(name: string, ...parts: unknown[]): unknown {
+    const { functions } = this.#definitions;
+    if (functions.has(name)) {
+      throw new TypeError(`${this.name} has two jobs named ${name}; rename one`);
+    }
+    const defined = new JobFunction<never, unknown>(
+      this,
+      name,
+      parts[0] ? (parts as Implementation) : [],
+    );
+    functions.set(name, defined);
+    return defined;
+  }
+
+  /** Lets this queue's workers send the call at each time of a cron expression with five fields. */
+  schedule(expression: string, call: Call, options: ScheduleOptions = {}): void {
+    const { schedules } = this.#definitions;
+    const schedule = new Schedule(expression, call, options);
+    if (schedules.has(schedule.name)) {
+      throw new TypeError(`${this.name} has two schedules named ${schedule.name}; give one a name`);
+    }
+    schedules.set(schedule.name, schedule);
+  }
+
+  /** Runs jobs until SIGTERM, SIGINT or the option `signal`, and then finishes the running ones. */
+  async work(options: WorkOptions = {}): Promise<void> {
+    await new Worker(this.remote, this.#definitions, options).run();
+  }
+
+  /** For tests: runs the ready jobs and their joins, and returns the number of jobs. */
+  async drain(): Promise<number> {
+    return drain(this.remote, this.#definitions);
+  }
+
+  /** @internal */
+  get remote(): RemoteQueue {
+    const { connection } = this.#client;
+    if (this.#remote?.connection !== connection) {
+      this.#remote = new RemoteQueue(connection, this.name, this.#settings);
+    }
+    return this.#remote;
+  }
+}

@@ -1,0 +1,141 @@
+import { Batcher } from "./batcher.js";
+import { type Connection, POLL_MS } from "./connection.js";
+import { Ends } from "./ends.js";
+import { fromFailure, hasCode, isQueueMissing, Unavailable } from "./errors.js";
+import type * as wire from "./wire.js";
+
+const NEIGHBOURS_MAX = 100;
+
+interface Description {
+  settings: { ordered?: boolean };
+  warnings?: string[];
+}
+
+/** The calls about one queue at one server. Only sends and receives create the queue. */
+export class RemoteQueue {
+  readonly path: string;
+  /** Yields the id of the stored job, which for a repeat is that of the first one. */
+  readonly sends: Batcher<wire.Message, string>;
+  /** Yields the job without its result, or `undefined` if no broker has it. */
+  readonly statuses: Batcher<string, wire.Job | undefined>;
+  readonly ends: Ends;
+  readonly #neighbours = new Map<string, RemoteQueue>();
+  #description?: Description;
+
+  constructor(
+    readonly connection: Connection,
+    readonly name: string,
+    private readonly settings: object = {},
+  ) {
+    this.path = `/topics/${encodeURIComponent(name)}/groups/${encodeURIComponent(name)}`;
+    this.sends = new Batcher(connection, {
+      submit: (messages) => this.#send(messages),
+      size: (message) => message.body.length,
+      orderKey: (message) => message.messageGroup,
+    });
+    this.statuses = new Batcher(connection, {
+      submit: (ids) => this.#statuses(ids),
+      size: (id) => id.length,
+    });
+    this.ends = new Ends((ids, signal) =>
+      connection.repeat(() => this.read({ ids, waitMs: POLL_MS }, signal), signal),
+    );
+  }
+
+  /** Returns another queue at the same server, such as that of a job's parent. */
+  neighbour(name: string): RemoteQueue {
+    const queue = this.#neighbours.get(name) ?? new RemoteQueue(this.connection, name);
+    if (this.#neighbours.size < NEIGHBOURS_MAX) this.#neighbours.set(name, queue);
+    return queue;
+  }
+
+  /** Creates the queue unless it is known to exist. */
+  async create(signal?: AbortSignal): Promise<Description> {
+    if (!this.#description) {
+      const path = `/queues/${this.name}`;
+      this.#description = await this.connection.request<Description>(path, this.settings, {
+        method: "PUT",
+        signal,
+      });
+      for (const warning of this.#description.warnings ?? []) this.connection.warnRarely(warning);
+    }
+    return this.#description;
+  }
+
+  async receive(request: { waitMs: number }, signal?: AbortSignal): Promise<wire.Received[]> {
+    type Response = { messages: wire.Received[] };
+    await this.create(signal);
+    try {
+      const options = { waitMs: request.waitMs, signal };
+      return (await this.connection.request<Response>(`${this.path}/receive`, request, options))
+        .messages;
+    } catch (error) {
+      throw this.#recreateAfter(error as Error);
+    }
+  }
+
+  /** Asks for the status of jobs. With `waitMs`, only those that have ended are described. */
+  async read(
+    request: { ids: string[]; waitMs?: number; results?: boolean },
+    signal?: AbortSignal,
+  ): Promise<wire.Jobs> {
+    try {
+      return await this.connection.request(`${this.path}/status`, request, {
+        waitMs: request.waitMs,
+        signal,
+      });
+    } catch (error) {
+      if (isQueueMissing(error)) return { jobs: [], notFound: request.ids, pending: [] };
+      throw error;
+    }
+  }
+
+  async #statuses(ids: string[]): Promise<(wire.Job | Error | undefined)[]> {
+    const { jobs, pending } = await this.read({ ids, results: false });
+    const outcomes = new Map<string, wire.Job | Error>(jobs.map((job) => [job.messageId, job]));
+    for (const id of pending) {
+      outcomes.set(id, new Unavailable("a broker that may have the job does not respond"));
+    }
+    return ids.map((id) => outcomes.get(id));
+  }
+
+  async #send(messages: wire.Message[]): Promise<(string | Error)[]> {
+    type Response = wire.Results<{ messageId: string }>;
+    await this.create();
+    const path = `/topics/${this.name}/messages/batch`;
+    try {
+      const { results } = await this.connection.request<Response>(path, { messages });
+      const outages = new Map<string | undefined, wire.Failure>();
+      return results.map(({ messageId, error, warnings }, index) => {
+        for (const warning of warnings ?? []) this.connection.warnRarely(warning);
+        if (!error) return messageId;
+        // After a failure, the server rejects later jobs of its order key. They share its retry.
+        const key = messages[index]?.messageGroup;
+        if (key && error.retryable) outages.set(key, error);
+        return this.#prepareRepeat(
+          fromFailure(outages.get(key) ?? error),
+          messages.slice(index, index + 1),
+        );
+      });
+    } catch (error) {
+      throw this.#prepareRepeat(error as Error, messages);
+    }
+  }
+
+  #prepareRepeat(error: Error, messages: wire.Message[]): Error {
+    // `once` needs every broker, so a message gets it only if it may have been stored.
+    if (
+      error instanceof Unavailable &&
+      !hasCode(error.cause, "ECONNREFUSED", "TOO_MANY_REQUESTS")
+    ) {
+      for (const message of messages) message.once = true;
+    }
+    return this.#recreateAfter(error);
+  }
+
+  #recreateAfter(error: Error): Error {
+    if (!isQueueMissing(error)) return error;
+    this.#description = undefined;
+    return new Unavailable(error.message, { cause: error });
+  }
+}

@@ -1,0 +1,108 @@
+import { readCheckpoint } from "./checkpoint.js";
+import { fromFailure, hasCode, isQueueMissing, JobNotFound, Unavailable } from "./errors.js";
+import { readEvents } from "./events.js";
+import { childId } from "./message.js";
+import type { RemoteQueue } from "./remote-queue.js";
+import { resultOf, type Status, statusOf } from "./status.js";
+import type * as wire from "./wire.js";
+
+const CANCELS_AT_ONCE = 16;
+
+type JobEvent =
+  ({ event: "status" | "end" } & wire.Job) | { event: "failure"; error: wire.Failure };
+
+interface WaitOptions {
+  /** Ends the wait with the signal's reason. The job goes on. */
+  signal?: AbortSignal | undefined;
+}
+
+/** A job that was sent. Each method throws `JobNotFound` if the server does not have it. */
+export class Run<Result = unknown> {
+  /** With this id, the function's `get` finds the job in any process. */
+  readonly id: string;
+  readonly #queue: RemoteQueue;
+
+  /** @internal */
+  constructor(queue: RemoteQueue, id: string) {
+    this.#queue = queue;
+    this.id = id;
+  }
+
+  /** Waits for the job's end, through outages. Returns its result, or throws `JobFailed`. */
+  async result(options?: WaitOptions): Promise<Result> {
+    return resultOf(this.id, await this.#queue.ends.wait(this.id, options?.signal)) as Result;
+  }
+
+  /** Returns the job's current status. */
+  async status(): Promise<Status> {
+    const job = await this.#queue.statuses.add(this.id);
+    if (!job) throw new JobNotFound(this.id);
+    return statusOf(job);
+  }
+
+  /** Yields the status at once and at each change, through outages. The last one is the end. */
+  async *follow({ signal }: WaitOptions = {}): AsyncGenerator<Status, void> {
+    const { connection } = this.#queue;
+    for (let failures = 0; ; failures++) {
+      try {
+        for await (const event of readEvents<JobEvent>(connection.target, `${this.#path}/events`, {
+          signal,
+        })) {
+          if (event.event === "failure") throw fromFailure(event.error);
+          if (event.event === "status" || event.event === "end") yield statusOf(event);
+          if (event.event === "end") return;
+          failures = 0;
+        }
+        throw new Unavailable("the server has closed a job's stream");
+      } catch (error) {
+        await connection.backOff(this.#explain(error), failures, signal);
+      }
+    }
+  }
+
+  /** Cancels the job and its descendants. Returns false if the job had already ended. */
+  async cancel(): Promise<boolean> {
+    const runs: Run[] = [];
+    const wasUnfinished = await this.#cancelOne(runs);
+    while (runs.length > 0) {
+      const cancels = runs.splice(0, CANCELS_AT_ONCE).map((run) => run.#cancelOne(runs));
+      for (const outcome of await Promise.allSettled(cancels)) {
+        // The parent may not have sent all its children yet.
+        if (outcome.status === "rejected" && !(outcome.reason instanceof JobNotFound)) {
+          throw outcome.reason;
+        }
+      }
+    }
+    return wasUnfinished;
+  }
+
+  async #cancelOne(children: Run[]): Promise<boolean> {
+    const { connection } = this.#queue;
+    let before: wire.Job;
+    try {
+      before = await connection.repeat(() => connection.request(`${this.#path}/cancel`, {}));
+    } catch (error) {
+      // The request has no field that could be invalid, so this code means that it is too late.
+      if (hasCode(error, "BAD_REQUEST")) return false;
+      throw this.#explain(error);
+    }
+    for (const [name, join] of Object.entries(
+      readCheckpoint(before.checkpoint).state.joins ?? {},
+    )) {
+      const queue = this.#queue.neighbour(join.queue);
+      for (let index = join.ended; index < join.count; index++) {
+        children.push(new Run(queue, childId(this.id, name, index)));
+      }
+    }
+    return before.state !== "cancelled";
+  }
+
+  get #path(): string {
+    return `${this.#queue.path}/jobs/${encodeURIComponent(this.id)}`;
+  }
+
+  #explain(error: unknown): unknown {
+    const isMissing = isQueueMissing(error) || hasCode(error, "NOT_FOUND", "MESSAGE_NOT_FOUND");
+    return isMissing ? new JobNotFound(this.id) : error;
+  }
+}

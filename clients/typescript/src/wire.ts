@@ -1,0 +1,88 @@
+// The parts of the HTTP calls' bodies that the library uses. `GET /v1/openapi.json` has them all.
+
+export interface Failure {
+  code: string;
+  message: string;
+  retryable: boolean;
+}
+
+export interface Message {
+  tag: string;
+  body: string;
+  messageId: string;
+  once?: boolean;
+  uniqueKey?: string;
+  messageGroup?: string;
+  tenant?: string;
+  priority?: number;
+  delayMs?: number;
+  deliverAt?: number;
+  expireAfterMs?: number;
+  expireAt?: number;
+  properties?: Properties;
+}
+
+export type Properties = Record<string, string | undefined>;
+
+export interface Received {
+  messageId: string;
+  receiptHandle: string;
+  deliveryAttempt: number;
+  properties: Properties;
+  delivery?: string;
+  tag?: string;
+  body?: string;
+  priority?: number;
+  traceparent?: string;
+  checkpoint?: string;
+}
+
+export interface Progress {
+  fraction?: number;
+  text?: string;
+}
+
+/** An ack, a nack or an extension. */
+export interface Report {
+  receiptHandle: string;
+  result?: string;
+  error?: string;
+  retry?: boolean;
+  count?: boolean;
+  delayMs?: number;
+  checkpoint?: string;
+  progress?: Progress;
+}
+
+export interface Job {
+  messageId: string;
+  state:
+    | "scheduled"
+    | "waiting"
+    | "running"
+    | "retrying"
+    | "succeeded"
+    | "failed"
+    | "cancelled"
+    | "expired"
+    | "finished";
+  attempts: number;
+  endedAt?: number;
+  worker?: string;
+  progress?: Progress;
+  error?: string;
+  checkpoint?: string;
+  result?: string;
+  resultBase64?: string;
+  detailsHidden?: boolean;
+}
+
+export interface Jobs {
+  jobs: Job[];
+  notFound: string[];
+  pending: string[];
+}
+
+export interface Results<Result = object> {
+  results: (Result & { error?: Failure; warnings?: string[] })[];
+}
