@@ -1,0 +1,146 @@
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+import { Fail, type Job, JobFailed, type JobFunction, Queue } from "waybill-queue";
+import { range, standalone, until } from "./processes.js";
+import { failureOf, reaches, Scene } from "./scene.js";
+
+const server = await standalone();
+
+describe("a join", { concurrency: 4 }, () => {
+  it("runs children of children with one slot, and uses no attempt", async (t) => {
+    const scene = await Scene.open(t, server, { retries: 0 });
+    const tree: JobFunction<{ depth: number }, string> = scene.queue.job("tree");
+    tree.handle(async ({ depth }, job: Job<string>) => {
+      if (!job.checkpoint) await job.save(`${job.tenant}${job.attempt}`);
+      const calls = range(depth).map(() => tree.call({ depth: depth - 1 }));
+      return `${job.checkpoint}(${(await job.gather("n".repeat(64), calls)).join()})`;
+    });
+    scene.work();
+    const run = await tree.send({ depth: 2 }, { tenant: "t", priority: 7 });
+    assert.equal(await run.result(), "t1(t1(t1()),t1(t1()))");
+    assert(scene.requests("/batch").every(({ body }) => body.includes('"priority":7')));
+  });
+
+  it("runs each child once although the parent is killed in mid-send", async (t) => {
+    const scene = await Scene.open(t, server);
+    let starts = 0;
+    const part = scene.queue.job("part", ({ n }: { n: number }) => (starts++, n));
+    const whole = scene.queue.job("whole", (_, job) =>
+      job.gather(
+        "parts",
+        range(300).map((n) => part.call({ n })),
+      ),
+    );
+    const run = await whole.send();
+    const first = scene.spawn(`
+      const part = queue.job("part");
+      const calls = Array.from({ length: 300 }, (_, n) => part.call({ n }));
+      queue.job("whole", (_, job) => job.gather("parts", calls));
+      await queue.work();`);
+    scene.loses = ({ path }) => path.endsWith("/batch") && first.kill().then(() => false);
+    await first.closed;
+    assert.equal(scene.sentIds(`${run.id}/`).length, 256);
+    scene.work({ concurrency: 50 });
+    assert.deepEqual(await run.result(), range(300));
+    assert.equal(starts, 300);
+  });
+
+  it("counts failed, cancelled, expired and purged children as ended", async (t) => {
+    const [scene, other] = [await Scene.open(t, server), await Scene.open(t, server)];
+    const fail = scene.queue.job("fail", () => Promise.reject(new Fail("broken")));
+    const purged = other.queue.job("purged");
+    const options = [{}, { delayMs: 3_600_000 }, { expireAt: new Date(Date.now() - 1000) }];
+    const whole = scene.queue.job("whole", async (_, job) => {
+      const outcomes = await Promise.all([
+        job.gatherSettled(
+          "here",
+          options.map((it) => fail.call(undefined, it)),
+        ),
+        job.gatherSettled("there", [purged.call()]),
+      ]);
+      const reasons = outcomes.flat().map((it) => (it as { reason: Error }).reason);
+      return reasons.map((it) => (it instanceof JobFailed ? it.status.state : it.name));
+    });
+    scene.work();
+    const run = await whole.send();
+    await reaches(run, "retrying");
+    await other.command("topic", "purge", other.name, "--yes");
+    await until(async () => (await run.status()).progressText === "2 of 3");
+    await fail.get(`${run.id}/here/1`).cancel();
+    assert.deepEqual(await run.result(), ["failed", "cancelled", "expired", "JobNotFound"]);
+  });
+
+  it("fails with a child, and after a redrive runs only that child again", async (t) => {
+    const scene = await Scene.open(t, server);
+    const starts: number[] = [];
+    const part = scene.queue.job("part", ({ n }: { n: number }) => {
+      if (starts.push(n) === 1) throw new Fail("broken");
+      return n;
+    });
+    const run = await scene.queue
+      .job("whole", (_, job) =>
+        job.gather(
+          "parts",
+          range(3).map((n) => part.call({ n })),
+        ),
+      )
+      .send();
+    assert.equal(await scene.queue.drain(), 4);
+    assert.match(
+      (await failureOf(run)).error ?? "",
+      /^JobFailed: .*parts\/\d has ended as failed: broken/,
+    );
+    await scene.act("redrive");
+    await scene.queue.drain();
+    assert.deepEqual(await run.result(), range(3));
+    assert.deepEqual(starts.slice(3), starts.slice(0, 1));
+  });
+
+  it("fails a parent whose calls change", async (t) => {
+    const { queue } = await Scene.open(t, server);
+    const part = queue.job("part", ({ n }: { n: number }) => n);
+    const run = await queue
+      .job("whole", (_, job) => job.gather("parts", [part.call({ n: Math.random() })]))
+      .send();
+    await queue.drain();
+    assert.match((await failureOf(run)).error ?? "", /make the same calls/);
+  });
+
+  it("waits in an ordered queue, although the parent catches every error", async (t) => {
+    const { queue } = await Scene.open(t, server, { ordered: true });
+    const part = queue.job("part", () => "part");
+    const whole = queue.job("whole", (_, job) =>
+      job.gather("constructor", [part.call()]).catch(() => "caught"),
+    );
+    const run = await whole.send(undefined, { orderKey: "key" });
+    await queue.drain();
+    assert.deepEqual(await run.result(), ["part"]);
+  });
+
+  for (const means of ["the library", "a command"]) {
+    it(`begins no descendant after a cancel by ${means}`, async (t) => {
+      const [scene, other] = [await Scene.open(t, server), await Scene.open(t, server)];
+      const leaf = other.queue.job("leaf", () => "has run");
+      const branch = scene.queue.job("branch", (_, job) => job.gather("b", [leaf.call()]));
+      const run = await scene.queue
+        .job("root", (_, job) => job.gather("a", [branch.call()]))
+        .send();
+      const stop = scene.work({ drainTimeoutMs: Infinity });
+      const grandchild = leaf.get(`${run.id}/a/0/b/0`);
+      await reaches(grandchild, "waiting");
+      if (means === "a command") await scene.act("cancel", { id: run.id });
+      else await stop().then(() => run.cancel());
+      assert.equal((await failureOf(grandchild)).state, "cancelled");
+    });
+  }
+
+  it("invokes its children directly without a server", async () => {
+    const queue = new Queue("offline");
+    const part = queue.job("part", ({ n }: { n: number }) => 1 / n);
+    const whole = queue.job("whole", (args: { n: number }, job) =>
+      job.gather("parts", [part.call(args)]),
+    );
+    assert.deepEqual(await whole.invoke({ n: 2 }), [0.5]);
+    await assert.rejects(whole.invoke({ n: 0 }), JobFailed);
+  });
+});
