@@ -31,7 +31,7 @@ export class Client {
   constructor(options: ClientOptions = {}) {
     const { timeoutMs = 30_000, logger = console, ...address } = options;
     const { endpoint, accessKey, secretKey, tlsCa, namespace, ...unknown } = address;
-    rejectUnknown(unknown);
+    rejectUnknown(unknown, "ClientOptions");
     if (!(timeoutMs >= 0)) throw new RangeError("timeoutMs must be 0 or more");
     this.#connect = (testServer) => {
       const target = testServer

@@ -12,7 +12,7 @@ const WARNING_INTERVAL_MS = 30_000;
 const WARNINGS_MAX = 100;
 
 export interface RequestOptions {
-  method?: "POST" | "PUT" | "DELETE";
+  method?: "GET" | "POST" | "PUT" | "DELETE";
   /** The time for which the server may hold the request. */
   waitMs?: number;
   signal?: AbortSignal;
@@ -33,7 +33,11 @@ export class Connection {
   }
 
   /** Makes one request. `dispatch` takes two thirds of the CPU time of undici's `request`. */
-  request<Response>(path: string, body: object, options: RequestOptions = {}): Promise<Response> {
+  request<Response>(
+    path: string,
+    body: object | undefined,
+    options: RequestOptions = {},
+  ): Promise<Response> {
     const { method = "POST", waitMs = 0, signal } = options;
     const { origin, prefix, headers } = this.target;
     return new Promise((resolve, reject) => {

@@ -34,6 +34,7 @@ export class Delivery extends Job {
   #saves?: Promise<unknown>;
   #joins?: Promise<unknown>;
   #progress?: wire.Progress;
+  #openJoins = 0;
   #isReporting = false;
   #hasEnded = false;
 
@@ -77,6 +78,9 @@ export class Delivery extends Job {
       const result = await traced(this.#queue.name, this.#message, () =>
         target.execute(body, this),
       );
+      if (this.#openJoins > 0) {
+        throw new Fail("the handler has returned too early; await job.gather");
+      }
       outcome = ["ack", { result }];
     } catch (error) {
       outcome = this.#outcomeOf(error);
@@ -94,6 +98,11 @@ export class Delivery extends Job {
   }
 
   protected override reportProgress(fraction: number, text?: string): void {
+    if (fraction >= 2) {
+      this.#queue.connection.warnRarely(
+        "job.progress takes a fraction from 0 to 1, not a percentage",
+      );
+    }
     this.#progress = { fraction, text };
     if (!this.#isReporting) void this.#sendProgress();
   }
@@ -104,7 +113,8 @@ export class Delivery extends Job {
   ): Promise<PromiseSettledResult<unknown>[]> {
     const store = () => this.#store().then(() => this.signal.throwIfAborted());
     const parent = { queue: this.#queue, message: this.#message, state: this.#stored.state, store };
-    const outcomes = joinChildren(parent, name, calls);
+    this.#openJoins++;
+    const outcomes = joinChildren(parent, name, calls).finally(() => this.#openJoins--);
     // JavaScript's `catch` takes everything, so the snooze must not depend on the handler.
     const noted = outcomes.catch((error: unknown) => {
       if (error instanceof Waiting) this.#waiting ??= error;
@@ -138,7 +148,9 @@ export class Delivery extends Job {
         Object.assign(this.#stored, change);
       } else await this.#stopAsLost();
     });
-    this.#saves = saved.catch(() => undefined);
+    this.#saves = saved.catch((error: unknown) =>
+      this.#queue.connection.warn(`job ${this.id} cannot save a checkpoint: ${String(error)}`),
+    );
     return saved;
   }
 
@@ -192,7 +204,12 @@ export class Delivery extends Job {
       connection.warnRarely(`${problem}, and leaves the job to others for ten minutes`);
       return [
         "nack",
-        { count: false, delayMs: SNOOZE_MS, checkpoint: writeCheckpoint(this.#stored) },
+        {
+          count: false,
+          delayMs: SNOOZE_MS,
+          error: problem,
+          checkpoint: writeCheckpoint(this.#stored),
+        },
       ];
     }
     if (this.#message.tag === TICK_TAG) return ["ack", {}];

@@ -99,13 +99,15 @@ export function fromResponse(status: number, body: string): WaybillError {
   }
   return fromFailure({
     code: status === 413 ? "PAYLOAD_TOO_LARGE" : "UNEXPECTED_RESPONSE",
-    message: `status ${status} is not from Waybill; check the endpoint: ${body.slice(0, 200)}`,
+    message: `status ${status} is not from Waybill's port for clients; check the endpoint`,
     retryable: status === 408 || status === 429 || status >= 500,
   });
 }
 
 export function unreachable(url: string, cause: unknown): Unavailable {
-  const advice = "check WAYBILL_ENDPOINT, or start a server with `waybill standalone`";
+  const advice = /certificate/i.test(String(cause))
+    ? "use a host that the certificate names, and give its authority as tlsCa or WAYBILL_TLS_CA"
+    : "check WAYBILL_ENDPOINT, or start a server with `waybill standalone`";
   return new Unavailable(`no response from ${url} (${String(cause)}); ${advice}`, { cause });
 }
 

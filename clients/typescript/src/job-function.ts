@@ -1,4 +1,4 @@
-import { Fail } from "./errors.js";
+import { Fail, Rejected, Unavailable } from "./errors.js";
 import { Job } from "./job.js";
 import { decode, encode, isObject, type Json } from "./json.js";
 import { checkId, checkName, newMessage, type SendOptions } from "./message.js";
@@ -69,7 +69,25 @@ export class JobFunction<Args, Result> {
     const { remote } = this.queue;
     const message = newMessage(this.name, args, options);
     message.properties = currentTrace();
-    return new Run(remote, await remote.sends.add(message));
+    const { messageId, repeat } = await remote.sends.add(message).catch((cause: unknown) => {
+      if (!(cause instanceof Unavailable && message.once)) throw cause;
+      // The last try cannot speak for the earlier ones.
+      const advice = `to repeat the send, give it the id ${message.messageId}`;
+      throw new Unavailable(`the job may be stored; ${advice}. The last try: ${cause.message}`, {
+        cause,
+      });
+    });
+    if (repeat && (options?.id ?? options?.uniqueKey)) {
+      const first = await remote.statuses.add(messageId, 0).catch(() => undefined);
+      if (first?.tag && first.tag !== this.name) {
+        const advice = `a queue's functions share them, so add a prefix such as "${this.name}/"`;
+        throw new Rejected(
+          "KEY_CONFLICT",
+          `a job of ${first.tag} has this id or unique key; ${advice}`,
+        );
+      }
+    }
+    return new Run(remote, messageId);
   }
 
   /** Returns the job with this id, without asking the server. */

@@ -2,7 +2,7 @@ import { inspect } from "node:util";
 import { Fail, JobFailed, RetryAfter } from "./errors.js";
 import type { Call } from "./job-function.js";
 import { decode, encode, type Json } from "./json.js";
-import { checkName, childId } from "./message.js";
+import { checkCall, checkName, childId } from "./message.js";
 
 /** The server keeps less, from both ends. */
 const ERROR_CHARACTERS = 8000;
@@ -54,8 +54,11 @@ export class Job<Checkpoint = unknown> {
   }
 
   /** Stores a durable checkpoint of up to 8 KiB, and then throws `Stopped` if the job must stop. */
-  async save(value: Checkpoint & Json<Checkpoint>): Promise<void> {
-    const text = encode(value);
+  save(value: Checkpoint & Json<Checkpoint>): Promise<void> {
+    return handled(this.#save(encode(value)));
+  }
+
+  async #save(text: string | undefined): Promise<void> {
     await this.storeValue?.(decode(text));
     this.#checkpoint = decode(text) as Checkpoint;
     this.signal.throwIfAborted();
@@ -72,23 +75,27 @@ export class Job<Checkpoint = unknown> {
    * Until then it throws `Snooze`, and the handler later runs again from its top. It throws
    * `JobFailed` for the first child that has not succeeded.
    */
-  async gather<const Calls extends readonly Call[]>(
-    name: string,
-    calls: Calls,
-  ): Promise<Results<Calls>> {
-    const outcomes = await this.join(checkName(name), calls);
-    return outcomes.map((outcome) => {
-      if (outcome.status === "rejected") throw outcome.reason;
-      return outcome.value;
-    }) as Results<Calls>;
+  gather<const Calls extends readonly Call[]>(name: string, calls: Calls): Promise<Results<Calls>> {
+    const results = this.#gather(name, calls).then((outcomes) =>
+      outcomes.map((outcome) => {
+        if (outcome.status === "rejected") throw outcome.reason;
+        return outcome.value;
+      }),
+    );
+    return handled(results) as Promise<Results<Calls>>;
   }
 
   /** Like `gather`, but returns the outcome of every child, as `Promise.allSettled` does. */
-  async gatherSettled<const Calls extends readonly Call[]>(
+  gatherSettled<const Calls extends readonly Call[]>(
     name: string,
     calls: Calls,
   ): Promise<Outcomes<Calls>> {
-    return (await this.join(checkName(name), calls)) as Outcomes<Calls>;
+    return handled(this.#gather(name, calls)) as Promise<Outcomes<Calls>>;
+  }
+
+  #gather(name: string, calls: readonly Call[]): Promise<PromiseSettledResult<unknown>[]> {
+    calls.forEach(checkCall);
+    return this.join(checkName(name), calls);
   }
 
   /** @internal */
@@ -110,6 +117,12 @@ export class Job<Checkpoint = unknown> {
     });
     return Promise.allSettled(children);
   }
+}
+
+/** Keeps a forgotten `await` from ending the worker's process with an unhandled rejection. */
+function handled<Value>(promise: Promise<Value>): Promise<Value> {
+  promise.catch(() => undefined);
+  return promise;
 }
 
 /** Returns the text that is stored for whatever a handler has thrown. */

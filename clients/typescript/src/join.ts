@@ -24,9 +24,13 @@ export interface Parent {
 export class Waiting extends Snooze {
   readonly progress: wire.Progress;
 
-  constructor({ since, count }: Join, ended: number) {
-    super(Math.min(Math.max((Date.now() - since) / 10, 1000), 60_000));
-    this.progress = { fraction: ended / count, text: `${ended} of ${count}` };
+  constructor({ since, count }: Join, ended: number, { isQueued = false, problem = "" }) {
+    // Snoozed jobs go first, so parents that return often would crowd out queued children.
+    super(Math.min(Math.max((Date.now() - since) / (isQueued ? 1 : 10), 1000), 60_000));
+    this.progress = {
+      fraction: ended / count,
+      text: `${ended} of ${count}${problem && `: ${problem}`}`,
+    };
   }
 }
 
@@ -43,8 +47,9 @@ export async function joinChildren(
     const ends = await readEnded(queue, ids.slice(from), results);
     const unfinished = ids.findIndex((id, index) => index >= from && !ends.has(id));
     join.ended = unfinished < 0 ? ids.length : unfinished;
-    if (unfinished >= 0) throw new Waiting(join, from + ends.size);
-    return ends;
+    if (unfinished < 0) return ends;
+    const ended = from + ends.size;
+    throw new Waiting(join, ended, { isQueued: ended === 0 && (await areQueued(queue, ids)) });
   };
   try {
     if (join.sent < join.count) await sendChildren(parent, name, queue, join, calls);
@@ -56,7 +61,9 @@ export async function joinChildren(
     );
   } catch (error) {
     // An outage must not use up the parent's attempts.
-    throw error instanceof Unavailable ? new Waiting(join, join.ended) : error;
+    throw error instanceof Unavailable
+      ? new Waiting(join, join.ended, { problem: error.message })
+      : error;
   }
 }
 
@@ -118,6 +125,13 @@ async function sendChildren(
     join.sent += sends.length;
     await parent.store();
   }
+}
+
+async function areQueued(queue: RemoteQueue, ids: string[]): Promise<boolean> {
+  const jobs = await Promise.all(
+    ids.slice(0, CHILDREN_AT_ONCE).map((id) => queue.statuses.add(id, 0)),
+  );
+  return jobs.every((job) => job?.state === "waiting");
 }
 
 /** Returns the jobs that have ended, up to the first batch with an unfinished one. */

@@ -21,6 +21,9 @@ export type Json<T> = 0 extends 1 & T
           ? { [Key in keyof T]: Json<T[Key]> }
           : T;
 
+/** JSON has `{}` for each of these. */
+const OPAQUE = [Map, Set, Promise, ArrayBuffer, DataView, Error, RegExp];
+
 /** Returns JSON text, or throws where `JSON.stringify` would silently lose data. */
 export function encode(value: unknown): string | undefined {
   return JSON.stringify(value, rejectLossy);
@@ -30,8 +33,8 @@ function rejectLossy(key: string, value: unknown): unknown {
   let kind;
   if (typeof value === "number" && !Number.isFinite(value)) kind = value;
   else if (typeof value === "function" || typeof value === "symbol") kind = `a ${typeof value}`;
-  else if (value instanceof Map || value instanceof Set || value instanceof Promise) {
-    kind = `a ${value.constructor.name}`;
+  else if (isObject(value) && OPAQUE.some((type) => value instanceof type)) {
+    kind = `of the class ${value.constructor.name}`;
   } else return value;
   throw new TypeError(`${key || "the value"} is ${kind}, which JSON cannot store; use plain data`);
 }

@@ -1,6 +1,6 @@
 // Turns a call into a message, and names jobs.
 import { createHash, randomUUID } from "node:crypto";
-import { encode } from "./json.js";
+import { encode, isObject } from "./json.js";
 import { milliseconds } from "./time.js";
 import type * as wire from "./wire.js";
 
@@ -42,7 +42,7 @@ export function newMessage(tag: string, args: unknown, options: SendOptions = {}
     orderKey,
     ...unknown
   } = options;
-  rejectUnknown(unknown);
+  rejectUnknown(unknown, "SendOptions");
   const body = encode(args) ?? "{}";
   if (!body.startsWith("{")) throw new TypeError(`the arguments of ${tag} must be one object`);
   return {
@@ -63,8 +63,16 @@ export function newMessage(tag: string, args: unknown, options: SendOptions = {}
 }
 
 /** JavaScript has no compiler to notice a misspelt option. */
-export function rejectUnknown(options: object): void {
-  for (const name in options) throw new TypeError(`there is no option ${name}; check its spelling`);
+export function rejectUnknown(options: object, type: string): void {
+  for (const name in options) {
+    throw new TypeError(`there is no option ${name}; see ${type}, where durations end in Ms`);
+  }
+}
+
+export function checkCall(call: unknown): void {
+  if (!isObject(call) || !call.target) {
+    throw new TypeError("a join or a schedule takes calls; write yourJob.call(args)");
+  }
 }
 
 /** Checks the name of a function, a schedule or a join. */
@@ -77,6 +85,7 @@ export function checkName(name: string): string {
 
 /** Ids share requests, so an invalid one must not get into any. */
 export function checkId(id: string): string {
+  if (typeof id !== "string") throw new TypeError("a job's id must be a string; use String(id)");
   if (id.trim() && !/[\p{Cc}\p{Cs}]/u.test(id) && Buffer.byteLength(id) <= ID_BYTES_MAX) return id;
   throw new TypeError(`a job's id must have 1 to ${ID_BYTES_MAX} bytes, and no control character`);
 }

@@ -4,6 +4,7 @@ import { Ends } from "./ends.js";
 import { fromFailure, hasCode, isQueueMissing, Unavailable } from "./errors.js";
 import type * as wire from "./wire.js";
 
+const LONG_WAIT_MS = 5000;
 const NEIGHBOURS_MAX = 100;
 
 interface Description {
@@ -14,12 +15,12 @@ interface Description {
 /** The calls about one queue at one server. Only sends and receives create the queue. */
 export class RemoteQueue {
   readonly path: string;
-  /** Yields the id of the stored job, which for a repeat is that of the first one. */
-  readonly sends: Batcher<wire.Message, string>;
+  readonly sends: Batcher<wire.Message, wire.Sent>;
   /** Yields the job without its result, or `undefined` if no broker has it. */
   readonly statuses: Batcher<string, wire.Job | undefined>;
   readonly ends: Ends;
   readonly #neighbours = new Map<string, RemoteQueue>();
+  #hasWaitedLong = false;
   #description?: Description;
 
   constructor(
@@ -37,9 +38,7 @@ export class RemoteQueue {
       submit: (ids) => this.#statuses(ids),
       size: (id) => id.length,
     });
-    this.ends = new Ends((ids, signal) =>
-      connection.repeat(() => this.read({ ids, waitMs: POLL_MS }, signal), signal),
-    );
+    this.ends = new Ends((ids, signal) => connection.repeat(() => this.#poll(ids, signal), signal));
   }
 
   /** Returns another queue at the same server, such as that of a job's parent. */
@@ -90,6 +89,27 @@ export class RemoteQueue {
     }
   }
 
+  async #poll(ids: string[], signal: AbortSignal): Promise<wire.Jobs> {
+    const waitMs = this.#hasWaitedLong ? POLL_MS : LONG_WAIT_MS;
+    const response = await this.read({ ids, waitMs }, signal);
+    if (!this.#hasWaitedLong && response.pending.length === ids.length) {
+      this.#hasWaitedLong = true;
+      this.#explainWait(ids[0] ?? "", signal).catch(() => undefined);
+    }
+    return response;
+  }
+
+  /** A misspelt name or a forgotten worker would otherwise be an endless silence. */
+  async #explainWait(id: string, signal: AbortSignal): Promise<void> {
+    const path = `${this.path}/jobs/${encodeURIComponent(id)}`;
+    const job = await this.connection.request<wire.Job>(path, undefined, { method: "GET", signal });
+    if (job.state === "retrying" && job.error) {
+      this.connection.warn(`job ${id} waits for a retry: ${job.error.split("\n")[0]}`);
+    } else if (job.reason?.reason === "no_consumer") {
+      this.connection.warn(`queue ${this.name} has no worker; start one, or check that name`);
+    }
+  }
+
   async #statuses(ids: string[]): Promise<(wire.Job | Error | undefined)[]> {
     const { jobs, pending } = await this.read({ ids, results: false });
     const outcomes = new Map<string, wire.Job | Error>(jobs.map((job) => [job.messageId, job]));
@@ -99,16 +119,17 @@ export class RemoteQueue {
     return ids.map((id) => outcomes.get(id));
   }
 
-  async #send(messages: wire.Message[]): Promise<(string | Error)[]> {
-    type Response = wire.Results<{ messageId: string }>;
+  async #send(messages: wire.Message[]): Promise<(wire.Sent | Error)[]> {
+    type Response = wire.Results<wire.Sent>;
     await this.create();
     const path = `/topics/${this.name}/messages/batch`;
     try {
       const { results } = await this.connection.request<Response>(path, { messages });
       const outages = new Map<string | undefined, wire.Failure>();
-      return results.map(({ messageId, error, warnings }, index) => {
+      return results.map((sent, index) => {
+        const { error, warnings } = sent;
         for (const warning of warnings ?? []) this.connection.warnRarely(warning);
-        if (!error) return messageId;
+        if (!error) return sent;
         // After a failure, the server rejects later jobs of its order key. They share its retry.
         const key = messages[index]?.messageGroup;
         if (key && error.retryable) outages.set(key, error);

@@ -41,7 +41,7 @@ export async function settle(
   [verb, fields]: Outcome,
 ): Promise<void> {
   const { receiptHandle, tag, messageId, deliveryAttempt } = message;
-  let failure = fields.error;
+  let failure = fields.count === false ? undefined : fields.error;
   try {
     await reports[verb].add({ receiptHandle, ...fields }, Infinity);
   } catch (error) {

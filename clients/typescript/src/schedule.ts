@@ -2,7 +2,7 @@
 import { Cron } from "croner";
 import type { Call } from "./job-function.js";
 import { decode, isObject } from "./json.js";
-import { checkName, rejectUnknown } from "./message.js";
+import { checkCall, checkName, rejectUnknown } from "./message.js";
 import type { RemoteQueue } from "./remote-queue.js";
 
 export const TICK_TAG = "waybill.tick";
@@ -38,7 +38,8 @@ export class Schedule {
     options: ScheduleOptions,
   ) {
     const { timezone = "UTC", overlap = "allow", missed = "latest", name, ...unknown } = options;
-    rejectUnknown(unknown);
+    rejectUnknown(unknown, "ScheduleOptions");
+    checkCall(call);
     if (!["allow", "skip"].includes(overlap) || !["latest", "all", "none"].includes(missed)) {
       throw new TypeError("overlap must be allow or skip, and missed must be latest, all or none");
     }
@@ -97,7 +98,7 @@ export class Schedule {
         uniqueKey: this.#uniqueKey,
         properties: { [TICK_PROPERTY]: time },
       };
-      const stored = await target.queue.remote.sends.add(job, 0);
+      const { messageId: stored } = await target.queue.remote.sends.add(job, 0);
       if (stored !== messageId) {
         queue.connection.warn(`schedule ${this.name} skips ${time}: job ${stored} is unfinished`);
       }

@@ -22,6 +22,12 @@ export interface Message {
   properties?: Properties;
 }
 
+/** For a repeat, the id is that of the first job. */
+export interface Sent {
+  messageId: string;
+  repeat?: boolean;
+}
+
 export type Properties = Record<string, string | undefined>;
 
 export interface Received {
@@ -67,6 +73,8 @@ export interface Job {
     | "expired"
     | "finished";
   attempts: number;
+  tag?: string;
+  reason?: { reason: string };
   endedAt?: number;
   worker?: string;
   progress?: Progress;

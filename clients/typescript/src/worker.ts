@@ -11,11 +11,13 @@ import { pause, TIMER_MS_MAX } from "./time.js";
 import type * as wire from "./wire.js";
 
 const SIGNALS = ["SIGTERM", "SIGINT"] as const;
+const ECHO_MS = 500;
 const CONCURRENCY_MAX = 65_535;
 /** The most jobs in one response. */
 const RECEIVE_JOBS = 32;
 const RECEIVES_MAX = 8;
-const ACK_WAIT_MS = 1000;
+/** A report to a broker that is down must not hold up the jobs of the others. */
+const REPORT_WAIT_MS = 1000;
 const STOP_BEFORE_END_MS = 15_000;
 const CLEANUP_MS = 10_000;
 const PLAN_INTERVAL_MS = 300_000;
@@ -40,12 +42,14 @@ export class Worker {
   readonly #reports: Reports;
   /** The jobs that count towards the concurrency, with the names that `stop` events use. */
   readonly #running = new Map<Delivery, string | undefined>();
+  /** Those of them that have ignored a stop. Their leases are gone, so no drain waits for them. */
+  readonly #hung = new Set<Delivery>();
   #session?: Session;
   #state: "starting" | "working" | "draining" | "stopping" = "starting";
   #failure?: Error;
   #receives = 0;
   #requestedJobs = 0;
-  #acks = 0;
+  #unsettled = 0;
   #lastAck?: Promise<void>;
   #isPlanned = false;
 
@@ -55,7 +59,7 @@ export class Worker {
     options: WorkOptions,
   ) {
     const { concurrency = 1, signal, drainTimeoutMs = Infinity, ...unknown } = options;
-    rejectUnknown(unknown);
+    rejectUnknown(unknown, "WorkOptions");
     if (!Number.isInteger(concurrency) || concurrency < 1 || concurrency > CONCURRENCY_MAX) {
       throw new RangeError(`concurrency must be a whole number from 1 to ${CONCURRENCY_MAX}`);
     }
@@ -69,8 +73,13 @@ export class Worker {
 
   async run(): Promise<void> {
     if (this.#signal?.aborted) return;
-    let signals = 0;
-    const onSignal = () => (++signals === 1 ? this.#drain() : this.#stopJobs());
+    let first: { cause: unknown; at: number } | undefined;
+    const onSignal = (cause: unknown) => {
+      first ??= { cause, at: performance.now() };
+      // `npm start` passes on a Ctrl-C that this process has also got from the terminal.
+      if (cause === first.cause && performance.now() < first.at + ECHO_MS) this.#drain();
+      else this.#stopJobs();
+    };
     if (this.#signal) this.#signal.addEventListener("abort", onSignal);
     else for (const name of SIGNALS) process.on(name, onSignal);
 
@@ -88,6 +97,10 @@ export class Worker {
     const { signal } = this.#end;
     await queue.connection.repeat(() => queue.create(signal), signal);
     if (this.#state !== "starting") return;
+    const { functions, schedules } = this.definitions;
+    if (schedules.size === 0 && ![...functions.values()].some((it) => it.hasHandler)) {
+      queue.connection.warn(`a worker of ${queue.name} has no handlers; import the jobs first`);
+    }
     this.#session = new Session(
       queue,
       this.#concurrency,
@@ -95,7 +108,7 @@ export class Worker {
       this.#fail,
     );
     while (!signal.aborted) {
-      for (const schedule of this.definitions.schedules.values()) {
+      for (const schedule of schedules.values()) {
         await queue.connection.repeat(() => schedule.plan(queue), signal);
       }
       await pause(PLAN_INTERVAL_MS, signal);
@@ -107,7 +120,9 @@ export class Worker {
       this.#state = "working";
       this.#plan();
     } else if (event.event === "stop") {
-      for (const [job, name] of this.#running) if (name === event.delivery) job.stop(event.reason);
+      for (const [job, name] of this.#running) {
+        if (name === event.delivery) this.#stop(job, event.reason);
+      }
     } else if (event.event === "ending") {
       const leftMs = event.receivedAt + event.inMs - Date.now();
       this.#after(leftMs - STOP_BEFORE_END_MS, () => this.#stopJobs());
@@ -117,6 +132,17 @@ export class Worker {
     }
   }
 
+  #stop(job: Delivery, reason: Stopped["reason"]): void {
+    job.stop(reason);
+    this.#after(CLEANUP_MS, () => {
+      if (!this.#running.has(job) || this.#hung.has(job)) return;
+      this.#hung.add(job);
+      const advice = "no job takes its place until it returns, so make it obey job.signal";
+      this.queue.connection.warn(`job ${job.id} ignores its stop (${reason}); ${advice}`);
+      this.#plan();
+    });
+  }
+
   /** Acts once on all that this turn of the event loop has changed. */
   #plan(): void {
     if (this.#isPlanned) return;
@@ -124,14 +150,14 @@ export class Worker {
     process.nextTick(() => {
       this.#isPlanned = false;
       if (this.#state === "working") this.#requestJobs();
-      else if (this.#running.size + this.#acks === 0) this.#finish();
+      else if (this.#running.size + this.#unsettled === this.#hung.size) this.#finish();
     });
   }
 
   #requestJobs(): void {
     const receivesMax = Math.min(this.#concurrency / RECEIVE_JOBS, RECEIVES_MAX);
-    // Each slot may ask for its next job while one ack is in flight.
-    const busy = this.#running.size + Math.max(0, this.#acks - this.#concurrency);
+    // Each slot may ask for its next job while one outcome is in flight.
+    const busy = this.#running.size + Math.max(0, this.#unsettled - this.#concurrency);
     while (this.#receives < receivesMax && busy + this.#requestedJobs < this.#concurrency) {
       this.#receive(Math.min(this.#concurrency - busy - this.#requestedJobs, RECEIVE_JOBS)).catch(
         this.#fail,
@@ -148,7 +174,7 @@ export class Worker {
     this.#requestedJobs += max;
     const messages = await queue.connection.repeat(() => queue.receive(request, signal), signal);
     // A new job may block or kill the process, and must not take a finished one with it.
-    if (earlierAck && this.#acks > 0) await atMost(ACK_WAIT_MS, earlierAck);
+    if (earlierAck && this.#unsettled > 0) await atMost(REPORT_WAIT_MS, earlierAck);
     this.#receives--;
     this.#requestedJobs -= max;
     for (const message of messages) void this.#process(message);
@@ -161,20 +187,21 @@ export class Worker {
     try {
       // A drain lets its polls end: the jobs of an aborted one could stay leased for hours.
       const outcome = this.#state === "working" ? await job.run(this.definitions) : RELEASE;
-      if (outcome?.[0] === "ack") this.#lastAck = this.#acknowledge(message, outcome);
-      // The server must know of a failure before it chooses this worker's next job.
-      else if (outcome) await settle(this.queue, this.#reports, message, outcome);
+      if (outcome?.[0] === "ack") this.#lastAck = this.#report(message, outcome);
+      // The server should know of a failure before it chooses this worker's next job.
+      else if (outcome) await atMost(REPORT_WAIT_MS, this.#report(message, outcome));
     } catch (error) {
       this.#fail(error);
     }
     this.#running.delete(job);
+    this.#hung.delete(job);
     this.#plan();
   }
 
-  async #acknowledge(message: wire.Received, outcome: Outcome): Promise<void> {
-    this.#acks++;
+  async #report(message: wire.Received, outcome: Outcome): Promise<void> {
+    this.#unsettled++;
     await settle(this.queue, this.#reports, message, outcome).catch(this.#fail);
-    this.#acks--;
+    this.#unsettled--;
     this.#plan();
   }
 
@@ -199,7 +226,7 @@ export class Worker {
     this.#state = "stopping";
     for (const job of this.#running.keys()) job.stop("shutdown");
     this.#after(CLEANUP_MS, () => {
-      const count = this.#running.size + this.#acks;
+      const count = this.#running.size + this.#unsettled;
       this.queue.connection.warn(
         `${count} jobs of ${this.queue.name} have not ended in time, and will run again`,
       );

@@ -12,6 +12,7 @@ import {
   PROGRAMS,
   range,
   SMALL_STORE,
+  standalone,
   until,
 } from "./processes.js";
 import { Scene, stopOf } from "./scene.js";

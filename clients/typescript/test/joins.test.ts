@@ -106,6 +106,25 @@ describe("a join", { concurrency: 4 }, () => {
     assert.match((await failureOf(run)).error ?? "", /make the same calls/);
   });
 
+  it("fails a parent that forgets to await it, and not the process", async (t) => {
+    const { queue } = await Scene.open(t, server);
+    const part = queue.job("part", () => 1);
+    const run = await queue
+      .job("whole", (_, job) => void job.gather("parts", [part.call()]))
+      .send();
+    await queue.drain();
+    assert.match((await failureOf(run)).error ?? "", /await job.gather/);
+  });
+
+  it("snoozes for longer while its children wait for a worker", async (t) => {
+    const [scene, other] = [await Scene.open(t, server), await Scene.open(t, server)];
+    const part = other.queue.job("part");
+    await scene.queue.job("whole", (_, job) => job.gather("parts", [part.call()])).send();
+    scene.work();
+    await until(() => scene.requests("/nack").length >= 3);
+    assert(Number(scene.requests("/nack")[2]?.body.match(/"delayMs":(\d+)/)?.[1]) > 1500);
+  });
+
   it("waits in an ordered queue, although the parent catches every error", async (t) => {
     const { queue } = await Scene.open(t, server, { ordered: true });
     const part = queue.job("part", () => "part");

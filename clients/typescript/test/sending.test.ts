@@ -31,6 +31,14 @@ describe("sending", { concurrency: 4 }, () => {
     }
   });
 
+  it("says why a result does not come", async (t) => {
+    const scene = await Scene.open(t, server);
+    const result = (await echoOf(scene.queue).send({ n: 1 })).result();
+    await until(() => scene.warnings.join().includes("has no worker"));
+    await scene.queue.drain();
+    assert.equal(await result, 1);
+  });
+
   it("fails only the invalid calls of a batch", async (t) => {
     const { queue } = await Scene.open(t, server);
     const echo = echoOf(queue);
@@ -81,6 +89,25 @@ describe("sending", { concurrency: 4 }, () => {
       [false, true],
     );
     assert.equal(await scene.queue.drain(), 1);
+  });
+
+  it("names the id of a send that may be stored", async (t) => {
+    const scene = await Scene.open(t, server);
+    scene.loses = ({ path }) => path.endsWith("/batch");
+    const client = new Client({ endpoint: scene.endpoint, timeoutMs: 0 });
+    const error = await echoOf(scene.sameQueue({ client }))
+      .send({ n: 1 })
+      .then(() => "", String);
+    assert.match(error, new RegExp(`may be stored.* id ${scene.sentIds("")[0]}`));
+  });
+
+  it("rejects the id or unique key of another function's job", async (t) => {
+    const { queue } = await Scene.open(t, server);
+    const [charge, refund] = [queue.job("charge"), queue.job("refund")];
+    for (const options of [{ id: "7" }, { uniqueKey: "8" }]) {
+      await charge.send(undefined, options);
+      await assert.rejects(refund.send(undefined, options), { code: "KEY_CONFLICT" });
+    }
   });
 
   it("keeps the order of a key through repeated sends", async (t) => {

@@ -15,6 +15,46 @@ import { failureOf, reaches, Scene, stopOf } from "./scene.js";
 const server = await standalone();
 
 describe("a worker", { concurrency: 4 }, () => {
+  it("logs a job that ignores its cancel, and does not wait for it at a stop", async (t) => {
+    const scene = await Scene.open(t, server);
+    let hasBegun = false;
+    const run = await scene.queue.job("hang", () => new Promise(() => (hasBegun = true))).send();
+    const stop = scene.work({ drainTimeoutMs: Infinity });
+    await until(() => hasBegun);
+    await run.cancel();
+    await stop();
+    assert.match(scene.warnings.join(), /ignores its stop \(cancelled\)/);
+  });
+
+  it("works on while a failure cannot be reported", async (t) => {
+    const scene = await Scene.open(t, server);
+    scene.refuses = ({ path }) => path.endsWith("/nack");
+    scene.work({ concurrency: 1 });
+    const failed = await scene.queue.job("fail", () => Promise.reject(new Fail("no"))).send();
+    await until(() => scene.requests("/nack").length);
+    await reaches(await scene.queue.job("next", () => 1).send(), "succeeded");
+    scene.refuses = () => false;
+    await failureOf(failed);
+  });
+
+  it("takes a Ctrl-C that arrives twice for one", async (t) => {
+    const scene = await Scene.open(t, server);
+    const run = await scene.queue.job<void, boolean>("echo").send();
+    await scene
+      .spawn(
+        `
+      queue.job("echo", (_, job) => {
+        const now = performance.now();
+        performance.now = () => now;
+        for (const name of ["SIGINT", "SIGINT"]) process.emit(name, name);
+        return job.signal.aborted;
+      });
+      await queue.work();`,
+      )
+      .succeeds();
+    assert.equal(await run.result(), false);
+  });
+
   it("reports every outcome, and keeps the checkpoint", async (t) => {
     const scene = await Scene.open(t, server, { retryDelayMs: 1000 });
     const errors = [new Snooze(0.5), new RetryAfter(1), new RangeError("flaky"), new Fail("final")];
@@ -28,7 +68,7 @@ describe("a worker", { concurrency: 4 }, () => {
     scene.work();
     assert.equal((await failureOf(await step.send())).error, "final");
     assert.deepEqual(attempts, [1, 1, 2, 3]);
-    assert.match(scene.warnings.join(), /attempt 2 .* RangeError: flaky\n +at /);
+    await until(() => /attempt 2 .* RangeError: flaky\n +at /.test(scene.warnings.join()));
   });
 
   it("stores an error's class and cause, but not its properties", async (t) => {
@@ -170,6 +210,7 @@ describe("a worker", { concurrency: 4 }, () => {
     const novel = newer.job("novel", (_, job) => [job.attempt, job.checkpoint ?? "none"]);
     const first = await novel.send();
     await scene.queue.drain();
+    assert.match((await first.status()).error ?? "", /no handler for "novel"/);
     await scene.act("retry");
     await newer.drain();
     assert.deepEqual(await first.result(), [1, "none"]);
