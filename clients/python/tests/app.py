@@ -1,5 +1,6 @@
 """A worker for the tests that need its process. Its argument has the options of `work`, as JSON."""
 
+import ctypes
 import json
 import multiprocessing
 import os
@@ -35,18 +36,41 @@ def forking(job, leaves_child):
     started = context.Event()
 
     def idle():
+        # Like a long native call, a lock that is taken twice never lets a Python handler run.
+        lock, mutex = ctypes.CDLL(None).pthread_mutex_lock, ctypes.create_string_buffer(128)
+        lock(mutex)
         started.set()
-        for _ in range(6000):
-            time.sleep(0.1)
+        lock(mutex)
 
     child = context.Process(target=idle, daemon=True)
     child.start()
     started.wait()
     if leaves_child and job.attempt == 1:
         os.kill(os.getpid(), signal.SIGKILL)
+    time.sleep(0.1)
     child.terminate()
     child.join()
     return child.exitcode
+
+
+@queue.job
+def hung(job):
+    note("hung")
+    time.sleep(600)
+
+
+@queue.job
+def reloading(job):
+    if job.attempt == 1:
+        os.execv(sys.executable, [sys.executable, *sys.argv])
+
+
+@queue.job
+def echoed(job):
+    for _ in range(3):
+        signal.raise_signal(signal.SIGINT)
+    job.save(1)
+    return job.stopping
 
 
 @queue.job
@@ -61,6 +85,9 @@ async def tree(job, leaves):
 
 
 if __name__ == "__main__":
+    # No test may depend on the speed of the machine.
+    waybill._worker.POLL_S = waybill._signals.ECHO_S = waybill._session.CLOSE_TIMEOUT_S = 200
+    waybill._worker.STOP_GRACE_S = float(os.environ.get("STOP_GRACE_S", 200))
     if cron := os.environ.get("CRON"):
         queue.schedule(cron, leaf.call(0))
     queue.work(**json.loads(sys.argv[1] if sys.argv[1:] else "{}"))

@@ -1,7 +1,7 @@
 import contextlib
 
 import pytest
-from harness import command
+from harness import LIMIT_S, command
 from support import Site
 
 
@@ -10,6 +10,12 @@ def variables(monkeypatch):
     for name in ("ENDPOINT", "TLS", "TLS_CA", "ACCESS_KEY", "SECRET_KEY", "NAMESPACE"):
         monkeypatch.delenv(f"WAYBILL_{name}", raising=False)
     monkeypatch.setenv("WAYBILL_SERVER_BINARY", str(command.WAYBILL))
+
+
+@pytest.fixture(autouse=True)
+def patience(monkeypatch):
+    """On a busy machine, `result(0)` must still get its response."""
+    monkeypatch.setattr("waybill._channel.LAST_LOOK_S", LIMIT_S / 2)
 
 
 @pytest.fixture

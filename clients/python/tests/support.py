@@ -36,7 +36,9 @@ class Site:
         self.variables = {"WAYBILL_ENDPOINT": endpoint, "PYTHONPATH": f"{SOURCE}:{folder}"}
 
     def queue(self, name="q", **settings):
-        return waybill.Queue(name, client=waybill.Client(self.endpoint), **settings)
+        return waybill.Queue(
+            name, client=waybill.Client(self.endpoint, timeout=LIMIT_S), **settings
+        )
 
     def call(self, path, fields=None):
         body = None if fields is None else json.dumps(fields)
@@ -57,13 +59,14 @@ class Site:
     def counts(self):
         return self.call("groups/q/counts")["counts"]
 
-    def set_checkpoint(self, checkpoint):
+    def set_checkpoint(self, checkpoint, stays_snoozed=False):
         """Gives the one ready job a checkpoint, as another worker would."""
-        (job,) = self.call("groups/q/receive", {})["messages"]
+        (job,) = self.call("groups/q/receive", {"waitMs": 20_000})["messages"]
         nack = json.dumps({"count": False, "delayMs": 600_000, "checkpoint": checkpoint})
         path = f"/v1/leases/{job['receiptHandle']}/nack"
         assert servers.fetch(self.endpoint, path, nack)[0] == 200
-        self.act("retry", job["messageId"])
+        if not stays_snoozed:
+            self.act("retry", job["messageId"])
 
     def work(self, queue, concurrency=1):
         """Runs a worker on a thread, until the test ends."""
@@ -132,8 +135,8 @@ class Link(Forwarder):
         self.requests, self.losses = [], []
         super().__init__(address, target)
 
-    def queue(self):
-        return waybill.Queue("q", client=waybill.Client(self.address))
+    def queue(self, **settings):
+        return waybill.Queue("q", client=waybill.Client(self.address, timeout=LIMIT_S), **settings)
 
     def count(self, text):
         return sum(text in request for request in self.requests)

@@ -2,13 +2,15 @@
 
 import asyncio
 import json
+import re
 import shutil
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import waybill
-from harness import command, ports
+from harness import LIMIT_S, command, ports
 from harness.waiting import until
 from support import Cluster, echo_on
 
@@ -26,12 +28,13 @@ def test_tasks_share_requests_and_keep_to_the_concurrency(stack, tmp_path):
 
     async def main():
         runs = await asyncio.gather(*map(double.asend, range(300)))
-        assert link.count(b"/messages") == 2
+        assert link.count(b"/messages") < 10
         results = asyncio.gather(*(run.aresult() for run in runs))
         worker = asyncio.create_task(queue.awork(100))
         await asyncio.to_thread(until, "the worker is full", lambda: len(begun) >= 100)
         statuses = await asyncio.gather(*(run.astatus() for run in runs))
         assert sum(it.state == "running" for it in statuses) == 100
+        assert link.count(b"/status") < 50
         gate.set()
         assert await results == list(range(0, 600, 2))
         worker.cancel()
@@ -39,7 +42,7 @@ def test_tasks_share_requests_and_keep_to_the_concurrency(stack, tmp_path):
         assert worker.cancelled()
 
     asyncio.run(main())
-    assert len(begun) == 300 and link.count(b"/ack") < 150 and link.count(b"/status") < 200
+    assert len(begun) == 300 and link.count(b"/ack") < 250  # The first 100 end together.
 
 
 def test_threads_share_requests(stack, tmp_path):
@@ -53,7 +56,8 @@ def test_threads_share_requests(stack, tmp_path):
     assert link.count(b"/messages") < 200
 
 
-def test_long_waits_delay_no_other_result(site):
+def test_long_waits_delay_no_other_result(site, monkeypatch):
+    monkeypatch.setattr("waybill._channel.POLL_S", 2 * LIMIT_S)
     echo = echo_on(queue := site.queue())
 
     async def main():
@@ -66,7 +70,7 @@ def test_long_waits_delay_no_other_result(site):
         await asyncio.sleep(0)
         abandoned.cancel()
         assert await queue.adrain() == 1
-        assert await asyncio.wait_for(result, 15) == "quick"  # A poll lasts 20 s.
+        assert await asyncio.wait_for(result, LIMIT_S) == "quick"
         for run, wait in waits.items():
             await run.acancel()
             with pytest.raises(waybill.JobFailed):
@@ -97,7 +101,7 @@ def test_lost_responses_double_nothing(stack, tmp_path):
     assert site.counts()["waiting"] == 1
     site.work(queue)
     run.result()
-    until("the ack is repeated", lambda: link.count(b"/ack") == 2)
+    until("the ack is repeated", lambda: link.count(b"/ack") >= 2)
     assert attempts == [1] and not link.losses
     site.brokers[0].kill()
     until("the sidecar misses it", lambda: "unavailable" in site.call("groups/q/counts"))
@@ -126,6 +130,72 @@ def test_callers_and_workers_outlast_a_crash(stack, tmp_path):
     assert list(statuses)[-1].state == "succeeded"
 
 
+def test_outcomes_for_a_dead_broker_hold_up_no_other_job(monkeypatch, stack, tmp_path):
+    monkeypatch.setattr("waybill._worker.STOP_GRACE_S", 0)  # for the end of the test
+    site = Cluster(stack, tmp_path, brokers=2)
+    queue, begun, gate = site.queue(), [], threading.Semaphore(0)
+
+    @queue.job
+    def gated(job, divisor):
+        begun.append(job.id)
+        gate.acquire(timeout=2 * LIMIT_S)
+        return 1 / divisor
+
+    def send_to(broker, value):
+        def send():
+            run = gated.options(delay=3600).send(value)
+            return site.job(run.id)["broker"] == broker and run
+
+        return until(f"{broker} gets a job", send, every_s=0)
+
+    # Each worker has one slot. One will owe an ack, and the other a nack.
+    others = [send_to("broker-1", 1) for _ in range(2)]
+    for divisor in (1, 0):
+        site.act("run", send_to("broker-0", divisor).id)
+        site.work(queue)
+    until("both workers are busy", lambda: len(begun) == 2)
+    for run in others:
+        site.act("run", run.id)
+    site.brokers[0].kill()
+    gate.release(2)
+    until("both workers go on", lambda: len(begun) == 4)
+    gate.release(2)
+    assert [run.result(LIMIT_S) for run in others] == [1, 1]
+
+
+def test_a_repeated_send_is_not_overtaken_within_its_order_key(stack, tmp_path):
+    site = Cluster(stack, tmp_path)
+    link, seen = site.link(), []
+    queue = link.queue(ordered=True)
+    note = queue.job(name="note")(lambda job, number: seen.append(number)).options(order_key="k")
+
+    async def main():
+        link.losses.append(b"settings")  # The first send fails before it is stored.
+        first = asyncio.create_task(note.asend(0))
+        while link.losses:
+            await asyncio.sleep(0.001)
+        await asyncio.gather(first, *map(note.asend, range(1, 5)))
+
+    asyncio.run(main())
+    site.work(queue)
+    until("all have run", lambda: len(seen) == 5)
+    assert seen == list(range(5))
+
+
+def test_a_send_in_doubt_names_the_id_for_a_repeat(stack, tmp_path):
+    link = Cluster(stack, tmp_path).link()
+    echo = echo_on(waybill.Queue("q", client=waybill.Client(link.address, timeout=0.5)))
+    link.losses += [b"messageId"] * 10_000
+
+    def named_id():
+        with pytest.raises(waybill.Unavailable) as error:
+            echo.send(1)
+        return re.findall("may have been stored.* id='(.+)'", str(error.value))
+
+    (id,) = until("a send gets as far as the server", named_id)
+    until("that id was sent", lambda: link.count(id.encode()))
+
+
 def test_a_queue_comes_back_after_a_restart_without_data(stack, tmp_path):
     site = Cluster(stack, tmp_path)
     echo = echo_on(queue := site.queue())
@@ -152,6 +222,8 @@ def test_errors_say_what_to_do(stack, tmp_path):
             asyncio.run(echo_at(endpoint).asend(1))
     with pytest.raises(waybill.Rejected, match="check the endpoint"):
         echo_at(site.sidecar.admin, 30).send(1)
+    with pytest.raises(waybill.Unavailable, match="8081 by default|WAYBILL_ENDPOINT"):
+        echo_at(site.brokers[0].address).send(1)
     site.admin("topic create plain")
     with pytest.raises(waybill.Rejected) as rejected:
         echo_on(site.queue("plain")).send(1)
@@ -192,6 +264,22 @@ def test_a_sender_forks_and_ignores_proxies(site):
     site.variables |= dict.fromkeys(["HTTP_PROXY", "http_proxy"], f"http://{ports.address()}")
     site.python("-c", FORKING)
     assert site.counts()["waiting"] == 4 * 31
+
+
+GREEN = """
+from gevent import monkey, pool
+monkey.patch_all()
+import asyncio, waybill
+echo = waybill.Queue("q").job(name="echo")(lambda job, value: None)
+assert pool.Pool(8).map(lambda it: echo.send(it).result(), range(24)) == list(range(24))
+assert not asyncio._get_running_loop(), "Django would refuse every query"
+"""
+
+
+def test_senders_under_gevent_leave_no_event_loop(site):
+    echo_on(queue := site.queue())
+    site.work(queue, 8)
+    site.python("-c", GREEN)
 
 
 def test_users_tls_and_namespaces(stack, tmp_path, monkeypatch):

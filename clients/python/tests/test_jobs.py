@@ -4,6 +4,7 @@ import asyncio
 import json
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
 
@@ -47,9 +48,20 @@ def test_annotations_restore_arguments_and_results(site):
 def test_mistakes_are_raised_where_they_are_made(site):
     queue = site.queue()
     echo = echo_on(queue)
+
+    def add(x: int, y: int = 1): ...
+
     for mistake, text in [
+        (lambda: queue.job(add), "add needs a first parameter"),
+        (lambda: queue.job("name"), "name='name'"),
+        (lambda: echo.options(id=17), "id must be a str"),
+        (lambda: echo.options(tenant=17), "tenant must be a str"),
+        (lambda: echo.options(delay="5m"), "seconds or a timedelta"),
+        (lambda: queue.schedule("* * * * *", echo), "function.call"),
+        (lambda: waybill.Job().gather("a", [echo.get("sent")]), "function.call"),
+        (lambda: waybill.Job().save(float("inf")), "not JSON"),
         (lambda: echo.send(), "missing"),
-        (lambda: echo.send(1, 2), "too many"),
+        (lambda: echo.send(1, 2), "too many.*first parameter, job, is the Job"),
         (lambda: echo.send(1, value=2), "multiple"),
         (lambda: echo.send(1, other=2), "unexpected"),
         (lambda: echo.send(object()), "not JSON"),
@@ -157,12 +169,53 @@ def test_options(site):
         later.result(0.01)
     with pytest.raises(TimeoutError):
         asyncio.run(later.aresult(0.01))
+    reaches(expired, "expired")
     with pytest.raises(waybill.JobFailed, match="expired"):
         asyncio.run(expired.aresult(0))
     absent = note.get("absent")
     for call in (absent.status, absent.result, lambda: next(absent.follow())):
         with pytest.raises(waybill.JobNotFound):
             call()
+
+
+def test_a_key_never_returns_the_job_of_another_function(site):
+    echo = echo_on(queue := site.queue())
+    other = queue.job(name="other")(lambda job: None)
+    for key in ({"id": "a/b"}, {"unique_key": "k"}, {"id": "later", "delay": 600}):
+        assert echo.options(**key).send(1).id == echo.options(**key).send(2).id
+        with pytest.raises(waybill.Rejected, match="function echo.*prefix") as rejected:
+            other.options(**key).send()
+        assert rejected.value.code == "KEY_CONFLICT"
+    queue.drain()
+    with pytest.raises(waybill.Rejected, match="function echo"):
+        asyncio.run(other.options(id="a/b").asend())
+
+
+def test_a_wait_says_why_it_lasts(site, caplog, monkeypatch):
+    queue = site.queue(retry_delay=600)
+    broken = queue.job(name="broken")(lambda job: 1 / 0).send()
+    queue.drain()
+    unknown = echo_on(site.queue()).send(1)
+    site.set_checkpoint({"$waybill": {"unknownSince": 1}}, stays_snoozed=True)
+    lonely = echo_on(site.queue("typo")).send(1)
+    for run, text in ((broken, "ZeroDivision"), (unknown, "its function"), (lonely, "queue typo")):
+        with pytest.raises(TimeoutError, match=text):
+            run.result(0)
+        with pytest.raises(TimeoutError, match=text):
+            asyncio.run(run.aresult(0))
+    monkeypatch.setattr("waybill._channel.POLL_S", 0.05)
+    with ThreadPoolExecutor() as threads:
+        threads.submit(lonely.result, LIMIT_S)
+        until("the wait warns", lambda: "no worker is connected" in caplog.text)
+        lonely.cancel()
+    assert caplog.text.count("still waiting") == 1
+
+
+def test_a_percentage_is_reported_once(site, caplog):
+    queue = site.queue()
+    queue.job(name="percent")(lambda job: job.progress(40) or job.progress(80)).send()
+    queue.drain()
+    assert caplog.text.count("percent reports progress outside 0 to 1") == 1
 
 
 def test_an_ordered_queue(site):
@@ -212,10 +265,13 @@ def test_following_shows_the_newest_progress(site):
     assert asyncio.run(last_state()) == list(statuses)[-1].state == "succeeded"
 
 
-@pytest.mark.parametrize("setting", [None, "job_timeout", "stall_timeout"])
+@pytest.mark.parametrize(
+    "setting", [None, "job_timeout", pytest.param("stall_timeout", marks=pytest.mark.soak)]
+)
 def test_a_thread_and_a_task_are_told_to_stop(site, setting):
-    queue = site.queue(retry_delay=600, **{setting: 2} if setting else {})
-    begun, reasons = [], []
+    # An attempt that times out before it begins is retried.
+    queue = site.queue(retry_delay=1, **{setting: 2} if setting else {})
+    begun, reasons = [], {}
 
     @queue.job
     def blocking(job):
@@ -223,7 +279,7 @@ def test_a_thread_and_a_task_are_told_to_stop(site, setting):
         until("the job is told", lambda: job.stopping)
         with pytest.raises(waybill.Stopped):
             job.save(1)
-        reasons.append(job.stopping)
+        reasons.setdefault("thread", job.stopping)
 
     @queue.job
     async def awaiting(job):
@@ -231,7 +287,7 @@ def test_a_thread_and_a_task_are_told_to_stop(site, setting):
         try:
             await asyncio.sleep(600)
         finally:
-            reasons.append(job.stopping)
+            reasons.setdefault("task", job.stopping)
 
     runs = blocking.send(), awaiting.send()
     site.work(queue, 2)
@@ -239,7 +295,7 @@ def test_a_thread_and_a_task_are_told_to_stop(site, setting):
         until("both begin", lambda: len(begun) == 2)
         assert runs[0].cancel() and asyncio.run(runs[1].acancel())
     until("both stop", lambda: len(reasons) == 2)
-    assert reasons == ["timeout" if setting else "cancelled"] * 2
+    assert list(reasons.values()) == ["timeout" if setting else "cancelled"] * 2
 
 
 def test_an_old_worker_leaves_a_new_function_to_others_for_a_while(site):

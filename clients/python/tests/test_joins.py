@@ -8,8 +8,14 @@ from datetime import datetime, timezone
 import app
 import pytest
 import waybill
+from harness import ports
 from harness.waiting import until
 from support import APP, Cluster, echo_on, reaches
+
+
+def progress_of(parent, queue):
+    """The text lasts only as long as the snooze."""
+    return until("the parent snoozes", lambda: queue.drain() and parent.status().progress_text)
 
 
 def test_children_of_children_with_one_slot(site):
@@ -59,7 +65,7 @@ def test_every_end_of_a_child_counts(stack, tmp_path):
     run = parent.send()
     for queue in (parents, children, parents):
         queue.drain()
-    assert site.job(run.id)["progress"]["text"] == "3 of 4"
+    assert progress_of(run, parents) == "3 of 4"
     child.get(f"{run.id}/a/2").cancel()
     parents.drain()
     site.admin("topic purge purged --yes")
@@ -112,6 +118,13 @@ def test_a_parent_looks_less_often_while_no_child_has_begun(site):
     child.get(f"{run.id}/a/1").cancel()
     queue.drain()
     assert site.job(run.id)["nextAt"] / 1000 < time.time() + 40
+
+
+def test_a_parent_shows_why_it_cannot_send(stack, tmp_path):
+    queue = Cluster(stack, tmp_path).queue()
+    child = echo_on(waybill.Queue("away", client=waybill.Client(ports.address())))
+    run = queue.job(name="parent")(lambda job: job.gather("a", [child.call(1)])).send()
+    assert progress_of(run, queue).startswith("0 of 1; cannot connect")
 
 
 def test_changed_calls_fail_the_parent(site):

@@ -20,7 +20,7 @@ def resumed(site, run):
     worker = site.start(APP)
     result = run.result()
     worker.terminate()
-    assert worker.wait(15) == 0, "an idle worker has waited for its poll of 20 s"
+    assert worker.wait(LIMIT_S) == 0, "an idle worker has waited for its poll"
     return result
 
 
@@ -58,8 +58,8 @@ def test_a_job_moves_before_the_announced_end_of_its_pod(stack, tmp_path):
     with socket.create_connection(tuple(site.brokers[0].address.split(":"))) as broker:
         broker.sendall(struct.pack(">II", 4 + len(head + body), len(head)) + (head + body).encode())
         assert worker.wait(LIMIT_S) == 0
-    job = site.job(run.id)
-    assert job["state"] != "running" and job["checkpoint"] == '"shutdown"'
+    until("the job is released", lambda: run.status().state != "running")
+    assert site.job(run.id)["checkpoint"] == '"shutdown"'
 
 
 def test_a_forked_child_keeps_no_job_and_can_be_terminated(site):
@@ -67,6 +67,29 @@ def test_a_forked_child_keeps_no_job_and_can_be_terminated(site):
     assert site.start(APP).wait(LIMIT_S) == -signal.SIGKILL
     site.start(APP)
     assert run.result(LIMIT_S) == -signal.SIGTERM
+
+
+def test_a_forwarded_signal_counts_once(site):
+    run, worker = app.echoed.send(), site.start(APP, stderr=subprocess.PIPE)
+    assert worker.wait(LIMIT_S) == 0 and run.result(0) is None
+    assert "works on queue q" in worker.stderr.read()
+
+
+@pytest.mark.parametrize("options", ["{}", '{"concurrency": 2}'])
+def test_a_hung_job_is_reported_and_delays_no_shutdown(site, options):
+    site.variables["STOP_GRACE_S"] = "0.1"
+    run, worker = app.hung.send(), site.start(APP, options, stderr=subprocess.PIPE)
+    site.noted("hung")
+    run.cancel()
+    assert any("ignores its stop (cancelled)" in line for line in worker.stderr)
+    worker.terminate()
+    assert worker.wait(LIMIT_S) == 0
+
+
+def test_a_reload_by_exec_strands_no_job(site):
+    run = app.reloading.send()
+    site.start(APP)
+    assert run.result(LIMIT_S) is None
 
 
 def test_the_process_of_the_session_is_replaced(site):

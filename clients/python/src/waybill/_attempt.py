@@ -10,7 +10,6 @@ from msgspec.json import decode
 
 from . import _join, _trace
 from ._channel import Report
-from ._codec import dumps
 from ._delivery import Delivery
 from ._errors import Rejected, is_invalid
 from ._function import Function
@@ -44,7 +43,7 @@ class Attempt:
             tenant=self._message["properties"].get("tenant"),
         )
         self.job._delivery, self.job._checkpoint = delivery, delivery.checkpoint
-        self.awaits_children = False
+        self.awaits_children = self.is_hung = False
         self._tag = self._message.get("tag", "")
         self._cancellable: asyncio.Task[Any] | None = None
 
@@ -72,6 +71,7 @@ class Attempt:
                 await asyncio.sleep(0)  # If the whole loop ends, the worker now says so.
             return self._outcome_of(error)
         finally:
+            self.is_hung = False
             self.delivery.end()
 
     async def report(self, kind: Report, fields: Fields) -> None:
@@ -109,7 +109,7 @@ class Attempt:
                 finally:
                     self._cancellable = None
         log.debug("%s has returned", self)
-        return "ack", {} if result is None else {"result": dump_result(result)}
+        return "ack", {} if result is None else {"result": dump_result(function, result)}
 
     async def _tick(self, registry: Registry) -> Outcome:
         tick = decode(self._message["body"])
@@ -145,9 +145,9 @@ class Attempt:
         return "nack", nack_for(error)
 
 
-def dump_result(result: object) -> str:
+def dump_result(function: Function[..., Any], result: object) -> str:
     try:
-        text = dumps(result)
+        text = function._signature.result.dump(result)
     except Exception as error:
         raise Fail(f"the result cannot be stored: {error}") from error
     if len(text.encode()) > RESULT_BYTES:

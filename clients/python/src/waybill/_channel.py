@@ -12,14 +12,15 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Literal, NamedTuple, TypeVar
 from urllib.parse import quote
+from weakref import WeakValueDictionary
 
 from msgspec.json import decode, encode
 
 from ._batching import Batcher, Results, Statuses, Watcher, batch_size
 from ._errors import Error, Rejected, Unavailable, is_invalid, is_queue_missing, read_error
-from ._threads import on_shared_loop
+from ._threads import has_green_threads, on_shared_loop
 from ._transport import Transport
-from ._wire import Fields, check_queue_name, has_ended, log, millis
+from ._wire import Fields, check_queue_name, has_ended, log, millis, obstacle
 
 T = TypeVar("T")
 Report = Literal["ack", "nack", "extend"]
@@ -28,7 +29,8 @@ Operation = Literal["send", "status"] | Report
 POLL_S = 20
 # The time for a response after the caller's own timeout, so that 0 still finds an ended job.
 LAST_LOOK_S = 5
-CANCELS_AT_ONCE = 16
+EXPLAIN_EVERY_S = 300
+SINGLE_CALLS_AT_ONCE = 16
 
 
 class QueueSpec(NamedTuple):
@@ -39,7 +41,7 @@ class QueueSpec(NamedTuple):
 class Channel(ABC):
     """One queue on one transport. The subclasses decide how concurrent calls share requests."""
 
-    _cancels: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
+    _single_calls: contextlib.AbstractAsyncContextManager[None] = contextlib.nullcontext()
 
     def __init__(
         self, queue: QueueSpec, transport: Transport, find: Callable[[QueueSpec, bool], "Channel"]
@@ -48,6 +50,7 @@ class Channel(ABC):
         self.path = f"topics/{queue.name}/groups/{queue.name}"
         self.timeout = transport.endpoint.timeout
         self._settings: Fields | None = None
+        self._explained_at = -math.inf
 
     @abstractmethod
     def _submit(self, operation: Operation, entry: bytes) -> Awaitable[Fields]:
@@ -85,16 +88,23 @@ class Channel(ABC):
 
     async def send(self, message: Fields) -> str:
         """Stores a job once, and returns its id. It adds to the message."""
+        has_key = "messageId" in message or "uniqueKey" in message
         if "messageId" not in message:
             message["messageId"] = os.urandom(16).hex()
-        since = time.monotonic()
+        since, doubt = time.monotonic(), None
         while True:
             try:
-                return str((await self._submit("send", encode(message)))["messageId"])
+                sent = await self._submit("send", encode(message))
+                if has_key and sent.get("repeat"):
+                    await self._check_repeat(sent["messageId"], message["tag"])
+                return str(sent["messageId"])
             except Unavailable as error:
-                if not error._had_no_effect:
+                if not (doubt or error._had_no_effect):
                     message["once"] = True
-                await self.transport.pause(error, since, self.timeout)
+                    # The error of a later try would speak only for that try.
+                    advice = f"to repeat the send safely, use id={message['messageId']!r}"
+                    doubt = Unavailable(f"{error}; the job may have been stored, so {advice}")
+                await self.transport.pause(error, since, self.timeout, doubt)
 
     async def send_once(self, messages: list[Fields]) -> None:
         """Makes one try to store jobs whose ids are derived."""
@@ -155,7 +165,7 @@ class Channel(ABC):
         """Returns the job as it was before, or None if it has ended otherwise or does not exist."""
         path = f"{self.path}/jobs/{quote(id, safe='')}/cancel"
         try:
-            async with self._cancels:
+            async with self._single_calls:
                 return await self.repeat(lambda: self.transport.call("POST", path), self.timeout)
         except Rejected as error:
             if error._http_status in (404, 409):
@@ -178,6 +188,32 @@ class Channel(ABC):
                 raise Unavailable(f"the events of job {id} were cut off")
             except Unavailable as error:
                 await self.transport.pause(error, since)
+
+    async def _details(self, id: str, timeout: float) -> Fields:
+        """Makes one try to read a job with its tag and reason. Returns nothing after a failure."""
+        with contextlib.suppress(Error):
+            async with self._single_calls:
+                path = f"{self.path}/jobs/{quote(id, safe='')}"
+                return await self.transport.call("GET", path, timeout=timeout)
+        return {}
+
+    async def _check_repeat(self, id: str, tag: str) -> None:
+        if (other := (await self._details(id, self.timeout)).get("tag") or tag) != tag:
+            raise Rejected(
+                f"job {id} of function {other} has this id or unique key, and a queue's functions "
+                f"share them; begin yours with a prefix such as '{tag}:'",
+                "KEY_CONFLICT",
+            )
+
+    async def _poll(self, ids: list[str], wait_s: float) -> Statuses:
+        """Makes one try to wait for ends. After a whole poll without one, it looks for a cause."""
+        ended = await self.statuses(ids, True, min(max(wait_s, 0.001), POLL_S))
+        now = time.monotonic()
+        if not ended and wait_s > POLL_S and now - self._explained_at > EXPLAIN_EVERY_S:
+            self._explained_at = now
+            if (job := await self._details(ids[0], LAST_LOOK_S)) and (cause := obstacle(job)):
+                log.warning("still waiting for job %s: %s", ids[0], cause)
+        return ended
 
     async def _batch(self, operation: Operation, entries: list[bytes]) -> Results:
         """Makes one try, and returns a result for each entry."""
@@ -226,14 +262,32 @@ class Channel(ABC):
         return Unavailable(str(error))
 
 
+class Line(asyncio.Lock):
+    """The sends of one order key. They take turns, or a repeated one could be overtaken."""
+
+    moved_at = -math.inf
+
+
 class AsyncChannel(Channel):
     def __init__(
         self, queue: QueueSpec, transport: Transport, find: Callable[[QueueSpec, bool], Channel]
     ) -> None:
         super().__init__(queue, transport, find)
         self._batchers: dict[Operation, Batcher] = {}
-        self._watcher = Watcher(lambda ids: self.repeat(lambda: self.statuses(ids, True, POLL_S)))
-        self._cancels = asyncio.Semaphore(CANCELS_AT_ONCE)
+        self._watcher = Watcher(lambda ids: self.repeat(lambda: self._poll(ids, math.inf)))
+        self._single_calls = asyncio.Semaphore(SINGLE_CALLS_AT_ONCE)
+        self._lines: WeakValueDictionary[str, Line] = WeakValueDictionary()
+
+    async def send(self, message: Fields) -> str:
+        if not (key := message.get("messageGroup")):
+            return await super().send(message)
+        line, since = self._lines.setdefault(key, Line()), time.monotonic()
+        async with line:
+            if time.monotonic() - max(since, line.moved_at) >= self.timeout:
+                raise Unavailable(f"an earlier send of order key {key} has failed; send both again")
+            id = await super().send(message)
+            line.moved_at = time.monotonic()
+            return id
 
     def _submit(self, operation: Operation, entry: bytes) -> Awaitable[Fields]:
         if operation not in self._batchers:
@@ -245,10 +299,12 @@ class AsyncChannel(Channel):
             return await self._watcher.wait(id)
         with contextlib.suppress(asyncio.TimeoutError):
             return await asyncio.wait_for(self._watcher.wait(id), timeout)
+        job = None
         with contextlib.suppress(asyncio.TimeoutError, Unavailable):
-            if has_ended(await asyncio.wait_for(self.status(id), LAST_LOOK_S)):
+            if has_ended(job := await asyncio.wait_for(self.status(id), LAST_LOOK_S)):
                 return await asyncio.wait_for(self._watcher.wait(id), LAST_LOOK_S)
-        raise timed_out(id, timeout)
+            job = await asyncio.wait_for(self._details(id, LAST_LOOK_S), LAST_LOOK_S) or job
+        raise timed_out(id, timeout, job)
 
 
 class BlockingChannel(Channel):
@@ -261,7 +317,7 @@ class BlockingChannel(Channel):
         self._in_flight: dict[str, threading.Lock] = defaultdict(threading.Lock)
 
     async def _submit(self, operation: Operation, entry: bytes) -> Fields:
-        if not (lock := self._in_flight[operation]).acquire(blocking=False):
+        if not (lock := self._begin(operation)):
             return self._share(lambda twin: twin._submit(operation, entry))
         try:
             return unwrap((await self._batch(operation, [entry]))[0])
@@ -269,22 +325,27 @@ class BlockingChannel(Channel):
             lock.release()
 
     async def wait(self, id: str, timeout: float) -> Fields | None:
-        if not (lock := self._in_flight["wait"]).acquire(blocking=False):
+        if not (lock := self._begin("wait")):
             return self._share(lambda twin: twin.wait(id, timeout))
         deadline = time.monotonic() + timeout
 
         def poll() -> Awaitable[Statuses]:
-            return self.statuses([id], True, min(max(deadline - time.monotonic(), 0.001), POLL_S))
+            return self._poll([id], deadline - time.monotonic())
 
         try:
             while id not in (ended := await self.repeat(poll, deadline - time.monotonic())):
                 if time.monotonic() >= deadline:
-                    raise timed_out(id, timeout)
+                    raise timed_out(id, timeout, await self._details(id, LAST_LOOK_S))
             return ended[id]
         except Unavailable as error:
             raise timed_out(id, timeout) from error
         finally:
             lock.release()
+
+    def _begin(self, operation: str) -> "threading.Lock | None":
+        """Returns a lock to release afterwards, if this call is to make its own request."""
+        lock = threading.Lock() if has_green_threads() else self._in_flight[operation]
+        return lock if lock.acquire(blocking=False) else None
 
     def _share(self, call: Callable[[Channel], Awaitable[T]]) -> T:
         async def on_twin() -> T:
@@ -299,5 +360,10 @@ def unwrap(result: Fields | Error) -> Fields:
     return result
 
 
-def timed_out(id: str, timeout: float) -> TimeoutError:
-    return TimeoutError(f"job {id} has not ended within {timeout:g} s; wait again, or cancel it")
+def timed_out(id: str, timeout: float, job: Fields | None = None) -> TimeoutError:
+    if not job or has_ended(job):
+        return TimeoutError(
+            f"job {id} has not ended within {timeout:g} s; wait again, or cancel it"
+        )
+    cause = obstacle(job) or job.get("reason", {}).get("sentence") or "wait again, or cancel it"
+    return TimeoutError(f"job {id} is still {job['state']} after {timeout:g} s: {cause}")

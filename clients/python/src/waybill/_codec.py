@@ -1,38 +1,109 @@
 """Arguments, results and checkpoints as JSON."""
 
 import functools
-import inspect
-import typing
+import itertools
+import json
+import numbers
 from collections.abc import Callable
-from types import SimpleNamespace
-from typing import Any
+from pathlib import PurePath
+from typing import Any, NoReturn
 
 import msgspec
 
+from . import _models
 from ._wire import Fields
 
 ENVELOPE = "$waybill"
 CHECKPOINT_BYTES = 8 << 10
 
-
-def dump_model(value: Any) -> Any:
-    if hasattr(value, "model_dump"):
-        return value.model_dump(mode="json", by_alias=True, round_trip=True)
-    raise TypeError(f"{type(value).__name__} is not JSON; use plain data, a dataclass or a model")
+check_finite = json.JSONEncoder(allow_nan=False).encode
 
 
-def load_model(kind: Any, value: Any) -> Any:
-    if hasattr(kind, "model_validate_json"):
-        # From JSON, also a strict model takes a text for a date.
-        return kind.model_validate_json(msgspec.json.encode(value))
+class HasModel(Exception):
+    """A value needs the slower path that checks models."""
+
+
+def refuse_model(_model: Any) -> NoReturn:
+    raise HasModel
+
+
+def dumper(dump_model: Callable[[Any], Any]) -> Callable[[object], str]:
+    def simplify(value: Any) -> Any:
+        if isinstance(value, str):
+            return str.__str__(value)  # A subclass's own method may return the subclass.
+        if isinstance(value, numbers.Integral):
+            return int(value)
+        if isinstance(value, numbers.Real) and not isinstance(value, numbers.Rational):
+            return float(value)
+        if isinstance(value, PurePath):
+            return str(value)
+        if _models.is_pydantic(type(value)):
+            return dump_model(value)
+        name = type(value).__name__
+        raise TypeError(f"{name} is not JSON; use plain data, a dataclass or a model")
+
+    encode = msgspec.json.Encoder(enc_hook=simplify).encode
+
+    def dump(value: object) -> str:
+        if "null" in (text := encode(value).decode()):  # msgspec also writes that for NaN.
+            data = msgspec.to_builtins(value, enc_hook=simplify)
+            try:
+                check_finite(data)
+            except ValueError:
+                raise ValueError("NaN and infinity are not JSON; use None or a text") from None
+        return text
+
+    return dump
+
+
+dumps, dump_plain = dumper(_models.dump), dumper(refuse_model)
+
+
+def restore(kind: Any, value: Any) -> Any:
+    if _models.is_pydantic(kind):
+        return loader_of_class(kind)(msgspec.json.encode(value))
+    if isinstance(kind, type) and issubclass(kind, PurePath):
+        return kind(value)
     return value  # msgspec rejects it unless it has that type.
 
 
-encoder = msgspec.json.Encoder(enc_hook=dump_model)
+loader_of_class = functools.lru_cache(_models.loader)
 
 
-def dumps(value: object) -> str:
-    return encoder.encode(value).decode()
+class Codec:
+    """Writes and restores one parameter or result by its annotation."""
+
+    def __init__(self, name: str, annotation: Any) -> None:
+        self._name, self.annotation = name, annotation
+        if _models.needs_pydantic(annotation):
+            self._load = _models.loader(annotation)
+        else:
+            self._load = msgspec.json.Decoder(annotation, dec_hook=restore).decode
+
+    def load(self, text: bytes | msgspec.Raw) -> Any:
+        try:
+            return self._load(text)
+        except (ValueError, msgspec.DecodeError) as error:
+            raise ValueError(f"{self._name}: {error}") from error
+
+    def dump(self, value: object, keeps_unset: bool = False) -> str:
+        """A model can write what it does not read, so this finds a form that arrives unchanged."""
+        try:
+            return dump_plain(value)
+        except HasModel:
+            pass
+        for omits, by_alias in itertools.product([True] * keeps_unset + [False], [True, False]):
+            form = functools.partial(_models.dump, by_alias=by_alias, omits_unset=omits)
+            text = dumper(form)(value)
+            try:
+                _models.check_same(value, self.load(text.encode()), self._name)
+                return text
+            except ValueError as error:
+                problem = error
+        raise ValueError(
+            f"{problem}; a model must read its own JSON, so check its aliases, validators, "
+            "serializers and excluded fields, and give a union a discriminator"
+        )
 
 
 def as_json(text: str | None) -> str:
@@ -60,7 +131,8 @@ class Checkpoint:
 
     def text(self) -> str:
         if self.state or self._is_envelope():
-            return dumps({ENVELOPE: self.state, "value": msgspec.Raw(self.value)})
+            envelope = {ENVELOPE: self.state, "value": msgspec.Raw(self.value)}
+            return msgspec.json.encode(envelope).decode()
         return self.value
 
     def set(self, value: object) -> None:
@@ -74,56 +146,3 @@ class Checkpoint:
 
     def _is_envelope(self) -> bool:
         return ENVELOPE in self.value and isinstance(it := self.load(), dict) and ENVELOPE in it
-
-
-class Signature:
-    """The parameters of a function after its first, and its result."""
-
-    def __init__(self, function: Callable[..., Any]) -> None:
-        whole = inspect.signature(function)
-        parameters = list(whole.parameters.values())
-        if not parameters or parameters[0].kind > inspect.Parameter.POSITIONAL_OR_KEYWORD:
-            raise TypeError("a job's function needs a first parameter `job: waybill.Job`")
-        self._parameters = {it.name: it for it in parameters[1:]}
-        self._signature = whole.replace(parameters=parameters[1:])
-        self._globals = getattr(inspect.unwrap(function), "__globals__", {})
-        self._positional, self._required = [], set()
-        for name, it in self._parameters.items():
-            if it.kind is it.POSITIONAL_OR_KEYWORD:
-                self._positional.append(name)
-            elif it.kind is not it.KEYWORD_ONLY:
-                raise TypeError(f"arguments travel by name, so `{it}` must be a named parameter")
-            if it.default is it.empty:
-                self._required.add(name)
-
-    def bind(self, args: tuple[Any, ...], kwargs: Fields) -> Fields:
-        named = dict(zip(self._positional, args, strict=False), **kwargs)
-        has_all = len(named) == len(args) + len(kwargs)
-        if not (has_all and self._required <= named.keys() <= self._parameters.keys()):
-            self._signature.bind(*args, **kwargs)  # It is slow, but has Python's usual errors.
-        return named
-
-    def load_arguments(self, body: str) -> Fields:
-        fields = msgspec.structs.asdict(self.arguments.decode(body))
-        return {name: value for name, value in fields.items() if value is not msgspec.UNSET}
-
-    # Both are lazy, since an annotation may name a class that is defined further down.
-    @functools.cached_property
-    def arguments(self) -> msgspec.json.Decoder[Any]:
-        fields = []
-        for name, it in self._parameters.items():
-            default = msgspec.NODEFAULT if name in self._required else msgspec.UNSET
-            fields.append((name, self._resolve(it.annotation), default))
-        kind = msgspec.defstruct("Arguments", fields, kw_only=True, forbid_unknown_fields=True)
-        return msgspec.json.Decoder(kind, dec_hook=load_model)
-
-    @functools.cached_property
-    def result(self) -> msgspec.json.Decoder[Any]:
-        kind = self._resolve(self._signature.return_annotation)
-        return msgspec.json.Decoder(kind, dec_hook=load_model)
-
-    def _resolve(self, annotation: Any) -> Any:
-        if annotation is inspect.Signature.empty:
-            return Any
-        holder = SimpleNamespace(__annotations__={"it": annotation})
-        return typing.get_type_hints(holder, self._globals, include_extras=True)["it"]

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast
 from . import _trace
 from ._channel import Channel, QueueSpec
 from ._client import Client
-from ._codec import Signature, dumps
 from ._outcomes import Fail
 from ._run import Run
+from ._signature import Signature
 from ._transport import block
 from ._wire import Duration, Fields, check_name, millis, present
 
@@ -30,9 +30,9 @@ ID_BYTES = 512
 class Call(Generic[R]):
     """A job that is not sent yet, for `Job.gather` and `Queue.schedule`."""
 
-    def __init__(self, function: Function[..., R], arguments: Fields) -> None:
+    def __init__(self, function: Function[..., R], body: str) -> None:
         self._function = function
-        self._message = function._fields | {"body": dumps(arguments)}
+        self._message = function._fields | {"body": body}
 
 
 class Function(Generic[P, R]):
@@ -44,7 +44,7 @@ class Function(Generic[P, R]):
         functools.update_wrapper(self, handler, updated=())
         self._client, self._queue, self._handler = client, queue, handler
         self._name = check_name(name)
-        self._signature = Signature(handler)
+        self._signature = Signature(handler, name)
         self._is_async = inspect.iscoroutinefunction(handler)
         self._fields: Fields = {"tag": name}
 
@@ -65,7 +65,7 @@ class Function(Generic[P, R]):
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Describes a job for a join or a schedule, and sends nothing."""
-        return Call(self, self._signature.bind(args, kwargs))
+        return Call(self, self._signature.dump_arguments(args, kwargs))
 
     def get(self, id: str) -> Run[R]:
         """Returns the job with this id, without asking the server."""
@@ -84,6 +84,8 @@ class Function(Generic[P, R]):
     ) -> F:
         """Returns a copy whose jobs have these options.
 
+        All functions of a queue share its ids and unique keys.
+
         Args:
             priority: From 0 to 9, by default 5. Higher ones go first.
             tenant: Tenants get fair shares of the workers.
@@ -95,6 +97,7 @@ class Function(Generic[P, R]):
         """
         if priority is not None and priority not in range(10):
             raise ValueError(f"priority must be from 0 to 9, not {priority!r}")
+        check_texts(tenant=tenant, unique_key=unique_key, order_key=order_key)
         fields = self._fields | present(
             priority=priority, tenant=tenant, uniqueKey=unique_key, messageGroup=order_key
         )
@@ -110,7 +113,7 @@ class Function(Generic[P, R]):
         return self._client._channel(self._queue, is_blocking)
 
     def _message(self, args: tuple[Any, ...], kwargs: Fields) -> Fields:
-        message = self._fields | {"body": dumps(self._signature.bind(args, kwargs))}
+        message = self._fields | {"body": self._signature.dump_arguments(args, kwargs)}
         if trace := _trace.current():
             message["properties"] = trace
         return message
@@ -132,9 +135,23 @@ class AsyncFunction(Function[P, R]):
         ) -> Coroutine[Any, Any, R]: ...
 
 
+def check_call(call: object) -> None:
+    if not isinstance(call, Call):
+        raise TypeError(f"expected function.call(...), not {call!r}")
+
+
+def check_texts(**options: object) -> None:
+    for name, value in options.items():
+        if value is not None and not isinstance(value, str):
+            raise TypeError(f"{name} must be a str, not {type(value).__name__}; use str(...)")
+
+
 def check_id(id: str) -> str:
     """An invalid id would fail the other callers of a shared wait."""
-    if not (id.strip() and id.isprintable() and "," not in id and len(id.encode()) <= ID_BYTES):
+    check_texts(id=id)
+    if not (
+        id and id.strip() and id.isprintable() and "," not in id and len(id.encode()) <= ID_BYTES
+    ):
         raise ValueError(f"a job's id must be 1 to {ID_BYTES} bytes of text without a comma")
     return id
 

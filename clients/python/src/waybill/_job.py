@@ -1,19 +1,20 @@
 """A job as its function sees it."""
 
 import asyncio
+import functools
 import inspect
 from collections.abc import Iterable
 from datetime import datetime
 from typing import Any, Literal, TypeVar
 
 from . import _join
-from ._codec import Checkpoint, dumps
+from ._codec import Checkpoint
 from ._delivery import Delivery
-from ._function import Call
+from ._function import Call, check_call
 from ._outcomes import Stopped, describe
 from ._run import EndedRun, Run
 from ._transport import block
-from ._wire import Fields, check_name, printable
+from ._wire import Fields, check_name, log, printable
 
 R = TypeVar("R")
 StopReason = Literal["cancelled", "timeout", "lost", "shutdown"]
@@ -68,6 +69,8 @@ class Job:
         """Reports a fraction from 0 to 1 and a line of text, in the background."""
         if self._delivery:
             fraction = None if fraction is None else float(fraction)
+            if fraction is not None and not 0 <= round(fraction, 2) <= 1:
+                warn_of_range(self._delivery.message["tag"])
             self._delivery.report_progress({"fraction": fraction, "text": printable(text[:256])})
 
     def gather(self, name: str, calls: Iterable[Call[R]]) -> list[Run[R]]:
@@ -90,6 +93,8 @@ class Job:
 
     async def _gather(self, name: str, calls: list[Call[R]], is_blocking: bool) -> list[Run[R]]:
         ids = _join.child_ids(self.id, check_name(name), len(calls))
+        for call in calls:
+            check_call(call)
         _join.check(calls)
         children = dict(zip(ids, calls, strict=True))
         if self._delivery and calls:
@@ -105,6 +110,12 @@ class Job:
         try:
             if inspect.iscoroutine(result := call._function._bind(child, call._message["body"])()):
                 result = asyncio.run(result) if is_blocking else await result
-            return end | {"state": "succeeded", "result": dumps(result)}
+            text = call._function._signature.result.dump(result)
+            return end | {"state": "succeeded", "result": text}
         except Exception as error:
             return end | {"state": "failed", "error": describe(error)}
+
+
+@functools.cache  # once for each function
+def warn_of_range(function: str) -> None:
+    log.warning("%s reports progress outside 0 to 1; divide a percentage by 100", function)

@@ -51,12 +51,14 @@ class Join:
 
     async def run(self, save: Callable[[], Awaitable[None]]) -> Statuses:
         """Returns the end of every child, or raises `Waiting`."""
+        problem = ""
         try:
             await self._send(save)
             if await self._read(self._state["ended"], results=False) is not None:
                 if ends := await self._read(0, results=True):
                     return ends
         except Unavailable as error:
+            problem = f"; {error}"
             log.warning(
                 "cannot join job %s: %s; retrying", self._parent.message["messageId"], error
             )
@@ -64,7 +66,8 @@ class Join:
         waited = time.time() - self._state["since"] / 1000
         waiting = Waiting(min(max(waited if self._is_queued else waited / 10, 1), 60))
         ended, count = self._ended_count, len(self._ids)
-        waiting._nack["progress"] = {"fraction": ended / count, "text": f"{ended} of {count}"}
+        text = f"{ended} of {count}{problem}"[:256]
+        waiting._nack["progress"] = {"fraction": ended / count, "text": text}
         waiting._nack["checkpoint"] = self._parent.checkpoint.text()
         raise waiting
 

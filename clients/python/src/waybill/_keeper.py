@@ -5,6 +5,7 @@ It prints each event as a line of JSON, and ends with its parent.
 
 import contextlib
 import os
+import select
 import sys
 import time
 from threading import Thread
@@ -27,9 +28,10 @@ def main() -> None:
     transport = Transport(endpoint, is_blocking=True)
     os.set_blocking(1, False)
     Thread(target=open_streams, args=(transport, path, encode(fields)), daemon=True).start()
-    # A pipe would not show the parent's death, because a process that a job forks inherits it.
-    while os.getppid() == parent:
-        time.sleep(0.1)
+    # The input ends at an exec, which keeps the parent's id. It need not end at the parent's death,
+    # because a process that a job forks inherits the pipe.
+    while os.getppid() == parent and not select.select([0], [], [], 0.1)[0]:
+        pass
     os._exit(0)
 
 

@@ -12,7 +12,7 @@ from . import _client
 from ._attempt import Registry
 from ._channel import QueueSpec
 from ._client import Client
-from ._function import AsyncFunction, Call, Function
+from ._function import AsyncFunction, Call, Function, check_call
 from ._job import Job
 from ._schedule import Missed, Overlap, Schedule
 from ._threads import Threads
@@ -107,6 +107,8 @@ class Queue:
         """
         if handler is None:
             return functools.partial(self.job, name=name)
+        if not callable(handler):
+            raise TypeError(f"expected a function; for a name, use @queue.job(name={handler!r})")
         name = handler.__name__ if name is None else name
         # A notebook may define the same function again.
         if (other := self._registry.functions.get(name)) and origin(other) != origin(handler):
@@ -134,6 +136,7 @@ class Queue:
             missed: Which times run after a pause: the "latest", "all" up to 100, or "none".
             name: Tells several schedules of one function apart.
         """
+        check_call(call)
         name = check_name(call._function._name if name is None else name)
         if (queue := call._function._queue.name) != self._spec.name:
             raise ValueError(f"the function belongs to queue {queue}; schedule it there")

@@ -7,8 +7,6 @@ import math
 from collections.abc import AsyncGenerator, Generator
 from typing import TYPE_CHECKING, Generic, TypeVar, cast
 
-import msgspec
-
 from . import _join
 from ._codec import as_json
 from ._errors import Error, JobFailed, JobNotFound, Rejected
@@ -100,10 +98,10 @@ class Run(Generic[R]):
         return job
 
     def _read_result(self, end: Fields | None) -> R:
-        job, decoder = self._found(end), self._function._signature.result
+        job, codec = self._found(end), self._function._signature.result
         if job["state"] != "succeeded":
             raise JobFailed(read_status(job))
-        if decoder.type is type(None):
+        if codec.annotation is type(None):
             return cast(R, None)
         if job.get("detailsHidden"):
             group = self._function._queue.name
@@ -111,8 +109,8 @@ class Run(Generic[R]):
         if "endedAt" not in job:
             raise JobNotFound(f"job {self.id} has succeeded, but its result is no longer stored")
         try:
-            return cast(R, decoder.decode(as_json(job.get("result", job.get("resultBase64")))))
-        except msgspec.DecodeError as error:
+            return cast(R, codec.load(as_json(job.get("result", job.get("resultBase64"))).encode()))
+        except ValueError as error:
             name = self._function._name
             raise Error(f"the result of {self.id} differs from {name}'s type: {error}") from error
 

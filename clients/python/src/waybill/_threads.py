@@ -1,5 +1,6 @@
 """Bridges between threads and event loops."""
 
+import _thread
 import asyncio
 import contextlib
 import contextvars
@@ -7,12 +8,18 @@ import os
 import queue
 import threading
 from collections.abc import Callable, Coroutine
+from types import BuiltinFunctionType
 from typing import Any, TypeVar
 
 T = TypeVar("T")
 
 # By process id, because a forked child has no thread that runs its parent's loop.
 shared_loops: dict[int, asyncio.AbstractEventLoop] = {}
+
+
+def has_green_threads() -> bool:
+    """Under gevent, an event loop on any thread makes the code of all threads look asynchronous."""
+    return not isinstance(_thread.get_ident, BuiltinFunctionType)
 
 
 def on_shared_loop(call: Coroutine[Any, Any, T]) -> T:
@@ -45,6 +52,7 @@ class Threads:
     def __init__(self, uses_caller: bool = False) -> None:
         self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._idle = int(uses_caller)
+        self.busy: set[int] = set()
 
     async def run(self, function: Callable[[], Any]) -> tuple[Any, BaseException | None]:
         """Returns the result and the error, since no future can carry a `StopIteration`."""
@@ -58,7 +66,7 @@ class Threads:
 
         def call() -> None:
             try:
-                notify(loop, finish, context.run(function), None)
+                notify(loop, finish, context.run(self._call, function), None)
             except BaseException as error:
                 is_main = threading.current_thread() is threading.main_thread()
                 if is_main and isinstance(error, KeyboardInterrupt):
@@ -79,3 +87,10 @@ class Threads:
 
     def close(self) -> None:
         self._calls.put(None)
+
+    def _call(self, function: Callable[[], T]) -> T:
+        self.busy.add(threading.get_ident())
+        try:
+            return function()
+        finally:
+            self.busy.discard(threading.get_ident())

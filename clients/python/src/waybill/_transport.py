@@ -59,6 +59,7 @@ class Transport:
         self.endpoint, self.is_blocking = endpoint, is_blocking
         self._idle: list[Connection] = []
         self._warned_at = -math.inf
+        self._has_responded = False
 
     async def call(self, method: str, path: str, body: bytes = b"", timeout: float = 0) -> Fields:
         """Makes one try of a call."""
@@ -88,6 +89,7 @@ class Transport:
             while True:
                 # The parser cannot wait for the rest of an event.
                 while connection.status == 200 and b"\n\n" in connection.body:
+                    self._has_responded = True
                     whole, end, connection.body = connection.body.rpartition(b"\n\n")
                     for event in sseclient.SSEClient([bytes(whole + end)]).events():
                         yield event.event, decode(event.data)
@@ -101,11 +103,17 @@ class Transport:
         finally:
             connection.close()
 
-    async def pause(self, error: Unavailable, since: float, patience: float = math.inf) -> None:
-        """Waits before the next try of a call, or raises the error if its time is up."""
+    async def pause(
+        self,
+        error: Unavailable,
+        since: float,
+        patience: float = math.inf,
+        final: Error | None = None,
+    ) -> None:
+        """Waits before the next try of a call, or raises `final` or the error if its time is up."""
         now = time.monotonic()
         if now - since >= patience:
-            raise error
+            raise final or error
         if now - since > 1 and now - self._warned_at > 10:
             self._warned_at = now
             log.warning("%s; retrying", error)
@@ -161,6 +169,7 @@ class Transport:
         return f"{head}content-length: {len(body)}\r\n\r\n".encode() + body
 
     def _response(self, connection: Connection) -> Fields:
+        self._has_responded = True
         try:
             response = decode(connection.body)
             if connection.status == 200:
@@ -168,12 +177,14 @@ class Transport:
             error = read_error(response["error"], connection.status)
         except (msgspec.DecodeError, LookupError, TypeError):
             message = (
-                f"status {connection.status} from {self.endpoint} is not Waybill's response; "
-                f"check the endpoint and any proxy: {bytes(connection.body[:200])!r}"
+                f"status {connection.status} from {self.endpoint} is not from Waybill's job API; "
+                "check the endpoint, whose port is 8081 by default, and any proxy: "
+                f"{bytes(connection.body[:200])!r}"
             )
             error = read_error({"code": "", "message": message}, connection.status)
         raise error
 
     def _broken(self, error: OSError) -> Unavailable:
         self.close()  # The idle connections have probably broken too.
-        return Unavailable(f"no response from {self.endpoint}: {error}")
+        advice = "" if self._has_responded else "; check TLS and the port, which is 8081 by default"
+        return Unavailable(f"no response from {self.endpoint}: {error}{advice}")

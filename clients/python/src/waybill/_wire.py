@@ -45,8 +45,22 @@ def has_ended(job: Fields | None) -> bool:
     return job is None or job["state"] not in ("scheduled", "waiting", "running", "retrying")
 
 
+def obstacle(job: Fields) -> str:
+    """Says what keeps an unfinished job from its end, if that looks like a mistake."""
+    if job.get("reason", {}).get("reason") == "no_consumer":
+        return f"no worker is connected to queue {job['topic']}; start one, or check that name"
+    if job["state"] == "retrying" and '"unknownSince"' in job.get("checkpoint", ""):
+        return "no worker has had its function; deploy one, or check the function's name"
+    if job["state"] == "retrying" and job.get("error"):
+        return f"its last attempt has failed with {job['error'].splitlines()[0]}"
+    return ""
+
+
 def seconds(duration: Duration) -> float:
-    return max(duration.total_seconds() if isinstance(duration, timedelta) else duration, 0)
+    try:
+        return max(duration.total_seconds() if isinstance(duration, timedelta) else duration, 0)
+    except TypeError:
+        raise TypeError(f"a duration is seconds or a timedelta, not {duration!r}") from None
 
 
 def millis(duration: Duration | None) -> int | None:

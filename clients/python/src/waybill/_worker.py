@@ -1,26 +1,25 @@
 """Receives as many jobs as can begin, and stops cleanly. All of it runs on one event loop."""
 
 import asyncio
-import contextlib
 import functools
+import logging
 import math
-import os
-import signal
 import threading
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any
 
 from msgspec.json import encode
 
-from ._attempt import Attempt, Registry
+from . import _signals
+from ._attempt import Attempt, Outcome, Registry
 from ._channel import POLL_S, Channel
 from ._delivery import Delivery
 from ._errors import Rejected
 from ._job import StopReason
 from ._outcomes import Snooze, nack_for
 from ._session import Session
-from ._threads import Threads, notify
+from ._threads import Threads, has_green_threads, notify
 from ._wire import Fields, log
 
 # The most that the server puts into one response.
@@ -28,6 +27,7 @@ RECEIVE_JOBS = 32
 RECEIVERS_MAX = 8
 STOP_GRACE_S, BEFORE_END_S = 10, 15
 EARLY_STOPS_MAX = 1000
+SLOW_OUTCOME_S, SLOW_OUTCOMES_MAX = 1, 1000
 
 
 class Worker:
@@ -46,13 +46,14 @@ class Worker:
         if not registry.functions:
             raise ValueError(f"queue {channel.queue.name} has no functions; import them first")
         for function in registry.functions.values():
-            _ = function._signature.arguments  # A bad annotation must not fail a whole backlog.
+            # A bad annotation must not fail a whole backlog.
+            _ = function._signature.arguments, function._signature.result
         self.loop = asyncio.get_running_loop()
         self._channel, self._registry, self._threads = channel, registry, threads
         self._concurrency, self._drain_timeout = concurrency, drain_timeout
         self._session = Session(channel, concurrency)
         self._free, self._has_room = concurrency, asyncio.Event()
-        self._overlapping_acks = asyncio.Semaphore(concurrency)
+        self._unanswered = 0
         self._attempts: dict[str, Attempt] = {}
         self._early_stops: dict[str, StopReason] = {}
         self._tasks: set[asyncio.Task[None]] = set()
@@ -107,7 +108,9 @@ class Worker:
 
     async def _start(self) -> None:
         await self._open(math.inf)
-        log.info("worker %s works on queue %s", self._session.name, self._channel.queue.name)
+        # Python shows only warnings until an application configures its logging.
+        level = logging.INFO if log.hasHandlers() else logging.WARNING
+        log.log(level, "worker %s works on queue %s", self._session.name, self._channel.queue.name)
         for schedule in self._registry.schedules.values():
             self._spawn(schedule.keep_planned(self._channel))
         for _ in range(min(math.ceil(self._concurrency / RECEIVE_JOBS), RECEIVERS_MAX)):
@@ -135,22 +138,37 @@ class Worker:
         try:
             if self._is_draining:
                 await attempt.report("nack", nack_for(Snooze(0)))
-            elif not (outcome := await attempt.run(self._registry, self._threads)):
-                pass
-            elif outcome[0] == "ack":
-                # The next receive need not wait for the disk. The ack is still written first.
-                async with self._overlapping_acks:
-                    self.loop.call_soon(self._release, 1)
-                    await attempt.report(*outcome)
-            else:
-                # The server must know of a failure before it gives this worker another job.
-                await attempt.report(*outcome)
-                self._release(1)
+            elif outcome := await attempt.run(self._registry, self._threads):
+                await self._report(attempt, outcome)
         finally:
             if self._attempts.get(name := attempt.delivery.message["delivery"]) is attempt:
                 del self._attempts[name]
-            if self._is_draining and not self._attempts:
-                self._has_ended.set()
+            self._end_if_drained()
+
+    async def _report(self, attempt: Attempt, outcome: Outcome) -> None:
+        """Sends an outcome at once, and frees the job's slot at the latest with the response."""
+        slots, timer = 1, None
+
+        def release() -> None:
+            nonlocal slots
+            self._release(slots)
+            slots = 0
+
+        if outcome[0] == "ack" and self._unanswered < self._concurrency:
+            # The next receive need not wait for the disk. The ack is still written first.
+            self.loop.call_soon(release)
+        elif self._unanswered < self._concurrency + SLOW_OUTCOMES_MAX:
+            # The server should know of a failure before it gives this worker another job, but a
+            # broker that is down must not keep the worker from the jobs of the others.
+            timer = self.loop.call_later(SLOW_OUTCOME_S, release)
+        self._unanswered += 1
+        try:
+            await attempt.report(*outcome)
+            release()
+        finally:
+            self._unanswered -= 1
+            if timer:
+                timer.cancel()
 
     def _release(self, count: int) -> None:
         if count:
@@ -160,6 +178,7 @@ class Worker:
     def _on_event(self, event: str, data: Fields) -> None:
         if event == "stop" and (attempt := self._attempts.get(data["delivery"])):
             attempt.stop(data["reason"])
+            self.loop.call_later(STOP_GRACE_S, self._check_stopped, attempt)
         elif event == "stop":
             # After a job has blocked the interpreter, a stop can overtake its delivery.
             self._early_stops[data["delivery"]] = data["reason"]
@@ -174,8 +193,22 @@ class Worker:
         if not self._is_draining and self._drain_timeout is not None:
             self.loop.call_later(self._drain_timeout, self._stop_jobs)
         self._is_draining = True
-        if not self._attempts:
+        self._end_if_drained()
+
+    def _end_if_drained(self) -> None:
+        if self._is_draining and all(it.is_hung for it in self._attempts.values()):
             self._has_ended.set()
+
+    def _check_stopped(self, attempt: Attempt) -> None:
+        if not (attempt.delivery.is_over or attempt.is_hung):
+            attempt.is_hung = True
+            log.warning(
+                "%s ignores its stop (%s), and counts towards the concurrency until it returns; "
+                "let it read job.stopping, or restart this worker",
+                attempt,
+                attempt.job.stopping,
+            )
+            self._end_if_drained()
 
     def _stop_jobs(self) -> None:
         self._drain()
@@ -235,10 +268,16 @@ class Drainer(Worker):
 def run_blocking(create: Callable[[Threads], Worker], uses_caller: bool, has_signals: bool) -> None:
     """Runs a worker's loop on another thread, so that the calling one is free for a job."""
     threads, started, ended = Threads(uses_caller), Future[Worker](), Future[None]()
+    signals = _signals.Signals(threads)
+    if has_green_threads():
+        log.warning("under gevent, jobs look asynchronous to Django; run workers without its patch")
 
     async def work() -> None:
         started.set_result(worker := create(threads))
-        await worker.run()
+        try:
+            await worker.run()
+        finally:
+            signals.end_job()
 
     def run_loop() -> None:
         try:
@@ -249,41 +288,15 @@ def run_blocking(create: Callable[[Threads], Worker], uses_caller: bool, has_sig
 
     threading.Thread(target=run_loop, name="waybill-worker", daemon=True).start()
     worker = started.result()
-    interrupt = functools.partial(notify, worker.loop, worker.interrupt)
     has_signals &= threading.current_thread() is threading.main_thread()
     try:
-        with on_signals(interrupt) if has_signals else contextlib.nullcontext():
-            if uses_caller:
-                threads.serve()
-            ended.result()
+        if has_signals:
+            signals.install(functools.partial(notify, worker.loop, worker.interrupt))
+        if uses_caller:
+            threads.serve()
+        ended.result()
     finally:
+        if has_signals:
+            _signals.restore()
         notify(worker.loop, worker.abort)
         ended.exception()
-
-
-@contextlib.contextmanager
-def on_signals(interrupt: Callable[[], None]) -> Iterator[None]:
-    """Handles SIGTERM and Ctrl-C twice. A third one has its usual effect."""
-    previous = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGINT)}
-    pid, count = os.getpid(), 0
-
-    def restore() -> None:
-        for number, handler in previous.items():
-            signal.signal(number, signal.SIG_DFL if handler is None else handler)
-
-    def handle(number: int, _frame: object) -> None:
-        nonlocal count
-        count += 1
-        # A process that a job has forked inherits this handler, and must still be terminable.
-        if count > 2 or os.getpid() != pid:
-            restore()
-            signal.raise_signal(number)
-        else:
-            interrupt()
-
-    for number in previous:
-        signal.signal(number, handle)
-    try:
-        yield
-    finally:
-        restore()
