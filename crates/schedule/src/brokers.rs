@@ -47,11 +47,12 @@ impl Cutoff {
 
     /// Returns whether a job of this level and share can only be the first of its batch.
     ///
-    /// `served` has the shares of the batch's keys, whose next jobs may be on other brokers.
+    /// `current` has the present shares of the keys that this broker knows, among them all of the
+    /// batch. The smallest share at the start of the pop stands in for the other keys.
     #[must_use]
-    pub fn ends_batch(&self, level: u32, share: u64, served: &BTreeMap<u64, u64>) -> bool {
-        let continued = served.iter().filter(|(key, _)| self.oldest.contains_key(key));
-        self.level == level && continued.map(|(_, it)| *it).chain(self.share).any(|it| it < share)
+    pub fn ends_batch(&self, level: u32, share: u64, current: &BTreeMap<u64, u64>) -> bool {
+        let offered = self.oldest.keys().filter_map(|key| current.get(key).copied().or(self.share));
+        self.level == level && offered.min().or(self.share).is_some_and(|least| least < share)
     }
 }
 
@@ -138,6 +139,15 @@ mod tests {
         };
         assert_eq!(steps(100), [('c', 2), ('a', 0), ('c', 0)]);
         assert_eq!(steps(0), [('a', 7), ('c', 0), ('a', 0)]);
+    }
+
+    #[test]
+    fn a_batch_goes_on_while_no_key_of_another_broker_has_a_smaller_share() {
+        let oldest = [(1, Age::default()), (2, Age::default())].into();
+        let before = Cutoff { level: 0, share: Some(3), oldest };
+        assert!(!before.ends_batch(0, 5, &[(1, 5), (2, 6)].into()));
+        assert!(before.ends_batch(0, 5, &[(1, 5), (2, 4)].into()));
+        assert!(before.ends_batch(0, 5, &[(1, 5)].into()), "the other key may have 3");
     }
 
     #[test]

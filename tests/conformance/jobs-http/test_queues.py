@@ -301,6 +301,10 @@ def test_three_brokers(stack: contextlib.ExitStack, folder: Path) -> None:
         list(pool.map(lambda retries: put(queue.sidecar, "raced", retries=retries), range(4)))
     assert len({str(command(it, "queue describe raced")) for it in cluster.brokers}) == 1
     assert queue.counts() == {"waiting": 30}
+    for verb in (["pause"], ["delete", "--dry-run"]):
+        for option in ("--broker", "--cluster"):
+            done = attempt(WAYBILL, "queue", *verb, "raced", option, absent.address)
+            assert (done.returncode, "only one broker" in done.stderr) == (0, option == "--broker")
 
     absent.server.kill()
     assert not put(queue.sidecar, "q")["created"]
@@ -320,3 +324,55 @@ def test_three_brokers(stack: contextlib.ExitStack, folder: Path) -> None:
     assert command(absent, "queue describe late")["settings"]["retries"] == 9
     assert repeats([insist(name) for name in names]) == names
     assert queue.counts() == {"waiting": 31}
+
+
+def test_commands_speak_of_jobs(cluster: Cluster) -> None:
+    """They name the function and the exception, and their advice fits a job queue."""
+    queue, (broker,) = JobQueue(cluster, "shop"), cluster.brokers
+
+    def says(line: str) -> str:
+        done = attempt(WAYBILL, *line.split())
+        return done.stdout + done.stderr
+
+    admin, client = f"--broker {broker.address}", f"--endpoint {queue.sidecar.address}"
+    outcomes: dict[str, tuple[str, dict[str, Any]]] = {
+        "charge": ("nack", {"retry": False, "error": 'Traceback:\n  File "a.py"\nKeyError: 1'}),
+        "mail": ("ack", {}),
+        "poll": ("nack", {"count": False, "delayMs": 3_600_000}),
+    }
+    for tag, (verb, fields) in outcomes.items():
+        queue.send(tag=tag, messageId=tag[0])
+        queue.report(verb, queue.receive()[0], **fields)
+    table = says(f"job list --queue shop --state failed --tag charge {admin}")
+    assert "charge" in table and "KeyError: 1" in table and "a.py" not in table
+    assert not command(broker, "job list --queue shop --state failed --tag mail")["jobs"]
+    status = says(f"job status --queue shop --id p {client}")
+    assert "tag        poll" in status and "snoozed" in status
+    assert "job redrive" in says(f"job retry --queue shop --error KeyError {admin}")
+    for line in (f"list {admin}", f"redrive --all {admin}", f"cancel --id p {admin}"):
+        assert "job queue shp does not exist" in says(f"job {line} --queue shp")
+    assert "queue list" in says(f"job status --queue shp --id p {client}")
+    assert "group list" in says(f"job list --topic shop --group shp {admin}")
+    unordered = says(f"job send --queue shop --body x --message-group m {client}")
+    assert "is not ordered" in unordered and "topic" not in unordered
+    delayed = {"body": "x", "messageGroup": "m", "delayMs": DAY_MS}
+    assert "is not ordered" in queue.sidecar.call(queue.messages, delayed, 400)["error"]["message"]
+    ordered = JobQueue(cluster, "steps", ordered=True)
+    assert "is ordered" in ordered.send_list([{"body": "x", "priority": 1}])[0]["error"]["message"]
+    assert codes(ordered.send_list([delayed])) == ["OK"]
+    # The result, and after it the dead letter, has the tag of a job whose message is gone.
+    cluster.admin("topic purge shop --yes")
+    assert queue.status("m")["tag"] == "mail"
+    cluster.admin("topic purge %RESULT%shop --yes")
+    assert queue.status("c")["tag"] == "charge"
+
+
+@pytest.mark.parametrize("tenants", [1, 3])
+def test_fair_shares_on_three_brokers_leave_batches_whole(
+    stack: contextlib.ExitStack, folder: Path, tenants: int
+) -> None:
+    queue = JobQueue(Peers(stack, folder, **FIRST_USE), "q")
+    for _ in range(6):
+        queue.send_list([{"body": "x", "tenant": f"t{it % tenants}"} for it in range(30)])
+    got = [job["properties"]["tenant"] for job in queue.receive(max=12)]
+    assert [got.count(f"t{it}") for it in range(tenants)] == [12 // tenants] * tenants

@@ -187,9 +187,10 @@ impl Group {
             else {
                 break;
             };
-            let served = batch.iter().map(|it| self.head(it));
-            let served = served.filter_map(|it| Some((it.key, usage.share(&it)?))).collect();
-            if !batch.is_empty() && before.ends_batch(job.level, share, &served) {
+            let line = self.line(broker, topic, order, &usage);
+            let known = batch.iter().chain(line.iter().map(|(it, _)| it)).map(|it| self.head(it));
+            let current = known.filter_map(|it| Some((it.key, usage.share(&it)?))).collect();
+            if !batch.is_empty() && before.ends_batch(job.level, share, &current) {
                 break;
             }
             self.waiting.retain(|other| *other != job);

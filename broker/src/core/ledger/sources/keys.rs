@@ -90,23 +90,22 @@ impl WorkSource for KeySource {
 
     fn offer(&mut self, ledger: &mut Ledger, picker: &mut Picker<'_>, _queues: Range<u32>) {
         let Some(shares) = ledger.shares.as_deref_mut() else { return };
-        let mut served = BTreeMap::new();
+        let offered = picker.allowance.before.oldest.keys();
+        let mut current: BTreeMap<_, _> =
+            offered.filter_map(|key| offered_share(shares, picker, *key)).collect();
         let mut passed = BTreeSet::new();
         while picker.wants_more()
             && passed.len() < picker.request.scan_max
             && let Some(NextKey { key, share }) = next_key(shares, picker, &passed)
         {
             if picker.load.granted > 0
-                && picker.allowance.before.ends_batch(picker.level, share, &served)
+                && picker.allowance.before.ends_batch(picker.level, share, &current)
             {
                 picker.stop();
             } else if !offer_key(&mut ledger.queues, shares, picker, key) {
                 passed.insert(key);
-            } else if picker.cutoff(key).is_some()
-                && let Some(here) = shares.get(key)
-            {
-                let leases = picker.allowance.leases_of_key(key, here.leases);
-                served.insert(key, share_of(leases, here.weight));
+            } else {
+                current.extend(offered_share(shares, picker, key));
             }
         }
         // The ranking leaves out the keys that have reached their limit in this ledger alone.
@@ -117,6 +116,13 @@ impl WorkSource for KeySource {
             picker.batch.note(reason);
         }
     }
+}
+
+/// Returns a key with its share, if this ledger knows it and another broker offers it at this level.
+fn offered_share(shares: &Shares, picker: &Picker<'_>, key: u64) -> Option<(u64, u64)> {
+    picker.cutoff(key)?;
+    let here = shares.get(key)?;
+    Some((key, share_of(picker.allowance.leases_of_key(key, here.leases), here.weight)))
 }
 
 impl WorkView for KeySource {
