@@ -52,9 +52,10 @@ impl Problem {
             Self::MessageIdBlank | Self::MessageIdControl => Code::IllegalMessageId,
             Self::DeliveryTooFar(_) => Code::IllegalDeliveryTime,
             Self::TransactionIdBlank | Self::TransactionId(_) => Code::InvalidTransactionId,
-            Self::TypeConflict { .. } | Self::TransactionDelayed => {
-                Code::MessagePropertyConflictWithType
-            }
+            Self::TypeConflict { .. }
+            | Self::QueueUnordered
+            | Self::QueueOrdered
+            | Self::TransactionDelayed => Code::MessagePropertyConflictWithType,
             Self::NoReadableQueue => Code::Forbidden,
 
             Self::InvisibleTooShort(_) | Self::InvisibleTooLong(_) => Code::IllegalInvisibleTime,

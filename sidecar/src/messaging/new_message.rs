@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use bytes::Bytes;
 use waybill_protocol::expiry::{DEADLINE, parse_deadline};
 use waybill_protocol::group_settings::Attributes;
-use waybill_protocol::internal::job_queue::DELAY_MAX_MS;
+use waybill_protocol::internal::job_queue::{DELAY_MAX_MS, is_queue_topic};
 use waybill_protocol::job::TRACESTATE;
 use waybill_protocol::message::{properties, properties::PropertyError, sys_flag};
 use waybill_protocol::topic::MessageType as TopicType;
@@ -191,6 +191,8 @@ pub(super) fn check_types_against(
             && default_priority(attributes).is_some()
     };
     match types.into_iter().find(|actual| !fits(*actual) && !has_level(*actual)) {
+        Some(TopicType::Fifo) if is_queue_topic(attributes) => Err(Problem::QueueUnordered),
+        Some(TopicType::Priority) if is_queue_topic(attributes) => Err(Problem::QueueOrdered),
         Some(actual) => {
             Err(Problem::TypeConflict { expected: expected.as_str(), actual: actual.as_str() })
         }

@@ -124,6 +124,13 @@ pub enum Problem {
         "TopicMessageType validate failed, the expected type is {expected}, but actual type is {actual}"
     )]
     TypeConflict { expected: &'static str, actual: &'static str },
+    #[error(
+        "this job queue is not ordered, so a job cannot have a message group (an order key); \
+         leave it out, or create another job queue with the setting `ordered`"
+    )]
+    QueueUnordered,
+    #[error("this job queue is ordered, so a job cannot have a priority; leave it out")]
+    QueueOrdered,
     #[error("no readable queue")]
     NoReadableQueue,
 

@@ -77,6 +77,11 @@ impl Messaging {
 
         // Such a message selects its queue, or needs its own recall handle or transaction id.
         let one_by_one = messages.iter().any(|message| message.actual_type() != TopicType::Normal);
+        if one_by_one
+            && messages.iter().any(|it| it.due_ms.is_some() && !it.message_group.is_empty())
+        {
+            Box::pin(self.check_delayed_order(topic)).await.map_err(refuse)?;
+        }
         if one_by_one && messages.iter().any(NewMessage::has_delay_and_priority) {
             let fitted = Box::pin(self.fit_priorities(&mut messages)).await;
             fitted.map_err(|problem| self.refuse(&messages, problem))?;

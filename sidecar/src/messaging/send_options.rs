@@ -47,6 +47,15 @@ impl Messaging {
         Ok(())
     }
 
+    /// Rejects a message group in an unordered job queue, which the type of a delayed job hides.
+    pub(super) async fn check_delayed_order(&self, topic: &str) -> Result<(), Problem> {
+        // The type of these messages is no conflict in a plain topic.
+        match self.check_types(topic, [MessageType::Fifo]).await {
+            Err(Problem::QueueUnordered) => Err(Problem::QueueUnordered),
+            _ => Ok(()),
+        }
+    }
+
     /// Removes due times that have come, if the messages' topic would reject them as delays.
     pub(crate) async fn drop_needless_delays(&self, caller: &Caller, messages: &mut [NewMessage]) {
         let now_ms = self.clock.now_ms();
