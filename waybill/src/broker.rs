@@ -224,8 +224,10 @@ impl Broker {
         };
         let failure = Failure::failed(format!("the broker at {} refused: {error}", self.address));
         match code {
-            response::TOPIC_NOT_EXIST => failure.absent().hint("waybill topic list"),
-            response::SUBSCRIPTION_GROUP_NOT_EXIST => failure.absent().hint("waybill group list"),
+            response::TOPIC_NOT_EXIST => failure.absent().unknown_name().hint("waybill topic list"),
+            response::SUBSCRIPTION_GROUP_NOT_EXIST => {
+                failure.absent().unknown_name().hint("waybill group list")
+            }
             response::QUERY_NOT_FOUND => failure.absent(),
             response::REQUEST_CODE_NOT_SUPPORTED => {
                 failure.hint("a newer broker: this one does not support the request")

@@ -113,7 +113,11 @@ pub(crate) fn arguments() -> Arguments {
     let command = command();
     let expanded = queue_option::expand(&command, std::env::args_os().collect());
     let (words, queue) = expanded.unwrap_or_else(|error| error.exit());
-    let matches = command.try_get_matches_from(&words).unwrap_or_else(|error| {
+    // Only help and errors pay for the usage lines.
+    let parsed = command
+        .try_get_matches_from(&words)
+        .or_else(|_| queue_option::add_usage(self::command(), "").try_get_matches_from(&words));
+    let matches = parsed.unwrap_or_else(|error| {
         let is_value = error.kind() == ErrorKind::ValueValidation;
         let Some(message) = wording::plain(&error.to_string()).filter(|_| is_value) else {
             error.exit()

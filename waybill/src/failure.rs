@@ -78,12 +78,20 @@ pub(crate) struct Failure {
     /// The address and expected protocol, if a wrong port could be the cause.
     expected_server: Option<(String, Protocol)>,
     is_absence: bool,
+    is_unknown_name: bool,
 }
 
 impl Failure {
     pub(crate) fn new(kind: FailureKind, message: impl Into<String>) -> Self {
         let message = without_error_numbers(&message.into());
-        Self { kind, message, hint: None, expected_server: None, is_absence: false }
+        Self {
+            kind,
+            message,
+            hint: None,
+            expected_server: None,
+            is_absence: false,
+            is_unknown_name: false,
+        }
     }
 
     pub(crate) fn failed(message: impl Into<String>) -> Self {
@@ -118,6 +126,17 @@ impl Failure {
 
     pub(crate) fn is_absence(&self) -> bool {
         self.is_absence
+    }
+
+    /// Marks that the topic or group in the message does not exist.
+    pub(crate) fn unknown_name(self) -> Self {
+        Self { is_unknown_name: true, ..self }
+    }
+
+    /// Returns whether this very topic or group is missing, and not its dead-letter topic.
+    pub(crate) fn lacks(&self, name: &str) -> bool {
+        let mut words = self.message.split(|c: char| !c.is_alphanumeric() && !"%|_-".contains(c));
+        self.is_unknown_name && words.any(|word| word == name)
     }
 
     /// Puts the work that was done before the failure in front of its message.

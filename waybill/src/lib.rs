@@ -21,6 +21,7 @@ mod output;
 mod profile;
 mod protocol_probe;
 mod quantity;
+mod readable;
 mod shutdown;
 mod standalone;
 mod terminal;
@@ -55,7 +56,7 @@ fn run(arguments: &cli::Arguments) -> Result<(), failure::Failure> {
             // The profile has changed the defaults of the addresses.
             cli::Cli::parse_from(&arguments.words).run().await
         };
-        match command.await {
+        match command.await.map_err(|failure| cli::first_use::explain(arguments, failure)) {
             Ok(()) => Ok(()),
             Err(failure) => Err(protocol_probe::explain(failure).await),
         }

@@ -120,7 +120,7 @@ pub(super) async fn list(broker: &Broker, command: &Command) -> HandlerResult {
     let query = PageQuery { filter, max: required_number(command, "max")?, ..PageQuery::default() };
     let names = (required_field(command, "consumerGroup")?, command.ext.get("topic"));
     let page = broker.core().inspect.list_jobs(names, &query, broker).await?;
-    let mut jobs = Vec::from_iter(page.jobs.into_iter().map(|listed| listed.job));
+    let mut jobs = Vec::from_iter(page.jobs.into_iter().map(|listed| listed.job.status));
     jobs.sort_by_key(|job| std::cmp::Reverse(job.ended_at));
     Ok(ok_json(&JobList { jobs, truncated: page.reached.is_some() }))
 }

@@ -78,7 +78,7 @@ pub(super) async fn list(call: &Call<'_>) -> Reply {
     let Listed { jobs, next, unavailable } =
         call.core.list_jobs(&call.caller(), of, &filter, max, cursor).await?;
     let topic = decode(call.target.topic)?;
-    let jobs = jobs.into_iter().map(|(_, job)| to_wire(job.into(), &topic, false)).collect();
+    let jobs = jobs.into_iter().map(|(_, job)| to_wire(job, &topic, false)).collect();
     Ok(json(&JobList { jobs, next, unavailable: missing(unavailable) }))
 }
 
@@ -87,7 +87,7 @@ pub(super) async fn change(call: &Call<'_>, action: JobAction) -> Reply {
     let has_condition = conditions(&wanted).iter().any(|(_, text)| text.is_some());
     if has_condition == wanted.all.unwrap_or(false) {
         return Err(Failure::invalid(
-            "select the jobs by id, key, tenant, error or state, or else with all: true",
+            "select the jobs by id, key, tag, tenant, error or state, or else with all: true",
         ));
     }
     let (filter, cursor) = (filter(&wanted)?, wanted.cursor.as_deref());
@@ -107,9 +107,9 @@ pub(super) async fn change(call: &Call<'_>, action: JobAction) -> Reply {
     }))
 }
 
-fn conditions(wanted: &JobChange) -> [(&'static str, &Option<String>); 5] {
-    let JobChange { id, key, tenant, error, state, .. } = wanted;
-    [("id", id), ("key", key), ("tenant", tenant), ("error", error), ("state", state)]
+fn conditions(wanted: &JobChange) -> [(&'static str, &Option<String>); 6] {
+    let JobChange { id, key, tag, tenant, error, state, .. } = wanted;
+    [("id", id), ("key", key), ("tag", tag), ("tenant", tenant), ("error", error), ("state", state)]
 }
 
 fn filter(wanted: &JobChange) -> Result<JobFilter, Failure> {
@@ -120,9 +120,9 @@ fn filter(wanted: &JobChange) -> Result<JobFilter, Failure> {
             return Err(Failure::invalid(advice));
         }
     }
-    let JobChange { id, key, tenant, error, .. } = wanted.clone();
+    let JobChange { id, key, tag, tenant, error, .. } = wanted.clone();
     let dry_run = wanted.dry_run.unwrap_or(false);
-    let selection = JobSelection { id, key, tenant, dry_run, ..JobSelection::default() };
+    let selection = JobSelection { id, key, tenant, tags: tag, dry_run, ..JobSelection::default() };
     Ok(JobFilter { selection, state: wanted.state.as_deref().map(state).transpose()?, error })
 }
 

@@ -90,7 +90,7 @@ fn answer(call: &Call<'_>, mut job: JobRecord) -> Reply {
 
 /// `topic` is the caller's name for it, without the namespace.
 pub(super) fn to_wire(job: JobRecord, topic: &str, is_hidden: bool) -> Job {
-    let JobRecord { status, cause, history, key_held_by, .. } = job;
+    let JobRecord { status, tag, cause, history, key_held_by, .. } = job;
     let result = status.result.as_deref();
     Job {
         state: status.state,
@@ -100,6 +100,7 @@ pub(super) fn to_wire(job: JobRecord, topic: &str, is_hidden: bool) -> Job {
         message: None,
         message_id: status.message_id,
         topic: topic.to_owned(),
+        tag,
         keys: status.keys,
         attempts: status.attempts,
         broker: status.broker,

@@ -59,6 +59,7 @@ impl Operation {
             Self::List => &[
                 ("state", Text),
                 ("key", Text),
+                ("tag", Text),
                 ("tenant", Text),
                 ("error", Text),
                 ("max", Number),

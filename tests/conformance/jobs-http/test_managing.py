@@ -54,7 +54,7 @@ def test_each_state_is_counted_listed_and_acted_on(stack, folder, brokers, resul
         for tenant in "abc":
             name = f"{state}-{tenant}"
             extra = {"properties": {"tenant": tenant}, **options.get(state, {})}
-            queue.send(messageId=name, keys=[f"key-{name}"], **extra)
+            queue.send(messageId=name, keys=[f"key-{name}"], tag=f"do-{tenant}", **extra)
             if state in outcomes:
                 verb, fields = outcomes[state]
                 error = {"error": f"the {tenant}Error"} if verb == "nack" else {}
@@ -71,6 +71,12 @@ def test_each_state_is_counted_listed_and_acted_on(stack, folder, brokers, resul
         assert sorted(listed(queue, f"{state}&max=2")) == [f"{state}-{it}" for it in "abc"]
         assert listed(queue, f"{state}&tenant=b") == [f"{state}-b"]
         assert listed(queue, f"{state}&key=key-{state}-c") == [f"{state}-c"]
+        (job,) = queue.sidecar.call(f"{queue.group}/jobs?state={state}&tag=do-a")["jobs"]
+        assert job["tag"] == queue.status(f"{state}-a")["tag"] == "do-a"
+        assert not listed(queue, f"{state}&tag={state}")
+    for verb, jobs in {"retry": 1, "run": 1, "redrive": 2, "cancel": 4}.items():
+        assert act(queue, verb, tag="do-b", dryRun=True)["jobs"] == jobs
+        assert command(cluster, f"{verb} --tag do-b --dry-run")["jobs"] == jobs
     assert listed(queue, "failed&error=aError") == ["failed-a"]
 
     assert act(queue, "cancel", all=True, dryRun=True)["jobs"] == 12
@@ -134,7 +140,7 @@ def test_only_a_clear_selection_changes_jobs(cluster):
     queue = Queue(cluster, "q", "--type mixed")
     queue.send(delayMs=HOUR_MS)
     unclear = [{}, {"all": False}, {"error": ""}, {"all": True, "key": "k"}, {"tenant": "a"}]
-    for fields in (*unclear, {"state": "failed"}, {"all": True, "cursor": "x"}):
+    for fields in (*unclear, {"tag": " "}, {"state": "failed"}, {"all": True, "cursor": "x"}):
         act(queue, "cancel", 400, **fields)
     for query in ("", "state=finished", "state=waiting&max=201"):
         queue.sidecar.call(f"{queue.group}/jobs?{query}", status=400)

@@ -7,15 +7,12 @@ use clap::parser::ValueSource;
 use super::Arguments;
 use crate::client::Client;
 use crate::failure::{Failure, Protocol};
-use crate::profile;
+use crate::{commands, profile};
 
 /// Does nothing unless the command sends or receives jobs. The profile must have been selected.
 pub(crate) async fn open_queue(arguments: &Arguments) -> Result<(), Failure> {
-    let leaf = match arguments.matches.subcommand() {
-        Some(("message" | "job", below)) => below.subcommand(),
-        other => other,
-    };
-    let (Some(queue), Some(("send" | "receive" | "work", command))) = (&arguments.queue, leaf)
+    let (Some(queue), Some(("send" | "receive" | "work", command))) =
+        (&arguments.queue, leaf(arguments))
     else {
         return Ok(());
     };
@@ -26,4 +23,25 @@ pub(crate) async fn open_queue(arguments: &Arguments) -> Result<(), Failure> {
     };
     let opened = Client::connect(endpoint, "queue", 0).await?.open_queue(queue).await;
     opened.map_err(|error| Failure::from(error).expecting(endpoint, Protocol::Grpc))
+}
+
+/// Rewords a missing topic or group for the other commands, which create no job queue.
+pub(crate) fn explain(arguments: &Arguments, failure: Failure) -> Failure {
+    let Some(queue) = &arguments.queue else { return failure };
+    match leaf(arguments) {
+        Some(("send" | "receive" | "work", _)) => failure,
+        _ if failure.lacks(queue) => commands::queue::missing(queue),
+        // A status is the same for a missing job and a missing topic.
+        Some(("status", _)) if failure.is_absence() => {
+            failure.hint("waybill queue list, in case the job queue has another name")
+        }
+        _ => failure,
+    }
+}
+
+fn leaf(arguments: &Arguments) -> Option<(&str, &clap::ArgMatches)> {
+    match arguments.matches.subcommand() {
+        Some(("message" | "job", below)) => below.subcommand(),
+        other => other,
+    }
 }

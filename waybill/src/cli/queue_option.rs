@@ -35,6 +35,27 @@ pub(super) fn declare(command: Command) -> Command {
     })
 }
 
+/// Adds a usage line with the option to every command that requires a topic or a group.
+pub(super) fn add_usage(command: Command, parents: &str) -> Command {
+    let path = format!("{parents}{} ", command.get_name());
+    let command = command.mut_subcommands(|below| add_usage(below, &path));
+    let required = Vec::from_iter(
+        REPLACED
+            .into_iter()
+            .filter(|long| option(&command, long).is_some_and(Arg::is_required_set)),
+    );
+    if required.is_empty() {
+        return command;
+    }
+    let usage = command.clone().bin_name(path.trim_end()).render_usage().to_string();
+    let usage = usage.trim_start_matches("Usage: ");
+    let mut short = usage.to_owned();
+    for (long, new) in required.into_iter().zip([" --queue <NAME>", ""]) {
+        short = short.replace(&format!(" --{long} <{}>", long.to_uppercase()), new);
+    }
+    command.override_usage(format!("{short}\n       {usage}"))
+}
+
 /// Replaces the option in the arguments, and returns its value. `root` comes from [`declare`].
 pub(super) fn expand(
     root: &Command,

@@ -92,7 +92,16 @@ impl From<CallError> for Failure {
         let label = error.label();
         match &error {
             CallError::Refused { code, message } => {
-                let failure = Self::failed(format!("{label}: {message}"));
+                let mut failure = Self::failed(format!("{label}: {message}"));
+                if error.is(v2::Code::TopicNotFound) || error.is(v2::Code::ConsumerGroupNotFound) {
+                    failure = failure.unknown_name();
+                }
+                // The message has the remedy, and another type of topic would be none.
+                if error.is(v2::Code::MessagePropertyConflictWithType)
+                    && message.contains("this job queue")
+                {
+                    return failure;
+                }
                 if error.is(v2::Code::TopicNotFound) && message.contains(results::PREFIX) {
                     return failure.hint("waybill group update <GROUP> --results on");
                 }

@@ -352,7 +352,10 @@ pub(super) async fn brokers_with<'a>(
 }
 
 fn missing(name: &str) -> Failure {
-    Failure::failed(format!("there is no topic {name}")).absent().hint("waybill topic list")
+    Failure::failed(format!("there is no topic {name}"))
+        .absent()
+        .unknown_name()
+        .hint("waybill topic list")
 }
 
 impl Broker {

@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use waybill_admin::jobs::{self, Brokers, Counted, Jobs, JobsError, Listed, Unavailable};
 use waybill_protocol::internal::jobs::JobFilter;
-use waybill_protocol::job::{JobList, JobState};
+use waybill_protocol::job::{JobList, JobRecord, JobState};
 use waybill_protocol::remoting::Command;
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::inspect::COST_MICROS;
@@ -23,9 +23,10 @@ pub(super) fn filter(visit: &Visit, state: JobState) -> Result<JobFilter, Proble
     let condition = match visit.get("by") {
         "" | "id" => &mut filter.selection.id,
         "key" => &mut filter.selection.key,
+        "tag" => &mut filter.selection.tags,
         "tenant" => &mut filter.selection.tenant,
         "error" => &mut filter.error,
-        _other => return Err(Problem::invalid("Search by id, key, tenant or error.")),
+        _other => return Err(Problem::invalid("Search by id, key, tag, tenant or error.")),
     };
     *condition = Some(visit.get("q").to_owned()).filter(|text| !text.is_empty());
     Ok(filter)
@@ -82,7 +83,8 @@ impl<'a> JobSource<'a> {
             let broker = self.visit.broker(&address)?;
             if let Some(answer) = self.visit.call(&broker, request).await? {
                 let found = body::<JobList>(&answer)?.jobs;
-                page.jobs.extend(found.into_iter().map(|job| (address.clone(), job)));
+                page.jobs
+                    .extend(found.into_iter().map(|job| (address.clone(), JobRecord::from(job))));
             }
         }
         Ok(page)

@@ -11,7 +11,6 @@ mod layout;
 mod pages;
 mod plot;
 mod problem;
-mod readable;
 mod server;
 mod visit;
 mod widgets;

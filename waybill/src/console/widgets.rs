@@ -163,7 +163,7 @@ pub(super) fn client_link(client: &str) -> Markup {
             span.muted { "an unnamed client" }
         } @else {
             a.mono.clip href=(link("/leases", &[("client", client)])) title=(printable(client)) {
-                (super::readable::worker(client))
+                (crate::readable::worker(client))
             }
         }
     }

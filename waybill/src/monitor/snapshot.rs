@@ -67,6 +67,11 @@ impl Snapshot {
         }
         snapshot.backlogs = backlogs(readings);
         snapshot.notices = attention::notices(readings, &snapshot.backlogs, &snapshot.busy_groups);
+        for notice in &mut snapshot.notices {
+            if notice.group.as_ref().is_some_and(|group| snapshot.job_queues.contains(group)) {
+                notice.title = notice.title.replace(" members", " workers");
+            }
+        }
         snapshot.notices.extend(super::neglect::notices(readings, &snapshot.backlogs));
         snapshot.notices.sort_by_key(|notice| notice.severity);
         snapshot.rank();

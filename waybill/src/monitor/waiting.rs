@@ -16,6 +16,11 @@ pub(crate) fn reason_text(reason: &Blocked, group: Option<&str>) -> String {
 /// Returns a reason's remedy, whose command names the group.
 pub(crate) fn remedy_text(reason: &Blocked, group: Option<&str>) -> String {
     match group {
+        // A snooze has this reason too. The remedy in JSON is released, and stays as it is.
+        _ if matches!(reason, Blocked::RetryDelay { .. }) => format!(
+            "A snoozed job runs again at the time that it has chosen. After a failure: {}",
+            reason.remedy()
+        ),
         // The only character of a name that a shell would interpret.
         Some(name) if name.contains('|') => reason.remedy().replace("GROUP", &format!("'{name}'")),
         Some(name) => reason.remedy().replace("GROUP", name),

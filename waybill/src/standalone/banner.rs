@@ -136,6 +136,11 @@ Or send a job over HTTP, and run any program for it:
 
   curl http://{endpoint}/v1/topics/jobs/messages -d '{{\"body\": \"hello, world\"}}'
   waybill work --endpoint {endpoint} --topic jobs --group workers -- wc -w
+
+Or run functions as jobs with Waybill's libraries, and WAYBILL_ENDPOINT={endpoint}:
+
+  Python      videos = waybill.Queue(\"videos\")
+  TypeScript  const videos = new Queue(\"videos\")
 ",
             console = self.console.as_deref().unwrap_or("off"),
         )
@@ -164,6 +169,11 @@ mod tests {
         let text = running("10.1.2.3:8081").text();
         assert!(text.contains(r#"10.1.2.3:8081/v1/topics/jobs/messages -d '{"body": "#), "{text}");
         assert!(text.contains("waybill work --endpoint 10.1.2.3:8081 --topic jobs"), "{text}");
+    }
+
+    #[test]
+    fn shows_the_endpoint_for_the_libraries() {
+        assert!(running("10.1.2.3:8081").text().contains("WAYBILL_ENDPOINT=10.1.2.3:8081"));
     }
 
     #[test]

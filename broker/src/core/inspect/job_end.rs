@@ -11,7 +11,7 @@ use waybill_protocol::names::dlq_topic;
 use waybill_store::QueueKey;
 
 use super::Inspector;
-use super::job_status::property;
+use super::job_status::{peek_property, property};
 use crate::core::ledger::DeliveryRef;
 use crate::core::settle::ends::unreported_failure;
 use crate::core::settle::origin;
@@ -77,14 +77,14 @@ impl Inspector {
         match end.as_mut().map(|end| &mut end.status) {
             Some(end) if matches!(end.state, JobState::Failed | JobState::Expired) => {
                 let search = EndSearch { name: JobName::Id(&end.message_id), ..search };
-                if let Some(letter) = self.newest_letter(search).await? {
+                if let Some(JobRecord { status: letter, .. }) = self.newest_letter(search).await? {
                     (end.checkpoint, end.position) = (letter.checkpoint, letter.position);
                     end.error = end.error.take().or(letter.error);
                 }
             }
             // Older versions wrote neither row nor mark.
             None if row.is_none() && !marks.has_succeeded && !marks.was_skipped => {
-                end = self.newest_letter(search).await?.map(JobRecord::from)
+                end = self.newest_letter(search).await?
             }
             _ => {}
         }
@@ -168,14 +168,15 @@ impl Inspector {
         // A transfer may have appended the result of an older job.
         let all = self.results_of(search).await?.into_iter().rev();
         Ok(all.max_by_key(|(end, _)| end.stored_at).map(|(end, found)| {
-            let mut record = JobRecord::from(end);
+            let mut record =
+                JobRecord::tagged(end, peek_property(&found.payload, results::JOB_TAG));
             record.history = json_property(&found, results::HISTORY).unwrap_or_default();
             record
         }))
     }
 
     /// A dead letter that was redriven or withdrawn is no end.
-    async fn newest_letter(&self, search: EndSearch<'_>) -> Result<Option<JobStatus>, BrokerError> {
+    async fn newest_letter(&self, search: EndSearch<'_>) -> Result<Option<JobRecord>, BrokerError> {
         let name = dlq_topic(search.group);
         let Some(topic) = self.state.catalog.topic(&name) else { return Ok(None) };
         let mut found = self.named(&name, search.name).await?.matches;
@@ -184,8 +185,10 @@ impl Inspector {
             let marks = self.state.redrive_marks.0.lock();
             !marks.has(key, entry.offset) || marks.is_dismissed(key, entry.offset)
         });
-        let mut letters = found.iter().filter_map(|it| self.letter_status(search.group, it));
-        Ok(letters.find(|end| search.wants(end)))
+        Ok(found.iter().find_map(|it| {
+            let end = self.letter_status(search.group, it).filter(|end| search.wants(end))?;
+            Some(JobRecord::tagged(end, peek_property(&it.payload, properties::TAGS)))
+        }))
     }
 
     pub(super) fn result_status(&self, found: &Match) -> Option<JobStatus> {

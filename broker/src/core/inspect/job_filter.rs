@@ -57,7 +57,7 @@ impl<'a> Conditions<'a> {
         let value = |name: &str| properties::get(raw, name).unwrap_or_default();
         is_job_of(self.group, payload)
             && self.matches_names(value(properties::UNIQ_KEY), value(properties::KEYS))
-            && self.matches_properties(raw)
+            && self.matches_properties(raw, properties::TAGS)
     }
 
     /// Checks the other conditions.
@@ -71,10 +71,17 @@ impl<'a> Conditions<'a> {
     }
 
     /// Checks all conditions on a status that was read from a message, a dead letter or a result.
-    pub(in crate::core) fn matches_status(&self, job: &JobStatus, payload: &Bytes) -> bool {
+    ///
+    /// `tag_name` is the property of `payload` that has the job's tag.
+    pub(in crate::core) fn matches_status(
+        &self,
+        job: &JobStatus,
+        payload: &Bytes,
+        tag_name: &str,
+    ) -> bool {
         self.matches_state(job.state, job.error.as_deref())
             && self.matches_names(&job.message_id, &job.keys.join(" "))
-            && self.matches_properties(peek_properties(payload).unwrap_or_default())
+            && self.matches_properties(peek_properties(payload).unwrap_or_default(), tag_name)
     }
 
     fn matches_names(&self, own_id: &str, keys: &str) -> bool {
@@ -83,10 +90,15 @@ impl<'a> Conditions<'a> {
         id.as_deref().is_none_or(|id| id == own_id) && key.as_deref().is_none_or(has_key)
     }
 
-    fn matches_properties(&self, raw: &str) -> bool {
+    fn matches_properties(&self, raw: &str, tag_name: &str) -> bool {
+        let has_tag = match &self.tags {
+            Filter::Tags(tags) => properties::get(raw, tag_name)
+                .is_some_and(|own| tags.iter().any(|(_, tag)| tag == own)),
+            _ => true,
+        };
         let own = || properties::get(raw, self.fairness_key).unwrap_or_default();
         self.filter.selection.tenant.as_deref().is_none_or(|tenant| tenant == own())
-            && self.tags.matches(raw)
+            && has_tag
             && self.sql.matches(raw)
     }
 }

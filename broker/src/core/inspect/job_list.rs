@@ -5,12 +5,14 @@
 use std::collections::VecDeque;
 
 use waybill_protocol::internal::jobs::{JobPage, ListPoint, ListedJob, PageQuery};
-use waybill_protocol::job::{JobState, JobStatus, LIST_MAX};
+use waybill_protocol::job::{JobRecord, JobState, JobStatus, LIST_MAX, results};
+use waybill_protocol::message::properties;
 use waybill_store::{Location, QueueKey};
 
 use super::Inspector;
 use super::job_filter::Conditions;
 use super::job_sources::{Scan, Source};
+use super::job_status::peek_property;
 use super::members::ClientDirectory;
 use crate::core::settle::results::key_of_id;
 use crate::core::state::positions::Match;
@@ -65,7 +67,11 @@ impl Inspector {
         let steps_left = STEPS_MAX + 2 * rests.len();
         let mut listing = Listing { scan, topic, conditions, page, steps_left, bytes: 0 };
         listing.fill(rests, query.max.min(LIST_MAX)).await?;
-        self.add_reasons(&group, listing.page.jobs.iter_mut().map(|it| &mut it.job), clients);
+        self.add_reasons(
+            &group,
+            listing.page.jobs.iter_mut().map(|it| &mut it.job.status),
+            clients,
+        );
         Ok(listing.page)
     }
 
@@ -165,7 +171,7 @@ impl Listing<'_> {
     }
 
     /// Returns the status of a candidate, if it belongs into the list.
-    async fn read(&mut self, location: Location) -> Result<Option<JobStatus>, BrokerError> {
+    async fn read(&mut self, location: Location) -> Result<Option<JobRecord>, BrokerError> {
         let Scan { inspector, group, source, .. } = self.scan;
         tokio::task::coop::consume_budget().await;
         let payload = inspector.state.search_body(position(&location), &mut self.bytes).await?;
@@ -186,13 +192,16 @@ impl Listing<'_> {
                 }
             }
         };
+        // The tag of a result is the state.
+        let tag_name = if source == Source::Results { results::JOB_TAG } else { properties::TAGS };
         let job = job.filter(|job| {
             self.topic.is_none_or(|topic| topic == job.topic)
-                && self.conditions.matches_status(job, &payload)
+                && self.conditions.matches_status(job, &payload, tag_name)
         });
         Ok(job.map(|mut job| {
             job.keys.truncate(KEYS_MAX);
-            JobStatus { checkpoint: None, result: None, ..job }
+            let status = JobStatus { checkpoint: None, result: None, ..job };
+            JobRecord::tagged(status, peek_property(&payload, tag_name))
         }))
     }
 }

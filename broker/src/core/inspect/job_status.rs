@@ -226,6 +226,11 @@ impl Inspector {
                 if let Some(own) = own.filter(|_| job.status.state.has_ended()) {
                     job.key_held_by = self.append.key_holders(topic, own);
                 }
+                let parked =
+                    found.parked.iter().find(|it| Some(it.row.position) == job.status.position);
+                if let Some(payload) = own.map(|it| &it.payload).or(parked.map(|it| &it.payload)) {
+                    job.tag = peek_property(payload, properties::TAGS);
+                }
                 Ok((group, job))
             }
             None if found.cut_at.is_some() => {
@@ -394,4 +399,9 @@ impl Inspector {
 
 pub(super) fn property<T: std::str::FromStr>(message: &StoredMessage, name: &str) -> Option<T> {
     properties::get(&message.properties, name)?.parse().ok()
+}
+
+/// Reads a property of an encoded message.
+pub(super) fn peek_property(payload: &bytes::Bytes, name: &str) -> Option<String> {
+    properties::get(peek_properties(payload).ok()?, name).map(str::to_owned)
 }

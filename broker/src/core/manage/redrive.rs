@@ -244,7 +244,8 @@ impl Manager {
                         let found = Match { queue, entry, payload: payload.clone() };
                         let job = self.inspect.letter_status(&redrive.group, &found);
                         if !job.is_some_and(|it| {
-                            it.topic == *topic && conditions.matches_status(&it, &payload)
+                            it.topic == *topic
+                                && conditions.matches_status(&it, &payload, properties::TAGS)
                         }) {
                             continue;
                         }

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use waybill_protocol::internal::jobs::{
     ChangedJobs, JobAction, JobCounts, JobFilter, ListCursor, PageQuery,
 };
-use waybill_protocol::job::{JobState, JobStatus, LIST_MAX};
+use waybill_protocol::job::{JobRecord, JobState, LIST_MAX};
 use waybill_protocol::remoting::codes::response;
 use waybill_protocol::remoting::{Command, SelectionCursor};
 
@@ -44,6 +44,13 @@ pub struct Unavailable {
     pub message: String,
 }
 
+impl Unavailable {
+    /// Describes a broker that does not know the request.
+    fn too_old(broker: String) -> Self {
+        Self { broker, message: "the broker is too old for this request; upgrade it".to_owned() }
+    }
+}
+
 /// The reason why no broker has contributed to a result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JobsError {
@@ -73,7 +80,7 @@ pub struct Counted {
 #[derive(Debug, Clone, Default)]
 pub struct Listed {
     /// The jobs, each with the name of its broker in [`Brokers`].
-    pub jobs: Vec<(String, JobStatus)>,
+    pub jobs: Vec<(String, JobRecord)>,
     /// The cursor of the next page, if there may be one.
     pub next: Option<String>,
     /// The brokers whose jobs are missing.
@@ -224,7 +231,12 @@ impl<'a> Survey<'a> {
                     self.absence = Some(error);
                 }
                 Ok(Err(error)) => {
-                    self.unavailable.push(Unavailable { broker, message: error.to_string() });
+                    self.unavailable.push(match &error {
+                        Error::Refused { code: response::REQUEST_CODE_NOT_SUPPORTED, .. } => {
+                            Unavailable::too_old(broker)
+                        }
+                        other => Unavailable { broker, message: other.to_string() },
+                    });
                     self.rejection = Some(error);
                 }
                 Err(message) => self.unavailable.push(Unavailable { broker, message }),
@@ -255,5 +267,40 @@ fn decode<T: DeserializeOwned + Default>(kind: &str, text: Option<&str>) -> Resu
     match serde_json::from_slice::<(String, T)>(&json) {
         Ok((own, cursors)) if own == kind => Ok(cursors),
         _ => Err(JobsError::Cursor),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    struct HalfUpgraded;
+
+    impl Brokers for HalfUpgraded {
+        fn names(&self) -> Vec<String> {
+            vec!["new".to_owned(), "old".to_owned()]
+        }
+
+        fn call<'a>(
+            &'a self,
+            name: &'a str,
+            _request: Command,
+        ) -> BoxFuture<'a, Result<Command, String>> {
+            let code = if name == "old" {
+                response::REQUEST_CODE_NOT_SUPPORTED
+            } else {
+                response::SUCCESS
+            };
+            Box::pin(async move { Ok(Command::response(code, "").with_body("{}")) })
+        }
+    }
+
+    #[test]
+    fn an_older_broker_is_named_with_the_remedy() {
+        let jobs = Jobs { brokers: &HalfUpgraded, group: "q", topic: "q" };
+        let counted = jobs.counts().now_or_never().expect("no wait").expect("counts");
+        assert_eq!(counted.unavailable, [Unavailable::too_old("old".to_owned())]);
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::internal::jobs::{JobPage, ListCursor};
-use waybill_protocol::job::JobStatus;
+use waybill_protocol::job::JobRecord;
 
 /// Takes up to `max` jobs by rank, and moves the brokers' cursors past exactly those.
 ///
@@ -12,7 +12,7 @@ pub(super) fn merge(
     mut pages: Vec<(String, JobPage)>,
     cursors: &mut BTreeMap<String, ListCursor>,
     max: usize,
-) -> (Vec<(String, JobStatus)>, bool) {
+) -> (Vec<(String, JobRecord)>, bool) {
     pages.iter_mut().for_each(|(_, page)| page.jobs.reverse());
     let mut jobs = Vec::new();
     while jobs.len() < max {

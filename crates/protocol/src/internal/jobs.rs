@@ -183,7 +183,7 @@ pub struct PageQuery {
 #[serde(default)]
 pub struct ListedJob {
     /// The job.
-    pub job: JobStatus,
+    pub job: JobRecord,
     /// Orders the jobs of all brokers, lowest first.
     pub rank: i64,
     /// The entry of a [`ListCursor`] that is past this job.

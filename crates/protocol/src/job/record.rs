@@ -40,6 +40,9 @@ pub struct JobRecord {
     /// The status.
     #[serde(flatten)]
     pub status: JobStatus,
+    /// The tag of its message. The libraries put the name of the function there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tag: Option<String>,
     /// [`SKIPPED`] or [`UNKNOWN`], for an end of which nothing is stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
@@ -63,6 +66,12 @@ impl From<JobStatus> for JobRecord {
 }
 
 impl JobRecord {
+    /// Returns a record with only a status and a tag.
+    #[must_use]
+    pub fn tagged(status: JobStatus, tag: Option<String>) -> Self {
+        Self { status, tag, ..Self::default() }
+    }
+
     /// Chooses like [`JobStatus::choose`].
     ///
     /// A broker that has transferred a job has no record of its end, and so gives way to the other.

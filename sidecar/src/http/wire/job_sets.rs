@@ -105,6 +105,9 @@ pub struct JobChange {
     /// One of the keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
+    /// The tag, or a filter such as `a || b`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tag: Option<String>,
     /// The value of the group's fairness key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tenant: Option<String>,

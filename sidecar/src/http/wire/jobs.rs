@@ -23,6 +23,9 @@ pub struct Job {
     pub message_id: String,
     /// The topic.
     pub topic: String,
+    /// The tag. The libraries put the name of the function there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tag: Option<String>,
     /// The keys.
     pub keys: Vec<String>,
     /// The attempts so far, including a running one.

@@ -303,7 +303,10 @@ pub(super) async fn brokers_with<'a>(
 }
 
 fn missing(name: &str) -> Failure {
-    Failure::failed(format!("there is no group {name}")).absent().hint("waybill group list")
+    Failure::failed(format!("there is no group {name}"))
+        .absent()
+        .unknown_name()
+        .hint("waybill group list")
 }
 
 impl Broker {

@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde_json::json;
 use waybill_admin::jobs::{Counted, Jobs, JobsError, Unavailable};
 use waybill_protocol::internal::jobs::JobFilter;
-use waybill_protocol::job::{JobState, JobStatus, error_line};
+use waybill_protocol::job::{JobRecord, JobState, JobStatus};
 use waybill_protocol::remoting::JobSelection;
 
 use super::{Cluster, state_parser, states};
@@ -13,11 +13,11 @@ use crate::broker::Address;
 use crate::commands::message::progress_text;
 use crate::failure::Failure;
 use crate::output::{self, Format};
-use crate::{names, terminal, timestamp};
+use crate::{names, readable, terminal, timestamp};
 
 /// The width of an error in the table.
-const ERROR_BYTES: usize = 100;
-const KEYS_COLUMNS: usize = 40;
+const ERROR_COLUMNS: usize = 100;
+const NAME_COLUMNS: usize = 40;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
@@ -35,6 +35,10 @@ pub(crate) struct ListArgs {
     /// Only the jobs with this key
     #[arg(long, requires = "state", value_parser = NonEmptyStringValueParser::new())]
     key: Option<String>,
+    /// Only the jobs with this tag, which is a library's function, or with one of 'a || b'
+    #[arg(long, alias = "tags", requires = "state")]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    tag: Option<String>,
     /// Only the jobs with this value of the group's fairness key
     #[arg(long, requires = "state", value_name = "VALUE")]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
@@ -54,7 +58,7 @@ pub(crate) struct ListArgs {
 
 #[derive(Serialize)]
 struct Page {
-    jobs: Vec<JobStatus>,
+    jobs: Vec<JobRecord>,
     next: Option<String>,
     unavailable: Vec<Unavailable>,
 }
@@ -86,7 +90,8 @@ impl ListArgs {
     /// Searches until it has `--max` jobs, or there are no more.
     async fn page(&self, jobs: Jobs<'_>) -> Result<Page, JobsError> {
         let (key, tenant) = (self.key.clone(), self.tenant.clone());
-        let selection = JobSelection { key, tenant, ..JobSelection::default() };
+        let selection =
+            JobSelection { key, tenant, tags: self.tag.clone(), ..JobSelection::default() };
         let filter = JobFilter { selection, state: self.state, error: self.error.clone() };
         let mut page =
             Page { jobs: Vec::new(), next: self.cursor.clone(), unavailable: Vec::new() };
@@ -122,20 +127,24 @@ fn table(state: JobState, page: &Page) -> String {
         JobState::Running => ("STARTED", |job| job.started_at),
         _ => ("ENDED", |job| job.ended_at),
     };
-    let rows = page.jobs.iter().map(|job| {
+    let rows = page.jobs.iter().map(|JobRecord { status: job, tag, .. }| {
         let progress = job.progress.as_ref().map(progress_text);
         let other = match state {
             JobState::Waiting => job.reason.as_ref().map(ToString::to_string),
             JobState::Running => job.worker.clone(),
-            _ => job.error.as_deref().map(|error| error_line(error, ERROR_BYTES)),
+            _ => job
+                .error
+                .as_deref()
+                .map(|error| terminal::cut(&readable::exception(error), ERROR_COLUMNS)),
         };
         [
             job.message_id.clone(),
-            terminal::cut(&job.keys.join(" "), KEYS_COLUMNS),
+            terminal::cut(tag.as_deref().unwrap_or_default(), NAME_COLUMNS),
+            terminal::cut(&job.keys.join(" "), NAME_COLUMNS),
             job.attempts.to_string(),
             time(job).map(timestamp::text).unwrap_or_default(),
             Vec::from_iter(progress.into_iter().chain(other)).join(", "),
         ]
     });
-    output::table(["ID", "KEYS", "ATTEMPTS", heading, "DETAILS"], rows)
+    output::table(["ID", "TAG", "KEYS", "ATTEMPTS", heading, "DETAILS"], rows)
 }

@@ -13,7 +13,7 @@ use crate::{names, timestamp};
 
 /// Maximum dead letters listed individually. The rest are only counted.
 const LISTED_MAX: usize = 1_000;
-const SELECTORS: [&str; 7] = ["ids", "all", "max", "key", "tenant", "error", "state"];
+const SELECTORS: [&str; 8] = ["ids", "all", "max", "key", "tag", "tenant", "error", "state"];
 
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("which").args(SELECTORS).required(true).multiple(true))]

@@ -20,6 +20,9 @@ pub(super) struct Conditions {
     /// Only the jobs with this key
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     key: Option<String>,
+    /// Only the jobs with this tag, which is a library's function, or with one of 'a || b'
+    #[arg(long, alias = "tags", value_parser = NonEmptyStringValueParser::new())]
+    tag: Option<String>,
     /// Only the jobs with this value of the group's fairness key
     #[arg(long, value_name = "VALUE", value_parser = NonEmptyStringValueParser::new())]
     tenant: Option<String>,
@@ -76,12 +79,13 @@ fn text(args: &RedriveArgs, total: &ChangedJobs) -> String {
 }
 
 async fn redrive(args: &RedriveArgs, topic: &str, broker: &Broker) -> Result<ChangedJobs, Failure> {
-    let Conditions { key, tenant, error, state } = &args.conditions;
+    let Conditions { key, tag, tenant, error, state } = &args.conditions;
     let mut total = ChangedJobs::default();
     for index in 0..args.ids.len().max(1) {
         let selection = JobSelection {
             id: args.ids.get(index).cloned(),
             key: key.clone(),
+            tags: tag.clone(),
             tenant: tenant.clone(),
             dry_run: args.dry_run,
             ..JobSelection::default()

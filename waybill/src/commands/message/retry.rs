@@ -5,7 +5,10 @@ use waybill_protocol::internal::jobs::JobAction;
 use super::selection::{Selection, Tally};
 use crate::broker::Broker;
 use crate::failure::Failure;
-use crate::output::Format;
+use crate::output::{self, Format};
+
+const OTHER_STATES: &str =
+    "waybill job redrive runs failed jobs again, and waybill job run starts scheduled ones";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RetryArgs {
@@ -22,7 +25,11 @@ impl RetryArgs {
             self.jobs.address.needs_one("--queue")?;
         }
         let retried = self.jobs.address.each(async |broker| self.retry(broker).await).await?;
-        retried.print(format, Tally::TOTALS, |tally| self.text(tally))
+        retried.print(format, Tally::TOTALS, |tally| self.text(tally))?;
+        if retried.found.iter().all(|(_, tally)| tally.jobs == 0) {
+            output::progress(format, OTHER_STATES);
+        }
+        Ok(())
     }
 
     /// Retries the jobs without printing, and returns the report.

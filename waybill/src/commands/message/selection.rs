@@ -50,6 +50,7 @@ pub(super) struct Selection {
     tenant: Option<String>,
     /// All jobs with one of these tags: 'a || b'
     #[arg(long, value_name = "EXPRESSION", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(visible_alias = "tag")]
     tags: Option<String>,
     /// All jobs whose properties meet this SQL92 condition
     #[arg(long, value_name = "CONDITION", value_parser = NonEmptyStringValueParser::new())]

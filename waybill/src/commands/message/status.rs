@@ -177,7 +177,8 @@ impl JobQuery<'_> {
             Ok(None) => Err(Failure::failed(format!(
                 "{} has no {job}: it was never sent, or a purge or retention has dropped it",
                 self.topic
-            ))),
+            ))
+            .absent()),
             Err(error) => {
                 Err(Failure::from(error).after(&format!("cannot tell the state of the {job}")))
             }
@@ -237,6 +238,7 @@ fn text(Printed { job, result }: &Printed<'_>, group: &str) -> String {
     // Without a result or a dead letter, the count has ended with the lease.
     let has_count = status.attempts > 0 || !status.state.has_ended();
     let fields = [
+        ("tag", job.record.tag.clone()),
         ("cause", job.record.cause.clone()),
         ("reason", status.reason.as_ref().map(ToString::to_string)),
         ("remedy", status.reason.as_ref().map(|reason| remedy_text(reason, Some(group)))),

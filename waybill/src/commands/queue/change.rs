@@ -5,7 +5,7 @@ use waybill_protocol::internal::job_queue::{Definition, Difference, Parts, Setti
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use super::show::Queue;
-use super::{NameArgs, find_all, is_absent, missing};
+use super::{NameArgs, find_all, is_absent, missing, warn_of_peers};
 use crate::broker::Broker;
 use crate::commands::consent::{on_brokers, partly};
 use crate::failure::Failure;
@@ -31,6 +31,7 @@ impl Change<'_> {
         };
         let mut wanted = Parts::join(&found).completed(name, stated).map_err(Failure::usage)?;
         self.apply(&mut wanted.group)?;
+        warn_of_peers(&found, format);
         let mut has_changed = false;
         for (done, (broker, parts)) in brokers.iter().zip(found).enumerate() {
             let put = self.put(broker, parts, &wanted).await;

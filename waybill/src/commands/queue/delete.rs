@@ -6,7 +6,7 @@ use waybill_protocol::internal::jobs::JobCounts;
 use waybill_protocol::job::results;
 use waybill_protocol::names::{dlq_topic, retry_topic_of_group};
 
-use super::{DeleteArgs, find_all, is_absent, missing, show};
+use super::{DeleteArgs, find_all, is_absent, missing, show, warn_of_peers};
 use crate::broker::Broker;
 use crate::commands::consent::on_brokers;
 use crate::failure::Failure;
@@ -14,9 +14,11 @@ use crate::output::{self, Format};
 
 pub(super) async fn run(args: &DeleteArgs, format: Format) -> Result<(), Failure> {
     let (name, brokers, consent) = (&args.queue.name, args.queue.address.brokers(), args.consent);
-    if is_absent(&find_all(&brokers, name).await?) {
+    let found = find_all(&brokers, name).await?;
+    if is_absent(&found) {
         return Err(missing(name));
     }
+    warn_of_peers(&found, format);
     let mut counts = JobCounts::default();
     for broker in &brokers {
         counts.add(&show::count(broker, name).await?.0);

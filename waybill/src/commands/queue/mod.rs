@@ -14,7 +14,7 @@ pub(crate) use self::settings::setting_rows;
 use super::consent::Consent;
 use crate::broker::{Address, Broker};
 use crate::failure::Failure;
-use crate::output::Format;
+use crate::output::{self, Format};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
@@ -101,11 +101,22 @@ async fn find_all(brokers: &[Broker], name: &str) -> Result<Vec<Parts>, Failure>
     Ok(all)
 }
 
+/// Warns of a change that reaches one broker, while the others of its cluster go on as before.
+fn warn_of_peers(all: &[Parts], format: Format) {
+    // With `--cluster`, a single broker is the whole cluster.
+    if crate::profile::members().is_empty() && all.iter().any(|parts| parts.has_peers) {
+        output::progress(
+            format,
+            "warning: this changes only one broker of a cluster; --cluster reaches all of them",
+        );
+    }
+}
+
 fn is_absent(all: &[Parts]) -> bool {
     all.iter().all(|parts| parts.topic.is_none() && parts.group.is_none())
 }
 
-fn missing(name: &str) -> Failure {
+pub(crate) fn missing(name: &str) -> Failure {
     Failure::failed(format!("the job queue {name} does not exist"))
         .absent()
         .hint("waybill queue list")

@@ -127,6 +127,7 @@ fn arguments(action: JobAction, source: &JobSource<'_>, filter: JobFilter) -> Co
         .option("state", filter.state.map_or("", JobState::word))
         .option("id", filter.selection.id.unwrap_or_default())
         .option("key", filter.selection.key.unwrap_or_default())
+        .option("tag", filter.selection.tags.unwrap_or_default())
         .option("tenant", filter.selection.tenant.unwrap_or_default())
         .option("error", filter.error.unwrap_or_default())
 }

@@ -15,10 +15,10 @@ use waybill_sidecar::grpc::decompress::decompressed;
 use crate::broker::Broker;
 use crate::console::access::Right;
 use crate::console::problem::Problem;
-use crate::console::readable;
 use crate::console::visit::{Visit, link};
 use crate::console::widgets::card;
 use crate::monitor::counted;
+use crate::readable;
 
 const DECOMPRESSED_BYTES_MAX: usize = 8 << 20;
 const TEXT_BYTES_MAX: usize = 64 << 10;

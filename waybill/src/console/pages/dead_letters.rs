@@ -8,9 +8,9 @@ use waybill_protocol::remoting::removal::{DeadLetter, DeadLetterPage};
 use crate::commands::lease::table::printable;
 use crate::console::access::Right;
 use crate::console::problem::Problem;
-use crate::console::readable;
 use crate::console::visit::{Answers, Visit, decode};
 use crate::console::widgets::{ROWS, hidden, message_address, pager, table, time, topic_link};
+use crate::readable;
 
 /// Requests per page, each of which may meet only letters that were dealt with.
 const SCANS_MAX: usize = 16;

@@ -15,10 +15,10 @@ use crate::console::access::Right;
 use crate::console::actions::jobs::{label as action_label, offered};
 use crate::console::layout::Page;
 use crate::console::problem::Problem;
-use crate::console::readable;
 use crate::console::visit::{Visit, link};
 use crate::console::widgets::{button, card, client_link, message_address, time, topic_link};
 use crate::monitor::{counted, span};
+use crate::readable;
 
 /// Groups that get a card. The history shows all.
 const GROUPS_MAX: usize = 8;
@@ -99,6 +99,7 @@ fn card_of(visit: &Visit, broker: &str, group: &str, record: &JobRecord) -> Mark
         }
         dl.facts {
             dt { "State" } dd { (badge(job.state)) }
+            @if let Some(tag) = &record.tag { dt { "Tag" } dd { (printable(tag)) } }
             @if let Some(cause) = &record.cause { dt { "Cause" } dd { (printable(cause)) } }
             @if job.attempts > 0 { dt { "Attempts" } dd { (job.attempts) } }
             @if let Some(worker) = &job.worker { dt { "Worker" } dd { (client_link(worker)) } }

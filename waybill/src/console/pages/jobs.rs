@@ -14,12 +14,12 @@ use crate::console::access::Right;
 use crate::console::actions::jobs::{offered, verb};
 use crate::console::job_source::JobSource;
 use crate::console::problem::Problem;
-use crate::console::readable;
 use crate::console::visit::{Visit, link};
 use crate::console::widgets::{
     ROWS, card, choice, client_link, field, hidden, message_address, pager_with, table,
 };
 use crate::monitor::{exact, span};
+use crate::readable;
 use crate::timestamp;
 
 pub(super) const STATES: [JobState; 8] = [
@@ -32,8 +32,13 @@ pub(super) const STATES: [JobState; 8] = [
     JobState::Cancelled,
     JobState::Expired,
 ];
-const SEARCHES: [(&str, &str); 4] =
-    [("id", "Id"), ("key", "Key"), ("tenant", "Tenant"), ("error", "Error")];
+const SEARCHES: [(&str, &str); 5] = [
+    ("id", "Id"),
+    ("key", "Key"),
+    ("tag", "Tag (function)"),
+    ("tenant", "Tenant"),
+    ("error", "Error"),
+];
 /// The topics of a group that are counted to find one with jobs.
 const TOPICS_COUNTED_MAX: usize = 8;
 
@@ -199,8 +204,16 @@ impl<'a> Tab<'a> {
         let actions = offered(self.state);
         let selects =
             !(actions.is_empty() || page.jobs.is_empty() || self.source.has_older_broker());
-        let rows: Vec<_> =
-            page.jobs.iter().map(|(broker, job)| (broker, job, self.cells(broker, job))).collect();
+        let has_tags = page.jobs.iter().any(|(_, job)| job.tag.is_some());
+        let mut rows = Vec::new();
+        for (broker, job) in &page.jobs {
+            let mut cells = self.cells(broker, &job.status);
+            if has_tags {
+                let tag = printable(job.tag.as_deref().unwrap_or_default());
+                cells.insert(0, ("Tag", "", html! { span.clip title=(tag) { (tag) } }));
+            }
+            rows.push((broker, &job.status, cells));
+        }
         let labels = rows.iter().take(1).flat_map(|(_, _, cells)| cells).map(|(label, ..)| *label);
         let headings: Vec<_> = ["Job"].into_iter().chain(labels).chain([""]).collect();
         let rows = html! {
@@ -240,7 +253,7 @@ impl<'a> Tab<'a> {
 
     fn name(&self, broker: &str, job: &JobStatus, selects: bool) -> Markup {
         let (id, group) = (&job.message_id, self.source.group);
-        let names = [job.keys.join(" "), id.clone()];
+        let names = [job.keys.join(" "), readable::job_id(id)];
         let name =
             printable(names.iter().find(|it| !it.is_empty()).map_or("without an id", |it| it));
         let address = match job.position {

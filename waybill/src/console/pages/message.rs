@@ -16,10 +16,10 @@ use crate::commands::lease::table::printable;
 use crate::console::access::Right;
 use crate::console::layout::Page;
 use crate::console::problem::Problem;
-use crate::console::readable;
 use crate::console::visit::Visit;
 use crate::console::widgets::{button, cancel_button, card};
 use crate::monitor::request;
+use crate::readable;
 
 pub(in crate::console) async fn fetch(
     visit: &Visit,

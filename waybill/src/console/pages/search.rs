@@ -12,12 +12,12 @@ use crate::commands::lease::table::printable;
 use crate::console::access::Right;
 use crate::console::layout::Page;
 use crate::console::problem::Problem;
-use crate::console::readable;
 use crate::console::visit::{Answers, Visit, parse_time};
 use crate::console::widgets::{
     ROWS, button, card, choice, field, group_link, message_address, pager, table, time, topic_link,
 };
 use crate::monitor::{Metric, Subject, counted};
+use crate::readable;
 
 /// Scans per request while nothing is found. The user can then continue.
 const SCANS_MAX: usize = 16;

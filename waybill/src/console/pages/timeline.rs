@@ -10,10 +10,10 @@ use waybill_protocol::remoting::inspect::{LeaseRow, MessageHistory, MessageRow, 
 use super::leases::{deadline_reason, work_limit};
 use super::waiting;
 use crate::commands::lease::table::printable;
-use crate::console::readable;
 use crate::console::visit::Visit;
 use crate::console::widgets::{card, client_link, group_link, message_address, time};
 use crate::monitor::{counted, lacks_group, span};
+use crate::readable;
 
 struct Event {
     /// `None` for a present state whose start is not recorded.

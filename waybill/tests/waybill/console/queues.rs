@@ -56,6 +56,8 @@ fn the_console_opens_on_the_job_queues_that_a_user_may_see() {
     let list = root.wait_for("/", "<h1>Job queues").has(&[">1</span></a>"]).lacks("billing");
     assert_eq!(names(&root.get(&list.link("jobs=waiting")).lacks(">Lag<")), ["intro"]);
     root.get("/overview").has(&["billing", ">Lag<"]).lacks(">Ready<").lacks(">Waiting<");
+    shop.admin("group reset --queue videos --to earliest");
+    root.wait_for("/overview", "videos has no workers");
     root.get("/queue?queue=billing").status(404);
     for invalid in ["after=x", "by=colour&q=red"] {
         root.get(&format!("{QUEUE}&{invalid}")).status(400);
@@ -70,15 +72,18 @@ fn failed_jobs_show_their_exceptions_and_are_found_and_redriven() {
     let shop = studio("--retries 0");
     let browser = &shop.browser;
     let ids = ["a", "b", "c"].map(|key| {
-        let id = send(&shop, key, &format!("--tenant of-{key}"));
+        let id = send(&shop, key, &format!("--tenant of-{key} --tag do-{key}"));
         fail(&shop);
         id
     });
     let failed = format!("{QUEUE}&jobs=failed");
     browser.wait_for(&failed, "bad\">3<").has(&[">KeyError: &lt;b&gt;a (exit"]).lacks("a.py");
     let job = browser.get(&browser.get("/messages?topic=videos&key=a").link("/message?"));
-    job.has(&["a.py", "会&lt;b&gt;"]).lacks("[31m").lacks("<b>");
-    for search in [&format!("id&q={}", ids[1]), "key&q=b", "tenant&q=of-b", "error&q=%3Cb%3Eb"] {
+    tab(browser, "failed").has(&[">do-a<", ">do-c<"]);
+    job.has(&["<dd>do-a<", "a.py", "会&lt;b&gt;"]).lacks("[31m").lacks("<b>");
+    for search in
+        [&format!("id&q={}", ids[1]), "key&q=b", "tag&q=do-b", "tenant&q=of-b", "error&q=%3Cb%3Eb"]
+    {
         assert_eq!(names(&tab(browser, &format!("running&find=on&by={search}"))), ["b"]);
         browser.get(&format!("{ACT}&jobs=failed&do=redrive&by={search}")).has(&["Redrive 1 job?"]);
     }
@@ -86,6 +91,9 @@ fn failed_jobs_show_their_exceptions_and_are_found_and_redriven() {
     assert_eq!(names(&tab(browser, "failed")), ["a", "c"]);
     browser.confirm(&browser.get(&tab(browser, "failed&by=key&q=a").link("do=redrive")));
     assert_eq!(names(&tab(browser, "waiting")), ["a", "b"]);
+    browser
+        .get(&format!("{ACT}&jobs=waiting&do=cancel&by=tag&q=do-a"))
+        .has(&["Cancel 1 job?", "--tag do-a"]);
 }
 
 #[test]

@@ -19,11 +19,12 @@ fn a_sender_is_told_that_the_result_is_hidden() {
     let user = |name| shell.with("WAYBILL_ACCESS_KEY", name).with("WAYBILL_SECRET_KEY", "s");
     let (admin, sender) = (user("admin"), user("sender"));
     admin.run(&format!("group create g --results on --broker {}", waybill.broker)).ok();
-    admin.run("message send --topic t --key k --body x").ok();
+    admin.run("message send --topic t --key k --tag resize --body x").ok();
     admin.run("message receive --topic t --group g --ack").ok();
     let status = "message status --topic t --group g --key k --wait";
     for (user, is_hidden) in [(sender, true), (admin, false)] {
         assert_eq!(user.run(&format!("{status} --raw")).ok().err.contains("hidden"), is_hidden);
+        assert_eq!(user.json(status)["tag"], "resize");
         assert_eq!(user.json(status).get("detailsHidden").is_some(), is_hidden);
     }
 }

@@ -23,6 +23,8 @@ fn every_command_with_a_topic_or_a_group_takes_a_queue() {
         let replaced: Vec<_> = ["topic", "group"].into_iter().filter(has).collect();
         assert_eq!(has(&"queue"), !replaced.is_empty(), "{command}");
         let Some(option) = replaced.last() else { continue };
+        let usage = help.lines().find(|line| line.starts_with("Usage:")).unwrap();
+        assert!(!usage.contains(" --topic <") && !usage.contains(" --group <"), "{usage}");
         // No context's name has a slash, so a command that parses ends before it connects.
         let run = |options: &str| shell.run(&format!("{command}{options} --context no/ne"));
         run(&format!("--queue q --{option} q"))
@@ -36,6 +38,7 @@ fn every_command_with_a_topic_or_a_group_takes_a_queue() {
         assert_eq!(short, long, "{command}");
         checked += 1;
     }
+    shell.run("job list").fails(2, &["Usage: waybill job list [OPTIONS] --queue <NAME>\n"]);
     assert!(checked > 30, "{checked}");
 }
 

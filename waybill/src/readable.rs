@@ -7,14 +7,18 @@ use waybill_protocol::job::error_line;
 const EXCEPTION_BYTES_MAX: usize = 280;
 /// The characters of a session's random part that tell the workers of one host apart.
 const SESSION_CHARS: usize = 6;
+/// The longest id that a list shows whole, and the start and the end that it shows of others.
+const ID_CHARS_MAX: usize = 34;
+const ID_START_CHARS: usize = 8;
+const ID_END_CHARS: usize = 20;
 
 /// Returns the output of a worker with its line breaks.
-pub(super) fn output(text: &str) -> String {
+pub(crate) fn output(text: &str) -> String {
     printable_lines(&text.replace("\r\n", "\n"))
 }
 
 /// Returns an error as one line, without its stack trace.
-pub(super) fn exception(error: &str) -> String {
+pub(crate) fn exception(error: &str) -> String {
     let lines: Vec<&str> = error.lines().collect();
     let is_indented = |line: &&str| line.starts_with("  ") || line.starts_with('\t');
     let is_frame = |line: &&str, start: &str| is_indented(line) && line.trim().starts_with(start);
@@ -32,7 +36,7 @@ pub(super) fn exception(error: &str) -> String {
 }
 
 /// Writes out the `\u` escapes in JSON or in its start, so that it keeps its meaning.
-pub(super) fn json(text: &str) -> String {
+pub(crate) fn json(text: &str) -> String {
     if !text.trim_start().starts_with(['{', '[', '"']) {
         return text.to_owned();
     }
@@ -56,8 +60,21 @@ pub(super) fn json(text: &str) -> String {
     out + rest
 }
 
+/// Shortens an id in the middle, because the children of one job differ only at the end.
+pub(crate) fn job_id(id: &str) -> String {
+    let count = id.chars().count();
+    if count <= ID_CHARS_MAX {
+        return id.to_owned();
+    }
+    id.chars()
+        .take(ID_START_CHARS)
+        .chain(['…'])
+        .chain(id.chars().skip(count - ID_END_CHARS))
+        .collect()
+}
+
 /// Shortens a client id to its host and its process or session.
-pub(super) fn worker(id: &str) -> String {
+pub(crate) fn worker(id: &str) -> String {
     printable(&match id.split('@').collect::<Vec<_>>().as_slice() {
         ["", ..] => id.to_owned(),
         [name, "http", ..] => (*name).to_owned(),
@@ -94,6 +111,12 @@ mod tests {
         for kept in [r#""\\u4f1a \u0022\u005c\u001b\u202e \ud83d \会 \u4f"#, r"C:\u4f1a", "[\\"] {
             assert_eq!(json(kept), kept);
         }
+    }
+
+    #[test]
+    fn a_long_id_keeps_its_end() {
+        assert_eq!(job_id("order-7"), "order-7");
+        assert_eq!(job_id(&format!("{}/会/17", "a".repeat(32))), "aaaaaaaa…aaaaaaaaaaaaaaa/会/17");
     }
 
     #[test]
