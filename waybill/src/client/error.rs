@@ -185,7 +185,9 @@ mod tests {
         let failure = Failure::from(check(status(40402)).expect_err("refused"));
         assert_eq!(
             failure,
-            Failure::failed("TOPIC_NOT_FOUND: said").hint("waybill topic create <TOPIC>")
+            Failure::failed("TOPIC_NOT_FOUND: said")
+                .unknown_name()
+                .hint("waybill topic create <TOPIC>")
         );
     }
 
@@ -193,6 +195,7 @@ mod tests {
     fn a_missing_result_topic_comes_with_its_group() {
         let message = "topic %RESULT%g does not exist".to_owned();
         let wanted = Failure::failed(format!("TOPIC_NOT_FOUND: {message}"))
+            .unknown_name()
             .hint("waybill group update <GROUP> --results on");
         assert_eq!(Failure::from(CallError::Refused { code: 40402, message }), wanted);
     }
