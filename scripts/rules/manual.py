@@ -1,4 +1,4 @@
-"""Checks of the manual: its contents, the sections that links name, and README's translation."""
+"""Checks of the manual: its contents, its links, the guide's form, and README's translation."""
 
 import re
 from collections import Counter
@@ -11,8 +11,9 @@ from stages import ROOT
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\[([^\]]*)\]\(([^)\s]+)\)")
 # How programs, alerts and comments name a page.
-MENTION = re.compile(r"(?<![\w/])docs/[\w-]+\.md(?:#[\w-]+)?")
+MENTION = re.compile(r"(?<![\w/])docs/(?:guide/)?[\w-]+\.md(?:#[\w-]+)?")
 TRANSLATION = "README.zh-CN.md"
+JARGON = re.compile(r"\b(?:topics?|groups?|consumers?|pop(?:s|ped|ping)?|vouch\w*)\b", re.I)
 
 
 def contents() -> dict[str, list[tuple[str, str]]]:
@@ -80,6 +81,19 @@ def differing_commands() -> list[str]:
     return []
 
 
+def guide_faults() -> list[str]:
+    """Each task begins with code in both languages, and needs none of RocketMQ's terms."""
+    found = []
+    for page in tree.tracked("docs/guide.md", "docs/guide/*.md"):
+        name, text = page.relative_to(ROOT), page.read_text()
+        for word in JARGON.findall(LINK.sub(r"\1", text)):
+            found.append(f"{name}: replace {word!r}; the guide speaks of jobs, queues and workers")
+        languages = [language for language, _ in FENCED.findall(text.partition("\n## ")[0])]
+        if page.parent.name == "guide" and languages[:2] != ["python", "ts"]:
+            found.append(f"{name}: begin with a block of Python and one of TypeScript")
+    return found
+
+
 def problems() -> list[str]:
     """Runs all checks."""
-    return missing_sections() + unlisted_pages() + differing_commands()
+    return missing_sections() + unlisted_pages() + differing_commands() + guide_faults()

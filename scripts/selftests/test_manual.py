@@ -8,17 +8,20 @@ from unittest import mock
 
 from rules import manual, tree
 
+TASK = "# Task\n```python\n```\n```ts\n```\nA popular [link](topics.txt).\n"
+CONTENTS = "## Documentation\n| Use | [A](docs/a.md), [Task](docs/guide/task.md) |\n"
 GOOD = {
-    "README.md": "```sh\nmake run  # a demo\n```\n\n## Documentation\n| Use | [A](docs/a.md) |\n",
+    "README.md": "```sh\nmake run  # a demo\n```\n\n" + CONTENTS,
     "README.zh-CN.md": "```sh\nmake run    # 演示\n```\n",
     "docs/a.md": "# A\n## Why `x`?\n## A\n```sh\n# comment\n```\n[1](#why-x) [2](a.md#a-1)\n",
+    "docs/guide/task.md": TASK,
     "main.rs": '"see docs/a.md#why-x"',
 }
 
 
 def problems(changes):
     with tempfile.TemporaryDirectory() as folder:
-        (Path(folder) / "docs").mkdir()
+        (Path(folder) / "docs/guide").mkdir(parents=True)
         for name, text in (GOOD | changes).items():
             (Path(folder) / name).write_text(text)
         subprocess.run(["git", "init", "-q", folder], check=True)
@@ -39,6 +42,9 @@ class Manual(unittest.TestCase):
             ("other.md", "[a](docs/a.md#comment)", "#comment"),
             ("main.rs", '"see docs/gone.md"', "docs/gone.md"),
             ("rules.yaml", "runbook_url: docs/a.md#gone", "#gone"),
+            ("main.rs", '"see docs/guide/gone.md"', "docs/guide/gone.md"),
+            ("docs/guide/task.md", TASK + "Pass `--group`.", "'group'"),
+            ("docs/guide/task.md", TASK.replace("```ts", "## Later\n```ts"), "begin with"),
         ]:
             with self.subTest(wanted):
                 [problem] = problems({name: text})

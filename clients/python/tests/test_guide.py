@@ -7,11 +7,12 @@ import sys
 
 import pytest
 import waybill.testing
-from harness import ROOT, command
+from harness import ROOT, command, servers
 from harness.waiting import until
 from support import SOURCE
 
-GUIDE = (ROOT / "docs/python.md").read_text()
+REFERENCE = ROOT / "docs/python.md"
+PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/guide/*.md")), REFERENCE]
 MISTAKES = """
 import waybill
 from videos import encode, videos
@@ -34,24 +35,29 @@ videos.job(len)  # wrong
 
 
 def write_blocks(folder):
-    """Yields a file for each block of the guide. A first comment names a module."""
-    for index, code in enumerate(re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)):
-        name = re.match(r"# (\w+\.py)", code)
-        file = folder / (name[1] if name else f"block_{index}.py")
-        file.write_text(code)
-        yield file
+    """Yields a file for each block of the pages. A first comment names a module."""
+    for page in PAGES:
+        for index, code in enumerate(re.findall(r"```python\n(.*?)```", page.read_text(), re.S)):
+            name = re.match(r"# (\w+\.py)", code)
+            file = folder / (name[1] if name else f"{page.stem}-{index}.py")
+            file.write_text(code)
+            yield file
 
 
 def test_the_guide_runs(site):
     site.variables["WAYBILL_SERVER_BINARY"] = str(command.WAYBILL)
     site.variables["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
-    for file in write_blocks(site.folder):
-        if "__main__" in file.read_text():
-            site.start(file)
-        elif file.name.startswith("test_"):
+    blocks = {file: file.read_text() for file in write_blocks(site.folder)}
+    workers = {file: site.start(file) for file, code in blocks.items() if "__main__" in code}
+    for file, code in blocks.items():
+        if file.name.startswith("test_"):
             assert "2 passed" in site.python("-m", "pytest", "-p", "waybill._fixture", file)
-        else:
-            site.python(file)
+        elif file not in workers:
+            output = site.python(file).splitlines()
+            if expected := re.findall(r"print\(.*\)  +# (.*)", code):
+                assert output == expected, file.name
+    scheduled = "/v1/topics/reports/groups/reports/jobs?state=scheduled"
+    until("a tick is stored", lambda: b"tick/report/" in servers.fetch(site.endpoint, scheduled)[1])
 
 
 def test_mypy_accepts_the_guide_and_finds_wrong_arguments(tmp_path):
@@ -64,10 +70,11 @@ def test_mypy_accepts_the_guide_and_finds_wrong_arguments(tmp_path):
     assert set(re.findall(r"^(\S+): error", output, re.MULTILINE)) == wrong, output
 
 
-def test_the_guide_has_every_public_name():
+def test_the_reference_has_every_public_name():
+    text = REFERENCE.read_text()
     classes = [getattr(waybill, name) for name in waybill.__all__]
     members = [name for it in classes for name in vars(it) if not name.startswith("_")]
-    assert not [it for it in waybill.__all__ + members if not re.search(rf"[`.]{it}\b", GUIDE)]
+    assert not [it for it in waybill.__all__ + members if not re.search(rf"[`.]{it}\b", text)]
 
 
 def test_the_example_service(site):

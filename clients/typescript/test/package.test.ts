@@ -1,7 +1,7 @@
 // The package as an application gets it: the guide, the example, bundles and the fixture.
 import assert from "node:assert/strict";
 import { cpSync, mkdirSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import { describe, it } from "node:test";
 import { build } from "esbuild";
 import { Client, JobNotFound, Queue } from "waybill-queue";
@@ -35,6 +35,9 @@ function install(files: Record<string, string>): string {
   return folder;
 }
 
+/** A first comment names a module, and a module whose name ends in "worker" is started. */
+const BLOCK = /^```ts\n(?:\/\/ (\S+)\n)?(.*?)^```/gms;
+
 const FIRST_JOB = `
   import { Queue } from "waybill-queue";
   import { startServer } from "waybill-queue/testing";
@@ -61,11 +64,12 @@ describe("the package", { concurrency: 2 }, () => {
     assert(service.trim().split("\n").length <= 22, "the same service takes 22 lines with BullMQ");
     const modules: Record<string, string> = { "service.ts": service };
     const scripts: Record<string, string> = { "first.cts": FIRST_JOB, "caller.ts": SERVICE_CALLER };
-    const guide = readFileSync(join(ROOT, "docs/typescript.md"), "utf8");
-    for (const { 1: name, 2: code = "", index } of guide.matchAll(
-      /^```ts\n(?:\/\/ (\S+)\n)?(.*?)^```/gms,
-    )) {
-      (name ? modules : scripts)[name ?? `block-${index}.ts`] = code;
+    const guide = readdirSync(join(ROOT, "docs/guide")).map((page) => `guide/${page}`);
+    for (const page of [...guide, "typescript.md"]) {
+      const text = readFileSync(join(ROOT, "docs", page), "utf8");
+      for (const { 1: name, 2: code = "", index } of text.matchAll(BLOCK)) {
+        (name ? modules : scripts)[name ?? `${basename(page, ".md")}-${index}.ts`] = code;
+      }
     }
     const files = { ...modules, ...scripts };
     const folder = install(files);
@@ -79,16 +83,19 @@ describe("the package", { concurrency: 2 }, () => {
       ...Object.keys(files),
     ).succeeds();
 
-    const workers = [start("worker.js"), start("several-workers.js"), start("service.js", "work")];
-    const checks = Object.entries(scripts).map(async ([name, code]) => {
+    const workers = readdirSync(folder)
+      .filter((name) => name.endsWith("worker.js"))
+      .map((name) => start(name))
+      .concat(start("service.js", "work"));
+    for (const [name, code] of Object.entries(scripts)) {
       const output = await start(
         "--no-experimental-require-module",
         name.replace(/ts$/, "js"),
       ).succeeds();
       const expected = [...code.matchAll(/console\.log.*; \/\/ (.*)/g)].map((match) => match[1]);
       if (expected.length > 0) assert.deepEqual(output.trim().split("\n"), expected);
-    });
-    await Promise.all(checks);
+    }
+    await until(() => scene.sentIds("tick/report/").length >= 3);
     await until(() => scene.sentIds("tick/clip/").length >= 3);
     await Promise.all(workers.map((worker) => worker.stop()));
   });
