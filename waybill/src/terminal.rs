@@ -19,12 +19,7 @@ pub(crate) struct Size {
 /// An interactive shell makes each command the leader of a process group, and a script does not.
 /// The command of `kubectl exec -it`, `docker exec -it` or `ssh -t` is such a leader too.
 pub(crate) fn is_typed() -> bool {
-    // The system calls would do, but rustix cannot return the 0 of a leader outside a container.
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    let pid = stat.split(' ').next();
-    // The program's name may have spaces. State and parent follow it.
-    let group = stat.rsplit(") ").next().unwrap_or_default().split(' ').nth(2);
-    group == pid
+    waybill_ops::platform::leads_group()
 }
 
 fn stty(terminal: impl Into<Stdio>, arguments: &[&str]) -> Option<String> {

@@ -5,6 +5,8 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
+use crate::platform;
+
 /// A source of time.
 pub trait Clock: Send + Sync {
     /// Returns milliseconds since the Unix epoch. Never decreases.
@@ -69,8 +71,8 @@ impl SystemClock {
     /// A clock that starts at the present wall time.
     #[must_use]
     pub fn new() -> Self {
-        let clock =
-            Self { start: Instant::now(), boot: boot_id(), offset_us: AtomicI64::new(i64::MIN) };
+        let boot = platform::boot_id().unwrap_or_default().trim().to_owned();
+        let clock = Self { start: Instant::now(), boot, offset_us: AtomicI64::new(i64::MIN) };
         clock.now_ms();
         clock
     }
@@ -111,8 +113,8 @@ impl Clock for SystemClock {
     }
 
     fn steady_ms(&self) -> i64 {
-        since_boot_ms()
-            .unwrap_or_else(|| i64::try_from(self.start.elapsed().as_millis()).unwrap_or(i64::MAX))
+        let time = rustix::time::clock_gettime(platform::BOOT_CLOCK);
+        time.tv_sec.saturating_mul(1_000).saturating_add(time.tv_nsec / 1_000_000)
     }
 
     fn boot(&self) -> &str {
@@ -127,24 +129,6 @@ fn wall_us() -> i64 {
         Ok(since) => i64::try_from(since.as_micros()).unwrap_or(i64::MAX),
         Err(_) => 0, // a clock before 1970 is treated as 1970
     }
-}
-
-/// Returns milliseconds since boot, including time in suspend.
-#[cfg(target_os = "linux")]
-fn since_boot_ms() -> Option<i64> {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-    Some(time.tv_sec.saturating_mul(1_000).saturating_add(time.tv_nsec / 1_000_000))
-}
-
-#[cfg(not(target_os = "linux"))]
-fn since_boot_ms() -> Option<i64> {
-    None
-}
-
-/// Returns an id that changes with each boot; empty if it or [`since_boot_ms`] is unavailable.
-fn boot_id() -> String {
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-    if since_boot_ms().is_some() { id.trim().to_owned() } else { String::new() }
 }
 
 static SYSTEM: LazyLock<SystemClock> = LazyLock::new(SystemClock::new);
@@ -298,7 +282,6 @@ mod tests {
         assert_eq!((shared.wall_ms(), shared.steady_ms()), (103, 7));
     }
 
-    #[cfg(target_os = "linux")]
     #[test]
     fn processes_of_one_boot_have_the_same_steady_time() {
         let (one, other) = (SystemClock::new(), SystemClock::new());

@@ -11,6 +11,7 @@ pub mod config;
 mod exposition;
 pub mod logs;
 mod metrics;
+pub mod platform;
 pub mod process;
 pub mod runtime;
 pub mod signal;

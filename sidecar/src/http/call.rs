@@ -24,11 +24,8 @@ pub(super) const WORKER_SEPARATOR: char = '~';
 /// Follows that separator if the name is that of a session.
 pub(super) const SESSION_MARK: char = '@';
 /// Names the callers on loopback, since every pod with its own sidecar has that address.
-static HOST: LazyLock<Option<String>> = LazyLock::new(|| {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname");
-    let host = host.or_else(|_| std::env::var("HOSTNAME")).ok()?;
-    Some(host.trim().to_owned()).filter(|host| is_name(host))
-});
+static HOST: LazyLock<Option<String>> =
+    LazyLock::new(|| waybill_ops::platform::host_name().filter(|host| is_name(host)));
 
 pub(super) struct Call<'a> {
     pub(super) core: &'a Arc<Messaging>,

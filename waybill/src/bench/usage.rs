@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use waybill_ops::{clock, process};
+use waybill_ops::{clock, platform, process};
 
 use super::counters;
 use super::options::Load;
@@ -80,6 +80,6 @@ impl Baseline {
 }
 
 fn sample_process(pid: u32) -> Result<process::Usage, Failure> {
-    process::usage(pid)
+    platform::usage(pid)
         .map_err(|error| Failure::failed(format!("process {pid} cannot be measured: {error}")))
 }

@@ -21,8 +21,7 @@ pub(crate) fn is_worker(id: &str) -> bool {
 
 /// Returns this machine's name, reduced to what a client id can carry.
 fn host_name() -> Option<String> {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
-    let mut name = name.or_else(|_| std::env::var("HOSTNAME")).ok()?;
+    let mut name = waybill_ops::platform::host_name()?;
     name.retain(|c| c.is_ascii_graphic() && c != '@');
     Some(name).filter(|name| !name.is_empty())
 }
@@ -37,12 +36,18 @@ pub(super) fn headers(purpose: &str, number: usize) -> HeaderMap {
     {
         id = format!("{host}@{id}");
     }
-    let mut headers = HeaderMap::new();
+    let mut headers = credentials();
     let client_id = HeaderValue::try_from(id).unwrap_or(HeaderValue::from_static("waybill"));
     headers.insert("x-mq-client-id", client_id);
     headers.insert("x-mq-language", HeaderValue::from_static("RUST"));
     headers.insert("x-mq-client-version", HeaderValue::from_static("5.0.3"));
     headers.insert("x-mq-protocol", HeaderValue::from_static("v2"));
+    headers
+}
+
+/// Returns the headers that sign a call, if the profile has keys.
+pub(super) fn credentials() -> HeaderMap {
+    let mut headers = HeaderMap::new();
     let (access_key, secret_key) = profile::keys().unzip();
     if let Some(signature) = Signature::of(access_key, secret_key) {
         headers.insert("authorization", signature.authorization);

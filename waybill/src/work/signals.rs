@@ -28,7 +28,8 @@ impl Signals {
         let catch = |kind| {
             signal(kind).map_err(|error| Failure::failed(format!("cannot catch signals: {error}")))
         };
-        let hangup = Some(SignalKind::hangup()).filter(|kind| !is_ignored(*kind));
+        let hangup = Some(SignalKind::hangup())
+            .filter(|kind| !waybill_ops::platform::ignores(kind.as_raw_value()));
         Ok(Self {
             terminate: catch(SignalKind::terminate())?,
             interrupt: catch(SignalKind::interrupt())?,
@@ -57,14 +58,6 @@ impl Signals {
         tokio::time::sleep(SIGNAL_ECHO).await;
         signal.recv().now_or_never();
     }
-}
-
-/// Returns whether this process was started with a signal ignored.
-fn is_ignored(kind: SignalKind) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & (1 << (kind.as_raw_value() - 1)) != 0)
 }
 
 #[cfg(test)]

@@ -5,8 +5,7 @@ use std::fs::File;
 use std::io::{self, IoSlice};
 use std::path::Path;
 
-use rustix::fs::FallocateFlags;
-use rustix::io::Errno;
+use waybill_ops::platform;
 
 /// The usage of a disk, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,15 +39,10 @@ pub trait Disk: Debug + Send + Sync {
     /// # Errors
     /// Any error from the operating system; `StorageFull` if there is no space.
     fn allocate(&self, file: &File, size: u64) -> io::Result<()> {
-        match rustix::io::retry_on_intr(|| {
-            rustix::fs::fallocate(file, FallocateFlags::empty(), 0, size)
-        }) {
-            Ok(()) => Ok(()),
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => {
-                write_zeros(self, file, file.metadata()?.len(), size)
-            }
-            Err(error) => Err(error.into()),
+        if platform::reserve(file, size)? {
+            return Ok(());
         }
+        write_zeros(self, file, file.metadata()?.len(), size)
     }
 
     /// Removes a file durably. A missing file is not an error.
@@ -77,7 +71,7 @@ pub trait Disk: Debug + Send + Sync {
 
     /// Returns a text that changes whenever the machine starts, if the system has one.
     fn boot_id(&self) -> Option<String> {
-        std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
+        platform::boot_id()
     }
 
     /// Called before every write of the index.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use rustix::fs::{Advice, SeekFrom};
+use waybill_ops::platform;
 
 use super::record::{self, ALIGN, HEADER, Header, MAGIC};
 use super::segment::Segment;
@@ -187,17 +187,14 @@ pub(crate) fn for_each_chunk(
     let file = File::open(&segment.path)?;
     // Skip blocks that were reserved but never written, and disable read-ahead, so that the page
     // cache does not fill with zeros.
-    rustix::fs::fadvise(&file, 0, None, Advice::Random)?;
+    platform::avoid_read_ahead(&file)?;
     let len = file.metadata()?.len().min(segment.size);
     let mut offset = start - segment.base;
     let mut chunk = vec![0; CHUNK];
     while offset < len {
-        let data = match rustix::fs::seek(&file, SeekFrom::Data(offset)) {
-            Ok(data) => offset.max(data - data % ALIGN as u64),
-            Err(rustix::io::Errno::NXIO) => return Ok(()),
-            Err(error) => return Err(error.into()),
-        };
-        let hole = rustix::fs::seek(&file, SeekFrom::Hole(data))?.min(len);
+        let Some(found) = platform::next_data(&file, offset)? else { return Ok(()) };
+        let data = offset.max(found.start - found.start % ALIGN as u64);
+        let hole = found.end.min(len);
         let size = hole.saturating_sub(data).min(CHUNK as u64) as usize;
         let Some(bytes) = chunk.get_mut(..size).filter(|bytes| !bytes.is_empty()) else {
             return Ok(());

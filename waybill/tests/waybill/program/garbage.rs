@@ -311,7 +311,7 @@ fn garbage_harms_only_its_sender() {
         waybill.admin(&[kind, "create", name]).ok();
     }
     let pid = waybill.pid().parse().expect("a number");
-    let resident = || waybill_ops::process::usage(pid).expect("it runs").resident_bytes;
+    let resident = || waybill_ops::platform::usage(pid).expect("it runs").resident_bytes;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()

@@ -57,7 +57,7 @@ async fn establish(
         .with_retries(KEEPALIVE_RETRIES);
     let socket = SockRef::from(&stream);
     socket.set_tcp_keepalive(&keepalive)?;
-    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
+    waybill_ops::platform::limit_unacknowledged(&stream, UNACKNOWLEDGED_MAX)?;
     match tls {
         None => Ok(Stream::Plain(stream)),
         Some(tls) => Ok(tls.connect(stream, address).await.map_err(ConnectError::Tls)?.into()),
