@@ -24,7 +24,7 @@ spec:
     spec:
       containers:
         - name: worker
-          image: waybill:0.3.0
+          image: waybill:0.4.0
           args: [work, --, /waybill, --version]
           securityContext:
             runAsNonRoot: true
