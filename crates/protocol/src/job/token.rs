@@ -1,6 +1,6 @@
 //! The name of a delivery that needs no other context.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 use std::str::FromStr;
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
@@ -10,6 +10,8 @@ use crate::handle::ReceiptHandle;
 /// The first character. It also keeps a token from looking like an option of a command.
 const VERSION: char = 'w';
 const TEXT_BYTES_MAX: usize = 2_048;
+/// Room for a usual handle.
+const HANDLE_BYTES: usize = 128;
 
 /// A receipt handle with its group and topic, as text that is safe in URLs, headers and shells.
 ///
@@ -31,8 +33,11 @@ pub struct TokenError;
 
 impl fmt::Display for DeliveryToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let plain = format!("{} {} {}", self.group, self.topic, self.handle);
-        write!(f, "{VERSION}{}", BASE64_URL_SAFE_NO_PAD.encode(plain))
+        let mut plain = String::with_capacity(self.group.len() + self.topic.len() + HANDLE_BYTES);
+        plain.extend([self.group.as_str(), " ", self.topic.as_str(), " "]);
+        write!(plain, "{}", self.handle)?;
+        f.write_char(VERSION)?;
+        f.write_str(&BASE64_URL_SAFE_NO_PAD.encode(plain))
     }
 }
 

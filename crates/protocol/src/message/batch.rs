@@ -20,16 +20,16 @@ const FIXED: usize = 4 + 4 + 4 + 4 + 4 + 2;
 ///
 /// # Errors
 /// The batch is malformed.
-pub fn decode_batch(mut body: Bytes) -> Result<Vec<BatchItem>, MessageError> {
-    let mut items = Vec::new();
-    while !body.is_empty() {
-        items.push(decode_item(&mut body)?);
+pub fn decode_batch(body: Bytes) -> Result<Vec<BatchItem>, MessageError> {
+    let (mut items, mut rest) = (Vec::new(), body.chunk());
+    while !rest.is_empty() {
+        items.push(decode_item(&body, &mut rest)?);
     }
     Ok(items)
 }
 
 /// Decodes one item. Its magic and checksum fields are always 0 and are ignored.
-fn decode_item(batch: &mut Bytes) -> Result<BatchItem, MessageError> {
+fn decode_item(whole: &Bytes, batch: &mut &[u8]) -> Result<BatchItem, MessageError> {
     let value = batch.try_get_i32().map_err(|_| MessageError::Truncated("size"))?;
     let stated =
         usize::try_from(value).map_err(|_| MessageError::BadNumber { field: "size", value })?;
@@ -38,24 +38,28 @@ fn decode_item(batch: &mut Bytes) -> Result<BatchItem, MessageError> {
     take(&mut item, 8, "checksum")?;
     let flag = item.try_get_i32().map_err(|_| MessageError::Truncated("flag"))?;
     let len = item.try_get_i32().map_err(|_| MessageError::Truncated("body"))?;
-    let body = part(&mut item, len, "body")?;
+    let body = whole.slice_ref(part(&mut item, len, "body")?);
     let len = item.try_get_i16().map_err(|_| MessageError::Truncated("properties"))?;
     let properties = part(&mut item, i32::from(len), "properties")?;
     if !item.is_empty() {
         return Err(MessageError::SizeMismatch { stated, found: stated - item.len() });
     }
     let properties =
-        std::str::from_utf8(&properties).map_err(|_| MessageError::NotUtf8("properties"))?;
+        std::str::from_utf8(properties).map_err(|_| MessageError::NotUtf8("properties"))?;
     Ok(BatchItem { flag, body, properties: properties.to_owned() })
 }
 
-fn part(from: &mut Bytes, len: i32, field: &'static str) -> Result<Bytes, MessageError> {
+fn part<'a>(from: &mut &'a [u8], len: i32, field: &'static str) -> Result<&'a [u8], MessageError> {
     let len = usize::try_from(len).map_err(|_| MessageError::BadNumber { field, value: len })?;
     take(from, len, field)
 }
 
-fn take(from: &mut Bytes, len: usize, field: &'static str) -> Result<Bytes, MessageError> {
-    if len > from.len() { Err(MessageError::Truncated(field)) } else { Ok(from.split_to(len)) }
+fn take<'a>(
+    from: &mut &'a [u8],
+    len: usize,
+    field: &'static str,
+) -> Result<&'a [u8], MessageError> {
+    from.split_off(..len).ok_or(MessageError::Truncated(field))
 }
 
 /// Writes the body of a batch.

@@ -199,9 +199,24 @@ pub fn get<'a>(raw: &'a str, name: &str) -> Option<&'a str> {
 
 /// Iterates over the properties in order, skipping entries without a name or separator.
 pub fn iter(raw: &str) -> impl Iterator<Item = (&str, &str)> {
-    raw.split(PROPERTY_SEPARATOR)
-        .filter_map(|property| property.split_once(NAME_VALUE_SEPARATOR))
-        .filter(|(name, _)| !name.is_empty())
+    let mut rest = raw;
+    std::iter::from_fn(move || {
+        while !rest.is_empty() {
+            let (property, after) = split_once(rest, PROPERTY_SEPARATOR).unwrap_or((rest, ""));
+            rest = after;
+            let pair = split_once(property, NAME_VALUE_SEPARATOR);
+            if pair.is_some_and(|(name, _)| !name.is_empty()) {
+                return pair;
+            }
+        }
+        None
+    })
+}
+
+/// Unlike [`str::split_once`], this searches with vector instructions.
+fn split_once(text: &str, separator: char) -> Option<(&str, &str)> {
+    let at = memchr::memchr(separator as u8, text.as_bytes())?;
+    text.get(..at).zip(text.get(at + 1..))
 }
 
 /// Encodes properties.
@@ -267,8 +282,7 @@ fn push(raw: &mut String, name: &str, value: &str) {
 }
 
 fn has_separator(text: &str) -> bool {
-    // Separators are single bytes, and scanning bytes is faster than scanning characters.
-    text.bytes().any(|byte| is_separator(byte.into()))
+    memchr::memchr2(NAME_VALUE_SEPARATOR as u8, PROPERTY_SEPARATOR as u8, text.as_bytes()).is_some()
 }
 
 fn is_separator(c: char) -> bool {

@@ -120,7 +120,7 @@ impl StoredMessage {
     #[inline]
     pub fn decode_with_crc(buf: &mut Bytes) -> Result<(Self, u32), MessageError> {
         let layout = Layout::of(buf)?;
-        let mut at = buf.slice(..layout.total);
+        let mut at: &[u8] = buf.chunk();
         at.advance(AT_MAGIC + 4);
         let stated_crc = at.get_u32();
         let (queue_id, flag) = (at.get_i32(), at.get_i32());
@@ -309,7 +309,7 @@ fn put_host(host: SocketAddr, out: &mut BytesMut) {
 }
 
 /// Reads an address. [`Layout`] has already checked that enough bytes remain.
-fn get_host(at: &mut Bytes, v6: bool) -> Result<SocketAddr, MessageError> {
+fn get_host(at: &mut &[u8], v6: bool) -> Result<SocketAddr, MessageError> {
     let ip: IpAddr = if v6 {
         Ipv6Addr::from_bits(at.get_u128()).into()
     } else {
