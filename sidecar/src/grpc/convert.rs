@@ -79,7 +79,7 @@ mod tests {
         message: Message,
         peer: Option<std::net::IpAddr>,
     ) -> Result<OutgoingMessage, Problem> {
-        NewMessage::from(message).take_outgoing(peer)
+        NewMessage::from(message).take_outgoing(peer.map(|peer| peer.to_string()).as_deref())
     }
 
     fn new_message(system: &SystemProperties) -> NewMessage {

@@ -108,10 +108,13 @@ struct WorkerShare {
 async fn list(call: &Call<'_>, mut entries: Vec<(String, Report)>) -> Reply {
     let mut results = Vec::with_capacity(entries.len());
     let mut shares: BTreeMap<Option<&str>, WorkerShare> = BTreeMap::new();
+    let mut capacity = entries.len();
     for (index, (handle, report)) in entries.iter_mut().enumerate() {
         match read_handle(handle) {
             Ok((token, worker)) => {
                 let share = shares.entry(worker).or_default();
+                // Most lists have one worker.
+                share.reports.reserve(std::mem::take(&mut capacity));
                 share.indexes.push(index);
                 share.reports.push((token, std::mem::take(report)));
             }

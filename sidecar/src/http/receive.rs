@@ -1,6 +1,7 @@
 //! Receives. Until the connection has taken the whole answer, a hang-up releases its messages.
 
 use std::convert::Infallible;
+use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,8 +28,9 @@ use crate::slots::Intake;
 
 /// A longer answer is encoded part by part, as the caller reads it.
 const PART_BYTES: usize = 64 * 1024;
-/// Room for a small message.
+/// Room for a usual message without its body, and for its receipt handle alone.
 const MESSAGE_BYTES: usize = 512;
+const HANDLE_BYTES: usize = 256;
 const START: &[u8] = b"{\"messages\":[";
 const END: &[u8] = b"]}\n";
 
@@ -138,11 +140,11 @@ impl Iterator for AnswerWriter {
 
     fn next(&mut self) -> Option<Bytes> {
         let rest = self.delivery.as_ref()?.unwritten().get(self.encoded..)?;
-        let mut part = Vec::with_capacity(rest.len() * MESSAGE_BYTES);
+        let bytes: usize = rest.iter().map(|it| it.message.body.len() + MESSAGE_BYTES).sum();
+        let mut part = Vec::with_capacity(bytes.min(PART_BYTES));
         for popped in rest {
             part.extend_from_slice(if self.encoded == 0 { START } else { b"," });
-            // A vector always has room.
-            let _written = serde_json::to_writer(&mut part, &self.convert(popped));
+            self.convert(popped).write_json(&mut part);
             self.encoded += 1;
             if part.len() > PART_BYTES {
                 return Some(part.into());
@@ -197,10 +199,13 @@ impl AnswerWriter {
 
 /// Returns a receipt handle as callers see it.
 pub(super) fn handle_text(token: &DeliveryToken, worker: Option<&str>) -> String {
-    match worker {
-        Some(worker) => format!("{token}{WORKER_SEPARATOR}{worker}"),
-        None => token.to_string(),
+    let mut text = String::with_capacity(HANDLE_BYTES);
+    _ = write!(text, "{token}");
+    if let Some(worker) = worker {
+        text.push(WORKER_SEPARATOR);
+        text.push_str(worker);
     }
+    text
 }
 
 /// Fills in what the producer has sent.

@@ -54,14 +54,16 @@ pub(super) async fn one(call: &Call<'_>, ids: &MessageIds) -> Reply {
     if fields.trim_ascii_start().starts_with(b"\"messages\"") {
         return Box::pin(list(call, ids)).await;
     }
-    store(call, convert(call, ids, call.topic()?, parse_leniently(&call.body)?)?).await
+    let now_ms = call.core.clock.now_ms();
+    store(call, convert(call, ids, now_ms, call.topic()?, parse_leniently(&call.body)?)?).await
 }
 
 pub(super) async fn raw(call: &Call<'_>, ids: &MessageIds) -> Reply {
     let mut query = call.query()?;
     let kept = query.remove("headers").unwrap_or_default();
     let fields = serde_json::from_value(query.into()).map_err(|error| explain(&error))?;
-    let NewJob { mut message, has_unique_key } = convert(call, ids, call.topic()?, fields)?;
+    let now_ms = call.core.clock.now_ms();
+    let NewJob { mut message, has_unique_key } = convert(call, ids, now_ms, call.topic()?, fields)?;
     for name in kept.as_array().into_iter().flatten().filter_map(Value::as_str) {
         let name = name.parse::<HeaderName>().ok();
         let Some(name) = name.filter(|name| name != AUTHORIZATION && name != PROXY_AUTHORIZATION)
@@ -106,8 +108,9 @@ pub(super) async fn list(call: &Call<'_>, ids: &MessageIds) -> Reply {
     let Messages { messages } = parse_leniently(&call.body)?;
     let mut converted = Vec::with_capacity(messages.len());
     let mut options = Vec::with_capacity(messages.len());
+    let now_ms = call.core.clock.now_ms();
     for (index, message) in messages.into_iter().enumerate() {
-        let job = convert(call, ids, topic.clone(), message);
+        let job = convert(call, ids, now_ms, topic.clone(), message);
         let job = job.map_err(|failure| failure.in_entry("messages", index))?;
         options.push(Options::of(&job));
         converted.push(job.message);
@@ -123,10 +126,10 @@ pub(super) async fn list(call: &Call<'_>, ids: &MessageIds) -> Reply {
 fn convert(
     call: &Call<'_>,
     ids: &MessageIds,
+    now_ms: i64,
     topic: String,
     fields: Message,
 ) -> Result<NewJob, Failure> {
-    let now_ms = call.core.clock.now_ms();
     let has_id = fields.message_id.is_some();
     let mut new = NewJob::new(fields, now_ms).map_err(Failure::invalid)?;
     let message = &mut new.message;

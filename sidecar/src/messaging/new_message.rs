@@ -1,7 +1,6 @@
 //! A message to be sent: its rules and its stored form. Pure.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 
 use bytes::Bytes;
 use waybill_protocol::expiry::{DEADLINE, parse_deadline};
@@ -126,13 +125,8 @@ impl NewMessage {
     }
 
     /// Returns the stored form, into which the body moves. `peer` is the default born host.
-    pub(crate) fn take_outgoing(
-        &mut self,
-        peer: Option<IpAddr>,
-    ) -> Result<OutgoingMessage, Problem> {
-        if let Some(peer) = peer.filter(|_| self.born_host.is_empty()) {
-            self.born_host = peer.to_string();
-        }
+    pub(crate) fn take_outgoing(&mut self, peer: Option<&str>) -> Result<OutgoingMessage, Problem> {
+        let born_host = peer.filter(|_| self.born_host.is_empty()).unwrap_or(&self.born_host);
         self.keys.retain(|key| !key.is_empty());
         let keys = self.keys.join(" ");
         let delivery_ms = text(self.due_ms);
@@ -158,7 +152,7 @@ impl NewMessage {
             (properties::PRIORITY, &priority),
             (properties::LITE_TOPIC, &self.lite_topic),
             (properties::TRACE_CONTEXT, &self.trace_context),
-            (properties::BORN_HOST, &self.born_host),
+            (properties::BORN_HOST, born_host),
         ];
         let user = self.user_properties.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         // An empty system property means "not set".
@@ -212,7 +206,7 @@ pub(crate) fn validate<'a>(
     }
     let name = topic(&first.topic)?;
     for message in messages {
-        if topic(&message.topic)? != name {
+        if message.topic != first.topic && topic(&message.topic)? != name {
             return Err(Problem::TopicsDiffer);
         }
         one_message(message, config, now_ms)?;
@@ -368,5 +362,6 @@ fn is_blank(text: &str) -> bool {
 
 /// Detects control characters, which the stored form reserves as property separators.
 fn has_control(text: &str) -> bool {
-    text.chars().any(char::is_control)
+    // Nearly every text is printable ASCII, which needs no decoding.
+    !text.bytes().all(|byte| matches!(byte, b' '..=b'~')) && text.chars().any(char::is_control)
 }

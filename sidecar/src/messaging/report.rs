@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::future::ready;
 
 use futures::future::join_all;
+use waybill_protocol::handle::ReceiptHandle;
 use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::job::{
     DeliveryToken, ERROR_BYTES_MAX, JobOutcome, Report, ReportAnswer, ReportBatch, ReportEntry,
@@ -15,7 +16,7 @@ use waybill_protocol::job::{
 use super::{
     AttemptCount, Caller, LeaseUpdate, Messaging, Outcome, Problem, RetryDelay, Subscription, rules,
 };
-use crate::backend::{BackendError, LeaseRef};
+use crate::backend::{BackendError, LeaseRef, LeaseResult};
 use crate::batching::Cause;
 use crate::limits;
 use crate::receipts::Holder;
@@ -59,15 +60,24 @@ impl Messaging {
         }
         let mut results = Vec::with_capacity(reports.len());
         let mut by_ledger: BTreeMap<[String; 3], Vec<BrokerShare>> = BTreeMap::new();
-        for (index, (token, report)) in reports.into_iter().enumerate() {
-            match self.admit_report(caller, &token, report) {
-                Err(problem) => results.push((index, Err(problem))),
-                Ok(entry) => {
-                    let names = [&token.handle.broker_name, &token.group, &token.topic];
-                    let shares = by_ledger.entry(names.map(String::clone)).or_default();
-                    add_to_last(shares, index, token, entry);
+        let mut rest = reports.into_iter().enumerate().peekable();
+        while let Some(names) = rest.peek().map(|(_, next)| ledger_of(&next.0).map(String::clone)) {
+            let [_, group, topic] = &names;
+            let (subscription, mut is_admitted) = (Subscription { group, topic }, false);
+            let mut shares = by_ledger.remove(&names).unwrap_or_default();
+            while let Some((index, (token, report))) =
+                rest.next_if(|(_, next)| ledger_of(&next.0) == names.each_ref())
+            {
+                // One permission serves all neighbours, but the metrics count each refusal.
+                let admitted =
+                    if is_admitted { Ok(()) } else { self.admit_reports(caller, subscription) };
+                is_admitted = admitted.is_ok();
+                match admitted.and_then(|()| self.report_entry(&token, report)) {
+                    Ok(entry) => add_to_last(&mut shares, index, token, entry),
+                    Err(problem) => results.push((index, Err(problem))),
                 }
             }
+            by_ledger.insert(names, shares);
         }
         let mut calls = Vec::with_capacity(by_ledger.len());
         for shares in by_ledger.into_values() {
@@ -78,16 +88,22 @@ impl Messaging {
         Ok(results.into_iter().map(|(_, result)| result).collect())
     }
 
-    fn admit_report(
+    fn admit_reports(
         &self,
         caller: &Caller,
-        token: &DeliveryToken,
-        mut report: Report,
-    ) -> Result<ReportEntry, Problem> {
-        let subscription = subscription_of(token);
+        subscription: Subscription<'_>,
+    ) -> Result<(), Problem> {
         self.access.authorize(&caller.identity, subscription.needs())?;
         subscription.validate()?;
         self.sessions.members().record_call(&caller.client_id, subscription.group);
+        Ok(())
+    }
+
+    fn report_entry(
+        &self,
+        token: &DeliveryToken,
+        mut report: Report,
+    ) -> Result<ReportEntry, Problem> {
         report.check()?;
         if let Some(ms) = report.outcome.duration_ms() {
             rules::change_invisible_ms(ms, &self.config.get())?;
@@ -122,6 +138,8 @@ impl Messaging {
         batch: &ReportBatch,
     ) -> Result<Vec<ReportResult>, Problem> {
         let Some(first) = tokens.first() else { return Ok(Vec::new()) };
+        let (group, topic) = (first.group.clone(), first.topic.clone());
+        let holder = Holder { client: &caller.client_id, group: &group, topic: &topic };
         let plain_ack = Report::from(JobOutcome::Succeed);
         // RocketMQ's acks can be combined, but do not say that they came too late, or that a
         // session has ended the job itself.
@@ -131,16 +149,19 @@ impl Messaging {
             && !self.messages.keeps_results(&first.group)
             && !is_session(&caller.client_id)
         {
-            let results = self.settle_tokens(caller, &tokens, Outcome::Done).await?;
+            let handles = tokens.iter().map(|token| token.handle.clone()).collect();
+            let results = self.ack_admitted(holder, handles).await;
             // Only a report counts after a redelivery. It repeats the others, which does no harm.
-            let is_stale = |result: &ReportResult| {
-                matches!(result, Err(Problem::Backend(BackendError::InvalidReceiptHandle(_))))
-            };
-            if !results.iter().any(is_stale) {
-                return Ok(results);
+            if !results.iter().any(|it| matches!(it, Err(BackendError::InvalidReceiptHandle(_)))) {
+                let reported = tokens.into_iter().zip(results).map(|(token, result)| {
+                    result
+                        .map(|_| Reported { token, invisible_until_ms: None })
+                        .map_err(Problem::from)
+                });
+                return Ok(reported.collect());
             }
         }
-        let names = (first.group.as_str(), first.topic.as_str());
+        let names = (holder.group, holder.topic);
         let answers = self.messages.report_jobs(&first.handle.broker_name, names, batch).await;
         if let Err(BackendError::NotSupported) = answers {
             let mut calls = Vec::new();
@@ -150,19 +171,26 @@ impl Messaging {
             return Ok(join_all(calls).await);
         }
         let mut results = Vec::with_capacity(tokens.len());
+        let mut ended = Vec::with_capacity(tokens.len());
         for ((token, entry), answer) in tokens.into_iter().zip(&batch.entries).zip(answers?) {
-            results.push(self.follow_report(caller, token, entry.report.outcome, answer).await);
+            let outcome = entry.report.outcome;
+            results.push(self.follow_report(holder, token, outcome, answer, &mut ended).await);
         }
+        let (handles, answers): (Vec<_>, Vec<_>) = ended.into_iter().unzip();
+        self.settle_leases(holder, handles, LeaseUpdate::Ack, |_| ready(answers)).await;
         Ok(results)
     }
 
     /// Brings the caller's slot and renewal in line with what the broker has done.
+    ///
+    /// The jobs that have `ended` are only collected, so that they can be settled together.
     async fn follow_report(
         &self,
-        caller: &Caller,
+        holder: Holder<'_>,
         mut token: DeliveryToken,
         outcome: JobOutcome,
         answer: Result<ReportAnswer, BackendError>,
+        ended: &mut Vec<(ReceiptHandle, LeaseResult)>,
     ) -> ReportResult {
         let before = token.handle.clone();
         let result = match &answer {
@@ -187,9 +215,9 @@ impl Messaging {
                 Some(LeaseUpdate::Nack { ms, cause: Cause::Nack { suspend } })
             }
         };
-        if let Some(update) = update {
-            let (group, topic) = (token.group.as_str(), token.topic.as_str());
-            let holder = Holder { client: &caller.client_id, group, topic };
+        if let Some(LeaseUpdate::Ack) = update {
+            ended.push((before, result));
+        } else if let Some(update) = update {
             self.settle_leases(holder, vec![before], update, |_| ready(vec![result])).await;
         }
         Ok(Reported { token, invisible_until_ms: answer?.until })
@@ -224,34 +252,19 @@ impl Messaging {
                 tracing::debug!(%error, "the broker does not store the error of a job");
             }
         }
-        self.settle_tokens(caller, &[token], outcome).await?.pop().unwrap_or(Err(Problem::Defect))
-    }
-
-    /// Settles deliveries of one group and topic.
-    async fn settle_tokens(
-        &self,
-        caller: &Caller,
-        tokens: &[DeliveryToken],
-        outcome: Outcome<'_>,
-    ) -> Result<Vec<ReportResult>, Problem> {
-        let Some(subscription) = tokens.first().map(subscription_of) else { return Ok(Vec::new()) };
-        let texts: Vec<String> = tokens.iter().map(|token| token.handle.to_string()).collect();
-        let handles: Vec<&str> = texts.iter().map(String::as_str).collect();
+        let subscription = Subscription { group: &token.group, topic: &token.topic };
+        let text = token.handle.to_string();
+        let mut results = self.settle(caller, subscription, &[text.as_str()], outcome).await?;
+        let handle = results.pop().unwrap_or(Err(Problem::Defect))?;
         let goes_on = matches!(outcome, Outcome::Retry { .. } | Outcome::Extend { .. });
-        let mut results = Vec::with_capacity(tokens.len());
-        for result in self.settle(caller, subscription, &handles, outcome).await? {
-            let (group, topic) = (subscription.group.to_owned(), subscription.topic.to_owned());
-            results.push(result.map(|handle| Reported {
-                invisible_until_ms: goes_on.then(|| handle.next_visible_time()),
-                token: DeliveryToken { group, topic, handle },
-            }));
-        }
-        Ok(results)
+        let invisible_until_ms = goes_on.then(|| handle.next_visible_time());
+        Ok(Reported { token: DeliveryToken { handle, ..token }, invisible_until_ms })
     }
 }
 
-fn subscription_of(token: &DeliveryToken) -> Subscription<'_> {
-    Subscription { group: &token.group, topic: &token.topic }
+/// Returns the names of broker, group and topic.
+fn ledger_of(token: &DeliveryToken) -> [&String; 3] {
+    [&token.handle.broker_name, &token.group, &token.topic]
 }
 
 /// Adds a report to the last share, or to a new one if that is full.

@@ -131,11 +131,12 @@ impl Messaging {
         one_by_one: bool,
         now_ms: i64,
     ) -> Result<Vec<SendRequest>, Problem> {
-        let peer = caller.link.peer.map(|address| address.ip());
+        let lacks_host = messages.iter().any(|message| message.born_host.is_empty());
+        let peer = caller.link.peer.filter(|_| lacks_host).map(|address| address.ip().to_string());
         let mut requests: Vec<SendRequest> = Vec::with_capacity(1);
         for message in messages {
             let sys_flag = message.sys_flag();
-            let outgoing = message.take_outgoing(peer)?;
+            let outgoing = message.take_outgoing(peer.as_deref())?;
             match requests.last_mut() {
                 // All messages of a batch share its flags.
                 Some(batch) if !one_by_one && batch.sys_flag == sys_flag => {

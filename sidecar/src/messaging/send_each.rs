@@ -30,6 +30,18 @@ struct LaneKey {
     is_once: bool,
 }
 
+impl LaneKey {
+    /// Returns `None` for a message that needs a recall handle or a transaction id of its own.
+    fn of(message: &NewMessage) -> Option<Self> {
+        (message.due_ms.is_none() && !message.is_half).then(|| Self {
+            message_group: message.message_group.clone(),
+            lite_topic: message.lite_topic.clone(),
+            priority: message.priority,
+            is_once: message.is_once && message.order_key().is_none(),
+        })
+    }
+}
+
 impl Messaging {
     /// Stores messages of `topic`, and returns one result for each, in order.
     ///
@@ -73,7 +85,9 @@ impl Messaging {
         let mut is_broken = false;
         while !is_broken && let Some(is_once) = rest.peek().map(|(_, next)| next.is_once) {
             let bytes_max = if is_once { bytes_max.min(ONCE_BYTES) } else { bytes_max };
-            let (mut indexes, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+            let (mut indexes, mut batch) =
+                (Vec::with_capacity(rest.len()), Vec::with_capacity(rest.len()));
+            let mut bytes = 0;
             while !is_broken
                 && let Some((index, message)) = rest.next_if(|(_, next)| {
                     next.is_once == is_once && (bytes == 0 || bytes + size(next) <= bytes_max)
@@ -103,18 +117,15 @@ impl Messaging {
 }
 
 fn lanes(messages: Vec<NewMessage>) -> Vec<Lane> {
+    let first = messages.first().and_then(LaneKey::of);
+    if first.is_some() && messages.iter().all(|message| LaneKey::of(message) == first) {
+        return vec![messages.into_iter().enumerate().collect()];
+    }
     let mut lanes: Vec<Lane> = Vec::new();
     let mut numbers = HashMap::new();
     for (index, message) in messages.into_iter().enumerate() {
         let mut number = lanes.len();
-        // The others each need a recall handle or a transaction id.
-        if message.due_ms.is_none() && !message.is_half {
-            let key = LaneKey {
-                message_group: message.message_group.clone(),
-                lite_topic: message.lite_topic.clone(),
-                priority: message.priority,
-                is_once: message.is_once && message.order_key().is_none(),
-            };
+        if let Some(key) = LaneKey::of(&message) {
             number = *numbers.entry(key).or_insert(number);
         }
         match lanes.get_mut(number) {

@@ -138,6 +138,20 @@ impl Messaging {
         }
     }
 
+    /// Acknowledges deliveries for a call that is admitted and authorized.
+    pub(super) async fn ack_admitted(
+        &self,
+        holder: Holder<'_>,
+        handles: Vec<ReceiptHandle>,
+    ) -> Vec<LeaseResult> {
+        let count = handles.len();
+        let broker =
+            |leases| self.messages.update_leases(leases, LeaseRequest::Ack { filtered: false });
+        let mut results = self.settle_leases(holder, handles, LeaseUpdate::Ack, broker).await;
+        results.resize_with(count, || Err(BackendError::Timeout));
+        results
+    }
+
     /// The one function that settles leases. `broker` gets their newest handles, and answers for
     /// each. An adapter that relays its client's own request passes that in.
     pub(crate) async fn settle_leases<F: Future<Output = Vec<LeaseResult>>>(

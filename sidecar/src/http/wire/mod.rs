@@ -10,6 +10,7 @@ mod messages;
 mod progress;
 mod queues;
 mod read;
+mod received;
 mod sessions;
 
 use schemars::JsonSchema;
@@ -43,6 +44,9 @@ pub struct ErrorAnswer {
 pub struct ErrorDetail {
     /// A stable name, such as TOPIC_NOT_FOUND.
     pub code: String,
+    /// A stable name for a cause that has no code of its own. So far there is only QUEUE_FULL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
     /// An explanation for people.
     pub message: String,
     /// Whether the same request may succeed later.
