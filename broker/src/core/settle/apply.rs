@@ -157,6 +157,7 @@ impl Settler {
         changes: &[LedgerChange],
         mut ends: Ends,
     ) -> (Option<Commit>, Option<Box<Aftermath>>) {
+        of.notes.mark_succeeded(&mut ends.succeeded, &mut ends.rows);
         let has_messages = !ends.dead.is_empty() || !ends.results.is_empty();
         if !has_messages && ends.rows.is_empty() {
             return (self.submit_if_any(of, changes), None);

@@ -36,6 +36,8 @@ pub(super) struct Ends {
     pub(super) rows: Batch,
     pub(super) dead: Vec<DeadLetter>,
     pub(super) results: Vec<JobResult>,
+    /// The jobs whose marks are still to be added to the rows.
+    pub(super) succeeded: Vec<Job>,
 }
 
 /// A result, or a dead letter with the end that gets its offset.
@@ -112,7 +114,7 @@ impl Settler {
         if dead.is_empty() {
             return PendingCommit { commit: self.state.store.submit(batch), topics: None };
         }
-        self.submit_ends(group, Ends { rows: batch, dead, results: Vec::new() })
+        self.submit_ends(group, Ends { rows: batch, dead, ..Ends::default() })
     }
 
     /// Submits the row that cancels a message that is in no queue yet, with its result.
@@ -129,13 +131,13 @@ impl Settler {
         let (state, payload) = (JobState::Cancelled, payload.clone());
         let results =
             vec![JobResult { state, payload, position, cancellation, ..JobResult::default() }];
-        self.submit_ends(group, Ends { rows, dead: Vec::new(), results })
+        self.submit_ends(group, Ends { rows, results, ..Ends::default() })
     }
 
     /// Submits one batch. If it changes a ledger, the caller must hold that ledger's lock.
     #[inline(never)]
     pub(super) fn submit_ends(&self, group: &str, ends: Ends) -> PendingCommit {
-        let Ends { mut rows, dead, results: mut ended } = ends;
+        let Ends { mut rows, dead, results: mut ended, .. } = ends;
         let has_results =
             self.state.catalog.group(group).is_some_and(|it| keeps_results(&it.config));
         let mut letters = Vec::with_capacity(dead.len());
@@ -190,7 +192,9 @@ impl Settler {
         }
         if has_results && !ended.is_empty() {
             let topic = results::topic(group);
-            let encoded = ended.into_iter().filter_map(|end| self.encode_result(&topic, end));
+            let (now, shift) = (self.state.date(), self.state.date_shift());
+            let encoded =
+                ended.into_iter().filter_map(|end| self.encode_result(&topic, end, now, shift));
             let messages = encoded.map(|message| (message, None)).collect();
             by_topic.push((topic, messages));
         }

@@ -49,7 +49,8 @@ impl Settler {
                 cancellation: Vec::new(),
             };
             let topic = results::topic(&of.group_name);
-            let result = self.encode_result(&topic, result);
+            let result =
+                self.encode_result(&topic, result, self.state.date(), self.state.date_shift());
             messages.extend(result.map(|result| (topic, vec![(result, None)])));
             JobEnd::default()
         } else {

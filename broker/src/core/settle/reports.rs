@@ -38,9 +38,13 @@ impl Settler {
         };
         let mut results = Vec::with_capacity(reports.len());
         let mut effects = Effects::new();
-        let (mut part, mut bytes, mut copied) = (Vec::new(), 0, 0);
+        let (mut part, mut bytes, mut copied) = (Vec::with_capacity(reports.len()), 0, 0);
+        let needed = reports.iter().filter(|(_, report)| needs_message(&of, report));
+        let jobs = needed.map(|(delivery, _)| (delivery.queue, delivery.offset)).collect();
+        let mut at_hand = self.state.neighbouring_messages(of.topic, jobs);
         for (delivery, report) in reports {
-            let message = match self.prepare(&of, *delivery, report).await {
+            let message = at_hand.remove(&(delivery.queue, delivery.offset));
+            let message = match self.prepare(&of, *delivery, report, message).await {
                 Ok(message) => message,
                 Err(error) => {
                     results.push(Err(error));
@@ -88,6 +92,7 @@ impl Settler {
         of: &GroupTopic,
         delivery: DeliveryRef,
         report: &Report,
+        mut message: Option<Match>,
     ) -> Result<Option<Match>, BrokerError> {
         let job = (delivery.queue, delivery.offset);
         self.check_report(of, report)?;
@@ -98,12 +103,13 @@ impl Settler {
         if let Some(checkpoint) = &report.checkpoint {
             self.check_checkpoint(of, delivery, checkpoint).await?;
         }
-        let fails = report.outcome == JobOutcome::Fail;
-        let has_result = report.outcome == JobOutcome::Succeed && of.notes.keeps_results();
-        if !fails && !has_result {
+        if !needs_message(of, report) {
             return Ok(None);
         }
-        let message = self.state.job_message(of.topic, job).await?;
+        if message.is_none() {
+            message = self.state.job_message(of.topic, job).await?;
+        }
+        let fails = report.outcome == JobOutcome::Fail;
         let bytes = result_len(report);
         if message.is_none() && (fails || bytes > 0) {
             return Err(BrokerError::StaleHandle("its message is no longer stored".into()));
@@ -207,6 +213,12 @@ impl Settler {
         let delay_ms = group.map_or(0, |group| RetrySchedule::of(&group.config).delay_ms(attempt));
         delay_ms.min(limits::INVISIBLE_MS_MAX)
     }
+}
+
+/// Returns whether a report leads to a dead letter or a result.
+fn needs_message(of: &GroupTopic, report: &Report) -> bool {
+    report.outcome == JobOutcome::Fail
+        || (report.outcome == JobOutcome::Succeed && of.notes.keeps_results())
 }
 
 /// Returns about the size of a report's dead letter and result, or 0 if it is as small as an ack.

@@ -1,6 +1,7 @@
 //! Turns the end of a job into a message of its group's result topic.
 
 use std::collections::BTreeMap;
+use std::fmt::Write as _;
 
 use bytes::Bytes;
 use waybill_protocol::job::{JobState, results};
@@ -12,7 +13,7 @@ use waybill_protocol::topic::MessageType;
 use super::Settler;
 use crate::core::append::send::{EncodedMessage, encode};
 use crate::core::state::create::topic_config;
-use crate::core::state::job_message::{add_if_it_fits, set_if_it_fits};
+use crate::core::state::job_message::add_if_it_fits;
 use crate::core::state::notes::keeps_results;
 use crate::error::BrokerError;
 use crate::rows::cancellations::{CANCELLATION, key_text};
@@ -83,18 +84,26 @@ impl Settler {
     }
 
     /// Returns `None` for a damaged job, and for one that is itself a result of the group.
-    pub(super) fn encode_result(&self, topic: &str, end: JobResult) -> Option<EncodedMessage> {
-        let job = StoredMessage::decode(&mut end.payload.clone()).ok()?;
+    ///
+    /// `now` is the date, and `shift` turns lease times into dates.
+    pub(super) fn encode_result(
+        &self,
+        topic: &str,
+        mut end: JobResult,
+        now: i64,
+        shift: i64,
+    ) -> Option<EncodedMessage> {
+        let job = StoredMessage::decode(&mut end.payload).ok()?;
         if job.topic == topic {
             return None;
         }
-        let now = self.state.date();
         let job_id = self.state.job_id(&job.properties, end.position);
         let state = end.state.word();
-        let started_ms = end.pop_time_ms.map(|ms| ms + self.state.date_shift());
-        let hash = KeyHash::of(&format!("{topic} {job_id} {state} {started_ms:?}")).0;
-        let own_id = format!("{hash:016X}{now:012X}{:014X}", end.position);
+        let started_ms = end.pop_time_ms.map(|ms| ms + shift);
         let mut raw = String::with_capacity(768);
+        _ = write!(raw, "{topic} {job_id} {state} {started_ms:?}");
+        let own_id = result_id(KeyHash::of(&raw), now, end.position);
+        raw.clear();
         properties::add(&mut raw, properties::UNIQ_KEY, &own_id);
         properties::add(&mut raw, properties::TAGS, state);
         properties::add(&mut raw, results::JOB_TOPIC, &job.topic);
@@ -108,9 +117,13 @@ impl Settler {
         if let Some(own) = properties::get(&job.properties, properties::KEYS) {
             keys.extend([" ", own]);
         }
-        set_if_it_fits(&mut raw, results::JOB_ID, Some(&job_id));
-        set_if_it_fits(&mut raw, properties::KEYS, Some(&keys));
-        set_if_it_fits(&mut raw, properties::LAST_ERROR, end.note.error.as_deref());
+        add_if_it_fits(&mut raw, results::JOB_ID, &job_id);
+        add_if_it_fits(&mut raw, properties::KEYS, &keys);
+        add_if_it_fits(
+            &mut raw,
+            properties::LAST_ERROR,
+            end.note.error.as_deref().unwrap_or_default(),
+        );
         let reported = serde_json::to_string(&end.note.put_off_pops).unwrap_or_default();
         add_if_it_fits(&mut raw, results::REPORTED, &reported);
         for (name, value) in properties::iter(&job.properties) {
@@ -139,6 +152,16 @@ impl Settler {
         };
         encode(&message).ok()
     }
+}
+
+/// Joins three numbers in hexadecimal digits. The padding of `format!` takes several times as long.
+fn result_id(hash: KeyHash, date_ms: i64, position: u64) -> String {
+    let mut id = Vec::with_capacity(42);
+    for (number, digits) in [(hash.0, 16), (date_ms.cast_unsigned(), 12), (position, 14)] {
+        let digit = |at: u32| b"0123456789ABCDEF"[((number >> (4 * at)) & 0xF) as usize];
+        id.extend((0..digits).rev().map(digit));
+    }
+    String::from_utf8(id).unwrap_or_default()
 }
 
 /// Returns the name under which a result carries a property of its job.

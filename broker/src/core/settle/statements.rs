@@ -12,7 +12,7 @@ use super::outcome::{Effect, ForcedEnd, Statement};
 use super::results::JobResult;
 use crate::core::ledger::{DeliveryRef, Ending, Lease, LeaseChange, LeaseEvent, LeaseState};
 use crate::core::state::journal::EndCause;
-use crate::core::state::notes::{Job, MarkEvent};
+use crate::core::state::notes::Job;
 use crate::core::state::positions::Match;
 use crate::rows::end::JobEnd;
 use crate::rows::note::{JobNote, NOTES, NotedProgress};
@@ -83,7 +83,7 @@ impl Edit<'_> {
             let (state, pop_time_ms) = (JobState::Succeeded, Some(delivery.pop_time_ms));
             let attempts = lease.delivered_attempt();
             self.ends().results.push(JobResult { state, attempts, pop_time_ms, note, ..result });
-            of.notes.mark(MarkEvent::Success, job, &mut self.ends().rows);
+            self.ends().succeeded.push(job);
         } else if lease.pop_time_ms != delivery.pop_time_ms {
             let mut note = of.notes.get(&settler.state.store, job);
             note.add_outcome(delivery.pop_time_ms);

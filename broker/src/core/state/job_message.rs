@@ -1,5 +1,7 @@
 //! The message of a job: reads it, and adds the job's facts to a copy.
 
+use std::collections::BTreeMap;
+
 use bytes::{Bytes, BytesMut};
 use waybill_protocol::job::{CHECKPOINT, DELIVERY, results};
 use waybill_protocol::message::{
@@ -11,9 +13,43 @@ use super::notes::Job;
 use super::positions::Match;
 use crate::limits;
 use crate::rows::topic::TopicInfo;
-use waybill_store::{QueueKey, StoreError};
+use waybill_store::{QueueKey, ReadAhead, StoreError};
+
+/// Jobs that are at most this many offsets apart share a look-up in the index.
+const NEAR: u64 = 8;
+/// The most bytes of messages that one request reads ahead.
+const AHEAD_BYTES_MAX: usize = 1024 * 1024;
 
 impl State {
+    /// Reads the messages of jobs that lie close together, with few system calls.
+    ///
+    /// [`State::job_message`] reads those that are left out, and tells what is wrong with them.
+    pub(in crate::core) fn neighbouring_messages(
+        &self,
+        topic: u32,
+        mut jobs: Vec<Job>,
+    ) -> BTreeMap<Job, Match> {
+        jobs.sort_unstable();
+        let (mut found, mut reader, mut bytes) = (BTreeMap::new(), ReadAhead::default(), 0);
+        for run in jobs.chunk_by(|job, next| job.0 == next.0 && next.1 - job.1 <= NEAR) {
+            let &[(queue, first), .., (_, last)] = run else { continue };
+            let span = (last - first) as usize + 1;
+            let mut entries =
+                self.store.entries(QueueKey { topic, queue }, first, span).unwrap_or_default();
+            entries.retain(|entry| run.binary_search(&(queue, entry.offset)).is_ok());
+            let mut rest = entries.iter();
+            while let Some(&entry) = rest.next() {
+                bytes += entry.len as usize;
+                if bytes > AHEAD_BYTES_MAX {
+                    return found;
+                }
+                let Ok(payload) = reader.read(&self.store, &entry, rest.as_slice()) else { break };
+                found.insert((queue, entry.offset), Match { queue, entry, payload });
+            }
+        }
+        found
+    }
+
     /// Reads the message of a job, unless it is gone or damaged.
     pub(in crate::core) async fn job_message(
         &self,

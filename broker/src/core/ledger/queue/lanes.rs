@@ -25,30 +25,37 @@ pub(in crate::core::ledger) const LANES_MAX: usize = 131_072;
 const KNOWN_MAX: usize = 12;
 
 /// The first messages of a lane, as far as they are known without a search.
-///
-/// Each is given by its distance from the one before, and the first one is at the lane's `from`.
 #[derive(Clone, Debug, Default)]
-struct KnownOffsets(SmallVec<[u16; KNOWN_MAX]>);
+struct KnownOffsets {
+    /// The distance of each from the one before. The first one is at the lane's `from`.
+    distances: SmallVec<[u16; KNOWN_MAX]>,
+    /// No other key has a message within the lane, as in a job queue without tenants.
+    ///
+    /// The lane's count cannot tell this, because it may be an estimate.
+    is_gapless: bool,
+}
 
 impl KnownOffsets {
     fn first() -> Self {
-        Self(smallvec::smallvec![0])
+        Self { distances: smallvec::smallvec![0], is_gapless: false }
     }
 
     /// Adds the message that follows `previous` in a lane, if that is the last one known.
     fn push(&mut self, lane_from: u64, previous: u64, next: u64) {
-        let end = lane_from + self.0.iter().copied().map(u64::from).sum::<u64>();
-        if (1..KNOWN_MAX).contains(&self.0.len()) && end == previous && next > previous {
-            self.0.extend(u16::try_from(next - previous).ok());
+        let end = lane_from + self.distances.iter().copied().map(u64::from).sum::<u64>();
+        if (1..KNOWN_MAX).contains(&self.distances.len()) && end == previous && next > previous {
+            self.distances.extend(u16::try_from(next - previous).ok());
         }
     }
 
     /// Forgets the first message, and returns the distance to the next one if that is known.
     fn pass(&mut self) -> Option<u64> {
-        if !self.0.is_empty() {
-            self.0.remove(0);
+        match self.distances.len() {
+            0 => return None,
+            1 if self.is_gapless => return Some(1),
+            _ => _ = self.distances.remove(0),
         }
-        self.0.first_mut().map(|distance| u64::from(std::mem::take(distance)))
+        self.distances.first_mut().map(|distance| u64::from(std::mem::take(distance)))
     }
 }
 
@@ -195,7 +202,7 @@ impl Queue {
         }
     }
 
-    /// Appends messages to a lane. The queue's other lanes must have the same property.
+    /// Appends exactly counted messages to a lane. The other lanes must have the same property.
     pub(in crate::core::ledger) fn extend_lane(
         &mut self,
         property: PropertyName,
@@ -203,13 +210,15 @@ impl Queue {
         more: Lane,
     ) {
         self.lanes.property = Some(property);
+        let is_gapless = more.from + more.count == more.last + 1;
         let extended = match self.lanes.by_id.get(&id) {
             Some((lane, known)) => {
                 let mut known = known.clone();
                 known.push(lane.from, lane.last, more.from);
+                known.is_gapless &= is_gapless && more.from == lane.last + 1;
                 (Lane { last: more.last, count: lane.count + more.count, ..*lane }, known)
             }
-            None => (more, KnownOffsets::first()),
+            None => (more, KnownOffsets { is_gapless, ..KnownOffsets::first() }),
         };
         self.set_lane(id, Some(extended));
     }
@@ -222,7 +231,7 @@ impl Queue {
         reader: &mut dyn MessageReader,
     ) -> Option<u64> {
         let (lane, known) = self.lanes.by_id.get(&id)?;
-        if !known.0.is_empty() || lane.from == lane.last {
+        if !known.distances.is_empty() || lane.from == lane.last {
             return Some(lane.from);
         }
         self.search_lane(queue, (id, *lane), reader)
@@ -255,7 +264,7 @@ impl Queue {
             }
             NextOfKey::NotBefore(offset) => (offset.max(lane.from), KnownOffsets::default()),
         };
-        let head = (!known.0.is_empty()).then_some(from);
+        let head = (!known.distances.is_empty()).then_some(from);
         self.set_lane(id, Some((starting_at(lane, from), known)));
         head
     }

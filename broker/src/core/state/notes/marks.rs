@@ -39,6 +39,19 @@ impl JobNotes {
         }
     }
 
+    /// Marks jobs in the batch that ends them. Neighbours share their rows.
+    pub(in crate::core) fn mark_succeeded(&self, jobs: &mut [Job], batch: &mut Batch) {
+        if jobs.is_empty() {
+            return;
+        }
+        jobs.sort_unstable();
+        let mut table = self.marks.lock();
+        for (scope, offsets) in ranges(jobs) {
+            table.apply(MarkEvent::Success, scope, offsets);
+        }
+        self.record_marks(&table.take_changes(), batch);
+    }
+
     fn record_marks(&self, changes: &[(RunStart, Option<Run>)], batch: &mut Batch) {
         for (start, run) in changes {
             let key = mark::key(self.group, self.topic, *start);
@@ -48,6 +61,14 @@ impl JobNotes {
             }
         }
     }
+}
+
+/// Joins the jobs that follow each other in a queue.
+fn ranges(jobs: &[Job]) -> impl Iterator<Item = (Scope, Range<u64>)> {
+    jobs.chunk_by(|(queue, offset), next| (*queue, offset + 1) == *next).filter_map(|neighbours| {
+        let &(queue, first) = neighbours.first()?;
+        Some((Scope::queue(queue), first..first + neighbours.len() as u64))
+    })
 }
 
 impl State {
@@ -65,10 +86,8 @@ impl State {
         if !of.notes.keeps_results() {
             return;
         }
-        for neighbours in jobs.chunk_by(|(queue, offset), next| (*queue, offset + 1) == *next) {
-            let Some(&(queue, first)) = neighbours.first() else { continue };
-            let offsets = first..first + neighbours.len() as u64;
-            of.notes.marks.lock().apply(MarkEvent::Skip, Scope::queue(queue), offsets);
+        for (scope, offsets) in ranges(jobs) {
+            of.notes.marks.lock().apply(MarkEvent::Skip, scope, offsets);
         }
         self.submit_marks(&of.notes);
     }
