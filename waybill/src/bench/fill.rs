@@ -25,16 +25,19 @@ pub(crate) struct Messages {
     turn: AtomicU64,
 }
 
+/// Returns deterministic letters that do not compress trivially.
+pub(super) fn body(size: u32) -> String {
+    (0..size)
+        .map(|at| char::from(b'a' + ((at.wrapping_mul(2_654_435_761) >> 24) % 26) as u8))
+        .collect()
+}
+
 impl Messages {
-    /// Bodies are deterministic text that does not compress trivially.
     pub(crate) fn new(options: &Options) -> Self {
-        let body: Vec<u8> = (0..options.load.size)
-            .map(|at| b'a' + ((at.wrapping_mul(2_654_435_761) >> 24) % 26) as u8)
-            .collect();
         Self {
             ids: MessageIds::new(),
             topic: resource(&options.load.topic),
-            body: body.into(),
+            body: body(options.load.size).into(),
             priority: options.load.priority,
             lite_topics: options.load.lite_topics,
             turn: AtomicU64::new(clock::now_ms().unsigned_abs() * 1_009),

@@ -164,6 +164,23 @@ impl Record {
         }
     }
 
+    /// Records a call with `count` entries, whose result lists those that have failed.
+    pub(crate) async fn batch(
+        &mut self,
+        plan: &Plan,
+        (operation, from): (&'static str, Instant),
+        count: usize,
+        result: Result<Vec<CallFailure>, CallFailure>,
+    ) {
+        match result {
+            Ok(failures) => {
+                self.done(plan, operation, from, count.saturating_sub(failures.len()) as u64);
+                failures.into_iter().for_each(|failure| self.error(failure));
+            }
+            Err(error) => self.failed(error).await,
+        }
+    }
+
     /// Like [`Record::done`], but records only the latency.
     pub(crate) fn timed(&mut self, plan: &Plan, operation: &'static str, from: Instant) {
         self.done(plan, operation, from, 0);

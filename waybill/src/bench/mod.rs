@@ -1,4 +1,4 @@
-//! `waybill bench`: a load generator for gRPC endpoints and brokers, Waybill's or Apache's.
+//! `waybill bench`: a load generator for sidecars and brokers, Waybill's or Apache's.
 
 mod clients;
 mod counters;
@@ -6,6 +6,7 @@ mod direct;
 mod fill;
 mod foreign;
 mod histogram;
+mod http;
 mod load;
 mod measurement;
 mod options;
@@ -31,6 +32,15 @@ Examples:
   waybill bench receive-ack
   waybill bench receive-ack --messages 100000 --in-flight 8 --ack batch")]
     ReceiveAck(scenario::receive_ack::Args),
+    /// Measure batches over HTTP, which the libraries use
+    #[command(after_help = "\
+Each connection has one batch in flight, so --in-flight has no effect.
+
+Examples:
+  waybill bench batches send --batch 128
+  waybill bench batches receive-ack --connections 16
+  waybill bench batches receive-ack --topic a-job-queue --group a-job-queue --results")]
+    Batches(scenario::batches::Args),
     /// Measure the latency from send to receive
     #[command(
         alias = "mixed",
@@ -114,6 +124,7 @@ impl Command {
         match self {
             Self::Send(args) => args.run(format).await,
             Self::ReceiveAck(args) => args.run(format).await,
+            Self::Batches(args) => args.run(format).await,
             Self::E2e(args) => args.run(format).await,
             Self::Change(args) => args.run(format).await,
             Self::Leases(args) => args.run(format).await,

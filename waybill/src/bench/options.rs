@@ -8,7 +8,7 @@ use crate::commands::message::client::Endpoint;
 use crate::failure::Failure;
 use crate::{address, profile, quantity};
 
-/// Options of the scenarios that use gRPC.
+/// Options of the scenarios that call a sidecar.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Options {
     #[command(flatten)]
@@ -89,7 +89,7 @@ impl Load {
             ));
         }
         for pid in &self.pids {
-            waybill_ops::process::usage(*pid).map_err(|error| {
+            waybill_ops::platform::usage(*pid).map_err(|error| {
                 Failure::usage(format!("--pid {pid} cannot be measured: {error}"))
             })?;
         }

@@ -117,7 +117,7 @@ impl Client {
     }
 }
 
-fn read_error(status: StatusCode, body: &[u8]) -> CallError {
+pub(super) fn read_error(status: StatusCode, body: &[u8]) -> CallError {
     let answer: Value = serde_json::from_slice(body).unwrap_or_default();
     let text = |pointer| answer.pointer(pointer).and_then(Value::as_str);
     let Some(message) = text("/error/message") else {
@@ -142,6 +142,6 @@ fn refusal(code: Code, message: &str) -> CallError {
 }
 
 /// Encodes a name as one segment of a path.
-pub(super) fn segment(name: &str) -> String {
+pub(crate) fn segment(name: &str) -> String {
     form_urlencoded::byte_serialize(name.as_bytes()).collect::<String>().replace('+', "%20")
 }

@@ -3,6 +3,7 @@
 mod acks;
 mod connection;
 mod error;
+mod http1;
 mod identity;
 mod jobs;
 mod push;
@@ -19,8 +20,9 @@ use tokio::time::timeout;
 use waybill_protocol::grpc::v2;
 
 pub(crate) use error::CallError;
+pub(crate) use http1::Http1Client;
 pub(crate) use identity::{MessageIds, WORK, is_worker};
-pub(crate) use jobs::SeenJob;
+pub(crate) use jobs::{SeenJob, segment};
 pub(crate) use push::{Delivery, PushConsumer};
 pub(crate) use send_job::JobOptions;
 pub(crate) use session::Session;

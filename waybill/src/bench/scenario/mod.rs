@@ -1,6 +1,7 @@
 //! The scenarios, one per file.
 
 pub(crate) mod age;
+pub(crate) mod batches;
 pub(crate) mod change;
 pub(crate) mod delay;
 pub(crate) mod disconnect;
@@ -94,9 +95,10 @@ async fn empty_topic(consumers: &Clients, receive_options: &ReceiveOptions) -> R
         }
         client.ack(&receive_options.topic, &receive_options.group, entries).await?;
     }
-    Err(Failure::failed(format!(
-        "the topic {} contains too many other messages",
-        receive_options.topic
-    ))
-    .hint("--topic with a name that nobody else uses"))
+    Err(crowded(&receive_options.topic))
+}
+
+fn crowded(topic: &str) -> Failure {
+    Failure::failed(format!("the topic {topic} contains too many other messages"))
+        .hint("--topic with a name that nobody else uses")
 }

@@ -87,6 +87,25 @@ fn receive_ack_consumes_exactly_its_own_messages() {
 }
 
 #[test]
+fn batches_count_each_job_and_report_refused_entries() {
+    let dir = Dir::new();
+    let waybill = Standalone::start(dir.path(), &[]);
+    waybill.admin(&["queue", "create", "q"]).ok();
+    let load = ["--topic=q", "--group=q", "--messages=100", "--results", "--duration=1m"];
+    for calls in ["send", "receive-ack"] {
+        let report = bench(&waybill, &[&["batches", calls][..], &load].concat());
+        assert_eq!(report["messages"], 100, "{report}");
+        assert_eq!(report["errors"], serde_json::json!({}));
+    }
+    let jobs = 2 * (20 + 100) + 2;
+    assert_eq!(leased(&waybill, "q"), jobs, "with warm-ups and trial messages");
+    assert_eq!(leased(&waybill, &waybill_protocol::job::results::topic("q")), jobs);
+    let plain = ["bench", "batches", "receive-ack", "--messages=5", "--results", "--duration=1m"];
+    let ran = waybill.client(&plain);
+    assert!(ran.err.contains("keeps no results"), "{}", ran.err);
+}
+
+#[test]
 fn an_applications_messages_are_not_consumed() {
     let dir = Dir::new();
     let waybill = Standalone::start(dir.path(), &[]);
@@ -96,6 +115,7 @@ fn an_applications_messages_are_not_consumed() {
     let idle = ["idle", "--receivers", "1", "--pid", &waybill.pid()];
     for (scenario, at) in [
         (&["receive-ack"][..], grpc),
+        (&["batches", "receive-ack"], grpc),
         (&["e2e"], grpc),
         (&idle, grpc),
         (&["leases"], broker),

@@ -1,0 +1,80 @@
+//! JSON calls over HTTP/1.1, as the libraries make them.
+
+use std::error::Error;
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, StatusCode, header};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use waybill_net::tls::{Connector, Stream};
+
+use super::jobs::read_error;
+use super::{CALL_TIMEOUT, CallError, identity};
+use crate::profile;
+
+/// Larger than any response of a sidecar.
+const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+type TransportError = Box<dyn Error + Send + Sync>;
+
+/// A connection that makes one call at a time. A call opens it if necessary.
+pub(crate) struct Http1Client {
+    endpoint: String,
+    headers: HeaderMap,
+    sender: Option<SendRequest<Full<Bytes>>>,
+}
+
+impl Http1Client {
+    pub(crate) fn new(endpoint: &str) -> Self {
+        Self { endpoint: endpoint.to_owned(), headers: identity::credentials(), sender: None }
+    }
+
+    /// Returns the body of a successful response.
+    pub(crate) async fn post(&mut self, path: &str, body: String) -> Result<Bytes, CallError> {
+        match timeout(CALL_TIMEOUT, self.exchange(path, body)).await {
+            Ok(Ok((status, body))) if status == StatusCode::OK => Ok(body),
+            Ok(Ok((status, body))) => Err(read_error(status, &body)),
+            Ok(Err(error)) => Err(CallError::unavailable(error)),
+            Err(_) => Err(CallError::late()),
+        }
+    }
+
+    async fn exchange(
+        &mut self,
+        path: &str,
+        body: String,
+    ) -> Result<(StatusCode, Bytes), TransportError> {
+        // A call that fails or is cancelled drops the connection.
+        let mut sender = match self.sender.take().filter(|sender| !sender.is_closed()) {
+            Some(sender) => sender,
+            None => connect(&self.endpoint).await?,
+        };
+        let head = Request::post(path).header(header::HOST, self.endpoint.as_str());
+        let mut request = head.body(Full::new(Bytes::from(body)))?;
+        request.headers_mut().extend(self.headers.clone());
+        sender.ready().await?;
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes();
+        self.sender = Some(sender);
+        Ok((head.status, body))
+    }
+}
+
+async fn connect(endpoint: &str) -> Result<SendRequest<Full<Bytes>>, TransportError> {
+    let socket = TcpStream::connect(endpoint).await?;
+    socket.set_nodelay(true)?;
+    let stream = match profile::trust() {
+        Some(trust) => {
+            let connector = Connector::new(&trust).map_err(std::io::Error::other)?;
+            Stream::from(connector.connect(socket, endpoint).await?)
+        }
+        None => Stream::Plain(socket),
+    };
+    let (sender, connection) = handshake(TokioIo::new(stream)).await?;
+    // It ends with its sender, which also reports its errors.
+    tokio::spawn(connection);
+    Ok(sender)
+}
