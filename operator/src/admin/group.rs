@@ -19,6 +19,8 @@ pub struct GroupSettings {
     pub is_job_queue: bool,
     /// Whether the group is paused; `None` leaves that as it is.
     pub paused: Option<bool>,
+    /// Whether an existing pause is the resource's own, so that its end surprises nobody.
+    pub was_paused_by_spec: bool,
     /// Whether a broker that lacks the group joins a pause that `paused` leaves alone.
     pub starts_paused: bool,
     /// Attempts after the first.
@@ -53,7 +55,7 @@ impl GroupSettings {
         let change = match &existing {
             None => Change::Created,
             Some(existing) if *existing == wanted => Change::Unchanged,
-            Some(_) if was_paused && !is_paused => Change::Resumed,
+            Some(_) if was_paused && !is_paused && !self.was_paused_by_spec => Change::Resumed,
             Some(_) => Change::Changed,
         };
         if change != Change::Unchanged {

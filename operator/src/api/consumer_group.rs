@@ -26,7 +26,7 @@ use super::{AppliedStatus, BrokerRef, Condition, HasConditions, Workload};
     printcolumn(name = "Group", type_ = "string", json_path = ".status.name"),
     printcolumn(name = "Broker", type_ = "string", json_path = ".spec.brokerRef.name"),
     printcolumn(name = "Orderly", type_ = "boolean", json_path = ".spec.orderly"),
-    printcolumn(name = "Paused", type_ = "boolean", json_path = ".status.paused"),
+    printcolumn(name = "Paused", type_ = "boolean", json_path = ".spec.paused"),
     printcolumn(name = "Workers", type_ = "integer", json_path = ".status.members"),
     printcolumn(name = "Lag", type_ = "integer", json_path = ".status.lag"),
     printcolumn(name = "Dead Letters", type_ = "integer", json_path = ".status.deadLetters", priority = 1),
@@ -107,10 +107,10 @@ pub struct ConsumerGroupSpec {
     /// Makes the group read the lite topics of one parent topic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lite: Option<GroupLite>,
-    /// Whether delivery to the group is paused. If absent, a pause by a command or the console
-    /// lasts. With false, the operator ends it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub paused: Option<bool>,
+    /// Whether delivery to the group is paused. With false, the operator ends a pause by a command
+    /// or the console, unless the group is part of a job queue.
+    #[serde(default)]
+    pub paused: bool,
     /// Whether the group is part of a job queue. A JobQueue sets this on the group that it owns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub job_queue: bool,
@@ -329,9 +329,8 @@ pub struct GroupStatus {
     pub counts: GroupCounts,
     /// Whether the group was paused on any broker when the operator last compared them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    #[schemars(extend("default" = false))]
     pub paused: bool,
-    /// Whether the pause comes from spec.paused, and so ends when that field is removed.
+    /// Whether the pause comes from spec.paused, and so ends when that field is false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused_by_spec: bool,
     /// The lease settings in effect behind each Proxy of this namespace that uses the Broker. They
@@ -457,7 +456,8 @@ impl ConsumerGroup {
     /// Returns whether the spec pauses the group, or leaves a reported pause alone.
     #[must_use]
     pub fn is_paused(&self) -> bool {
-        self.spec.paused.unwrap_or_else(|| self.status.as_ref().is_some_and(|it| it.paused))
+        let by_command = self.status.as_ref().is_some_and(|it| it.paused && !it.paused_by_spec);
+        self.spec.paused || (self.spec.job_queue && by_command)
     }
 }
 

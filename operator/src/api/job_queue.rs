@@ -111,10 +111,9 @@ pub struct JobQueueSpec {
     #[serde(deserialize_with = "super::amount::bytes")]
     #[schemars(schema_with = "super::schema::bytes")]
     pub max_unfinished_bytes: Option<i64>,
-    /// Whether workers get no new job. If absent, a pause by a command or the console lasts. With
-    /// false, the operator ends it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub paused: Option<bool>,
+    /// Whether workers get no new job. A pause by a command or the console lasts with false too.
+    #[serde(default)]
+    pub paused: bool,
     /// The Deployment whose pods have the label waybill.dev/queue with this resource's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workers: Option<Workload>,

@@ -142,6 +142,8 @@ struct ResourceOutcome {
     changes: Vec<String>,
     /// Whether a broker that responded has the group paused.
     is_paused: bool,
+    /// Whether a pause by a command or the console was ended.
+    has_resumed: bool,
 }
 
 impl ResourceOutcome {
@@ -153,6 +155,7 @@ impl ResourceOutcome {
             applied: 0,
             changes: Vec::new(),
             is_paused: false,
+            has_resumed: false,
         }
     }
 }
@@ -216,7 +219,7 @@ fn combine_results(
             Ok(Change::Created) => changes.push(format!("{address}: it was missing")),
             Ok(Change::Changed) => changes.push(format!("{address}: it had other settings")),
             Ok(Change::Resumed) => changes.push(format!(
-                "{address}: its pause was ended; remove spec.paused to let a pause last"
+                "{address}: its pause was ended; set spec.paused for a pause that lasts"
             )),
             Err(AdminError::Refused(reason)) => refused.push(format!("{address}: {reason}")),
             Err(AdminError::Unreachable(reason)) => {
@@ -234,7 +237,9 @@ fn combine_results(
         (Reason::Applied, format!("the {what} is on {brokers} of {brokers} brokers"))
     };
     let is_paused = results.iter().any(|(_, result)| result.as_ref().is_ok_and(|it| it.is_paused));
-    ResourceOutcome { outcome: Outcome { reason, message }, brokers, applied, changes, is_paused }
+    let has_resumed = results.iter().flat_map(|it| &it.1).any(|it| it.change == Change::Resumed);
+    let outcome = Outcome { reason, message };
+    ResourceOutcome { outcome, brokers, applied, changes, is_paused, has_resumed }
 }
 
 /// Lists the first few items and counts the rest.
@@ -332,7 +337,7 @@ async fn update_status<K: BrokerResource>(
     let settled = before.is_some_and(|before| {
         before.observed_generation == generation && before.brokers == now.brokers
     }) && status::ready(old).is_some_and(|was| was.status == ConditionStatus::True);
-    if settled && !result.changes.is_empty() {
+    if result.has_resumed || (settled && !result.changes.is_empty()) {
         let note = format!("{} {name} was restored: {}", K::NOUN, summary(&result.changes));
         warn!(resource = key(object), "{note}");
         context.events.warning(object, "DriftCorrected", note).await;

@@ -43,7 +43,7 @@ impl BrokerResource for ConsumerGroup {
         let is_partial = applied.applied_brokers < applied.brokers.max(1);
         let now = GroupStatus {
             paused: is_paused || (before.paused && is_partial),
-            paused_by_spec: self.spec.paused == Some(true) || (before.paused_by_spec && is_partial),
+            paused_by_spec: self.spec.paused || (before.paused_by_spec && is_partial),
             applied,
             ..before
         };
@@ -84,12 +84,13 @@ impl BrokerResource for ConsumerGroup {
             return Err("spec.leases.jobTimeoutMs and renewMaxMs differ: remove renewMaxMs".into());
         }
         let was_paused_by_spec = self.status.as_ref().is_some_and(|it| it.paused_by_spec);
-        let paused = spec.paused.or(was_paused_by_spec.then_some(false));
+        let paused = (spec.paused || was_paused_by_spec || !spec.job_queue).then_some(spec.paused);
         Ok(GroupSettings {
             name,
             orderly: self.spec.orderly,
             is_job_queue: spec.job_queue,
             paused,
+            was_paused_by_spec,
             starts_paused: paused.is_none() && self.is_paused(),
             retry_max_times: self.spec.retry.max_times,
             retry_policy: retry_policy(&self.spec.retry)?,

@@ -1,4 +1,4 @@
-//! The operator ends only the pauses that the spec speaks of.
+//! A command's pause of a job queue lasts, and that of another group does not end in silence.
 
 use serde_json::{Value, json};
 use waybill_protocol::remoting::SubscriptionGroupConfig;
@@ -7,8 +7,9 @@ use crate::rig::{GROUPS, Rig, TestBroker, group, unused_address};
 
 const NAME: &str = "billing";
 
-/// Returns whether the status reports a pause afterwards.
-async fn apply(rig: &Rig, spec: Value) -> bool {
+/// Applies the group of a job queue. Returns whether the status reports a pause afterwards.
+async fn apply(rig: &Rig, mut spec: Value) -> bool {
+    (spec["jobQueue"], spec["results"]) = (json!(true), json!(true));
     rig.api.put(&group(NAME, spec));
     rig.group(NAME).await;
     rig.api.get(GROUPS, NAME).unwrap()["status"]["paused"] == true
@@ -32,7 +33,7 @@ async fn the_pause_of_a_command_survives_an_edit_and_reaches_a_new_broker() {
     rig.scale(1);
     assert!(!apply(&rig, json!({})).await);
     set_paused(&first, true).await;
-    assert!(apply(&rig, json!({ "results": true })).await && is_paused(&first));
+    assert!(apply(&rig, json!({ "retry": { "maxTimes": 1 } })).await && is_paused(&first));
     rig.scale(2);
     assert!(apply(&rig, json!({})).await && is_paused(&second));
     set_paused(&first, false).await;
@@ -41,12 +42,15 @@ async fn the_pause_of_a_command_survives_an_edit_and_reaches_a_new_broker() {
 }
 
 #[tokio::test]
-async fn paused_false_ends_a_pause_and_says_so() {
+async fn a_plain_group_ends_a_pause_and_says_so_even_beside_an_edit() {
     let broker = TestBroker::start().await;
     let rig = Rig::new([broker.address.as_str()]);
-    apply(&rig, json!({ "paused": false })).await;
-    set_paused(&broker, true).await;
-    assert!(!apply(&rig, json!({ "paused": false })).await && !is_paused(&broker));
+    for retries in [1, 2] {
+        rig.api.put(&group(NAME, json!({ "retry": { "maxTimes": retries } })));
+        rig.group(NAME).await;
+        assert!(!is_paused(&broker));
+        set_paused(&broker, true).await;
+    }
     assert!(rig.api.events().iter().any(|(_, note)| note.contains("its pause was ended")));
 }
 

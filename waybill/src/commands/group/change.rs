@@ -1,7 +1,8 @@
 //! `waybill group create`, `update`, `pause` and `resume`.
 
-use waybill_admin::groups;
+use waybill_admin::{cluster, groups};
 use waybill_ops::text::printable;
+use waybill_protocol::internal::job_queue::is_queue_group;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 
 use super::{CreateArgs, Group, GroupArgs, NameArgs, missing, work_limit};
@@ -75,6 +76,26 @@ impl<'a> Change<'a> {
         }
     }
 
+    /// Warns that the operator may end the pause of a group, if the operator runs the broker.
+    pub(crate) async fn pause_warning(
+        broker: &Broker,
+        group: &SubscriptionGroupConfig,
+    ) -> Option<String> {
+        if is_queue_group(&group.attributes) {
+            return None;
+        }
+        // The operator names each broker after its pod, `RESOURCE-broker-NUMBER`.
+        let outline = broker.ask(cluster::outline()).await.ok()?;
+        let (_, number) = outline.broker_name.rsplit_once("-broker-")?;
+        number.parse::<u16>().is_ok().then(|| {
+            format!(
+                "if a ConsumerGroup resource declares {}, the operator ends this pause within \
+                 minutes, unless you set its spec.paused with kubectl",
+                group.group_name
+            )
+        })
+    }
+
     /// Checks every broker before it changes any.
     async fn put(self, brokers: &[Broker]) -> Result<Report, Failure> {
         let name = &self.name().name;
@@ -120,7 +141,11 @@ impl<'a> Change<'a> {
             _ => None,
         };
         let config = created.unwrap_or_else(|| self.wanted(model.as_ref()));
-        let (mut warnings, group) = (self.warnings(&config), Group::from(config));
+        let mut warnings = self.warnings(&config);
+        if let Some(broker) = brokers.first().filter(|_| !config.consume_enable) {
+            warnings.extend(Self::pause_warning(broker, &config).await);
+        }
+        let group = Group::from(config);
         // The change is made, so a failure to get advice does not fail the command.
         if let (Self::Create(_) | Self::Update(_), Some(broker)) = (self, brokers.first())
             && let Ok(Some(detail)) = broker.detail(name).await

@@ -49,6 +49,13 @@ pub(super) async fn pause_or_resume(visit: &Visit, action: &str) -> Result<Plan,
         ],
         false => vec![format!("{name} will receive messages again, {waiting} among them.")],
     };
+    if pauses
+        && let Some((broker, detail)) = parts.first()
+        && let Some(config) = &detail.config
+    {
+        let warning = group::Change::pause_warning(broker, config).await;
+        plan.effects.extend(warning.map(|text| format!("Warning: {text}.")));
+    }
     Ok(plan)
 }
 
