@@ -6,11 +6,11 @@ use clap::Command;
 
 use super::queue_option::scan;
 
-/// Each variable, its option, and the further options that turn it off.
-const DEFAULTS: [(&str, &str, &[&str]); 2] =
-    [("WAYBILL_QUEUE", "queue", &["topic", "group"]), ("WAYBILL_CONCURRENCY", "concurrency", &[])];
+/// Each variable and its option.
+const DEFAULTS: [(&str, &str); 2] =
+    [("WAYBILL_QUEUE", "queue"), ("WAYBILL_CONCURRENCY", "concurrency")];
 
-/// Adds the options that the arguments lack.
+/// Adds the options that the worker of a job queue lacks.
 pub(super) fn add(
     root: &Command,
     mut words: Vec<OsString>,
@@ -21,10 +21,15 @@ pub(super) fn add(
     if command.get_name() != "work" || words.get(1).is_some_and(|first| first == "help") {
         return words;
     }
+    let is_given = |long: &str| given.iter().any(|it| it.long == long);
+    if is_given("topic") || is_given("group") {
+        return words;
+    }
     let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
-    for (name, long, rivals) in DEFAULTS {
-        let is_given = given.iter().any(|it| it.long == long || rivals.contains(&it.long.as_str()));
-        if !is_given && let Some(value) = variable(name) {
+    for (name, long) in DEFAULTS {
+        if !is_given(long)
+            && let Some(value) = variable(name)
+        {
             words.insert(end, format!("--{long}={value}").into());
         }
     }

@@ -57,32 +57,34 @@ const TOPICS_MAX: usize = 64;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The command runs once for each message, with the body on standard input. Exit code 0 acknowledges
-the message; anything else fails the attempt, and the group's retries and dead letters apply.
+The command runs once for each job, with the body on standard input. Exit code 0 means that the
+job has succeeded. Any other code fails the attempt, and the job is retried if it has attempts
+left.
 
 Its environment has WAYBILL_TOPIC, WAYBILL_GROUP, WAYBILL_MESSAGE_ID, WAYBILL_ATTEMPT, WAYBILL_TAG,
 WAYBILL_KEYS, WAYBILL_MESSAGE_GROUP, WAYBILL_PROPERTIES (JSON), WAYBILL_PROPERTY_<NAME>,
 WAYBILL_CHECKPOINT and WAYBILL_DELIVERY. A job with a trace has TRACEPARENT and TRACESTATE.
 
 A job that runs `waybill` itself connects as the worker does. With `waybill job`, it stores a
-checkpoint, reports its progress, or puts itself off.
+checkpoint, reports its progress, or snoozes.
 
 With --url, each job is one POST, with the body as it is and headers such as Waybill-Message-Id.
-A status of 2xx acknowledges the message. The request has no time limit but the group's limit on
-work, and no redirect is followed.
+A status of 2xx means success. The request may last until the job timeout. Redirects are not
+followed.
 
-After SIGTERM, Ctrl-C or SIGHUP, the worker finishes its jobs and takes no new one. A second SIGTERM
-or Ctrl-C, or the end of --drain-timeout, stops the jobs and releases their messages. So does the
-approaching end of a pod that belongs to its ConsumerGroup's spec.workload.
+After SIGTERM, Ctrl-C or SIGHUP, the worker finishes its jobs and takes no new one. A second
+SIGTERM or Ctrl-C, or the end of --drain-timeout, stops the jobs, so that other workers can run
+them. In a pod of a ConsumerGroup's spec.workload, the worker also stops them shortly before the
+pod is killed.
 
-WAYBILL_QUEUE and WAYBILL_CONCURRENCY are the defaults of --queue and --concurrency.
+Without --topic, WAYBILL_QUEUE and WAYBILL_CONCURRENCY are defaults for --queue and --concurrency.
 
 Examples:
-  waybill work --topic videos --group encoders -- ./encode.sh
-  waybill work --topic jobs --group runners --concurrency 4 -- python3 job.py --verbose
-  waybill work --topic videos --group encoders --result --fail-on 65 -- ./encode.sh
-  waybill work --topic videos --group encoders --max-jobs 1 --idle-timeout 30s -- ./encode.sh
-  waybill work --topic renders --group renderers --url http://127.0.0.1:8080/render")]
+  waybill work --queue videos -- ./encode.sh
+  waybill work --queue videos --concurrency 4 --result --fail-on 65 -- python3 encode.py
+  waybill work --queue videos --max-jobs 1 --idle-timeout 30s -- ./encode.sh
+  waybill work --queue renders --url http://127.0.0.1:8080/render
+  waybill work --topic orders --group billing -- ./bill.sh")]
 pub(crate) struct Args {
     #[command(flatten)]
     endpoint: Endpoint,
@@ -93,15 +95,15 @@ pub(crate) struct Args {
     /// The consumer group
     #[arg(long, value_parser = names::group)]
     group: String,
-    /// Most jobs at once, 1 to 1024. The group's slots can set a lower limit
+    /// How many jobs run at once, 1 to 1024. A group's --slots can set a lower limit
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
     concurrency: u16,
-    /// Exit codes, or with --url statuses, that make a dead letter at once, with no retry: 64,65
+    /// Exit codes that are non-retryable, such as 64,65. With --url, these are HTTP statuses
     #[arg(long, value_name = "CODES", value_delimiter = ',')]
     fail_on: Vec<u16>,
-    /// Store the standard output of a job that succeeds, or with --url the body of the answer, as
-    /// its result. The group needs --results on
+    /// Store a successful job's standard output as its result; with --url, the response body. The
+    /// group of a plain topic needs --results on
     #[arg(long)]
     result: bool,
     /// Exit with 0 after this many jobs, whether they succeed or fail
@@ -114,8 +116,8 @@ pub(crate) struct Args {
     /// worker may get it. By default, jobs go on through any outage
     #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
     offline_timeout: Option<Duration>,
-    /// Time for the jobs to finish after a signal. The rest is stopped and released, without
-    /// counting the attempt. By default there is no limit
+    /// Time for running jobs to finish after a signal. Jobs that take longer are stopped, and run
+    /// again without using an attempt. By default there is no limit
     #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
     drain_timeout: Option<Duration>,
     /// Time from SIGTERM to SIGKILL for a job that must stop, as when its lease is lost
