@@ -329,7 +329,7 @@ impl Sessions {
 
     /// Returns whether any consumer has an open connection.
     pub(crate) fn has_connected_consumer(&self) -> bool {
-        self.inner.table.lock().has_connected_consumer()
+        self.inner.members.has_remoting_client() || self.inner.table.lock().has_connected_consumer()
     }
 
     /// Finds departed clients. The leases of consumers are released as the brokers answer.

@@ -69,6 +69,11 @@ impl Members {
         self.with(id, |member| member.popped_in < Some(generation)) == Some(true)
     }
 
+    /// Returns whether a remoting consumer is connected.
+    pub(super) fn has_remoting_client(&self) -> bool {
+        self.table.lock().has_remoting_client()
+    }
+
     /// Samples all members. Returns whether the list is outdated.
     pub(super) fn sample(&self, load: impl Fn(&str, &str) -> MemberLoad) -> bool {
         self.table.lock().sample(self.clock.steady_ms(), load)

@@ -178,6 +178,10 @@ impl MemberTable {
         }
     }
 
+    pub(super) fn has_remoting_client(&self) -> bool {
+        self.clients.values().any(|client| matches!(client.kind, ClientKind::Remoting(_)))
+    }
+
     /// Records the start of a receive. An unknown client joins if `kind` is given.
     pub(super) fn begin_receive(
         &mut self,
