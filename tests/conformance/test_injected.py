@@ -5,10 +5,12 @@ import socket
 import sys
 
 import pytest
+import remoting
 from harness import LIMIT_S, command, installs, ports, servers
 from harness.command import WAYBILL
 from harness.waiting import until
 
+BROKER = "main-broker-0"
 APPLICATION = """
 import os, pathlib, time, flask
 app = flask.Flask(__name__)
@@ -29,9 +31,10 @@ def job():
 class Pod:
     def __init__(self, stack, folder):
         self.stack, self.folder, self.log = stack, folder, folder / "pod.log"
-        self.broker = servers.broker(folder)
+        self.broker = servers.broker(folder, brokerName=BROKER)
         stack.callback(self.broker.kill)
         settings = {"shutdownPolicy": "release", "grpcShutdownTimeSeconds": 1}
+        settings["remotingListenPort"] = self.remoting_port = ports.port()
         self.sidecar = servers.sidecar(folder, self.broker.address, **settings)
         stack.callback(self.sidecar.kill)
         command.waybill("queue", "create", "renders", "--broker", self.broker.address)
@@ -48,10 +51,10 @@ class Pod:
         words = ["-m", "flask", "run", "--host", "127.0.0.1", "--port", self.port]
         self.start(sys.executable, *words, PYTHONPATH=str(installs.pip("flask==3.1.2")))
 
-    def inject(self, path, has_probe=True, is_strict=False):
+    def inject(self, path, has_probe=True, is_strict=False, **facts):
         """Returns a worker and its port."""
         port, probes = ports.port(), [{"port": self.port, "path": "/ready"}] * has_probe
-        facts = {"ip": "127.0.0.1", "listen": f"127.0.0.1:{port}", "probes": probes}
+        facts |= {"ip": "127.0.0.1", "listen": f"127.0.0.1:{port}", "probes": probes}
         text, url = json.dumps(facts | {"isStrict": is_strict}), f"http://127.0.0.1:{self.port}"
         return self.start(WAYBILL, "work", "--url", url + path, WAYBILL_WORKER_POD=text), port
 
@@ -86,12 +89,16 @@ def pod(stack, folder, monkeypatch):
 def test_a_job_waits_for_the_application_and_the_hook_for_the_job(pod, folder):
     (folder / "loading").touch()
     pod.send("intro")
-    worker, port = pod.inject("/job")
+    worker, port = pod.inject("/job", is_strict=True, readinessFile="relayed")
     fails_with(port, f"cannot connect to the handler at 127.0.0.1:{pod.port}")
     pod.serve()
     fails_with(port, "/ready answers 503")
-    assert not (folder / "begun").exists()
     (folder / "loading").unlink()
+    fails_with(port, "the operator has not relayed")
+    (folder / "relayed").write_text("starting")
+    fails_with(port, "probe has not passed")
+    assert not (folder / "begun").exists()
+    (folder / "relayed").write_text("ready after 0 restarts")
     until("the job begins", (folder / "begun").exists)
     assert probe(port).returncode == 0
 
@@ -135,6 +142,36 @@ def test_a_restart_of_the_sidecar_alone_releases_nothing(pod, folder):
     pod.succeeds_at_once("one")
     pod.succeeds_at_once("two")
     assert begun.read_text() == "1\n1\n"
+
+
+def test_a_restart_of_the_sidecar_releases_no_job_of_a_remoting_consumer(pod, folder):
+    pod.send("one")
+    pop = {"consumerGroup": "renders", "topic": "renders", "queueId": -1, "maxMsgNums": 1}
+    pop |= {"invisibleTime": 600_000, "pollTime": 0, "bornTime": 0, "initMode": 0, "bname": BROKER}
+    with remoting.Connection("127.0.0.1", pod.remoting_port, LIMIT_S) as consumer:
+        until("it has the job", lambda: consumer.request(remoting.POP_MESSAGE, pop).body)
+        pod.sidecar.stop()
+    assert "returned: 0, left: 1" in (folder / "waybill-sidecar.log").read_text()
+
+
+def test_a_worker_with_a_topic_ignores_the_variables_of_a_job_queue(pod):
+    words = ["work", "--topic=renders", "--group=renders", "--log-format=json", "--", "true"]
+    pod.start(WAYBILL, *words, WAYBILL_CONCURRENCY="7")
+    pod.logs('"concurrency":1')
+
+
+def test_a_pause_that_the_operator_may_end_says_so(pod):
+    command.waybill("group", "create", "billing", "--broker", pod.broker.address)
+    for group, may_end in (("billing", True), ("renders", False)):
+        done = command.attempt(WAYBILL, "group", "pause", group, "--broker", pod.broker.address)
+        assert (done.returncode, "spec.paused" in done.stderr) == (0, may_end), done
+
+
+@pytest.mark.soak
+def test_a_worker_of_annotations_begins_without_the_operator(pod):
+    pod.serve()
+    _, port = pod.inject("/job", readinessFile="relayed")
+    until("the worker has started", lambda: probe(port).returncode == 0, 30 + LIMIT_S)
 
 
 @pytest.mark.soak

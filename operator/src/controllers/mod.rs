@@ -5,6 +5,7 @@ mod brokers;
 mod change_filter;
 mod job_queues;
 mod proxies;
+mod readiness;
 mod recovery;
 mod resync;
 mod triggers;
@@ -19,6 +20,7 @@ use self::broker_resources::run_resource_controller;
 use self::brokers::run_broker_controller;
 use self::job_queues::run_job_queue_controller;
 use self::proxies::run_proxy_controller;
+use self::readiness::run_readiness_controller;
 use self::users::run_user_controllers;
 use crate::api::{ConsumerGroup, Topic};
 use crate::reconcile::{Context, check_crds};
@@ -34,8 +36,10 @@ pub async fn run(scope: Scope, context: Context, stop: CancellationToken) {
     let groups = run_resource_controller::<ConsumerGroup>(&scope, &context, &stop);
     let users = run_user_controllers(&scope, &context, &stop);
     let queues = run_job_queue_controller(&scope, &context, &stop);
+    let pods = run_readiness_controller(&scope, &context, &stop);
     info!(?scope, "operator started");
-    let controllers = future::join(future::join5(brokers, proxies, topics, groups, users), queues);
+    let controllers =
+        future::join3(future::join5(brokers, proxies, topics, groups, users), queues, pods);
     let too_long = async {
         stop.cancelled().await;
         tokio::time::sleep(context.intervals.stopping).await;

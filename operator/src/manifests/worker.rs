@@ -32,6 +32,7 @@ pub(crate) const GRACE_SECONDS: u64 = 30;
 /// The end of the grace period, in which the worker releases the jobs that have not finished.
 const RELEASE_SECONDS: u64 = 10;
 pub(crate) const CONCURRENCY_MAX: u16 = 1_024;
+pub(crate) const GROUP: &str = "waybill.dev/worker-group";
 /// The annotation that names a Secret with keys, and the variables that get them.
 pub(crate) const SECRET: &str = "waybill.dev/worker-secret";
 pub(crate) const ACCESS_KEY: &str = "WAYBILL_ACCESS_KEY";

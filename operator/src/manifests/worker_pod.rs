@@ -6,6 +6,11 @@ use super::Ports;
 use super::injectable::{is_application, items, pod_containers};
 use crate::api::QUEUE_LABEL;
 
+/// The label of a pod whose readiness the operator relays, and the annotation in which it does.
+pub(crate) const READINESS: &str = "waybill.dev/application-readiness";
+/// The place of that annotation in the worker's container.
+pub(crate) const READINESS_DIR: &str = "/etc/waybill-pod";
+pub(crate) const READINESS_FILE: &str = "readiness";
 const FIRST_HOOK_PORT: u16 = 10_935;
 const PROBES: [&str; 2] = ["startupProbe", "readinessProbe"];
 
@@ -27,16 +32,23 @@ pub(super) fn variables(pod: &Value, hook_port: u16) -> [Value; 2] {
     // Pods with only annotations have always run without a check of their path.
     let is_strict = pod["metadata"]["labels"][QUEUE_LABEL].is_string();
     let own = format!(r#""ip":"$(POD_IP)","listen":"[::]:{hook_port}","isStrict":{is_strict}"#);
+    let file = json!(needs_relay(pod).then(|| format!("{READINESS_DIR}/{READINESS_FILE}")));
+    let facts = format!(r#"{{{own},"probes":{probes},"readinessFile":{file}}}"#);
     [
         json!({ "name": "POD_IP", "valueFrom": { "fieldRef": { "fieldPath": "status.podIP" } } }),
-        json!({ "name": "WAYBILL_WORKER_POD", "value": format!(r#"{{{own},"probes":{probes}}}"#) }),
+        json!({ "name": "WAYBILL_WORKER_POD", "value": facts }),
     ]
 }
 
-/// Returns whether the container has probes, but none that the worker can repeat.
-pub(crate) fn has_only_opaque_probes(container: &Value) -> bool {
-    PROBES.iter().any(|kind| container[kind].is_object())
-        && PROBES.iter().all(|kind| probe(container, kind).is_none())
+/// Returns whether only the operator can tell the worker that the application is ready.
+pub(crate) fn needs_relay(pod: &Value) -> bool {
+    items(&pod["spec"]["containers"]).any(has_opaque_probe)
+}
+
+/// Returns whether this is an application's container with a probe that the worker cannot repeat.
+pub(crate) fn has_opaque_probe(container: &Value) -> bool {
+    is_application(container)
+        && PROBES.iter().any(|kind| container[kind].is_object() && probe(container, kind).is_none())
 }
 
 /// Returns a probe of the pod itself over HTTP or TCP.

@@ -3,12 +3,13 @@
 use kube::api::ListParams;
 use kube::core::DeserializeGuard;
 use kube::{Api, Client, ResourceExt};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::api::{ConsumerGroup, Proxy, QUEUE_LABEL, User};
+use crate::api::{ConsumerGroup, Proxy, QUEUE_LABEL};
 use crate::manifests::INJECT;
-use crate::manifests::worker::{ACCESS_KEY, SECRET, SECRET_KEY, secret_variable};
+use crate::manifests::worker::SECRET;
 use crate::names::is_object_name;
+use crate::reconcile::worker_keys;
 
 /// Reads the resources in `home` for a pod in `namespace`.
 pub(super) struct Lookup<'a> {
@@ -87,19 +88,6 @@ impl Lookup<'_> {
                 self.home
             ));
         }
-        let named = group.spec.workload.as_ref().and_then(|it| it.user_ref.as_ref());
-        let name = named.map_or_else(|| group.name_any(), |user| user.name.clone());
-        let users: Api<User> = Api::namespaced(self.client.clone(), self.home);
-        match users.get_opt(&name).await {
-            // A Secret that the user has supplied need not have the access key.
-            Ok(Some(user)) => Ok(vec![
-                json!({ "name": ACCESS_KEY, "value": user.access_key().replace('$', "$$") }),
-                secret_variable(SECRET_KEY, &user.secret_name(), "secretKey"),
-            ]),
-            Ok(None) => Err(format!(
-                "it needs keys, but there is no User {name}: create it, or name another in userRef"
-            )),
-            Err(error) => Err(format!("the User {name} cannot be read: {error}")),
-        }
+        worker_keys(group, self.client).await
     }
 }

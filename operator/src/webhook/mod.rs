@@ -5,6 +5,7 @@
 //! declared its sidecar optional.
 
 mod certificate_secret;
+mod changed_group;
 mod environment;
 mod injection;
 mod json;
@@ -17,6 +18,7 @@ mod quota;
 mod resources;
 mod review;
 mod server;
+mod shutdown;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -2,9 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::json::{entry, insert, items_mut, push, set_default};
-use super::mesh;
+use super::json::{entry, insert, push};
+use super::{mesh, shutdown};
 use crate::manifests::injectable::{NAMED_IMAGE, OMITTED, has};
+use crate::manifests::worker::WORKER;
+use crate::manifests::worker_pod::{READINESS, READINESS_DIR, READINESS_FILE, needs_relay};
 use crate::manifests::{SIDECAR, Sidecar};
 
 /// Adds the containers, the volume and the pull Secrets. Existing parts are skipped, because the
@@ -16,13 +18,11 @@ pub(super) fn inject(pod: &mut Value, sidecar: Sidecar) {
         let index = mesh::first_index_with_network(pod);
         insert(entry(pod, &["spec", "initContainers"]), index, sidecar.container);
     }
-    if let Some(worker) = sidecar.worker {
-        // A job may need any of the containers, such as a proxy in front of the application.
-        let hook = json!({ "httpGet": { "path": "/drained", "port": worker.hook_port } });
-        for container in items_mut(pod, "/spec/containers") {
-            set_default(container, &["lifecycle", "preStop"], hook.clone());
+    if let Some(mut worker) = sidecar.worker {
+        if needs_relay(pod) {
+            relay_readiness(pod, &mut worker.container);
         }
-        mesh::admit_kubelet(pod, worker.hook_port);
+        shutdown::delay_signals(pod, &mut worker);
         // Last, so that the application stays the default container of kubectl.
         push(entry(pod, &["spec", "containers"]), worker.container);
     }
@@ -34,6 +34,17 @@ pub(super) fn inject(pod: &mut Value, sidecar: Sidecar) {
             push(entry(pod, &["spec", "imagePullSecrets"]), json!({ "name": secret }));
         }
     }
+}
+
+/// Asks the operator for the annotation [`READINESS`], and shows that to the worker as a file.
+fn relay_readiness(pod: &mut Value, worker: &mut Value) {
+    *entry(pod, &["metadata", "labels", READINESS]) = json!("relayed");
+    let name = format!("{WORKER}-readiness");
+    let field = json!({ "fieldPath": format!("metadata.annotations['{READINESS}']") });
+    let files = json!({ "items": [{ "path": READINESS_FILE, "fieldRef": field }] });
+    push(entry(pod, &["spec", "volumes"]), json!({ "name": name, "downwardAPI": files }));
+    let mount = json!({ "name": name, "mountPath": READINESS_DIR, "readOnly": true });
+    push(entry(worker, &["volumeMounts"]), mount);
 }
 
 /// Returns the operation that records why a pod has no sidecar. The pod must have annotations.

@@ -8,7 +8,7 @@ use crate::api::{ConsumerGroup, Proxy};
 use crate::manifests::INJECT;
 use crate::manifests::injectable::CONCURRENCY;
 use crate::manifests::queue_pods::{self, SETTINGS_HASH};
-use crate::manifests::worker::{GRACE_SECONDS, PREFIX, asks_for_worker};
+use crate::manifests::worker::{GRACE_SECONDS, GROUP, PREFIX, asks_for_worker};
 use crate::reconcile::{BrokerResource, job_timeout_ms};
 
 /// Completes the labels, the annotations and the grace period. The pod's own values stay.
@@ -16,6 +16,11 @@ pub(super) fn expand(pod: &mut Value, group: &ConsumerGroup, proxy: &Proxy) -> R
     if proxy.spec.broker_ref.as_ref().is_some_and(|broker| *broker != group.spec.broker_ref) {
         let name = proxy.name_any();
         return Err(format!("the Proxy {name} uses another Broker: correct the label {INJECT}"));
+    }
+    if let Some(other) = pod["metadata"]["annotations"][GROUP].as_str()
+        && other != group.name_on_brokers()
+    {
+        return Err(format!("{GROUP} is {other:.120}, which contradicts the label: remove it"));
     }
     // Network policies, monitors and the Proxy's controller select pods by this label.
     set_default(pod, &["metadata", "labels", INJECT], json!(proxy.name_any()));

@@ -11,7 +11,6 @@ use serde_json::Value;
 
 use crate::api::{QUEUE_LABEL, Resources};
 use crate::manifests::injectable::stated_concurrency;
-use crate::manifests::worker::asks_for_worker;
 use crate::quantity;
 
 /// Defaults for one resource. Amounts are in thousandths.
@@ -84,9 +83,9 @@ pub(super) fn resources(
     all
 }
 
-/// Lowers a limit that becomes a request too, if the pod is a worker.
+/// Lowers a limit that becomes a request too, if the pod has the label of a job queue.
 fn reserved(pod: &Value, name: &str, limit: i128) -> i128 {
-    let is_worker = asks_for_worker(pod) || pod["metadata"]["labels"][QUEUE_LABEL].is_string();
+    let is_worker = pod["metadata"]["labels"][QUEUE_LABEL].is_string();
     let jobs = i128::from(stated_concurrency(pod).ok().flatten().unwrap_or(1));
     match name {
         "cpu" if is_worker => (limit / 4).max(100),

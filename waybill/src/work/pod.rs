@@ -3,6 +3,7 @@
 //! They come in a variable, which an older image ignores.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 
 use serde::Deserialize;
 
@@ -18,7 +19,9 @@ pub(super) struct Pod {
     /// The address for the worker's own probe and the application's hook.
     pub(super) listen: SocketAddr,
     pub(super) probes: Vec<Probe>,
-    /// Whether the handler's path counts as wrong when the server's responses leave a doubt.
+    /// The file in which the operator relays the result of the application's other probes.
+    pub(super) readiness_file: Option<PathBuf>,
+    /// Whether a doubt about the handler's path or readiness keeps the jobs away.
     pub(super) is_strict: bool,
 }
 

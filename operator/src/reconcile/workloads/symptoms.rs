@@ -8,6 +8,7 @@ use kube::api::ObjectMeta;
 use super::plan::Worker;
 use super::pods::ObservedWorkload;
 use crate::api::GroupWarning;
+use crate::manifests::SIDECAR;
 use crate::manifests::worker::{PREFIX, WORKER};
 use crate::reconcile::pods::container_failure;
 
@@ -26,18 +27,25 @@ pub(super) struct Symptoms {
 }
 
 impl Symptoms {
-    pub(super) fn of(pod: &ObjectMeta, containers: &[ContainerStatus]) -> Self {
+    pub(super) fn of(
+        pod: &ObjectMeta,
+        ordinary: &[ContainerStatus],
+        init: &[ContainerStatus],
+    ) -> Self {
+        // In the order in which they stop. The application may be a native sidecar.
+        let all = ordinary.iter().chain(init.iter().rev().take_while(|it| it.name != SIDECAR));
+        let containers: Vec<_> = all.collect();
         let end = pod.deletion_timestamp.as_ref().zip(pod.deletion_grace_period_seconds);
         let deleted_ms = end.map(|(end, grace_s)| {
             end.0.as_millisecond().saturating_sub(grace_s.saturating_mul(1_000))
         });
         let running = containers.iter().find(|it| it.state.iter().any(|it| it.running.is_some()));
         let stopping = deleted_ms.zip(running.map(|container| container.name.clone()));
-        Self { stopping, stuck: stuck(pod, containers) }
+        Self { stopping, stuck: stuck(pod, &containers) }
     }
 }
 
-fn stuck(pod: &ObjectMeta, containers: &[ContainerStatus]) -> Option<(i64, String)> {
+fn stuck(pod: &ObjectMeta, containers: &[&ContainerStatus]) -> Option<(i64, String)> {
     let worker = containers.iter().find(|it| it.name == WORKER && !it.ready)?;
     if let Some(failure) = container_failure(worker) {
         return Some((0, failure));

@@ -8,7 +8,6 @@ use super::mistakes::Setup;
 use crate::api::{GroupWarning, QUEUE_LABEL};
 use crate::manifests::injectable::items;
 use crate::manifests::worker::PREFIX;
-use crate::manifests::worker_pod::has_only_opaque_probes;
 use crate::manifests::{INJECT_NAMESPACE, queue_pods};
 use crate::reconcile::BrokerResource;
 
@@ -97,30 +96,19 @@ impl Setup<'_> {
         })
     }
 
-    /// Returns the name of such a container beside an injected worker.
-    fn web_container(&self, is_wanted: fn(&Value) -> bool) -> Option<&str> {
-        self.setting("port")?;
-        let mut containers = items(&self.workload.template.pod["spec"]["containers"]);
-        containers.find(|container| is_wanted(container))?["name"].as_str()
-    }
-
     pub(super) fn own_hook(&self) -> Option<GroupWarning> {
-        let name = self.web_container(|it| it["lifecycle"]["preStop"].is_object())?;
+        let template = &self.workload.template.pod;
+        self.setting("port").filter(|_| template["metadata"]["labels"][QUEUE_LABEL].is_null())?;
+        let mut containers = items(&template["spec"]["containers"]);
+        let name =
+            containers.find(|it| it["lifecycle"]["preStop"].is_object())?["name"].as_str()?;
         let message = format!(
             "the container {name} has its own preStop hook, so it gets SIGTERM while jobs run: \
-             remove the hook, unless its server waits for all requests"
+             add the label {QUEUE_LABEL}: {}",
+            self.resource.name_any()
         );
         let job_seconds = Some(USUAL_SHUTDOWN_MS / 1_000);
         let warning = GroupWarning { job_seconds, ..GroupWarning::new("OwnPreStopHook", message) };
         (self.history.longest_job_ms() > USUAL_SHUTDOWN_MS).then_some(warning)
-    }
-
-    pub(super) fn opaque_probe(&self) -> Option<GroupWarning> {
-        let name = self.web_container(has_only_opaque_probes)?;
-        let message = format!(
-            "jobs may arrive before the container {name} is ready, because the worker cannot \
-             repeat its probes: use httpGet or tcpSocket, or give the handler a ready path"
-        );
-        self.setting("ready-path").is_none().then(|| GroupWarning::new("ProbeIgnored", message))
     }
 }

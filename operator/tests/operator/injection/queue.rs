@@ -108,3 +108,26 @@ async fn a_pod_is_rejected_until_its_queue_and_its_proxy_are_certain() {
     pod["metadata"]["labels"]["waybill.dev/inject"] = json!("foreign");
     webhook.assert_rejects("default", &pod, "uses another Broker").await;
 }
+
+#[tokio::test]
+async fn an_application_with_its_own_hook_outlasts_its_worker_as_a_native_sidecar() {
+    let (webhook, mut pod) = (Webhook::new(json!({})), labelled("renders"));
+    webhook.put_queue(json!({ "workload": { "name": "renders", "handler": { "port": 80 } } }));
+    pod["metadata"]["annotations"]["waybill.dev/worker-secret"] = json!("keys");
+    let hook = json!({ "preStop": { "exec": { "command": ["flush"] } } });
+    let ports = json!([{ "name": "http", "containerPort": 80 }]);
+    let probe = json!({ "httpGet": { "port": "http" } });
+    pod["spec"]["containers"] = json!([
+        { "name": "app", "lifecycle": hook, "ports": ports, "startupProbe": probe },
+        { "name": "tunnel", "env": [{ "name": "WAYBILL_ACCESS_KEY" }] },
+    ]);
+    let (pod, _) = webhook.ask("default", &pod).await;
+    let [tunnel, app] = [1, 2].map(|index| &pod["spec"]["initContainers"][index]);
+    assert!(tunnel["restartPolicy"] == "Always" && app["restartPolicy"] == "Always");
+    assert_eq!(variable(tunnel, "WAYBILL_SECRET_KEY"), Value::Null, "keys come as a pair");
+    assert_eq!((&app["lifecycle"], &app["startupProbe"]["httpGet"]["port"]), (&hook, &json!(80)));
+    let worker = &pod["spec"]["containers"][0];
+    assert!(worker["name"] == "waybill-worker" && worker["ports"] == ports, "{worker}");
+    assert_eq!(pod["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"], "app");
+    assert_eq!(webhook.ask("default", &pod).await.0, pod, "a second review changes nothing");
+}

@@ -1,9 +1,13 @@
 //! The worker that annotations add beside the sidecar.
 
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+use waybill_operator::{Scope, run};
 
 use super::queue::variable;
 use super::{Webhook, plain};
+use crate::fake_api::FakeApi;
+use crate::rig::group;
 
 pub(super) fn web_application(changes: &[(&str, &str)]) -> Value {
     let mut pod = plain();
@@ -74,15 +78,14 @@ async fn a_worker_repeats_the_probes_and_delays_the_signal_of_its_application() 
             "readinessProbe": { "httpGet": { "port": "status", "httpHeaders": [header] } },
             "livenessProbe": { "tcpSocket": { "port": 1 } },
         },
-        { "name": "logs", "lifecycle": own_hook, "env": [{ "name": "WAYBILL_ACCESS_KEY" }] },
+        { "name": "logs", "lifecycle": own_hook },
     ]);
     let (pod, _) = Webhook::new(json!({})).ask("default", &pod).await;
     let [app, logs, worker] = [0, 1, 2].map(|index| &pod["spec"]["containers"][index]);
     assert_eq!(app["lifecycle"]["preStop"]["httpGet"]["port"], 10_936);
     assert_eq!(worker["startupProbe"]["exec"]["command"][2], "--probe=10936");
     assert_eq!(logs["lifecycle"], own_hook);
-    assert_eq!(variable(app, "WAYBILL_SECRET_KEY")["secretKeyRef"]["name"], "keys");
-    assert_eq!(variable(logs, "WAYBILL_SECRET_KEY"), Value::Null, "keys come as a pair");
+    assert_eq!(variable(app, "WAYBILL_SECRET_KEY"), Value::Null, "only the label shares keys");
     let facts = variable(worker, "WAYBILL_WORKER_POD");
     let facts: Value = serde_json::from_str(facts.as_str().expect("text")).expect("JSON");
     let probe = json!({
@@ -93,12 +96,16 @@ async fn a_worker_repeats_the_probes_and_delays_the_signal_of_its_application() 
 }
 
 #[tokio::test]
-async fn a_guaranteed_worker_reserves_little_more_than_its_application() {
+async fn a_guaranteed_worker_reserves_less_only_with_the_label() {
     let webhook = Webhook::new(json!({}));
+    webhook.rig.rig.api.put(&group("renderers", json!({})));
     for (concurrency, memory) in [("1", "128Mi"), ("16", "256Mi"), ("1024", "512Mi")] {
         let mut pod = web_application(&[]);
         pod["metadata"]["annotations"]["waybill.dev/concurrency"] = json!(concurrency);
         pod["spec"]["containers"][0]["resources"]["limits"] = json!({ "cpu": 1, "memory": "1Gi" });
+        let limits = &webhook.ask("default", &pod).await.0["spec"]["containers"][1]["resources"];
+        assert_eq!(*limits, json!({ "limits": { "cpu": "1000m", "memory": "512Mi" } }));
+        pod["metadata"]["labels"]["waybill.dev/queue"] = json!("renderers");
         let spec = webhook.ask("default", &pod).await.0["spec"].take();
         for added in [&spec["initContainers"][0], &spec["containers"][1]] {
             assert_eq!(
@@ -107,4 +114,52 @@ async fn a_guaranteed_worker_reserves_little_more_than_its_application() {
             );
         }
     }
+}
+
+#[tokio::test]
+async fn a_rollout_stops_only_if_it_leaves_its_group_for_an_undeclared_one() {
+    let webhook = Webhook::new(json!({}));
+    let api = &webhook.rig.rig.api;
+    api.put(&group("renderers", json!({ "workload": { "name": "web-app" } })));
+    let [old, mut new] = ["renderers", "renderer"].map(|name| {
+        let mut pod = web_application(&[("group", name)]);
+        pod["metadata"]["generateName"] = json!(format!("web-app-{}-", name.len()));
+        pod
+    });
+    webhook.ask("default", &new).await;
+    webhook.runs("default", "old", &old, "10.2.0.1");
+    assert!(webhook.rejection("default", &new).await.contains("workload of the group renderers"));
+    webhook.runs("default", "new", &new, "10.2.0.2");
+    webhook.ask("default", &new).await;
+    api.delete("pods", "new");
+    api.put(&group("renderer", json!({})));
+    webhook.ask("default", &new).await;
+    new["metadata"]["labels"]["waybill.dev/queue"] = json!("renderers");
+    webhook.assert_rejects("default", &new, "contradicts the label").await;
+}
+
+#[tokio::test]
+async fn the_operator_relays_an_exec_probe_for_each_start_of_the_application() {
+    let (webhook, mut pod) = (Webhook::new(json!({})), web_application(&[]));
+    pod["spec"]["containers"][0]["readinessProbe"] = json!({ "exec": { "command": ["check"] } });
+    let (pod, _) = webhook.ask("default", &pod).await;
+    assert_eq!(webhook.ask("default", &pod).await.0, pod, "a second review changes nothing");
+    webhook.runs("default", "web", &pod, "10.2.0.1");
+    let (api, stop) = (&webhook.rig.rig.api, CancellationToken::new());
+    let operator = tokio::spawn(run(Scope::Cluster, webhook.rig.context(), stop.clone()));
+    for (is_ready, restarts, text) in
+        [(false, 0, "starting"), (true, 0, "ready after 0 restarts"), (false, 1, "starting")]
+    {
+        let status = json!([{
+            "name": "app", "ready": is_ready, "restartCount": restarts, "state": { "running": {} },
+        }]);
+        api.edit("pods", "web", |pod| pod["status"]["containerStatuses"] = status);
+        let is_relayed = |api: &FakeApi| {
+            let pod = api.get("pods", "web").expect("the pod");
+            pod["metadata"]["annotations"]["waybill.dev/application-readiness"] == text
+        };
+        api.until(text, is_relayed).await;
+    }
+    stop.cancel();
+    operator.await.expect("the task ends");
 }

@@ -38,10 +38,6 @@ async fn a_template_that_disagrees_with_its_group_is_named() {
     farm.edit_template("metadata", right);
     assert!(farm.warnings().await.is_empty());
 
-    let app = json!({ "name": "app", "readinessProbe": { "exec": { "command": ["true"] } } });
-    farm.edit_template("spec", json!({ "containers": [app] }));
-    farm.assert_names("ProbeIgnored", "the container app").await;
-
     let leases = json!([{ "workLimitMs": 10_800_000 }]);
     farm.rig.api.edit(GROUPS, "billing", |it| it["status"]["leases"] = leases);
     farm.edit_template(

@@ -1,7 +1,10 @@
 //! Repeats the application's own probes, since the kubelet tells no container of their results.
+//!
+//! For probes that run a command or speak gRPC, the operator relays the result.
 
 use std::error::Error;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,11 +22,16 @@ use crate::work::pod::{Pod, Probe};
 
 /// No application restarts and listens again within this time of a passed probe.
 const VALID_FOR: Duration = Duration::from_secs(1);
+/// A policy may keep the operator from annotating a pod, which must not stop a lenient worker.
+const OPERATOR_TIMEOUT: Duration = Duration::from_secs(30);
 /// Some applications let probes pass by the beginning of this name.
 const AGENT: &str = "kube-probe/waybill";
 
 pub(super) struct Probes {
     all: Vec<(Probe, Connections)>,
+    readiness_file: Option<PathBuf>,
+    /// The time from which that file may be empty.
+    lenient_from: Option<Instant>,
     passed_at: Mutex<Option<Instant>>,
     /// Each job at the handler has a clone.
     running: Arc<()>,
@@ -39,7 +47,13 @@ impl Probes {
             let address = SocketAddr::new(pod.ip, probe.port).to_string();
             all.push((probe, Connections::with_address(address, tls)));
         }
-        Ok(Self { all, passed_at: Mutex::default(), running: Arc::default() })
+        Ok(Self {
+            all,
+            readiness_file: pod.readiness_file,
+            lenient_from: (!pod.is_strict).then(|| Instant::now() + OPERATOR_TIMEOUT),
+            passed_at: Mutex::default(),
+            running: Arc::default(),
+        })
     }
 
     /// Checks that a job may be posted. The job must keep the value while it runs.
@@ -68,8 +82,20 @@ impl Probes {
             };
             return Err(format!("the application's probe at port {} fails: {problem}", probe.port));
         }
+        self.check_relayed()?;
         *self.passed_at.lock() = Some(Instant::now());
         Ok(())
+    }
+
+    fn check_relayed(&self) -> Result<(), &'static str> {
+        let Some(file) = &self.readiness_file else { return Ok(()) };
+        // The kubelet keeps this file in memory, so the read does not block.
+        match std::fs::read_to_string(file).unwrap_or_default().as_str() {
+            text if text.starts_with("ready") => Ok(()),
+            "" if self.lenient_from.is_some_and(|from| from <= Instant::now()) => Ok(()),
+            "" => Err("the operator has not relayed the application's probes yet; see its log"),
+            _ => Err("the application's exec or gRPC probe has not passed"),
+        }
     }
 }
 
