@@ -6,8 +6,8 @@ import time
 
 from house import Cluster, check, is_ready, wait_for
 
-from ..shop import make_namespace, restarts
-from .pool import CALM, CLIENTS, LABEL, PATIENCE_S, PYTHON, SERVERS, WORKERS, Json, Pool, Shape
+from ..shop import make_namespace
+from .pool import CALM, CLIENTS, LABEL, PATIENCE_S, PYTHON, SERVERS, WORKERS, Pool, Shape
 
 VERSION, BROKER = "waybill.dev/v1alpha1", {"brokerRef": {"name": "main"}}
 GUNICORN = [PYTHON, "-m", "gunicorn", "--bind=:8080", "--threads=4", "slow_start"]
@@ -15,11 +15,6 @@ HANDLER = {"port": 8080, "path": "/job"}
 # gunicorn ends its requests this long after SIGTERM.
 GRACEFUL_TIMEOUT_S = 30
 JOB = "import json, sys, pool_job; pool_job.work(**json.load(sys.stdin), attempt=1)"
-# Like istio-init, this takes the excluded ports after -d. Nothing listens where the others lead.
-CAPTURE = """/usr/sbin/nft "table ip mesh { chain inbound { type nat hook prerouting priority -100;
-tcp dport != { $2 } redirect to :15006; }; }"
-"""
-MESH_PROXY = "import signal, sys; signal.signal(15, lambda *_: sys.exit()); signal.pause()"
 
 
 def program() -> str:
@@ -141,24 +136,24 @@ def kinds(cluster: Cluster) -> str:
     return f"the workers left {time.monotonic() - began:.0f} s after their broker"
 
 
-@check("labelled-mesh", needs=["install"], calm=CALM, soak=True, lane="labelled-mesh")
-def mesh(cluster: Cluster) -> None:
-    """Probes and hook work beside an imitation of Istio with strict mutual TLS"""
-    start_servers(cluster, "labelled-mesh")
-    pool = Workers(cluster, "labelled-mesh", "mesh", GUNICORN)
-    init: Json = {"name": "istio-init", "command": ["sh", "-c", CAPTURE]}
-    init["args"] = ["istio-iptables", "-d", "15090,15021,15020"]
-    init["securityContext"] = {"capabilities": {"add": ["NET_ADMIN"]}}
-    proxy = {"name": "istio-proxy", "command": [str(PYTHON), "-c", MESH_PROXY]}
-    pool.spec["initContainers"] = [pool.app | init, pool.app | proxy | {"restartPolicy": "Always"}]
+@check("labelled-own", needs=["install"], calm=CALM, soak=True, lane="labelled-own")
+def own(cluster: Cluster) -> None:
+    """An application keeps its own hook and exec probe, and neither costs a job"""
+    start_servers(cluster, "labelled-own")
+    pool = Workers(cluster, "labelled-own", "own", GUNICORN)
+    is_loaded = {"command": ["test", "!", "-e", "loading"]}
+    pool.app["readinessProbe"] = {"exec": is_loaded, "periodSeconds": 3, "timeoutSeconds": 9}
+    pool.app["lifecycle"] = {"preStop": {"exec": {"command": ["touch", "hooked"]}}}
+    pool.app["ports"] = [{"name": "http", "containerPort": 8080}]
+    (pool.folder / "loading").touch()
     pool.apply(handler=HANDLER)
+    pool.send(1)
+    pool.await_mention("events", "probe has not passed")
+    (pool.folder / "loading").unlink()
     (name,) = pool.begin(1).values()
-    pool.wait("the pod is ready", lambda: is_ready(pool.pods()[name]))
-    pool.await_mention("proxies", "cannot query its sidecar")
-    before = restarts(pool.pods()[name])
-    # A failing liveness probe would restart the sidecar within this time.
-    time.sleep(75)
-    pool.expect("no restart", restarts(pool.pods()[name]) == before)
+    log = cluster.kubectl("logs", "-n", pool.namespace, name)
+    pool.expect(f"kubectl shows the application in {log}", "gunicorn" in log)
     cluster.api.patch("deployments", pool.namespace, pool.name, {"spec": {"replicas": 0}})
     pool.outlast_gunicorn(name)
+    pool.expect("the hook has run", (pool.folder / "hooked").exists())
     cluster.api.delete("namespaces", None, pool.namespace)
