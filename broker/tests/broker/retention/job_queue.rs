@@ -139,3 +139,31 @@ async fn failed_jobs_that_fill_the_log_stop_sends_until_they_are_dismissed() {
     assert!(dropped(&rig).await > 0);
     rig.send("t", "accepted").await;
 }
+
+#[tokio::test]
+async fn a_flood_displaces_no_result_and_no_reply_of_others() {
+    let rig = Rig::with(|config| {
+        small(config);
+        config.log_bytes_max = 4 * SEGMENT;
+    });
+    let (replies, noisy) = ("%TRANSIENT%replies", "%TRANSIENT%noisy");
+    create(&rig, &Settings::default()).await;
+    rig.topic(replies, 1).await;
+    rig.topic(noisy, 1).await;
+    rig.send("t", "done").await;
+    end(&rig, JobOutcome::Succeed).await;
+    rig.send(replies, "reply").await;
+    for round in 0..2 {
+        fill(&rig, noisy, 50 * round, 50).await;
+        assert!(dropped(&rig).await > 0);
+    }
+    let rig = rebuilt(rig).await;
+    assert!(bounds(&rig, noisy).await.0 > 50);
+    assert_eq!(bounds(&rig, replies).await, (0, 1));
+    assert!(status(&rig, "done").await.expect("its result").ended_at.is_some());
+
+    rig.clock.advance(73 * HOUR);
+    fill(&rig, noisy, 100, 50).await;
+    assert!(dropped(&rig).await > 0);
+    assert!(status(&rig, "done").await.is_none(), "it still ages");
+}

@@ -1,0 +1,111 @@
+//! The newest results of job queues and messages of transient topics, for which a caller may wait.
+//!
+//! No group reads them, so nothing else would keep them through another topic's flood. They share a
+//! small part of the log evenly, so a flood of results displaces only its own.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use tokio::task::coop::consume_budget;
+use waybill_protocol::internal::job_queue::is_queue_topic;
+use waybill_protocol::internal::transient::is_transient;
+use waybill_protocol::job::results;
+use waybill_store::{DiskUsage, Entry, Pins, QueueKey, Store, StoreError};
+
+use super::Retainer;
+use super::plan::{Policy, budget};
+use crate::core::state::queues::queues;
+use crate::rows::meta::Uptime;
+
+/// Together they may have this part of the log.
+const LOG_DIVISOR: u64 = 16;
+/// Their largest size, which bounds the entries that one pass reads.
+const BYTES_MAX: u64 = 64 << 20;
+/// Entries that are read at a time.
+const PAGE: u64 = 256;
+
+/// The first offset to keep in each queue.
+#[derive(Default)]
+pub(super) struct AwaitedMessages(BTreeMap<QueueKey, u64>);
+
+impl AwaitedMessages {
+    pub(super) fn added_to(&self, mut pins: Pins) -> Pins {
+        for (key, first) in &self.0 {
+            let from = &mut pins.entry(*key).or_default().from;
+            *from = Some(from.map_or(*first, |from| from.min(*first)));
+        }
+        pins
+    }
+}
+
+/// Reads a queue from its end.
+struct Tail {
+    key: QueueKey,
+    unread: Range<u64>,
+    page: Vec<Entry>,
+}
+
+impl Tail {
+    fn pop(&mut self, store: &Store) -> Result<Option<Entry>, StoreError> {
+        if self.page.is_empty() && !self.unread.is_empty() {
+            let end = self.unread.end;
+            let first = end.saturating_sub(PAGE).max(self.unread.start);
+            self.page = store.entries(self.key, first, (end - first) as usize)?;
+            self.page.retain(|entry| entry.offset < end);
+            self.unread.end = first;
+        }
+        Ok(self.page.pop())
+    }
+}
+
+impl Retainer {
+    /// Chooses the messages that fit, among those that are not yet too old.
+    pub(super) async fn awaited(
+        &self,
+        policy: Policy,
+        disk: Option<DiskUsage>,
+        uptime: &Uptime,
+    ) -> Result<AwaitedMessages, StoreError> {
+        let store = &self.state.store;
+        let log_bytes = store.segments().iter().map(|it| it.end.saturating_sub(it.base)).sum();
+        let mut left = (budget(policy, log_bytes, disk).0 / LOG_DIVISOR).min(BYTES_MAX);
+        let mut awaited = AwaitedMessages::default();
+        // Each queue's next message, by the bytes that the queue would have with it.
+        let mut offers = BTreeMap::new();
+        for mut tail in self.tails() {
+            if let Some(entry) = tail.pop(store)? {
+                offers.insert((u64::from(entry.len), tail.key), (entry, tail));
+            }
+        }
+        while let Some(((bytes, key), (entry, mut tail))) = offers.pop_first() {
+            if u64::from(entry.len) > left || uptime.age_ms(entry.store_time_ms) > policy.age_ms {
+                continue;
+            }
+            left -= u64::from(entry.len);
+            awaited.0.insert(key, entry.offset);
+            if let Some(next) = tail.pop(store)? {
+                offers.insert((bytes + u64::from(next.len), key), (next, tail));
+            }
+            consume_budget().await;
+        }
+        Ok(awaited)
+    }
+
+    fn tails(&self) -> Vec<Tail> {
+        let mut tails = Vec::new();
+        for topic in self.state.catalog.topics() {
+            let awaited = if is_queue_topic(&topic.config.attributes) {
+                self.state.catalog.topic(&results::topic(&topic.config.topic_name))
+            } else {
+                is_transient(&topic.config.topic_name).then_some(topic)
+            };
+            let Some(topic) = awaited else { continue };
+            for queue in 0..queues(&topic) {
+                let key = QueueKey { topic: topic.id, queue };
+                let (min, end) = self.state.floor.bounds(key, &self.state.store);
+                tails.push(Tail { key, unread: min..end, page: Vec::new() });
+            }
+        }
+        tails
+    }
+}
