@@ -53,10 +53,8 @@ def test_children_of_children_with_one_slot(site):
     assert tree(waybill.Job(), 3) == 15
 
 
-def test_every_end_of_a_child_counts(stack, tmp_path):
-    site = Cluster(stack, tmp_path)
+def test_every_end_of_a_child_counts(site):
     parents, children = site.queue(), site.queue("children")
-    purged = echo_on(site.queue("purged"))
 
     @children.job
     def child(job, fails=False):
@@ -67,18 +65,13 @@ def test_every_end_of_a_child_counts(stack, tmp_path):
     def parent(job):
         expired = child.options(expires=datetime(2020, 1, 1, tzinfo=timezone.utc))
         calls = [child.call(), child.call(True), child.options(delay=600).call(), expired.call()]
-        states = [it.status().state for it in job.gather("a", calls)]
-        with pytest.raises(waybill.JobNotFound):
-            job.gather("b", [purged.call(1)])[0].result()
-        return states
+        return [it.status().state for it in job.gather("a", calls)]
 
     run = parent.send()
     for queue in (parents, children, parents):
         queue.drain()
     assert progress_of(run, parents) == "3 of 4"
     child.get(f"{run.id}/a/2").cancel()
-    parents.drain()
-    site.admin("topic purge purged --yes")
     parents.drain()
     assert run.result(0) == ["succeeded", "failed", "cancelled", "expired"]
 
@@ -187,13 +180,17 @@ def test_a_join_outlasts_the_results_of_its_children(stack, tmp_path, was_watchi
     run = parent.send()
     parents.drain()
     children.drain()
-    age(site, run, 60)
     if was_watching:
+        age(site, run, 60)
         parents.drain()
         assert site.call("groups/q/run", {"tag": "waybill.ends"})["jobs"] == 2
         until("they snooze", lambda: parents.drain() and not site.counts()["scheduled"])
     site.admin("topic purge children --yes")
     site.admin("topic purge %RESULT%children --yes")
+    if not was_watching:
+        parents.drain()
+        assert "the ends of 2 children" in reaches(run, "failed").error and not children.drain()
+        site.act("redrive", run.id)
     for queue in (parents, children, parents, later, parents):
         queue.drain()
     assert run.result(0) == ["x", "y"] and len(begun) == (2 if was_watching else 4)

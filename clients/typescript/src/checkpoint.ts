@@ -12,6 +12,8 @@ export interface Join {
   /** The number of jobs with copies of ends, and the time up to which they have all. */
   saved?: number;
   savedAt?: number;
+  /** The parent has failed for lost children, so its redrive sends them again. */
+  resend?: boolean;
 }
 
 export interface Checkpoint {

@@ -3,7 +3,7 @@ import { runningJob } from "./depth.js";
 import { Fail, JobFailed, RetryAfter, Snooze, Stopped } from "./errors.js";
 import type { Call, JobFunction } from "./job-function.js";
 import { describeError, Job } from "./job.js";
-import { joinChildren, parentOf, Waiting } from "./join.js";
+import { joinChildren, LostEnds, parentOf, Waiting } from "./join.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import type { Outcome, Reports } from "./reports.js";
 import { Run } from "./run.js";
@@ -138,6 +138,13 @@ export class Delivery extends Job {
       ];
     }
     const error = describeError(thrown);
+    if (thrown instanceof LostEnds) {
+      thrown.join.resend = true;
+      const checkpoint = writeCheckpoint(this.#stored);
+      // Another join of this job may yet turn the outcome into a snooze.
+      delete thrown.join.resend;
+      return ["nack", { error, retry: false, checkpoint }];
+    }
     if (thrown instanceof RetryAfter) return ["nack", { error, delayMs: thrown.delayMs }];
     return ["nack", { error, retry: !(thrown instanceof Fail || thrown instanceof JobFailed) }];
   }

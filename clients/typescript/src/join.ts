@@ -37,7 +37,20 @@ export class Waiting extends Snooze {
   }
 }
 
-/** Sends the children that are not yet sent. Returns all outcomes, or throws `Waiting`. */
+/** The failure of a parent whose children are gone. Only a person knows if they may run again. */
+export class LostEnds extends Fail {
+  constructor(
+    readonly join: Join,
+    ids: string[],
+  ) {
+    super(
+      `the ends of ${ids.length} children such as ${ids[0]} are purged or past their retention; ` +
+        "redrive this job to send those children again",
+    );
+  }
+}
+
+/** Sends the unsent children. Returns all outcomes, or throws `Waiting` or `LostEnds`. */
 export async function joinChildren(
   parent: Parent,
   name: string,
@@ -72,6 +85,11 @@ function recordJoin({ state }: Parent, name: string, queue: string, calls: reado
   return join;
 }
 
+/** Returns whether no broker has a child, or only its success without the result. */
+function isLost(end: wire.Job | undefined): boolean {
+  return !end || (end.state === "succeeded" && !end.endedAt);
+}
+
 /** One look of a parent at the children of a join. */
 class Children {
   readonly #queue: RemoteQueue;
@@ -79,7 +97,7 @@ class Children {
   readonly #messages: wire.Message[];
   readonly #ids: string[];
   readonly #saved: SavedEnds;
-  readonly #unsavedMs: number;
+  readonly #mustSave: boolean;
   #endedCount: number;
 
   constructor(
@@ -93,7 +111,7 @@ class Children {
     this.#messages = calls.map((it, n) => ({ ...it.message, messageId: childId(id, name, n) }));
     this.#ids = this.#messages.map((it) => it.messageId);
     this.#saved = new SavedEnds(parent.queue, id, name, this.#state);
-    this.#unsavedMs = Date.now() - (this.#state.savedAt ?? this.#state.since);
+    this.#mustSave = Date.now() - (this.#state.savedAt ?? this.#state.since) > SAVE_EVERY_MS;
     this.#endedCount = this.#state.ended;
   }
 
@@ -106,10 +124,12 @@ class Children {
     };
     await this.#sendRest().catch(note);
     try {
-      if (this.#unsavedMs > SAVE_EVERY_MS || (await this.#haveAllEnded())) {
+      if (this.#mustSave || (await this.#haveAllEnded())) {
         // A child at the front may have been redriven since it was counted.
         const ends = await this.#collect();
         if (ends.size === this.#ids.length) {
+          const lost = this.#ids.filter((id) => isLost(ends.get(id)));
+          if (lost.length > 0) throw new LostEnds(this.#state, lost);
           return await Promise.allSettled(
             this.#ids.map((id) => new Promise((resolve) => resolve(resultOf(id, ends.get(id))))),
           );
@@ -163,43 +183,32 @@ class Children {
     return state.ended === state.count;
   }
 
-  /** Returns all ends so far, and saves them if it is time. A lost child runs again. */
+  /** Returns all ends so far, and saves them if it is time. */
   async #collect(): Promise<ChildEnds> {
     const ends: ChildEnds = new Map();
     for (let first = 0; first < this.#state.sent; first += BATCH_ENTRIES) {
       for (const [id, end] of await this.#read(first, true)) ends.set(id, end);
     }
-    const isDue = this.#unsavedMs > SAVE_EVERY_MS;
     // An end has no time once its record is dropped.
     const dropped = this.#messages.filter(
       ({ messageId: id }) => ends.has(id) && !ends.get(id)?.endedAt,
     );
-    if (dropped.length === 0 && !isDue) {
-      this.#count(0, ends);
-      return ends;
-    }
-    const saved = await this.#saved.read();
+    const saved = dropped.length > 0 || this.#mustSave ? await this.#saved.read() : undefined;
     for (const { messageId: id } of dropped) {
-      if (saved.has(id)) ends.set(id, saved.get(id));
-      else if (this.#isLost(ends.get(id))) ends.delete(id);
+      if (saved?.has(id)) ends.set(id, saved.get(id));
+      else if (this.#state.resend && isLost(ends.get(id))) ends.delete(id);
     }
     this.#count(0, ends);
-    const lost = dropped.filter((it) => !ends.has(it.messageId));
-    if (lost[0]) {
-      this.#queue.connection.warn(
-        `${lost.length} results are gone, so children such as ${lost[0].messageId} run again`,
-      );
-      // A broker may know their ids without a result.
-      await this.#send(lost, false);
-    }
-    if (isDue) await this.#save(ends, saved);
+    const resent = dropped.filter((it) => !ends.has(it.messageId));
+    // A broker may know their ids without a result.
+    if (resent.length > 0) await this.#send(resent, false);
+    delete this.#state.resend;
+    if (saved && this.#mustSave) await this.#save(ends, saved);
     return ends;
   }
 
   async #save(ends: ChildEnds, saved: ChildEnds): Promise<void> {
-    const news = [...ends].filter(
-      ([id, end]) => !saved.has(id) || saved.get(id)?.endedAt !== end?.endedAt,
-    );
+    const news = [...ends].filter(([id, end]) => saved.get(id)?.endedAt !== end?.endedAt);
     try {
       await this.#saved.add(new Map(news));
       this.#state.savedAt = Date.now();
@@ -208,13 +217,6 @@ class Children {
       if (!(error instanceof Unavailable)) throw error;
     }
     await this.parent.store();
-  }
-
-  /** Tells a result that retention has dropped from a child that somebody has purged. */
-  #isLost(end: wire.Job | undefined): boolean {
-    if (end) return end.state === "succeeded";
-    // A purge of the parent's own queue would have removed the parent too.
-    return this.#queue.name === this.parent.queue.name || this.#unsavedMs > 2 * SAVE_EVERY_MS;
   }
 
   async #areQueued(): Promise<boolean> {

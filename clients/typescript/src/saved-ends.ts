@@ -21,7 +21,7 @@ export type ChildEnds = Map<string, wire.Job | undefined>;
 
 interface Body {
   parent: string;
-  ends: Record<string, wire.Job | null>;
+  ends: Record<string, wire.Job>;
 }
 
 export class SavedEnds {
@@ -42,7 +42,7 @@ export class SavedEnds {
         });
         if (!job.message) continue;
         const { ends } = JSON.parse(job.message.body) as Body;
-        for (const [id, end] of Object.entries(ends)) all.set(id, end ?? undefined);
+        for (const [id, end] of Object.entries(ends)) all.set(id, end);
       } catch (error) {
         if (!hasCode(error, "NOT_FOUND", "MESSAGE_NOT_FOUND")) throw error;
       }
@@ -78,7 +78,7 @@ function* parts(ends: ChildEnds): Generator<string[]> {
   let part: string[] = [];
   let size = 0;
   for (const [id, end] of ends) {
-    const entry = `${JSON.stringify(id)}:${JSON.stringify(end ?? null, FIELDS)}`;
+    const entry = `${JSON.stringify(id)}:${JSON.stringify(end, FIELDS)}`;
     if (part.length > 0 && size + entry.length > PART_BYTES) {
       yield part;
       [part, size] = [[], 0];

@@ -45,7 +45,7 @@ describe("a join", { concurrency: 4 }, () => {
     assert.equal(starts, 300);
   });
 
-  it("counts failed, cancelled, expired and purged children as ended", async (t) => {
+  it("counts failed, cancelled and expired children as ended, and guesses no end", async (t) => {
     const [scene, other] = [await Scene.open(t, server), await Scene.open(t, server)];
     const fail = scene.queue.job("fail", () => Promise.reject(new Fail("broken")));
     const purged = other.queue.job("purged");
@@ -67,7 +67,11 @@ describe("a join", { concurrency: 4 }, () => {
     await other.command("topic", "purge", other.name, "--yes");
     await until(async () => (await run.status()).progressText === "2 of 3");
     await fail.get(`${run.id}/here/1`).cancel();
-    assert.deepEqual(await run.result(), ["failed", "cancelled", "expired", "JobNotFound"]);
+    assert.match((await failureOf(run)).error ?? "", /there\/0 are purged or past their retention/);
+    await scene.act("redrive", { id: run.id });
+    const resent = purged.get(`${run.id}/there/0`);
+    await until(() => resent.cancel().catch(() => false));
+    assert.deepEqual(await run.result(), ["failed", "cancelled", "expired", "cancelled"]);
   });
 
   it("fails with a child, and after a redrive runs only that child again", async (t) => {
@@ -114,10 +118,18 @@ describe("a join", { concurrency: 4 }, () => {
       }
       await other.command("topic", "purge", `%RESULT%${other.name}`, "--yes");
       await other.act("run");
-      await until(async () => {
-        await other.queue.drain();
-        return (await look()) === 0;
-      });
+      const finish = () =>
+        until(async () => {
+          await other.queue.drain();
+          return (await look()) === 0;
+        });
+      await finish();
+      if (!wasWatching) {
+        assert.match((await failureOf(run)).error ?? "", /redrive this job/);
+        assert.equal(starts, 2);
+        await scene.act("redrive");
+        await finish();
+      }
       assert.deepEqual([await run.result(), starts], [[0, 1], wasWatching ? 2 : 3]);
     });
   }

@@ -53,18 +53,21 @@ class Join:
         self._is_queued = False
         id, own_channel = parent.message["messageId"], parent.channel.twin(is_blocking)
         self._saved = SavedEnds(own_channel, id, prefix_of(id, name), self._state)
-        self._unsaved_ms = time.time() * 1000 - self._state.get("savedAt", self._state["since"])
+        saved_at = self._state.get("savedAt", self._state["since"])
+        self._must_save = time.time() * 1000 - saved_at > SAVE_EVERY_MS
 
     async def run(self, save: Callable[[], Awaitable[None]]) -> Statuses:
-        """Returns the end of every child, or raises `Waiting`."""
+        """Returns the end of every child, or raises `Waiting` or `Fail`."""
         problem = ""
         try:
             await self._send_rest(save)
         except Unavailable as error:
             problem = self._note(error)
         try:
-            if self._unsaved_ms > SAVE_EVERY_MS or await self._have_all_ended():
+            if self._must_save or await self._have_all_ended():
                 if len(ends := await self._collect(save)) == len(self._ids):
+                    if lost := lost_among(ends):
+                        raise self._failure(lost)
                     return ends
         except Unavailable as error:
             problem = self._note(error)
@@ -76,6 +79,17 @@ class Join:
         waiting._nack["progress"] = {"fraction": ended / count, "text": text}
         waiting._nack["checkpoint"] = self._parent.checkpoint.text()
         raise waiting
+
+    def _failure(self, lost: list[str]) -> Fail:
+        """Only a person knows whether these have run, or may run."""
+        failure = Fail(
+            f"the ends of {len(lost)} children such as {lost[0]} are purged or past their "
+            "retention; redrive this job to send those children again"
+        )
+        self._state["resend"] = True
+        failure._checkpoint = self._parent.checkpoint.text()
+        del self._state["resend"]  # A parent that catches the failure is not redriven.
+        return failure
 
     def _note(self, error: Unavailable) -> str:
         log.warning("cannot join job %s: %s; retrying", self._parent.message["messageId"], error)
@@ -112,37 +126,27 @@ class Join:
         return bool(self._state["ended"] == len(self._ids))
 
     async def _collect(self, save: Callable[[], Awaitable[None]]) -> Statuses:
-        """Returns all ends so far, and saves them if it is time. A lost child runs again."""
+        """Returns all ends so far, and saves them if it is time."""
         ends: Statuses = {}
         for first in range(0, self._state["sent"], BATCH_ENTRIES):
             ends |= await self._read(first, results=True)
-        is_due = self._unsaved_ms > SAVE_EVERY_MS
         dropped = [id for id, end in ends.items() if not ended_at(end)]
-        saved = await self._saved.read() if dropped or is_due else {}
+        saved = await self._saved.read() if dropped or self._must_save else {}
         ends |= {id: saved[id] for id in dropped if id in saved}
-        lost = [id for id in dropped if id not in saved and self._is_lost(ends[id])]
-        for id in lost:
+        resent = lost_among(ends) if self._state.get("resend") else []
+        for id in resent:
             del ends[id]
         self._count(0, ends)
-        if lost:
-            log.warning("%d results are gone, so children such as %s run again", len(lost), lost[0])
-            await self._send(lost, once=False)  # A broker may know their ids without a result.
-        if is_due:
-            old = {(id, ended_at(end)) for id, end in saved.items()}
-            new = {id: end for id, end in ends.items() if (id, ended_at(end)) not in old}
+        if resent:
+            await self._send(resent, once=False)  # A broker may know their ids without a result.
+        self._state.pop("resend", None)
+        if self._must_save:
+            new = {id: end for id, end in ends.items() if ended_at(end) != ended_at(saved.get(id))}
             with contextlib.suppress(Unavailable):  # A full queue must not hold up the join.
                 await self._saved.add(new)
                 self._state["savedAt"] = round(time.time() * 1000)
             await save()
         return ends
-
-    def _is_lost(self, end: Fields | None) -> bool:
-        """Tells a result that retention has dropped from a child that somebody has purged."""
-        if end:
-            return bool(end["state"] == "succeeded")
-        # A purge of the parent's own queue would have removed the parent too.
-        is_own_queue = self._channel.queue.name == self._parent.channel.queue.name
-        return is_own_queue or self._unsaved_ms > 2 * SAVE_EVERY_MS
 
     async def _read(self, first: int, results: bool) -> Statuses:
         """Returns the ends among one batch of the children that were sent."""
@@ -167,6 +171,12 @@ class Join:
 def ended_at(end: Fields | None) -> int | None:
     """An end has no time once its record is dropped."""
     return end.get("endedAt") if end else None
+
+
+def lost_among(ends: Statuses) -> list[str]:
+    """Returns the children that no broker has, and the successes whose result is gone."""
+    dropped = ((id, end) for id, end in ends.items() if not ended_at(end))
+    return [id for id, end in dropped if not end or end["state"] == "succeeded"]
 
 
 def check(calls: list[Call[Any]]) -> None:

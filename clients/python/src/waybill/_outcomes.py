@@ -4,7 +4,7 @@ import os
 import traceback
 
 from ._errors import JobFailed
-from ._wire import Duration, Fields, millis, printable
+from ._wire import Duration, Fields, millis, present, printable
 
 # The server keeps less, also from both ends.
 ERROR_END_CHARS = 2000
@@ -13,6 +13,8 @@ OWN_FILES = os.path.dirname(__file__) + os.sep
 
 class Fail(Exception):
     """Raise it to fail the job without a retry."""
+
+    _checkpoint: str | None = None
 
 
 class RetryAfter(Exception):
@@ -43,7 +45,9 @@ def nack_for(error: BaseException) -> Fields:
         return error._nack
     if isinstance(error, RetryAfter):
         return error._nack | {"error": describe(error)}
-    return {"retry": not isinstance(error, Fail | JobFailed), "error": describe(error)}
+    if isinstance(error, Fail):
+        return present(retry=False, error=describe(error), checkpoint=error._checkpoint)
+    return {"retry": not isinstance(error, JobFailed), "error": describe(error)}
 
 
 def describe(error: BaseException) -> str:
