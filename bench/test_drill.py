@@ -1,13 +1,14 @@
 """The manual shows the recorded drill, with the cells that Waybill loses."""
 
 import dataclasses
+import itertools
 import pathlib
 import shutil
 import tempfile
 import unittest
 from unittest import mock
 
-from measures.drill import Outcome
+from measures.drill import FAILURES, SYSTEMS, Outcome
 from report import drill_table
 
 
@@ -35,7 +36,9 @@ class Table(unittest.TestCase):
             copy = pathlib.Path(shutil.copy(getattr(drill_table, name), folder))
             self.enterContext(mock.patch.object(drill_table, name, copy))
         origin, recorded = drill_table.read()
-        repeated = {("celery", "freeze"): moved(777)}
+        # A row that is newer than the record would be a gap.
+        gaps = set(itertools.product(SYSTEMS, FAILURES)) - recorded.keys()
+        repeated = dict.fromkeys([("celery", "freeze"), *gaps], moved(777))
         self.assertFalse(drill_table.record(dataclasses.replace(origin, commit="other"), repeated))
         self.assertEqual(drill_table.read()[1], recorded)
         self.assertTrue(drill_table.record(origin, repeated))

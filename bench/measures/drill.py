@@ -45,6 +45,7 @@ SYSTEMS = {
     "waybill-python": System("Waybill, Python", waybill, PYTHON, "waybill"),
     "waybill-typescript": System("Waybill, TypeScript", waybill, NODE, "waybill"),
     "waybill-celery": System("Waybill, Celery", waybill, PYTHON, "celery"),
+    "waybill-short": System("Waybill, Python, tuned to 1 s", waybill, PYTHON, "waybill", 1),
     "temporal": System("Temporal, defaults", temporal, TEMPORAL, "temporal"),
     "temporal-short": System("Temporal, tuned to 5 s", temporal, TEMPORAL, "temporal", 5),
     "temporal-long": System("Temporal, tuned to 120 s", temporal, TEMPORAL, "temporal", 120),
@@ -117,6 +118,7 @@ class Cell:
         }
         address = f"{drill_servers.HOST}:{self.site.port}"
         variables = VARIABLES | {"DRILL": json.dumps(settings), "WAYBILL_ENDPOINT": address}
+        variables["WAYBILL_HEARTBEAT_TIMEOUT_MS"] = str(self.system.timeout_s * 1000 or "")
         process = self.site.start(f"{number}-{action}", *self.system.program, action, env=variables)
         self.clients.append(process)
         wait(LIMIT_S, lambda: self.events(action)[earlier:] or process.poll() is not None)

@@ -12,7 +12,7 @@ import app
 import pytest
 from harness import LIMIT_S
 from harness.waiting import until
-from support import APP, Cluster
+from support import APP, Cluster, echo_on
 
 
 def resumed(site, run):
@@ -132,3 +132,14 @@ asyncio.run(main())
     output = process.stderr.read()
     assert process.wait() == 0 and "Warning" not in output and "Traceback" not in output, output
     assert resumed(site, run)[0] == 1
+
+
+def test_the_heartbeat_timeout_is_the_length_of_a_stream(stack, tmp_path, monkeypatch):
+    site = Cluster(stack, tmp_path)
+    echo_on(queue := (link := site.link()).queue())
+    monkeypatch.setenv("WAYBILL_HEARTBEAT_TIMEOUT_MS", "5")
+    with pytest.raises(ValueError, match="must be from 1000"):
+        queue.drain()
+    monkeypatch.setenv("WAYBILL_HEARTBEAT_TIMEOUT_MS", "1000")
+    site.work(queue)
+    until("a second stream", lambda: link.count(b'"forMs":1000') > 1)

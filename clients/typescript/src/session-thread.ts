@@ -4,15 +4,13 @@ import { Rejected, type Stopped } from "./errors.js";
 import { readEvents, type Target } from "./events.js";
 import { pause } from "./time.js";
 
-/** A stream lasts 30 s, so the next one overlaps it. */
-const REOPEN_MS = 20_000;
 const READY_MS = 3000;
 const RETRY_MS = 500;
 
 export interface ThreadData {
   target: Target;
   path: string;
-  body: { session: string; concurrency: number };
+  body: { session: string; concurrency: number; forMs: number };
 }
 
 export type SessionEvent =
@@ -36,12 +34,15 @@ async function readStream(onReady: () => void): Promise<void> {
 }
 
 async function holdStreams(): Promise<never> {
+  // The next stream overlaps the last third of this one.
+  const holdMs = (body.forMs * 2) / 3 - RETRY_MS;
+  const readyMs = Math.min(READY_MS, holdMs);
   for (;;) {
     let isReady = false;
     const reading = readStream(() => (isReady = true));
     // If a balancer has chosen a lost sidecar, another try must succeed within the overlap.
-    await Promise.race([reading, pause(READY_MS)]);
-    if (isReady) await Promise.race([reading, pause(REOPEN_MS - READY_MS - RETRY_MS)]);
+    await Promise.race([reading, pause(readyMs)]);
+    if (isReady) await Promise.race([reading, pause(holdMs - readyMs)]);
     await pause(RETRY_MS);
   }
 }

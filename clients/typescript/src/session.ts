@@ -24,7 +24,7 @@ export class Session {
     onError: (error: Error) => void,
   ) {
     this.#path = `/groups/${queue.name}/sessions`;
-    const body = { session: this.name, concurrency };
+    const body = { session: this.name, concurrency, forMs: streamMs() };
     const workerData: ThreadData = { target: queue.connection.target, path: this.#path, body };
     // The application's loaders and instrumentation must not start a second time.
     const env = { ...process.env, NODE_OPTIONS: "" };
@@ -46,4 +46,13 @@ export class Session {
       connection.warn(`cannot close the worker's session, which will expire: ${String(error)}`);
     }
   }
+}
+
+function streamMs(): number {
+  const text = process.env.WAYBILL_HEARTBEAT_TIMEOUT_MS ?? "";
+  const ms = text ? Number(text) : 30_000;
+  if (!Number.isInteger(ms) || ms < 1000 || ms > 3_600_000) {
+    throw new RangeError(`WAYBILL_HEARTBEAT_TIMEOUT_MS must be from 1000 to 3600000, not ${text}`);
+  }
+  return ms;
 }

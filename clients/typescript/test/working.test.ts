@@ -15,6 +15,13 @@ import { failureOf, reaches, Scene, stopOf } from "./scene.js";
 const server = await standalone();
 
 describe("a worker", { concurrency: 4 }, () => {
+  it("takes the length of its streams from the heartbeat timeout", async (t) => {
+    const scene = await Scene.open(t, server);
+    scene.spawn("await queue.work();", { WAYBILL_HEARTBEAT_TIMEOUT_MS: "1000" });
+    await until(() => scene.requests("/sessions").length > 1);
+    assert.match(scene.requests("/sessions")[1]?.body ?? "", /"forMs":1000/);
+  });
+
   it("logs a job that ignores its cancel, and does not wait for it at a stop", async (t) => {
     const scene = await Scene.open(t, server);
     let hasBegun = false;

@@ -16,8 +16,6 @@ from ._errors import Error, Rejected, is_queue_missing
 from ._transport import Endpoint, Transport, block
 from ._wire import Fields
 
-# A stream lasts 30 s, so the next one overlaps it.
-NEXT_STREAM_S = 19.5
 RETRY_S = 0.5
 
 
@@ -27,7 +25,7 @@ def main() -> None:
     parent, endpoint, path, fields = decode(line, type=tuple[int, Endpoint, str, Fields])
     transport = Transport(endpoint, is_blocking=True)
     os.set_blocking(1, False)
-    Thread(target=open_streams, args=(transport, path, encode(fields)), daemon=True).start()
+    Thread(target=open_streams, args=(transport, path, fields), daemon=True).start()
     # The input ends at an exec, which keeps the parent's id. It need not end at the parent's death,
     # because a process that a job forks inherits the pipe.
     while os.getppid() == parent and not select.select([0], [], [], 0.1)[0]:
@@ -35,11 +33,12 @@ def main() -> None:
     os._exit(0)
 
 
-def open_streams(transport: Transport, path: str, body: bytes) -> None:
+def open_streams(transport: Transport, path: str, fields: Fields) -> None:
+    body = encode(fields)
     while True:
         reader = Thread(target=block, args=(read_stream(transport, path, body),), daemon=True)
         reader.start()
-        reader.join(NEXT_STREAM_S)
+        reader.join(fields["forMs"] / 1000 * 2 / 3 - RETRY_S)  # The next stream overlaps this one.
         time.sleep(RETRY_S)
 
 

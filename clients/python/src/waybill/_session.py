@@ -32,7 +32,8 @@ class Session:
         host = re.sub(r"[^\w.:-]", "-", socket.gethostname(), flags=re.ASCII)[:80] or "worker"
         self.name = f"{host}@{os.urandom(8).hex()}"
         self.ready = asyncio.Event()
-        self._transport, self._concurrency = channel.transport, concurrency
+        self._transport = channel.transport
+        self._fields = {"session": self.name, "concurrency": concurrency, "forMs": stream_ms()}
         self._path = f"groups/{channel.queue.name}/sessions"
 
     async def hold(self, on_event: Callable[[str, Fields], None]) -> None:
@@ -54,9 +55,10 @@ class Session:
     async def _run_keeper(self, on_event: Callable[[str, Fields], None]) -> int:
         home = os.path.dirname(os.path.dirname(__file__))
         command = [sys.executable, "-S", "-c", KEEPER, *map(str, sys.path), home]
-        fields = {"session": self.name, "concurrency": self._concurrency}
         # Unlike its arguments, a process's input hides the secret key from other users.
-        order = msgspec.json.encode([os.getpid(), self._transport.endpoint, self._path, fields])
+        order = msgspec.json.encode(
+            [os.getpid(), self._transport.endpoint, self._path, self._fields]
+        )
         with contextlib.ExitStack() as stack:
             child = subprocess.Popen(command, 0, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
             stack.enter_context(child)
@@ -88,3 +90,10 @@ class Session:
             elif previous != event:
                 log.warning("the worker's session is interrupted: %s; retrying", data["message"])
             previous = event
+
+
+def stream_ms() -> int:
+    text = os.environ.get("WAYBILL_HEARTBEAT_TIMEOUT_MS") or "30000"
+    if not (text.isdecimal() and 1000 <= int(text) <= 3_600_000):
+        raise ValueError(f"WAYBILL_HEARTBEAT_TIMEOUT_MS must be from 1000 to 3600000, not {text!r}")
+    return int(text)
