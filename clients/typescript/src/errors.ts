@@ -82,8 +82,8 @@ export class Stopped extends Error {
   }
 }
 
-export function fromFailure({ code, message, retryable }: wire.Failure): WaybillError {
-  if (retryable) return new Unavailable(message, { cause: { code } });
+export function fromFailure({ code, reason, message, retryable }: wire.Failure): WaybillError {
+  if (retryable) return new Unavailable(message, { cause: { code: reason ?? code } });
   const advice = code === "UNKNOWN_CALL" ? "; this library needs a server newer than 0.3.0" : "";
   return new Rejected(code, message + advice);
 }

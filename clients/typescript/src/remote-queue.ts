@@ -147,7 +147,7 @@ export class RemoteQueue {
     // `once` needs every broker, so a message gets it only if it may have been stored.
     if (
       error instanceof Unavailable &&
-      !hasCode(error.cause, "ECONNREFUSED", "TOO_MANY_REQUESTS")
+      !hasCode(error.cause, "ECONNREFUSED", "TOO_MANY_REQUESTS", "QUEUE_FULL")
     ) {
       for (const message of messages) message.once = true;
     }

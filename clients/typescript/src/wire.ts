@@ -3,6 +3,7 @@
 export interface Failure {
   code: string;
   message: string;
+  reason?: string;
   retryable: boolean;
 }
 

@@ -2,9 +2,6 @@
 
 from ._wire import Fields, Status
 
-# Only its text tells a refusal at a bound, or in a full log, from an outage.
-FULL = ("has reached its bound", "keeps unfinished messages")
-
 
 class Error(Exception):
     """The base of the library's errors."""
@@ -47,8 +44,8 @@ def read_error(detail: Fields, http_status: int = 0) -> Error:
     code, message = detail["code"], detail["message"]
     if detail.get("retryable") or http_status in (408, 429, 500, 502, 503, 504):
         unavailable = Unavailable(message)
-        unavailable._had_no_effect = code == "TOO_MANY_REQUESTS"
-        unavailable._is_full = any(words in message for words in FULL)
+        unavailable._is_full = detail.get("reason") == "QUEUE_FULL"
+        unavailable._had_no_effect = unavailable._is_full or code == "TOO_MANY_REQUESTS"
         return unavailable
     if code == "UNKNOWN_CALL":
         message = "the server has no job queues; upgrade it to a version after 0.3.0"
