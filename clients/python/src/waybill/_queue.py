@@ -200,10 +200,10 @@ def origin(function: object) -> str:
     return f"{function.__module__}.{getattr(function, '__qualname__', id(function))}"
 
 
-def _concurrency(given: int | None) -> int:
+def _concurrency(given: int | None, default: int = 1) -> int:
     if given is not None:
         return given
-    text = os.environ.get("WAYBILL_CONCURRENCY") or "1"
+    text = os.environ.get("WAYBILL_CONCURRENCY") or str(default)
     if not text.isdecimal():
         raise ValueError(f"WAYBILL_CONCURRENCY must be a whole number, not {text!r}")
     return int(text)

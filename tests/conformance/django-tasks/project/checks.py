@@ -126,6 +126,22 @@ class Results(TestCase):
         self.assertEqual((later.status, error.exception_class), ("FAILED", waybill.JobFailed))
         self.assertIn("cancelled", error.traceback)
 
+    def test_times_without_a_zone(self):
+        with self.settings(USE_TZ=False, TIME_ZONE="Asia/Tokyo"):
+            now, hour = timezone.now().replace(microsecond=0), timedelta(hours=1)
+            local = echo.using(backend="any", queue_name="local")
+            past, later = (local.using(run_after=at).enqueue() for at in (now - hour, now + hour))
+            work(past, later, queue="local", backend="any")
+            self.assertEqual((later.status, later.task.run_after), ("READY", now + hour))
+            self.assertAlmostEqual(past.finished_at, now, delta=hour / 2)
+
+    def test_a_broken_receiver_leaves_no_task_running(self):
+        listen(self, signals.task_started, lambda it: it.args == [0] and 1 / 0)
+        results = echo.enqueue(0), echo.enqueue("\0")
+        with self.assertLogs("django.tasks", "ERROR"):
+            work(*results)
+        self.assertEqual([it.status for it in results], ["FAILED", "SUCCESSFUL"])
+
     async def test_async_calls_and_a_task_in_the_test_s_transaction(self):
         await Order.objects.acreate(item="tea")
         first, second = await asyncio.gather(count.aenqueue(), count.aenqueue())
@@ -183,8 +199,9 @@ class Transactions(TransactionTestCase):
 
 
 class Workers(TransactionTestCase):
-    def start(self, *words):
-        process = subprocess.Popen([sys.executable, "-m", "django", "waybill_work", *words])
+    def start(self, *words, stderr=None, **variables):
+        words = [sys.executable, "-m", "django", "waybill_work", *words]
+        process = subprocess.Popen(words, stderr=stderr, env=os.environ | variables)
         self.addCleanup(process.wait)
         self.addCleanup(process.kill)
         return process
@@ -198,6 +215,27 @@ class Workers(TransactionTestCase):
         self.assertEqual(wait_for.get_result(long.id).status, "RUNNING")
         Path("stop").touch()
         self.assertEqual((worker.wait(), ended(long).status, long.attempts), (0, "SUCCESSFUL", 1))
+
+    def test_a_pod_needs_only_its_variables_and_logs_tracebacks(self):
+        pod = {"backend": "any", "queue_name": "pod"}
+        with Path("pod.log").open("w") as log:
+            self.start("--backend=any", stderr=log, WAYBILL_QUEUE="pod", WAYBILL_CONCURRENCY="2")
+        wait_for.using(**pod).enqueue("pod")
+        until(Path("pod.begun").exists)
+        ended(flaky.using(**pod).enqueue(1))
+        self.assertRegex(Path("pod.log").read_text(), "(?s)RUNNING.*Traceback.*in flaky")
+
+    @tag("soak")
+    def test_a_second_signal_returns_the_task(self):
+        worker, result = self.start("default"), wait_for.enqueue("twice")
+        until(Path("twice.begun").exists)
+        worker.terminate()
+        time.sleep(2)
+        worker.terminate()
+        worker.wait(settings.LIMIT_S)
+        Path("twice").touch()
+        self.start()
+        self.assertEqual((ended(result).status, result.attempts), ("SUCCESSFUL", 1))
 
     @tag("soak")
     def test_the_task_of_a_killed_worker_returns(self):

@@ -2,12 +2,16 @@
 
 import asyncio
 import functools
+import logging
+import os
 from typing import Any
 
+from django.conf import settings
 from django.core.management import BaseCommand, CommandError, CommandParser
 from django.tasks import DEFAULT_TASK_BACKEND_ALIAS, task_backends
 
 from waybill import Error, Queue
+from waybill._queue import _concurrency
 from waybill._threads import Threads
 from waybill._worker import Worker, run_blocking
 from waybill.django import Backend, _tasks
@@ -19,25 +23,37 @@ class Command(BaseCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         add = parser.add_argument
-        add("queues", nargs="*", help="By default, all QUEUES of the back end.")
+        add("queues", nargs="*", help="By default WAYBILL_QUEUE, or all QUEUES of the back end.")
         add("--backend", default=DEFAULT_TASK_BACKEND_ALIAS, help="Its name in TASKS.")
-        add("--concurrency", type=int, default=1, help="The tasks at a time, for each queue.")
+        add("--concurrency", type=int, help="For each queue; by default WAYBILL_CONCURRENCY, or 1.")
         add("--drain-timeout", type=float, help="The seconds for finishing tasks after a signal.")
         add("--until-empty", action="store_true", help="Run the ready tasks on this thread; end.")
 
     def handle(self, *args: Any, **options: Any) -> None:
         try:
-            queues = declare(options["backend"], options["queues"])
+            names = options["queues"] or os.environ.get("WAYBILL_QUEUE", "").split()
+            queues = declare(options["backend"], names)
             if options["until_empty"]:
                 # A task may enqueue one for an earlier queue.
                 while sum(queue.drain() for queue in queues) and len(queues) > 1:
                     pass
             else:
-                concurrency, timeout = options["concurrency"], options["drain_timeout"]
-                create = functools.partial(Workers, queues, concurrency, timeout)
+                log_tasks(options["verbosity"])
+                concurrency = _concurrency(options["concurrency"])
+                create = functools.partial(Workers, queues, concurrency, options["drain_timeout"])
                 run_blocking(create, uses_caller=concurrency == 1, has_signals=True)
         except (Error, ValueError) as error:
             raise CommandError(error) from error
+
+
+def log_tasks(verbosity: int) -> None:
+    """Without DEBUG, Django's default logging shows neither tasks nor their tracebacks."""
+    if settings.LOGGING or logging.getLogger().hasHandlers():
+        return
+    logger = logging.getLogger("django.tasks")
+    logger.setLevel(logging.INFO if verbosity else logging.ERROR)
+    if not settings.DEBUG:
+        logger.addHandler(logging.StreamHandler())
 
 
 def declare(alias: str, names: list[str]) -> list[Queue]:
