@@ -163,6 +163,24 @@ def crash():
     os.kill(os.getpid(), signal.SIGKILL)
 
 
+class Mortal(Task):
+    def after_return(self, *_):
+        if not self.request.delivery_info["redelivered"]:
+            crash()
+
+
+@shared_task(base=Mortal)
+def mortal():
+    """Its first process dies after Celery has sent its successors."""
+    write("mortal")
+
+
+@shared_task
+def spawn(count):
+    for _ in range(count):
+        note.delay("child")
+
+
 @shared_task
 def leave():
     sys.exit(3)

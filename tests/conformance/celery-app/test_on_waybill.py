@@ -76,10 +76,10 @@ def test_a_cancellation_frees_a_task_that_waits_for_a_full_queue(place, server, 
     server.admin("queue create celery --max-unfinished-bytes 1KiB")
     site = Deployment(*place, server.url, redis)
     site.settings["broker_transport_options"] = {"timeout": 3}
-    flow = (add.s(1, 1) | group(note.si("child") for _ in range(3))).delay()
+    parent = shop.spawn.delay(50)
     site.worker("-P threads -c 1 -Q celery")
     until("the task waits", lambda: "has reached its bound" in site.log())
-    server.cancel(flow.parent)
+    server.cancel(parent)
     site.noted("child")
 
 
@@ -88,14 +88,14 @@ def test_a_task_that_finds_no_room_fails_and_frees_its_slot(place, server, redis
     server.admin("queue create celery --max-unfinished-bytes 1KiB")
     options = {"broker_transport_options": {"timeout": 3, "full_timeout": 4}}
     site = Deployment(*place, server.url, redis, **options)
-    flow = (add.s(1, 1) | group(note.si("child") for _ in range(3)) | note.si("last")).delay()
+    flow = (shop.spawn.s(50) | note.si("last")).delay()
     with pytest.raises(OperationalError, match="has reached its bound") as refusal:
         note.apply_async(["refused"], retry=False)
     assert "may have been stored" not in str(refusal.value)
     site.worker()
     error = error_of(flow)
     assert "full_timeout" in error and "bound of 1024 unfinished bytes" in error
-    server.reaches(flow.parent.parent, "failed")
+    server.reaches(flow.parent, "failed")
     site.noted("child")
 
 

@@ -87,7 +87,7 @@ class Channel(ABC):
             settings = self._settings = dict(response["settings"])
         return settings
 
-    async def send(self, message: Fields) -> str:
+    async def send(self, message: Fields, waits_for_room: bool = True) -> str:
         """Stores a job once, and returns its id. It adds to the message."""
         has_key = "messageId" in message or "uniqueKey" in message
         if "messageId" not in message:
@@ -100,9 +100,11 @@ class Channel(ABC):
                     await self._check_repeat(sent["messageId"], message["tag"])
                 return str(sent["messageId"])
             except Unavailable as error:
+                if error._is_full and not waits_for_room:
+                    raise
                 if not error._had_no_effect:
                     message["once"] = True
-                if not (doubt or error._had_no_effect or error._is_full):
+                if not (doubt or error._had_no_effect):
                     # The error of a later try would speak only for that try.
                     doubt = Unavailable(f"{error}; {self._doubt.format(id=message['messageId'])}")
                 await self.transport.pause(error, since, self.timeout, doubt)
@@ -291,14 +293,14 @@ class AsyncChannel(Channel):
         self._single_calls = asyncio.Semaphore(SINGLE_CALLS_AT_ONCE)
         self._lines: WeakValueDictionary[str, Line] = WeakValueDictionary()
 
-    async def send(self, message: Fields) -> str:
+    async def send(self, message: Fields, waits_for_room: bool = True) -> str:
         if not (key := message.get("messageGroup")):
-            return await super().send(message)
+            return await super().send(message, waits_for_room)
         line, since = self._lines.setdefault(key, Line()), time.monotonic()
         async with line:
             if time.monotonic() - max(since, line.moved_at) >= self.timeout:
                 raise Unavailable(f"an earlier send of order key {key} has failed; send both again")
-            id = await super().send(message)
+            id = await super().send(message, waits_for_room)
             line.moved_at = time.monotonic()
             return id
 

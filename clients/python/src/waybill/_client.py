@@ -70,7 +70,7 @@ class Client:
         ports = {"": 8081, "http": 80, "https": 443}
         if url.scheme not in ports or not url.hostname or re.search(r"[@?#\s]", address):
             raise ValueError("the endpoint must be HOST:PORT, or an http or https URL without keys")
-        headers = f"host: {url.netloc}\r\ncontent-type: application/json\r\nwaybill-queue: true\r\n"
+        headers = f"host: {url.netloc}\r\ncontent-type: application/json\r\n"
         if access_key := setting("ACCESS_KEY"):
             keys = base64.b64encode(f"{access_key}:{setting('SECRET_KEY')}".encode()).decode()
             headers += f"authorization: Basic {keys}\r\n"

@@ -16,6 +16,8 @@ def enter(message: Fields) -> None:
 
 def current() -> Fields:
     """Returns the properties of a job that is sent now."""
-    if (depth := of_job.get()) is None:
-        return {}
-    return {PROPERTY: str(min(int(depth) + 1, MAX) if depth.isdecimal() else 1)}
+    return {} if (depth := of_job.get()) is None else below(depth)
+
+
+def below(depth: str, most: int = MAX) -> Fields:
+    return {PROPERTY: str(min(int(depth) + 1, most) if depth.isdecimal() else 1)}

@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 IDLE_CONNECTIONS_MAX = 32
 CONNECT_TIMEOUT_S = 5
-# The server writes a comment every 10 s.
+# The server writes a comment at least every 30 s.
 STREAM_SILENCE_S = 35
 
 decode = msgspec.json.Decoder(Fields).decode
@@ -56,8 +56,10 @@ class Endpoint(NamedTuple):
 class Transport:
     """The connections of all blocking calls, or those of one event loop."""
 
-    def __init__(self, endpoint: Endpoint, is_blocking: bool) -> None:
+    def __init__(self, endpoint: Endpoint, is_blocking: bool, for_queues: bool = True) -> None:
+        """With `for_queues`, no call creates a plain topic in the place of a deleted queue."""
         self.endpoint, self.is_blocking = endpoint, is_blocking
+        self._headers = endpoint.headers + ("waybill-queue: true\r\n" if for_queues else "")
         self._idle: list[Connection] = []
         self._warned_at = -math.inf
         self._has_responded = False
@@ -166,7 +168,7 @@ class Transport:
         return connection
 
     def _request(self, method: str, path: str, body: bytes) -> bytes:
-        head = f"{method} {self.endpoint.prefix}/v1/{path} HTTP/1.1\r\n{self.endpoint.headers}"
+        head = f"{method} {self.endpoint.prefix}/v1/{path} HTTP/1.1\r\n{self._headers}"
         return f"{head}content-length: {len(body)}\r\n\r\n".encode() + body
 
     def _response(self, connection: Connection) -> Fields:

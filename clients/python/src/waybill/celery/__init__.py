@@ -1,13 +1,12 @@
 """Runs Celery on Waybill. The import adds the broker URL `waybill://`; then call `setup`."""
 
 # mypy: allow-untyped-calls, allow-subclassing-any, disable-error-code="import-untyped"
-import os
-
 from celery import Celery
 from celery.utils.text import match_case
 from kombu.transport import TRANSPORT_ALIASES
 
-from . import _caller, _pools, _routes
+from .._queue import _concurrency
+from . import _caller, _groups, _pools, _routes, _successors
 from ._current import current
 from ._step import Step
 
@@ -28,6 +27,8 @@ def setup(app: Celery) -> None:
     app.steps["consumer"].add(Step)
     _caller.install(app)
     _pools.install(app)
+    _groups.install()
+    _successors.install()
     # Reading the configuration now would load Django's settings too early.
     app.on_after_configure.connect(_configure)
     if app.configured:
@@ -45,5 +46,5 @@ def _configure(sender: Celery, **_: object) -> None:
         # Before Celery 5.7, a key with a prefix, as in Django's settings, hides the plain one.
         if sender.conf[key] != value:
             sender.conf[match_case(sender.conf.prefix + key, sender.conf.prefix)] = value
-    if not sender.conf.worker_concurrency and (stated := os.environ.get("WAYBILL_CONCURRENCY")):
-        sender.conf.worker_concurrency = int(stated)
+    if not sender.conf.worker_concurrency and (stated := _concurrency(None, default=0)):
+        sender.conf.worker_concurrency = stated

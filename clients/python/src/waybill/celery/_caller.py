@@ -15,11 +15,12 @@ from kombu.exceptions import OperationalError
 from kombu.utils.functional import maybe_list
 from kombu.utils.imports import symbol_by_name
 
-from .._errors import Error, Rejected, Unavailable
-from .._wire import log
+from .._errors import Error, JobNotFound, Rejected, Unavailable
+from .._wire import has_ended, log
 from ._ends import UNSUCCESSFUL, record
+from ._envelope import label_of
 from ._routes import task_queues
-from ._server import is_waybill, server_of
+from ._server import Server, is_waybill, server_of
 
 LOOK_EVERY_S, LOOK_EVERY_MAX_S = 2, 15
 TASKS_PER_LOOK = 32
@@ -102,8 +103,12 @@ class Watch:
         self._round: Iterator[Any] = iter(())
 
     def look(self) -> None:
-        with contextlib.suppress(Error):  # The result may still arrive.
+        try:
             self._look(self._awaited.app)
+        except JobNotFound:
+            raise
+        except Error:
+            pass  # The result may still arrive.
         now = time.monotonic()
         self.due = now + min(LOOK_EVERY_S + (now - self._since) / 10, LOOK_EVERY_MAX_S)
 
@@ -113,15 +118,31 @@ class Watch:
         if len(tasks := list(itertools.islice(self._round, TASKS_PER_LOOK))) < TASKS_PER_LOOK:
             self._round = unfinished(self._awaited)
             tasks = tasks or list(itertools.islice(self._round, TASKS_PER_LOOK))
-        server = server_of(connection)
         for task in tasks:
-            jobs = []
-            for queue in task_queues(app):
-                with contextlib.suppress(Rejected):
-                    jobs.append(server.find_task(queue, task.id, is_patient=False))
-            job = max(jobs, key=lambda it: it.get("storedAt", 0), default={})
-            if job.get("state") in UNSUCCESSFUL and not task.ready():
-                record(task.backend, Context(id=task.id, reply_to=app.thread_oid), job)
+            look_for(task, server_of(connection))
+
+
+def look_for(task: Any, server: Server) -> None:
+    """Records an end that the server has decided. Raises `JobNotFound` if the job is gone."""
+    jobs, home = {}, server.sightings.queue_of(key := label_of(task.id))
+    for queue in filter(None, {home, *task_queues(task.app)}):
+        with contextlib.suppress(Rejected):
+            jobs[queue] = server.find_task(queue, task.id, is_patient=False)
+    if not any(jobs.values()):
+        if home in jobs and not task.ready():
+            # It is not recorded, since a worker that has begun the task may yet store a result.
+            raise JobNotFound(
+                f"task {task.id} has no result, and queue {home} no longer has its job: "
+                "the queue was deleted or purged, or the result is past its retention"
+            )
+        return
+    queue, job = max(jobs.items(), key=lambda it: it[1].get("storedAt", 0))
+    if not has_ended(job):
+        server.sightings.note(key, queue)
+    elif job["state"] not in UNSUCCESSFUL:
+        server.sightings.forget(key)  # Other tasks may have replaced it.
+    elif not task.ready():
+        record(task.backend, Context(id=task.id, reply_to=task.app.thread_oid), job)
 
 
 def unfinished(awaited: Any) -> Iterator[Any]:

@@ -193,7 +193,7 @@ class ConsumingChannel(virtual.Channel):
         lease.is_delivered = True
         if lease.job.stopping:
             lease.settle_stopped()
-        if lease.is_settled:
+        if lease.is_settled or lease.is_overflow:
             return None
         try:
             raw = to_message(lease.delivery.message, queue)

@@ -1,7 +1,6 @@
 """The job of the running task, also in a child process of the pool `prefork`."""
 
 # mypy: allow-untyped-calls, allow-subclassing-any, disable-error-code="import-untyped"
-import contextvars
 import os
 
 from celery._state import get_current_worker_task
@@ -13,6 +12,7 @@ from .._job import Job
 from .._wire import Fields
 from . import _loop
 from ._intake import leases
+from ._overflow import TASK_DEPTH_MAX
 from ._server import server_of
 
 # The property of a request that has its delivery. Unlike a header, `retry()` does not send it on.
@@ -55,7 +55,6 @@ def is_in_task() -> bool:
 
 def inherited() -> Fields:
     """Returns the properties of a job that the running task sends."""
-    context = contextvars.copy_context()
-    if message := delivery():
-        context.run(_depth.enter, message)
-    return context.run(_depth.current)
+    if not (message := delivery()):
+        return {}
+    return _depth.below(message["properties"].get(_depth.PROPERTY, "0"), TASK_DEPTH_MAX)

@@ -17,6 +17,7 @@ from .._errors import Error, Rejected
 from .._threads import Threads
 from .._transport import block
 from .._wire import Fields, log
+from . import _overflow
 from ._consuming import ConsumingChannel, Message
 from ._envelope import name_of, to_message
 
@@ -82,10 +83,19 @@ class Ends:
         return bool(ends)
 
     def _announce(self, id: str) -> None:
-        app, jobs = self._consumer.app, self._channel.server.channel(self._queue)
+        jobs = self._channel.server.channel(self._queue)
         job = block(jobs.record(id, with_message=True)) or {}
-        if job.get("state") not in UNSUCCESSFUL or not (request := self._request(job)):
-            return  # It was redriven, or is no task.
+        if job.get("state") not in UNSUCCESSFUL or "message" not in job:
+            return  # It was redriven, or is gone.
+        messages = [job | job["message"]]
+        if job.get("tag") == _overflow.TAG:
+            carried = _overflow.unpack(job["message"]["body"])
+            messages = [it for it in carried if not block(jobs.status(it["messageId"]))]
+        for request in filter(None, map(self._request, messages)):
+            self._announce_task(request, job)
+
+    def _announce_task(self, request: Any, job: Fields) -> None:
+        app = self._consumer.app
         task = app.tasks.get(request.task)
         backend = task.backend if task else app.backend
         has_states = not isinstance(backend, DisabledBackend | RPCBackend)
@@ -109,7 +119,7 @@ class Ends:
 
     def _request(self, job: Fields) -> Any:
         try:
-            message: Any = Message(to_message(job | job["message"], self._queue), self._channel)
+            message: Any = Message(to_message(job, self._queue), self._channel)
         except Exception:
             return None
         fields = message.properties | message.headers

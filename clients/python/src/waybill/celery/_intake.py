@@ -18,7 +18,7 @@ from .._outcomes import Snooze, nack_for
 from .._threads import Threads
 from .._wire import Fields
 from .._worker import RECEIVE_JOBS, Worker
-from . import _loop
+from . import _loop, _overflow
 
 ACK: Outcome = ("ack", {})
 RELEASE: Outcome = ("nack", nack_for(Snooze(0)))
@@ -37,6 +37,7 @@ class Lease(Attempt):
         super().__init__(delivery)
         self.handle: str = delivery.message["receiptHandle"]
         self.is_delivered = self.is_settled = self.is_revoked = False
+        self.is_overflow = self._tag == _overflow.TAG
         self.on_stop: Callable[[], None] | None = None
         self.reported = concurrent.futures.Future[None]()
         self._hand_over, self._outcome, self._has_outcome = hand_over, RELEASE, asyncio.Event()
@@ -59,6 +60,8 @@ class Lease(Attempt):
     async def run(self, registry: Registry, threads: Threads) -> Outcome:
         leases[key := (os.getpid(), self.handle)] = self
         try:
+            if self.is_overflow:
+                return await _overflow.forward(self.delivery)
             self._hand_over(self)
             await self._has_outcome.wait()
             if self.is_revoked:

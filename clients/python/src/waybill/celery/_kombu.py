@@ -7,7 +7,8 @@ import math
 import os
 import time
 import uuid
-from typing import Any
+from collections.abc import Callable
+from typing import Any, TypeVar
 
 from amqp.protocol import queue_declare_ok_t
 from kombu.exceptions import ChannelError, OperationalError
@@ -17,12 +18,14 @@ from .._errors import Rejected, Unavailable
 from .._outcomes import Stopped
 from .._transport import block
 from .._wire import Fields
-from . import _current, _loop
+from . import _current, _groups, _loop, _successors
 from ._consuming import ConsumingChannel
 from ._envelope import to_job
-from ._mailbox import Mailbox
+from ._mailbox import Mailbox, to_transient
 from ._routes import BROADCASTS, REPLIES, UUID, Binding
 from ._server import Server, sender_of, server_of
+
+T = TypeVar("T")
 
 REPLY_QUEUES_MAX = 10_000
 FULL_TIMEOUT_S = 600
@@ -104,14 +107,20 @@ class Channel(ConsumingChannel):
         identity: Fields = {"messageId": failed_id or message["properties"]["delivery_tag"]}
         if failed_id:
             identity["once"] = True
+        try:
+            self._publish(message, exchange, routing_key, identity)
+        except Unavailable:
+            message["properties"][FAILED_ID] = identity["messageId"]
+            raise
+
+    def _persist(self, send: Callable[[], T]) -> T:
         full_since = time.monotonic()
         while True:
             try:
-                return self._publish(message, exchange, routing_key, identity)
+                return send()
             except Unavailable as error:
                 # An error would fail a task that has done its work, and only sends the next.
                 if not _current.is_in_task():
-                    message["properties"][FAILED_ID] = identity["messageId"]
                     raise
                 # Not every pool can interrupt a task, and a full queue may need this one's slot.
                 if reason := _current.current().stopping:
@@ -123,7 +132,6 @@ class Channel(ConsumingChannel):
                         f"the task gives up its slot after {limit:g} s without room for a send "
                         f"(full_timeout in broker_transport_options): {error}"
                     ) from error
-                identity["once"] = True
             except Rejected as error:
                 raise OperationalError(str(error)) from error
 
@@ -133,7 +141,7 @@ class Channel(ConsumingChannel):
     def _publish(self, message: Fields, exchange: str, key: str, identity: Fields) -> None:
         routes, topics = self.server.routes, self.server.topics
         if (topic := exchange and routes.topic_of(exchange)) == BROADCASTS:
-            return _loop.run(topics.send(BROADCASTS, exchange, message, **identity))
+            return self._send_transient(BROADCASTS, to_transient(exchange, message) | identity)
         if topic:
             return topics.post(topic, key if topic == REPLIES else exchange, message)
         if not (queues := routes.queues(exchange, key)) and not self.deadletter_queue:
@@ -143,17 +151,24 @@ class Channel(ConsumingChannel):
             )
         for queue in queues or [str(self.deadletter_queue)]:
             if "task" not in message["headers"] and routes.is_reply_queue(queue):
-                _loop.run(topics.send(REPLIES, queue, message, **identity))
+                self._send_transient(REPLIES, to_transient(queue, message) | identity)
             else:
                 self._send_job(queue, message, identity)
+
+    def _send_transient(self, topic: str, fields: Fields) -> None:
+        self._persist(lambda: _loop.run(self.server.topics.send(topic, fields)))
 
     def _send_job(self, queue: str, message: Fields, identity: Fields) -> None:
         channel = sender_of(self.server.channel(queue))
         arguments = self.server.routes.arguments_of(queue)
-        is_ordered = block(channel.repeat(channel.declare, channel.timeout))["ordered"]
-        job = to_job(message, arguments, self._transport.tenant_header, is_ordered)
+        settings = self._persist(lambda: block(channel.repeat(channel.declare, channel.timeout)))
+        job = to_job(message, arguments, self._transport.tenant_header, settings["ordered"])
         job["properties"] |= _current.inherited()
-        block(channel.send(job | identity))
+        job |= _successors.identify(message["headers"], channel) or identity
+        with _groups.whole() as group:
+            is_stored = self._persist(lambda: group.send(channel, job, self._persist))
+        if is_stored and "keys" in job:
+            self.server.sightings.note(job["keys"], queue)
 
     def _purge(self, queue: str) -> int:
         if mailbox := self._mailbox(queue):

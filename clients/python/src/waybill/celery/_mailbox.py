@@ -52,14 +52,13 @@ class Topics:
     def get(self, name: str) -> Topic:
         usual = self._client._channel(QueueSpec("celery"), is_blocking=False).transport
         if (usual, name) not in self._topics:
-            headers = usual.endpoint.headers.replace("waybill-queue: true\r\n", "")
-            plain = Transport(usual.endpoint._replace(headers=headers), is_blocking=False)
+            plain = Transport(usual.endpoint, is_blocking=False, for_queues=False)
             self._topics[usual, name] = Topic(QueueSpec(quote(name)), plain, self._client._channel)
         return self._topics[usual, name]
 
-    async def send(self, topic: str, address: str, message: Fields, **fields: object) -> None:
+    async def send(self, topic: str, fields: Fields) -> None:
         try:
-            await self.get(topic).send({"tag": label_of(address), "body": dumps(message), **fields})
+            await self.get(topic).send(fields)
         except Rejected as error:
             raise advise(error, topic) from None
 
@@ -68,7 +67,7 @@ class Topics:
 
         async def send() -> None:
             try:
-                await self.send(topic, address, message)
+                await self.send(topic, to_transient(address, message))
                 self._warned.discard(Unavailable)
             except Error as error:
                 self.warn(error)
@@ -91,6 +90,10 @@ class Topics:
         if type(error) not in self._warned:
             self._warned.add(type(error))
             log.warning("tasks run, but Celery's remote control or events do not work: %s", error)
+
+
+def to_transient(address: str, message: Fields) -> Fields:
+    return {"tag": label_of(address), "body": dumps(message)}
 
 
 def advise(error: Rejected, topic: str) -> Rejected:

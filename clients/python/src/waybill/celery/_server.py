@@ -16,6 +16,7 @@ from .._wire import Fields, log
 from ._envelope import label_of, name_of
 from ._mailbox import Mailbox, Topics
 from ._routes import Routes
+from ._sightings import Sightings
 
 # The states of a job that is in its queue, as kombu sees it.
 QUEUED = ("scheduled", "retrying", "waiting")
@@ -41,6 +42,7 @@ class Server:
         self.client, self.routes, self.topics = client, Routes(self._serves), Topics(client)
         # The back end rpc:// declares its queue on one connection, and reads it on others.
         self.reply_queues: dict[str, Mailbox] = {}
+        self.sightings = Sightings()
         self.has_worker = False
 
     def channel(self, queue: str, is_blocking: bool = True) -> Channel:
