@@ -8,8 +8,13 @@ import waybill.celery
 
 app = celery.Celery(broker="waybill://")
 waybill.celery.setup(app)
-work = app.task(pool_job.work)
+
+
+@app.task(name="work")
+def work(name: str, seconds: float) -> None:
+    pool_job.work(name, seconds, waybill.celery.current().attempt)
+
 
 if __name__ == "__main__":
     for name in sys.argv[2:]:
-        work.apply_async((name, 3000, 1), queue=sys.argv[1])
+        work.apply_async((name, 3000), queue=sys.argv[1])
