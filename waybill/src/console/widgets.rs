@@ -238,7 +238,7 @@ pub(super) fn outdated(times: impl Iterator<Item = (i64, Option<i64>)>) -> Marku
     html! {
         @if let Some(age) = age {
             p.muted {
-                "There are too many changes to follow: counts, holders and attempts are up to "
+                "Leases are changing quickly, so counts, workers and attempts are up to "
                 (span(age + 999)) " old."
             }
         }

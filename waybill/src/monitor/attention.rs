@@ -70,7 +70,8 @@ impl Notice {
 fn check_hosting(sample: &Sample, notices: &mut Vec<Notice>) {
     let name = &sample.summary.broker_name;
     if let Some(host) = &sample.hosted_by {
-        let reason = "Its own process is down or has lost the log; see waybill broker list.";
+        let reason = "The broker's usual process is down or no longer owns the log; see waybill \
+                      broker list.";
         notices.push(Notice::new(Severity::Warning, format!("{name} is hosted by {host}"), reason));
     }
     if sample.is_stalled {
@@ -215,7 +216,8 @@ fn check_broker(summary: &Summary, notices: &mut Vec<Notice>) {
     for topic in &summary.refusing_topics {
         let title = format!("{topic} refuses sends on {name}");
         let reason = "It keeps unfinished messages, and the log is at its limit. Let its groups \
-                      catch up, delete unused ones, or give the log more space.";
+                      catch up, delete unused ones, or give the log more space. In PostgreSQL, \
+                      the table may have reached postgresBytesMax instead.";
         let notice = Notice::new(Severity::Critical, title, reason);
         notices.push(Notice { topic: Some(topic.clone()), ..notice });
     }
@@ -231,7 +233,7 @@ fn check_broker(summary: &Summary, notices: &mut Vec<Notice>) {
         notices.push(Notice::new(
             Severity::Warning,
             title,
-            "The totals omit those with the last names.",
+            "The totals omit those that come last in alphabetical order.",
         ));
     }
 }
@@ -273,7 +275,7 @@ fn check_subscription(
         report(Severity::Warning, Remedy::FailingLeases, "keeps failing", reason);
     }
     if let Some(count) = sum(|row| row.ending_soon) {
-        let reason = format!("{} used 90 % of the time without a renewal.", messages(count));
+        let reason = format!("{} used 90 % of the lease time without a renewal.", messages(count));
         report(Severity::Warning, Remedy::Leases, "has leases that expire soon", reason);
     }
     if sum(|row| row.counts.differing_filters.len() as u64).is_some() {

@@ -8,7 +8,8 @@ super::row::reasons! {
     NotDue { at_ms: i64 } => {
         label: "not_due",
         sentence: "the delivery time has not come",
-        remedy: "Wait, or cancel the message with `waybill message recall`.",
+        remedy: "Wait, start the job now with `waybill job run`, or cancel it with `waybill job \
+                 cancel`.",
         needs_worker: false,
         until: at_ms,
     }
@@ -22,7 +23,7 @@ super::row::reasons! {
     MessageGroup => {
         label: "message_group",
         sentence: "an earlier message of the same message group or lite topic is unfinished",
-        remedy: "Let it finish, or find it with `waybill lease list` and cancel it.",
+        remedy: "Let the earlier job finish, or find it with `waybill lease list` and cancel it.",
         needs_worker: false,
     }
 
@@ -48,7 +49,8 @@ super::row::reasons! {
     Pulled => {
         label: "pulled",
         sentence: "a consumer that pulls has claimed the queue",
-        remedy: "Let it catch up, or add such consumers, up to one for each queue.",
+        remedy: "Let that consumer catch up, or add pull consumers, up to one for each message \
+                 queue.",
         // Consumers that pull share the queues, so such a group scales with its backlog.
         needs_worker: true,
     }
@@ -62,31 +64,33 @@ super::row::reasons! {
     RetryBacklog { max: u32 } => {
         label: "retry_backlog",
         sentence: "the broker is at its limit on snoozed and retrying jobs ({max})",
-        remedy: "Let them run, cancel some, or raise `maxRetryingMessages` and the memory.",
+        remedy: "Wait for those jobs, cancel some, or raise the broker's `maxRetryingMessages` \
+                 and its memory.",
         needs_worker: false,
         alarm: "has too many snoozed and retrying jobs",
     }
     KeyLeases { max: u32 } => {
         label: "key_leases",
         sentence: "earlier jobs take up the limit on leases of the fairness key ({max})",
-        remedy: "If workers are idle, raise it: `waybill group update GROUP --max-key-leases N`.",
+        remedy: "If workers are idle, raise the concurrency limit per tenant: `waybill group \
+                 update GROUP --max-key-leases N`.",
         needs_worker: false,
     }
     KeyRate => {
         label: "key_rate",
-        sentence: "earlier jobs take up the rate of the fairness key",
+        sentence: "earlier jobs use up the tenant's rate limit",
         remedy: "If workers are idle, raise it: `waybill group update GROUP --max-key-rate N`.",
         needs_worker: false,
     }
     GroupLeases { max: u32 } => {
         label: "group_leases",
-        sentence: "earlier jobs take up the limit on leases of the group ({max})",
+        sentence: "earlier jobs use up the concurrency limit ({max})",
         remedy: "If workers are idle, raise it: `waybill group update GROUP --max-leases N`.",
         needs_worker: false,
     }
     GroupRate { per_s: u32 } => {
         label: "group_rate",
-        sentence: "earlier jobs take up the rate of the group ({per_s} a second)",
+        sentence: "earlier jobs use up the rate limit ({per_s} a second)",
         remedy: "If workers are idle, raise it: `waybill group update GROUP --max-rate N`.",
         needs_worker: false,
     }
@@ -100,8 +104,9 @@ super::row::reasons! {
     }
     Suspect => {
         label: "suspect",
-        sentence: "a message whose holders died needs a consumer with few other jobs",
-        remedy: "Start another worker, and find out why the others died.",
+        sentence: "workers died while running the job, so it may be a poison job and needs a \
+                   worker with few other jobs",
+        remedy: "Start another worker, and see the logs of the workers that died.",
         needs_worker: true,
     }
     NoConsumer => {
@@ -114,14 +119,15 @@ super::row::reasons! {
     NoSubscriber => {
         label: "no_subscriber",
         sentence: "the connected consumers read other topics",
-        remedy: "Start a worker for this topic, or correct the topic of the others.",
+        remedy: "Start a worker for this topic, or correct the topic of the connected workers.",
         needs_worker: true,
         alarm: "has no member for a topic",
     }
     NotReceiving => {
         label: "not_receiving",
-        sentence: "no connected consumer asks for more jobs",
-        remedy: "Start more workers: these are busy, stop, hang or make room for a suspect.",
+        sentence: "no worker is asking for jobs",
+        remedy: "Start more workers. The connected ones may be busy, shutting down, hung, or \
+                 reserved for a job that crashed other workers.",
         needs_worker: true,
     }
     Slots { busy: u32 } => {
@@ -133,7 +139,8 @@ super::row::reasons! {
     }
     FailingWorker => {
         label: "failing_worker",
-        sentence: "a worker that fails one job after another backs off, and the others are busy",
+        sentence: "one worker gets fewer jobs because it keeps failing, and the other workers \
+                   are busy",
         remedy: "Repair or replace the worker that `waybill group describe GROUP` names.",
         needs_worker: true,
     }

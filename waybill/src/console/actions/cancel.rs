@@ -34,7 +34,7 @@ pub(super) async fn plan(visit: &Visit) -> Result<Plan, Problem> {
     let (queue, offset): (u32, u64) = (visit.required("queue")?, visit.required("offset")?);
     plan.effects.push(format!(
         "{group} will not receive the message at offset {offset} of {topic}, queue {queue}, \
-         again. It becomes no dead letter, and other groups still receive it."
+         again. It does not become a dead letter, and other groups still receive it."
     ));
     let arguments = arguments.option("queue", queue).option("offset", offset);
     let message = (queue, offset);

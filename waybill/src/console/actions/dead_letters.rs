@@ -75,8 +75,9 @@ async fn select_one(visit: &Visit, plan: &mut Plan) -> Result<(String, Vec<Selec
     let (broker, history) = message::fetch(visit).await?;
     let letter = &history.message.description;
     let group = letter.topic.strip_prefix(DLQ_PREFIX).filter(|_| !letter.message_id.is_empty());
-    let group = group
-        .ok_or_else(|| Problem::invalid("Only a dead letter with an id can be chosen alone."))?;
+    let group = group.ok_or_else(|| {
+        Problem::invalid("A dead letter without an id cannot be selected individually.")
+    })?;
     plan.back = message_address(&broker.address, &letter.topic, letter.position);
     plan.require(visit, Right::new(Operation::Dismiss, group, ""))?;
     let is_open = !history.message.redriven && !history.message.dismissed;
@@ -109,11 +110,12 @@ pub(super) async fn redrive(visit: &Visit) -> Result<Plan, Problem> {
     }
     if trial.untried > 0 {
         let more = exact(trial.untried);
-        plan.effects
-            .push(format!("{more} more were not examined; they return if their topics allow."));
+        plan.effects.push(format!(
+            "{more} more were not examined. They are redriven too, if their topics accept them."
+        ));
     }
     plan.effects.push(format!(
-        "Only {group} receives the copies. Others count them as lag until they poll."
+        "Only {group} receives the copies. Other groups count them as lag until their next receive."
     ));
     for (reason, count) in &trial.refusals {
         let letters = counted(*count, "dead letter");

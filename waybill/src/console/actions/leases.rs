@@ -59,7 +59,7 @@ pub(super) async fn change(visit: &Visit, action: &str) -> Result<Plan, Problem>
         plan.title = format!("Release {leases}");
         let again = counted(live.saturating_sub(last_attempts), "message");
         plan.effects
-            .push(format!("{again} will be redelivered, even if a holder still works on one."));
+            .push(format!("{again} will be redelivered, even if a worker is still running one."));
         let dead = counted(last_attempts, "message");
         plan.effects.push(format!("{dead} on the last attempt will be dead-lettered."));
     } else {

@@ -198,7 +198,7 @@ pub(super) async fn start(visit: &Visit) -> Result<(), Problem> {
     let ticket = tickets.find(visit)?;
     if ticket.user.as_deref() != visit.viewer.name() || ticket.issued.elapsed() > TICKET_LIFETIME {
         return Err(Problem::forbidden(
-            "The preview is too old or not yours. Go back and reload it.",
+            "The preview has expired, or belongs to another user. Go back and reload it.",
         ));
     }
     if tickets.running.len() >= RUNNING_MAX {

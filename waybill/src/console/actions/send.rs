@@ -54,7 +54,8 @@ pub(super) async fn plan(visit: &Visit) -> Result<Plan, Problem> {
         format!("{readers} will receive it, subject to filters."),
     ];
     if Deduplication::of(&detail.config.attributes).is_some() {
-        plan.effects.push("This broker drops it if it repeats a recent message there.".to_owned());
+        plan.effects
+            .push("The broker drops the message if it is a duplicate of a recent one.".to_owned());
     }
     step.queue = queue;
     plan.steps.push(step.making(Change::Send {
@@ -99,7 +100,7 @@ fn choose_queue<'a>(
         "" => rand::random_range(0..queues.len().max(1)),
         _ if !visit.gaps.lock().is_empty() => {
             return Err(Problem::unavailable(
-                "A message group's queue is unknown without all brokers.",
+                "All brokers must respond before a message with a message group can be sent.",
             ));
         }
         group => direct::queue_index(group, queues.len()),

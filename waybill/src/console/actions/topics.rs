@@ -89,8 +89,10 @@ pub(super) async fn change(visit: &Visit) -> Result<Plan, Problem> {
             settings(old)
         ));
         if new.write_queue_nums != old.write_queue_nums {
-            plan.effects
-                .push("Message groups may change queues and overtake their backlog.".to_owned());
+            plan.effects.push(
+                "New messages of a message group may go to another queue and overtake older ones."
+                    .to_owned(),
+            );
         }
         if new.read_queue_nums < old.read_queue_nums {
             let hidden =

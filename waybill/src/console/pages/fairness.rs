@@ -52,8 +52,11 @@ pub(super) fn keys(
     let note =
         html! { @if is_cut { "The busiest values of " } @else { "By " } (settings.property) };
     let is_hidden = lists.iter().any(|list| !list.keys.is_empty());
-    let empty =
-        if is_hidden { "Keys need SUB on their topic." } else { "No message is unfinished." };
+    let empty = if is_hidden {
+        "To see the keys, you need the permission SUB on their topic."
+    } else {
+        "No message is unfinished."
+    };
     let headings = ["Key", "Weight", "Leases", "Waiting", "Waits because"];
     card("Fair shares", note, table(&headings, &[], rows, empty))
 }

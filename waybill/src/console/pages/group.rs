@@ -191,7 +191,7 @@ fn members_card(group: &str, members: &Members, parts: &Answers<GroupDetail>) ->
         }
     };
     let note = html! {
-        @if parts.iter().any(|(_, detail)| detail.truncated) { "Not all holders are listed" }
+        @if parts.iter().any(|(_, detail)| detail.truncated) { "Not all consumers are listed" }
     };
     let headings = ["Client", "Connected from", "Last seen", "Slots", "Leases", "Oldest lease"];
     let content = html! {

@@ -195,7 +195,9 @@ impl<'a> Tab<'a> {
             self.view.parts.iter().any(|(_, it)| RESULTS.switch(&it.settings()) == Some(true));
         let which = if visit.get("q").is_empty() { "" } else { "matching " };
         let empty = if self.state == JobState::Succeeded && !keeps_results {
-            "The group keeps no record of its successes. Set Results to on for that.".to_owned()
+            "The group keeps no record of its successes. To list them, set Results to on in its \
+             settings."
+                .to_owned()
         } else if page.next.is_some() {
             "The search is not finished. The next page continues it.".to_owned()
         } else {

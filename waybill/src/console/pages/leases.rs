@@ -173,7 +173,8 @@ fn row(broker: &str, now: i64, row: &LeaseRow) -> Markup {
 /// Renders the time after which a sidecar stops renewing a lease.
 pub(super) fn work_limit(row: &LeaseRow) -> Markup {
     const CHOSEN: &str = "No sidecar renews this lease; it lasts as long as its consumer asks.";
-    const UNKNOWN: &str = "The holder's sidecar has not reported its renewMaxTimeMillis.";
+    const UNKNOWN: &str =
+        "The worker's sidecar has not reported its job timeout (renewMaxTimeMillis).";
     // An older broker only tells the last change.
     let is_renewed = row.renewed || row.lease.changed_by.as_deref() == Some("renewal");
     html! {

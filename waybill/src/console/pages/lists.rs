@@ -80,7 +80,7 @@ impl<T> Listing<T> {
             @if self.is_partial {
                 p.banner {
                     "Only the first " (exact(SORTED_MAX as u64)) " names are sorted. "
-                    "Search for fewer."
+                    "Narrow the search."
                 }
             }
             section.card {

@@ -24,7 +24,7 @@ pub(in crate::console) fn show(visit: &Visit) -> Page {
             }
         }
     };
-    let empty = "No topic has messages yet. Send one with: waybill message send";
+    let empty = "No topic has messages yet. Send a job with: waybill job send";
     let topics = table(&["Topic"], TOPIC_METRICS, topics, empty);
     let groups = group_table(visit, &groups, &|_| None);
     let content = html! {

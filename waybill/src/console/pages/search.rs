@@ -286,7 +286,8 @@ fn list(visit: &Visit, results: &Results) -> Markup {
         }
         section.card { (table(&HEADINGS, &[], rows, nothing(results.next.is_some()))) }
         @if results.crowded {
-            p.banner { "One millisecond has too many messages; the next page skips its rest." }
+            p.banner { "Too many messages were stored in one millisecond. The next page skips \
+                        the rest of them." }
         }
         @if let Some(next) = results.next.filter(|_| results.rows.len() < ROWS) {
             p.muted { "The search stopped at " (time(next.time)) ". The next page continues it." }

@@ -174,7 +174,9 @@ impl Timeline<'_> {
                 .and_then(|count| count.parse().ok());
             let detail = html! {
                 (counted(row.attempts.into(), "attempt")) " ended without an ack. "
-                @if let Some(deaths) = deaths { (counted(deaths, "holder")) " died with it. " }
+                @if let Some(deaths) = deaths {
+                    (counted(deaths, "worker")) " died while running it. "
+                }
                 @if row.redriven { "It has since been redriven, or withdrawn by a late ack. " }
                 @if row.dismissed { "It has since been dismissed. " }
                 (location)
@@ -251,7 +253,9 @@ impl Timeline<'_> {
             let detail = html! {
                 (counted(lease.attempts.saturating_sub(1).into(), "attempt"))
                 " ended without an ack."
-                @if row.deaths > 0 { " " (counted(row.deaths.into(), "holder")) " died with it." }
+                @if row.deaths > 0 {
+                    " " (counted(row.deaths.into(), "worker")) " died while running it."
+                }
             };
             self.add(
                 row.first_pop_time + shift,
@@ -287,7 +291,7 @@ impl Timeline<'_> {
             "Commit" => ("good", "Finished by ", "Acknowledged, or skipped by a filter or reset."),
             "Cancelled" => ("warn", "Cancelled for ", "The group does not receive it again."),
             _ if state.blocked => {
-                ("warn", "Blocked in ", "Its message group has an earlier message.")
+                ("warn", "Blocked in ", "It waits for an earlier message of its message group.")
             }
             _ => ("future", "Waiting for ", "Not delivered yet."),
         };

@@ -192,7 +192,7 @@ pub(in crate::console) async fn edit(visit: &Visit) -> Result<Page, Problem> {
             (select("Permission", "permission", topic.permission, &["read-write", "read", "write"]))
             @let kept = kept.as_deref().unwrap_or("default");
             (field("Retention, such as 12h or 3d", "retention", kept, ""))
-            (select("Unfinished messages after that", "unfinished", unfinished, &["drop", "keep"]))
+            (select("Unfinished messages after retention", "unfinished", unfinished, &["drop", "keep"]))
             (select("Only one unfinished job for each key", "unique", unique, &["off", "on"]))
             (field("Default priority, for the type priority", "default-priority", &priority, ""))
             div.buttons { button.primary { "Preview" } (button("Cancel", "/topics", &[])) }
