@@ -1,6 +1,7 @@
 //! The arguments of the program.
 
 pub(crate) mod first_use;
+mod layout;
 #[cfg(test)]
 mod page;
 mod queue_option;
@@ -16,9 +17,16 @@ use crate::failure::{EXIT_CODES, Failure};
 use crate::output::{self, Format};
 use crate::{bench, commands, completion, console, profile, shutdown, standalone, top, work};
 
+const FIRST_JOB: &str = "\
+Run a first job, with each command in its own terminal:
+  waybill standalone
+  waybill work --queue words --result -- wc -w
+  waybill job send --queue words --body 'hello, world' --wait";
+
 /// Run, use and administer a queue for long jobs that speaks RocketMQ
 #[derive(Debug, clap::Parser)]
 #[command(name = "waybill", version, after_help = EXIT_CODES, arg_required_else_help = true)]
+#[command(before_help = FIRST_JOB)]
 pub(crate) struct Cli {
     /// How to print the result
     #[arg(long, global = true, value_enum, default_value_t)]
@@ -32,63 +40,63 @@ pub(crate) struct Cli {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Run a broker and a sidecar in this process: everything a client needs
+    /// Run the whole server, with its web console, in this process
     Standalone(standalone::Args),
-    /// Serve web pages that show and manage job queues, topics, groups and messages
-    Console(console::Args),
-    /// Show the console's overview in the terminal
-    Top(top::Args),
-    /// Manage job queues
+    /// Create, inspect, pause and delete job queues
     #[command(subcommand, arg_required_else_help = true)]
     Queue(commands::queue::Command),
+    /// Send, list, follow, retry and cancel jobs, or report from inside a job
+    #[command(subcommand, arg_required_else_help = true)]
+    Job(commands::job::Command),
+    /// Run a worker, which starts a program or calls a web server for each job
+    #[command(arg_required_else_help = true)]
+    Work(Box<work::Args>),
+    /// Show the console's overview in the terminal
+    Top(top::Args),
+    /// Serve the web console for running brokers
+    Console(console::Args),
     /// Manage topics
     #[command(subcommand, arg_required_else_help = true)]
     Topic(commands::topic::Command),
     /// Manage consumer groups
     #[command(subcommand, arg_required_else_help = true)]
     Group(commands::group::Command),
-    /// Import the topics, consumer groups, users and backlog of a RocketMQ cluster
-    #[command(arg_required_else_help = true)]
-    Import(commands::import::Args),
-    /// Send, receive and find messages; get a job's status, cancel or redrive it
+    /// Send, receive and find the messages of a topic
     #[command(subcommand, arg_required_else_help = true)]
     Message(commands::message::Command),
-    /// Run a program, or call a web server, for each message of a topic
-    #[command(arg_required_else_help = true)]
-    Work(Box<work::Args>),
-    /// List, send, follow, retry and cancel jobs; inside a job, report its progress or outcome
-    #[command(subcommand, arg_required_else_help = true)]
-    Job(commands::job::Command),
     /// List, release and extend the leases on delivered messages
     #[command(subcommand, arg_required_else_help = true)]
     Lease(commands::lease::Command),
-    /// List and move logs in an object store, and set a broker's announced address
+    /// Import the topics, consumer groups, users and backlog of a RocketMQ cluster
+    #[command(arg_required_else_help = true)]
+    Import(commands::import::Args),
+    /// Save the addresses, keys and TLS of clusters under names
     #[command(subcommand, arg_required_else_help = true)]
-    Broker(commands::broker::Command),
+    Context(commands::context::Command),
     /// Back up running brokers to a directory or a bucket, and restore them
     #[command(subcommand, arg_required_else_help = true)]
     Backup(commands::backup::Command),
     /// Check stored data for damage, repair it, or test a bucket or a database
     #[command(subcommand, arg_required_else_help = true)]
     Store(commands::store::Command),
+    /// List and move logs in an object store, and set a broker's announced address
+    #[command(subcommand, arg_required_else_help = true)]
+    Broker(commands::broker::Command),
     /// Check configuration files without starting a server
     #[command(subcommand, arg_required_else_help = true)]
     Config(commands::config::Command),
     /// Put load on an endpoint and measure it
     #[command(subcommand, arg_required_else_help = true)]
     Bench(bench::Command),
-    /// Save the addresses, keys and TLS of clusters under names
-    #[command(subcommand, arg_required_else_help = true)]
-    Context(commands::context::Command),
-    /// Print the script with which a shell completes commands, options and names
+    /// Print a shell's completion script
     #[command(after_help = "\
 Examples:
   source <(waybill completion bash)
   waybill completion zsh > \"${fpath[1]}/_waybill\"
   waybill completion fish > ~/.config/fish/completions/waybill.fish
 
-These three also complete job queues, topics, groups and contexts, and wait at most a second for
-the server.")]
+Bash, zsh and fish also complete job queues, topics, groups and contexts, and wait at most a
+second for the server.")]
     Completion {
         /// The shell
         shell: clap_complete::Shell,
@@ -116,10 +124,10 @@ pub(crate) fn arguments() -> Arguments {
     let words = worker_defaults::add(&command, std::env::args_os().collect(), variable);
     let expanded = queue_option::expand(&command, words);
     let (words, queue) = expanded.unwrap_or_else(|error| error.exit());
-    // Only help and errors pay for the usage lines.
-    let parsed = command
-        .try_get_matches_from(&words)
-        .or_else(|_| queue_option::add_usage(self::command(), "").try_get_matches_from(&words));
+    // Only help and errors pay for the usage lines and the layout.
+    let parsed = command.try_get_matches_from(&words).or_else(|_| {
+        layout::arrange(queue_option::add_usage(self::command(), "")).try_get_matches_from(&words)
+    });
     let matches = parsed.unwrap_or_else(|error| {
         let is_value = error.kind() == ErrorKind::ValueValidation;
         let Some(message) = wording::plain(&error.to_string()).filter(|_| is_value) else {
@@ -182,7 +190,7 @@ mod tests {
     #[test]
     fn generated_docs_of_the_command_line() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cli.md");
-        let page = page::render(command());
+        let page = page::render(layout::arrange(command()));
         if std::env::var_os("WAYBILL_WRITE_DOCS").is_some() {
             std::fs::write(path, &page).expect("docs/cli.md");
         }

@@ -12,10 +12,14 @@ const LINKED_FROM_BYTES: usize = 50;
 const INTRO: &str = "\
 # The command line
 
-`make docs` generates this page from the program's help. `--help` after any command shows examples
-too. Every command has `--output`, and those that talk to a server have `--tls`, `--tls-ca`,
-[`--cluster` and `--context`](contexts.md). Options after *Also* or *take* are
-[common ones](#common-options); there, `--topic` and `--group` are those of `waybill bench`.
+Most work needs four commands: [`standalone`](#waybill-standalone) runs the server,
+[`queue`](#waybill-queue) manages job queues, [`job`](#waybill-job) sends and follows jobs, and
+[`work`](#waybill-work) runs them. `--help` after a command shows examples too. `make docs`
+generates this page from that help.
+
+Every command has `--output`, and those that talk to a server have `--tls`, `--tls-ca`,
+[`--cluster` and `--context`](contexts.md). An option that is listed without a description is among
+the [common options](#common-options). There, `--topic` and `--group` belong to `waybill bench`.
 
 `--queue NAME` stands for the topic and the group of a job queue. Where `--queue` also takes the
 number of a message queue, a job queue whose name is a number needs `--topic` and `--group`.
@@ -182,10 +186,10 @@ fn item(arg: &Arg) -> String {
     format!("- `{arg}`: {}.\n", sentences.join(". "))
 }
 
-/// Returns the paragraphs after the options, except for the examples.
+/// Returns the paragraphs after the options.
 fn notes(command: &Command) -> Vec<String> {
     let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-    let kept = text.split("\n\n").filter(|it| !it.is_empty() && !it.starts_with("Example"));
+    let kept = text.split("\n\n").filter(|it| !it.is_empty());
     let render = |paragraph: &str| match paragraph.contains("\n  ") {
         true => format!("```text\n{}\n```", paragraph.trim_end()),
         false => escape(paragraph),

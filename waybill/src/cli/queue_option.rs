@@ -20,11 +20,11 @@ const NAME_OR_NUMBER: &str = "NAME_OR_ID";
 /// Adds the option to the help of every command that takes a topic or a group.
 pub(super) fn declare(command: Command) -> Command {
     let command = command.mut_subcommands(declare);
-    let first = REPLACED.into_iter().find_map(|long| option(&command, long));
-    let Some(order) = first.map(Arg::get_display_order) else { return command };
+    if REPLACED.into_iter().all(|long| option(&command, long).is_none()) {
+        return command;
+    }
     if option(&command, QUEUE).is_none() {
-        let queue = Arg::new(QUEUE).long(QUEUE).value_name("NAME").help(HELP);
-        return command.arg(queue.display_order(order).help_heading(None::<&str>));
+        return command.arg(Arg::new(QUEUE).long(QUEUE).value_name("NAME").help(HELP));
     }
     command.mut_args(|arg| {
         if arg.get_long() != Some(QUEUE) {
@@ -137,6 +137,6 @@ pub(super) fn scan<'c>(root: &'c Command, words: &[OsString]) -> (&'c Command, V
     (command, given)
 }
 
-fn option<'c>(command: &'c Command, long: &str) -> Option<&'c Arg> {
+pub(super) fn option<'c>(command: &'c Command, long: &str) -> Option<&'c Arg> {
     command.get_arguments().find(|arg| arg.get_long() == Some(long))
 }

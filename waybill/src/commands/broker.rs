@@ -59,7 +59,7 @@ objectStoreEndpoint and takeoverPeers. An interrupted move can be repeated.")]
         #[arg(long)]
         name: Option<String>,
     },
-    /// Set the address that routes name, once a container's mapped port is known
+    /// Set the address that the broker gives to clients, such as a container's mapped port
     #[command(after_help = "\
 Example:
   docker exec waybill /waybill broker announce localhost:32768

@@ -11,10 +11,10 @@ use crate::{profile, terminal};
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct Consent {
-    /// Say what would be lost, and change nothing
+    /// Show what would be lost, and change nothing
     #[arg(long)]
     pub(super) dry_run: bool,
-    /// Do not ask before data is lost. A script is never asked, nor is anyone with --output json
+    /// Do not ask for confirmation. The command never asks in a script or with --output json
     #[arg(long, short)]
     yes: bool,
 }

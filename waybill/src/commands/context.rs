@@ -29,7 +29,7 @@ Examples:
     /// Change a context; omitted options keep their value
     #[command(after_help = "Example:\n  waybill context update prod --access-key admin < secret")]
     Update(SaveArgs),
-    /// Choose the context of commands that are given no address
+    /// Choose the context that commands use by default
     Use {
         /// The context
         #[arg(required_unless_present = "none")]

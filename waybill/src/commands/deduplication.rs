@@ -9,16 +9,16 @@ use waybill_protocol::deduplication::{
 
 #[derive(Debug, clap::Args)]
 pub(super) struct DedupArgs {
-    /// Store a message only once within this time (10m, 24h); a repeat gets the first one's answer.
-    /// Off for a new topic
+    /// Store a message only once within this time (10m, 24h); sending a duplicate returns the first
+    /// message's id. Off for a new topic
     #[arg(long, value_name = "DURATION|off", value_parser = window)]
     dedup_window: Option<Window>,
     /// What makes two messages the same: their id, their keys or a property; id unless set, or key
     /// with --unique
     #[arg(long, value_name = "id|key|property:NAME", value_parser = by)]
     dedup_by: Option<String>,
-    /// Store no message while an unfinished job has its key, however long that takes; the send gets
-    /// that job's answer. Off for a new topic
+    /// Skip a message if an unfinished job has the same key; the send returns that job's id. Off
+    /// for a new topic
     #[arg(long, value_parser = ["on", "off"])]
     unique: Option<String>,
 }

@@ -15,6 +15,22 @@ use crate::output::Format;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
+    /// Send one job, or one per line
+    #[command(after_help = "\
+This is the same command as `waybill message send`.
+
+Examples:
+  waybill job send --queue videos --body intro.mov --follow
+  waybill job send --queue videos --body intro.mov --key intro --delay 1h
+  ls *.mov | waybill job send --queue videos --lines")]
+    Send(Box<message::SendArgs>),
+    /// Show the state of a job, or follow it to its end
+    #[command(after_help = "\
+This is `waybill message status`, whose help has the details.
+
+Example:
+  waybill job status --queue videos --key intro --follow")]
+    Status(message::StatusArgs),
     /// Count the jobs by state, or list those in one state
     #[command(after_help = "\
 Scheduled jobs are listed soonest first, other unfinished ones oldest first, and ended ones newest
@@ -25,28 +41,21 @@ Examples:
   waybill job list --queue videos
   waybill job list --queue videos --state failed --error TimeoutError")]
     List(list::ListArgs),
-    /// Send one job, or one per line
+    /// Cancel scheduled, waiting or running jobs
     #[command(after_help = "\
-This is `waybill message send`, whose help has the details.
+This is `waybill message cancel`, whose help has the details.
 
 Example:
-  waybill job send --queue videos --body intro.mov --follow")]
-    Send(Box<message::SendArgs>),
-    /// Show the state of a job, or follow it to its end
-    #[command(after_help = "\
-This is `waybill message status`, whose help has the details.
-
-Example:
-  waybill job status --queue videos --key intro --follow")]
-    Status(message::StatusArgs),
-    /// Retry jobs now that wait for their retry delay
+  waybill job cancel --queue videos --state scheduled --dry-run")]
+    Cancel(message::CancelArgs),
+    /// Retry jobs now, without waiting for their backoff
     #[command(after_help = "\
 This is `waybill message retry`, whose help has the details.
 
 Example:
   waybill job retry --queue videos --error ConnectionError")]
     Retry(message::RetryArgs),
-    /// Make scheduled jobs due now
+    /// Let scheduled jobs run now
     #[command(after_help = "\
 This is `waybill message run`, whose help has the details.
 
@@ -60,13 +69,6 @@ This is `waybill message redrive`, whose help has the details.
 Example:
   waybill job redrive --queue videos --tenant acme")]
     Redrive(message::RedriveArgs),
-    /// Cancel scheduled, waiting or running jobs
-    #[command(after_help = "\
-This is `waybill message cancel`, whose help has the details.
-
-Example:
-  waybill job cancel --queue videos --state scheduled --dry-run")]
-    Cancel(message::CancelArgs),
     #[command(flatten)]
     Inside(inside::Command),
 }

@@ -21,7 +21,6 @@ pub(crate) use self::settings::{Settings, parse_cluster};
 use crate::broker::TlsOptions;
 use crate::failure::Failure;
 
-const HEADING: &str = "Options of commands that connect";
 const CONTEXT: &str = "WAYBILL_CONTEXT";
 /// The value of [`CONTEXT`] that turns the current context off. No context can have this name.
 const NO_CONTEXT: &str = "-";
@@ -44,10 +43,9 @@ pub(crate) struct Options {
     /// Work on all brokers of the cluster that has a broker or name server at this address; also
     /// WAYBILL_CLUSTER
     #[arg(long, global = true, value_name = "HOST:PORT", value_parser = parse_cluster)]
-    #[arg(help_heading = HEADING)]
     cluster: Option<String>,
     /// Take address, keys and TLS from this context; also WAYBILL_CONTEXT
-    #[arg(long, global = true, value_name = "NAME", help_heading = HEADING)]
+    #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
 }
 

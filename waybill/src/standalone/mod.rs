@@ -74,7 +74,7 @@ Examples:
 
 The server runs until Ctrl-C or SIGTERM. RUST_LOG sets the log level, for example RUST_LOG=info.")]
 pub(crate) struct Args {
-    /// Directory for messages; created if missing
+    /// Directory for the server's data; created if missing
     #[arg(long, value_name = "DIRECTORY", default_value = "waybill-data")]
     data_dir: PathBuf,
     /// Address for clients (gRPC and HTTP, plain text and TLS); port 0 picks a free port
@@ -328,6 +328,7 @@ impl Args {
                 config.auto_create_subscription_group = groups;
                 config.authentication_enabled = sidecar.authentication_enabled;
                 config.authorization_enabled = sidecar.authorization_enabled;
+                config.strict_logins_enabled |= sidecar.strict_logins_enabled;
                 config.users_file_path.clone_from(&sidecar.users_file_path);
             }
         };

@@ -128,8 +128,8 @@ impl Watch<'_> {
                     tracing::warn!(
                         message_id,
                         attempt,
-                        "the job's lease is lost or it is cancelled, stopping the job; the limit \
-                         on work (--job-timeout) and --stall-timeout end a lease too, and waybill \
+                        "the job's lease is lost or it is cancelled, stopping the job; the job \
+                         timeout (--job-timeout) and --stall-timeout end a lease too, and waybill \
                          group describe shows them"
                     );
                     return Cause::LeaseLost;

@@ -39,10 +39,10 @@ pub(crate) struct Args {
     /// Name of the backup; by default its time in UTC, such as 20270131-030000
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
-    /// After a success, remove the backups of these brokers that are not among any broker's newest N
+    /// After a successful backup, keep each of these brokers' newest N backups and remove the rest
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     keep: Option<u16>,
-    /// Name the backups that --keep would remove at most, and copy nothing
+    /// List the backups that --keep may remove, and copy nothing
     #[arg(long, requires = "keep")]
     dry_run: bool,
     /// Permissions of the files in a directory, in octal; by default 600, for their owner only

@@ -25,7 +25,7 @@ pub(crate) const OWN_OUTCOME: &str = ", whatever its exit code";
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Store a text that later attempts get in WAYBILL_CHECKPOINT
+    /// Inside a job: store a checkpoint, which later attempts get in WAYBILL_CHECKPOINT
     #[command(after_help = "\
 Exit code 0 means that the checkpoint is durable. If the job has lost its lease or is cancelled,
 the code is 1, and the job should stop.
@@ -39,10 +39,10 @@ Example:
         #[command(flatten)]
         endpoint: Endpoint,
     },
-    /// Show how far the job is, in its status and in the console
+    /// Inside a job: report progress, which its status and the console show
     #[command(after_help = "\
-A progress fails no job: if it cannot be reported, the command only warns. The exit code is 1 only
-if the job has lost its lease or is cancelled.
+If the progress cannot be reported, the command only prints a warning. The exit code is 1 only if
+the job has lost its lease or is cancelled.
 
 Example:
   waybill job progress 3/8 'encoding the audio'")]
@@ -56,7 +56,7 @@ Example:
         #[command(flatten)]
         endpoint: Endpoint,
     },
-    /// Fail this attempt, and choose the time until the next
+    /// Inside a job: fail this attempt, and choose the delay before the retry
     #[command(after_help = "\
 The job should exit next. Its exit code no longer matters.
 
@@ -71,11 +71,11 @@ Example:
         #[command(flatten)]
         endpoint: Endpoint,
     },
-    /// Put the job off, without counting this attempt
+    /// Inside a job: run it again later, without using an attempt
     #[command(after_help = "\
 The job should exit next. Its exit code no longer matters.
 
-With a progress, the job counts as begun: its status shows the progress, and it does not expire.
+With FRACTION, the job counts as started: its status shows the progress, and it does not expire.
 
 Examples:
   exec waybill job snooze 10s 212/300 'waiting for the parts'
@@ -91,12 +91,12 @@ Examples:
         #[command(flatten)]
         endpoint: Endpoint,
     },
-    /// Fail the job for good: it becomes a dead letter at once
+    /// Inside a job: fail it with a non-retryable error
     #[command(after_help = "\
 The job should exit next. Its exit code no longer matters.
 
 Example:
-  exec waybill job fail 'the file is no video'")]
+  exec waybill job fail 'the file is not a video'")]
     Fail {
         /// Why the job has failed
         error: Option<String>,
@@ -118,7 +118,7 @@ impl Command {
         }
         let delay = quantity::exact(report.outcome.duration_ms().unwrap_or_default());
         let outcome = match report.outcome {
-            JobOutcome::Fail => "the job has failed for good".to_owned(),
+            JobOutcome::Fail => "the job has failed and will not be retried".to_owned(),
             JobOutcome::Retry { .. } => format!("the attempt has failed, with a delay of {delay}"),
             JobOutcome::Snooze { .. } => format!("the job is put off for {delay}"),
             _ => return Ok(()),
@@ -158,7 +158,7 @@ impl Command {
 fn token() -> Result<String, Failure> {
     let token = std::env::var(DELIVERY).unwrap_or_default();
     if token.is_empty() {
-        return Err(Failure::usage(format!("{DELIVERY} is not set, so this is no job"))
+        return Err(Failure::usage(format!("{DELIVERY} is not set, so this is not inside a job"))
             .hint("this command inside a job of `waybill work`"));
     }
     // A receipt handle from HTTP has its worker's name behind the token.

@@ -35,11 +35,11 @@ pub(crate) struct ListArgs {
     /// Only the jobs with this key
     #[arg(long, requires = "state", value_parser = NonEmptyStringValueParser::new())]
     key: Option<String>,
-    /// Only the jobs with this tag, which is a library's function, or with one of 'a || b'
+    /// Only the jobs with this tag (a function's name), or with one of several: 'a || b'
     #[arg(long, alias = "tags", requires = "state")]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     tag: Option<String>,
-    /// Only the jobs with this value of the group's fairness key
+    /// Only the jobs of this tenant (a value of the group's fairness key)
     #[arg(long, requires = "state", value_name = "VALUE")]
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     tenant: Option<String>,
@@ -51,7 +51,7 @@ pub(crate) struct ListArgs {
     #[arg(long, requires = "state", value_name = "N", default_value_t = 50)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100_000))]
     max: u32,
-    /// Go on where an earlier list has stopped
+    /// Continue an earlier list, from the cursor that it printed
     #[arg(long, requires = "state")]
     cursor: Option<String>,
 }
@@ -83,7 +83,7 @@ impl ListArgs {
             return Ok(());
         }
         let brokers = Vec::from_iter(unavailable.iter().map(ToString::to_string)).join("; ");
-        Err(Failure::unavailable(format!("this lacks the jobs of {brokers}"))
+        Err(Failure::unavailable(format!("the output lacks the jobs of {brokers}"))
             .hint("the same command when all brokers answer"))
     }
 

@@ -34,14 +34,14 @@ WHY shows what set the current deadline:
   by client        the client released it for a retry
   extended         a simple consumer extended it
   returned         the client left, or never got the message
-  client gone      no sidecar vouched for the client
+  client gone      no sidecar's heartbeat listed the client
   by operator      `waybill lease` changed it
   changed          a proxy that gives no reason, such as Apache's, changed it
 
 CHANGES counts all changes, RENEWALS only those made by a sidecar's renewal. ENDS IN shows `over`
 for an expired lease whose message has not been redelivered yet. HEARD is the time since a
-sidecar last vouched for the holder, or - if the holder is not watched. Once it exceeds
-clientGoneAfter, the broker releases the holder's leases.
+sidecar's heartbeat last listed the client, or - if the broker expects no heartbeat. Once that
+time exceeds clientGoneAfter, the broker releases the client's leases.
 
 The second table shows each group's settings for new leases. Where a group has none, the
 sidecar's configuration applies (see its /config).")]

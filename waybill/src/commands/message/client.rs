@@ -45,7 +45,7 @@ With --wait, it is 3 if the job has failed, was cancelled or has expired. In a g
 it is also 3 for a skipped job, and 1 if the job's result may have been dropped.
 
 Examples:
-  waybill message status --topic videos --group encoders --key intro
+  waybill message status --queue videos --key intro --follow
   waybill message status --topic videos --group encoders --key intro --wait --raw > result.json")]
     Status(StatusArgs),
     /// Cancel a delayed message before it is delivered
@@ -58,7 +58,8 @@ Example:
     /// Receive messages; they are redelivered unless acknowledged within the invisible duration
     #[command(after_help = "\
 This command consumes as a member of the group: each delivery counts as an attempt, and the whole
-group skips the messages that a filter passes over. `waybill message peek` only looks.
+group skips the messages that do not match a filter. `waybill message peek` shows messages
+without consuming them.
 
 Examples:
   waybill message receive --topic orders --group billing

@@ -113,7 +113,8 @@ fn parse(
 
 /// Checks that a line is one JSON object.
 fn object(line: &[u8]) -> Result<&str, String> {
-    let line = str::from_utf8(line).map_err(|_| "the line is not in UTF-8; save the input so")?;
+    let line =
+        str::from_utf8(line).map_err(|_| "the line is not in UTF-8; convert the input to UTF-8")?;
     match (line.trim_ascii().chars().next(), serde_json::from_str::<IgnoredAny>(line)) {
         (Some('{'), Ok(_)) => Ok(line.trim_ascii()),
         (Some('{'), Err(error)) if error.is_eof() => {

@@ -37,8 +37,9 @@ pub(crate) enum Command {
     Client(client::Command),
     /// Show the oldest messages of a topic, without consuming them
     #[command(after_help = "\
-No consumer group notices this command; it needs only SUB on the topic. It reads the queues,
-so it shows neither delayed messages that are not due nor copies from a redrive.
+This command affects no consumer group, and needs only the permission SUB on the topic. It reads
+the message queues, so it shows neither delayed messages that are not due nor copies from a
+redrive.
 
 Examples:
   waybill message peek --topic orders --group billing
@@ -77,27 +78,28 @@ Example:
     Describe(describe::DescribeArgs),
     /// Cancel delayed, waiting or running jobs for one consumer group
     #[command(after_help = "\
-The group is done with the message: it gets no further attempt and no dead letter. `waybill work`
-and workers with a session stop a running job within seconds; RocketMQ's clients are not told. The
-command needs SUB on the topic and the group.
+A cancelled job is not retried, and does not become a dead letter. `waybill work` and workers
+with a session stop a running job within seconds; RocketMQ's clients are not told. The command
+needs SUB on the topic and the group.
 
 Examples:
-  waybill message cancel --topic renders --group renderers --key scene-17 --dry-run
+  waybill message cancel --queue videos --key intro
   waybill message cancel --topic renders --group renderers --tenant acme --dry-run
   waybill message cancel --topic orders --group billing --id 01AABBCCDDEEFF1234071A2B3C00000001")]
     Cancel(cancel::CancelArgs),
-    /// Retry jobs now that wait for their retry delay
+    /// Retry jobs now, without waiting for their backoff
     #[command(after_help = "\
 Running jobs are left alone, and no job gains or loses an attempt. For dead letters, use
 `waybill message redrive`. The command needs SUB on the topic and the group.
 
 Examples:
-  waybill message retry --topic renders --group renderers --key scene-17
+  waybill message retry --queue videos --key intro
   waybill message retry --topic renders --group renderers --all --dry-run")]
     Retry(retry::RetryArgs),
-    /// Make scheduled jobs due now
+    /// Let scheduled jobs run now
     #[command(after_help = "\
-The messages become due for every group, so the command needs PUB as well as SUB and the group.
+The messages become due for every group, so the command needs the permissions PUB and SUB on the
+topic, and SUB on the group.
 
 Example:
   waybill message run --topic reports --group reporters --key monthly")]
@@ -126,7 +128,7 @@ receives. The original stays in the dead-letter topic but is no longer counted. 
 whose topic no longer exists are reported and left in place.
 
 Examples:
-  waybill message redrive --group billing --all --dry-run
+  waybill message redrive --queue videos --all --dry-run
   waybill message redrive --group billing --all
   waybill message redrive --group billing --max 10
   waybill message redrive --topic orders --group billing --error TimeoutError

@@ -35,8 +35,8 @@ pub(crate) struct ReceiveArgs {
     /// Receive only messages whose properties meet this SQL92 condition
     #[arg(long, value_name = "CONDITION", conflicts_with = "tags")]
     sql: Option<String>,
-    /// Confirm that the whole group skips, for good, the messages that the filter passes over.
-    /// Typed at a terminal, a filter needs this; a script gets a warning
+    /// Confirm that the whole group permanently skips the messages that do not match the filter. A
+    /// filter typed at a terminal needs this option; a script only gets a warning
     #[arg(long)]
     skip_others: bool,
     /// Maximum number of messages to receive
@@ -86,7 +86,10 @@ pub(super) async fn receive(args: ReceiveArgs, format: Format) -> Result<(), Fai
     }
     let is_filtered = args.sql.is_some() || !matches!(args.tags.trim(), "*" | "");
     let skipping = (is_filtered && !args.skip_others).then(|| {
-        format!("group {} skips the messages that the filter passes over, for good", args.group)
+        format!(
+            "group {} skips the messages that do not match, and never receives them",
+            args.group
+        )
     });
     // Scripts that filter keep working, with a warning.
     let is_person =

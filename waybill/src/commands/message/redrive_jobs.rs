@@ -20,10 +20,10 @@ pub(super) struct Conditions {
     /// Only the jobs with this key
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     key: Option<String>,
-    /// Only the jobs with this tag, which is a library's function, or with one of 'a || b'
+    /// Only the jobs with this tag (a function's name), or with one of several: 'a || b'
     #[arg(long, alias = "tags", value_parser = NonEmptyStringValueParser::new())]
     tag: Option<String>,
-    /// Only the jobs with this value of the group's fairness key
+    /// Only the jobs of this tenant (a value of the group's fairness key)
     #[arg(long, value_name = "VALUE", value_parser = NonEmptyStringValueParser::new())]
     tenant: Option<String>,
     /// Only the jobs whose last error contains this text

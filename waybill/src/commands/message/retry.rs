@@ -14,7 +14,7 @@ const OTHER_STATES: &str =
 pub(crate) struct RetryArgs {
     #[command(flatten)]
     jobs: Selection,
-    /// Say which jobs would be retried, and change nothing
+    /// Show which jobs would be retried, and change nothing
     #[arg(long)]
     dry_run: bool,
 }

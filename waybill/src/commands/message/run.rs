@@ -11,7 +11,7 @@ use crate::output::Format;
 pub(crate) struct RunArgs {
     #[command(flatten)]
     jobs: Selection,
-    /// Say which jobs would become due, and change nothing
+    /// Show which jobs would become due, and change nothing
     #[arg(long)]
     dry_run: bool,
 }

@@ -29,7 +29,7 @@ pub(super) struct Selection {
     /// The topic
     #[arg(long, value_parser = names::topic)]
     pub(super) topic: String,
-    /// The consumer group whose jobs are meant
+    /// The consumer group
     #[arg(long, value_parser = names::group)]
     pub(super) group: String,
     /// The job with this message id
@@ -45,7 +45,7 @@ pub(super) struct Selection {
     /// The job at this offset
     #[arg(long, requires = "queue")]
     pub(super) offset: Option<u64>,
-    /// All jobs with this value of the group's fairness key
+    /// All jobs of this tenant (a value of the group's fairness key)
     #[arg(long, value_name = "VALUE", value_parser = NonEmptyStringValueParser::new())]
     tenant: Option<String>,
     /// All jobs with one of these tags: 'a || b'
@@ -61,7 +61,7 @@ pub(super) struct Selection {
     /// All jobs in this state that meet the other conditions
     #[arg(long, value_parser = state_parser(), conflicts_with_all = ["offset", "queue"])]
     state: Option<JobState>,
-    /// All jobs of the group on the topic
+    /// All jobs of the job queue, or of the group on the topic
     #[arg(long)]
     all: bool,
 }

@@ -38,7 +38,7 @@ pub(crate) struct SendArgs {
     /// Read the body from this file; - is standard input
     #[arg(long, value_name = "PATH")]
     file: Option<PathBuf>,
-    /// Send each line of the input that is not empty as a message
+    /// Send each non-empty line of the input as a separate message
     #[arg(long, group = "by_line", conflicts_with = "body")]
     lines: bool,
     /// Like --lines, with a JSON object per line, as for a send over HTTP: body or bodyBase64, and
@@ -47,11 +47,12 @@ pub(crate) struct SendArgs {
     /// --output json` writes such lines
     #[arg(long, group = "by_line", conflicts_with_all = ["body", "lines"])]
     pub(super) json_lines: bool,
-    /// Send lines with different keys, message groups or lite topics at the same time. Lines behind
-    /// a refused one may then be stored; the error names them
+    /// Send lines with different keys, message groups or lite topics at the same time. If a line is
+    /// rejected, later lines may still be stored; the error names them
     #[arg(long, requires = "by_line")]
     pub(super) parallel: bool,
-    /// Wait until --group has ended the job, print its result, and exit with its outcome
+    /// Wait until the job has ended, print its result, and exit with its outcome. With --topic,
+    /// this needs --group
     #[arg(long, requires = "group", conflicts_with_all = ["lines", "json_lines"])]
     wait: bool,
     /// Like --wait, and show the state and the progress on standard error meanwhile
@@ -63,7 +64,7 @@ pub(crate) struct SendArgs {
     /// Stop waiting after this time, with exit code 75. The job goes on
     #[arg(long, requires = "waits", value_name = "DURATION", value_parser = quantity::duration)]
     timeout: Option<Duration>,
-    /// A tag that consumers can filter by
+    /// A tag to filter by. For a library's worker, this is the name of the function
     #[arg(long)]
     tag: Option<String>,
     /// A key by which the message can be found later; may be repeated
@@ -72,32 +73,35 @@ pub(crate) struct SendArgs {
     /// A user property; may be repeated
     #[arg(long = "property", value_name = "KEY=VALUE", value_parser = quantity::pair)]
     properties: Vec<(String, String)>,
-    /// Messages of one group are delivered in order (topic type fifo)
+    /// The order key: jobs that share it run in order. Needs an ordered job queue, or a topic of
+    /// type fifo
     #[arg(long, value_name = "GROUP", conflicts_with = "delay")]
     message_group: Option<String>,
-    /// Higher priorities are delivered first (topic type priority)
+    /// Higher priorities are delivered first. A plain topic needs the type priority
     #[arg(long, value_name = "N", conflicts_with = "message_group")]
     #[arg(value_parser = clap::value_parser!(i32).range(0..))]
     priority: Option<i32>,
     /// The lite topic below --topic, such as the id of a job (topic type lite)
     #[arg(long, value_name = "NAME", conflicts_with_all = ["delay", "message_group", "priority"])]
     lite_topic: Option<String>,
-    /// Delay the delivery and print the due time (topic type delay): 30s, 1h30m, 2d
+    /// Deliver after this time: 30s, 1h30m, 2d. A plain topic needs the type delay
     #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
     pub(super) delay: Option<Duration>,
-    /// Begin no attempt later than this after the due time, in groups that have expiry on
+    /// The job expires this long after it is due, and starts no further attempt. The groups of a
+    /// plain topic need expiry turned on
     #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
     pub(super) expire_after: Option<Duration>,
-    /// The message id, by which a topic with deduplication recognises a repeated command
+    /// Choose the id, by which --once or a topic's deduplication recognises a duplicate
     #[arg(long, value_name = "MESSAGE_ID", conflicts_with_all = ["lines", "json_lines"])]
     id: Option<String>,
-    /// Store nothing if a broker knows the --id, or a line's messageId; fail if one cannot be asked
+    /// Make the send idempotent: skip it if a broker already has this --id, or a line's messageId.
+    /// Fails if a broker is unreachable
     #[arg(long, conflicts_with = "lines")]
     pub(super) once: bool,
     /// The job's tenant. The tenants of a job queue share its workers fairly
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     tenant: Option<String>,
-    /// Store nothing while the job queue has an unfinished job with this key
+    /// Skip the send if the job queue has an unfinished job with this unique key
     #[arg(long, value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
     pub(super) unique_key: Option<String>,
 }

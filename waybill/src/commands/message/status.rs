@@ -21,8 +21,8 @@ const POLL_WAIT: Duration = Duration::from_millis(WAIT_MS_MAX.unsigned_abs());
 /// The least time from one call of a wait to the next.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const HIDDEN: &str = "result and error are hidden: they need the group, or SUB on its result topic";
-const UNKNOWN_END: &str = "the group is past the job and has no record of its end: results were \
-                           off, a 4.x consumer has committed it, or the record is lost";
+const UNKNOWN_END: &str = "the group has finished the job but has no record of its end: results \
+                           were off, a 4.x consumer has committed it, or the record is lost";
 const RESULT_GONE: &str = "the job has succeeded, but a purge or retention has dropped its result";
 /// The width of an attempt's error.
 const ERROR_BYTES: usize = 160;
@@ -39,10 +39,11 @@ pub(crate) struct StatusArgs {
     /// The consumer group that runs it
     #[arg(long, value_parser = names::group)]
     group: String,
-    /// Its message id
+    /// The job's id
     #[arg(long, group = "job", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     id: Option<String>,
-    /// One of its keys. Among several jobs, this is the newest unfinished one, or else the newest
+    /// A key of the job. If jobs share the key, the command shows the newest unfinished one, or the
+    /// newest if all have ended
     #[arg(long, group = "job", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     key: Option<String>,
     /// Wait until the job has ended, and exit with its outcome
@@ -259,7 +260,7 @@ fn text(Printed { job, result }: &Printed<'_>, group: &str) -> String {
         ("note", unproven(&job.record, group)),
         ("note", key_holders(&job.record)),
         ("note", job.details_hidden.then(|| HIDDEN.to_owned())),
-        ("note", job.record.snoozed.then(|| "it has not failed, but is snoozed".to_owned())),
+        ("note", job.record.snoozed.then(|| "the job is snoozed, and has not failed".to_owned())),
     ];
     let mut out = format!("job {}: {}\n", printable(&status.message_id), status.state.word());
     for (name, value) in fields {

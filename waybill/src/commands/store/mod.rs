@@ -73,8 +73,9 @@ Examples:
   waybill store probe s3://messages --bucket-region eu-west-1 --bucket-credentials keys/
   waybill store probe gs://backups/production --bucket-credentials key.json --for backups
 
-Names each missing right and wrong setting within a minute. Writes about 10 MB into a folder of its
-own, and removes it. Exits with 1 if the bucket is unfit, and with 69 if it does not answer.")]
+Reports each missing permission and wrong setting within a minute. Writes about 10 MB into a
+folder of its own, and removes it. Exits with 1 if the bucket is unfit, and with 69 if it does
+not answer.")]
     Probe(probe::Args),
 }
 
@@ -95,10 +96,10 @@ pub(crate) struct Target {
 
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct RepairOptions {
-    /// Go on although the listed data is lost
+    /// Repair the store even though the listed data is lost
     #[arg(long)]
     accept_loss: bool,
-    /// Say what would be lost, and change nothing
+    /// Show what would be lost, and change nothing
     #[arg(long)]
     dry_run: bool,
 }

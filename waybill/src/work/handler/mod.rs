@@ -46,39 +46,36 @@ const REACTION_TIME: Duration = Duration::from_millis(250);
 const STOP_TIMEOUT: Duration = Duration::from_secs(3_600);
 const BLOCKED: &str = "its server does not react, so a job blocks its event loop or all threads";
 const NOT_READY: &str = "the handler is not ready";
-const HEADING: &str = "Options for a web server";
 
 #[derive(Debug, clap::Args)]
 #[group(id = "handler", conflicts_with = "command")]
 pub(super) struct Options {
     /// Post each job to this URL, instead of running a command
-    #[arg(long, value_parser = parse_url, help_heading = HEADING)]
+    #[arg(long, value_parser = parse_url)]
     url: Option<Uri>,
     /// The Content-Type of the requests; by default application/octet-stream
-    #[arg(long, value_name = "TYPE", conflicts_with = "envelope", help_heading = HEADING)]
+    #[arg(long, value_name = "TYPE", conflicts_with = "envelope")]
     content_type: Option<HeaderValue>,
     /// A header for every request, as 'Name: value', or @FILE with one on each line; may be
     /// repeated
     #[arg(long = "header", value_name = "HEADER", value_parser = HeaderSource::parse)]
-    #[arg(help_heading = HEADING)]
     headers: Vec<HeaderSource>,
     /// Post the whole job as JSON, for properties and checkpoints that are too large for headers
-    #[arg(long, help_heading = HEADING)]
+    #[arg(long)]
     envelope: bool,
     /// Verify an https URL with the CAs in this PEM file, instead of the system's
-    #[arg(long, value_name = "FILE", help_heading = HEADING)]
+    #[arg(long, value_name = "FILE")]
     url_ca: Option<PathBuf>,
     /// Post a job only after a GET of this path, on the same server, has answered with 2xx
-    #[arg(long, value_name = "PATH", value_parser = parse_path, help_heading = HEADING)]
+    #[arg(long, value_name = "PATH", value_parser = parse_path)]
     ready_path: Option<Uri>,
-    /// Wait for the answer to a cancelled or lost job instead of hanging up, for servers that
-    /// would let its handler run on unseen, such as uvicorn, Express and nginx
-    #[arg(long, help_heading = HEADING)]
+    /// Keep the request of a cancelled or lost job open until the response. Use this if the handler
+    /// keeps running after a disconnect, as with uvicorn, Express and nginx
+    #[arg(long)]
     keep_open: bool,
-    /// Longest time that the handler of a cancelled or lost job keeps its slot. By default 1h, or
-    /// none for a job that has timed out without --keep-open
+    /// How long to wait for the handler of a cancelled or lost job before starting another job; 1h
+    /// by default. After a job timeout without --keep-open, the default is not to wait
     #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
-    #[arg(help_heading = HEADING)]
     stop_timeout: Option<Duration>,
 }
 
