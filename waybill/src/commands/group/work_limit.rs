@@ -89,6 +89,16 @@ impl WorkLimit {
         quantity::exact(self.millis)
     }
 
+    /// Words the limit, with a remark unless the group's job timeout has set it.
+    pub(crate) fn labelled(self) -> String {
+        let remark = match self.source {
+            LimitSource::RenewMaxTime => "",
+            LimitSource::ConsumeTimeout => " (the consume timeout, because renewal is off)",
+            LimitSource::Sidecar | LimitSource::SidecarDefault => " (default)",
+        };
+        self.duration() + remark
+    }
+
     /// Words the limit with its source.
     pub(crate) fn text(self) -> String {
         let source = match self.source {
@@ -128,7 +138,7 @@ pub(super) fn ineffective(config: &SubscriptionGroupConfig, names_timeout: bool)
             .collect();
     }
     let has_timeout = names_timeout || !is_default(config.consume_timeout_minute);
-    let warning = "--consume-timeout has no effect while leases are renewed; limit the work with \
-                   --job-timeout, or set --renew off";
+    let warning = "--consume-timeout has no effect while leases are renewed; use --job-timeout, \
+                   or set --renew off";
     has_timeout.then(|| warning.to_owned()).into_iter().collect()
 }

@@ -2,6 +2,7 @@
 
 mod change;
 mod delete;
+mod describe;
 mod settings;
 mod show;
 
@@ -18,18 +19,25 @@ use crate::output::{self, Format};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// Create a job queue, or complete it on the brokers that lack it
+    /// Create a job queue on every broker that does not have it yet
+    #[command(after_help = "\
+Examples:
+  waybill queue create videos
+  waybill queue create mails --retries 10 --job-timeout 5m --rate-limit 30/m")]
     Create(ChangeArgs),
     /// List the job queues, with the number of their jobs
     List(ListArgs),
-    /// Show the settings of a job queue, and the number of its jobs in each state
+    /// Show a job queue's counts, why its jobs wait, its workers and its settings
     Describe(NameArgs),
-    /// Change the settings that are named; the value default restores a default
+    /// Change a job queue's settings; the value `default` resets a setting
     #[command(mut_arg("ordered", |option| option.hide(true)))]
+    #[command(after_help = "\
+Example:
+  waybill queue update videos --job-timeout 12h --retries default")]
     Update(ChangeArgs),
-    /// Give workers no new job; running jobs and sends go on
+    /// Stop starting jobs; running jobs continue, and new jobs wait
     Pause(NameArgs),
-    /// End a pause
+    /// Let a paused job queue start jobs again
     Resume(NameArgs),
     /// Delete a job queue with all its jobs and results
     Delete(DeleteArgs),
@@ -70,7 +78,7 @@ impl Command {
     pub(crate) async fn run(self, format: Format) -> Result<(), Failure> {
         let (change, queue) = match &self {
             Self::List(args) => return show::list(&args.address, format).await,
-            Self::Describe(queue) => return show::describe(queue, format).await,
+            Self::Describe(queue) => return describe::run(queue, format).await,
             Self::Delete(args) => return delete::run(args, format).await,
             Self::Create(args) => (Change::Create(&args.settings.0), &args.queue),
             Self::Update(args) => (Change::Update(&args.settings.0), &args.queue),

@@ -3,6 +3,7 @@
 mod cluster;
 mod completion;
 mod contexts;
+mod first_look;
 mod hidden_result;
 mod manners;
 mod named_server;
