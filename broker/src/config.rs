@@ -34,7 +34,8 @@ pub fn tls_acceptor(config: &BrokerConfig) -> Result<Option<Acceptor>, Certifica
 pub(crate) fn access(config: EffectiveConfig) -> Result<Access, ConfigError> {
     let now = config.load_full();
     let file = now.authentication_enabled.then(|| Path::new(&now.users_file_path));
-    Access::with_users(file, move || config.load().authorization_enabled)
+    let access = Access::with_users(file, move || config.load().authorization_enabled)?;
+    Ok(access.with_strict_logins(now.strict_logins_enabled))
 }
 
 /// Loads the file at `brokerCredentialsPath`, if that is set.

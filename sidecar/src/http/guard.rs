@@ -73,26 +73,22 @@ pub(super) fn authenticate(
             .authenticate(&link.origin, authorization, header(headers, "x-mq-date-time"))
             .map_err(unauthorized);
     };
-    let origin = link.origin.single_call();
+    let origin = link.origin.basic(link.peer.map(|peer| peer.ip()));
     match core.authenticate(&origin, Some(&basic.authorization), Some(BasicCredentials::SIGNED)) {
         // A signature's access key ends at a separator.
         Ok(identity) if identity.access_key() != Some(basic.access_key.as_str()) => {
             Err(unauthorized(AccessError::UnknownAccessKey.into()))
-        }
-        Err(Problem::Access(AccessError::Slowed { seconds })) => {
-            let text = format!("too many calls with a wrong secret key; try again in {seconds} s");
-            let failure = Failure::new(StatusCode::TOO_MANY_REQUESTS, "TOO_MANY_REQUESTS", text);
-            Err(failure.retry_after(seconds))
         }
         other => other.map_err(unauthorized),
     }
 }
 
 fn unauthorized(problem: Problem) -> Failure {
-    let text = format!("{problem}; send access key and secret key as Basic credentials");
-    let failure = Failure::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", text);
-    match problem {
-        Problem::Access(AccessError::Slowed { seconds }) => failure.retry_after(seconds),
-        _ => failure,
+    if let Problem::Access(AccessError::Slowed { seconds }) = problem {
+        let text = format!("too many calls with a wrong secret key; try again in {seconds} s");
+        let failure = Failure::new(StatusCode::TOO_MANY_REQUESTS, "TOO_MANY_REQUESTS", text);
+        return failure.retry_after(seconds);
     }
+    let text = format!("{problem}; send access key and secret key as Basic credentials");
+    Failure::new(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", text)
 }

@@ -167,7 +167,7 @@ fn log_in(
     if signed.access_key() != access_key {
         return Err(AccessError::UnknownAccessKey);
     }
-    throttle.log_in(Instant::now, &Origin::new(peer).single_call(), users, &signed)
+    throttle.log_in(Instant::now, false, &Origin::new(peer).basic(None), users, &signed)
 }
 
 fn is_loopback(host: &str) -> bool {

@@ -43,6 +43,7 @@ pub struct Access {
     authorizes: Arc<dyn Fn() -> bool + Send + Sync>,
     /// Announces that this value may have changed.
     generations: watch::Receiver<u64>,
+    has_strict_logins: bool,
     metrics: Metrics,
 }
 
@@ -62,7 +63,7 @@ impl Access {
         let (now, generations) = (config.get(), config.subscribe());
         let file = now.authentication_enabled.then(|| Path::new(&now.users_file_path));
         let access = Self::with_users(file, move || config.get().authorization_enabled)?;
-        Ok(Self { generations, ..access })
+        Ok(Self { generations, ..access }.with_strict_logins(now.strict_logins_enabled))
     }
 
     /// Demands the credentials of the users in `file`, and their permissions while `authorizes`.
@@ -78,8 +79,15 @@ impl Access {
             users: users.map(Directory::new).map(Arc::new),
             authorizes: Arc::new(authorizes),
             generations: watch::channel(0).1,
+            has_strict_logins: false,
             metrics: Metrics::default(),
         })
+    }
+
+    /// Applies `strictLoginsEnabled`.
+    #[must_use]
+    pub fn with_strict_logins(self, has_strict_logins: bool) -> Self {
+        Self { has_strict_logins, ..self }
     }
 
     /// Returns the users of the file, if authentication is on.
@@ -182,7 +190,13 @@ impl Access {
         signed: CallSignature,
     ) -> Result<CallerIdentity, AccessError> {
         let users = directory.users_for(signed.access_key());
-        let Err(refusal) = directory.throttle.log_in(Instant::now, origin, &users, &signed) else {
+        let Err(refusal) = directory.throttle.log_in(
+            Instant::now,
+            self.has_strict_logins,
+            origin,
+            &users,
+            &signed,
+        ) else {
             return Ok(CallerIdentity(Some(signed)));
         };
         // The metrics are public, and must not show a right guess either.

@@ -1,12 +1,15 @@
-//! Slows down the guessing of secret keys, in every form of login. Time is an argument.
+//! Slows down the guessing of secret keys. Time is an argument.
 //!
-//! Failures count per address and name. Beyond the allowance a right key waits too, or it would
-//! show. So that a client with an old key does not use up the allowance of its neighbours:
+//! Failures count per address and name. Beyond the allowance a right key is rejected too, or it
+//! would show; a mere delay would not stop guesses that are made in parallel. So that a client with
+//! an old key does not use up the allowance of its neighbours:
 //!
 //! - A key that was once accepted here is no guess, and does not count.
 //! - A signature or a connection that has already failed draws on a second allowance.
 //! - A connection that has shown a key never waits with that key.
-//! - Signatures have a larger allowance than keys that are sent as they are.
+//!
+//! The signatures of a key that this process has never seen all differ, like guesses. Counting them
+//! can therefore reject a right key, and only strict logins do so.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -18,11 +21,10 @@ use parking_lot::Mutex;
 
 use super::{AccessError, CallSignature, SecretKey, User, Users};
 
-/// The wrong keys allowed in a row, and the time in which one is forgiven.
-const KEYS: (u32, Duration) = (10, Duration::from_secs(6));
-/// The same for signatures. Those of one wrong key all differ, like guesses, so clients that
-/// reconnect with it or share a connection must fit into this.
-const SIGNATURES: (u32, Duration) = (100, Duration::from_millis(100));
+/// Failures allowed in a row.
+const BURST: u32 = 10;
+/// The time in which one failure is forgiven.
+const INTERVAL: Duration = Duration::from_secs(6);
 /// Entries of each table.
 const ENTRIES_MAX: usize = 4_096;
 /// The failed signatures of an entry, and the keys of a connection, which a proxy may share.
@@ -35,6 +37,8 @@ const USER_KEYS_MAX: usize = 3;
 pub struct Origin {
     address: Option<IpAddr>,
     is_single_call: bool,
+    /// For Basic credentials, the client's address, which may come from a PROXY header.
+    basic_client: Option<IpAddr>,
     /// The ids of the keys that it has shown.
     proven: Mutex<VecDeque<u64>>,
     has_failed: AtomicBool,
@@ -55,14 +59,22 @@ impl Origin {
         Self { address: self.address, is_single_call: true, ..Self::default() }
     }
 
+    /// Like [`Self::single_call`], for Basic credentials from `client`, or else from the socket.
+    #[must_use]
+    pub fn basic(&self, client: Option<IpAddr>) -> Self {
+        Self { basic_client: client.or(self.address), ..self.single_call() }
+    }
+
     /// Returns the address, unless the caller is in this process.
     #[must_use]
     pub fn address(&self) -> Option<IpAddr> {
         self.address
     }
 
-    fn network(&self) -> Option<IpAddr> {
-        self.address.map(|address| match address {
+    /// Returns the network whose allowance a login uses, if it uses one.
+    fn network(&self, is_strict: bool) -> Option<IpAddr> {
+        let counted = if is_strict { self.address } else { self.basic_client };
+        counted.map(|address| match address {
             IpAddr::V4(_) => address,
             // One host usually has a whole /64.
             IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() & (u128::MAX << 64)).into(),
@@ -92,16 +104,20 @@ pub struct Throttle {
 impl Throttle {
     /// Verifies a signature, unless its name has failed too often from this address.
     ///
+    /// Unless it `is_strict`, only Basic credentials count, and a PROXY header is believed.
+    ///
     /// # Errors
     /// [`AccessError::Slowed`], or those of [`Users::authenticate`].
     pub fn log_in(
         &self,
         now: impl FnOnce() -> Instant,
+        is_strict: bool,
         origin: &Origin,
         users: &Users,
         signed: &CallSignature,
     ) -> Result<(), AccessError> {
         let (name, verified) = (signed.access_key(), users.authenticate(signed));
+        let Some(network) = origin.network(is_strict) else { return verified.map(drop) };
         let is_no_guess = match &verified {
             Ok(key) => origin.proven.lock().contains(&key.id()),
             Err(_) => self.was_accepted(signed),
@@ -111,7 +127,7 @@ impl Throttle {
         }
         // A new key starts afresh, so a client that had it early need not wait.
         let keys = users.get(name).map(User::login_state);
-        let entry = (origin.network(), origin.is_single_call, name, keys);
+        let entry = (network, origin.is_single_call, name, keys);
         self.attempt(now(), self.hasher.hash_one(entry), origin, signed, verified.is_ok())?;
         let key = verified?;
         remember(&mut origin.proven.lock(), key.id(), REMEMBERED_MAX);
@@ -127,20 +143,13 @@ impl Throttle {
         signed: &CallSignature,
         is_valid: bool,
     ) -> Result<(), AccessError> {
-        let (burst, interval) = if origin.is_single_call { KEYS } else { SIGNATURES };
         let signature = self.hasher.hash_one(signed.bytes());
         let mut table = self.failures.lock();
         let mut is_repeat = origin.has_failed.load(Ordering::Relaxed);
         if let Some(known) = table.get(&entry) {
-            if known.signatures.contains(&signature) {
-                // It must not delay the other clients of a shared connection.
-                if !origin.is_single_call {
-                    return Ok(());
-                }
-                is_repeat = true;
-            }
+            is_repeat |= known.signatures.contains(&signature);
             let end = if is_repeat { known.all_forgiven_at } else { known.firsts_forgiven_at };
-            let wait = end.saturating_duration_since(now).saturating_sub(interval * (burst - 1));
+            let wait = end.saturating_duration_since(now).saturating_sub(INTERVAL * (BURST - 1));
             if !wait.is_zero() {
                 return Err(AccessError::Slowed { seconds: wait.as_secs() + 1 });
             }
@@ -160,7 +169,7 @@ impl Throttle {
             all_forgiven_at: now,
             signatures: VecDeque::new(),
         });
-        let charged = |end: Instant| (end.max(now) + interval).min(now + interval * burst);
+        let charged = |end: Instant| (end.max(now) + INTERVAL).min(now + INTERVAL * BURST);
         failures.all_forgiven_at = charged(failures.all_forgiven_at);
         if !is_repeat {
             failures.firsts_forgiven_at = charged(failures.firsts_forgiven_at);
@@ -200,7 +209,7 @@ mod tests {
     use crate::access::authorization;
 
     const WRONG: Result<(), AccessError> = Err(AccessError::WrongSignature);
-    const SLOWED: Result<(), AccessError> = Err(AccessError::Slowed { seconds: 1 });
+    const SLOWED: Result<(), AccessError> = Err(AccessError::Slowed { seconds: 7 });
 
     struct Rig {
         throttle: Throttle,
@@ -231,15 +240,15 @@ mod tests {
         ) -> Result<(), AccessError> {
             let date = date.to_string();
             let signed = CallSignature::read(Some(&authorization(name, key, &date)), Some(&date))?;
-            self.throttle.log_in(|| self.now, origin, &self.users, &signed)
+            self.throttle.log_in(|| self.now, true, origin, &self.users, &signed)
         }
     }
 
     #[test]
     fn ten_failures_pause_one_name_in_one_network() {
-        let (mut rig, slowed) = (Rig::new(), Err(AccessError::Slowed { seconds: 7 }));
+        let mut rig = Rig::new();
         let from = |ip: &str| Origin::new(ip.parse().unwrap()).single_call();
-        for guess in 0..KEYS.0 {
+        for guess in 0..BURST {
             assert_eq!(rig.call(&from("fd00::1"), "root", "right", 0), Ok(()));
             assert_eq!(rig.call(&from("fd00::1"), "root", &guess.to_string(), 0), WRONG);
         }
@@ -248,46 +257,48 @@ mod tests {
             assert_eq!(unknown, Err(AccessError::UnknownAccessKey));
         }
         assert_eq!(rig.throttle.failures.lock().len(), ENTRIES_MAX);
-        assert_eq!(rig.call(&from("fd00::2"), "root", "right", 0), slowed);
+        assert_eq!(rig.call(&from("fd00::2"), "root", "right", 0), SLOWED);
         assert_eq!(rig.call(&from("fd01::1"), "root", "right", 0), Ok(()));
         assert_eq!(rig.call(&connect(), "root", "right", 0), Ok(()));
-        rig.now += KEYS.1;
+        rig.now += INTERVAL;
         assert_eq!(rig.call(&from("fd00::1"), "root", "a", 0), WRONG);
-        assert_eq!(rig.call(&from("fd00::1"), "root", "b", 0), slowed);
+        assert_eq!(rig.call(&from("fd00::1"), "root", "b", 0), SLOWED);
     }
 
     #[test]
     fn a_flood_of_guesses_delays_only_new_connections() {
         let (mut rig, working) = (Rig::new(), connect());
         assert_eq!(rig.call(&working, "root", "right", 0), Ok(()));
-        for guess in 0..SIGNATURES.0 {
+        for guess in 0..BURST {
             assert_eq!(rig.call(&connect(), "root", &guess.to_string(), 0), WRONG);
         }
         assert_eq!(rig.call(&connect(), "root", "right", 0), SLOWED);
         assert_eq!(rig.call(&working, "root", "right", 1), Ok(()));
-        rig.now += SIGNATURES.1;
+        rig.now += INTERVAL;
         assert_eq!(rig.call(&connect(), "root", "right", 0), Ok(()));
     }
 
     #[test]
-    fn a_client_that_keeps_reconnecting_with_an_unknown_key_locks_nobody_out() {
-        let mut rig = Rig::new();
-        for second in 0..200 {
+    fn by_default_a_client_that_keeps_reconnecting_with_an_unknown_key_locks_nobody_out() {
+        let rig = Rig::new();
+        for date in (0..200).map(|it: u32| it.to_string()) {
+            let log_in = |origin: &Origin, key: &str| {
+                let header = authorization("root", key, &date);
+                let signed = CallSignature::read(Some(&header), Some(&date))?;
+                rig.throttle.log_in(|| rig.now, false, origin, &rig.users, &signed)
+            };
             let shared = connect();
-            for _call in 0..20 {
-                assert_eq!(rig.call(&shared, "root", "old", second), WRONG);
-            }
-            assert_eq!(rig.call(&connect(), "root", "right", second), Ok(()));
-            assert_eq!(rig.call(&shared, "root", "right", second), Ok(()));
-            rig.now += Duration::from_secs(1);
+            assert_eq!(log_in(&shared, "old"), WRONG);
+            assert_eq!(log_in(&connect(), "right"), Ok(()));
+            assert_eq!(log_in(&shared, "right"), Ok(()));
         }
     }
 
     #[test]
     fn a_failing_connection_slows_only_itself_until_its_key_is_valid() {
         let (mut rig, early) = (Rig::new(), connect());
-        for date in 0..2 * SIGNATURES.0 {
-            let expected = if date < SIGNATURES.0 { WRONG } else { SLOWED };
+        for date in 0..2 * BURST {
+            let expected = if date < BURST { WRONG } else { SLOWED };
             assert_eq!(rig.call(&early, "root", "next", date), expected);
             assert_eq!(rig.call(&connect(), "root", "right", date), Ok(()));
         }
@@ -302,7 +313,7 @@ mod tests {
         assert_eq!(rig.call(&old, "root", "right", 0), Ok(()));
         rig.users = root_with("next");
         assert_eq!(rig.call(&old, "root", "right", 0), WRONG);
-        for date in 0..2 * SIGNATURES.0 {
+        for date in 0..2 * BURST {
             assert_eq!(rig.call(&connect(), "root", "right", date), WRONG);
         }
         assert_eq!(rig.call(&connect(), "root", "next", 0), Ok(()));

@@ -64,6 +64,10 @@ impl Guarded {
     }
 
     pub(super) async fn with_broker_config(yaml: &str) -> Self {
+        Self::with_configs(yaml, "").await
+    }
+
+    pub(super) async fn with_configs(yaml: &str, sidecar_yaml: &str) -> Self {
         let dir = Dir::new();
         let entry = |(name, rules)| {
             format!("- {{accessKey: {name}, secretKey: s, permissions: [{rules}]}}\n")
@@ -73,7 +77,7 @@ impl Guarded {
         let relay = reserved.local_addr().unwrap();
         let config = format!(
             "authenticationEnabled: true\nauthorizationEnabled: true\nusersFilePath: {}\n\
-             remotingListenPort: {}\nbackendRequestTimeoutMillis: 60000\n",
+             remotingListenPort: {}\nbackendRequestTimeoutMillis: 60000\n{sidecar_yaml}",
             users.display(),
             relay.port()
         );

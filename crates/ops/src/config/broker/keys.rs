@@ -82,6 +82,9 @@ keys! {
     /// Enforce the permissions of users, and leave administration to super users. Needs
     /// `authenticationEnabled`.
     authorization_enabled: bool = "authorizationEnabled", false, Bool, "", Dynamic;
+    /// Slow the guessing of secret keys in every form of login, by the address of the socket. A
+    /// guesser then also delays that user's new connections from the same address.
+    strict_logins_enabled: bool = "strictLoginsEnabled", false, Bool, "", Restart;
     /// YAML file with users, secret keys and permissions, as for the sidecar; reloaded on change.
     users_file_path: String = "usersFilePath", String::new(), PATH, "", Restart;
     /// YAML file with the `accessKey` and `secretKey` of a super user of `clusterBrokers`, reloaded
@@ -156,8 +159,8 @@ keys! {
     /// Most connections of the process to PostgreSQL. Unless set, it grows with
     /// `objectPutsInFlight`, up to 10.
     postgres_connections: usize = "postgresConnections", 6, Number(3, 64), "", Restart;
-    /// Size of the table in PostgreSQL, with all its logs and dead rows, above which sends are
-    /// rejected. 0: no limit.
+    /// Size of the table in PostgreSQL, with all its logs and dead rows, above which the largest
+    /// topics refuse sends. All do a quarter beyond it. 0: no limit.
     postgres_bytes_max: u64 = "postgresBytesMax",
         0, ZeroOr(32 * MIB, LOG_BYTES_MAX), "bytes", Restart;
     /// Refuse to start on a PostgreSQL table without any log. Set it when the URL's host or pooler

@@ -108,6 +108,9 @@ keys! {
     authentication_enabled: bool = "authenticationEnabled", false, Bool, "", Restart;
     /// Enforce the permissions of users. Needs `authenticationEnabled`.
     authorization_enabled: bool = "authorizationEnabled", false, Bool, "", Dynamic;
+    /// Slow the guessing of secret keys in every form of login, by the address of the socket. A
+    /// guesser then also delays that user's new connections from the same address.
+    strict_logins_enabled: bool = "strictLoginsEnabled", false, Bool, "", Restart;
     /// YAML file with users, secret keys and permissions, reloaded on change.
     users_file_path: String = "usersFilePath", "".into(), PATH, "", Restart;
 
@@ -116,13 +119,16 @@ keys! {
     /// Public host names, separated by commas, under which local callers and browsers may make
     /// those calls while authentication is off.
     http_allowed_hosts: String = "httpAllowedHosts", "".into(), Any("host names"), "", Dynamic;
-    /// Number of connections that one user can keep open. The port accepts an eighth more, for
-    /// other users and for short calls such as acks, and closes the rest.
+    /// Maximum number of client connections, apart from spare ones. A further one displaces a
+    /// waiting HTTP call of the user with the most connections, or is closed.
     grpc_max_connections: i64 = "grpcMaxConnections", 10_000, ANY_COUNT, "", Restart;
+    /// Accept an eighth more connections, for other users and for short calls such as acks. This
+    /// always applies while `grpcMaxConnections` has its default.
+    grpc_spare_connections_enable: bool = "grpcSpareConnectionsEnable", false, Bool, "", Restart;
     /// Maximum number of concurrent TLS handshakes. More wait.
     tls_max_concurrent_handshakes: i64 = "tlsMaxConcurrentHandshakes", 256, ANY_COUNT, "", Restart;
-    /// Accept a load balancer's PROXY protocol header, version 1 or 2. Its client address is used
-    /// only for logs and the `bornHost` of messages.
+    /// Accept a load balancer's PROXY protocol header, version 1 or 2. Its client address serves
+    /// for logs, for `bornHost` and, without `strictLoginsEnabled`, to count wrong keys.
     proxy_protocol_enable: bool = "proxyProtocolEnable", true, Bool, "", Restart;
     /// Maximum number of concurrent calls per connection.
     grpc_max_concurrent_calls_per_connection: i64 =
