@@ -1,5 +1,6 @@
 //! Admin requests to one Waybill or Apache broker, over remoting.
 
+pub(crate) mod audit;
 mod each;
 
 use std::path::PathBuf;
@@ -17,7 +18,7 @@ use waybill_protocol::remoting::{Command, DEFAULT_MAX_FRAME, HostStatus, JsonBod
 
 use crate::address;
 use crate::credentials::{self, signed};
-use crate::failure::{Failure, Protocol};
+use crate::failure::{Cause, Failure, Protocol};
 use crate::profile::{self, Settings};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -187,7 +188,7 @@ impl Broker {
                 "is it running there? `waybill standalone` starts one; --broker names another",
             ),
         };
-        let answered = self.transport.call(address, request, limit).await;
+        let answered = audit::call(&self.transport, address, request, limit).await;
         answered.map_err(|error| failure(error).expecting(address, Protocol::Remoting))
     }
 
@@ -209,7 +210,13 @@ impl Broker {
 
     /// Reads the response to a request.
     pub(crate) fn read<T>(&self, request: &Request<T>, answer: Command) -> Result<T, Failure> {
-        request.read(answer).map_err(|error| self.failure(&error))
+        request.read(answer).map_err(|error| match error {
+            Error::Refused { code: response::TOPIC_NOT_EXIST, .. } => {
+                let topic = request.command().ext.get("topic").map(str::to_owned);
+                self.failure(&error).caused_by(Cause::UnknownName(topic))
+            }
+            _ => self.failure(&error),
+        })
     }
 
     /// Converts an error response to a failure.
@@ -222,11 +229,17 @@ impl Broker {
         let Error::Refused { code, .. } = *error else {
             return Failure::failed(format!("the broker's answer cannot be read: {error}"));
         };
-        let failure = Failure::failed(format!("the broker at {} refused: {error}", self.address));
+        let mut failure =
+            Failure::failed(format!("the broker at {} refused: {error}", self.address));
+        if code == response::NO_PERMISSION {
+            failure = failure.caused_by(Cause::Forbidden);
+        }
         match code {
-            response::TOPIC_NOT_EXIST => failure.absent().unknown_name().hint("waybill topic list"),
+            response::TOPIC_NOT_EXIST => {
+                failure.absent().caused_by(Cause::UnknownName(None)).hint("waybill topic list")
+            }
             response::SUBSCRIPTION_GROUP_NOT_EXIST => {
-                failure.absent().unknown_name().hint("waybill group list")
+                failure.absent().caused_by(Cause::UnknownName(None)).hint("waybill group list")
             }
             response::QUERY_NOT_FOUND => failure.absent(),
             response::REQUEST_CODE_NOT_SUPPORTED => {

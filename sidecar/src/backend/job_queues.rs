@@ -1,6 +1,7 @@
 //! Finds and creates the parts of a job queue on all brokers.
 
 use futures::future::join_all;
+use waybill_ops::access::remoting::Step;
 use waybill_protocol::internal::job_queue::{
     Definition, Parts, QueueRequest, is_queue_group, is_queue_topic,
 };
@@ -54,7 +55,8 @@ impl MessageService {
         name: &str,
         request: &QueueRequest,
     ) -> Result<Parts, BackendError> {
-        let answer = self.call(broker, name, request.command(), self.request_timeout()).await?;
+        let command = Step::Relayed.mark(request.command());
+        let answer = self.call(broker, name, command, self.request_timeout()).await?;
         match answer.code {
             response::SUCCESS => answer.json().map_err(unreadable),
             _ => Err(from_response(&answer, Subject::topic(name))),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use waybill_admin::jobs::{Brokers, Counted, Jobs, JobsError};
+use waybill_ops::access::remoting::Step;
 use waybill_protocol::internal::jobs::{Statuses, StatusesQuery};
 use waybill_protocol::remoting::codes::{own, response};
 use waybill_protocol::remoting::{Command, JsonBody as _};
@@ -119,7 +120,7 @@ impl Brokers for TopicBrokers<'_> {
     ) -> BoxFuture<'a, Result<Command, String>> {
         Box::pin(async move {
             self.check(name).map_err(|error| error.to_string())?;
-            let timeout = self.service.request_timeout();
+            let (request, timeout) = (Step::Relayed.mark(request), self.service.request_timeout());
             let answer = self.service.call(name, self.subject.topic, request, timeout).await;
             answer.map_err(|silent| silent.error.to_string())
         })

@@ -29,6 +29,8 @@ pub struct Record {
 pub enum Outcome<'a> {
     /// It succeeded.
     Ok,
+    /// It found nothing to change.
+    Unchanged,
     /// It was not permitted, for this reason.
     Refused(&'a str),
     /// It failed with this error, perhaps after a part.
@@ -46,11 +48,18 @@ impl Entry {
     }
 
     /// Writes the line.
-    pub fn end(mut self, outcome: Outcome<'_>) {
+    pub fn end(self, outcome: Outcome<'_>) {
+        self.end_as(false, outcome);
+    }
+
+    /// A step belongs to an action that has its line. Only its sender says so, and could hide an
+    /// action that way, so it is logged under a target of its own.
+    pub(super) fn end_as(mut self, is_step: bool, outcome: Outcome<'_>) {
         match outcome {
-            Outcome::Ok => self.write("ok", None),
-            Outcome::Refused(reason) => self.write("refused", Some(reason)),
-            Outcome::Failed(error) => self.write("failed", Some(error)),
+            Outcome::Ok => self.write(is_step, "ok", None),
+            Outcome::Unchanged => self.write(is_step, "unchanged", None),
+            Outcome::Refused(reason) => self.write(is_step, "refused", Some(reason)),
+            Outcome::Failed(error) => self.write(is_step, "failed", Some(error)),
         }
     }
 
@@ -59,31 +68,33 @@ impl Entry {
         self.0 = None;
     }
 
-    fn write(&mut self, outcome: &str, error: Option<&str>) {
+    fn write(&mut self, is_step: bool, outcome: &str, error: Option<&str>) {
         let Some(record) = self.0.take() else { return };
         let Record { user, from, via, action, group, topic, detail } = *record;
         let [user, group, topic] = [&user, &group, &topic].map(|it| it.as_deref().map(cut));
         let (detail, error) = (cut(&detail), error.map(cut));
         // A target must be a constant.
         macro_rules! log_to {
-            ($target:literal) => {
+            ($target:literal, $message:literal) => {
                 tracing::info!(
                     target: $target,
                     user = user, from, via, action, group, topic, outcome, error, detail,
-                    "administrative action"
+                    $message
                 )
             };
         }
-        match user {
-            Some(_) => log_to!("audit"),
-            None => log_to!("audit::anonymous"),
+        match (user, is_step) {
+            (Some(_), false) => log_to!("audit", "administrative action"),
+            (None, false) => log_to!("audit::anonymous", "administrative action"),
+            (Some(_), true) => log_to!("audit::step", "step of an action"),
+            (None, true) => log_to!("audit::anonymous::step", "step of an action"),
         }
     }
 }
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        self.write("unknown", None);
+        self.write(false, "unknown", None);
     }
 }
 

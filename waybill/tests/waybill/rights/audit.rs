@@ -57,3 +57,25 @@ async fn the_console_writes_one_line_without_the_body() {
         r#"user="team" from="127.0.0.1" via="console" action="message send" outcome="ok""#;
     assert!(line.contains(expected) && !line.contains("hidden"), "{line}");
 }
+
+#[tokio::test]
+async fn a_command_writes_one_line_for_many_changes_or_none() {
+    let rig = Guarded::start().await;
+    rig.send(&rig.ports[0], "root", "").await;
+    for (user, line, expected) in [
+        ("root", "queue create q", r#"outcome="ok""#),
+        ("root", "topic purge q", r#"topic="q" outcome="unchanged""#),
+        ("watcher", "topic purge t", r#"topic="t" outcome="refused""#),
+        ("root", "queue delete q", "command=queue delete"),
+        ("root", "queue delete q", r#"group="q" topic="q" outcome="failed""#),
+        ("root", "topic delete q", r#"topic="q" outcome="failed" error="there is no topic q""#),
+    ] {
+        let logged = lines(&rig.waybill).len();
+        rig.run(user, "topic delete q --dry-run");
+        rig.run(user, line);
+        let audit = lines(&rig.waybill).split_off(logged);
+        assert!(audit.len() == 1 && audit[0].contains(expected), "{line}: {audit:?}");
+    }
+    let log = rig.waybill.log();
+    assert!(log.lines().any(|it| it.contains("audit::step") && it.contains("%DLQ%q")), "{log}");
+}

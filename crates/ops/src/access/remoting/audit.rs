@@ -12,6 +12,58 @@ use super::signature;
 use crate::access::Access;
 use crate::access::audit::{Entry, Outcome, Record, excerpt};
 
+/// The field that names the command behind a request, such as `queue delete`.
+pub const COMMAND: &str = "command";
+/// The field of DESCRIBE_CLUSTER by which a command reports that it has ended before its first
+/// change. Its body is the error, if any. Older brokers answer it as a mere read.
+pub const UNSENT_ACTION: &str = "waybillUnsentAction";
+const STEP: &str = "waybillStep";
+
+/// A request whose action may have its audit line elsewhere.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// An earlier request of its command has the line. A failure corrects that with another.
+    Later,
+    /// Its command tries every broker for one job. Those that lack the job write no line.
+    Search,
+    /// The sidecar or console that sends it writes the line, with the real user and the outcome.
+    Relayed,
+}
+
+impl Step {
+    /// Marks a request, if it is administrative.
+    #[must_use]
+    pub fn mark(self, mut request: Command) -> Command {
+        if Effect::of(&request) == Effect::Action {
+            request.ext.set(STEP, self.name());
+        }
+        request
+    }
+
+    /// Returns whether a request with this mark and this response is a mere step.
+    #[must_use]
+    pub fn covers(self, answer: &Command) -> bool {
+        match self {
+            Self::Later => answer.code == response::SUCCESS,
+            Self::Search => answer.code == response::QUERY_NOT_FOUND,
+            Self::Relayed => true,
+        }
+    }
+
+    fn of(request: &Command) -> Option<Self> {
+        let name = request.ext.get(STEP)?;
+        [Self::Later, Self::Search, Self::Relayed].into_iter().find(|step| step.name() == name)
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Later => "later",
+            Self::Search => "search",
+            Self::Relayed => "relayed",
+        }
+    }
+}
+
 /// An administrative request in progress.
 pub struct AuditedRequest {
     entry: Entry,
@@ -19,6 +71,9 @@ pub struct AuditedRequest {
     is_stranger: bool,
     /// Whether it continues a selection of jobs, which takes a page for each message queue.
     is_later_page: bool,
+    step: Option<Step>,
+    /// The error that came with [`UNSENT_ACTION`].
+    unsent: Option<String>,
 }
 
 impl Access {
@@ -50,18 +105,23 @@ impl Access {
             self.users_for(user.as_deref().unwrap_or_default()).is_some_and(|users| {
                 !signature::readings(command).flatten().any(|it| users.authenticate(&it).is_ok())
             });
+        let unsent = (code == own::DESCRIBE_CLUSTER).then(|| excerpt(&command.body));
+        let action = match unsent {
+            Some(_) => "COMMAND",
+            None => request::name(code).or(own::name(code)).unwrap_or_default(),
+        };
         let entry = Entry::begin(Record {
             user,
             from: from.ip().to_canonical().to_string(),
             via: "remoting",
-            action: request::name(code).or(own::name(code)).unwrap_or_default().to_owned(),
+            action: action.to_owned(),
             group,
             topic: field("topic"),
             detail: detail(command),
         });
         let is_later_page = matches!(code, own::CANCEL_JOBS | own::RETRY_JOBS | own::CHANGE_JOBS)
             && body(command).is_some_and(|it: JobFilter| it.selection.from.is_some());
-        AuditedRequest { entry, is_stranger, is_later_page }
+        AuditedRequest { entry, is_stranger, is_later_page, step: Step::of(command), unsent }
     }
 }
 
@@ -70,20 +130,26 @@ impl AuditedRequest {
     pub fn end(self, answer: &Command) {
         let remark = answer.remark.as_deref().unwrap_or_default();
         let is_empty = || body(answer).is_some_and(|it: ChangedJobs| it.selected.jobs == 0);
-        match answer.code {
-            response::SUCCESS if self.is_later_page && is_empty() => self.entry.discard(),
-            response::SUCCESS => self.entry.end(Outcome::Ok),
-            response::NO_PERMISSION if self.is_stranger => self.entry.discard(),
-            response::NO_PERMISSION => self.entry.end(Outcome::Refused(remark)),
-            _ => self.entry.end(Outcome::Failed(remark)),
-        }
+        let outcome = match (answer.code, self.unsent.as_deref()) {
+            (response::SUCCESS, _) if self.is_later_page && is_empty() => {
+                return self.entry.discard();
+            }
+            (response::SUCCESS, None) => Outcome::Ok,
+            (response::SUCCESS, Some("")) => Outcome::Unchanged,
+            (response::SUCCESS, Some(error)) => Outcome::Failed(error),
+            (response::NO_PERMISSION, _) if self.is_stranger => return self.entry.discard(),
+            (response::NO_PERMISSION, _) => Outcome::Refused(remark),
+            _ => Outcome::Failed(remark),
+        };
+        let is_step = self.step.is_some_and(|step| step.covers(answer));
+        self.entry.end_as(is_step, outcome);
     }
 }
 
 fn detail(command: &Command) -> String {
     let is_shown = |name: &str| {
         !signature::FIELDS.contains(&name)
-            && !["topic", "consumerGroup", "password"].contains(&name)
+            && !["topic", "consumerGroup", "password", STEP, UNSENT_ACTION].contains(&name)
     };
     let fields = command.ext.iter().filter(|(name, _)| is_shown(name));
     let mut parts: Vec<_> =
@@ -93,6 +159,8 @@ fn detail(command: &Command) -> String {
         // These bodies have a secret key or a message.
         request::AUTH_CREATE_USER..=request::AUTH_DELETE_USER
         | request::CONSUME_MESSAGE_DIRECTLY => {}
+        // This one is the error.
+        own::DESCRIBE_CLUSTER => {}
         // A rejected value may be a URL with a password.
         request::UPDATE_BROKER_CONFIG => {
             parts.extend(

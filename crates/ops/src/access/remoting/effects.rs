@@ -9,7 +9,7 @@ use waybill_protocol::remoting::{
     CHANGED_BY, CLIENT_SLOTS, Command, FOR_SCALER, JsonBody, SLOT_EPOCH,
 };
 
-use super::{BODY_BYTES_MAX, TOOLS_GROUP};
+use super::{BODY_BYTES_MAX, TOOLS_GROUP, UNSENT_ACTION};
 
 /// What a request does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +41,7 @@ impl Effect {
             BATCH_CHANGE_MESSAGE_INVISIBLETIME if !has(CHANGED_BY) => Self::Work,
             // With these fields, a sidecar also reports on its clients.
             LIST_LEASES if [UPTIME_MS, SLOT_EPOCH, CLIENT_SLOTS].into_iter().any(has) => Self::Work,
+            DESCRIBE_CLUSTER if has(UNSENT_ACTION) => Self::Action,
             COUNT_MESSAGES if has(FOR_SCALER) => Self::Work,
             OPEN_JOB_QUEUE if matches!(body(request), Some(QueueRequest::Find(_))) => Self::Read,
             REDRIVE_DEAD_LETTERS | DISMISS_DEAD_LETTERS | PURGE_TOPIC

@@ -12,7 +12,7 @@ use waybill_protocol::deduplication::SENDER;
 use waybill_protocol::remoting::codes::{canonical, own, request};
 use waybill_protocol::remoting::{Command, Treatment};
 
-pub use self::audit::AuditedRequest;
+pub use self::audit::{AuditedRequest, COMMAND, Step, UNSENT_ACTION};
 pub use self::effects::Effect;
 pub use self::requests::{
     BODY_BYTES_MAX, Destination, HALF_TOPIC, RequestError, RequestPlan, TOOLS_GROUP,
