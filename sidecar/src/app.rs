@@ -259,7 +259,7 @@ impl App {
         let connections = incoming(
             listeners.grpc,
             self.tls.clone(),
-            limits(&started_with).shared_in(&CONNECTIONS),
+            limits(&started_with).shared_in(&CONNECTIONS, &started_with),
             self.serve_metrics,
             calls_stop.clone(),
             cut.clone(),

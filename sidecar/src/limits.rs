@@ -141,9 +141,20 @@ pub const REMOTING_CONNECTION_BYTES: usize = 48 * 1024;
 pub const TLS_BYTES: usize = 8 * 1024;
 /// The memory of a call in progress, apart from its body.
 pub const CALL_BYTES: usize = 9 * 1024;
-/// A body in progress exists as it arrived, parsed, and encoded for its broker.
-pub const BODY_COPIES: usize = 3;
-/// The longest wait of an HTTP call for memory.
+
+/// Returns the memory for parsing a body and encoding it for its broker, a frame at a time.
+#[must_use]
+pub fn copies_of(body_bytes: usize) -> usize {
+    2 * body_bytes.min(waybill_protocol::remoting::DEFAULT_MAX_FRAME)
+}
+
+/// The longest wait of a large request for each of its charges.
+pub const BODY_WAIT: Duration = Duration::from_secs(20);
+/// The first pause before a large request goes to a busy broker again. It then doubles.
+pub const BUSY_PAUSE_MIN: Duration = Duration::from_millis(50);
+/// The longest such pause.
+pub const BUSY_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The longest wait of an HTTP response for memory.
 pub const MEMORY_WAIT: Duration = Duration::from_secs(5);
 /// Waiting calls of one user. Those of all users must leave a broker's connection free for acks.
 pub const WAITS: usize = 22_000;

@@ -5,10 +5,18 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use waybill_ops::access::Origin;
-use waybill_ops::budget::{CONNECTIONS, ConnectionShare, Exhausted, MEMORY, Purpose};
+use waybill_ops::budget::{CONNECTIONS, Charge, ConnectionShare, Exhausted, MEMORY, Purpose};
+
+use crate::limits::HTTP2_CONNECTION_WINDOW;
+
+/// Unread bodies may fill the window of an HTTP/2 connection, which delays its other calls.
+const UNREAD_WAIT: Duration = Duration::from_secs(2);
 
 const OPEN: u8 = 0;
 const CLOSED_BY_PEER: u8 = 1;
@@ -23,7 +31,13 @@ pub struct Link {
     pub(crate) share: ConnectionShare,
     /// The memory of the connection while its requests are small.
     bytes: usize,
-    /// The logins, which count by the address of the socket, whatever a PROXY header claims.
+    /// Whether another connection waits for the end of this one.
+    pub(crate) is_displaced: AtomicBool,
+    /// Each request that waits with an unread body has a clone.
+    pub(crate) unread_bodies: Arc<()>,
+    /// The memory of the HTTP/2 window, while requests wait unread.
+    window: Mutex<Weak<Charge>>,
+    /// The logins, with the address of the socket, whatever a PROXY header claims.
     pub(crate) origin: Origin,
 }
 
@@ -57,9 +71,35 @@ impl Link {
         self.share.claim(&CONNECTIONS, user, purpose, self.bytes + buffer_bytes)
     }
 
+    /// Charges a large request over HTTP/2 before it is read, after a short wait if need be.
+    pub(crate) async fn charge_stream(
+        &self,
+        account: &str,
+        purpose: Purpose,
+        bytes: usize,
+    ) -> Result<Charge, Exhausted> {
+        if let Some(charge) = MEMORY.try_body(account, purpose, bytes) {
+            return Ok(charge);
+        }
+        let window = self.charge_window(account);
+        let patience = if window.is_some() { UNREAD_WAIT } else { Duration::ZERO };
+        MEMORY.await_body(account, purpose, bytes, patience).await
+    }
+
+    fn charge_window(&self, account: &str) -> Option<Arc<Charge>> {
+        let mut shared = self.window.lock();
+        let charge = shared.upgrade().or_else(|| {
+            let bytes = HTTP2_CONNECTION_WINDOW as usize;
+            MEMORY.try_payload(&format!("{account}/uploads"), bytes).map(Arc::new)
+        })?;
+        *shared = Arc::downgrade(&charge);
+        Some(charge)
+    }
+
     /// Returns whether the connection must close after its calls, because no user pays for it.
     pub(crate) fn is_surplus(&self) -> bool {
-        !self.share.is_granted() && (CONNECTIONS.is_short() || MEMORY.is_short())
+        let is_needed = || self.is_displaced.load(Ordering::Relaxed) || CONNECTIONS.is_short();
+        !self.share.is_granted() && (is_needed() || MEMORY.is_short())
     }
 
     /// Returns the current state.

@@ -8,14 +8,15 @@ use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
-use waybill_ops::budget::client_files;
+use waybill_ops::budget::{Budget, client_files};
 
 use crate::listen::canonical;
 
 /// Pause after a failed accept. Mostly file descriptors have run out, and retrying would spin.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The wait for any connection to end, so that a burst of short ones is served and not rejected.
-const BURST_WAIT: Duration = Duration::from_secs(1);
+/// A full port waits a second in these steps, so that a burst of short connections is served.
+const BURST_STEP: Duration = Duration::from_millis(100);
+const BURST_STEPS: usize = 10;
 
 /// The treatment of connections beyond the limit.
 #[derive(Clone, Copy)]
@@ -24,6 +25,8 @@ pub enum Overflow<'a> {
     Wait,
     /// Close them unless another connection ends soon, and report each peer to the function.
     Reject(&'a (dyn Fn(SocketAddr) + Sync)),
+    /// The same, but first end a wait of the largest account in this budget.
+    Displace(&'a Budget, &'a (dyn Fn(SocketAddr) + Sync)),
 }
 
 /// A connection that was just accepted.
@@ -51,7 +54,7 @@ pub async fn accept_loop(
     loop {
         let reserved = match overflow {
             Overflow::Wait => Arc::clone(&permits).acquire_owned().await.ok(),
-            Overflow::Reject(_) => None,
+            Overflow::Reject(_) | Overflow::Displace(..) => None,
         };
         let (socket, peer) = match listener.accept().await {
             Ok((socket, peer)) => (socket, canonical(peer)),
@@ -66,11 +69,7 @@ pub async fn accept_loop(
         let permit = match reserved {
             Some(permit) => Some(permit),
             None if !has_files => None,
-            None if is_full => Arc::clone(&permits).try_acquire_owned().ok(),
-            None => timeout(BURST_WAIT, Arc::clone(&permits).acquire_owned())
-                .await
-                .ok()
-                .and_then(Result::ok),
+            None => await_permit(&permits, overflow, is_full).await,
         };
         is_full = permit.is_none();
         if let Some(permit) = permit {
@@ -78,8 +77,32 @@ pub async fn accept_loop(
                 tracing::debug!(%peer, %error, "cannot set TCP_NODELAY");
             }
             on_connection(NewConnection { socket, peer, permit });
-        } else if let Overflow::Reject(report) = overflow {
+        } else if let Overflow::Reject(report) | Overflow::Displace(_, report) = overflow {
             report(peer);
         }
     }
+}
+
+/// A port that `was_full` for its last connection waits only if it has displaced another.
+async fn await_permit(
+    permits: &Arc<Semaphore>,
+    overflow: Overflow<'_>,
+    was_full: bool,
+) -> Option<OwnedSemaphorePermit> {
+    if let Ok(permit) = Arc::clone(permits).try_acquire_owned() {
+        return Some(permit);
+    }
+    let mut has_displaced = false;
+    for _step in 0..BURST_STEPS {
+        if let Overflow::Displace(budget, _) = overflow {
+            has_displaced = has_displaced || budget.displace_wait();
+        }
+        if was_full && !has_displaced {
+            break;
+        }
+        if let Ok(permit) = timeout(BURST_STEP, Arc::clone(permits).acquire_owned()).await {
+            return permit.ok();
+        }
+    }
+    None
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use waybill_ops::access::remoting::Step;
 use waybill_ops::budget::{MEMORY, Purpose, SMALL_BYTES};
 use waybill_protocol::internal::jobs::{SEEN, StatusesQuery};
 use waybill_protocol::job::{
@@ -92,7 +93,12 @@ impl MessageService {
         let mut request = Command::request(own::REPORT_JOBS).with_json(batch);
         request.ext.set("consumerGroup", group);
         request.ext.set("topic", topic);
-        let answer = self.call(broker, topic, request, self.request_timeout()).await?;
+        let (timeout, patience) = (self.request_timeout(), crate::limits::BODY_WAIT);
+        let answer = if request.body.len() > SMALL_BYTES {
+            Box::pin(self.call_with_large_body((broker, topic), request, timeout, patience)).await?
+        } else {
+            self.call(broker, topic, request, timeout).await?
+        };
         if answer.code != response::SUCCESS {
             return Err(from_response(&answer, subject));
         }
@@ -183,7 +189,7 @@ impl MessageService {
         job: &JobStatus,
     ) -> Result<(), BackendError> {
         let topic = job.topic.as_str();
-        let mut request = Command::request(own::CANCEL_MESSAGE);
+        let mut request = Step::Relayed.mark(Command::request(own::CANCEL_MESSAGE));
         request.ext.set("consumerGroup", group);
         request.ext.set("topic", topic);
         request.ext.set("messageId", &job.message_id);

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use waybill_net::remoting::{Transport, TransportError};
 use waybill_ops::{clock::Clock, config::Live};
 use waybill_protocol::internal::members::UPTIME_MS;
-use waybill_protocol::remoting::{Command, SubscriptionGroupConfig, TopicConfig};
+use waybill_protocol::remoting::{Command, SubscriptionGroupConfig, TopicConfig, codes::response};
 
 use super::broker_features::{BrokerFeatures, Feature};
 use super::error::BackendError;
@@ -144,6 +144,26 @@ impl MessageService {
         }
         self.inner.topics.suspect(topic);
         self.inner.routes.newer_topic(topic, used).await
+    }
+
+    /// Like [`Self::call`], but repeats a large request for the time `patience` while the broker is
+    /// busy. The broker cannot let it wait, because that would stop all users of the connection.
+    pub(super) async fn call_with_large_body(
+        &self,
+        (broker, topic): (&str, &str),
+        request: Command,
+        timeout: Duration,
+        patience: Duration,
+    ) -> Result<Command, NoResponse> {
+        let (end, mut pause) = (Instant::now() + patience, limits::BUSY_PAUSE_MIN);
+        loop {
+            let answer = self.call(broker, topic, request.clone(), timeout).await?;
+            if answer.code != response::SYSTEM_BUSY || Instant::now() + pause >= end {
+                return Ok(answer);
+            }
+            tokio::time::sleep(pause).await;
+            pause = (2 * pause).min(limits::BUSY_PAUSE_MAX);
+        }
     }
 
     /// Sends one request and returns the response, whatever its code.

@@ -74,16 +74,16 @@ impl Requests {
     /// # Errors
     /// There is no message, or as for [`Self::message`].
     pub async fn single<Q: Message + Default>(self) -> Result<Q, Status> {
-        self.single_if(|_| true).await
+        Ok(self.single_if(|_| std::future::ready(Ok::<(), Infallible>(()))).await?.0)
     }
 
     /// Like [`Self::single`], but asks `admit` about the size of a large message before reading it.
-    /// A rejected message is skipped, and returned empty.
-    pub(super) async fn single_if<Q: Message + Default>(
+    /// Also returns the answer. A rejected message is skipped, and returned empty.
+    pub(super) async fn single_if<Q: Message + Default, T, E, F: Future<Output = Result<T, E>>>(
         mut self,
-        mut admit: impl FnMut(usize) -> bool,
-    ) -> Result<Q, Status> {
-        let (mut first, mut admitted) = (None, SMALL_BYTES);
+        admit: impl Fn(usize) -> F,
+    ) -> Result<(Q, Result<Option<T>, Box<E>>), Status> {
+        let (mut first, mut admitted, mut permit) = (None, SMALL_BYTES, None);
         // Responding before the end would reset the stream.
         while let Some(frame) = self.body.frame().await {
             let frame = frame.map_err(|error| Status::from_error(error.into()))?;
@@ -95,15 +95,19 @@ impl Requests {
             while first.is_some() && self.decoder.message::<()>()?.is_some() {}
             if self.decoder.announced() > admitted {
                 admitted = self.decoder.announced();
-                if !admit(admitted) {
-                    drop(self.decoder);
-                    while let Some(Ok(_skipped)) = self.body.frame().await {}
-                    return Ok(Q::default());
+                match Box::pin(admit(admitted)).await.map_err(Box::new) {
+                    Ok(granted) => permit = Some(granted),
+                    Err(rejection) => {
+                        drop(self.decoder);
+                        while let Some(Ok(_skipped)) = self.body.frame().await {}
+                        return Ok((Q::default(), Err(rejection)));
+                    }
                 }
             }
         }
         self.decoder.finish()?;
-        first.ok_or_else(|| Status::internal("the call has no request message"))
+        let first = first.ok_or_else(|| Status::internal("the call has no request message"))?;
+        Ok((first, Ok(permit)))
     }
 }
 

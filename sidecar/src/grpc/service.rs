@@ -22,7 +22,7 @@ use super::rpc::{
 };
 use crate::grpc::call::{self, Reply, Requests};
 use crate::grpc::{PROTOCOL, errors};
-use crate::limits::BODY_COPIES;
+use crate::limits::{BODY_WAIT, copies_of};
 use crate::link::Link;
 use crate::messaging::{Caller, Messaging, Problem};
 use crate::serve::ResponseFuture;
@@ -38,6 +38,7 @@ struct Call {
     headers: HeaderMap,
     link: Arc<Link>,
     requests: Requests,
+    is_ack: bool,
 }
 
 /// The caller, or the reason why the call is rejected.
@@ -56,7 +57,9 @@ impl MessagingService {
             Ok(requests) => requests,
             Err(status) => return call::respond(|| async { Err(status) }),
         };
-        let call = Call { headers: head.headers, link: Arc::clone(link), requests };
+        let name = method(&head.uri);
+        let is_ack = name == "AckMessage";
+        let call = Call { headers: head.headers, link: Arc::clone(link), requests, is_ack };
         // A generic function could not promise that the future of `$answer` is `Send`.
         macro_rules! unary {
             ($method:literal, $admit:ident, $answer:path) => {
@@ -83,7 +86,7 @@ impl MessagingService {
                 })
             };
         }
-        match method(&head.uri) {
+        match name {
             "SendMessage" => unary!("SendMessage", send_message::answer),
             "AckMessage" => unary!("AckMessage", ack_message::answer),
             "ReceiveMessage" => call::respond(|| self.receive(call)),
@@ -131,34 +134,55 @@ impl MessagingService {
     async fn read<Q: Message + Default>(
         &self,
         call: Call,
-    ) -> Result<(Authenticated, Q, Option<Charge>), tonic::Status> {
-        let Call { headers, link, requests } = call;
-        let mut memory = Ok(None);
-        let admit = |bytes| {
-            memory = self.charge_request(&headers, &link, bytes).map(Some).map_err(Box::new);
-            memory.is_ok()
+    ) -> Result<(Authenticated, Q, Option<Box<[Charge; 2]>>), tonic::Status> {
+        let Call { headers, link, requests, is_ack } = call;
+        let (arriving, working) = match is_ack {
+            true => (Purpose::LeaseUpload, Purpose::LeasePayload),
+            false => (Purpose::Upload, Purpose::Payload),
         };
-        let request = requests.single_if(admit).await?;
+        let admit = |bytes| self.charge_request(&headers, &link, arriving, bytes);
+        let (request, memory) = requests.single_if(admit).await?;
         Ok(match memory {
-            Ok(memory) => (GrpcCaller::admit(&headers, link, &self.context), request, memory),
+            Ok(None) => (GrpcCaller::admit(&headers, link, &self.context), request, None),
+            Ok(Some(upload)) => {
+                match Box::pin(self.charge_copies(&headers, link, working, upload)).await {
+                    Ok((caller, memory)) => (Ok(caller), request, Some(memory)),
+                    Err(problem) => (Err(problem), request, None),
+                }
+            }
             Err(problem) => (Err(*problem), request, None),
         })
     }
 
-    /// A large request cannot wait: it would fill the window that it shares with admitted ones.
-    fn charge_request(
+    /// Authenticates a large request that has arrived, and waits for the memory to work on it.
+    async fn charge_copies(
+        &self,
+        headers: &HeaderMap,
+        link: Arc<Link>,
+        purpose: Purpose,
+        upload: Charge,
+    ) -> Result<(GrpcCaller, Box<[Charge; 2]>), Problem> {
+        let caller = GrpcCaller::admit(headers, link, &self.context)?;
+        let account = caller.identity.access_key().unwrap_or(PROTOCOL);
+        let copies =
+            MEMORY.await_body(account, purpose, copies_of(upload.amount()), BODY_WAIT).await?;
+        Ok((caller, Box::new([upload, copies])))
+    }
+
+    /// Charges a large request before it is read.
+    async fn charge_request(
         &self,
         headers: &HeaderMap,
         link: &Arc<Link>,
+        purpose: Purpose,
         bytes: usize,
     ) -> Result<Charge, Problem> {
-        let bytes = bytes.saturating_mul(BODY_COPIES);
         if let Some(charge) = MEMORY.charge_if_idle(bytes) {
             return Ok(charge);
         }
         let caller = GrpcCaller::admit(headers, Arc::clone(link), &self.context)?;
         let account = caller.identity.access_key().unwrap_or(PROTOCOL);
-        Ok(MEMORY.charge(account, Purpose::Payload, bytes)?)
+        Ok(link.charge_stream(account, purpose, bytes).await?)
     }
 
     /// Admits a call and checks its request.

@@ -24,13 +24,13 @@ const ENCODING_FACTOR: usize = 4;
 const CONTAINERS_MAX: usize = 4 * limits::ACK_ENTRIES;
 const VALUES_MAX: usize = 32 * limits::ACK_ENTRIES;
 
-/// Returns the body, with the charge for a large one.
+/// Returns the body, with the charges for a large one.
 pub(super) async fn read(
     core: &Messaging,
     payer: Payer<'_>,
     headers: &HeaderMap,
     mut body: Incoming,
-) -> Result<(Bytes, Option<Charge>), Failure> {
+) -> Result<(Bytes, Vec<Charge>), Failure> {
     if headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
         let text = "Content-Encoding is not supported; send the request uncompressed";
         return Err(Failure::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "BAD_REQUEST", text));
@@ -43,9 +43,9 @@ pub(super) async fn read(
     if announced > max {
         return Err(too_long());
     }
-    let end = Instant::now() + limits::HTTP_BODY_TIMEOUT;
+    let mut end = Instant::now() + limits::HTTP_BODY_TIMEOUT;
     let mut all = Vec::new();
-    let mut memory: Option<Charge> = None;
+    let mut memory = Vec::new();
     let mut charged = SMALL_BYTES;
     while !body.is_end_stream() {
         let deadline = end.min(Instant::now() + limits::HTTP_READ_TIMEOUT);
@@ -60,18 +60,27 @@ pub(super) async fn read(
             return Err(too_long());
         }
         if all.is_empty() && chunk.len() <= SMALL_BYTES && body.is_end_stream() {
-            return Ok((chunk, None));
+            return Ok((chunk, memory));
         }
         // A silent peer reserves nothing. But bodies that were charged bit by bit would all stop
         // halfway, so a body that has begun gets its announced length.
         let length = all.len() + chunk.len();
         if length > charged {
-            charged = if announced >= length { announced } else { (2 * length).min(max) };
-            let is_first = memory.take().is_none();
-            memory = Some(Box::pin(payer.charge_request(charged, is_first)).await?);
+            // An ack of unknown length must not fail halfway.
+            let least = if payer.is_about_leases() { RESULT_BYTES_MAX + SMALL_BYTES } else { 0 };
+            charged =
+                if announced >= length { announced } else { (2 * length).max(least).min(max) };
+            let more = charged - memory.iter().map(Charge::amount).sum::<usize>();
+            let began = Instant::now();
+            let charge = Box::pin(payer.charge_upload(more, memory.is_empty())).await?;
+            memory.push(charge);
+            end += began.elapsed();
             all.reserve_exact(charged - all.len());
         }
         all.extend_from_slice(&chunk);
+    }
+    if !memory.is_empty() {
+        memory.push(Box::pin(payer.charge_copies(all.len())).await?);
     }
     Ok((all.into(), memory))
 }

@@ -25,6 +25,7 @@ mod routes;
 mod send;
 mod sessions;
 mod sse;
+mod waits;
 pub mod wire;
 
 use std::sync::Arc;
@@ -38,6 +39,7 @@ use self::errors::{Failure, Reply};
 use self::message_ids::MessageIds;
 pub use self::new_job::NewJob;
 use self::routes::{Operation, Target};
+use self::waits::displaceable;
 use self::wire::{Ack, Extend, Nack};
 use crate::link::Link;
 use crate::messaging::Messaging;
@@ -88,8 +90,13 @@ impl Adapter {
         } else {
             guard::authenticate(core, &head.headers, link)?
         };
-        let payer =
-            memory::Payer { identity: &identity, topic: target.topic, link, version: head.version };
+        let payer = memory::Payer {
+            identity: &identity,
+            topic: target.topic,
+            link,
+            version: head.version,
+            operation,
+        };
         let (body, _memory) = body::read(core, payer, &head.headers, body).await?;
         let owned = Call { core, link, identity, head: &head, target, body };
         let call = &owned;
@@ -102,17 +109,24 @@ impl Adapter {
             Operation::SendBatch => Box::pin(send::list(call, &self.ids)).await,
             Operation::SendRaw => Box::pin(send::raw(call, &self.ids)).await,
             Operation::Receive => {
-                let wait = receive::begin(call)?;
+                let wait = displaceable(call, link, receive::begin(call)?);
                 drop(owned);
                 drop(head);
                 wait.await
             }
-            Operation::Read => Box::pin(memory::read(call, || read::read(call))).await,
+            Operation::Read => {
+                displaceable(call, link, Box::pin(memory::read(call, || read::read(call)))).await
+            }
             Operation::Ack => Box::pin(leases::answer::<Ack>(call)).await,
             Operation::Nack => Box::pin(leases::answer::<Nack>(call)).await,
             Operation::Extend => Box::pin(leases::answer::<Extend>(call)).await,
-            Operation::Status => Box::pin(memory::read(call, || jobs::status(call))).await,
-            Operation::Statuses => Box::pin(memory::read(call, || job_sets::statuses(call))).await,
+            Operation::Status => {
+                displaceable(call, link, Box::pin(memory::read(call, || jobs::status(call)))).await
+            }
+            Operation::Statuses => {
+                displaceable(call, link, Box::pin(memory::read(call, || job_sets::statuses(call))))
+                    .await
+            }
             Operation::Events => Box::pin(job_events::follow(call)).await,
             Operation::List => Box::pin(memory::read(call, || job_sets::list(call))).await,
             Operation::Counts => Box::pin(job_sets::counts(call)).await,

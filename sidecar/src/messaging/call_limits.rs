@@ -28,7 +28,7 @@ impl Caller {
 
     /// Admits a send. The adapter has charged large bodies before it read them.
     pub(crate) fn admit_bodies(&self, bytes: usize) -> Result<Charge, Problem> {
-        self.admit_short(Purpose::Call, CALL_BYTES + bytes.min(SMALL_BYTES))
+        self.admit_short(Purpose::Call, CALL_BYTES + 2 * bytes.min(SMALL_BYTES))
     }
 
     /// Admits a call that keeps or ends leases, whatever else fills the budget.

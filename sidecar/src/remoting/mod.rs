@@ -90,7 +90,7 @@ impl RemotingPort {
         if let Ok(address) = listener.local_addr() {
             tracing::info!(%address, "serving remoting clients");
         }
-        let limits = limits.shared_in(&REMOTING_CONNECTIONS);
+        let limits = limits.shared_in(&REMOTING_CONNECTIONS, &self.core.config.get());
         let (port, tasks) = (Arc::new(self), TaskTracker::new());
         let detector = Arc::new(tls.into_detector(limits.handshakes));
         let reject = |peer: SocketAddr| tracing::debug!(%peer, "too many remoting connections");

@@ -19,7 +19,7 @@ use waybill_net::{
     listen::canonical,
     tls::{Stream, TlsDetector, first_byte},
 };
-use waybill_ops::budget::Budget;
+use waybill_ops::budget::{Budget, CONNECTIONS};
 
 use super::{
     io::{ClientIo, PREFACE},
@@ -27,6 +27,7 @@ use super::{
     slot::ConnectionSlot,
     tls::Tls,
 };
+use crate::config::Config;
 
 /// Capacity of the queue of admitted connections for the gRPC server.
 const READY: usize = 64;
@@ -46,8 +47,12 @@ pub struct Limits {
 
 impl Limits {
     /// Makes `connections` the share of one user, and returns the limits of the whole port.
-    pub(crate) fn shared_in(self, budget: &Budget) -> Self {
-        Self { connections: budget.allow_connections(self.connections), ..self }
+    pub(crate) fn shared_in(self, budget: &Budget, config: &Config) -> Self {
+        // A limit that somebody has chosen may protect something that the sidecar cannot see.
+        let has_spares = config.grpc_spare_connections_enable
+            || config.grpc_max_connections == Config::default().grpc_max_connections;
+        let most = budget.allow_connections(self.connections);
+        Self { connections: if has_spares { most } else { most.min(self.connections) }, ..self }
     }
 }
 
@@ -118,7 +123,8 @@ async fn accept_clients(listener: TcpListener, admission: Arc<Admission>) {
             }
         });
     };
-    accept_loop(&listener, admission.limits.connections, Overflow::Reject(&reject), spawn).await;
+    let overflow = Overflow::Displace(&CONNECTIONS, &reject);
+    accept_loop(&listener, admission.limits.connections, overflow, spawn).await;
 }
 
 impl Admission {

@@ -13,7 +13,7 @@ import pytest
 import remoting
 from harness import LIMIT_S
 from harness.waiting import until
-from teams import MIB, SECRET, Teams, at_once, read_response
+from teams import MIB, SECRET, Teams, at_once, login, read_response
 
 Stack = contextlib.ExitStack
 PULL_MESSAGE = 11
@@ -32,9 +32,11 @@ def await_calm(teams: Teams) -> None:
 
 
 @pytest.mark.parametrize("is_standalone", SHAPES)
-def test_waits(stack: Stack, folder: Path, is_standalone: bool) -> None:
+@pytest.mark.parametrize("spares", ["false", "true"])
+def test_waits(stack: Stack, folder: Path, is_standalone: bool, spares: str) -> None:
     """Waits fill the limit on connections, which is above the soft limit on files."""
-    teams = Teams(stack, folder, 128, is_standalone, grpcMaxConnections=160)
+    limits = {"grpcMaxConnections": 160, "grpcSpareConnectionsEnable": spares}
+    teams = Teams(stack, folder, 128, is_standalone, **limits)
     job = teams.call("a", "topics/a/messages", {"body": "x"})["messageId"]
     (own,) = teams.call("a", "topics/a/groups/a/receive", {"invisibleMs": 600_000})["messages"]
     path = f"topics/a/groups/a/jobs/{job}?waitMs=600000"
@@ -42,6 +44,11 @@ def test_waits(stack: Stack, folder: Path, is_standalone: bool) -> None:
         waits = [teams.begin(path) for _ in range(200)]
         rejected = 'resource="connections",account="a"'
         until("a is named", lambda: teams.metric(REJECTIONS, rejected) >= 35)
+        if spares == "false":
+            for _ in range(3):
+                teams.connect(teams.address)
+            teams.call("b", "topics/b/groups/b/counts")
+            assert teams.metric("waybill_sidecar_connections ", "") <= 160
     teams.call("a", f"leases/{own['receiptHandle']}/ack", {})
     statuses = [read_response(it)[0] for it in waits]
     assert set(statuses) == {200, 429} and statuses.count(200) >= 150
@@ -67,7 +74,9 @@ def test_receives(stack: Stack, folder: Path, is_standalone: bool) -> None:
     with teams.second_team():
         calls = [receive(group) for group in range(groups)]
         delivered = "rocketmq_messages_out", 'topic="a"'
-        until("all have popped", lambda: teams.metric(*delivered) >= groups * jobs)
+        # With one budget for both servers, the pops beyond the share may wait at the broker.
+        pops = 7 if is_standalone else groups
+        until("they have popped", lambda: teams.metric(*delivered) >= pops * jobs)
     answered = select.select(calls, [], [], 0)[0]
     group = min(reversed(range(groups)), key=lambda it: calls[it] in answered)
     waiting = calls.pop(group)
@@ -99,6 +108,34 @@ def test_http_sends(stack: Stack, folder: Path, is_standalone: bool) -> None:
     await_calm(teams)
 
 
+def test_a_request_of_half_the_budget(stack: Stack, folder: Path) -> None:
+    """The budgets of sidecar and broker are too small for all its copies."""
+    teams = Teams(stack, folder, 32, backendRequestTimeoutMillis=60_000)
+    messages = [{"body": "x" * (3 * MIB)}] * 3
+    results = teams.call("a", "topics/a/messages/batch", {"messages": messages})["results"]
+    assert ["messageId" in it for it in results] == [True] * 3, results
+
+
+@SOAK
+def test_results_pass_unfinished_sends(stack: Stack, folder: Path) -> None:
+    """Slow sends fill their user's share and wait. That user's jobs can still end."""
+    teams = Teams(stack, folder, 32, backendRequestTimeoutMillis=60_000)
+    teams.call("a", "topics/a/messages", {"body": "x"})
+    (own,) = teams.call("a", "topics/a/groups/a/receive", {"invisibleMs": 600_000})["messages"]
+    head = f"POST /v1/topics/a/messages/raw HTTP/1.1\r\nAuthorization: {login('a')}\r\n"
+    sends, start = [teams.connect(teams.address) for _ in range(18)], b"x" * 20_000
+    for send in sends:
+        send.sendall(f"{head}Content-Length: {MIB}\r\n\r\n".encode() + start)
+    until("the budget fills", lambda: teams.metric(USED, "memory") > 12 * MIB)
+    teams.call("a", f"leases/{own['receiptHandle']}/ack", {"result": "r" * MIB})
+
+    def finish(number: int) -> int:
+        sends[number].sendall(b"x" * (MIB - len(start)))
+        return read_response(sends[number])[0]
+
+    assert set(at_once(len(sends), finish)) == {200}
+
+
 def http2_frame(kind: int, flags: int, stream: int, payload: bytes = b"") -> bytes:
     return len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
 
@@ -120,12 +157,12 @@ def test_grpc_sends(stack: Stack, folder: Path) -> None:
     start = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + http2_frame(4, 0, 0)
     start += http2_frame(1, 4, 1, block.encode()) + http2_frame(0, 0, 1, (3 * MIB).to_bytes(5))
     with teams.second_team():
-        for _ in range(20):
+        for _ in range(40):
             teams.connect(teams.address).sendall(start)
         until("a is named", lambda: teams.metric(REJECTIONS, 'memory",account="a"'))
     connection, answer = teams.connect(teams.address), b""
     # Larger than the others, since the second team has freed a little.
-    connection.sendall(start[:-5] + (9 * MIB).to_bytes(5) + http2_frame(0, 1, 1))
+    connection.sendall(start[:-5] + (12 * MIB).to_bytes(5) + http2_frame(0, 1, 1))
     too_many_requests = b"\x08\x94\xcf\x02"
     while too_many_requests not in answer:
         assert (more := connection.recv(999)), answer

@@ -114,12 +114,18 @@ impl LargeFrame {
     /// Charges the body of a request.
     pub(super) async fn charge(&self, account: &str) -> Result<Charge, Exhausted> {
         let patience = match &self.head {
-            // A wait would stop all users on a sidecar's connection.
+            // A wait would stop all users on a sidecar's connection, so the sidecar repeats it.
             head if head.is_from_waybill() => Duration::ZERO,
             head if head.is_oneway() => ONEWAY_PATIENCE,
             _ => PATIENCE,
         };
-        MEMORY.await_payload(account, COPIES * self.body_bytes, patience).await
+        let purpose = match canonical(self.head.code) {
+            own::REPORT_JOBS
+            | request::BATCH_ACK_MESSAGE
+            | request::BATCH_CHANGE_MESSAGE_INVISIBLETIME => Purpose::LeasePayload,
+            _ => Purpose::Payload,
+        };
+        MEMORY.await_body(account, purpose, COPIES * self.body_bytes, patience).await
     }
 
     /// Reads the body that begins in `buffer`, or without a charge skips it.

@@ -5,6 +5,7 @@
 
 mod connection;
 mod container;
+mod displacement;
 mod metrics;
 mod rule;
 #[cfg(test)]
@@ -22,6 +23,8 @@ use tokio::time::{Instant, timeout_at};
 
 pub use self::connection::ConnectionShare;
 pub use self::container::{client_files, limit_process};
+pub use self::displacement::DisplaceableWait;
+use self::displacement::Waits;
 pub(crate) use self::metrics::BudgetMetrics;
 use self::metrics::Rejections;
 pub use self::rule::Purpose;
@@ -44,7 +47,7 @@ pub const SMALL_BYTES: usize = 16 * 1024;
 const UNLIMITED: usize = usize::MAX / 4;
 /// The most that is charged to no account.
 const UNNAMED_MAX: usize = 16 << 20;
-/// Only the end of a payload wakes a waiting charge, which finds other changes at this interval.
+/// Only the end of a body wakes a waiting charge, which finds other changes at this interval.
 const RECHECK: Duration = Duration::from_millis(100);
 
 /// An amount of one resource.
@@ -63,6 +66,7 @@ struct Table {
     accounts: BTreeMap<Arc<str>, Usage>,
     all: Usage,
     rejections: Rejections,
+    waits: Waits,
 }
 
 /// A part of a budget, until it is dropped.
@@ -139,7 +143,18 @@ impl Budget {
     /// Charges a payload, unless it would have to wait. That counts as no rejection.
     #[inline]
     pub fn try_payload(&'static self, account: &str, bytes: usize) -> Option<Charge> {
-        self.charge_if_idle(bytes).or_else(|| self.attempt(account, Purpose::Payload, bytes).ok())
+        self.try_body(account, Purpose::Payload, bytes)
+    }
+
+    /// Like [`Self::try_payload`], for any purpose.
+    #[inline]
+    pub fn try_body(
+        &'static self,
+        account: &str,
+        purpose: Purpose,
+        bytes: usize,
+    ) -> Option<Charge> {
+        self.charge_if_idle(bytes).or_else(|| self.attempt(account, purpose, bytes).ok())
     }
 
     /// Returns whether an account may begin a payload whose size is not known yet.
@@ -161,13 +176,27 @@ impl Budget {
         bytes: usize,
         patience: Duration,
     ) -> Result<Charge, Exhausted> {
+        self.await_body(account, Purpose::Payload, bytes, patience).await
+    }
+
+    /// Like [`Self::await_payload`], for any purpose of a body. The caller may have an upload.
+    ///
+    /// # Errors
+    /// It has not fitted within `patience`.
+    pub async fn await_body(
+        &'static self,
+        account: &str,
+        purpose: Purpose,
+        bytes: usize,
+        patience: Duration,
+    ) -> Result<Charge, Exhausted> {
         if let Some(charge) = self.charge_if_idle(bytes) {
             return Ok(charge);
         }
         let end = Instant::now() + patience;
         loop {
             let (freed, now) = (self.freed.notified(), Instant::now());
-            match self.attempt(account, Purpose::Payload, bytes) {
+            match self.attempt(account, purpose, bytes) {
                 Err(Exhausted { verdict: Verdict::Wait, .. }) if now < end => {}
                 result => return result.inspect_err(|_| self.report(account)),
             }
@@ -182,11 +211,12 @@ impl Budget {
     }
 
     fn balance(&self, table: &Table, account: &str, purpose: Purpose) -> Balance {
+        let mut all = table.all;
         Balance {
             capacity: self.capacity.load(Relaxed),
             used: self.used.load(Relaxed),
             own: *table.accounts.get(account).copied().unwrap_or_default().of(purpose),
-            has_payloads: table.all.payloads > 0,
+            all: *all.of(purpose),
         }
     }
 
@@ -197,7 +227,9 @@ impl Budget {
         amount: usize,
     ) -> Result<Charge, Exhausted> {
         let mut table = self.table.lock();
-        match self.balance(&table, account, purpose).judge(purpose, amount) {
+        let balance = self.balance(&table, account, purpose);
+        let amount = balance.reduce(purpose, amount);
+        match balance.judge(purpose, amount) {
             Verdict::Admit => Ok(self.book(&mut table, account, purpose, amount)),
             verdict => Err(Exhausted { resource: self.resource, verdict }),
         }
@@ -223,12 +255,12 @@ impl Budget {
         *table.all.of(purpose) -= amount;
         if let Some(usage) = table.accounts.get_mut(account) {
             *usage.of(purpose) -= amount;
-            if usage.total() == 0 {
+            if *usage == Usage::default() {
                 table.accounts.remove(account);
             }
         }
         drop(table);
-        if purpose == Purpose::Payload {
+        if purpose.is_body() {
             self.freed.notify_waiters();
         }
     }

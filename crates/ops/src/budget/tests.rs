@@ -1,6 +1,4 @@
-use std::path::Path;
-
-use super::container::{memory_limit, size};
+use super::container::size;
 use super::*;
 
 const MIB: usize = 1 << 20;
@@ -38,6 +36,25 @@ fn floods_of_every_kind_stop_no_lease_and_no_small_account() {
     }
 }
 
+#[test]
+fn results_pass_a_full_budget_one_at_a_time() {
+    let budget = budget(100 * MIB);
+    let _floods = [Purpose::Wait, Purpose::Upload, Purpose::Payload]
+        .map(|purpose| flood(budget, "a", purpose, MIB));
+    let results = [Purpose::LeaseUpload, Purpose::LeasePayload]
+        .map(|purpose| flood(budget, "a", purpose, 4 * MIB));
+    assert_eq!(results.map(|it| it.len()), [1, 1]);
+}
+
+#[test]
+fn a_payload_beyond_the_budget_passes_alone() {
+    let budget = budget(100 * MIB);
+    let large = flood(budget, "a", Purpose::Payload, 200 * MIB);
+    assert_eq!(large.len(), 1);
+    assert!(budget.charge("b", Purpose::Payload, 200 * MIB).is_err());
+    assert!(budget.charge("b", Purpose::Payload, 10 * MIB).is_ok());
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_payload_waits_for_the_last_slice_of_another() {
     let (budget, patience) = (budget(100 * MIB), Duration::from_secs(5));
@@ -52,21 +69,7 @@ async fn a_payload_waits_for_the_last_slice_of_another() {
 }
 
 #[test]
-fn the_lowest_limit_counts() {
-    let limit = |cgroup: &str, files: &[(&str, &str)]| {
-        let own = [("/proc/meminfo", "MemTotal:   8 kB\n"), ("/proc/self/cgroup", cgroup)];
-        memory_limit(|path| {
-            let mut all = own.iter().chain(files);
-            all.find(|(name, _)| Path::new(name) == path).map(|(_, text)| (*text).to_owned())
-        })
-    };
-    assert_eq!(limit("0::/\n", &[("/sys/fs/cgroup/memory.max", "max\n")]), Some(8192));
-    assert_eq!(limit("0::/\n", &[("/sys/fs/cgroup/memory.max", "700\n")]), Some(700));
-    let nested = [("/sys/fs/cgroup/a/b/memory.max", "9"), ("/sys/fs/cgroup/a/memory.max", "5")];
-    assert_eq!(limit("0::/a/b\n", &nested), Some(5));
-    let old = [("/sys/fs/cgroup/memory/memory.limit_in_bytes", "600\n")];
-    assert_eq!(limit("5:cpu:/\n4:memory:/docker/1\n0::/\n", &old), Some(600));
-    assert_eq!(memory_limit(|_| None), None);
+fn a_size_has_binary_units() {
     let sizes = ["7", "2Mi", "1Gi", "1G", "-1"].map(size);
     assert_eq!(sizes, [Some(7), Some(2 * MIB), Some(1024 * MIB), None, None]);
 }

@@ -9,6 +9,7 @@ pub(crate) mod transactions;
 use std::collections::HashSet;
 
 use bytes::Bytes;
+use waybill_ops::budget::SMALL_BYTES;
 use waybill_protocol::deduplication::UNCHECKED;
 use waybill_protocol::internal::job_queue::HAS_OTHER_BROKERS;
 use waybill_protocol::{
@@ -144,8 +145,12 @@ impl MessageService {
         mut command: Command,
     ) -> Result<Result<SendResult, BackendError>, NoResponse> {
         command.ext.set_number(QUEUE_ID, queue.queue_id);
-        let answer =
-            self.call(&queue.broker_name, &request.topic, command, request.timeout).await?;
+        let (broker, topic, timeout) = (&*queue.broker_name, &*request.topic, request.timeout);
+        let answer = if command.body.len() > SMALL_BYTES {
+            Box::pin(self.call_with_large_body((broker, topic), command, timeout, timeout)).await?
+        } else {
+            self.call(broker, topic, command, timeout).await?
+        };
         Ok(read_answer(&answer, queue, request))
     }
 }
