@@ -4,6 +4,7 @@ import json
 import os
 import re
 import subprocess
+import time
 import urllib.request
 
 import postgres
@@ -114,6 +115,9 @@ def logins(site: Site) -> str:
     broker, cluster, url = site.broker(**SMALL), site.cluster, site.store.url
     with_password = url.replace("@", f":{cluster.password}@")
     broker.expect_rejection(64, "has a password", objectStoreUrl=with_password)
+    began = time.monotonic()
+    broker.expect_rejection(64, "password missing", objectStoreCredentialsPath="")
+    expect(time.monotonic() - began < 15, "a rejected start waits out the pauses between logins")
     broker.expect_rejection(64, "create the database", objectStoreUrl=f"{url}&dbname=absent")
     broker.expect_rejection(64, "turn on ssl", objectStoreUrl=f"{url}&sslmode=require")
     cluster.enable_tls()

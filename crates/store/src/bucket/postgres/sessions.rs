@@ -70,8 +70,11 @@ impl Sessions {
                     state.lent += 1;
                     return Ok((session, Loan(self)));
                 }
+                // A rejection stands for its pause, or each queued call would wait out another.
+                let is_rejected = matches!(state.login_error, Some(ObjectError::Rejected(_)))
+                    && state.login_ended_at.elapsed() < state.pause;
                 if let Some(error) = &state.login_error
-                    && state.login_ended_at > began
+                    && (is_rejected || state.login_ended_at > began)
                     && state.lent == 0
                 {
                     return Err(error.clone());

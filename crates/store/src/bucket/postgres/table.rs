@@ -19,6 +19,14 @@ use super::statements::{Call, column, create_table, first_column};
 use crate::bucket::interface::{ObjectError, StrayClaim};
 
 const VACUUM_PAUSE: Duration = Duration::from_secs(1);
+/// The most vacuums of a new table, and the pause between them.
+const FIRST_VACUUMS: u32 = 20;
+const FIRST_VACUUM_PAUSE: Duration = Duration::from_millis(50);
+
+/// Returns a row for each index of the table `$1` that has no map of free space.
+const UNMAPPED: &str = "
+SELECT 1 FROM pg_class t JOIN pg_index ON indrelid IN (t.oid, t.reltoastrelid)
+WHERE t.oid = $1::regclass AND pg_relation_size(indexrelid, 'fsm') = 0";
 
 /// Looks along the path `$1`, or else the connection's. Returns one row.
 const FIND: &str = "
@@ -291,9 +299,15 @@ async fn find(session: &mut Session, path: Option<&str>) -> Result<Vec<Row>, Obj
 async fn create(session: &mut Session, name: &str) -> Result<(), ObjectError> {
     // Vacuum keeps maps of free space, whose files it could not create on a full disk. Those of
     // the indexes appear at the second vacuum after a removal, with a transaction in between.
-    let vacuum = vacuum_of(name);
-    for text in [&create_table(name), &vacuum, "SELECT txid_current()", &vacuum] {
-        session.execute(text).await?;
+    // Any statement that runs meanwhile can hold a vacuum back.
+    session.execute(&create_table(name)).await?;
+    for _ in 0..FIRST_VACUUMS {
+        session.execute(&vacuum_of(name)).await?;
+        if session.ask(UNMAPPED, &[(&name, Type::TEXT)]).await?.is_empty() {
+            break;
+        }
+        session.execute("SELECT txid_current()").await?;
+        tokio::time::sleep(FIRST_VACUUM_PAUSE).await;
     }
     Ok(())
 }
