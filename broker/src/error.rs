@@ -3,6 +3,7 @@
 use waybill_ops::config::Invalid;
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::internal::turns::GAVE_WAY;
+use waybill_protocol::internal::unfinished::TOPIC_FULL;
 use waybill_protocol::remoting::codes::{own_response, response};
 use waybill_protocol::remoting::{Command, ENDS_TURN, SLOT_EPOCH};
 use waybill_schedule::Shortfall;
@@ -88,6 +89,9 @@ pub enum BrokerError {
     /// Sends are rejected for another reason than a full disk. Messages can still be consumed.
     #[error("{0}; sends then resume automatically")]
     SendsSuspended(String),
+    /// The same for one topic, which has reached a bound or its share of the space.
+    #[error("{0}; sends then resume automatically")]
+    TopicFull(String),
     /// The store rejects writes until the broker has reopened it. Retry.
     #[error("the store is not available, retry: {0}")]
     Unavailable(String),
@@ -129,6 +133,7 @@ impl BrokerError {
             Self::PollingFull(_) => response::POLLING_FULL,
             Self::DiskFull(_)
             | Self::SendsSuspended(_)
+            | Self::TopicFull(_)
             | Self::Unavailable(_)
             | Self::PeerUnavailable(_)
             | Self::Stopping => response::SERVICE_NOT_AVAILABLE,
@@ -144,6 +149,8 @@ impl BrokerError {
             response.ext.set_number(SLOT_EPOCH, *epoch);
         } else if let Self::JobDropped { stored_ms, .. } = self {
             response.ext.set_number(waybill_protocol::internal::DROPPED_STORED_AT, *stored_ms);
+        } else if let Self::TopicFull(_) = self {
+            response.ext.set(TOPIC_FULL, "true");
         } else if let Self::Blocked(reason, shortfall) = self {
             reason.add_to(&mut response);
             match shortfall {

@@ -192,6 +192,7 @@ impl Metrics {
         let reason = match error {
             BrokerError::DiskFull(_)
             | BrokerError::SendsSuspended(_)
+            | BrokerError::TopicFull(_)
             | BrokerError::LiteTopicQuota(_) => no_space,
             BrokerError::NoPermission(_) => forbidden,
             BrokerError::TopicNotFound(_) => no_topic,

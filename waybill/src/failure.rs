@@ -69,6 +69,17 @@ impl FailureKind {
     }
 }
 
+/// A refusal that some commands treat in their own way.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// This topic or group does not exist. `None` stands for the command's own.
+    UnknownName(Option<String>),
+    /// The user lacks a permission.
+    Forbidden,
+    /// The topic does not accept this type of message.
+    TypeConflict,
+}
+
 /// Why a command failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
@@ -76,22 +87,15 @@ pub(crate) struct Failure {
     message: String,
     hint: Option<String>,
     /// The address and expected protocol, if a wrong port could be the cause.
-    expected_server: Option<(String, Protocol)>,
+    expected_server: Option<Box<(String, Protocol)>>,
     is_absence: bool,
-    is_unknown_name: bool,
+    cause: Option<Cause>,
 }
 
 impl Failure {
     pub(crate) fn new(kind: FailureKind, message: impl Into<String>) -> Self {
         let message = without_error_numbers(&message.into());
-        Self {
-            kind,
-            message,
-            hint: None,
-            expected_server: None,
-            is_absence: false,
-            is_unknown_name: false,
-        }
+        Self { kind, message, hint: None, expected_server: None, is_absence: false, cause: None }
     }
 
     pub(crate) fn failed(message: impl Into<String>) -> Self {
@@ -128,15 +132,18 @@ impl Failure {
         self.is_absence
     }
 
-    /// Marks that the topic or group in the message does not exist.
-    pub(crate) fn unknown_name(self) -> Self {
-        Self { is_unknown_name: true, ..self }
+    pub(crate) fn caused_by(self, cause: Cause) -> Self {
+        Self { cause: Some(cause), ..self }
     }
 
-    /// Returns whether this very topic or group is missing, and not its dead-letter topic.
-    pub(crate) fn lacks(&self, name: &str) -> bool {
-        let mut words = self.message.split(|c: char| !c.is_alphanumeric() && !"%|_-".contains(c));
-        self.is_unknown_name && words.any(|word| word == name)
+    pub(crate) fn is(&self, cause: &Cause) -> bool {
+        self.cause.as_ref() == Some(cause)
+    }
+
+    /// Returns whether the command's topic or group is missing, and not its dead-letter topic.
+    pub(crate) fn lacks(&self, own: &str) -> bool {
+        let Some(Cause::UnknownName(name)) = &self.cause else { return false };
+        name.as_deref().is_none_or(|name| name == own)
     }
 
     /// Puts the work that was done before the failure in front of its message.
@@ -153,13 +160,13 @@ impl Failure {
     /// Records the protocol expected at `address`, if the server was unavailable.
     pub(crate) fn expecting(mut self, address: &str, protocol: Protocol) -> Self {
         if self.kind == FailureKind::Unavailable {
-            self.expected_server = Some((address.to_owned(), protocol));
+            self.expected_server = Some(Box::new((address.to_owned(), protocol)));
         }
         self
     }
 
     pub(crate) fn expected_server(&self) -> Option<(&str, Protocol)> {
-        self.expected_server.as_ref().map(|(address, protocol)| (address.as_str(), *protocol))
+        self.expected_server.as_deref().map(|(address, protocol)| (address.as_str(), *protocol))
     }
 
     /// Prints the failure to standard error and returns the exit code.

@@ -1,6 +1,7 @@
 //! Errors of broker requests, and their mapping from remoting response codes.
 
 use waybill_net::remoting::TransportError;
+use waybill_protocol::internal::unfinished::TOPIC_FULL;
 use waybill_protocol::remoting::{Command, codes::response};
 
 use super::types::LeaseRef;
@@ -52,6 +53,9 @@ pub enum BackendError {
     /// answer.
     #[error("broker is not available: {0}")]
     Unavailable(String),
+    /// The topic has reached a bound, or its share of the space. Nothing was stored.
+    #[error("{0}")]
+    TopicFull(String),
     /// The parent has as many lite topics as it may.
     #[error("{0}")]
     LiteTopicQuota(String),
@@ -88,6 +92,7 @@ impl BackendError {
             Self::Busy(_)
                 | Self::Timeout
                 | Self::Unavailable(_)
+                | Self::TopicFull(_)
                 | Self::Other { code: response::SYSTEM_ERROR, .. }
         )
     }
@@ -118,7 +123,11 @@ impl<'a> Subject<'a> {
 
 /// Converts a failed response to an error.
 pub(crate) fn from_response(answer: &Command, subject: Subject<'_>) -> BackendError {
-    from_code(answer.code, answer.remark.as_deref().unwrap_or_default(), subject)
+    let remark = answer.remark.as_deref().unwrap_or_default();
+    if answer.ext.get(TOPIC_FULL).is_some() {
+        return BackendError::TopicFull(remark.to_owned());
+    }
+    from_code(answer.code, remark, subject)
 }
 
 /// Converts the code of a failed batch entry to an error. Entries carry no remark.

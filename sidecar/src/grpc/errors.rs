@@ -151,7 +151,9 @@ fn backend_code(error: &BackendError) -> Code {
         BackendError::LiteSubscriptionQuota(_) => Code::LiteSubscriptionQuotaExceeded,
         BackendError::MessageNotFound(_) => Code::NotFound,
         BackendError::IllegalFilter(_) => Code::IllegalFilterExpression,
-        BackendError::Unavailable(_) | BackendError::Other { .. } => Code::InternalServerError,
+        BackendError::Unavailable(_) | BackendError::TopicFull(_) | BackendError::Other { .. } => {
+            Code::InternalServerError
+        }
     }
 }
 

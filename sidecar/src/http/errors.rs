@@ -25,6 +25,7 @@ pub(super) type Reply = Result<Response<Body>, Failure>;
 pub(super) struct Failure {
     status: StatusCode,
     code: &'static str,
+    reason: Option<&'static str>,
     message: String,
     allowed_method: Option<Box<str>>,
     retry_after_seconds: Option<u32>,
@@ -33,7 +34,14 @@ pub(super) struct Failure {
 impl Failure {
     pub(super) fn new(status: StatusCode, code: &'static str, message: impl AsRef<str>) -> Self {
         let message = message.as_ref().chars().take(MESSAGE_CHARS_MAX).collect();
-        Self { status, code, message, allowed_method: None, retry_after_seconds: None }
+        Self {
+            status,
+            code,
+            reason: None,
+            message,
+            allowed_method: None,
+            retry_after_seconds: None,
+        }
     }
 
     pub(super) fn invalid(message: impl AsRef<str>) -> Self {
@@ -78,7 +86,8 @@ impl Failure {
 
     pub(super) fn into_detail(self) -> ErrorDetail {
         let retryable = self.is_retryable();
-        ErrorDetail { code: self.code.to_owned(), message: self.message, retryable }
+        let reason = self.reason.map(str::to_owned);
+        ErrorDetail { code: self.code.to_owned(), reason, message: self.message, retryable }
     }
 
     fn is_retryable(&self) -> bool {
@@ -117,7 +126,10 @@ impl From<Problem> for Failure {
             }
             _ => "",
         };
-        Self::new(status_of(&problem), problem.code().as_str_name(), format!("{problem}{advice}"))
+        let is_full = matches!(problem, Problem::Backend(BackendError::TopicFull(_)));
+        let code = problem.code().as_str_name();
+        let failure = Self::new(status_of(&problem), code, format!("{problem}{advice}"));
+        Self { reason: is_full.then_some("QUEUE_FULL"), ..failure }
     }
 }
 

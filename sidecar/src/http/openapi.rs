@@ -24,7 +24,7 @@ const FAILURES: [(&str, &str); 13] = [
     ("429", "There are too many calls. Retry."),
     ("500", "The server has failed."),
     ("501", "The calls are turned off, or the broker lacks this one."),
-    ("503", "A broker is not available. Retry."),
+    ("503", "A broker is not available, or the queue is full. Retry."),
     ("504", "A broker has not answered in time. The call may have taken effect."),
 ];
 

@@ -33,13 +33,15 @@ def test_the_flood_pays(cluster: Cluster, settings: dict[str, int], reason: str)
     other.send("runs")
     (running,) = other.receive(invisibleMs=600_000)
     waiting: list[str] = []
-    errors: list[str] = []
+    errors: list[dict[str, str]] = []
     while len(errors) < 10:
-        errors += [it["error"]["message"] for it in flood.send_list([LARGE]) if "error" in it]
+        errors += [it["error"] for it in flood.send_list([LARGE]) if "error" in it]
         waiting.append(f"job-{len(waiting)}")
         other.send(waiting[-1])
         assert len(waiting) < 150, "the flood is never refused"
-    assert all(reason in error for error in errors), errors
+    for error in errors:
+        assert (error["code"], error["reason"]) == ("INTERNAL_SERVER_ERROR", "QUEUE_FULL")
+        assert reason in error["message"] and "not available" not in error["message"]
     flood.send("child", properties={"waybill-depth": "1"})
 
     other.report("ack", running, result="done")
@@ -58,7 +60,12 @@ def test_options(cluster: Cluster) -> None:
     assert put(sidecar, "q")["settings"]["maxUnfinishedBytes"] == 2e9
     for kind, name in (("topic", "t"), ("queue", "q")):
         for status in (200, 503):
-            sidecar.call(f"topics/{name}/messages", {"body": "job"}, status)
+            answer = sidecar.call(f"topics/{name}/messages", {"body": "job"}, status)
+        assert answer["error"]["reason"] == "QUEUE_FULL" and answer["error"]["retryable"]
+        if kind == "queue":
+            for more in ({"messageId": "id", "once": True}, {"delayMs": 60_000}):
+                answer = sidecar.call("topics/q/messages", {"body": "job", **more}, 503)
+                assert answer["error"]["reason"] == "QUEUE_FULL"
         command(broker, f"{kind} update {name} --max-unfinished default")
         sidecar.call(f"topics/{name}/messages", {"body": "job"})
     assert "queue update" in refusal(broker, "topic update q --max-unfinished 1")

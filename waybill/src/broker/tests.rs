@@ -100,7 +100,10 @@ async fn failures_name_the_error_and_the_broker() {
         scripted(|_| Ok(Command::response(response::TOPIC_NOT_EXIST, "no such topic")));
     let failure = collect(&broker).await.expect_err("refused");
     let wanted = Failure::failed("the broker at broker:1 refused: TOPIC_NOT_EXIST: no such topic");
-    assert_eq!(failure, wanted.absent().unknown_name().hint("waybill topic list"));
+    assert_eq!(
+        failure,
+        wanted.absent().caused_by(Cause::UnknownName(None)).hint("waybill topic list")
+    );
 
     let (broker, _) =
         scripted(|_| Ok(Command::response(response::SUCCESS, "").with_body("{no json")));

@@ -6,7 +6,7 @@ use clap::parser::ValueSource;
 
 use super::Arguments;
 use crate::client::Client;
-use crate::failure::{Failure, Protocol};
+use crate::failure::{Cause, Failure, Protocol};
 use crate::{commands, profile};
 
 /// Does nothing unless the command sends or receives jobs. The profile must have been selected.
@@ -25,10 +25,12 @@ pub(crate) async fn open_queue(arguments: &Arguments) -> Result<(), Failure> {
     opened.map_err(|error| Failure::from(error).expecting(endpoint, Protocol::Grpc))
 }
 
-/// Rewords a missing topic or group for the other commands, which create no job queue.
+/// Rewords failures for `--queue`. Only commands that create no job queue can miss one.
 pub(crate) fn explain(arguments: &Arguments, failure: Failure) -> Failure {
     let Some(queue) = &arguments.queue else { return failure };
     match leaf(arguments) {
+        // The usual hint is another type of topic, which a job queue cannot have.
+        _ if failure.is(&Cause::TypeConflict) => Failure::failed(failure.message()),
         Some(("send" | "receive" | "work", _)) => failure,
         _ if failure.lacks(queue) => commands::queue::missing(queue),
         // A status is the same for a missing job and a missing topic.

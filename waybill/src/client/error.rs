@@ -3,7 +3,7 @@
 use waybill_protocol::grpc::v2;
 use waybill_protocol::job::results;
 
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 
 /// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,17 +93,13 @@ impl From<CallError> for Failure {
         match &error {
             CallError::Refused { code, message } => {
                 let mut failure = Self::failed(format!("{label}: {message}"));
-                if error.is(v2::Code::TopicNotFound) || error.is(v2::Code::ConsumerGroupNotFound) {
-                    failure = failure.unknown_name();
-                }
-                // The message has the remedy, and another type of topic would be none.
-                if error.is(v2::Code::MessagePropertyConflictWithType)
-                    && message.contains("this job queue")
-                {
-                    return failure;
-                }
                 if error.is(v2::Code::TopicNotFound) && message.contains(results::PREFIX) {
                     return failure.hint("waybill group update <GROUP> --results on");
+                }
+                if error.is(v2::Code::TopicNotFound) || error.is(v2::Code::ConsumerGroupNotFound) {
+                    failure = failure.caused_by(Cause::UnknownName(None));
+                } else if error.is(v2::Code::MessagePropertyConflictWithType) {
+                    failure = failure.caused_by(Cause::TypeConflict);
                 }
                 match v2::Code::try_from(*code).ok().and_then(remedy) {
                     Some(remedy) => failure.hint(remedy),
@@ -186,7 +182,7 @@ mod tests {
         assert_eq!(
             failure,
             Failure::failed("TOPIC_NOT_FOUND: said")
-                .unknown_name()
+                .caused_by(Cause::UnknownName(None))
                 .hint("waybill topic create <TOPIC>")
         );
     }
@@ -195,7 +191,6 @@ mod tests {
     fn a_missing_result_topic_comes_with_its_group() {
         let message = "topic %RESULT%g does not exist".to_owned();
         let wanted = Failure::failed(format!("TOPIC_NOT_FOUND: {message}"))
-            .unknown_name()
             .hint("waybill group update <GROUP> --results on");
         assert_eq!(Failure::from(CallError::Refused { code: 40402, message }), wanted);
     }

@@ -24,7 +24,7 @@ use super::consent::Consent;
 use super::deduplication::{self, DedupArgs};
 use super::retention::{self, Retention, Unfinished};
 use crate::broker::{Address, Broker};
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::names;
 use crate::output::{self, Format};
 
@@ -50,7 +50,7 @@ Examples:
   waybill topic create reports --unique on --type priority --queues 3 --default-priority 1
   waybill topic create renders --unfinished keep")]
     Create(CreateArgs),
-    /// Change the settings that the options name
+    /// Change settings; omitted options keep their value
     #[command(after_help = "\
 Examples:
   waybill topic update orders --queues 32
@@ -361,7 +361,7 @@ pub(super) async fn brokers_with<'a>(
 fn missing(name: &str) -> Failure {
     Failure::failed(format!("there is no topic {name}"))
         .absent()
-        .unknown_name()
+        .caused_by(Cause::UnknownName(Some(name.to_owned())))
         .hint("waybill topic list")
 }
 

@@ -7,6 +7,9 @@ use crate::group_settings::{Absent, Kind, Setting};
 /// The property of a job that a running job has sent: 1, plus the depth of that job.
 pub const DEPTH: &str = "waybill-depth";
 
+/// Ext field of a refused send: its topic has reached a bound, or its share of the space.
+pub const TOPIC_FULL: &str = "topicFull";
+
 /// The bound on the number of jobs.
 pub const MAX_JOBS: Setting = Setting {
     meaning: "Unfinished jobs on one broker at which sends are refused; 0 for no bound; by default \

@@ -96,7 +96,7 @@ fn to_change_error(error: BackendError) -> ChangeError {
         | BackendError::GroupNotFound(_) => ChangeError::Gone,
         BackendError::Busy(_) => ChangeError::Busy,
         BackendError::Timeout => ChangeError::Timeout,
-        BackendError::Unavailable(_) => ChangeError::Unavailable,
+        BackendError::Unavailable(_) | BackendError::TopicFull(_) => ChangeError::Unavailable,
         BackendError::NoPermission(_)
         | BackendError::NotSupported
         | BackendError::UnknownBroker(_) => ChangeError::Refused,

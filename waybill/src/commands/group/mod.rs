@@ -25,7 +25,7 @@ use self::settings::{Overrides, SettingArgs};
 pub(crate) use self::work_limit::WorkLimit;
 use super::ListArgs;
 use crate::broker::{Address, Broker};
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::monitor::{Member, Members};
 use crate::names;
 use crate::output::{self, Format};
@@ -53,7 +53,7 @@ Examples:
   waybill group create reports --slots 1
   waybill group create reports --renew off --consume-timeout-minutes 60")]
     Create(CreateArgs),
-    /// Change the settings that the options name
+    /// Change settings; omitted options keep their value
     #[command(after_help = "\
 Examples:
   waybill group update billing --retry-max-times 5 --retry-delays 10s,1m,5m
@@ -126,8 +126,8 @@ pub(crate) struct GroupArgs {
     /// each wait doubles (1s..10m) or grows by another factor (1s..10m:3); default is 10s to 2h
     #[arg(long, value_name = "DELAYS|default", value_parser = retry::parse)]
     retry_delays: Option<GroupRetryPolicy>,
-    /// The length of a push consumer's lease if renewal is off; otherwise --job-timeout limits
-    /// the work. Takes 1m to 24h, or a number of minutes; 15m for a new group
+    /// The length of a push consumer's lease if renewal is off; with renewal, --job-timeout applies
+    /// instead. Takes 1m to 24h, or a number of minutes; 15m for a new group
     #[arg(long, visible_alias = "consume-timeout", value_name = "DURATION")]
     #[arg(allow_negative_numbers = true, value_parser = consume_timeout)]
     consume_timeout_minutes: Option<i32>,
@@ -303,7 +303,7 @@ pub(super) async fn brokers_with<'a>(
 fn missing(name: &str) -> Failure {
     Failure::failed(format!("there is no group {name}"))
         .absent()
-        .unknown_name()
+        .caused_by(Cause::UnknownName(Some(name.to_owned())))
         .hint("waybill group list")
 }
 

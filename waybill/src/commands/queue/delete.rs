@@ -9,8 +9,7 @@ use waybill_protocol::names::{dlq_topic, retry_topic_of_group};
 use super::{DeleteArgs, find_all, is_absent, missing, show, warn_of_peers};
 use crate::broker::Broker;
 use crate::commands::consent::on_brokers;
-use crate::credentials;
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::output::{self, Format};
 
 pub(super) async fn run(args: &DeleteArgs, format: Format) -> Result<(), Failure> {
@@ -55,7 +54,7 @@ pub(super) async fn run(args: &DeleteArgs, format: Format) -> Result<(), Failure
 
 /// All steps need the same right, so a broker refuses the first.
 fn is_forbidden(failure: &Failure) -> bool {
-    credentials::advice(failure.message()).is_some()
+    failure.is(&Cause::Forbidden)
 }
 
 /// The group goes last, so that a repeated command still finds the queue.

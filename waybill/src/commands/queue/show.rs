@@ -1,4 +1,4 @@
-//! `waybill queue list` and `describe`.
+//! `waybill queue list`, and the counts of a job queue over all brokers.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,8 @@ use waybill_protocol::internal::jobs::JobCounts;
 use waybill_protocol::remoting::SubscriptionGroupConfig;
 use waybill_protocol::remoting::codes::response;
 
-use super::{NameArgs, find, missing, setting_rows};
 use crate::broker::{Address, Broker};
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::output::{self, Format};
 
 /// A job queue as it is printed, with the fields that it has over HTTP.
@@ -30,14 +29,14 @@ impl Queue {
 }
 
 #[derive(Serialize)]
-struct CountedQueue {
+pub(super) struct CountedQueue {
     #[serde(flatten)]
     queue: Queue,
-    counts: JobCounts,
+    pub(super) counts: JobCounts,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    approximate: bool,
+    pub(super) approximate: bool,
     #[serde(skip)]
-    group: SubscriptionGroupConfig,
+    pub(super) group: SubscriptionGroupConfig,
 }
 
 /// Returns one broker's counts, and whether they are estimates. Half a queue has no jobs.
@@ -47,13 +46,16 @@ pub(super) async fn count(broker: &Broker, name: &str) -> Result<(JobCounts, boo
     Ok(page.map(|page| (page.counts, page.approximate)).unwrap_or_default())
 }
 
-async fn counted(broker: &Broker, group: SubscriptionGroupConfig) -> Result<CountedQueue, Failure> {
+pub(super) async fn counted(
+    broker: &Broker,
+    group: SubscriptionGroupConfig,
+) -> Result<CountedQueue, Failure> {
     let (counts, approximate) = count(broker, &group.group_name).await?;
     Ok(CountedQueue { queue: Queue::of(&group), counts, approximate, group })
 }
 
 /// Adds up the brokers' parts of each queue, and sorts the queues by name.
-fn join(parts: impl Iterator<Item = CountedQueue>) -> Vec<CountedQueue> {
+pub(super) fn join(parts: impl Iterator<Item = CountedQueue>) -> Vec<CountedQueue> {
     let mut by_name = BTreeMap::<String, CountedQueue>::new();
     for part in parts {
         let name = &part.queue.name;
@@ -80,7 +82,7 @@ pub(super) async fn list(address: &Address, format: Format) -> Result<(), Failur
         for group in all.into_iter().filter(|group| is_queue_group(&group.attributes)) {
             match counted(broker, group).await {
                 // The user has the group, but may not read its topic.
-                Err(failure) if failure.message().contains(" may not ") => {}
+                Err(failure) if failure.is(&Cause::Forbidden) => {}
                 queue => queues.push(queue?),
             }
         }
@@ -102,35 +104,4 @@ pub(super) async fn list(address: &Address, format: Format) -> Result<(), Failur
     let heading = ["QUEUE", "SCHEDULED", "WAITING", "RUNNING", "RETRYING", "FAILED", "STATE"];
     output::print(format, &queues, |queues| output::table(heading, queues.iter().map(row)))?;
     results.outcome
-}
-
-pub(super) async fn describe(args: &NameArgs, format: Format) -> Result<(), Failure> {
-    let name = &args.name;
-    let of_broker = async |broker: &Broker| -> Result<CountedQueue, Failure> {
-        counted(broker, find(broker, name).await?.group.ok_or_else(|| missing(name))?).await
-    };
-    let results = args.address.each(of_broker).await?;
-    for queue in join(results.found.into_iter().map(|(_, queue)| queue)) {
-        output::print(format, &queue, details)?;
-    }
-    results.outcome
-}
-
-fn details(CountedQueue { queue, counts, approximate, group }: &CountedQueue) -> String {
-    let JobCounts { scheduled, waiting, running, retrying, succeeded, failed, cancelled, expired } =
-        counts;
-    let about = if *approximate { "about " } else { "" };
-    let mut lines = vec![
-        format!("job queue {}{}", queue.name, if queue.paused { ", paused" } else { "" }),
-        format!(
-            "unfinished: {scheduled} scheduled, {waiting} waiting, {running} running, \
-                 {retrying} retrying"
-        ),
-        format!(
-            "ended: {about}{succeeded} succeeded, {failed} failed, {cancelled} cancelled, \
-                 {expired} expired"
-        ),
-    ];
-    lines.extend(setting_rows(group).iter().map(|(label, value)| format!("{label}: {value}")));
-    lines.join("\n  ")
 }
