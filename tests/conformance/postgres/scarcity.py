@@ -135,6 +135,29 @@ def table_limit(site: Site) -> str:
     return f"{size} MiB"
 
 
+def largest_first(site: Site) -> str:
+    """At the table's limit the flood is refused, and a small topic only a quarter beyond it."""
+    broker = start(site, postgresBytesMax=64 * MIB)
+    site.admin.create_topic("small")
+
+    def refusal(topic: str, body: bytes = b"job") -> str:
+        header = remoting.send_header(topic, "id")
+        return request(broker, remoting.SEND_MESSAGE_V2, header, body).remark or ""
+
+    for number in range(100):
+        site.admin.send("jobs", str(number), BODY)
+    # The server's statistics lag, so a faster flood would overrun so small a limit.
+    wait_for("the flood stops", 300, lambda: "topic jobs is" in refusal("jobs", BODY), every=0.25)
+    for _ in range(20):
+        refusal("jobs", BODY)
+        expect("postgresBytesMax" not in refusal("small"), "the small topic is refused")
+        time.sleep(0.25)
+    site.sql(f"""INSERT INTO waybill_objects
+        SELECT 'other/' || n, repeat('x', {MIB})::bytea FROM generate_series(1, 40) n""")
+    wait_for("all sends stop", LIMIT_S, lambda: "the table has" in refusal("small"), every=0.25)
+    return ""
+
+
 def full_disk(site: Site) -> str:
     """Without any limit, a backlog fills the table's disk. Acks go on, and a limit cures it."""
     (disk := site.cluster.folder / "disk").mkdir()

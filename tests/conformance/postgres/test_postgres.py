@@ -45,6 +45,7 @@ SOAK: dict[str, Check] = {
     "login-storm": scarcity.login_storm,
     "full-disk": scarcity.full_disk,
     "table-limit": scarcity.table_limit,
+    "largest-first": scarcity.largest_first,
     "few-connections": scarcity.few_connections,
     "forgetful-proxy": scarcity.forgetful_proxy,
     "wrong-standbys": hosted.wrong_standbys,

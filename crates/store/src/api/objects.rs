@@ -66,6 +66,13 @@ impl Store {
         self.link().map(|link| link.stats())
     }
 
+    /// Returns the space for new messages while a database's table exceeds its limit.
+    #[inline]
+    #[must_use]
+    pub fn table_bytes_left(&self) -> Option<u64> {
+        self.link()?.progress().bytes_left
+    }
+
     /// Returns the reason if the object store has kept sends from being confirmed for `patience`.
     #[must_use]
     pub fn object_outage(&self, patience: Duration) -> Option<String> {

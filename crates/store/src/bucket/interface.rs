@@ -37,8 +37,8 @@ pub trait Objects: Debug + Send + Sync {
         None
     }
 
-    /// Measures whether the store is larger than it may be, if it has a limit.
-    fn exceeds_limit(&self) -> Option<ObjectFuture<'_, bool>> {
+    /// Measures a store that has a limit. Beyond that, yields the bytes that are left for messages.
+    fn bytes_left(&self) -> Option<ObjectFuture<'_, Option<u64>>> {
         None
     }
 

@@ -126,7 +126,7 @@ impl Link {
     /// Returns true while new messages are rejected, because the object store has no room.
     pub(crate) fn is_full(&self) -> bool {
         let progress = self.progress();
-        progress.full || progress.over_limit
+        progress.full || progress.bytes_left == Some(0)
     }
 
     /// Returns the reason if chunks have waited or been slow for `patience`, or checkpoints lag.
@@ -166,7 +166,7 @@ impl RemoteLog for Link {
         let is_large = matches!(kind, Admit::Append | Admit::End(_));
         if is_large && progress.full {
             Err(self.client.puts_rejected())
-        } else if kind == Admit::Append && progress.over_limit {
+        } else if kind == Admit::Append && progress.bytes_left == Some(0) {
             Err(StoreError::PutsRejected(OVER_LIMIT.into()))
         } else if progress.stalled_for() > self.options.stall_limit {
             Err(self.client.unavailable())

@@ -29,8 +29,8 @@ pub(crate) struct EpochProgress {
     pub(crate) checks: Checks,
     /// True while the reserve is spent, because the object store had no room.
     pub(crate) full: bool,
-    /// True while the object store is larger than it may be.
-    pub(crate) over_limit: bool,
+    /// The space for new messages while the object store exceeds its limit.
+    pub(crate) bytes_left: Option<u64>,
     pub(crate) fenced: bool,
     /// True once the owner has ended the epoch itself.
     pub(crate) sealed: bool,

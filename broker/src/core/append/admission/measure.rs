@@ -22,6 +22,8 @@ use waybill_store::{Keyspace, ParkedMessage, QueueKey, StoreError};
 const PAGE: usize = 256;
 /// So many reads need no pause, which keeps small bounds exact.
 const FREE_READS: u64 = 1_024;
+/// The size of a whole queue is estimated from about this many of its messages.
+const SAMPLES: u64 = 64;
 
 /// The occasion of a measurement. Its value is the pause for each read, in microseconds.
 #[derive(Debug, Clone, Copy)]
@@ -90,7 +92,7 @@ impl Appender {
         let unfinished =
             queued.unfinished.plus(delayed.scaled_to(parked.saturating_sub(cancelled)));
         let ended_bytes = queued.ended_bytes + scans.failed.map_or(0, |scan| scan.found);
-        meter.tally.lock().adopt(Measurement { unfinished, ended_bytes }, seen);
+        meter.tally.lock().adopt(Measurement { unfinished, ended_bytes, ..queued }, seen);
         Ok(())
     }
 }
@@ -126,8 +128,23 @@ impl Scanner<'_> {
             }
             all.unfinished = all.unfinished.plus(unfinished);
             all.ended_bytes += pinned.saturating_sub(unfinished.bytes);
+            if self.state.store.table_bytes_left().is_some() {
+                all.stored_bytes += self.estimate_bytes(key, min..end).await?;
+            }
         }
         Ok(all)
+    }
+
+    async fn estimate_bytes(
+        &mut self,
+        key: QueueKey,
+        offsets: Range<u64>,
+    ) -> Result<u64, StoreError> {
+        let (count, mut sample) = (offsets.end.saturating_sub(offsets.start), Usage::default());
+        for offset in offsets.step_by((count / SAMPLES + 1) as usize) {
+            sample = sample.plus(self.sum(key, offset..offset + 1, |_| true).await?);
+        }
+        Ok(sample.scaled_to(count).bytes)
     }
 
     async fn of_group(
@@ -156,7 +173,7 @@ impl Scanner<'_> {
         let passed = self.sum(key, first..next, is_wanted).await?;
         let waiting = passed.scaled_to(in_lanes.min(passed.jobs));
         let unfinished = open.plus(unread).plus(waiting);
-        Ok(Measurement { unfinished, ended_bytes: passed.minus(waiting).bytes })
+        Ok(Measurement { unfinished, ended_bytes: passed.minus(waiting).bytes, stored_bytes: 0 })
     }
 
     /// Returns the size of the dead letters that the topic's groups pin.

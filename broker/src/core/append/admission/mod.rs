@@ -8,6 +8,9 @@
 //! Acks cost nothing here. Sends add to the last measurement, which gives an upper bound, and the
 //! topic is measured again before that refuses one.
 //!
+//! In a database's table that exceeds its limit, a topic may send while it is smaller than the
+//! space that is left. All its messages count there, because that limit makes retention drop none.
+//!
 //! Delayed messages of the other topics are refused once they fill the disk up to its limit. They
 //! need the rest of it to enter their queues and to be consumed.
 
@@ -74,7 +77,9 @@ impl Appender {
     /// Returns false for most sends that need no [`Appender::reserve`].
     #[inline]
     pub(super) fn may_refuse(&self, topic: &TopicInfo) -> bool {
-        self.bounds(topic) != Usage::UNBOUNDED || self.shares_full_log(topic)
+        self.bounds(topic) != Usage::UNBOUNDED
+            || self.shares_full_log(topic)
+            || self.state.store.table_bytes_left().is_some()
     }
 
     /// Admits a send as a whole if its topic is below its limits, or a running job has room for it.
@@ -134,12 +139,16 @@ impl Appender {
     }
 
     fn limits(&self, topic: &TopicInfo) -> Option<Limits> {
-        let mut limits = Limits { bounds: self.bounds(topic), share: None };
+        // Without any space, the store refuses all sends. A retry or a dead letter ends a delivery.
+        let applies = |left: &u64| *left > 0 && !topic.config.topic_name.starts_with('%');
+        let table_left = self.state.store.table_bytes_left().filter(applies);
+        let mut limits = Limits { bounds: self.bounds(topic), share: None, table_left };
         if self.shares_full_log(topic) {
             let topics = self.state.catalog.topic_count() as u64;
             limits.share = self.admission.space.lock().share(topics);
         }
-        (limits.bounds != Usage::UNBOUNDED || limits.share.is_some()).then_some(limits)
+        (limits.bounds != Usage::UNBOUNDED || limits.share.is_some() || table_left.is_some())
+            .then_some(limits)
     }
 
     fn meter(&self, topic: &TopicInfo) -> Arc<Meter> {
@@ -172,7 +181,8 @@ impl Appender {
     /// Returns the first topics that refuse sends because they fill the log.
     pub(in crate::core) fn refusing_topics(&self) -> Vec<String> {
         let reviewed = self.admission.reviewed.lock();
-        let refusing = reviewed.iter().filter(|it| it.refusal == Some(Refusal::Log));
+        let refusing =
+            reviewed.iter().filter(|it| matches!(it.refusal, Some(Refusal::Log | Refusal::Table)));
         refusing.take(REPORTED_MAX).map(|it| it.topic.clone()).collect()
     }
 
@@ -203,9 +213,14 @@ fn explain(refusal: Refusal, topic: &TopicInfo, limits: &Limits) -> BrokerError 
              {name} --{option}"
         )
     };
-    BrokerError::SendsSuspended(match refusal {
+    BrokerError::TopicFull(match refusal {
         Refusal::Jobs => at_bound(limits.bounds.jobs, "jobs", MAX_JOBS.option),
         Refusal::Bytes => at_bound(limits.bounds.bytes, "bytes", MAX_BYTES.option),
+        Refusal::Table => format!(
+            "{kind} {name} is among the largest in a table that has reached postgresBytesMax; \
+             delete topics, lower logBytesMax, end any transaction that holds back vacuum, or \
+             raise the limit"
+        ),
         Refusal::Log => format!(
             "topic {name} keeps unfinished messages, and the log has reached \
              diskMaxUsedSpaceRatio or logBytesMax; let its consumer groups catch up, \

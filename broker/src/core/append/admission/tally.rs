@@ -53,6 +53,8 @@ pub(super) struct Measurement {
     pub(super) unfinished: Usage,
     /// The ended jobs that it pins: dead letters, and jobs behind an unfinished one.
     pub(super) ended_bytes: u64,
+    /// An estimate for all its messages, finished or not. It is made only for a full table.
+    pub(super) stored_bytes: u64,
 }
 
 /// The limits that apply to a topic now.
@@ -60,6 +62,8 @@ pub(super) struct Measurement {
 pub(super) struct Limits {
     pub(super) bounds: Usage,
     pub(super) share: Option<Share>,
+    /// The bytes that are left in a table beyond its limit.
+    pub(super) table_left: Option<u64>,
 }
 
 /// The limit that a topic has reached.
@@ -68,6 +72,7 @@ pub(crate) enum Refusal {
     Jobs,
     Bytes,
     Log,
+    Table,
 }
 
 impl Refusal {
@@ -76,7 +81,7 @@ impl Refusal {
         match self {
             Self::Jobs => "jobs",
             Self::Bytes => "bytes",
-            Self::Log => "log",
+            Self::Log | Self::Table => "log",
         }
     }
 }
@@ -103,8 +108,14 @@ impl Tally {
 
     pub(super) fn refusal(&self, limits: &Limits) -> Option<Refusal> {
         let Usage { jobs, bytes } = self.unfinished();
+        let stored = self.measured.unwrap_or_default().stored_bytes + self.added.bytes;
         if limits.share.is_some_and(|share| bytes + self.ended_bytes() >= share.bytes) {
             Some(Refusal::Log)
+        } else if limits
+            .table_left
+            .is_some_and(|left| stored.max(bytes + self.ended_bytes()) >= left)
+        {
+            Some(Refusal::Table)
         } else if bytes >= limits.bounds.bytes {
             Some(Refusal::Bytes)
         } else {
@@ -135,7 +146,7 @@ impl Tally {
         Ok(())
     }
 
-    fn headroom(&self, Limits { bounds, share }: &Limits) -> Usage {
+    fn headroom(&self, Limits { bounds, share, table_left }: &Limits) -> Usage {
         let in_log = match share {
             // Children that stay pinned after their end would fill the disk.
             Some(share)
@@ -149,7 +160,11 @@ impl Tally {
         };
         Usage {
             jobs: (bounds.jobs / HEADROOM_DIVISOR).max(HEADROOM_JOBS_MIN),
-            bytes: bounds.bytes.div_ceil(HEADROOM_DIVISOR).min(in_log),
+            bytes: bounds
+                .bytes
+                .min(table_left.unwrap_or(u64::MAX))
+                .div_ceil(HEADROOM_DIVISOR)
+                .min(in_log),
         }
     }
 

@@ -47,6 +47,8 @@ use super::prefixes;
 const SIZES_AGE_MAX: Duration = Duration::from_secs(25);
 /// While calls hang, facts are renewed more often than this.
 const FACTS_AGE_MAX: Duration = Duration::from_secs(10);
+/// Smaller topics may take the table beyond its limit by this part of it.
+const EXCESS_DIVISOR: u64 = 4;
 
 /// The objects below a prefix. All folders of a URL share their connections.
 #[derive(Clone)]
@@ -208,16 +210,17 @@ impl Objects for Database {
         self.pool.table.stray_claims().iter().filter_map(in_folder).collect()
     }
 
-    fn exceeds_limit(&self) -> Option<ObjectFuture<'_, bool>> {
+    fn bytes_left(&self) -> Option<ObjectFuture<'_, Option<u64>>> {
         if self.bytes_max == 0 {
             return None;
         }
         Some(Box::pin(async move {
             let vacuums = self.is_over_limit.load(Ordering::Relaxed);
             let rows = self.pool.call(Lane::Queries, Call::Estimate { vacuums }).await?;
-            let is_over = first_column::<i64>(&rows, "used_bytes")?.unsigned_abs() > self.bytes_max;
-            self.is_over_limit.store(is_over, Ordering::Relaxed);
-            Ok(is_over)
+            let used = first_column::<i64>(&rows, "used_bytes")?.unsigned_abs();
+            let excess = used.checked_sub(self.bytes_max);
+            self.is_over_limit.store(excess.is_some(), Ordering::Relaxed);
+            Ok(excess.map(|excess| (self.bytes_max / EXCESS_DIVISOR).saturating_sub(excess)))
         }))
     }
 

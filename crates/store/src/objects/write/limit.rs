@@ -1,4 +1,4 @@
-//! Rejects new messages while the object store exceeds the size that it may have.
+//! Measures the space for new messages in an object store that has a limit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,16 +12,20 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Watches the size until the epoch ends, if there is a limit.
 pub(crate) async fn run(link: Arc<Link>) {
-    while let Some(measuring) = link.options.objects.exceeds_limit() {
+    while let Some(measuring) = link.options.objects.bytes_left() {
+        let before = link.progress().bytes_left;
         // Other requests report an outage.
-        if let Ok(is_over) = measuring.await
-            && is_over != link.progress().over_limit
+        if let Ok(left) = measuring.await
+            && left != before
         {
-            link.update(|progress| progress.over_limit = is_over);
-            if is_over {
-                warn!("rejecting new messages: {OVER_LIMIT}");
-            } else {
-                info!("the table is below postgresBytesMax again, accepting new messages");
+            link.update(|progress| progress.bytes_left = left);
+            match (before, left) {
+                (Some(1..), Some(1..)) => {}
+                (_, Some(0)) => warn!("rejecting new messages: {OVER_LIMIT}"),
+                (_, Some(_)) => warn!("rejecting sends to the largest topics: {OVER_LIMIT}"),
+                (_, None) => {
+                    info!("the table is below postgresBytesMax again, accepting new messages");
+                }
             }
         }
         sleep(INTERVAL).await;
