@@ -6,7 +6,8 @@
 //! - `fit`: whether truncations fit on a nearly full disk; pure
 //! - `uptime`: measures message age; pure
 //! - `pass`, `state`: one pass over the log, and the state kept between passes
-//! - `pins`, `failed`: the queued messages and the dead letters to keep
+//! - `early`: a truncation that cannot wait, because the rows are large
+//! - `pins`, `failed`, `awaited`: the queued messages, dead letters and results to keep
 //! - `lite_expiry`, `lite_unread`: idle lite topics, and the unread messages of lite groups
 //! - `leases`: coordination with consumers
 //! - `purge`: removes a topic's messages on request
@@ -34,6 +35,8 @@
 //! - The log may always use a twentieth of the disk. If other files exceed the ratio on their own,
 //!   shrinking the log to nothing would not help.
 
+mod awaited;
+mod early;
 mod failed;
 mod fit;
 mod forecast;

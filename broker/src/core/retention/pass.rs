@@ -7,8 +7,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
+use super::awaited::AwaitedMessages;
 use super::pins::{Arrivals, PinScope};
-use super::plan::{Obstacles, PinReason, Plan, Policy, TruncationCause, plan, plan_around};
+use super::plan::{
+    Obstacles, PinReason, Plan, Policy, Pressure, TruncationCause, plan, plan_around,
+};
 use super::state::{RetentionReport, RetentionState};
 use super::{Retainer, policy};
 use crate::error::BrokerError;
@@ -122,16 +125,21 @@ impl Retention<'_> {
         let disk = retainer.limited_disk(policy)?;
         let space = self.scarce_space().await?;
         let may_fill = space.is_some_and(|space| retainer.needs_free_space(space.restated));
-        let lowered = space.and_then(|space| retainer.limit_for_rows(policy, space));
-        let policy = lowered.unwrap_or(policy);
         let uptime = self.uptime(retainer);
         let mut segments = self.segments_to_judge(retainer, &uptime).await?;
         if space.is_some() && disk.is_none() {
             // No ratio frees this disk, but these segments can go without the loss of a message.
-            let first = retainer.first_unpinned()?;
+            let first = retainer.first_unpinned(PinScope::Nothing, |_| true)?;
             segments.iter_mut().filter(|it| it.end <= first).for_each(|it| it.newest_ms = None);
         }
         let wanted = plan(uptime.now(), policy, &segments, disk);
+        if let Some(space) = space.filter(|_| may_fill)
+            && let Some(disk) = disk
+            && let Some(early) = self.plan_for_rows(policy, &segments, disk, space).await?
+        {
+            let done = self.truncate(early.start, 0, &early.pins, PinScope::All, true).await?;
+            return Ok(self.conclude(early.plan, done, RetentionReport::default(), early.pinned));
+        }
         let Some(expire) = wanted.start() else {
             if wanted.excess > 0 || wanted.filled_by_others {
                 self.warn_of_excess(&wanted, policy, None);
@@ -156,13 +164,21 @@ impl Retention<'_> {
         };
         let expired = wanted.end_of_expired();
         let (mut plan, mut keep, mut pinned) = (wanted, PinScope::Waiting, 0);
-        let mut pins = retainer.pins(keep, arrivals).await;
+        // A disk that is about to fill needs its space for unfinished jobs.
+        let can_spare =
+            !may_fill && matches!(pressure, Pressure::Usual) && store.health() != Health::DiskFull;
+        let awaited = if can_spare {
+            retainer.awaited(policy, disk, &uptime).await?
+        } else {
+            AwaitedMessages::default()
+        };
+        let mut pins = awaited.added_to(retainer.pins(keep, arrivals).await);
         let end = segments.last().map_or(expire, |active| active.end);
         // Most passes need to know only the segments that are due. As a last resort, messages that
         // only wait for their redelivery give way, like any other unconsumed message.
         for (until, kept) in [(expire, keep), (end, keep), (end, PinScope::Leased)] {
             if kept != keep {
-                let fewer = retainer.pins(kept, arrivals).await;
+                let fewer = awaited.added_to(retainer.pins(kept, arrivals).await);
                 if fewer == pins {
                     break;
                 }
@@ -186,11 +202,8 @@ impl Retention<'_> {
             self.warn_of_excess(&plan, policy, report.pinned_by);
         }
         let restated_bytes = self.state.lock().restated_bytes;
-        let least = match space.filter(|_| lowered.is_some()) {
-            Some(space) => space.least_drop(),
-            None => GAIN_FACTOR * restated_bytes,
-        };
-        let is_worthwhile = is_full || plan.remaining > 0 || plan.bytes() >= least;
+        let is_worthwhile =
+            is_full || plan.remaining > 0 || plan.bytes() >= GAIN_FACTOR * restated_bytes;
         let Some(start) = plan.start().filter(|_| is_worthwhile) else {
             report.postponed += plan.drop.len() + plan.remaining;
             debug!(?report, restated_bytes, "a truncation would free too little space");
@@ -206,12 +219,22 @@ impl Retention<'_> {
             }
         }
         let done = self.truncate(start, expired, &pins, keep, may_fill).await?;
+        Ok(self.conclude(plan, done, report, pinned))
+    }
+
+    /// Records and reports a truncation.
+    fn conclude(
+        &self,
+        mut plan: Plan,
+        done: Truncation,
+        report: RetentionReport,
+        pinned: u64,
+    ) -> RetentionReport {
         self.state.lock().restated_bytes = done.restated_bytes;
         plan.drop.retain(|(segment, _)| segment.end <= done.start);
         self.report_truncation(&plan.drop, done);
         let (dropped, remaining) = (plan.drop.len(), plan.remaining);
-        Ok(self
-            .remember(RetentionReport { dropped, remaining, moved: done.moved, ..report }, pinned))
+        self.remember(RetentionReport { dropped, remaining, moved: done.moved, ..report }, pinned)
     }
 
     /// Ends the messages before `expire` for all groups, and drops the segments before `start`.

@@ -48,20 +48,33 @@ impl Retainer {
         pins
     }
 
-    /// Returns a position before which the log has only pinned and unreachable messages.
-    pub(super) fn first_unpinned(&self) -> Result<u64, StoreError> {
+    /// Returns a position before which these topics have only pinned and unreachable messages.
+    pub(super) fn first_unpinned(
+        &self,
+        keep: PinScope,
+        counts: impl Fn(&TopicInfo) -> bool,
+    ) -> Result<u64, StoreError> {
         let mut first = self.state.store.log_end();
-        for topic in self.state.catalog.topics() {
-            let keeps = keeps_unfinished(&topic.config);
-            let mut pins =
-                if keeps { self.pins_of(&topic, PinScope::Nothing) } else { Pins::new() };
+        for topic in self.state.catalog.topics().into_iter().filter(|it| counts(it)) {
+            let has_pins = keep != PinScope::Nothing || keeps_unfinished(&topic.config);
+            let mut pins = if has_pins { self.pins_of(&topic, keep) } else { Pins::new() };
             self.pin_failed(&topic, &mut pins);
+            let readers = self.state.topic_queues(topic.id).group_topics();
             let queues = topic.config.read_queue_nums.max(topic.config.write_queue_nums);
             for queue in 0..queues.cast_unsigned() {
                 let key = QueueKey { topic: topic.id, queue };
-                let min = self.state.store.bounds(key).0;
-                if pins.get(&key).and_then(|pins| pins.from).is_none_or(|from| from > min) {
-                    first = self.state.entry(key, min)?.map_or(first, |it| first.min(it.position));
+                let pins = pins.remove(&key).unwrap_or_default();
+                // An open row keeps its message only for the groups that have received it.
+                let unread =
+                    readers.iter().filter_map(|it| Some(it.open_ledger()?.first_unread(queue)));
+                let unread = unread.min().unwrap_or(0);
+                let mut offset = self.state.store.bounds(key).0;
+                while offset < unread && pins.offsets.binary_search(&offset).is_ok() {
+                    offset += 1;
+                }
+                if pins.from.is_none_or(|from| from > offset) {
+                    first =
+                        self.state.entry(key, offset)?.map_or(first, |it| first.min(it.position));
                 }
             }
         }

@@ -93,26 +93,6 @@ impl Retainer {
         .await
     }
 
-    /// Returns a lower limit on the log if a later truncation could not write the rows again.
-    ///
-    /// The checkpoints of running jobs can be far larger than the spares.
-    pub(super) fn limit_for_rows(&self, policy: Policy, space: TruncationSpace) -> Option<Policy> {
-        let TruncationSpace { writable, restated, segment } = space;
-        let stats = self.state.store.stats();
-        // Meanwhile the index stores the rows too, and may then rewrite itself.
-        let needed = 3 * restated + stats.overlay_bytes.min(restated);
-        if policy.disk_max_percent >= 100 || !self.needs_free_space(restated) || writable >= needed
-        {
-            return None;
-        }
-        let log_bytes = stats.log_end.saturating_sub(stats.log_start);
-        if log_bytes < space.least_drop() + segment {
-            return None;
-        }
-        let lower = log_bytes.saturating_sub(2 * restated).max(2 * segment);
-        Some(Policy { log_bytes_max: lower.min(budget(policy, 0, None).0), ..policy })
-    }
-
     /// Returns the usage that `diskMaxUsedSpaceRatio` limits, or `None` if that has no effect.
     pub(super) fn limited_disk(&self, policy: Policy) -> Result<Option<DiskUsage>, StoreError> {
         if policy.disk_max_percent >= 100 {

@@ -7,16 +7,14 @@ use waybill_protocol::group_settings::{MAX_RATE, RESULTS};
 use waybill_protocol::job::{JobOutcome, Report};
 use waybill_protocol::message::sys_flag;
 use waybill_protocol::remoting::VouchBody;
+use waybill_store::{Admit, Batch};
 
 use super::pins::set_attributes;
 use super::small_disk::Site;
 use super::*;
 use crate::jobs::{checkpoint, command, reports};
 use crate::support::Got;
-use crate::transactions;
-
-/// No load makes these grow: an administrator writes them, or only the first release did.
-const NOT_FROM_LOAD: [&str; 4] = ["kv/", "reset/", "user/", "Offset"];
+use crate::{remoting, transactions};
 
 /// Work that leaves rows behind.
 #[derive(Debug, Clone, Copy)]
@@ -31,9 +29,13 @@ pub(super) enum Work {
     Members,
     /// Workers whose sidecar falls silent.
     Outage,
+    /// Users, settings of tools, and a reset that a pull consumer has yet to follow.
+    Administration,
+    /// An offset as the first release committed it.
+    OldOffset,
 }
 
-pub(super) const ALL_WORK: [Work; 8] = [
+pub(super) const ALL_WORK: [Work; 10] = [
     Work::Checkpoints,
     Work::Results,
     Work::Failures,
@@ -42,6 +44,8 @@ pub(super) const ALL_WORK: [Work; 8] = [
     Work::LiteTopics,
     Work::Members,
     Work::Outage,
+    Work::Administration,
+    Work::OldOffset,
 ];
 
 /// Returns the keyspaces, and the prefixes in `Meta` that the broker's source declares.
@@ -52,7 +56,7 @@ pub(super) fn kinds_of_rows() -> BTreeSet<String> {
         let keys = source.split("= b\"").skip(1).filter_map(|rest| rest.split('"').next());
         kinds.extend(keys.filter(|key| key.ends_with('/')).map(str::to_owned));
     }
-    assert!(NOT_FROM_LOAD.iter().all(|kind| kinds.remove(*kind)), "{kinds:?}");
+    assert!(kinds.contains("user/"), "{kinds:?}");
     kinds
 }
 
@@ -69,6 +73,7 @@ pub(super) async fn with_jobs(site: Site) -> Site {
         let group = SubscriptionGroupConfig { group_name, attributes, ..Default::default() };
         site.rig.group_with(group).await;
     }
+    site.rig.group("pulled").await;
     site.rig.topic("rated", 1).await;
     site.rig.send("rated", "job").await;
     site.consume("rated").await;
@@ -147,6 +152,17 @@ impl Site {
                     self.join_and_lock(&format!("member-{number}")).await;
                 }
             }
+            Work::Administration => self.administer(count).await,
+            Work::OldOffset => {
+                let core = rig.broker.core();
+                let (catalog, mut batch) = (core.state.catalog(), Batch::new());
+                let ids =
+                    [catalog.group("rated").unwrap().id, catalog.topic("rated").unwrap().id, 0];
+                batch.put(Keyspace::Offset, ids.map(u32::to_be_bytes).as_flattened(), &[0; 8]);
+                if self.store().admit(Admit::State).is_ok() {
+                    self.store().submit(batch).await.unwrap();
+                }
+            }
             Work::Outage => {
                 self.start_jobs(count).await;
                 let (sidecar_id, alive) = ("sidecar".into(), vec!["client-1".to_owned()]);
@@ -158,6 +174,21 @@ impl Site {
                 }
             }
         }
+    }
+
+    async fn administer(&self, count: usize) {
+        for number in 0..count {
+            let name = format!("name-{number}");
+            let user = command(request::AUTH_CREATE_USER, &[("username", &name)]);
+            self.call_send(user.with_body(json!({"password": "hidden"}).to_string())).await;
+            let setting = [("namespace", "n"), ("key", &name), ("value", &"v".repeat(200))];
+            self.call_send(command(request::PUT_KV_CONFIG, &setting)).await;
+        }
+        let names = [("consumerGroup", "pulled"), ("group", "pulled"), ("topic", "rated")];
+        let pull = [("sysFlag", "5"), ("commitOffset", "0"), ("subscription", "*")];
+        self.call_send(remoting::pull(0, &[names, pull].concat())).await;
+        let reset = [&names[..], &[("timestamp", "-1"), ("isForce", "true")]].concat();
+        self.call_send(command(request::INVOKE_BROKER_TO_RESET_OFFSET, &reset)).await;
     }
 
     async fn join_and_lock(&self, id: &str) {

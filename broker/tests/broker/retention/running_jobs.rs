@@ -3,10 +3,66 @@
 use waybill_protocol::job::{JobOutcome, Report};
 
 use super::rows::{result, with_jobs};
-use super::small_disk::Site;
+use super::small_disk::{SMALL_SEGMENT, Site};
 use super::*;
 use crate::jobs::{checkpoint, report, try_report};
-use crate::support::LIMIT;
+use crate::support::{Got, LIMIT};
+
+/// Returns a site without a message that retention would have to keep.
+async fn only_jobs(segments: u64, ratio: u64) -> Site {
+    let site = with_jobs(Site::new(segments, ratio).await).await;
+    let header = DeleteTopicRequestHeader { topic: "rated".into(), only_if_empty: None };
+    site.rig.ok(Command::request(request::DELETE_TOPIC_IN_BROKER).with_header(&header)).await;
+    site
+}
+
+/// Starts jobs whose checkpoints take six segments, and replaces those once. Leaves enough space to
+/// write them again, but not for long.
+async fn crowd_with_checkpoints(site: Site) -> (Site, Vec<Got>) {
+    let jobs = site.start_jobs(200).await;
+    for job in jobs.iter().chain(&jobs) {
+        report(&site.rig, job, checkpoint(&"c".repeat(8_000))).await;
+    }
+    // After this, the index keeps its size.
+    let site = site.restart();
+    site.send("kept", 1, &[]).await;
+    site.crowd(15 * SMALL_SEGMENT);
+    (site, jobs)
+}
+
+#[tokio::test]
+async fn large_checkpoints_cost_no_message_below_the_ratio() {
+    if objects::is_on() {
+        return;
+    }
+    for (ratio, is_kept) in [(95, true), (60, false)] {
+        let site = only_jobs(80, ratio).await;
+        site.burst("plain", 1, &[]).await;
+        let (site, _) = crowd_with_checkpoints(site).await;
+        _ = site.rig.broker.truncate_log().await;
+        assert_eq!(site.consume("plain").await, usize::from(is_kept), "{ratio}");
+    }
+}
+
+#[tokio::test]
+async fn a_truncation_is_abandoned_when_the_disk_fills_and_jobs_still_end() {
+    if objects::is_on() {
+        return;
+    }
+    let (site, jobs) = crowd_with_checkpoints(only_jobs(80, 95).await).await;
+    site.fill_at_next_segment().await;
+    let error = site.rig.broker.truncate_log().await.unwrap_err().to_string();
+    assert!(error.contains("the disk is full"), "{error}");
+    assert!(site.store().reserved_space().spare > 0);
+    report(&site.rig, &jobs[0], result(2)).await;
+    site.remove_foreign_files();
+    site.accepts("plain", 5).await;
+    let site = site.restart();
+    for job in &jobs[1..] {
+        report(&site.rig, job, result(2)).await;
+    }
+    assert_eq!(counts(&site.rig, "g").lag, 0);
+}
 
 #[tokio::test]
 async fn jobs_end_on_a_full_disk_and_large_results_leave_space_for_small_ones() {
@@ -34,7 +90,7 @@ async fn replaced_checkpoints_are_freed_while_their_jobs_run() {
     if objects::is_on() {
         return;
     }
-    let site = with_jobs(Site::new(32, 90).await).await;
+    let site = only_jobs(32, 90).await;
     let jobs = site.start_jobs(120).await;
     // The index takes space while it is rewritten, so a pass or a checkpoint may need a retry.
     let pass = async || {

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 
 use waybill_protocol::group_settings::FAIRNESS_KEY;
 use waybill_protocol::message::{BatchItem, encode_batch};
@@ -23,6 +24,8 @@ struct SmallDisk {
     dir: PathBuf,
     total: u64,
     foreign: AtomicU64,
+    /// Whether another program takes all free space just before the next new segment.
+    is_contested: AtomicBool,
 }
 
 fn size_of(path: &Path) -> u64 {
@@ -48,6 +51,9 @@ impl Disk for SmallDisk {
     }
 
     fn allocate(&self, file: &File, size: u64) -> io::Result<()> {
+        if self.is_contested.swap(false, Ordering::SeqCst) {
+            self.foreign.store(self.total, Ordering::SeqCst);
+        }
         self.require(size).and_then(|()| RealDisk.allocate(file, size))
     }
 
@@ -84,10 +90,21 @@ impl Site {
         let dir = Arc::new(tempfile::tempdir().unwrap());
         let clock = Arc::new(ManualClock::new(START_MS));
         let (total, foreign) = (segments * SMALL_SEGMENT, AtomicU64::new(0));
-        let disk = Arc::new(SmallDisk { dir: dir.path().to_owned(), total, foreign });
+        let disk = Arc::new(SmallDisk {
+            dir: dir.path().to_owned(),
+            total,
+            foreign,
+            is_contested: false.into(),
+        });
         let mut config = crate::support::config(dir.path());
         small(&mut config);
         config.disk_max_used_space_ratio = ratio;
+        // Only a broker with authentication stores users.
+        let users = dir.path().join("users.yaml");
+        std::fs::write(&users, "users: [{accessKey: root, secretKey: secret, superUser: true}]")
+            .unwrap();
+        config.authentication_enabled = true;
+        config.users_file_path = users.display().to_string();
         let broker = open(config, &clock, &disk);
         let rig = Rig { dir, clock, broker, peer: Peer::local() };
         for name in ["plain", "delayed", "kept", "fair"] {
@@ -122,6 +139,11 @@ impl Site {
     /// Lets another program take all free space but `left`.
     pub(super) fn crowd(&self, left: u64) {
         self.disk.foreign.fetch_add(self.disk.free().saturating_sub(left), Ordering::SeqCst);
+    }
+
+    pub(super) async fn fill_at_next_segment(&self) {
+        self.until_quiet().await;
+        self.disk.is_contested.store(true, Ordering::SeqCst);
     }
 
     pub(super) fn remove_foreign_files(&self) {
