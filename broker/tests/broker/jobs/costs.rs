@@ -114,7 +114,13 @@ async fn checkpoints_of_100_000_running_jobs_add_at_most_32_mib() {
         most = most.max(bench.broker.resident_kib());
     }
     bench.ok(cancel("7")).await;
-    let after = bench.broker.resident_kib();
+    // The allocator returns freed memory only after a delay, and only while it is used.
+    let (mut after, began) = (bench.broker.resident_kib(), Instant::now());
+    while after > before + 32 * 1_024 && began.elapsed() < Duration::from_secs(30) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        bench.ok(status_request("g", "t", JobName::Id("8"), 0)).await;
+        after = bench.broker.resident_kib();
+    }
     println!("resident KiB: {before} before the checkpoints, {most} at most, {after} after");
     assert!(after <= before + 32 * 1_024);
 }
