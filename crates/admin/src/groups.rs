@@ -7,8 +7,8 @@ use waybill_protocol::remoting::admin::CountAnswer;
 use waybill_protocol::remoting::codes::{own, request, response};
 use waybill_protocol::remoting::inspect::GroupDetail;
 use waybill_protocol::remoting::{
-    Command, DeleteSubscriptionGroupRequestHeader, DrainList,
-    GetSubscriptionGroupConfigRequestHeader, SubscriptionGroupConfig, SubscriptionGroupTable,
+    Command, DeleteSubscriptionGroupRequestHeader, GetSubscriptionGroupConfigRequestHeader,
+    SubscriptionGroupConfig, SubscriptionGroupTable,
 };
 
 use crate::request::{field, with_fields};
@@ -59,10 +59,7 @@ pub fn delete(name: &str) -> Request<()> {
 }
 
 /// Names the workers of a group that get no new job. An unknown group is no error.
-pub fn drain_workers(list: &DrainList) -> Request<()> {
-    Request::done(Command::request(own::DRAIN_WORKERS).with_json(list))
-}
-
+///
 /// Also describes the group's Deployment. Yields [`PROGRESS`], unless the broker ignores that part.
 pub fn report_workload(report: &WorkloadReport) -> Request<Option<u64>> {
     Request::new(Command::request(own::DRAIN_WORKERS).with_json(report), |answer| {

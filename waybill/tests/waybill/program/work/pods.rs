@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use waybill_protocol::internal::pools::WorkloadReport;
 use waybill_protocol::remoting::{DrainList, WorkerDrain, encode};
 
 use super::{GATED, Shop};
@@ -15,7 +16,8 @@ impl Shop {
         let drain = WorkerDrain { ends_in_ms: Some(ends_in_ms), ..WorkerDrain::default() };
         let list = DrainList { group: "workers".into(), workers: [(host.into(), drain)].into() };
         let mut frame = bytes::BytesMut::new();
-        encode(&waybill_admin::groups::drain_workers(&list).command(), &mut frame);
+        let report = WorkloadReport { drains: list, pool: None };
+        encode(&waybill_admin::groups::report_workload(&report).command(), &mut frame);
         let mut broker = TcpStream::connect(&self.waybill.broker).expect("a connection");
         broker.write_all(&frame).expect("open");
         broker.read_exact(&mut [0]).expect("a response");
