@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::environment::Imports;
 use super::lookup::Lookup;
 use super::resources::{ranged, resources};
-use super::{changed_group, patch, queue, quota};
+use super::{patch, queue, quota};
 use crate::api::{ConsumerGroup, Proxy, QUEUE_LABEL};
 use crate::manifests::injectable::{
     check_pod, choose_ports, has, is_application, is_mesh_proxy, is_optional, items,
@@ -49,10 +49,6 @@ pub(super) async fn injected(
     let keys = keys(&pod, &proxy, group.as_ref(), &imports, &lookup).await?;
     let job_queue = group.as_ref().filter(|it| it.spec.job_queue).map(|it| it.name_on_brokers());
     sidecar.worker = worker(&pod, job_queue, &keys, &sidecar, ports, &context.images)?;
-    // A pod whose sidecar is optional would start without a worker, and so stop no rollout.
-    if sidecar.worker.is_some() && group.is_none() && !is_optional(&pod) {
-        changed_group::check(&pod, &lookup).await?;
-    }
     if let Some(number) = stated_concurrency(&pod)? {
         sidecar.state_concurrency(number);
     }

@@ -5,7 +5,6 @@
 //! declared its sidecar optional.
 
 mod certificate_secret;
-mod changed_group;
 mod environment;
 mod injection;
 mod json;

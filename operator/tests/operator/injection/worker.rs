@@ -117,7 +117,7 @@ async fn a_guaranteed_worker_reserves_less_only_with_the_label() {
 }
 
 #[tokio::test]
-async fn a_rollout_stops_only_if_it_leaves_its_group_for_an_undeclared_one() {
+async fn an_undeclared_group_stops_a_rollout_only_with_the_label() {
     let webhook = Webhook::new(json!({}));
     let api = &webhook.rig.rig.api;
     api.put(&group("renderers", json!({ "workload": { "name": "web-app" } })));
@@ -126,13 +126,7 @@ async fn a_rollout_stops_only_if_it_leaves_its_group_for_an_undeclared_one() {
         pod["metadata"]["generateName"] = json!(format!("web-app-{}-", name.len()));
         pod
     });
-    webhook.ask("default", &new).await;
     webhook.runs("default", "old", &old, "10.2.0.1");
-    assert!(webhook.rejection("default", &new).await.contains("workload of the group renderers"));
-    webhook.runs("default", "new", &new, "10.2.0.2");
-    webhook.ask("default", &new).await;
-    api.delete("pods", "new");
-    api.put(&group("renderer", json!({})));
     webhook.ask("default", &new).await;
     new["metadata"]["labels"]["waybill.dev/queue"] = json!("renderers");
     webhook.assert_rejects("default", &new, "contradicts the label").await;
