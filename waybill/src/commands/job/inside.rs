@@ -118,7 +118,7 @@ impl Command {
         }
         let delay = quantity::exact(report.outcome.duration_ms().unwrap_or_default());
         let outcome = match report.outcome {
-            JobOutcome::Fail => "the job has failed and will not be retried".to_owned(),
+            JobOutcome::Fail => "the job has failed for good".to_owned(),
             JobOutcome::Retry { .. } => format!("the attempt has failed, with a delay of {delay}"),
             JobOutcome::Snooze { .. } => format!("the job is put off for {delay}"),
             _ => return Ok(()),
