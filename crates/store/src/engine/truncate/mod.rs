@@ -221,6 +221,7 @@ impl Shared {
         for (queue, from) in pinned_from {
             pins.entry(queue).or_default().from = Some(from);
         }
+        let no_rewrite = self.rewrite.read().await;
         let (moved, moved_bytes) = self.move_pinned((start, expire), &pins, &trimmed, read).await?;
         let mut restated_bytes = 0;
         for keyspace in restated_keyspaces() {
@@ -237,6 +238,11 @@ impl Shared {
                 let progress = std::mem::take(&mut *progress.lock());
                 next = progress.next;
                 restated_bytes += progress.bytes;
+                // The caller may abandon the truncation here, however quick the commit was.
+                // A pause misses a round of commits, so few rows get none.
+                if next.is_some() {
+                    tokio::task::yield_now().await;
+                }
                 self.wait_for_checkpoints().await;
             }
         }
@@ -244,6 +250,8 @@ impl Shared {
         let firsts = trimmed.into_iter().map(|(queue, lost)| (queue, lost.end)).collect();
         self.restate_bounds(queues, NewBounds { firsts, mins }).await?;
         self.forget_dropped(start).await?;
+        // The checkpoint that follows makes up for a rewrite that was put off.
+        drop(no_rewrite);
         let build_start = move |_: &Shared| {
             let mut batch = Batch::new();
             batch.start(start);
