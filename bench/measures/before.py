@@ -12,6 +12,8 @@ import first_release
 import last_release
 
 PROGRAMS = last_release.LAST.programs.with_name("release")
+# The bars mean no loss, and allow this much for the noise of a shared host.
+NOISE = 0.05
 
 
 def build() -> None:
@@ -38,5 +40,7 @@ def before(effort: Effort) -> Stage:
     rows = [latency("p50"), latency("p99", Bar(1.2, of_ratio=True))]
     for what, reports in loads.items():
         name = f"before: {what}, against {other}"
-        rows.append(limit.rate(name, reports["Waybill"], reports["earlier"], 0.9).without("ours"))
+        sides = reports["Waybill"], reports["earlier"]
+        rows.append(limit.rate(name, *sides, 1 - NOISE).without("ours"))
+        rows.append(limit.cpu(f"{name}, server CPU", *sides, 1 + NOISE).without("ours"))
     return rows, {"latency": timed, **loads}

@@ -10,6 +10,7 @@ import socket
 import subprocess
 import tempfile
 import time
+from pathlib import Path
 
 from measures.limit import Stage
 from rig import paths, usage
@@ -84,21 +85,27 @@ LABELS = {
 }
 
 
-def install() -> None:
-    """Installs the clients, once."""
-    stamp = CACHE / "installed"
-    if not stamp.exists() or stamp.read_text() != INSTALL:
-        CACHE.mkdir(parents=True, exist_ok=True)
-        subprocess.run(["sh", "-ec", INSTALL], cwd=CACHE, check=True)
-        stamp.write_text(INSTALL)
+def install(script: str = INSTALL, folder: Path = CACHE) -> None:
+    """Installs peers, once."""
+    stamp = folder / "installed"
+    if not stamp.exists() or stamp.read_text() != script:
+        folder.mkdir(parents=True, exist_ok=True)
+        subprocess.run(["sh", "-ec", script], cwd=folder, check=True)
+        stamp.write_text(script)
 
 
-def start_redis(stack: contextlib.ExitStack, folder: str, *more: str) -> tuple[int, int]:
-    """Returns the port and the process id of a new Redis."""
+def redis_program() -> str:
+    """Returns a program that is Redis when it is started under the name redis-server."""
     # Debian's redis-server is a link to this program, plus a service that nobody wants here.
     program = shutil.which("redis-server") or shutil.which("redis-check-rdb")
     if not program:
         raise LoadError("Redis is missing: install the package redis-tools, then repeat")
+    return program
+
+
+def start_redis(stack: contextlib.ExitStack, folder: str, *more: str) -> tuple[int, int]:
+    """Returns the port and the process id of a new Redis."""
+    program = redis_program()
     port: int = servers.free_ports(1)[0]
     options = f"--bind 127.0.0.1 --port {port} --appendonly yes --appendfsync always --save"
     command = ["redis-server", *options.split(), "", *more]

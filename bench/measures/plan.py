@@ -8,6 +8,7 @@ from typing import Any
 from measures import (
     against,
     alone,
+    batches,
     before,
     churn,
     fairness,
@@ -18,6 +19,7 @@ from measures import (
     leases,
     limit,
     lite_topics,
+    programs,
     remoting_clients,
     scale,
     setups,
@@ -100,6 +102,11 @@ BESIDE_APACHE: dict[str, Measure] = {
     "e2e": lambda site: site.beside_apache(against.e2e, peers.waybill(site.flush)),
 }
 STAGES: dict[str, Measure] = {
+    "batches": lambda site: batches.against_nats(site.effort),
+    "queue": lambda site: batches.queue(site.effort),
+    "libraries": lambda site: programs.libraries(site.effort),
+    "river": lambda site: programs.river(site.effort),
+    "drill": lambda site: programs.drill(site.effort),
     "nats": lambda site: limit.against_nats(site.effort),
     "bullmq": lambda site: job_queues.stage(site.effort, "bullmq"),
     "celery": lambda site: job_queues.stage(site.effort, "celery"),
@@ -126,5 +133,10 @@ STAGES: dict[str, Measure] = {
     "memory": lambda site: alone.memory(site.effort, site.flush),
     "sync": sync,
     "leases": lambda site: leases.leases(site.effort, site.is_alone),
+    "sessions": lambda site: programs.sessions(site.effort),
+    "postgresql": lambda site: programs.postgresql(site.effort),
+    "objects": lambda site: programs.objects(site.effort),
+    "long-log": lambda site: programs.long_log(site.effort),
+    "table": lambda site: programs.table(site.effort),
 }
-NEED_GO = {"nats", "durable", "jobs"}
+NEED_GO = {"batches", "river", "postgresql", "nats", "durable", "jobs"}

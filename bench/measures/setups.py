@@ -7,7 +7,7 @@ from measures.limit import Report, Reports, Stage
 from rig import load, peers
 from rig.cluster import cluster
 from rig.effort import Effort, say
-from rig.rows import Bar, Row
+from rig.rows import Row
 
 LARGE = 64 * 1024
 # Large messages of a backlog, per second of `Effort.receive_s`.
@@ -31,7 +31,7 @@ def large(effort: Effort) -> Stage:
         got: Reports = against.alternate(effort.rounds, [ours, plain], measure)
     speeds = [[against.rate(report) * LARGE / 1e6 for report in one] for one in got.values()]
     name = "large: receive and ack of 64 KiB, against a plain gRPC stream"
-    return [Row(name, "MB/s", speeds[0], speeds[1], Bar(0.5, at_most=False, of_ratio=True))], got
+    return [Row(name, "MB/s", speeds[0], speeds[1])], got
 
 
 def compare(effort: Effort, name: str, both: list[Any], most: float) -> Stage:

@@ -1,7 +1,7 @@
 // NATS JetStream as a peer of bench/run: its server, and a load like that of `waybill bench`.
 //
 //	nats serve -port 4222 -store DIR [-sync] [-route-port 6222 -routes URL,URL]
-//	nats send|receive|jobs -port 4222 -pid SERVER [-seconds 8] [-messages 100000]
+//	nats send|receive|jobs -port 4222 -pid SERVER [-seconds 8] [-messages 100000] [-how WAY]
 //
 // A load prints one JSON object, with the fields of `waybill bench` that bench/run reads.
 package main
@@ -28,8 +28,6 @@ const (
 	name        = "bench"
 	connections = 4
 	publishers  = 64
-	receivers   = 16
-	batch       = 32
 	size        = 1024
 	warmUp      = time.Second
 )
@@ -42,6 +40,7 @@ var (
 	seconds  = flag.Int("seconds", 8, "send, jobs: how long to measure")
 	messages = flag.Int64("messages", 100_000, "receive, jobs: size of the backlog")
 	ctx      = context.Background()
+	body     = make([]byte, size)
 )
 
 // For a cluster.
@@ -94,6 +93,7 @@ func connect() []jetstream.JetStream {
 	}
 	_ = clients[0].DeleteStream(ctx, name)
 	config := jetstream.StreamConfig{Name: name, Subjects: []string{name}, Replicas: *replicas}
+	config.AllowBatchPublish = *how == "ingest"
 	stream, err := clients[0].CreateStream(ctx, config)
 	// A new cluster must elect its leader first.
 	for tries := 0; err != nil && *replicas > 1 && tries < 10; tries++ {
@@ -107,7 +107,6 @@ func connect() []jetstream.JetStream {
 // publish keeps 64 confirmed sends in flight for as long as more returns true.
 func publish(clients []jetstream.JetStream, done *atomic.Int64, more func() bool) {
 	var workers sync.WaitGroup
-	body := make([]byte, size)
 	for number := range publishers {
 		workers.Go(func() {
 			for more() {
@@ -121,40 +120,63 @@ func publish(clients []jetstream.JetStream, done *atomic.Int64, more func() bool
 
 func send() {
 	var done atomic.Int64
-	go publish(connect(), &done, func() bool { return true })
+	clients, forever := connect(), func() bool { return true }
+	switch *how {
+	case "single":
+		go publish(clients, &done, forever)
+	case "async":
+		for range *calls {
+			// One connection is fastest, since it combines the most writes.
+			go publishAsync(clients[0], &done, forever)
+		}
+	case "ingest":
+		go ingest(clients[0].Conn(), &done)
+	default:
+		log.Fatal("-how must be single, async or ingest")
+	}
 	time.Sleep(warmUp)
 	measure(&done, func() { time.Sleep(time.Duration(*seconds) * time.Second) })
 }
 
-// receive fetches a backlog 32 at a time, and has each ack confirmed.
+// receive fetches a backlog in batches. A message counts once its ack is confirmed.
 func receive() {
-	var sent, started, done atomic.Int64
-	clients := connect()
-	must(clients[0].CreateConsumer(ctx, name, jetstream.ConsumerConfig{
+	var sent, claimed, done atomic.Int64
+	clients, ack := connect(), ackEach
+	if *how == "batch" {
+		clients, ack = clients[:1], ackBatch
+	}
+	durable := must(clients[0].CreateConsumer(ctx, name, jetstream.ConsumerConfig{
 		Durable: name, AckPolicy: jetstream.AckExplicitPolicy, AckWait: time.Minute, MaxAckPending: -1,
 	}))
-	publish(clients, &sent, func() bool { return started.Add(1) <= *messages })
-	finished := make(chan struct{})
-	work := func(consumer jetstream.Consumer) {
-		for {
-			var acks sync.WaitGroup
-			for message := range must(consumer.Fetch(batch, jetstream.FetchMaxWait(5*time.Second))).Messages() {
-				acks.Go(func() {
-					must(0, message.DoubleAck(ctx))
-					if done.Add(1) == *messages {
-						close(finished)
-					}
-				})
-			}
-			acks.Wait()
-		}
-	}
+	publishAsync(clients[0], &sent, func() bool { return sent.Load() < *messages })
 	measure(&done, func() {
-		for number := range receivers {
-			go work(must(clients[number%connections].Consumer(ctx, name, name)))
+		var receivers sync.WaitGroup
+		for number := range *calls {
+			consumer := must(clients[number%len(clients)].Consumer(ctx, name, name))
+			receivers.Go(func() {
+				// A fetch that the backlog cannot fill would wait for its time-out.
+				for claimed.Add(int64(*batch)) <= sent.Load() {
+					fetched := must(consumer.Fetch(*batch, jetstream.FetchMaxWait(5*time.Second)))
+					done.Add(ack(fetched.Messages()))
+				}
+			})
 		}
-		<-finished
+		receivers.Wait()
 	})
+	if info := must(durable.Info(ctx)); info.NumPending > 0 || info.NumAckPending > 0 {
+		log.Fatalf("%d messages are left, and %d acks", info.NumPending, info.NumAckPending)
+	}
+}
+
+// ackEach has each ack confirmed.
+func ackEach(fetched <-chan jetstream.Msg) (count int64) {
+	var acks sync.WaitGroup
+	for message := range fetched {
+		acks.Go(func() { must(0, message.DoubleAck(ctx)) })
+		count++
+	}
+	acks.Wait()
+	return count
 }
 
 // measure prints what was done, and the server's CPU time, while wait ran.

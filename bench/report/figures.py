@@ -5,10 +5,9 @@ import hashlib
 import json
 import pathlib
 import subprocess
-from typing import Any
 
 from rig import paths, usage
-from rig.rows import Bar, Row
+from rig.rows import Row, parse
 
 FILE = "figures.json"
 PLAIN_BUILD, GUIDED_BUILD = "cargo build --release", "make binaries"
@@ -16,6 +15,7 @@ PLAIN_BUILD, GUIDED_BUILD = "cargo build --release", "make binaries"
 GUIDED = "guided"
 # What the measured programs are made of.
 SOURCES = ["broker", "sidecar", "waybill", "crates", "bench/empty-call", "bench/nats"]
+SOURCES += ["bench/river", "clients/python/src", "clients/typescript/src"]
 SOURCES += ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo"]
 
 
@@ -71,13 +71,8 @@ def read(folder: pathlib.Path) -> Figures:
     if not (folder / FILE).exists():
         return Figures()
     stored = json.loads((folder / FILE).read_text())
-
-    def row(fields: dict[str, Any]) -> Row:
-        bar = fields.pop("bar")
-        return Row(**fields, bar=bar and Bar(**bar))
-
     stages = {
-        name: Measured(stage["command"], [*map(row, stage["rows"])])
+        name: Measured(stage["command"], [*map(parse, stage["rows"])])
         for name, stage in stored["stages"].items()
     }
     return Figures(Origin(**stored["origin"]), stages)

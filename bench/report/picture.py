@@ -12,6 +12,7 @@ LABELS, LEFT, LONGEST = 300, 310, 340
 GROUPS = {
     "Node, against BullMQ": ["bullmq"],
     "Python, against Celery": ["celery"],
+    "batches, against NATS": ["batches"],
     "gRPC, against NATS": ["nats"],
     "gRPC, against Apache": ["send", "receive"],
     "remoting, against Apache": ["remoting"],

@@ -1,6 +1,7 @@
 """The tables of RESULTS.md: their stages, and what a reader must know about each."""
 
 APACHE = "The other is Apache RocketMQ 5.5.1 with its name server and its proxy in cluster mode."
+MINIO = "The store is MinIO on the same machine. Each figure is of one run."
 PULLERS = "The other is NATS, where each thread pulls one message when it is free."
 
 REDIS = """One client process has jobs of 1 KiB. `waybill standalone` and Redis both sync every
@@ -12,11 +13,24 @@ HEADLINES = {
     ("bullmq: one at a time", "sends/s"): ("Sends a second, Node, one at a time", "BullMQ"),
     ("bullmq: from a send to its job, p99", "ms"): ("From a send to its job, p99 in ms", "BullMQ"),
     ("celery: one at a time", "jobs/s"): ("Jobs a second, Python, one at a time", "Celery"),
-    ("nats: send", "messages/s"): ("Sends a second at full load, unsynced", "NATS"),
+    ("river: finished", "jobs/s"): ("Jobs a second in PostgreSQL", "River"),
+    ("batches: send", "messages/s"): ("Sends a second in batches, unsynced", "NATS"),
+    ("batches: receive and ack", "messages/s"): ("Receives with acks a second, likewise", "NATS"),
+    ("nats: send", "messages/s"): ("Sends a second with a call for each, unsynced", "NATS"),
     ("nats: receive and ack", "messages/s"): ("Receives with acks a second, likewise", "NATS"),
 }
 
 SUBJECTS: dict[str, dict[str, str]] = {
+    "Batches": {
+        "batches": """Both sides have 512 messages in flight. The other is NATS JetStream 2.15.3 in
+            the faster of two ways, and it never syncs before a response.""",
+        "queue": """`queue` counts the send, the receive and the ack of a job. Both sides sync, and
+            the job queue also stores a result.""",
+    },
+    "The libraries": {
+        "libraries": """The other is BullMQ for TypeScript and Celery for Python, unless the row
+            names it. All servers sync every write, and keep every result.""",
+    },
     "Against BullMQ and Celery": {
         "bullmq": f"""{REDIS} Node makes HTTP calls, or is a web server behind `waybill work --url`.
             It runs 100 jobs at once. BullMQ 6.9 sends lists with `addBulk`.""",
@@ -24,7 +38,7 @@ SUBJECTS: dict[str, dict[str, str]] = {
         "published": """`published` has RocketMQ's gRPC clients against BullMQ and Celery, and
             Waybill's CPU time at 500 single sends a second.""",
     },
-    "Against NATS": {
+    "Against NATS with single calls": {
         "nats": """NATS JetStream 2.15.3 has one stream on files, without replicas. Its Go client
             makes the same load, and has each ack confirmed. With asynchronous flush, Waybill syncs
             every 500 ms and NATS every two minutes.""",
@@ -42,6 +56,7 @@ SUBJECTS: dict[str, dict[str, str]] = {
             more join after half a job. The bar is 1.25 times the ideal, in which no thread waits.
             {PULLERS}""",
         "apache-jobs": "In `apache-jobs`, the same clients and jobs meet Apache.",
+        "drill": "The table of `drill` is in [the comparison](../docs/comparison.md).",
     },
     "Large messages, more brokers, limits, security": {
         "large": """Large messages come from the page cache. The plain stream is `bench/empty-call`,
@@ -69,6 +84,7 @@ SUBJECTS: dict[str, dict[str, str]] = {
             sidecar has RocketMQ's defaults, and so no batches.""",
         "waiting": """A waiting consumer has a connection, a telemetry stream, a heartbeat every
             10 s and a long poll of 20 s. The figures are the sidecar's.""",
+        "sessions": "An idle session has an open stream and a waiting receive.",
     },
     "Memory and start": {
         "churn": """A round of `churn` creates a topic and a group in `standalone`, sends and
@@ -76,6 +92,12 @@ SUBJECTS: dict[str, dict[str, str]] = {
         "memory": "",
         "start": "",
     },
+    "PostgreSQL": {
+        "river": "River 0.51.2 and Waybill use the same primary and synchronous standby.",
+        "postgresql": "`postgresql` makes one gRPC call for each send.",
+        "table": "`table` has a light, steady load with retention.",
+    },
+    "Object store": {"objects": MINIO, "long-log": MINIO},
     "Leases": {
         "leases": """`leases` calls the brokers over remoting. Apache keeps its leases in RocksDB,
             which syncs every write, so Waybill syncs too.""",

@@ -21,12 +21,15 @@ class Effort:
     consumers: int = 10_000
     keyed: int = 10_000_000
     churned: int = 120_000
+    table_minutes: int = 60
+    # Delete markers in a bucket; 0 for those of a day.
+    markers: int = 0
     # The scale of the sizes and times of bench/jobs.
     jobs: float = 1
-    # The scale of the numbers of jobs beside BullMQ and Celery.
+    # The scale of the numbers of jobs beside BullMQ, Celery and River.
     queued: float = 1
-    # The programs were built with a profile.
-    is_guided: bool = False
+    # The commit of the programs, if they are not of the working tree.
+    commit: str = ""
     # Folders of other programs; see `bench/run --help`.
     baseline: str = ""
     earlier: str = ""
@@ -39,7 +42,7 @@ class Effort:
 
 
 QUICK = Effort(rounds=1, send_s=3, receive_s=1, e2e_s=2, idle_s=6, lease_s=1, latency_s=3, settle_s=2, warm_s=0, starts=2,
-               consumers=1_000, keyed=100_000,
+               consumers=1_000, keyed=100_000, table_minutes=1, markers=1_000,
                churned=1_000, jobs=0.02, queued=0.05)
 
 

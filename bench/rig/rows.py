@@ -1,6 +1,7 @@
 """One measured thing: its values in every round, the peer's beside them, the bar, and whether it is met."""
 
 import dataclasses
+import json
 import statistics
 
 COLUMNS = ["measured", "Waybill", "other", "ratio", "bar", "met"]
@@ -63,6 +64,18 @@ class Row:
         sides = ["" if side == self.repeated else spread(getattr(self, side)) for side in ("ours", "theirs")]
         return [name, *sides, spread(self.ratios(), " ×"),
                 self.bar.text(self.unit) if self.bar else "", met]
+
+
+def parse(fields):
+    """Returns the row with these fields of JSON."""
+    return Row(**fields | {"bar": fields["bar"] and Bar(**fields["bar"])})
+
+
+def conclude(rows, file):
+    """Writes rows into the file of the option --rows, if any. Returns 1 if a bar is missed."""
+    if file:
+        file.write_text(json.dumps([*map(dataclasses.asdict, rows)]))
+    return int(any(row.met() is False for row in rows))
 
 
 def table(columns, rows):
