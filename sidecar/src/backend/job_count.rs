@@ -74,6 +74,7 @@ impl MessageService {
                         let all = count.pool.get_or_insert_default();
                         all.is_unattended |= part.is_unattended;
                         all.pods.extend(part.pods);
+                        all.target = all.target.take().max(part.target);
                     }
                     for TopicCounts { topic, ready, in_flight, .. } in topics {
                         let jobs = count.topics.entry(topic).or_default();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use waybill_protocol::blocked::Backlog;
 use waybill_protocol::group_settings as settings;
-use waybill_protocol::internal::pools::PoolMembers;
+use waybill_protocol::internal::pools::{PoolMembers, ReplicaTarget};
 use waybill_protocol::topic::perm;
 use waybill_schedule::WaitingJobs;
 
@@ -18,6 +18,8 @@ pub(crate) struct Demand {
     jobs: Jobs,
     startable: u64,
     workers: Workers,
+    /// The operator's decision. The default asks for nothing.
+    target: ReplicaTarget,
     /// The counted topics.
     pub(crate) topics: Vec<String>,
     /// The error of a broker whose jobs are missing.
@@ -97,7 +99,11 @@ impl Demand {
             count.backlog.map(|it| Workers::of(&it, &count.topics, &pool)).unwrap_or_default();
         jobs.in_flight = jobs.in_flight.saturating_sub(workers.draining_jobs);
         let topics = count.topics.into_keys().collect();
-        Ok(Self { jobs, startable, workers, topics, incomplete: count.incomplete })
+        let mut target = pool.target.unwrap_or_default();
+        if pool.is_unattended {
+            (target.replicas, target.is_exact) = (target.replicas.max(target.present), false);
+        }
+        Ok(Self { jobs, startable, workers, target, topics, incomplete: count.incomplete })
     }
 
     /// Returns whether all brokers have answered.
@@ -107,11 +113,14 @@ impl Demand {
 
     /// Returns whether [`Self::total`] depends on `jobs_per_worker`.
     pub(crate) fn counts_replicas(&self) -> bool {
-        self.cordoned() > 0 || !self.is_complete() || !self.workers.pods.is_empty()
+        self.cordoned() > 0
+            || !self.is_complete()
+            || !self.workers.pods.is_empty()
+            || self.target.replicas > 0
     }
 
     /// Returns the number of jobs, in which a replica that takes no more counts as full. It is
-    /// raised if an HPA would derive too few pods from it.
+    /// changed if an HPA would derive the wrong number of pods from it.
     ///
     /// `last` is the previous result, below which a partial count never falls. A partial count of
     /// nothing is an error.
@@ -128,7 +137,14 @@ impl Demand {
         }
         let cordoned = self.cordoned().saturating_mul(jobs_per_worker);
         let seen = running.saturating_add(self.startable).saturating_add(cordoned);
-        let seen = seen.max(self.least_for_pods(jobs_per_worker));
+        let mut seen = seen.max(self.least_for_pods(jobs_per_worker));
+        let ReplicaTarget { mut replicas, is_exact, present, .. } = self.target;
+        if is_exact {
+            // A pod may have turned busy since the operator's last round.
+            let busy = self.workers.pods.values().filter(|jobs| **jobs > 0).count() as u64;
+            (seen, replicas) = (0, replicas.max(busy.min(present)));
+        }
+        let seen = seen.max(least_for_replicas(replicas, present, jobs_per_worker));
         let Some(error) = &self.incomplete else { return Ok(seen) };
         match seen.max(last.unwrap_or(0)) {
             0 => Err(error.clone()),
@@ -147,13 +163,7 @@ impl Demand {
         let serving = waiting.pods_needed(slots, pods.values().copied());
         let needed = serving.saturating_add(self.cordoned());
         let needed = if are_unattended { needed.max(present) } else { needed };
-        let Some(others) = needed.checked_sub(1) else { return 0 };
-        let mut too_few = others.saturating_mul(slots);
-        if needed > present {
-            let full = present.saturating_mul(slots);
-            too_few = too_few.max(full.saturating_add(full / HPA_TOLERANCE));
-        }
-        too_few.saturating_add(1)
+        least_for_replicas(needed, present, slots)
     }
 
     /// An idle one counts only while jobs wait, which would otherwise wait for it.
@@ -169,6 +179,7 @@ impl Demand {
         let is_active = self.jobs.in_flight > 0
             || self.workers.cordoned_busy > 0
             || has_backlog
+            || self.target.replicas.min(self.target.present) > 0
             || self.workers.are_unattended;
         match &self.incomplete {
             // Its members may have jobs of the missing broker.
@@ -177,6 +188,17 @@ impl Demand {
             _ => Ok(is_active),
         }
     }
+}
+
+/// Returns the least number for which an HPA goes from `present` replicas to `needed` ones.
+fn least_for_replicas(needed: u64, present: u64, slots: u64) -> u64 {
+    let Some(others) = needed.checked_sub(1) else { return 0 };
+    let mut too_few = others.saturating_mul(slots);
+    if needed > present {
+        let full = present.saturating_mul(slots);
+        too_few = too_few.max(full.saturating_add(full / HPA_TOLERANCE));
+    }
+    too_few.saturating_add(1)
 }
 
 /// Applies the group's settings to the ready jobs, for brokers that do not say why jobs wait.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use waybill_protocol::internal::pools::{Pool, PoolMembers};
+use waybill_protocol::internal::pools::{Pool, PoolMembers, ReplicaTarget};
 use waybill_protocol::remoting::DrainList;
 use waybill_store::KeyHash;
 
@@ -26,6 +26,7 @@ struct KnownPool {
     is_scaled: bool,
     /// [`Pool::aliases`], with hashes for names.
     aliases: BTreeMap<u64, u64>,
+    target: Option<ReplicaTarget>,
 }
 
 /// The pools by group id.
@@ -63,6 +64,7 @@ impl State {
             reported_ms: self.steady_ms(),
             is_scaled: subscriptions.is_scaled(self.now()),
             aliases: pool.aliases.iter().map(|(client, pod)| (hash(client), hash(pod))).collect(),
+            target: pool.target.clone(),
         };
         self.pools.0.write().insert(group.id, known);
         Ok(())
@@ -87,7 +89,8 @@ impl State {
             (key, pool.aliases.get(&key).copied().unwrap_or_else(|| hash(host)))
         };
         let is_unattended = now_ms - pool.reported_ms >= UNATTENDED_MS;
-        Some(PoolMembers { is_unattended, pods: clients.iter().map(with_pod).collect() })
+        let pods = clients.iter().map(with_pod).collect();
+        Some(PoolMembers { is_unattended, pods, target: pool.target.clone() })
     }
 
     /// Returns the sum of a group's read positions. It reveals the jobs between two samples.

@@ -30,10 +30,27 @@ impl JsonBody for WorkloadReport {}
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Pool {
-    /// Whether the operator scales it.
+    /// Whether the operator decides its replicas.
     pub is_scaled: bool,
     /// The pod of each client whose id does not begin with that name.
     pub aliases: BTreeMap<String, String>,
+    /// Present if KEDA scales it, and the jobs alone would not give the right replicas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<ReplicaTarget>,
+}
+
+/// The replicas that the answers to one ScaledObject must give. Of two, the greater is the safer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ReplicaTarget {
+    /// The fewest replicas.
+    pub replicas: u64,
+    /// Whether they are also the most.
+    pub is_exact: bool,
+    /// The replicas that the Deployment has.
+    pub present: u64,
+    /// The ScaledObject, as `namespace/name`. Others may count the same group.
+    pub scaled_object: String,
 }
 
 /// The addition to the response to a scaler's COUNT_MESSAGES.
@@ -54,4 +71,7 @@ pub struct PoolMembers {
     pub is_unattended: bool,
     /// A hash of the pod's name for each key of [`crate::blocked::Backlog::members`].
     pub pods: BTreeMap<u64, u64>,
+    /// The last [`Pool::target`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target: Option<ReplicaTarget>,
 }

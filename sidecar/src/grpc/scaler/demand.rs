@@ -78,6 +78,9 @@ async fn measure(context: &Messaging, trigger: &Trigger) -> Result<Demand, Statu
     if count.topics.is_empty() {
         return Err(count.incomplete.map_or_else(|| without_topics(trigger), backend_status));
     }
+    if let Some(pool) = &mut count.pool {
+        pool.target.take_if(|target| target.scaled_object != trigger.scaled_object);
+    }
     Demand::of(&context.messages, group, count).await.map_err(backend_status)
 }
 
@@ -130,7 +133,8 @@ fn access_status(error: AccessError) -> Status {
     match error {
         AccessError::Forbidden { .. } => Status::permission_denied(error.to_string()),
         AccessError::Unsigned => Status::unauthenticated(format!(
-            "{error}; set metadata.accessKeyFromEnv and metadata.secretKeyFromEnv"
+            "{error}; set metadata.accessKeyFromEnv and metadata.secretKeyFromEnv; for injected \
+             keys, to WAYBILL_SCALER_ACCESS_KEY and WAYBILL_SCALER_SECRET_KEY"
         )),
         _ => Status::unauthenticated(error.to_string()),
     }

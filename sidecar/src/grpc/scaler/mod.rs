@@ -55,8 +55,7 @@ async fn answer(context: Arc<Messaging>, request: Request<Incoming>, origin: Ori
         }
         _ => requests.single().await?,
     };
-    let trigger =
-        Trigger::read(&object.scaler_metadata, origin).map_err(Status::invalid_argument)?;
+    let trigger = Trigger::read(&object, origin).map_err(Status::invalid_argument)?;
     let permit = context.call_limits.scaler_call().ok_or_else(|| {
         let most = limits::SCALER_CALLS;
         Status::resource_exhausted(format!("{most} scaler calls are open; add a proxy"))

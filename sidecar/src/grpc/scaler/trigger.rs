@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
 use waybill_ops::access::{self, Origin};
+use waybill_protocol::grpc::keda::ScaledObjectRef;
 use waybill_protocol::names::{validate_group, validate_topic};
 
 /// KEDA's suffix for a key whose value comes from the workload's environment.
@@ -27,6 +28,8 @@ pub(super) const SIGNED_TEXT: &str = "keda";
 
 /// A validated trigger.
 pub(super) struct Trigger {
+    /// The resource that has it, as `namespace/name`.
+    pub(super) scaled_object: String,
     pub(super) group: String,
     /// The only topic to count.
     pub(super) topic: Option<String>,
@@ -40,9 +43,9 @@ pub(super) struct Trigger {
 
 impl Trigger {
     /// Validates the metadata. An error names the key, and never shows a secret.
-    pub(super) fn read(metadata: &HashMap<String, String>, origin: Origin) -> Result<Self, String> {
+    pub(super) fn read(object: &ScaledObjectRef, origin: Origin) -> Result<Self, String> {
         let mut values = HashMap::new();
-        for (key, value) in metadata {
+        for (key, value) in &object.scaler_metadata {
             let name = key.strip_suffix(FROM_ENV).unwrap_or(key);
             if !KEYS.contains(&name) && !KEDA_KEYS.contains(&name) {
                 return Err(format!("metadata.{key:.64} is unknown; use {}", KEYS.join(", ")));
@@ -65,6 +68,7 @@ impl Trigger {
             _ => return Err("metadata has only one of accessKey and secretKey; set both".into()),
         };
         Ok(Self {
+            scaled_object: format!("{}/{}", object.namespace, object.name),
             group: group.to_owned(),
             topic: value("topic").map(str::to_owned),
             jobs_per_worker: number("jobsPerWorker", 1..=NUMBER_MAX)?,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use waybill_broker::Peer;
 use waybill_ops::clock::ManualClock;
-use waybill_protocol::internal::pools::{Pool, WorkloadReport};
+use waybill_protocol::internal::pools::{Pool, ReplicaTarget, WorkloadReport};
 use waybill_protocol::remoting::DrainList;
 
 use super::{BrokerRig, Client, Keda, broker, set, store};
@@ -36,7 +36,7 @@ async fn each_busy_pod_counts_and_one_more_job_passes_the_tolerance() {
         workers.push(worker);
     }
     assert_eq!(keda.jobs("group=g").await.unwrap(), 4, "without a Deployment");
-    let pool = Pool { aliases: [("nameless".into(), "three".into())].into(), is_scaled: false };
+    let pool = Pool { aliases: [("nameless".into(), "three".into())].into(), ..Pool::default() };
     for rig in [&other, &rig] {
         rig.report_pool(Some(pool.clone())).await;
     }
@@ -73,4 +73,28 @@ async fn idle_pods_stay_while_the_operator_is_away() {
     rig.report_pool(Some(Pool::default())).await;
     keda.until_jobs(0).await;
     assert!(!keda.is_active("group=g").await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_operators_target_is_for_one_scaled_object_and_turns_into_a_floor_without_it() {
+    let clock = Arc::new(ManualClock::new(1_800_000_000_000));
+    let rig = BrokerRig::with_clock("127.0.0.1:0", clock.clone(), |_| {}).await;
+    set(&rig, "waybill.topics", "t").await;
+    store(&rig, 10, "").await;
+    let sidecar = rig.sidecar("s", "").await;
+    let keda = Keda::at(&sidecar).await;
+    for (name, replicas, is_exact, jobs) in [
+        ("others", 5, false, 10),
+        ("workers", 5, false, 17),
+        ("workers", 2, false, 10),
+        ("workers", 7, true, 27),
+        ("workers", 2, true, 5),
+    ] {
+        let scaled_object = format!("default/{name}");
+        let target = Some(ReplicaTarget { replicas, is_exact, present: 6, scaled_object });
+        rig.report_pool(Some(Pool { target, ..Pool::default() })).await;
+        assert_eq!(keda.jobs("group=g jobsPerWorker=4").await.unwrap(), jobs, "{name} {replicas}");
+    }
+    clock.advance(20_000);
+    assert_eq!(keda.jobs("group=g jobsPerWorker=4").await.unwrap(), 21, "all six pods");
 }
