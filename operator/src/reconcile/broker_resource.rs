@@ -52,6 +52,8 @@ pub trait BrokerResource:
     fn broker_ref(&self) -> &BrokerRef;
     /// Returns the name of the topic or group on the brokers.
     fn name_on_brokers(&self) -> &str;
+    /// Returns whether the resource is a part of a job queue.
+    fn is_job_queue(&self) -> bool;
     /// Returns the last reported status.
     fn status(&self) -> Option<&AppliedStatus>;
     /// Returns the full status with `applied` filled in, unless it equals the reported one.
@@ -438,6 +440,11 @@ async fn deletion<K: BrokerResource>(
     // Never delete a topic or group that another resource owns or that was never applied.
     let Ok(settings) = &object.settings() else { return Ok(Deletion::Nothing) };
     if policy == DeletionPolicy::Retain || owner(object, kind).is_some() {
+        return Ok(Deletion::Nothing);
+    }
+    // An owner that retains its jobs has no finalizer, so it is gone first if both are deleted.
+    let ready = status::ready(object.conditions());
+    if object.is_job_queue() && ready.is_some_and(|it| it.reason == Reason::NameConflict) {
         return Ok(Deletion::Nothing);
     }
     if let Some(successor) = successor(object, kind) {

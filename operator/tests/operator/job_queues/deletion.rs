@@ -64,3 +64,17 @@ async fn something_else_of_the_name_is_neither_changed_nor_deleted() {
         assert!(rig.api.events().iter().all(|(reason, _)| reason != "Deleted"));
     }
 }
+
+#[tokio::test]
+async fn a_duplicate_that_never_took_over_deletes_nothing_after_the_owner_is_gone() {
+    let broker = TestBroker::start().await;
+    create(&broker, NAME, &json!({})).await;
+    let rig = Rig::new([broker.address.as_str()]);
+    rig.api.put(&resource("Topic", "older", json!({ "topicName": NAME })));
+    rig.api.put(&resource("ConsumerGroup", "older", json!({ "groupName": NAME })));
+    assert_eq!(apply(&rig, json!({ "deletionPolicy": "Delete" })).await.0, Reason::NameConflict);
+    rig.api.delete(TOPICS, "older");
+    rig.api.delete(GROUPS, "older");
+    delete(&rig).await;
+    assert!(broker.topic(NAME).is_some() && broker.group(NAME).is_some());
+}
