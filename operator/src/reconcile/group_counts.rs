@@ -132,7 +132,8 @@ async fn advise(
     let mut broker = connector.open(address).await?;
     for group in groups.iter().filter(|group| group.spec.workload.is_none()) {
         let mut advice = None;
-        if may_need_slots(group) {
+        // The workers of a job queue state their concurrency.
+        if !group.spec.job_queue && may_need_slots(group) {
             let detail = broker.ask(views::group(group.name_on_brokers())).await?;
             advice = detail.and_then(|detail| detail.slots_advice().map(str::to_owned));
         }

@@ -31,7 +31,7 @@ impl Lookup<'_> {
         found.ok_or_else(|| {
             format!(
                 "there is no JobQueue or ConsumerGroup {name} in the namespace {} yet: create it, \
-                 or correct the label {QUEUE_LABEL}",
+                 see why it is not ready, or correct the label {QUEUE_LABEL}",
                 self.home
             )
         })
