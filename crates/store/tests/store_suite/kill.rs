@@ -111,7 +111,9 @@ fn confirmed_commits_survive_kill_9() {
     let mut acknowledged = HashMap::new();
     let mut shortened = false;
     for cycle in 0..CYCLES {
-        run_and_kill(dir.path(), 100 + cycle * 97 % 400, &mut acknowledged);
+        // On a busy machine, a truncation takes more rounds of commits than the short runs have.
+        let more = if !shortened && cycle >= CYCLES / 2 { 2000 } else { 0 };
+        run_and_kill(dir.path(), 100 + cycle * 97 % 400 + more, &mut acknowledged);
         let started = Instant::now();
         let store = Store::open(kill_options(dir.path())).unwrap();
         println!("cycle {cycle}: open again after {:?}", started.elapsed());
