@@ -45,12 +45,12 @@
 - apiGroups: [apps]
   resources: [deployments/scale]
   verbs: [patch]
-# KEDA's triggers: compare their numbers with a group's slots.
+# KEDA's triggers: compare their numbers with a group's slots, and make KEDA read injected keys.
 - apiGroups: [keda.sh]
   resources: [scaledobjects]
-  verbs: [list]
+  verbs: [list, patch]
 # Pods: annotate them on a configuration change, mark busy workers, and delete a broker that
-# blocks a rollout.
+# blocks a rollout, or a worker that blocks its replacement.
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, patch, delete]

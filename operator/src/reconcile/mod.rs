@@ -11,6 +11,7 @@ mod finalizer;
 mod group_counts;
 mod group_leases;
 mod group_warnings;
+mod handler;
 mod job_queue;
 mod objects;
 mod obstacles;
@@ -26,6 +27,7 @@ mod status;
 mod topic;
 mod unreadable;
 mod user;
+mod worker_keys;
 mod workloads;
 
 use std::fmt;
@@ -67,6 +69,7 @@ pub use proxy::users::{UnwrittenUsers, on_proxy_users_error, reconcile_proxy_use
 pub use proxy::{on_proxy_error, reconcile_proxy};
 pub(crate) use unreadable::UnreadableReporter;
 pub use user::{on_user_error, reconcile_user};
+pub(crate) use worker_keys::worker_keys;
 pub use workloads::Workloads;
 
 /// Returns the remoting address (host:port) of a broker, given its Broker and number.

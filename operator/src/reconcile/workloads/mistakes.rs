@@ -92,7 +92,6 @@ impl Setup<'_> {
             self.short_grace_period(),
             self.short_job_timeout(),
             self.own_hook(),
-            self.opaque_probe(),
             self.overridden_cost(),
             self.scaled_guess().or_else(advice).filter(|_| !is_stated),
             self.differing_slots(),
@@ -203,7 +202,8 @@ impl Setup<'_> {
             let mut workers = self.workload.workers.iter();
             let worker = workers.find(|it| !it.has_sidecar && !it.is_terminating())?;
             format!("the pod {} has no sidecar: delete it, and the next gets one", worker.name)
-        } else if self.workload.template.names_shared_proxy {
+        } else if self.workload.template.names_shared_proxy || self.resource.spec.job_queue {
+            // A job queue needs another label, which `differing_worker` names.
             return None;
         } else {
             format!(

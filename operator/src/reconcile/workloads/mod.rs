@@ -7,6 +7,7 @@
 mod brokers;
 mod claims;
 mod drains;
+mod heartbeats;
 mod marks;
 mod mistakes;
 mod nodes;
@@ -14,6 +15,7 @@ mod plan;
 mod pods;
 mod residents;
 mod rollouts;
+mod scaler_keys;
 mod scalers;
 mod scaling;
 mod symptoms;
@@ -121,6 +123,11 @@ impl Workloads {
         }
         self.claims.retain(|key, _| self.trackers.contains_key(key));
         self.refresh_scalers(&kind.context).await;
+        needs_nodes |= named.iter().any(|(key, groups)| {
+            self.scalers
+                .get(&key.namespace)
+                .is_some_and(|it| it.guided(&key.name, groups).is_some())
+        });
         if !needs_nodes {
             self.node_watch = None;
         } else if self.node_watch.is_none() {

@@ -51,10 +51,10 @@ pub(super) struct Sample {
     /// The part of `clients` that has leases.
     holders: BTreeSet<Holder>,
     /// The part of `holders` that has a long job.
-    long: BTreeSet<Holder>,
+    pub(super) long: BTreeSet<Holder>,
     /// The reason why holders may be missing.
     pub(super) gap: Option<String>,
-    /// The remaining fields are sampled only for a workload that the operator scales.
+    /// The remaining fields are sampled only for a workload whose replicas the operator decides.
     pub(super) waiting: WaitingJobs,
     /// The length of the shortest list of draining workers. A broker forgets its list at a restart.
     pub(super) fewest_drains: Option<usize>,
@@ -127,11 +127,15 @@ pub(super) enum Stage {
 pub(super) struct Worker {
     pub(super) name: String,
     pub(super) addresses: Vec<IpAddr>,
+    /// Whether the Deployment owns it. The selector may also match a canary, or the pod of a Job.
+    pub(super) is_replica: bool,
     /// Whether it uses the network of its node.
     pub(super) shares_address: bool,
     pub(super) resource_version: Option<String>,
     pub(super) node: String,
     pub(super) stage: Stage,
+    /// The time at which its kubelet began to start it.
+    pub(super) start_ms: Option<i64>,
     pub(super) marks: Marks,
     pub(super) has_sidecar: bool,
     /// The hash of the settings that it took from its job queue.

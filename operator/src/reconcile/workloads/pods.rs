@@ -8,7 +8,8 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec};
 use k8s_openapi::api::core::v1::{
     Container, ContainerStatus, Pod, PodCondition, PodIP, PodTemplateSpec,
 };
-use kube::api::{ListParams, Patch, WatchEvent, WatchParams};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::api::{DeleteParams, ListParams, Patch, WatchEvent, WatchParams};
 use kube::core::{ApiResource, DynamicObject, Object, Selector};
 use kube::{Api, Client, ResourceExt};
 use serde::Deserialize;
@@ -27,6 +28,8 @@ use crate::manifests::{INJECT, INJECT_NAMESPACE, SIDECAR};
 
 /// The annotation with which a Deployment admits the ConsumerGroups of another namespace.
 pub(super) const GROUP_NAMESPACE: &str = "waybill.dev/group-namespace";
+/// The length to which Kubernetes shortens the name of a ReplicaSet.
+const NAME_MAX: usize = 253;
 /// Maximum pods of a workload.
 const PODS_MAX: u32 = 2_000;
 /// The least time from one failed watch to the next, and the longest time of a silent one.
@@ -54,9 +57,13 @@ struct BareContainer {
 #[serde(default)]
 struct BareStatus {
     phase: String,
+    #[serde(rename = "startTime")]
+    start_time: Option<Time>,
     conditions: Vec<PodCondition>,
     #[serde(rename = "containerStatuses")]
     containers: Vec<ContainerStatus>,
+    #[serde(rename = "initContainerStatuses")]
+    init_containers: Vec<ContainerStatus>,
     #[serde(rename = "podIPs")]
     pod_ips: Vec<PodIP>,
 }
@@ -94,6 +101,11 @@ pub(super) struct Template {
 }
 
 impl ObservedWorkload {
+    /// Returns the pods that scaling or a rollout can remove.
+    pub(super) fn own_pods(&self) -> impl Iterator<Item = &Worker> {
+        self.workers.iter().filter(|worker| worker.is_replica)
+    }
+
     /// Returns when a pod has been deleted since this moment, a deleted one changes, or the watch
     /// ends. A shortened grace period leaves no time to wait for the next list.
     ///
@@ -145,7 +157,7 @@ pub(super) async fn list(client: &Client, key: &WorkloadKey) -> Result<ObservedW
     }
     Ok(ObservedWorkload {
         template: template(spec.template),
-        workers: pods.items.into_iter().filter_map(worker).collect(),
+        workers: pods.items.into_iter().filter_map(|pod| worker(pod, &key.name)).collect(),
         scale,
         selector,
         version: pods.metadata.resource_version.unwrap_or_default(),
@@ -178,7 +190,7 @@ fn names_shared_proxy(container: &Container) -> bool {
 }
 
 /// Returns `None` for a pod that has ended, since another may have its address.
-fn worker(mut pod: BarePod) -> Option<Worker> {
+fn worker(mut pod: BarePod, deployment: &str) -> Option<Worker> {
     let status = pod.status.take().unwrap_or_default();
     if matches!(status.phase.as_str(), "Succeeded" | "Failed") {
         return None;
@@ -194,17 +206,28 @@ fn worker(mut pod: BarePod) -> Option<Worker> {
     };
     Some(Worker {
         stage,
+        start_ms: status.start_time.map(|time| time.0.as_millisecond()),
         name: pod.name_any(),
         addresses: status.pod_ips.iter().filter_map(|address| address.ip.parse().ok()).collect(),
+        is_replica: is_replica(&pod, deployment),
         shares_address: pod.spec.host_network,
         resource_version: pod.resource_version(),
         marks: Marks::of(&pod.metadata),
         settings_hash: pod.annotations().get(SETTINGS_HASH).cloned(),
-        symptoms: Symptoms::of(&pod.metadata, &status.containers),
+        symptoms: Symptoms::of(&pod.metadata, &status.containers, &status.init_containers),
         has_sidecar: containers.any(|container| container.name == SIDECAR),
         keeps_receiving: delivers.is_some_and(|value| value == "true"),
         ends_ms: pod.metadata.deletion_timestamp.map(|time| time.0.as_millisecond()),
         node: pod.spec.node_name,
+    })
+}
+
+/// A ReplicaSet has the name of its Deployment and a hash, so it need not be read.
+fn is_replica(pod: &BarePod, deployment: &str) -> bool {
+    pod.owner_references().iter().filter(|owner| owner.kind == "ReplicaSet").any(|owner| {
+        owner.name.rsplit_once('-').is_some_and(|(stem, _)| {
+            stem == deployment || (owner.name.len() == NAME_MAX && deployment.starts_with(stem))
+        })
     })
 }
 
@@ -278,6 +301,14 @@ pub(super) async fn annotate(
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(true),
         Err(kube::Error::Api(status)) if status.code == 409 => Ok(false),
         Err(error) => Err(cannot("annotate the pods")(error)),
+    }
+}
+
+/// Deletes a pod with its own grace period, unless it is gone.
+pub(super) async fn delete(client: &Client, namespace: &str, name: &str) -> Result<(), String> {
+    match api(client, namespace).delete(name, &DeleteParams::default()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        other => other.map(drop).map_err(cannot("delete a worker")),
     }
 }
 

@@ -15,6 +15,10 @@ pub(super) struct Residents {
     pub(super) aliases: BTreeMap<String, String>,
     /// The jobs of the clients that match no pod.
     pub(super) stray_jobs: u64,
+    /// The part of `stray_jobs` whose clients have disconnected.
+    abandoned_jobs: u64,
+    /// The hosts of the connected clients that match no pod, and have a long job.
+    pub(super) busy_strays: BTreeSet<String>,
 }
 
 impl Residents {
@@ -31,6 +35,11 @@ impl Residents {
             let addressed = || client.addresses().find_map(|address| by_address.get(&address));
             let Some(&pod) = named.or_else(addressed) else {
                 all.stray_jobs = all.stray_jobs.saturating_add(load.jobs);
+                if !load.is_connected {
+                    all.abandoned_jobs = all.abandoned_jobs.saturating_add(load.jobs);
+                } else if sample.long.contains(client) {
+                    all.busy_strays.insert(client.host().to_owned());
+                }
                 continue;
             };
             let fits = (1..=DrainList::NAME_BYTES_MAX).contains(&client.id.len());
@@ -46,6 +55,13 @@ impl Residents {
             }
         }
         all
+    }
+
+    /// Returns the stray jobs that may run in one of `workers`, or will return to the queue.
+    pub(super) fn strays_needing_pods(&self, workers: &[Worker]) -> u64 {
+        let mut staying = workers.iter().filter(|worker| !worker.is_terminating());
+        let are_known = staying.all(|worker| self.pods.contains_key(&worker.name));
+        if are_known { self.abandoned_jobs } else { self.stray_jobs }
     }
 
     pub(super) fn load(&self, worker: &Worker) -> Load {

@@ -34,7 +34,7 @@ pub(super) async fn start_if_outdated(
     let wanted = settings_hash(group);
     // After a change and its reversal, the hash alone could be the one that the template has.
     let revision = format!("{}-{wanted}", group.metadata.generation.unwrap_or(0));
-    let staying = workload.workers.iter().filter(|pod| !pod.is_terminating());
+    let staying = workload.own_pods().filter(|pod| !pod.is_terminating());
     let is_current = staying.filter_map(|pod| pod.settings_hash.as_ref()).all(|it| *it == wanted);
     if is_current || template["metadata"]["annotations"][REVISION] == revision {
         return Ok(false);

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::ContainerStatus;
 use kube::api::ObjectMeta;
 
-use super::plan::Worker;
+use super::plan::{Stage, Worker};
 use super::pods::ObservedWorkload;
-use crate::api::GroupWarning;
+use crate::api::{GroupWarning, QUEUE_LABEL};
 use crate::manifests::SIDECAR;
 use crate::manifests::worker::{PREFIX, WORKER};
 use crate::reconcile::pods::container_failure;
@@ -24,6 +24,8 @@ pub(super) struct Symptoms {
     stopping: Option<(i64, String)>,
     /// The start of its injected worker and the problem, if only that container is not ready.
     stuck: Option<(i64, String)>,
+    /// The problems of the application's containers, each with its start if it runs again.
+    failures: Vec<(Option<i64>, String)>,
 }
 
 impl Symptoms {
@@ -41,8 +43,39 @@ impl Symptoms {
         });
         let running = containers.iter().find(|it| it.state.iter().any(|it| it.running.is_some()));
         let stopping = deleted_ms.zip(running.map(|container| container.name.clone()));
-        Self { stopping, stuck: stuck(pod, &containers) }
+        // Without the label, a pod may start before its topic exists, and is expected to restart.
+        let is_labelled = pod.labels.iter().any(|labels| labels.contains_key(QUEUE_LABEL));
+        let application = containers.iter().copied().filter(|it| is_labelled && it.name != WORKER);
+        let failures = application.filter_map(failure).collect();
+        Self { stopping, stuck: stuck(pod, &containers), failures }
     }
+}
+
+/// The text stays the same through a cycle of restarts, so that it causes only one event.
+fn failure(container: &ContainerStatus) -> Option<(Option<i64>, String)> {
+    let (name, state) = (&container.name, container.state.as_ref()?);
+    let last =
+        state.terminated.as_ref().or_else(|| container.last_state.as_ref()?.terminated.as_ref());
+    let Some(end) = last else {
+        container_failure(container)?;
+        return Some((None, format!("its container {name} cannot start; see the pod's events")));
+    };
+    let run = end.started_at.as_ref().zip(end.finished_at.as_ref());
+    let was_brief =
+        run.is_none_or(|(from, to)| to.0.as_millisecond() - from.0.as_millisecond() < PATIENCE_MS);
+    // An init container that has completed counts as ready.
+    let has_completed = container.ready && state.terminated.is_some();
+    let is_looping = container.restart_count > 1
+        && !has_completed
+        && (was_brief || container_failure(container).is_some());
+    let advice = match end.exit_code {
+        0 => "a worker must keep running, as a queue's work() does",
+        _ => "see its log",
+    };
+    let problem =
+        format!("its container {name} keeps exiting with code {}; {advice}", end.exit_code);
+    let started = state.running.as_ref().and_then(|it| it.started_at.as_ref());
+    is_looping.then_some((started.map(|time| time.0.as_millisecond()), problem))
 }
 
 fn stuck(pod: &ObjectMeta, containers: &[&ContainerStatus]) -> Option<(i64, String)> {
@@ -81,6 +114,36 @@ impl LastJobs {
     }
 }
 
+/// The time since which each pod has been without its worker.
+#[derive(Debug, Default)]
+pub(super) struct Absences(BTreeMap<String, i64>);
+
+impl Absences {
+    /// Returns whether a pod's worker has been away for longer than a restart takes.
+    pub(super) fn is_lasting(&self, pod: &Worker, now_ms: i64) -> bool {
+        self.0.get(&pod.name).is_some_and(|since_ms| now_ms - since_ms >= PATIENCE_MS)
+    }
+
+    /// Records the absences, and warns of one that lasts although its pod looks healthy.
+    pub(super) fn check(
+        &mut self,
+        pods: &[Worker],
+        is_absent: impl Fn(&Worker) -> bool,
+        now_ms: i64,
+    ) -> Option<GroupWarning> {
+        let since_ms = |pod: &Worker| self.0.get(&pod.name).copied().unwrap_or(now_ms);
+        let absent = pods.iter().filter(|pod| !pod.is_terminating() && is_absent(pod));
+        self.0 = absent.map(|pod| (pod.name.clone(), since_ms(pod))).collect();
+        let mut ready = pods.iter().filter(|pod| pod.stage == Stage::Ready);
+        let name = &ready.find(|pod| self.is_lasting(pod, now_ms))?.name;
+        let message = format!(
+            "the pod {name} is ready, but its worker has disconnected: see its log, and delete \
+             the pod if it hangs"
+        );
+        Some(GroupWarning::new("WorkerDisconnected", message))
+    }
+}
+
 /// Returns the warnings about a workload as it was at `observed_ms`.
 pub(super) fn warnings(
     workload: &ObservedWorkload,
@@ -93,6 +156,11 @@ pub(super) fn warnings(
         GroupWarning::new("PodsRejected", message)
     });
     let stuck = workload.workers.iter().filter(|pod| !pod.is_terminating()).find_map(|pod| {
+        let mut failures = pod.symptoms.failures.iter();
+        if let Some((_, problem)) = failures.find(|it| !it.0.is_some_and(is_overdue)) {
+            let message = format!("the pod {} is failing: {problem}", pod.name);
+            return Some(GroupWarning::new("WorkerFailing", message));
+        }
         let (_, problem) = pod.symptoms.stuck.as_ref().filter(|it| is_overdue(it.0))?;
         let message = format!("the pod {} gets no job: {problem:.QUOTED_MAX$}", pod.name);
         Some(GroupWarning::new("WorkerNotReady", message))

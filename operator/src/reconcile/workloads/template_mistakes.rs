@@ -62,6 +62,13 @@ impl Setup<'_> {
             format!("the label {QUEUE_LABEL}: {label}; change it to {name}")
         } else if needs_label && !self.is_labelled() {
             format!("no worker for the handler; add the label {QUEUE_LABEL}: {name}")
+        } else if spec.job_queue
+            && !self.workload.template.has_sidecar
+            && !self.workload.template.names_shared_proxy
+        {
+            format!(
+                "no label {QUEUE_LABEL}: {name}; add it to the pod template, unless they use a shared Proxy"
+            )
         } else if let Some(group) = group.filter(|_| is_at_home(template, self.key))
             && self.groups.iter().all(|it| it.name_on_brokers() != group)
         {

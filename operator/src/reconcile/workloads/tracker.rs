@@ -13,15 +13,16 @@ use waybill_protocol::remoting::DrainList;
 use super::brokers::ask_all;
 use super::claims::Claim;
 use super::drains::{Announcement, draining};
+use super::heartbeats::Heartbeats;
 use super::mistakes::{GroupHistory, Setup};
 use super::nodes::LeavingNodes;
-use super::plan::{Holder, Policy, Sample, plan};
+use super::plan::{Holder, Policy, Sample, Worker, plan};
 use super::pods::{self, ObservedWorkload};
 use super::residents::Residents;
 use super::scaling::{Facts, Scaling};
-use super::symptoms::{self, LastJobs};
+use super::symptoms::{self, Absences, LastJobs};
 use super::{RECHECK_MS, RETRY_MS, Round, WorkloadKey, depends_on_nodes, report, rollouts, spend};
-use crate::api::{ConsumerGroup, GroupWarning, Reason, Workload};
+use crate::api::{ConsumerGroup, GroupWarning, Reason, Replicas, Workload};
 use crate::reconcile::broker_resource::{BrokerResource, BrokerTargets, brokers};
 use crate::reconcile::{group_warnings, status};
 
@@ -61,7 +62,10 @@ pub(super) struct Tracker {
     /// The Deployment and its pods, as of `observed_ms`.
     observed: Option<ObservedWorkload>,
     observed_ms: i64,
-    /// Whether they were read in this round.
+    /// The clients of this round's sample in those pods.
+    residents: Residents,
+    heartbeats: Heartbeats,
+    /// Whether the pods were read in this round.
     is_fresh: bool,
     /// Whether a draining pod has been marked since.
     has_new_costs: bool,
@@ -75,7 +79,11 @@ pub(super) struct Tracker {
     /// Whether a busy pod cost no more than an idle one in the last comparison.
     is_misranked: bool,
     scaling: Scaling,
+    /// Whether a ScaledObject scales the workload, and its bounds if it follows `scaling`.
+    has_keda: bool,
+    guided: Option<Replicas>,
     last_jobs: LastJobs,
+    absences: Absences,
     /// The last report to the brokers.
     announcement: Announcement,
     /// The groups whose brokers may have a report.
@@ -116,12 +124,12 @@ impl Tracker {
         self.workloads().any(|workload| workload.protect_busy_pods)
     }
 
-    fn asks_for_scaling(&self) -> bool {
-        self.workloads().any(|workload| workload.replicas.is_some())
+    fn decides_replicas(&self) -> bool {
+        self.guided.is_some() || self.workloads().any(|workload| workload.replicas.is_some())
     }
 
     fn needs_nodes(&self) -> bool {
-        self.workloads().any(depends_on_nodes) || self.foreign.is_protected
+        self.workloads().any(depends_on_nodes) || self.foreign.is_protected || self.guided.is_some()
     }
 
     /// Returns whether a group names the workload, or its pods may still have marks.
@@ -132,6 +140,12 @@ impl Tracker {
 
     pub(super) async fn update(&mut self, key: &WorkloadKey, round: &Round<'_>) {
         let (context, now_ms) = (&round.kind.context, round.kind.context.clock.now_ms());
+        let scalers = round.scalers.get(&key.namespace);
+        let has_keda = scalers.is_some_and(|it| it.scaled_object(&key.name).is_some());
+        let guided = scalers.and_then(|it| it.guided(&key.name, &self.groups));
+        if (has_keda, guided) != (self.has_keda, self.guided) {
+            (self.has_keda, self.guided, self.due_ms) = (has_keda, guided, 0);
+        }
         // Without the nodes, a new operator would undo the work of the previous one.
         if self.needs_nodes() && round.nodes.is_loading {
             return;
@@ -139,7 +153,11 @@ impl Tracker {
         let sample = self.sample(round, now_ms).await;
         (self.own_busy, self.has_gap) = (sample.busy(&self.own_busy), sample.gap.is_some());
         let busy = &self.own_busy | &self.foreign.busy;
-        let policy = self.current_policy(&sample, round);
+        if let Some(ObservedWorkload { workers, .. }) = &self.observed {
+            self.residents = Residents::of(workers, &sample);
+            self.heartbeats.refresh(workers, &self.residents, &context.client, now_ms).await;
+        }
+        let policy = self.current_policy(round);
         if self.watch.try_join_next().is_some() || busy != self.busy || policy != self.policy {
             (self.busy, self.policy, self.due_ms) = (busy, policy, 0);
         }
@@ -157,13 +175,14 @@ impl Tracker {
         }
         self.scale(key, &sample, round).await;
         self.withdraw_reports(round).await;
-        self.announce(&sample, round).await;
+        self.announce(round).await;
         let refusal = self.announcement.problem();
         if now_ms - self.checked_ms >= RETRY_MS && !self.has_gap {
             let facts = self.facts(key, &sample, round);
             let mut more = facts.map(|facts| facts.warnings(&round.nodes)).unwrap_or_default();
             more.extend(refusal.clone().map(|refusal| GroupWarning::new("DrainRefused", refusal)));
-            more.extend(self.examine_pods(key, &sample, round).await);
+            more.extend(self.examine_pods(key, round).await);
+            more.extend(self.give_keys_to_keda(key, round).await);
             self.check(key, round, &more, now_ms).await;
         }
         // A group that asks for nothing but costs is healthy without drains.
@@ -191,14 +210,14 @@ impl Tracker {
         round.nodes.leaving(self.is_protected(), &move_on)
     }
 
-    fn current_policy(&self, sample: &Sample, round: &Round<'_>) -> Policy {
+    fn current_policy(&self, round: &Round<'_>) -> Policy {
         let workers = self.observed.as_ref().map_or(&[][..], |observed| &observed.workers);
         let mut nodes = self.leaving_nodes(round);
         nodes.retain(|name, _| workers.iter().any(|worker| worker.node == *name));
         // A node that only the control plane has lost keeps working.
-        let residents = Residents::of(workers, sample);
-        let failed = workers.iter().filter(|worker| round.nodes.has_failed(&worker.node));
-        let lost = failed.filter(|it| self.needs_nodes() && !residents.load(it).is_connected);
+        let missing = workers.iter().filter(|worker| !self.residents.load(worker).is_connected);
+        let lost =
+            missing.filter(|it| round.nodes.has_failed(&it.node) || self.heartbeats.is_silent(it));
         Policy {
             is_complete: !self.has_gap && !self.foreign.has_gap,
             is_protected: self.is_protected(),
@@ -221,11 +240,13 @@ impl Tracker {
             groups: &self.groups,
             is_shared: self.foreign.has_groups,
             scalers: round.scalers.get(&key.namespace).map(|scalers| &**scalers),
+            guided: self.guided,
             observed,
             is_fresh: self.is_fresh,
             has_new_costs: self.has_new_costs,
             sample,
-            residents: Residents::of(&observed.workers, sample),
+            residents: &self.residents,
+            absences: &self.absences,
             policy: &self.policy,
             announced: &self.announcement,
         })
@@ -252,7 +273,7 @@ impl Tracker {
             (self.targets, self.targets_ms) = (BTreeMap::new(), now_ms);
         }
         self.histories.retain(|name, _| self.groups.iter().any(|it| it.name_any() == *name));
-        let (mut sample, is_scaled) = (Sample::default(), self.asks_for_scaling());
+        let (mut sample, is_scaled) = (Sample::default(), self.decides_replicas());
         for group in &self.groups {
             let broker = &group.broker_ref().name;
             if !self.targets.contains_key(broker)
@@ -303,12 +324,15 @@ impl Tracker {
         if !context.scope.has(&key.namespace) {
             return Err(format!("the operator does not watch the namespace {}", key.namespace));
         }
-        (self.observed, self.observed_ms) = (Some(pods::list(&context.client, key).await?), now_ms);
-        (self.policy, self.is_fresh) = (self.current_policy(sample, round), true);
+        let observed = pods::list(&context.client, key).await?;
+        self.residents = Residents::of(&observed.workers, sample);
+        (self.observed, self.observed_ms) = (Some(observed), now_ms);
+        (self.policy, self.is_fresh) = (self.current_policy(round), true);
         let Some(observed) = &self.observed else { return Ok(()) };
-        // A workload at rest needs no connection.
+        // A workload at rest needs no connection, unless KEDA may wake it.
         let is_draining = observed.workers.iter().any(|it| it.is_draining(&self.policy.nodes));
-        if self.asks_for_scaling() && observed.scale.replicas + observed.workers.len() > 0 {
+        let is_awake = observed.scale.replicas + observed.workers.len() > 0 || self.has_keda;
+        if (self.decides_replicas() && is_awake) || (self.has_keda && !self.busy.is_empty()) {
             self.watch = JoinSet::new();
             self.watch.spawn(observed.next_change(&context.client, &key.namespace, true));
             // No pod changes when the Deployment's status does.
@@ -371,20 +395,20 @@ impl Tracker {
     }
 
     /// Reports the pods again and again, as brokers do not store them.
-    async fn announce(&mut self, sample: &Sample, round: &Round<'_>) {
+    async fn announce(&mut self, round: &Round<'_>) {
         let (context, now_ms) = (&round.kind.context, round.kind.context.clock.now_ms());
         let Some(ObservedWorkload { workers: pods, .. }) = &self.observed else {
             self.announcement = Announcement::default();
             return;
         };
-        let residents = Residents::of(pods, sample);
-        let workers = draining(pods, &residents, &self.policy, now_ms);
-        let is_scaled = self.asks_for_scaling();
+        let workers = draining(pods, &self.residents, &self.policy, now_ms);
+        let is_scaled = self.decides_replicas();
         // The response tells of short jobs, which keep the last pod.
         let is_urgent = !workers.is_empty() || (is_scaled && !pods.is_empty());
+        let (aliases, target) = (self.residents.aliases.clone(), self.scaling.target.clone());
         let report = WorkloadReport {
             drains: DrainList { group: String::new(), workers },
-            pool: Some(Pool { is_scaled, aliases: residents.aliases }),
+            pool: Some(Pool { is_scaled, aliases, target }),
         };
         let last = &self.announcement;
         let is_known = report == last.report && !last.is_incomplete && !self.has_gap;
@@ -402,26 +426,44 @@ impl Tracker {
     }
 
     /// Rolls out outdated pods, and returns the warnings about those that do not start or end.
-    async fn examine_pods(
-        &mut self,
-        key: &WorkloadKey,
-        sample: &Sample,
-        round: &Round<'_>,
-    ) -> Vec<GroupWarning> {
+    async fn examine_pods(&mut self, key: &WorkloadKey, round: &Round<'_>) -> Vec<GroupWarning> {
         let (Some(observed), context) = (&self.observed, &round.kind.context) else {
             return Vec::new();
         };
-        let (residents, pods) = (Residents::of(&observed.workers, sample), &observed.workers);
+        let (residents, pods) = (&self.residents, &observed.workers);
         let has_other_jobs = !self.foreign.busy.is_empty();
         let now_ms = context.clock.now_ms();
         self.last_jobs.record(pods, |pod| has_other_jobs || residents.load(pod).jobs > 0, now_ms);
         let mut warnings = symptoms::warnings(observed, &self.last_jobs, self.observed_ms);
+        let (heartbeats, is_scaled) = (&self.heartbeats, self.decides_replicas());
+        let is_absent = |pod: &Worker| {
+            let load = residents.load(pod);
+            is_scaled && heartbeats.has_had_worker(pod) && !load.is_connected && load.jobs == 0
+        };
+        warnings.extend(self.absences.check(pods, is_absent, now_ms));
         match rollouts::start_if_outdated(key, &self.groups, observed, context).await {
             Ok(true) => self.due_ms = 0,
             Ok(false) => {}
             Err(problem) => warnings.push(GroupWarning::new("WorkersOutdated", problem)),
         }
         warnings
+    }
+
+    /// Adds the variables that a trigger asks for to the pod template, or returns the obstacle.
+    async fn give_keys_to_keda(
+        &mut self,
+        key: &WorkloadKey,
+        round: &Round<'_>,
+    ) -> Option<GroupWarning> {
+        let scalers = &round.scalers.get(&key.namespace)?.all;
+        let request = scalers.iter().find(|it| it.deployment == key.name)?.keys.as_ref()?;
+        let template = &self.observed.as_ref()?.template.pod;
+        let result = request.fulfil(key, &self.groups, template, &round.kind.context.client).await;
+        if result == Ok(true) {
+            self.due_ms = 0;
+        }
+        let message = format!("KEDA cannot get the keys of the workers: {}", result.err()?);
+        Some(GroupWarning::new("ScalerWithoutKeys", message))
     }
 
     /// Updates the warnings of the groups.

@@ -108,3 +108,42 @@ async fn only_a_change_that_pods_cannot_follow_rolls_them_out_and_only_once() {
         assert_eq!(writes.iter().filter(|it| it.contains("deployments")).count(), rollouts);
     }
 }
+
+#[tokio::test]
+async fn an_application_that_cannot_start_or_keeps_exiting_is_named_until_it_stays_up() {
+    let mut farm = Farm::new("default", 1).await;
+    let ended = |code: i32| json!({ "terminated": { "exitCode": code } });
+    let waiting = |reason: &str| json!({ "waiting": { "reason": reason } });
+    let running = |since_ms: i64| {
+        let start = Timestamp::from_millisecond(since_ms).expect("a time").to_string();
+        json!({ "running": { "startedAt": start } })
+    };
+    for (restarts, state, last, wording) in [
+        (2, running(START_MS + 29_000), ended(1), Some("app keeps exiting with code 1")),
+        (2, running(START_MS + 29_000), ended(1), None),
+        (0, waiting("ImagePullBackOff"), json!({}), Some("app cannot start")),
+        (0, waiting("PodInitializing"), json!({}), None),
+        (0, ended(1), json!({}), None),
+        (2, waiting("CrashLoopBackOff"), ended(1), Some("see its log")),
+        (2, ended(0), ended(0), Some("must keep running")),
+    ] {
+        farm.rig.api.edit("pods", "w-0", |pod| {
+            pod["metadata"]["labels"]["waybill.dev/queue"] = json!("billing");
+            pod["status"]["containerStatuses"] = json!([
+                { "name": "app", "restartCount": restarts, "state": state, "lastState": last },
+            ]);
+        });
+        match wording {
+            Some(wording) => farm.assert_names("WorkerFailing", wording).await,
+            None => assert!(farm.warnings().await.is_empty(), "{state}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn unlabelled_workers_of_a_job_queue_are_told_its_label() {
+    let mut farm = Farm::new("default", 0).await;
+    farm.rig.api.edit(GROUPS, "billing", |it| it["spec"]["jobQueue"] = json!(true));
+    farm.edit_template("metadata", json!({}));
+    farm.assert_names("WorkerDiffers", "no label waybill.dev/queue: billing").await;
+}

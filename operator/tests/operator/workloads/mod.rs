@@ -2,6 +2,7 @@
 
 mod drains;
 mod injected;
+mod keda;
 mod marks;
 mod scaling;
 mod warnings;
@@ -155,8 +156,13 @@ fn deployment(namespace: &str, annotations: Value) -> Value {
     json!({ "apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": spec })
 }
 
+fn owners(kind: &str, name: &str) -> Value {
+    json!([{ "apiVersion": "apps/v1", "kind": kind, "name": name, "uid": name }])
+}
+
 fn pod(namespace: &str, name: &str, app: &str) -> Value {
-    let metadata = json!({ "name": name, "namespace": namespace, "labels": { "app": app } });
+    let mut metadata = json!({ "name": name, "namespace": namespace, "labels": { "app": app } });
+    metadata["ownerReferences"] = owners("ReplicaSet", &format!("{app}-6f5695bd79"));
     let sidecar = json!({ "name": "waybill-sidecar" });
     let spec = json!({ "nodeName": format!("node-of-{name}"), "initContainers": [sidecar] });
     json!({

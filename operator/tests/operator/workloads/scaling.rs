@@ -1,16 +1,17 @@
 //! The operator scales a Deployment with its group's jobs. The tests act as its ReplicaSet.
 
+use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 use waybill_protocol::remoting::codes::{request, response};
 
 use super::drains::tainted;
-use super::{COST, Farm};
+use super::{COST, Farm, owners, pod};
 use crate::fake_api::Fault;
-use crate::rig::{group, unused_address};
+use crate::rig::{START_MS, group, unused_address};
 
 impl Farm {
     /// Starts with these ready pods of four slots. The idle time is a minute.
-    async fn scaled(pods: usize, max: usize) -> Self {
+    pub(super) async fn scaled(pods: usize, max: usize) -> Self {
         let mut farm = Self::new("default", pods).await;
         farm.rig.api.edit("deployments", "workers", |it| it["spec"]["replicas"] = json!(pods));
         (0..pods).for_each(|number| farm.set_ready(&format!("w-{number}"), "True"));
@@ -19,38 +20,38 @@ impl Farm {
         farm
     }
 
-    async fn set_workload(&self, mut workload: Value) {
+    pub(super) async fn set_workload(&self, mut workload: Value) {
         workload["name"] = json!("workers");
         self.rig.api.put(&group("billing", json!({ "topics": ["orders"], "workload": workload })));
         self.rig.group("billing").await;
     }
 
-    fn set_ready(&self, pod: &str, status: &str) {
+    pub(super) fn set_ready(&self, pod: &str, status: &str) {
         self.rig.api.edit("pods", pod, |pod| {
             pod["status"]["phase"] = json!("Running");
             pod["status"]["conditions"] = json!([{ "type": "Ready", "status": status }]);
         });
     }
 
-    fn replicas(&self) -> Value {
+    pub(super) fn replicas(&self) -> Value {
         self.rig.api.get("deployments", "workers").expect("a Deployment")["spec"]["replicas"].take()
     }
 
     /// Runs more rounds than a scale-down takes.
-    async fn rounds(&mut self) {
+    pub(super) async fn rounds(&mut self) {
         for _ in 0..8 {
             self.round().await;
             tokio::task::yield_now().await;
         }
     }
 
-    async fn pass_idle_time(&mut self) {
+    pub(super) async fn pass_idle_time(&mut self) {
         self.rounds().await;
         self.rig.clock.advance(60_000);
         self.rounds().await;
     }
 
-    async fn send_jobs(&self, count: usize) {
+    pub(super) async fn send_jobs(&self, count: usize) {
         for number in 0..count {
             self.brokers[number % 2].send("orders").await;
         }
@@ -120,6 +121,17 @@ async fn the_idle_time_begins_again_after_an_outage() {
 }
 
 #[tokio::test]
+async fn a_scale_down_waits_two_minutes_for_a_pod_that_would_miss_its_signal() {
+    let mut farm = Farm::scaled(1, 5).await;
+    let start = Timestamp::from_millisecond(START_MS).expect("a time").to_string();
+    farm.rig.api.edit("pods", "w-0", |pod| pod["status"]["startTime"] = json!(start));
+    for replicas in [1, 0] {
+        farm.pass_idle_time().await;
+        assert_eq!(farm.replicas(), replicas);
+    }
+}
+
+#[tokio::test]
 async fn a_job_between_two_rounds_keeps_the_last_pod() {
     let mut farm = Farm::scaled(1, 5).await;
     farm.rig.clock.advance(50_000);
@@ -163,6 +175,29 @@ async fn a_pod_on_a_lost_node_is_replaced_unless_its_worker_is_connected() {
 }
 
 #[tokio::test]
+async fn a_missing_worker_is_replaced_before_any_taint_if_its_kubelet_is_silent() {
+    let mut farm = Farm::scaled(3, 3).await;
+    for (pod, renewed_ms) in [("w-0", START_MS - 25_000), ("w-1", START_MS), ("w-2", 0)] {
+        let renewed = Timestamp::from_millisecond(renewed_ms).expect("a time");
+        farm.rig.api.put(&json!({
+            "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+            "metadata": { "name": format!("node-of-{pod}"), "namespace": "kube-node-lease" },
+            "spec": { "renewTime": format!("{renewed:.6}") },
+        }));
+    }
+    assert!(farm.gets_job(0, "w-0").await && farm.gets_job(0, "w-1").await);
+    farm.send_jobs(30).await;
+    farm.rounds().await;
+    assert_eq!(farm.replicas(), 3, "w-0 is connected, and w-2 has never been");
+    farm.end_jobs(0).await;
+    farm.rounds().await;
+    assert_eq!(farm.replicas(), 4);
+    farm.rig.clock.advance(25_000);
+    farm.rounds().await;
+    assert_eq!(farm.replicas(), 5);
+}
+
+#[tokio::test]
 async fn a_named_taint_moves_the_jobs_and_asks_for_their_pod() {
     let mut farm = Farm::scaled(2, 5).await;
     farm.set_workload(json!({ "replicas": { "max": 5 }, "moveOnTaints": ["spot"] })).await;
@@ -199,4 +234,98 @@ async fn a_deployment_of_someone_else_is_refused() {
     farm.condition().await;
     assert_eq!(farm.replicas(), 2);
     assert!(farm.status()["workloadProblem"].is_null());
+}
+
+#[tokio::test]
+async fn a_pod_that_only_matches_the_selector_displaces_no_worker() {
+    let canary = owners("ReplicaSet", "workers-canary-7f6d78f58");
+    for references in [canary, owners("StatefulSet", "workers-db"), json!([])] {
+        let mut farm = Farm::scaled(1, 5).await;
+        let mut other = pod("default", "other", "workers");
+        other["metadata"]["ownerReferences"] = references;
+        farm.rig.api.put(&other);
+        farm.set_ready("other", "True");
+        farm.set_ready("w-0", "False");
+        farm.send_jobs(1).await;
+        farm.pass_idle_time().await;
+        assert_eq!(farm.replicas(), 1);
+        assert!(farm.gets_job(0, "w-0").await && farm.gets_job(0, "other").await);
+    }
+}
+
+#[tokio::test]
+async fn replicas_that_someone_else_sets_are_reported_and_restored() {
+    let is_reported =
+        |farm: &Farm| farm.rig.api.events().iter().any(|it| it.0 == "ReplicasOverwritten");
+    let mut farm = Farm::scaled(0, 5).await;
+    farm.send_jobs(12).await;
+    farm.pass_idle_time().await;
+    assert!(!is_reported(&farm));
+    farm.rig.api.edit("deployments", "workers", |it| it["spec"]["replicas"] = json!(1));
+    farm.pass_idle_time().await;
+    assert!(is_reported(&farm));
+    assert_eq!(farm.replicas(), 3);
+}
+
+#[tokio::test]
+async fn a_job_that_runs_elsewhere_needs_no_pod() {
+    let mut farm = Farm::scaled(0, 5).await;
+    assert!(farm.gets_job(0, "laptop").await);
+    farm.rounds().await;
+    assert_eq!(farm.replicas(), 0);
+}
+
+#[tokio::test]
+async fn a_ready_pod_whose_worker_stays_away_is_named() {
+    let mut farm = Farm::scaled(1, 5).await;
+    let warning = json!("WorkerDisconnected");
+    assert!(farm.gets_job(0, "w-0").await);
+    farm.send_jobs(2).await;
+    farm.rounds().await;
+    farm.end_jobs(0).await;
+    assert!(!farm.warnings().await.contains(&warning));
+    assert!(farm.warnings().await.contains(&warning));
+    assert!(farm.gets_job(1, "w-0").await);
+    assert!(!farm.warnings().await.contains(&warning));
+}
+
+#[tokio::test]
+async fn a_pod_whose_worker_stays_away_has_no_free_slots_and_leaves_first() {
+    let mut farm = Farm::scaled(1, 5).await;
+    farm.set_workload(json!({ "concurrency": 4, "replicas": { "min": 1, "max": 5 } })).await;
+    assert!(farm.gets_job(0, "w-0").await);
+    farm.rounds().await;
+    farm.send_jobs(2).await;
+    farm.end_jobs(0).await;
+    for replicas in [1, 2] {
+        farm.warnings().await;
+        farm.rounds().await;
+        assert_eq!(farm.replicas(), replicas);
+    }
+    farm.rig.api.put(&pod("default", "new", "workers"));
+    farm.set_ready("new", "True");
+    for _ in 0..2 {
+        farm.pass_idle_time().await;
+        assert_eq!(farm.replicas(), 2, "the new pod has never had a worker");
+    }
+
+    assert!(farm.gets_job(1, "new").await);
+    let to_end = "group=billing topic=orders timestamp=-1 isForce=true";
+    let code = farm.call(1, request::INVOKE_BROKER_TO_RESET_OFFSET, to_end).await;
+    assert_eq!(code, response::SUCCESS);
+    farm.pass_idle_time().await;
+    assert_eq!(farm.annotations("w-0")[COST], "-1000");
+}
+
+#[tokio::test]
+async fn a_busy_pod_of_another_deployment_is_named_until_the_selector_matches_it() {
+    let mut farm = Farm::scaled(1, 5).await;
+    let warning = json!("WorkersUnprotected");
+    farm.rig.api.put(&pod("default", "gpu-0", "gpu"));
+    farm.start_jobs(0, &["w-0", "gpu-0"]).await;
+    assert!(farm.warnings().await.contains(&warning));
+    assert!(farm.status()["warnings"].to_string().contains("on gpu-0:"));
+    farm.rig.api.edit("pods", "gpu-0", |it| it["metadata"]["labels"]["app"] = json!("workers"));
+    assert!(!farm.warnings().await.contains(&warning));
+    assert_eq!(farm.annotations("gpu-0")[COST], "1000");
 }

@@ -9,12 +9,17 @@ use super::super::plan::{Policy, Sample, Stage, Worker};
 use super::super::pods::{GROUP_NAMESPACE, ObservedWorkload};
 use super::super::residents::Residents;
 use super::super::scalers::Scalers;
+use super::super::symptoms::Absences;
 use super::super::tracker::has_name_conflict;
 use super::rule::{Bounds, Pod, Role, Situation};
 use crate::api::{ConsumerGroup, GroupWarning, QUEUE_LABEL, Replicas};
 
 /// A job whose pod ends within this time gets its next pod already.
 const HEAD_START_MS: i64 = 30_000;
+/// The longest time for which a scale-down waits for a pod to start.
+const START_MS: i64 = 120_000;
+/// Maximum workers named in a warning.
+const NAMED_MAX: usize = 3;
 
 /// The findings of one round.
 pub(in super::super) struct Facts<'a> {
@@ -24,24 +29,27 @@ pub(in super::super) struct Facts<'a> {
     /// Whether groups of another namespace name the Deployment too.
     pub(in super::super) is_shared: bool,
     pub(in super::super) scalers: Option<&'a Scalers>,
+    /// The result of [`Scalers::guided`].
+    pub(in super::super) guided: Option<Replicas>,
     pub(in super::super) observed: &'a ObservedWorkload,
     /// Whether `observed` was read after `sample`.
     pub(in super::super) is_fresh: bool,
     /// Whether a draining pod has been marked since.
     pub(in super::super) has_new_costs: bool,
     pub(in super::super) sample: &'a Sample,
-    pub(in super::super) residents: Residents,
+    pub(in super::super) residents: &'a Residents,
+    pub(in super::super) absences: &'a Absences,
     pub(in super::super) policy: &'a Policy,
     /// The last report to the brokers before `sample`.
     pub(in super::super) announced: &'a Announcement,
 }
 
 impl Facts<'_> {
-    /// Returns the settings, if a group has any. An error is the reason not to apply them.
+    /// Returns the settings of a group or of KEDA. An error is the reason not to apply them.
     pub(super) fn settings(&self) -> Result<Option<Replicas>, String> {
         let WorkloadKey { name, home, .. } = self.key;
         let mut all = self.groups.iter().filter_map(|it| it.spec.workload.as_ref()?.replicas);
-        let Some(settings) = all.next() else { return Ok(None) };
+        let Some(settings) = all.next().or(self.guided) else { return Ok(None) };
         // The right to write a group must not be a right to stop any Deployment.
         if !self.observed.template.has_sidecar && !self.observed.scale.names_home {
             return Err(format!(
@@ -51,7 +59,9 @@ impl Facts<'_> {
         }
         let scalers = self.scalers.filter(|scalers| scalers.is_known);
         let scalers = scalers.ok_or("the autoscalers of the namespace cannot be read")?;
-        if let Some(other) = scalers.all.iter().find(|scaler| scaler.deployment == *name) {
+        if let Some(other) = scalers.all.iter().find(|scaler| scaler.deployment == *name)
+            && self.guided.is_none()
+        {
             let other = &other.name;
             return Err(format!("the autoscaler {other} scales the Deployment {name}: remove one"));
         }
@@ -77,6 +87,7 @@ impl Facts<'_> {
             max: usize::try_from(settings.max).unwrap_or(0),
             idle_ms: i64::try_from(settings.idle().as_millis()).unwrap_or(i64::MAX),
             slots: of_groups.chain(of_template).min().or(stated_slots).unwrap_or(1),
+            has_hpa: self.guided.is_some(),
         }
     }
 
@@ -88,18 +99,29 @@ impl Facts<'_> {
                 || deadline_ms.is_some_and(|ms| ms - self.now_ms <= HEAD_START_MS)
         };
         let moving = workers.iter().filter(is_ending).map(|it| self.residents.load(it).jobs);
+        let strays = self.residents.strays_needing_pods(workers);
         let mut waiting = self.sample.waiting;
-        waiting.startable =
-            moving.chain([self.residents.stray_jobs]).fold(waiting.startable, u64::saturating_add);
+        waiting.startable = moving.chain([strays]).fold(waiting.startable, u64::saturating_add);
         Situation {
             now_ms: self.now_ms,
             replicas: self.observed.scale.replicas,
-            pods: workers.iter().filter_map(|worker| self.pod(worker)).collect(),
+            pods: self.observed.own_pods().filter_map(|worker| self.pod(worker)).collect(),
             waiting,
             has_progressed,
             is_complete: self.policy.is_complete,
             is_order_unknown: self.observed.scale.is_rolling || self.has_new_costs,
+            has_starting_pod: self.observed.own_pods().any(|worker| self.is_starting(worker)),
         }
+    }
+
+    fn is_starting(&self, worker: &Worker) -> bool {
+        let load = self.residents.load(worker);
+        let has_started = load.jobs > 0 || (load.is_connected && worker.stage == Stage::Ready);
+        let is_young = worker.start_ms.is_some_and(|ms| self.now_ms - ms < START_MS);
+        is_young
+            && !has_started
+            && !worker.is_terminating()
+            && !self.policy.lost.contains(&worker.name)
     }
 
     /// Returns `None` for a deleted pod on a lost node, which stays as long as that node.
@@ -120,12 +142,14 @@ impl Facts<'_> {
         let is_counted = self.residents.stray_jobs == 0
             || self.residents.pods.contains_key(name)
             || worker.stage == Stage::Unscheduled;
+        let load = self.residents.load(worker);
         Some(Pod {
             name: name.clone(),
             role,
             stage: worker.stage,
             cost: worker.marks.cost(),
-            jobs: self.residents.load(worker).jobs,
+            jobs: load.jobs,
+            has_lost_worker: !load.is_connected && self.absences.is_lasting(worker, self.now_ms),
             is_sealed: is_drained && is_counted,
         })
     }
@@ -133,7 +157,9 @@ impl Facts<'_> {
     /// Returns the reasons why scaling works less well than it could.
     pub(in super::super) fn warnings(&self, nodes: &Nodes) -> Vec<GroupWarning> {
         let mut warnings = Vec::from_iter(self.unready_busy_pod());
+        warnings.extend(self.unprotected_workers());
         if !matches!(self.settings(), Ok(Some(_))) {
+            warnings.extend(self.exceeded_maximum());
             return warnings;
         }
         if let Some(address) = &self.announced.old_broker {
@@ -148,8 +174,44 @@ impl Facts<'_> {
         warnings
     }
 
+    /// Returns the pods that have jobs, the terminating ones too.
+    pub(super) fn busy_pods(&self) -> impl Iterator<Item = &Worker> {
+        self.observed.own_pods().filter(|worker| self.residents.load(worker).jobs > 0)
+    }
+
+    fn exceeded_maximum(&self) -> Option<GroupWarning> {
+        let scaler = self.scalers?.scaled_object(&self.key.name)?;
+        self.busy_pods().nth(usize::try_from(scaler.bounds?.max).ok()?)?;
+        let message = format!(
+            "more pods have jobs than the ScaledObject {} allows, because it does not count \
+             terminating pods: set spec.workload.concurrency, or spec.limits.maxLeases",
+            scaler.name
+        );
+        Some(GroupWarning::new("MaximumExceeded", message))
+    }
+
+    /// A group that asks only for costs may well have consumers elsewhere.
+    fn unprotected_workers(&self) -> Option<GroupWarning> {
+        let is_pool = self.groups.iter().any(|group| {
+            group.spec.job_queue || group.spec.workload.iter().any(|it| it.replicas.is_some())
+        });
+        let hosts = &self.residents.busy_strays;
+        if !is_pool || hosts.is_empty() {
+            return None;
+        }
+        let named: Vec<_> = hosts.iter().take(NAMED_MAX).map(|it| format!("{it:.100}")).collect();
+        let message = format!(
+            "jobs run outside the Deployment {}, where a scale-down may remove busy pods first, \
+             on {}{}: give such pods the labels of its selector",
+            self.key.name,
+            named.join(", "),
+            if hosts.len() > NAMED_MAX { " and others" } else { "" }
+        );
+        Some(GroupWarning::new("WorkersUnprotected", message))
+    }
+
     fn unready_busy_pod(&self) -> Option<GroupWarning> {
-        let live = || self.observed.workers.iter().filter(|it| !it.is_terminating());
+        let live = || self.observed.own_pods().filter(|it| !it.is_terminating());
         let jobs = |worker: &Worker| self.residents.load(worker).jobs;
         live().find(|it| it.stage == Stage::Ready && jobs(it) == 0)?;
         let busy = live().find(|it| it.stage == Stage::Unready && jobs(it) > 0)?;

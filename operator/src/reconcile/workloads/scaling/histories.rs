@@ -1,4 +1,4 @@
-//! Runs the rule through generated histories, against a model of a ReplicaSet and of the brokers.
+//! Runs the rule through generated histories, against models of ReplicaSet, HPA and brokers.
 
 use std::collections::VecDeque;
 
@@ -60,6 +60,8 @@ struct World {
     inherited: usize,
     last: Decision,
     writes: usize,
+    /// The numbers in the window of an HPA, with their times.
+    window: Vec<(i64, usize)>,
 }
 
 impl World {
@@ -75,6 +77,7 @@ impl World {
             inherited: 0,
             last: Decision::default(),
             writes: 0,
+            window: Vec::new(),
         }
     }
 
@@ -113,6 +116,7 @@ impl World {
         for _ in 0..seconds {
             self.now_s += 1;
             self.work();
+            self.run_hpa();
             if self.now_s % self.setup.lag_s == 0 {
                 self.run_replica_set();
                 self.run_kubelet();
@@ -138,6 +142,19 @@ impl World {
         }
     }
 
+    fn run_hpa(&mut self) {
+        let is_due = self.now_s % 15 == 0 && self.now_s > self.elected_s + 1;
+        if !self.setup.bounds.has_hpa || !is_due {
+            return;
+        }
+        let (window, wanted) = (&mut self.window, self.last.replicas);
+        window.retain(|(at_s, _)| (self.now_s - at_s) * 1_000 < self.setup.bounds.idle_ms);
+        window.push((self.now_s, wanted));
+        let highest = window.iter().map(|(_, replicas)| *replicas).max().unwrap();
+        self.replicas = self.replicas.clamp(wanted, highest).min(self.setup.bounds.max);
+        self.run_replica_set();
+    }
+
     fn run_replica_set(&mut self) {
         for number in self.live()..self.replicas {
             let name = format!("{}-{number}-{}", self.now_s, self.pods.len());
@@ -152,7 +169,9 @@ impl World {
         for pod in self.pods.iter_mut().filter(|it| it.seen.role != Role::Terminating).take(excess)
         {
             assert!(pod.jobs.is_empty(), "a busy pod was chosen: {pod:?}");
-            assert!(pod.seen.is_sealed, "a pod that could get a job was chosen: {pod:?}");
+            // An HPA may cancel a pod that the operator has hardly seen.
+            let is_new = self.setup.bounds.has_hpa && pod.seen.stage == Stage::Pending;
+            assert!(pod.seen.is_sealed || is_new, "a pod that could get a job was chosen: {pod:?}");
             pod.seen.role = Role::Terminating;
         }
     }
@@ -183,11 +202,22 @@ impl World {
             has_progressed: false,
             is_complete,
             is_order_unknown: self.count(is_marked_now) > 0,
+            has_starting_pod: self
+                .count(|it| it.seen.stage == Stage::Pending && it.seen.role == Role::Serving)
+                > 0,
         };
         let next = decide(self.setup.bounds, &now, &self.last);
         self.check(&now, next.replicas);
-        self.writes += usize::from(next.replicas != self.replicas);
+        let has_hpa = self.setup.bounds.has_hpa;
+        if !has_hpa {
+            self.writes += usize::from(next.replicas != self.replicas);
+            self.replicas = next.replicas;
+        }
         for ModelPod { seen, jobs, .. } in &mut self.pods {
+            if has_hpa && next.hpa_obstacle.as_ref() == Some(&seen.name) {
+                assert!(jobs.is_empty(), "a busy pod was deleted: {seen:?}");
+                seen.role = Role::Terminating;
+            }
             // The costs follow one round after the list.
             let idle_cost = if seen.is_sealed { -1_000 } else { 0 };
             let cost = if jobs.is_empty() { idle_cost } else { 1_000 };
@@ -196,7 +226,7 @@ impl World {
             }
             seen.is_sealed = seen.role != Role::Serving || next.surplus.contains(&seen.name);
         }
-        (self.replicas, self.last) = (next.replicas, next);
+        self.last = next;
     }
 
     fn check(&self, now: &Situation, replicas: usize) {
@@ -212,7 +242,7 @@ impl World {
             assert!(now.is_complete, "scaled down without a broker");
             let is_plain = in_role(Role::Serving) == self.pods.len() && now.replicas <= max;
             let has_watched = (self.now_s - self.elected_s) * 1_000 >= idle_ms;
-            let removes_pods = replicas < self.inherited;
+            let removes_pods = replicas < self.inherited && !self.setup.bounds.has_hpa;
             assert!(has_watched || !is_plain || !removes_pods, "a new operator scaled down");
         }
     }
@@ -221,7 +251,7 @@ impl World {
 fn setups() -> impl Strategy<Value = Setup> {
     let bounds =
         (0..3_usize, 1..13_usize, 0..20_i64, 1..5_u64).prop_map(|(min, max, idle_s, slots)| {
-            Bounds { min: min.min(max), max, idle_ms: idle_s * 1_000, slots }
+            Bounds { min: min.min(max), max, idle_ms: idle_s * 1_000, slots, has_hpa: false }
         });
     (bounds, 1..8_i64, 1..4_i64, prop::bool::weighted(0.25)).prop_map(
         |(bounds, start_s, lag_s, jobs_block_probes)| Setup {
@@ -264,31 +294,42 @@ fn for_histories(events: impl Strategy<Value = Event>, check: impl Fn(World, Vec
 
 #[test]
 fn only_sealed_idle_pods_leave_and_every_job_gets_a_pod() {
-    for_histories(events(), |mut world, history| {
-        for (event, pause_s) in history {
-            world.happen(event);
-            world.run(pause_s);
-        }
-        let Bounds { min, max, slots, .. } = world.setup.bounds;
-        world.queue.clear();
-        world.run(40);
-        world.happen(Event::Jobs { count: 13, seconds: ENDLESS_S });
-        world.run(SETTLE_S);
-        let running: usize = world.pods.iter().map(|pod| pod.jobs.len()).sum();
-        // Behind a busy pod that is not ready, an idle one on a leaving node keeps its place.
-        if !world.setup.jobs_block_probes {
-            assert_eq!(running, 13.min(max * slots as usize), "{world:#?}");
-            assert_eq!(world.replicas, world.count(|pod| !pod.jobs.is_empty()).max(min));
-        }
-        let writes = world.writes;
-        world.run(30);
-        assert_eq!(world.writes, writes, "an unchanged state has caused a write");
+    for_histories(events(), |world, history| live_through(world, history, SETTLE_S));
+}
 
-        world.queue.clear();
-        world.pods.iter_mut().for_each(|pod| pod.jobs.clear());
-        world.run(SETTLE_S);
-        assert_eq!((world.replicas, world.count(|it| it.seen.role == Role::Serving)), (min, min));
+#[test]
+fn the_same_is_true_through_an_hpa() {
+    for_histories(events(), |mut world, history| {
+        world.setup.bounds.has_hpa = true;
+        world.setup.bounds.idle_ms *= 3;
+        live_through(world, history, 3 * SETTLE_S);
     });
+}
+
+fn live_through(mut world: World, history: Vec<(Event, i64)>, settle_s: i64) {
+    for (event, pause_s) in history {
+        world.happen(event);
+        world.run(pause_s);
+    }
+    let Bounds { min, max, slots, .. } = world.setup.bounds;
+    world.queue.clear();
+    world.run(40);
+    world.happen(Event::Jobs { count: 13, seconds: ENDLESS_S });
+    world.run(settle_s);
+    let running: usize = world.pods.iter().map(|pod| pod.jobs.len()).sum();
+    // Behind a busy pod that is not ready, an idle one on a leaving node keeps its place.
+    if !world.setup.jobs_block_probes {
+        assert_eq!(running, 13.min(max * slots as usize), "{world:#?}");
+        assert_eq!(world.replicas, world.count(|pod| !pod.jobs.is_empty()).max(min));
+    }
+    let writes = world.writes;
+    world.run(30);
+    assert_eq!(world.writes, writes, "an unchanged state has caused a write");
+
+    world.queue.clear();
+    world.pods.iter_mut().for_each(|pod| pod.jobs.clear());
+    world.run(settle_s);
+    assert_eq!((world.replicas, world.count(|it| it.seen.role == Role::Serving)), (min, min));
 }
 
 #[test]
@@ -296,7 +337,7 @@ fn pod_seconds_stay_near_those_of_jobs_that_could_move_freely() {
     let sums = std::cell::Cell::new((0, 0));
     for_histories(jobs(), |mut world, history| {
         world.setup.jobs_block_probes = false;
-        let Bounds { min, max, idle_ms, slots } = world.setup.bounds;
+        let Bounds { min, max, idle_ms, slots, .. } = world.setup.bounds;
         let mut needs = Vec::new();
         for (event, pause_s) in history {
             world.happen(event);

@@ -1,4 +1,4 @@
-//! Scales a Deployment whose groups set `spec.workload.replicas`.
+//! Scales a Deployment whose groups set `spec.workload.replicas`, or decides for its KEDA.
 //!
 //! - `rule`: the decision
 //! - `facts`: its inputs, and the reasons not to scale
@@ -10,10 +10,12 @@ mod rule;
 
 use std::collections::BTreeSet;
 
-use tracing::info;
+use tracing::{info, warn};
+use waybill_protocol::internal::pools::ReplicaTarget;
 
 pub(super) use self::facts::Facts;
-use self::rule::{Decision, decide};
+use self::rule::{Decision, decide, fewest_replicas};
+use super::plan::Stage;
 use super::{RETRY_MS, pods};
 use crate::api::Replicas;
 use crate::reconcile::Context;
@@ -22,10 +24,14 @@ use crate::reconcile::Context;
 #[derive(Default)]
 pub(super) struct Scaling {
     last: Decision,
+    /// The replicas that KEDA is to set.
+    pub(super) target: Option<ReplicaTarget>,
     /// The slots of one pod, as its workers last stated them.
     stated_slots: Option<u64>,
     /// The brokers' progress at the last decision.
     progress: u64,
+    /// The replicas that the operator has written, until someone else changes them.
+    written: Option<usize>,
     /// The reason why the replicas are not as they should be.
     problem: Option<String>,
     /// The time before which a failed write is not repeated.
@@ -45,7 +51,8 @@ impl Scaling {
     /// Returns whether [`Self::apply`] would write, for which the pods must be read again.
     pub(super) fn is_due(&self, facts: &Facts<'_>) -> bool {
         let Ok(Some(settings)) = facts.settings() else { return false };
-        facts.now_ms >= self.retry_ms
+        facts.guided.is_none()
+            && facts.now_ms >= self.retry_ms
             && self.decide(settings, facts).replicas != facts.observed.scale.replicas
     }
 
@@ -61,14 +68,23 @@ impl Scaling {
         let settings = match facts.settings() {
             Ok(Some(settings)) => settings,
             other => {
-                *self = Self { problem: other.err(), ..Self::default() };
+                // KEDA can go on with the number of jobs.
+                let problem = other.err().filter(|_| facts.guided.is_none());
+                *self = Self { problem, target: floor(facts), ..Self::default() };
                 return false;
             }
         };
-        let stated = facts.residents.pods.values().map(|load| load.slots).max();
+        let stated = facts.observed.own_pods().map(|pod| facts.residents.load(pod).slots).max();
         self.stated_slots = stated.filter(|slots| *slots > 0).or(self.stated_slots);
         (self.last, self.progress) = (self.decide(settings, facts), facts.announced.progress);
+        if facts.guided.is_some() {
+            return self.guide(facts, context).await;
+        }
+        self.target = None;
         let (from, to) = (&facts.observed.scale, self.last.replicas);
+        if self.written.take_if(|own| facts.is_fresh && *own != from.replicas).is_some() {
+            report_other_writer(facts, context).await;
+        }
         if to == from.replicas {
             self.problem = None;
             return false;
@@ -82,8 +98,56 @@ impl Scaling {
             Ok(false) => {}
             Err(_) => self.retry_ms = facts.now_ms + RETRY_MS,
         }
+        self.written = (written == Ok(true)).then_some(to);
         self.problem = written.err();
         true
+    }
+
+    /// Passes the last decision on to KEDA. Returns whether a pod has changed.
+    async fn guide(&mut self, facts: &Facts<'_>, context: &Context) -> bool {
+        let (scale, mut replicas) = (&facts.observed.scale, self.last.replicas);
+        // A rollout divides a scale-down among its ReplicaSets, whichever has the busy pods.
+        if scale.is_rolling && facts.busy_pods().any(|pod| !pod.is_terminating()) {
+            replicas = replicas.max(scale.replicas);
+        }
+        (self.target, self.problem) = (target(facts, replicas, true), None);
+        let obstacle = self.last.hpa_obstacle.take().filter(|_| facts.now_ms >= self.retry_ms);
+        let (Some(pod), namespace) = (&obstacle, &facts.key.namespace) else { return false };
+        match pods::delete(&context.client, namespace, pod).await {
+            Ok(()) => info!(namespace, pod, "deleted a worker whose node is lost or leaving"),
+            Err(problem) => {
+                warn!(namespace, pod, "{problem}, retrying");
+                self.retry_ms = facts.now_ms + RETRY_MS;
+            }
+        }
+        true
+    }
+}
+
+/// Returns the replicas below which KEDA would remove a busy pod, because that is not ready.
+fn floor(facts: &Facts<'_>) -> Option<ReplicaTarget> {
+    facts.busy_pods().find(|pod| !pod.is_terminating() && pod.stage < Stage::Ready)?;
+    target(facts, fewest_replicas(&facts.situation(false), 0), false)
+}
+
+fn target(facts: &Facts<'_>, replicas: usize, is_exact: bool) -> Option<ReplicaTarget> {
+    let scaler = facts.scalers?.scaled_object(&facts.key.name)?;
+    Some(ReplicaTarget {
+        replicas: replicas as u64,
+        is_exact,
+        present: facts.observed.scale.replicas as u64,
+        scaled_object: format!("{}/{}", facts.key.namespace, scaler.name),
+    })
+}
+
+async fn report_other_writer(facts: &Facts<'_>, context: &Context) {
+    let (name, replicas) = (&facts.key.name, facts.observed.scale.replicas);
+    for group in facts.groups {
+        let note = format!(
+            "something else set the replicas of the Deployment {name} to {replicas}, which can \
+             remove busy pods: leave replicas out of its manifest"
+        );
+        context.events.warning(&**group, "ReplicasOverwritten", note).await;
     }
 }
 

@@ -3,6 +3,9 @@
 //! Only the ReplicaSet chooses the pods that a scale-down removes. So a surplus pod first gets no
 //! more jobs and the lowest cost, and the number falls only by as many pods as are seen idle after
 //! that, and are ahead of all others in the ReplicaSet's order.
+//!
+//! An HPA adds its own idle time, which any high number begins again. So its number cannot wait
+//! for those steps. It keeps each need until the HPA has seen it, and the steps begin earlier.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +18,10 @@ use super::super::plan::Stage;
 const EXIT_MS: i64 = 30_000;
 /// The longest wait for a ReplicaSet to carry out a scale-down.
 const REMOVAL_MS: i64 = 30_000;
+/// A time within which an HPA asks for its number. It does so every 15 s.
+const HPA_PERIOD_MS: i64 = 16_000;
+/// The time in which a surplus pod stops getting jobs, is seen idle and gets its cost.
+const SEALING_MS: i64 = 5_000;
 
 /// The settings of a workload.
 #[derive(Debug, Clone, Copy)]
@@ -24,6 +31,8 @@ pub(super) struct Bounds {
     pub(super) idle_ms: i64,
     /// The jobs that one pod runs at once.
     pub(super) slots: u64,
+    /// Whether an HPA with these settings sets the replicas.
+    pub(super) has_hpa: bool,
 }
 
 /// Whether a pod can take jobs, and otherwise why not.
@@ -46,6 +55,8 @@ pub(super) struct Pod {
     pub(super) stage: Stage,
     pub(super) cost: i32,
     pub(super) jobs: u64,
+    /// Whether its worker was connected, and has been away for a while.
+    pub(super) has_lost_worker: bool,
     /// Whether `jobs` is complete, and was counted while no broker gave the pod new ones.
     pub(super) is_sealed: bool,
 }
@@ -64,15 +75,20 @@ pub(super) struct Situation {
     /// Whether `pods` does not tell which would leave first: a rollout divides a scale-down among
     /// several ReplicaSets, or a cost has been lowered since they were read.
     pub(super) is_order_unknown: bool,
+    /// Whether a pod is starting. A container's first process ignores SIGTERM until it has set its
+    /// handler, so that pod could stay for its whole grace period.
+    pub(super) has_starting_pod: bool,
 }
 
 /// The result of one round, and the memory for the next.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Decision {
     pub(super) replicas: usize,
+    /// A pod to delete, because it cannot work and an HPA at its maximum cannot replace it.
+    pub(super) hpa_obstacle: Option<String>,
     /// The serving pods that must get no new job, and the lowest cost once they are idle.
     pub(super) surplus: BTreeSet<String>,
-    /// The last time at which each number of serving pods was needed, within the idle time.
+    /// The last time at which each number of serving pods was needed.
     needs: BTreeMap<usize, i64>,
     /// The jobs of each pod when all brokers last answered.
     jobs: BTreeMap<String, u64>,
@@ -101,23 +117,41 @@ pub(super) fn decide(bounds: Bounds, now: &Situation, last: &Decision) -> Decisi
     let mut next = Decision { replicas: now.replicas, lowered_ms: None, ..last.clone() };
 
     let needed = now.waiting.pods_needed(bounds.slots, pods_in(Role::Serving).map(jobs));
-    let needed = usize::try_from(needed).unwrap_or(usize::MAX).max(bounds.min).min(bounds.max);
+    let mut needed = usize::try_from(needed).unwrap_or(usize::MAX);
+    // The jobs that need an idle pod cannot use one without a worker.
+    if needed > busy_in(Role::Serving) {
+        let unusable = pods_in(Role::Serving).filter(|it| it.has_lost_worker && jobs(it) == 0);
+        needed = needed.saturating_add(unusable.count());
+    }
+    let needed = needed.max(bounds.min).min(bounds.max);
     // Nobody has seen the pods idle while the operator or a broker was away.
     let is_blind = last.needs.is_empty() || !now.is_complete;
     let unseen = if is_blind { serving } else { usize::from(now.has_progressed) };
-    let peak = next.record_need(needed.max(unseen), now.now_ms, bounds.idle_ms);
+    next.needs.insert(needed.max(unseen), now.now_ms);
     let exiting = next.record_exits(pods_in(Role::Terminating).filter(|it| jobs(it) == 0), now);
 
     let allowed = bounds.max.saturating_sub(busy_in(Role::Terminating));
-    let kept = peak.min(allowed.saturating_sub(busy_in(Role::Leaving)));
+    let serving_max = allowed.saturating_sub(busy_in(Role::Leaving));
+    let mut idle_ms = bounds.idle_ms;
+    if bounds.has_hpa {
+        idle_ms = idle_ms.max(HPA_PERIOD_MS) - SEALING_MS;
+        next.limit_needs(serving_max);
+    }
+    let kept = next.peak(now, idle_ms).min(serving_max);
     next.surplus = surplus(pods_in(Role::Serving).collect(), kept, &last.surplus);
     let wanted = (needed + leaving).min(allowed.saturating_sub(exiting)) + lost;
-    if wanted > now.replicas {
-        next.replicas = wanted;
-    } else if now.is_complete {
+    if wanted > now.replicas || !now.is_complete || now.has_starting_pod {
+        next.replicas = wanted.max(now.replicas);
+    } else if !bounds.has_hpa {
         next.replicas -= removable(now, &next.surplus, kept);
         next.lowered_ms = (next.replicas < now.replicas).then_some(now.now_ms);
+    } else if !is_blind && !is_misordered(now, &next.surplus, &last.surplus) {
+        next.replicas = fewest_replicas(now, next.peak(now, HPA_PERIOD_MS));
     }
+    let is_blocked = now.replicas >= bounds.max && serving < needed.min(serving_max);
+    let idle = pods_in(Role::Leaving).filter(|it| now.is_complete && it.is_sealed && it.jobs == 0);
+    let obstacle = pods_in(Role::Lost).chain(idle).next().filter(|_| is_blocked);
+    next.hpa_obstacle = obstacle.map(|pod| pod.name.clone());
     if now.is_complete {
         next.jobs = now.pods.iter().map(|pod| (pod.name.clone(), pod.jobs)).collect();
     }
@@ -125,11 +159,16 @@ pub(super) fn decide(bounds: Bounds, now: &Situation, last: &Decision) -> Decisi
 }
 
 impl Decision {
-    /// Returns the most pods that were needed within the idle time.
-    fn record_need(&mut self, pods: usize, now_ms: i64, idle_ms: i64) -> usize {
-        self.needs.retain(|_, needed_ms| now_ms - *needed_ms < idle_ms);
-        self.needs.insert(pods, now_ms);
-        self.needs.keys().next_back().copied().unwrap_or(pods)
+    /// Lowers the past needs for good: an HPA does not see what the maximum hides.
+    fn limit_needs(&mut self, pods: usize) {
+        let latest_ms = self.needs.split_off(&pods).into_values().max();
+        self.needs.extend(latest_ms.map(|ms| (pods, ms)));
+    }
+
+    /// Returns the most pods that are needed, or were within this time.
+    fn peak(&self, now: &Situation, within_ms: i64) -> usize {
+        let recent = self.needs.iter().rfind(|(_, ms)| now.now_ms - **ms < within_ms.max(1));
+        recent.map_or(0, |(pods, _)| *pods)
     }
 
     /// Returns how many of the idle terminating pods still count against the maximum.
@@ -142,7 +181,9 @@ impl Decision {
 
 /// Chooses the pods beyond `kept`. Busy ones are among them only above the maximum.
 fn surplus(mut serving: Vec<&Pod>, kept: usize, before: &BTreeSet<String>) -> BTreeSet<String> {
-    serving.sort_by_key(|it| (it.jobs > 0, it.stage, !before.contains(&it.name), it.jobs, it.cost));
+    serving.sort_by_key(|it| {
+        (it.jobs > 0, !it.has_lost_worker, it.stage, !before.contains(&it.name), it.jobs, it.cost)
+    });
     serving.iter().rev().skip(kept).map(|pod| pod.name.clone()).collect()
 }
 
@@ -167,4 +208,28 @@ fn removable(now: &Situation, surplus: &BTreeSet<String>, kept: usize) -> usize 
     let stage = others.iter().map(|pod| pod.stage).min().unwrap_or(Stage::Ready);
     let cost = others.iter().map(|pod| pod.cost).min().unwrap_or(i32::MAX);
     missing + ready.iter().filter(|pod| pod.stage <= stage && pod.cost < cost).count()
+}
+
+/// Returns whether a pod that may get jobs could leave before an idle one that gets none.
+fn is_misordered(now: &Situation, surplus: &BTreeSet<String>, before: &BTreeSet<String>) -> bool {
+    let live = now.pods.iter().filter(|pod| pod.role != Role::Terminating);
+    let (open, closed): (Vec<&Pod>, Vec<&Pod>) =
+        live.partition(|pod| pod.role == Role::Serving && !surplus.contains(&pod.name));
+    let stage = closed.iter().filter(|pod| pod.jobs == 0).map(|pod| pod.stage).max();
+    // A pod that gets jobs again has the lowest cost for one more round.
+    open.iter().any(|pod| before.contains(&pod.name) || (pod.jobs == 0 && Some(pod.stage) < stage))
+}
+
+/// Returns the fewest replicas at which all busy pods stay, and `kept` serving ones.
+pub(super) fn fewest_replicas(now: &Situation, kept: usize) -> usize {
+    let live = || now.pods.iter().filter(|pod| pod.role != Role::Terminating);
+    let serving: Vec<&Pod> = live().filter(|pod| pod.role == Role::Serving).collect();
+    if kept > serving.len() {
+        return now.replicas.min(live().count() + kept - serving.len());
+    }
+    let surplus = surplus(serving, kept, &BTreeSet::new());
+    let stays =
+        |pod: &Pod| pod.jobs > 0 || (pod.role == Role::Serving && !surplus.contains(&pod.name));
+    let stage = live().filter(|pod| stays(pod)).map(|pod| pod.stage).min().unwrap_or(Stage::Ready);
+    now.replicas.min(live().filter(|pod| stays(pod) || pod.stage > stage).count())
 }
