@@ -7,6 +7,8 @@ from . import elastic, disruption, elastic_later  # noqa: F401
 from .brokers import draining, transfer, objects, backups, database  # noqa: F401
 from .applications import obstacles  # noqa: F401
 from .brokers import safeguards  # noqa: F401
-from .long_jobs import setup, nodes, replicas, endings, outages, mistakes, alone  # noqa: F401
-from .pools import labelled, crossed  # noqa: F401
+from .long_jobs import setup, nodes, replicas, endings, outages, mistakes  # noqa: F401
+from .pools import under_keda  # noqa: F401
+from .long_jobs import alone  # noqa: F401
+from .pools import celery_pool, labelled, mesh, crossed  # noqa: F401
 from . import measures, uninstall  # noqa: F401

@@ -96,7 +96,8 @@ def drain(studio: Studio) -> None:
 def agents(pid: str, program: str) -> Iterator[int]:
     """Yields the processes of this program among the descendants of `pid`."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        if program in Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:2]:
+        words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:2]
+        if program in (Path(word).name for word in words):
             yield int(pid)
         else:
             for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():

@@ -3,6 +3,8 @@
 import base64
 import time
 
+from house import is_ready
+
 from .studio import LEASE_S, STEADY_S, Studio, numbered, scenario
 
 
@@ -46,6 +48,27 @@ def rollout(studio: Studio) -> None:
     studio.begin("late")
     studio.stays("one replica", lambda: studio.replicas() == 1, STEADY_S)
     studio.finish_each_once(4)
+
+
+@scenario("keda-unready")
+def unready(studio: Studio) -> None:
+    """A scale-down waits while Kubernetes would remove a busy pod that is not ready"""
+    studio.worker["readinessProbe"] = {
+        "exec": {"command": ["sh", "-c", 'test ! -e "$HOSTNAME.unready"']},
+        "periodSeconds": 5,
+        "timeoutSeconds": 30,
+        "failureThreshold": 1,
+    }
+    studio.start()
+    busy, _ = studio.begin("long", "short")
+    studio.wait_pods(2)
+    (fault := studio.folder / f"{busy}.unready").touch()
+    studio.wait("it is not ready", lambda: not is_ready(studio.pods()[busy]))
+    studio.finish("short")
+    studio.stays("the busy pod stays", lambda: busy in studio.pods(), LEASE_S)
+    fault.unlink()
+    studio.wait("the idle pod leaves", lambda: studio.pods().keys() == {busy})
+    studio.finish_each_once(2)
 
 
 @scenario("keda-message-group", shared=True)

@@ -24,8 +24,7 @@ SHAPES = [
 ]
 WAKE_S = 2
 POD_SECONDS = 1.25
-# Kubernetes itself takes up to 60 s to taint a lost node.
-REPLACEMENT_S = 65
+REPLACEMENT_S = 60
 
 
 @check("pools-wake", needs=["install"], calm=CALM, soak=True)
@@ -117,19 +116,18 @@ class SpareNode:
     def drain(self) -> None:
         jobs = self.occupy()
         command = ("drain", SPARE, f"--pod-selector={LABEL}")
-        # A refusal would otherwise show only as evictions that never come.
-        self.cluster.kubectl(*command, "--dry-run=client")
         with ThreadPoolExecutor(1) as thread:
             draining = thread.submit(self.cluster.kubectl, *command, seconds=300)
-            late = self.each(lambda pool: self.begin_after_eviction(pool, jobs[pool]))
+
+            def await_eviction(pool: Pool) -> None:
+                busy = set(jobs[pool].values())
+                pool.wait("the eviction", lambda: draining.done() or not pool.staying() & busy, 2)
+
+            self.each(await_eviction)
+            late = self.each(lambda pool: pool.begin(1))
             expect(not draining.done(), lambda: f"the drain has not waited: {draining.result()}")
             self.each(lambda pool: pool.finish(jobs[pool] | late[pool]))
             draining.result()
-
-    @staticmethod
-    def begin_after_eviction(pool: Pool, jobs: dict[str, str]) -> dict[str, str]:
-        pool.wait("the eviction", lambda: not pool.staying() & set(jobs.values()), 2)
-        return pool.begin(1)
 
     def reclaim(self) -> dict[Pool, dict[str, str]]:
         jobs = self.occupy()
@@ -140,6 +138,8 @@ class SpareNode:
     def lose(self) -> tuple[dict[Pool, dict[str, str]], dict[Pool, float]]:
         """Returns the killed jobs, and the seconds until each pool had a new pod."""
         jobs, before = self.occupy(), self.each(Pool.staying)
+        # The pods of this check prefer that node, which the scheduler takes for alive at first.
+        self.taint("closed")
         self.cluster.command(CLUSTER / "join", "--end")
         began = time.monotonic()
 
@@ -170,7 +170,5 @@ def nodes(cluster: Cluster) -> str:
             spare.taint()
         spare.each(lambda pool: pool.account(moved[pool], killed[pool]))
     note = ", ".join(f"{pool.name} {took:.0f} s" for pool, took in seconds.items())
-    for pool, took in seconds.items():
-        limit_s = REPLACEMENT_S + loads.HPA_PERIOD_S * (pool.shape.scaler == "keda")
-        expect(took <= limit_s, f"a lost pod was replaced late: {note}")
+    expect(max(seconds.values()) <= REPLACEMENT_S, f"a lost pod was replaced late: {note}")
     return f"lost pods were replaced after: {note}"

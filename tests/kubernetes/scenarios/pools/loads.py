@@ -4,7 +4,7 @@ import math
 import random
 import time
 
-from house import Cluster, check, is_ready
+from house import Cluster, check
 
 from .pool import CALM, Pool, Shape, opened
 
@@ -30,9 +30,6 @@ def grow_and_shrink(pool: Pool) -> None:
     one_each = {pod: job for job, pod in pool.running().items()}
     # The ReplicaSet's own choice would be the youngest pods.
     kept = dict(list(one_each.items())[-2:])
-    if pool.shape.scaler == "keda":
-        # Unlike the operator, an HPA does not wait for a kubelet that reports a busy pod late.
-        pool.wait("they are ready", lambda: all(is_ready(pool.pods()[pod]) for pod in kept))
     pool.finish(set(pool.sent) - set(kept.values()))
     pool.wait("the idle pods leave", lambda: len(pool.staying()) <= len(kept))
     pool.expect(f"{kept} stay", pool.staying() == kept.keys())
@@ -76,7 +73,7 @@ def burst_and_trickle(pool: Pool) -> float:
             pool.send(1, chance.uniform(*JOB_S))
             del due[0]
         pods, step = len(pool.pods()), now - needs[-1][0]
-        pool.expect("no pod above the maximum", pods <= most or scaler == "keda")
+        pool.expect("no pod above the maximum", pods <= most)
         unfinished = len(pool.sent) - len(pool.events("finished"))
         needs.append((now, min(most, math.ceil(unfinished / slots))))
         used += step * pods

@@ -26,6 +26,7 @@ PYTHON, NODE = TOOLS / "bin/python", Path(shutil.which("node") or "/usr/bin/node
 COMMANDS = {
     "gunicorn": [PYTHON, "-m", "gunicorn", "--bind=127.0.0.1:8080", "--threads=5", "pool_job"],
     "python": [PYTHON, WORKERS / "pool_worker.py"],
+    "celery": [PYTHON, "-m", "celery", "--app=pool_tasks", "worker"],
     "node": [NODE, WORKERS / "pool_worker.mjs"],
 }
 SERVERS = """
@@ -195,10 +196,11 @@ def opened(
 ) -> Iterator[list[Pool]]:
     """Yields pools without pods, in a namespace with its own servers. A failure leaves it there."""
     make_namespace(cluster, namespace)
-    cluster.apply(SERVERS % brokers, namespace)
+    pools = [Pool(cluster, namespace, shape) for shape in shapes]
+    # A busy node divides its CPU by requests, and a starved broker fails its liveness probe.
+    cluster.apply(SERVERS.replace("20m", f"{20 * len(pools)}m", 1) % brokers, namespace)
     for kind in ("brokers", "proxies"):
         cluster.wait_ready(kind, namespace, "main", PATIENCE_S)
-    pools = [Pool(cluster, namespace, shape) for shape in shapes]
     try:
         for pool in pools:
             pool.start(placement or {})
