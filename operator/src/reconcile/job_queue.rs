@@ -13,7 +13,7 @@ use super::objects::{self, ApplyError};
 use super::ownership::{Ownership, ownership};
 use super::pause::is_paused;
 use super::status::{self, Outcome};
-use super::{ApiError, Context, after_api_error, finalizer, while_doing};
+use super::{ApiError, Context, after_api_error, finalizer, handler, while_doing};
 use crate::api::{
     AppliedStatus, ConditionStatus, ConditionType, ConsumerGroup, GroupDeletionPolicy, GroupStatus,
     HasConditions, JobQueue, JobQueueStatus, Reason, Topic, patching,
@@ -83,7 +83,8 @@ async fn retain<K: Namespaced>(queue: &JobQueue, context: &Context) -> Result<()
 
 /// Returns the outcome, and the live parts if they were applied.
 async fn converge(queue: &JobQueue, context: &Context) -> Result<(Outcome, Vec<Value>), ApiError> {
-    let (reason, message) = match parts(queue) {
+    let mistake = handler::mistake(queue, context).await?;
+    let (reason, message) = match mistake.map_or_else(|| parts(queue), Err) {
         Err(message) => (Reason::InvalidSpec, message),
         Ok(wanted) => match objects::apply_all(queue, context, &wanted).await {
             Ok(live) => return Ok((combine(&live), live)),
@@ -117,6 +118,14 @@ fn problem(part: &Value) -> Option<Outcome> {
     Some(Outcome { reason, message: format!("its {kind}: {message}") })
 }
 
+/// Restates a problem of the ConsumerGroup with the field that the JobQueue's author wrote.
+fn own_wording(problem: &str) -> String {
+    match problem.strip_prefix("spec.workload") {
+        Some(rest) => format!("spec.workers{rest}"),
+        None => format!("its ConsumerGroup: {problem}"),
+    }
+}
+
 /// Without the `group`, the counts stay as they were reported.
 async fn update_status(
     queue: &JobQueue,
@@ -127,9 +136,9 @@ async fn update_status(
     let (mut now, mut secondary) = (queue.status.clone().unwrap_or_default(), None);
     if let Some(group) = group.and_then(|it| GroupStatus::deserialize(&it["status"]).ok()) {
         let mut conditions = group.applied.conditions.iter();
-        secondary = conditions.find(|it| it.reason == Reason::SettingIneffective).map(|it| {
-            Outcome { reason: it.reason, message: format!("its ConsumerGroup: {}", it.message) }
-        });
+        secondary = conditions
+            .find(|it| it.reason == Reason::SettingIneffective)
+            .map(|it| Outcome { reason: it.reason, message: own_wording(&it.message) });
         now = JobQueueStatus {
             waiting: group.waiting.unwrap_or(0),
             running: group.counts.in_flight,

@@ -109,6 +109,7 @@ async fn the_queue_of_a_library_is_adopted_with_its_jobs() {
     rig.count_groups().await;
     reconcile(&rig).await;
     assert_eq!(rig.api.get(QUEUES, NAME).unwrap()["status"]["waiting"], 1);
+    assert_eq!(rig.api.get(QUEUES, NAME).unwrap()["status"]["warnings"], Value::Null);
 }
 
 #[tokio::test]
@@ -165,4 +166,40 @@ async fn the_operator_works_without_the_crd_and_notices_its_arrival() {
         stop.cancel();
         tokio::time::timeout(Duration::from_secs(60), operator).await.expect("it stops").unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_problem_of_the_workers_names_the_field_of_the_job_queue() {
+    let broker = TestBroker::start().await;
+    let rig = Rig::new([broker.address.as_str()]);
+    apply(&rig, json!({ "workers": { "concurrency": 4 } })).await;
+    rig.api.edit(GROUPS, NAME, |it| it["status"]["workloadProblem"] = json!("no Deployment"));
+    rig.group(NAME).await;
+    reconcile(&rig).await;
+    let conditions = rig.api.get(QUEUES, NAME).unwrap()["status"]["conditions"].to_string();
+    assert!(conditions.contains("spec.workers has no effect: no Deployment"), "{conditions}");
+}
+
+#[tokio::test]
+async fn a_handler_that_no_pod_could_have_is_refused() {
+    let broker = TestBroker::start().await;
+    let rig = Rig::new([broker.address.as_str()]);
+    rig.api.put(&resource("Proxy", "main", json!({})));
+    let spec = |handler: Value| json!({ "workers": { "handler": handler } });
+    assert_eq!(apply(&rig, spec(json!({ "port": 80 }))).await.0, Reason::Applied);
+    for (handler, said) in [
+        (json!({ "port": 81, "envelope": true, "contentType": "text/csv" }), "and contentType"),
+        (json!({ "port": 8081 }), "spec.workers.handler.port is 8081"),
+        (json!({ "port": 8082 }), "waybill.dev/sidecar-admin-port"),
+    ] {
+        let (reason, message) = apply(&rig, spec(handler)).await;
+        assert!(reason == Reason::InvalidSpec && message.contains(said), "{message}");
+        assert_eq!(rig.api.get(GROUPS, NAME).unwrap()["spec"]["workload"]["handler"]["port"], 80);
+    }
+    let pod = json!({ "metadata": { "annotations": { "waybill.dev/sidecar-port": "9081" } } });
+    rig.api.put(&json!({
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": NAME },
+        "spec": { "selector": {}, "template": pod },
+    }));
+    assert_eq!(apply(&rig, spec(json!({ "port": 8081 }))).await.0, Reason::Applied);
 }
