@@ -19,8 +19,8 @@ pub(crate) const NAMED_IMAGE: &str = "waybill.dev/sidecar-image";
 /// The pod annotation that, set to `optional`, lets the pod start if it cannot get its sidecar.
 pub(crate) const NEED: &str = "waybill.dev/sidecar";
 /// The pod annotations that override the ports in `spec.injection`.
-const PORT: &str = "waybill.dev/sidecar-port";
-const ADMIN_PORT: &str = "waybill.dev/sidecar-admin-port";
+pub(crate) const PORT: &str = "waybill.dev/sidecar-port";
+pub(crate) const ADMIN_PORT: &str = "waybill.dev/sidecar-admin-port";
 
 /// The pod annotation that, set to `true`, keeps messages coming while the pod terminates.
 pub(crate) const DELIVER_WHILE_TERMINATING: &str = "waybill.dev/deliver-while-terminating";
