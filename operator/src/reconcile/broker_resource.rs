@@ -52,8 +52,6 @@ pub trait BrokerResource:
     fn broker_ref(&self) -> &BrokerRef;
     /// Returns the name of the topic or group on the brokers.
     fn name_on_brokers(&self) -> &str;
-    /// Returns whether the resource is a part of a job queue.
-    fn is_job_queue(&self) -> bool;
     /// Returns the last reported status.
     fn status(&self) -> Option<&AppliedStatus>;
     /// Returns the full status with `applied` filled in, unless it equals the reported one.
@@ -402,6 +400,10 @@ async fn delete<K: BrokerResource>(
             );
             context.events.warning(object, "Retained", note).await;
         }
+        Deletion::NotOwned => {
+            let note = format!("{} {name} is left alone: another resource managed it", K::NOUN);
+            context.events.normal(object, "Retained", note).await;
+        }
         Deletion::Failed(failures) => {
             let now = context.clock.now_ms();
             let waited =
@@ -429,6 +431,8 @@ enum Deletion {
     NotEmpty(String),
     /// The named duplicate takes over the topic or group.
     Inherited(String),
+    /// The owner is gone, but this duplicate has not taken over.
+    NotOwned,
     Failed(String),
 }
 
@@ -442,13 +446,12 @@ async fn deletion<K: BrokerResource>(
     if policy == DeletionPolicy::Retain || owner(object, kind).is_some() {
         return Ok(Deletion::Nothing);
     }
-    // An owner that retains its jobs has no finalizer, so it is gone first if both are deleted.
-    let ready = status::ready(object.conditions());
-    if object.is_job_queue() && ready.is_some_and(|it| it.reason == Reason::NameConflict) {
-        return Ok(Deletion::Nothing);
-    }
     if let Some(successor) = successor(object, kind) {
         return Ok(Deletion::Inherited(successor));
+    }
+    // An owner with Retain has no finalizer, so it is gone first if both are deleted.
+    if status::ready(object.conditions()).is_some_and(|it| it.reason == Reason::NameConflict) {
+        return Ok(Deletion::NotOwned);
     }
     let Some(BrokerTargets { addresses, connector, .. }) =
         brokers(object, kind).await?.filter(|known| !known.addresses.is_empty())

@@ -33,10 +33,6 @@ impl BrokerResource for ConsumerGroup {
         self.spec.group_name.as_ref().or(self.metadata.name.as_ref()).map_or("", String::as_str)
     }
 
-    fn is_job_queue(&self) -> bool {
-        self.spec.job_queue
-    }
-
     fn status(&self) -> Option<&AppliedStatus> {
         self.status.as_ref().map(|status| &status.applied)
     }

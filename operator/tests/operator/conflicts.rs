@@ -82,3 +82,30 @@ async fn an_object_that_two_resources_share_survives_the_first() {
     rig.topic("orders").await;
     assert!(broker.topic("orders").is_none() && rig.api.get(TOPICS, "another").is_none());
 }
+
+#[tokio::test]
+async fn a_duplicate_deletes_only_what_it_has_taken_over() {
+    for takes_over in [false, true] {
+        let broker = TestBroker::start().await;
+        let rig = Rig::new([broker.address.as_str()]);
+        rig.api.put(&topic("orders", json!({})));
+        rig.api.put(&group("orders", json!({})));
+        rig.api.put(&topic("twin", json!({ "topicName": "orders", "deletionPolicy": "Delete" })));
+        rig.api.put(&group("twin", json!({ "groupName": "orders", "deletionPolicy": "Delete" })));
+        for name in ["orders", "twin"] {
+            rig.topic(name).await;
+            rig.group(name).await;
+        }
+        for name in ["orders", "twin"] {
+            rig.api.delete(TOPICS, name);
+            rig.api.delete(GROUPS, name);
+            if takes_over || name == "twin" {
+                rig.topic("twin").await;
+                rig.group("twin").await;
+            }
+        }
+        assert!(rig.api.get(TOPICS, "twin").is_none() && rig.api.get(GROUPS, "twin").is_none());
+        let deleted = [broker.topic("orders").is_none(), broker.group("orders").is_none()];
+        assert_eq!(deleted, [takes_over; 2]);
+    }
+}
