@@ -147,8 +147,10 @@ spec:
                     - message: "ordered cannot be changed: create another JobQueue"
                       rule: self == oldSelf
                 paused:
-                  description: "Whether workers get no new job. If absent, a pause by a command or the console lasts. With\nfalse, the operator ends it."
-                  nullable: true
+                  default: false
+                  description: >-
+                    Whether workers get no new job. A pause by a command or the console lasts with
+                    false too.
                   type: boolean
                 queueName:
                   description: "The name that senders and workers use. Defaults to the resource name. Letters, digits, `_`\nand `-`, after an optional `namespace%`. Cannot be changed."

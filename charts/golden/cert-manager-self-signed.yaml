@@ -6,10 +6,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   secretName: waybill-operator-webhook
   dnsNames:
@@ -30,10 +30,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   isCA: true
   commonName: waybill-operator-webhook-ca
@@ -53,10 +53,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 rules:
 - apiGroups:
   - waybill.dev
@@ -196,6 +196,7 @@ rules:
   - scaledobjects
   verbs:
   - list
+  - patch
 - apiGroups:
   - ''
   resources:
@@ -267,10 +268,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
     rbac.authorization.k8s.io/aggregate-to-edit: 'true'
     rbac.authorization.k8s.io/aggregate-to-admin: 'true'
 rules:
@@ -306,10 +307,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 rules:
 - apiGroups:
   - ''
@@ -318,6 +319,12 @@ rules:
   verbs:
   - list
   - watch
+- apiGroups:
+  - coordination.k8s.io
+  resources:
+  - leases
+  verbs:
+  - get
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -326,10 +333,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
     rbac.authorization.k8s.io/aggregate-to-view: 'true'
 rules:
 - apiGroups:
@@ -353,10 +360,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -373,10 +380,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -394,10 +401,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   replicas: 2
   selector:
@@ -414,10 +421,10 @@ spec:
       labels:
         app.kubernetes.io/name: waybill-operator
         app.kubernetes.io/instance: waybill
-        app.kubernetes.io/version: 0.3.0
+        app.kubernetes.io/version: 0.4.0
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/part-of: waybill
-        helm.sh/chart: waybill-0.3.0
+        helm.sh/chart: waybill-0.4.0
     spec:
       serviceAccountName: waybill-operator
       terminationGracePeriodSeconds: 20
@@ -427,15 +434,15 @@ spec:
           type: RuntimeDefault
       containers:
       - name: operator
-        image: waybill-operator:0.3.0
+        image: waybill-operator:0.4.0
         imagePullPolicy: IfNotPresent
         args:
         - --log-format=json
         - run
         - --admin-listen=[::]:10925
-        - --broker-image=waybill-broker:0.3.0
-        - --sidecar-image=waybill-sidecar:0.3.0
-        - --console-image=waybill:0.3.0
+        - --broker-image=waybill-broker:0.4.0
+        - --sidecar-image=waybill-sidecar:0.4.0
+        - --console-image=waybill:0.4.0
         - --image-pull-policy=IfNotPresent
         - --pod-users=auto
         - --leader-election-namespace=waybill-system
@@ -518,10 +525,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   ca:
     secretName: waybill-operator-webhook-ca
@@ -534,10 +541,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   selfSigned: {}
 ---
@@ -548,10 +555,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
   annotations:
     cert-manager.io/inject-ca-from: waybill-system/waybill-operator-webhook
 webhooks:
@@ -718,10 +725,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   podSelector:
     matchLabels:
@@ -745,10 +752,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   maxUnavailable: 1
   selector:
@@ -764,10 +771,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 rules:
 - apiGroups:
   - coordination.k8s.io
@@ -793,10 +800,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -814,10 +821,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   ipFamilyPolicy: PreferDualStack
   selector:
@@ -839,7 +846,7 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0

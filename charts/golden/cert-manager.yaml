@@ -6,10 +6,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   secretName: waybill-operator-webhook
   dnsNames:
@@ -29,10 +29,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 rules:
 - apiGroups:
   - waybill.dev
@@ -172,6 +172,7 @@ rules:
   - scaledobjects
   verbs:
   - list
+  - patch
 - apiGroups:
   - ''
   resources:
@@ -243,10 +244,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
     rbac.authorization.k8s.io/aggregate-to-edit: 'true'
     rbac.authorization.k8s.io/aggregate-to-admin: 'true'
 rules:
@@ -282,10 +283,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 rules:
 - apiGroups:
   - ''
@@ -294,6 +295,12 @@ rules:
   verbs:
   - list
   - watch
+- apiGroups:
+  - coordination.k8s.io
+  resources:
+  - leases
+  verbs:
+  - get
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -302,10 +309,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
     rbac.authorization.k8s.io/aggregate-to-view: 'true'
 rules:
 - apiGroups:
@@ -329,10 +336,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -349,10 +356,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -370,10 +377,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   replicas: 2
   selector:
@@ -390,10 +397,10 @@ spec:
       labels:
         app.kubernetes.io/name: waybill-operator
         app.kubernetes.io/instance: waybill
-        app.kubernetes.io/version: 0.3.0
+        app.kubernetes.io/version: 0.4.0
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/part-of: waybill
-        helm.sh/chart: waybill-0.3.0
+        helm.sh/chart: waybill-0.4.0
     spec:
       serviceAccountName: waybill-operator
       imagePullSecrets:
@@ -407,15 +414,15 @@ spec:
           type: RuntimeDefault
       containers:
       - name: operator
-        image: waybill-operator:0.3.0
+        image: waybill-operator:0.4.0
         imagePullPolicy: IfNotPresent
         args:
         - --log-format=json
         - run
         - --admin-listen=[::]:10925
-        - --broker-image=waybill-broker:0.3.0
-        - --sidecar-image=waybill-sidecar:0.3.0
-        - --console-image=waybill:0.3.0
+        - --broker-image=waybill-broker:0.4.0
+        - --sidecar-image=waybill-sidecar:0.4.0
+        - --console-image=waybill:0.4.0
         - --image-pull-policy=IfNotPresent
         - --image-pull-secret=registry
         - --pod-users=auto
@@ -498,10 +505,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
     waybill.dev/require-sidecar: 'true'
   annotations:
     cert-manager.io/inject-ca-from: waybill-system/waybill-operator-webhook
@@ -673,10 +680,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   podSelector:
     matchLabels:
@@ -700,10 +707,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   maxUnavailable: 1
   selector:
@@ -719,10 +726,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 rules:
 - apiGroups:
   - coordination.k8s.io
@@ -748,10 +755,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -769,10 +776,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   ipFamilyPolicy: PreferDualStack
   selector:
@@ -794,10 +801,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -806,10 +813,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -853,10 +860,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -900,10 +907,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   policyName: waybill-waybill-system-require-sidecar
   validationActions:
@@ -916,10 +923,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   policyName: waybill-waybill-system-require-sidecar-queue
   validationActions:

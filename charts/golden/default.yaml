@@ -5,10 +5,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 rules:
 - apiGroups:
   - waybill.dev
@@ -148,6 +148,7 @@ rules:
   - scaledobjects
   verbs:
   - list
+  - patch
 - apiGroups:
   - ''
   resources:
@@ -219,10 +220,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
     rbac.authorization.k8s.io/aggregate-to-edit: 'true'
     rbac.authorization.k8s.io/aggregate-to-admin: 'true'
 rules:
@@ -258,10 +259,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 rules:
 - apiGroups:
   - ''
@@ -270,6 +271,12 @@ rules:
   verbs:
   - list
   - watch
+- apiGroups:
+  - coordination.k8s.io
+  resources:
+  - leases
+  verbs:
+  - get
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -278,10 +285,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
     rbac.authorization.k8s.io/aggregate-to-view: 'true'
 rules:
 - apiGroups:
@@ -305,10 +312,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 rules:
 - apiGroups:
   - admissionregistration.k8s.io
@@ -327,10 +334,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -347,10 +354,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -367,10 +374,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -388,10 +395,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   replicas: 2
   selector:
@@ -408,10 +415,10 @@ spec:
       labels:
         app.kubernetes.io/name: waybill-operator
         app.kubernetes.io/instance: waybill
-        app.kubernetes.io/version: 0.3.0
+        app.kubernetes.io/version: 0.4.0
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/part-of: waybill
-        helm.sh/chart: waybill-0.3.0
+        helm.sh/chart: waybill-0.4.0
     spec:
       serviceAccountName: waybill-operator
       terminationGracePeriodSeconds: 20
@@ -421,15 +428,15 @@ spec:
           type: RuntimeDefault
       containers:
       - name: operator
-        image: waybill-operator:0.3.0
+        image: waybill-operator:0.4.0
         imagePullPolicy: IfNotPresent
         args:
         - --log-format=json
         - run
         - --admin-listen=[::]:10925
-        - --broker-image=waybill-broker:0.3.0
-        - --sidecar-image=waybill-sidecar:0.3.0
-        - --console-image=waybill:0.3.0
+        - --broker-image=waybill-broker:0.4.0
+        - --sidecar-image=waybill-sidecar:0.4.0
+        - --console-image=waybill:0.4.0
         - --image-pull-policy=IfNotPresent
         - --pod-users=auto
         - --leader-election-namespace=waybill-system
@@ -502,10 +509,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 webhooks:
 - name: inject.waybill.dev
   admissionReviewVersions:
@@ -670,10 +677,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   podSelector:
     matchLabels:
@@ -697,10 +704,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   maxUnavailable: 1
   selector:
@@ -716,10 +723,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 rules:
 - apiGroups:
   - coordination.k8s.io
@@ -760,10 +767,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -781,10 +788,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   ipFamilyPolicy: PreferDualStack
   selector:
@@ -806,7 +813,7 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0

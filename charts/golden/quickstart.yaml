@@ -6,10 +6,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   replicas: 1
   storage:
@@ -23,10 +23,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 rules:
 - apiGroups:
   - waybill.dev
@@ -166,6 +166,7 @@ rules:
   - scaledobjects
   verbs:
   - list
+  - patch
 - apiGroups:
   - ''
   resources:
@@ -237,10 +238,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
     rbac.authorization.k8s.io/aggregate-to-edit: 'true'
     rbac.authorization.k8s.io/aggregate-to-admin: 'true'
 rules:
@@ -276,10 +277,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 rules:
 - apiGroups:
   - ''
@@ -288,6 +289,12 @@ rules:
   verbs:
   - list
   - watch
+- apiGroups:
+  - coordination.k8s.io
+  resources:
+  - leases
+  verbs:
+  - get
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -296,10 +303,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
     rbac.authorization.k8s.io/aggregate-to-view: 'true'
 rules:
 - apiGroups:
@@ -323,10 +330,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 rules:
 - apiGroups:
   - admissionregistration.k8s.io
@@ -345,10 +352,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -365,10 +372,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -385,10 +392,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -406,10 +413,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   brokerRef:
     name: first
@@ -422,10 +429,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   replicas: 2
   selector:
@@ -442,10 +449,10 @@ spec:
       labels:
         app.kubernetes.io/name: waybill-operator
         app.kubernetes.io/instance: waybill
-        app.kubernetes.io/version: 0.3.0
+        app.kubernetes.io/version: 0.4.0
         app.kubernetes.io/managed-by: Helm
         app.kubernetes.io/part-of: waybill
-        helm.sh/chart: waybill-0.3.0
+        helm.sh/chart: waybill-0.4.0
     spec:
       serviceAccountName: waybill-operator
       terminationGracePeriodSeconds: 20
@@ -455,15 +462,15 @@ spec:
           type: RuntimeDefault
       containers:
       - name: operator
-        image: waybill-operator:0.3.0
+        image: waybill-operator:0.4.0
         imagePullPolicy: IfNotPresent
         args:
         - --log-format=json
         - run
         - --admin-listen=[::]:10925
-        - --broker-image=waybill-broker:0.3.0
-        - --sidecar-image=waybill-sidecar:0.3.0
-        - --console-image=waybill:0.3.0
+        - --broker-image=waybill-broker:0.4.0
+        - --sidecar-image=waybill-sidecar:0.4.0
+        - --console-image=waybill:0.4.0
         - --image-pull-policy=IfNotPresent
         - --pod-users=auto
         - --leader-election-namespace=waybill-system
@@ -536,10 +543,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 webhooks:
 - name: inject.waybill.dev
   admissionReviewVersions:
@@ -704,10 +711,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   podSelector:
     matchLabels:
@@ -731,10 +738,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   maxUnavailable: 1
   selector:
@@ -750,10 +757,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   brokerRef:
     name: first
@@ -767,10 +774,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 rules:
 - apiGroups:
   - coordination.k8s.io
@@ -811,10 +818,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -832,10 +839,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   ipFamilyPolicy: PreferDualStack
   selector:
@@ -857,10 +864,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 ---
 apiVersion: waybill.dev/v1alpha1
 kind: Topic
@@ -870,10 +877,10 @@ metadata:
   labels:
     app.kubernetes.io/name: waybill-operator
     app.kubernetes.io/instance: waybill
-    app.kubernetes.io/version: 0.3.0
+    app.kubernetes.io/version: 0.4.0
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/part-of: waybill
-    helm.sh/chart: waybill-0.3.0
+    helm.sh/chart: waybill-0.4.0
 spec:
   brokerRef:
     name: first

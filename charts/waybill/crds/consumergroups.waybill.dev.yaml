@@ -25,7 +25,7 @@ spec:
         - jsonPath: .spec.orderly
           name: Orderly
           type: boolean
-        - jsonPath: .status.paused
+        - jsonPath: .spec.paused
           name: Paused
           type: boolean
         - jsonPath: .status.members
@@ -305,8 +305,8 @@ spec:
                   description: Whether the messages of a message group are delivered in order.
                   type: boolean
                 paused:
-                  description: "Whether delivery to the group is paused. If absent, a pause by a command or the console\nlasts. With false, the operator ends it."
-                  nullable: true
+                  default: false
+                  description: "Whether delivery to the group is paused. With false, the operator ends a pause by a command\nor the console, unless the group is part of a job queue."
                   type: boolean
                 priorityFactor:
                   description: "Percentage of receives that take the highest priority first. The others serve all levels in\nturn. If absent, 100."
@@ -674,11 +674,10 @@ spec:
                   format: int64
                   type: integer
                 paused:
-                  default: false
                   description: Whether the group was paused on any broker when the operator last compared them.
                   type: boolean
                 pausedBySpec:
-                  description: "Whether the pause comes from spec.paused, and so ends when that field is removed."
+                  description: "Whether the pause comes from spec.paused, and so ends when that field is false."
                   type: boolean
                 waitReason:
                   description: "The reason for which most of those jobs wait, such as `slots` or `no_consumer`."
