@@ -90,3 +90,4 @@ book: ## Build the manual as a book with search, in target/book
 
 bench: ## Measure against Apache RocketMQ, NATS and the disk (takes about two hours)
 	@bench/run
+	@bench/drill
