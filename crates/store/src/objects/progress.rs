@@ -27,6 +27,8 @@ pub(crate) struct EpochProgress {
     /// The position of the last shipped checkpoint.
     pub(crate) shipped: u64,
     pub(crate) checks: Checks,
+    /// True once this epoch has stored its reserve, or has given that up.
+    pub(crate) reserve_settled: bool,
     /// True while the reserve is spent, because the object store had no room.
     pub(crate) full: bool,
     /// The space for new messages while the object store exceeds its limit.

@@ -28,25 +28,31 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// Keeps the reserve until the epoch ends.
 pub(crate) async fn run(link: Arc<Link>) {
     let (client, pieces) = (&link.client, link.options.reserve_bytes.div_ceil(PIECE_BYTES));
+    let settle = || link.update(|progress| progress.reserve_settled = true);
     if pieces == 0 {
+        settle();
         return;
     }
     // The last owner may have left the bucket full.
     let mut is_rejected = matches!(fill(client, pieces).await, Err(StoreError::Unusable(_)));
     loop {
         if !std::mem::take(&mut is_rejected) {
+            settle();
             client.chunk_rejected().await;
         }
         // Wrong keys fail here too, and say nothing about room.
-        if remove(client, 0..pieces).await.is_err() {
+        if remove(client, 0..1).await.is_err() {
             continue;
         }
+        // This stops a large checkpoint, whose parts would take the room of each further piece.
         link.update(|progress| progress.full = true);
         warn!(
             cause = %client.puts_rejected(),
             "the object store rejects puts, rejecting new messages; if the cause is that it is \
              full, raise its quota, delete topics or lower logBytesMax"
         );
+        // Like the chunks that wait for this room, it is retried until the epoch ends.
+        let _ = remove(&client.without_deadline(), 1..pieces).await;
         wait_for_room(&link, pieces).await;
         link.update(|progress| progress.full = false);
         link.request_checkpoint();

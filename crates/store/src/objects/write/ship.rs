@@ -144,6 +144,11 @@ impl Shipper {
         // Chunks go only after their parts are stored, and acks need some of the reserve too.
         let bytes: u64 = chunks.iter().map(|chunk| u64::from(chunk.extent.len)).sum();
         let is_large = bytes > link.options.reserve_bytes / 4 * 3;
+        if is_large {
+            // After a restart in a full store, the parts would take the room of the reserve. Each
+            // request that this waits for has a deadline.
+            link.wait_until(|progress| progress.reserve_settled || progress.full).await;
+        }
         let attempted = &self.attempted;
         // A store that closes has no sends to spare, and its successor is waiting.
         let is_gentle = || {

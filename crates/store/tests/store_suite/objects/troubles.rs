@@ -195,6 +195,36 @@ async fn at_a_full_quota_acks_go_on_and_deleting_frees_space() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn after_a_restart_at_a_full_quota_no_checkpoint_takes_the_room_of_acks() {
+    let (bucket, old) = fill(12 * MIB, 1000).await;
+    drop(old);
+    let mut owner = bucket.open(2 * MIB).await;
+    owner.checkpoint().await;
+    assert!(bucket.used() < 11 * MIB, "{:?}", bucket.objects.names("part/"));
+    assert_eq!(owner.store.health(), Health::DiskFull);
+    crate::support::truncating(&owner.store, u64::MAX).await.unwrap();
+    owner.checkpoint().await;
+    pass(20_000).await;
+    assert_eq!(owner.store.health(), Health::Ok);
+    owner.submit_bytes(b"more").await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reserve_that_hangs_stops_neither_checkpoints_nor_a_handover() {
+    for (wait_ms, checkpoints) in [(0, 0), (60_000, 1)] {
+        let host = Host::new(&MemoryObjects::default());
+        host.network.script(|_, name| name.starts_with("reserve/").then_some(Fate::Delay(HOUR_MS)));
+        let mut owner = host.try_open(host.options(|it| it.reserve_bytes = 1024)).await.unwrap();
+        owner.send(10).await;
+        owner.checkpoint().await;
+        pass(wait_ms).await;
+        assert_eq!(owner.stats().checkpoints, checkpoints);
+        owner.store.hand_over().await.unwrap();
+        Host::new(&host.network.bucket).open().await.assert_has(0..10).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_raised_quota_ends_the_rejections() {
     let (bucket, owner) = fill(6 * MIB, 1000).await;
     bucket.quota.store(0, Relaxed);
