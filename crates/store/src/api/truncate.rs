@@ -74,6 +74,11 @@ impl Store {
         self.shared().is_removing()
     }
 
+    /// Waits for the end of a running compaction of the index, which takes space only briefly.
+    pub async fn wait_for_compaction(&self) {
+        drop(self.shared().rewrite.read().await);
+    }
+
     /// Returns about how much a truncation writes besides its copies. Reads all those rows.
     ///
     /// # Errors

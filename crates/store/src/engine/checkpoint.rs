@@ -24,6 +24,8 @@ const LOG_TARGET: &str = "waybill_store::checkpoint";
 const AMPLE_SEGMENTS: u64 = 8;
 /// The pause after reading the whole index, as a multiple of the time that this took.
 const SHRINK_PAUSE_FACTOR: u32 = 10;
+/// A value of this size is worth a lookup, which may show that the index has it already.
+const LARGE_VALUE_BYTES: usize = 512;
 
 /// Wakes the checkpoint thread.
 #[derive(Debug, Default)]
@@ -115,13 +117,19 @@ struct ShrinkPause {
     size: u64,
 }
 
+fn free_space(options: &Options) -> u64 {
+    options.disk.usage(&options.dir).map_or(u64::MAX, |disk| disk.total.saturating_sub(disk.used))
+}
+
+fn is_space_short(options: &Options, index_bytes: u64) -> bool {
+    free_space(options) < 3 * index_bytes + AMPLE_SEGMENTS * options.segment_bytes
+}
+
 /// Frees replaced and deleted rows if space is short. The levels may have several copies of each.
 fn shrink_index(shared: &Shared, pause: &mut ShrinkPause) -> Result<(), IndexError> {
     let (index, options) = (&shared.index, &shared.options);
-    let usage = || options.disk.usage(&options.dir);
-    let free = || usage().map_or(u64::MAX, |disk| disk.total.saturating_sub(disk.used));
     let size = index.table_bytes()?;
-    if free() >= 3 * size + AMPLE_SEGMENTS * options.segment_bytes {
+    if !is_space_short(options, size) {
         return Ok(());
     }
     index.remove_replaced()?;
@@ -129,10 +137,11 @@ fn shrink_index(shared: &Shared, pause: &mut ShrinkPause) -> Result<(), IndexErr
     if started < pause.until && size < pause.size + pause.size / 4 {
         return Ok(());
     }
+    let Ok(_rewrite) = shared.rewrite.try_write() else { return Ok(()) };
     let live = index.live_bytes()?;
     *pause = ShrinkPause { until: started + started.elapsed() * SHRINK_PAUSE_FACTOR, size };
     let is_worthwhile = size > live + live.max(options.segment_bytes) / 4;
-    if is_worthwhile && live + live / 16 < free() {
+    if is_worthwhile && live + live / 16 < free_space(options) {
         index.compact_all()?;
         pause.size = live;
         shared.space.retry_now();
@@ -222,6 +231,14 @@ fn attempt(shared: &Shared, snapshot: &Snapshot) -> Result<(), IndexError> {
     shared.thaw(snapshot, &runs);
     shared.guard_volume_if_needed();
     shared.counters.checkpoints.add(1);
+    // Taken first, so that nobody who waits for the removal counts the compaction's copies.
+    let _rewrite = shared.rewrite.try_write();
+    if shared.remote.is_none()
+        && shared.index.table_bytes().is_ok_and(|size| is_space_short(&shared.options, size))
+    {
+        // The compaction may need their space.
+        remove_old_segments(shared);
+    }
     if let Err(error) = shared.index.compact() {
         warn!(target: LOG_TARGET, ?error, "index compaction failed, retrying");
         recover(shared);
@@ -268,6 +285,12 @@ pub(crate) fn write(
         changes.filter_map(move |(key, change)| {
             let key = rows::index::user_key(keyspace, key);
             match change {
+                // A truncation restates every row, which would double the index.
+                Some(value) if value.len() >= LARGE_VALUE_BYTES => match index.get(&key) {
+                    Ok(Some(stored)) if *stored == **value => None,
+                    Ok(_) => Some(Ok((key, Some(value.to_vec())))),
+                    Err(error) => Some(Err(error)),
+                },
                 Some(value) => Some(Ok((key, Some(value.to_vec())))),
                 // Most of these keys are in the index, and a lookup costs more than a needless
                 // tombstone.

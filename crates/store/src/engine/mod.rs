@@ -76,6 +76,9 @@ pub(crate) struct Shared {
     overlay_bytes: Counter,
     /// True while a truncation is being planned or carried out.
     pub(crate) truncating: AtomicBool,
+    /// Keeps a rewrite of the index, which is the writer, apart from truncations. Each needs free
+    /// space for a copy of all rows.
+    pub(crate) rewrite: tokio::sync::RwLock<()>,
     /// Set if the log is in an object store.
     pub(crate) remote: Option<Arc<dyn RemoteLog>>,
 }
@@ -119,6 +122,7 @@ impl Shared {
             indexed_start: Counter::default(),
             overlay_bytes: Counter::default(),
             truncating: AtomicBool::new(false),
+            rewrite: tokio::sync::RwLock::default(),
             remote: None,
         };
         shared.segment_end.set(writer.segment_end());

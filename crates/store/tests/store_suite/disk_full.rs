@@ -298,3 +298,23 @@ fn a_truncation_has_the_spares_when_state_changes_have_used_all_other_space() {
     eventually("the resumption", || store.health() == Health::Ok);
     assert_eq!(store.reserved_space().spare, 2 * 64 * 1024);
 }
+
+#[test]
+fn a_truncation_adds_no_second_copy_of_large_rows_to_the_index() {
+    let (dir, mut model) = (temp_dir(), Model::default());
+    let index_bytes = || -> u64 {
+        let tables = std::fs::read_dir(dir.path().join("index/tables")).unwrap();
+        tables.map(|table| table.unwrap().metadata().unwrap().len()).sum()
+    };
+    let store = open(dir.path());
+    for key in 0..50 {
+        model.commit(&store, &[put(&[key], &[key; 8_000])]);
+    }
+    store.close().unwrap();
+    let (before, store) = (index_bytes(), open(dir.path()));
+    model.commit(&store, &[put(&[0], &[99; 8_000])]);
+    model.truncate(&store, u64::MAX);
+    store.close().unwrap();
+    assert!(index_bytes() < before + before / 4, "{} after {before}", index_bytes());
+    model.check(&open(dir.path()), 0..0);
+}
