@@ -303,6 +303,7 @@ impl Broker {
                         None
                     }
                 };
+                self.retention().pace_checkpoints();
                 self.retention().update_forecast().await;
                 let full = self.core().state.store().health() == Health::DiskFull;
                 log_at = Instant::now() + pause(report, full);

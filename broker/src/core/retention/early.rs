@@ -40,6 +40,11 @@ impl Retention<'_> {
         if writable >= 3 * restated + stats.overlay_bytes.min(restated) {
             return Ok(None);
         }
+        {
+            let mut state = self.state.lock();
+            (state.is_tight, state.urgent_at) =
+                (true, state.urgent_at.min(stats.log_end + segment));
+        }
         let until = if disk.used > allowed_bytes(policy, disk) {
             stats.log_end
         } else {
@@ -66,6 +71,12 @@ impl Retention<'_> {
         let start =
             plan.start().filter(|_| plan.remaining > 0 || plan.bytes() >= space.least_drop());
         Ok(start.map(|start| EarlyTruncation { plan, start, pins, pinned }))
+    }
+
+    /// While space is tight, makes checkpoints wait as soon as the next pass is due.
+    pub(crate) fn pace_checkpoints(&self) {
+        let state = self.state.lock();
+        self.retainer.settle.pace.set_limit(state.is_tight.then_some(state.urgent_at));
     }
 
     /// Returns the position of the first other message that a truncation would drop.

@@ -111,11 +111,12 @@ impl Retention<'_> {
             return Ok(RetentionReport::default());
         }
         let policy = policy(retainer);
-        let is_full = retainer.is_volume_full();
-        if (is_full || policy.disk_max_percent < 100) && store.is_removing() {
+        if (retainer.is_volume_full() || policy.disk_max_percent < 100) && store.is_removing() {
             // The disk does not show yet what the last pass has freed.
             return Ok(RetentionReport { dropped: 0, moved: 0, remaining: 1, ..self.report() });
         }
+        store.wait_for_compaction().await;
+        let is_full = retainer.is_volume_full();
         if is_full {
             retainer.append.forget_delayed_of_deleted_topics().await?;
         }
@@ -124,6 +125,7 @@ impl Retention<'_> {
         }
         let disk = retainer.limited_disk(policy)?;
         let space = self.scarce_space().await?;
+        self.state.lock().is_tight = false;
         let may_fill = space.is_some_and(|space| retainer.needs_free_space(space.restated));
         let uptime = self.uptime(retainer);
         let mut segments = self.segments_to_judge(retainer, &uptime).await?;

@@ -49,6 +49,8 @@ pub(crate) struct RetentionState {
     pub(super) rows_at: (u64, u64),
     /// The end of the log at which the next pass is due, however recent the last one is.
     pub(super) urgent_at: u64,
+    /// Whether the space to write the rows again is running out.
+    pub(super) is_tight: bool,
 }
 
 impl RetentionState {
@@ -82,6 +84,7 @@ impl RetentionState {
             restated_bytes: 0,
             rows_at: (0, 0),
             urgent_at: u64::MAX,
+            is_tight: false,
         };
         state.uptime.observe(retainer.state.date(), 0);
         Ok(state)

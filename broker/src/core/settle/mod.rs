@@ -8,6 +8,7 @@
 //! - `late_acks`: successes that withdraw a dead letter
 //! - `expiry`: jobs that have not begun by their deadline
 //! - `slow_pops`: leases whose first write is slow
+//! - `pace`: checkpoints that outrun retention
 //! - `stalls`: attempts whose reports have ceased
 //! - `grace`, `absence`, `comeback`, `adoption`: keep leases through an outage, or give them back
 
@@ -26,6 +27,7 @@ mod last_attempts;
 mod late_acks;
 pub(crate) mod origin;
 pub(crate) mod outcome;
+mod pace;
 mod release;
 mod reports;
 pub(crate) mod results;
@@ -44,12 +46,14 @@ use crate::core::append::Appender;
 use crate::core::ledger::stalls::StallWatch;
 use crate::core::state::State;
 use last_attempts::LastAttempts;
+use pace::CheckpointPace;
 
 /// Ends and changes leases.
 pub struct Settler {
     state: Arc<State>,
     append: Arc<Appender>,
     last_attempts: LastAttempts,
+    pub(super) pace: CheckpointPace,
     /// By group. It is locked before any ledger.
     stalls: Mutex<BTreeMap<u32, StallWatch>>,
 }
@@ -60,6 +64,7 @@ impl Settler {
             state: Arc::clone(state),
             append: Arc::clone(append),
             last_attempts: LastAttempts::default(),
+            pace: CheckpointPace::default(),
             stalls: Mutex::default(),
         }
     }

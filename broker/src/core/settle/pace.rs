@@ -1,0 +1,67 @@
+//! Slows checkpoints that outrun retention on a disk that is tight for them.
+//!
+//! They would take the space that a truncation needs to free the replaced ones. Only the answer
+//! waits, so nothing is refused or stored later.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use super::outcome::Effect;
+
+/// Half of a sidecar's default time limit. The write counts towards it.
+const DELAY_MAX: Duration = Duration::from_secs(1);
+/// A worker whose lease ends sooner needs its answer, to extend the lease in time.
+const LEASE_LEFT_MIN_MS: i64 = 10_000;
+
+/// The end of the log from which checkpoints wait for the next retention pass.
+#[derive(Default)]
+pub(in crate::core) struct CheckpointPace(watch::Sender<Option<u64>>);
+
+impl CheckpointPace {
+    pub(in crate::core) fn set_limit(&self, limit: Option<u64>) {
+        self.0.send_replace(limit);
+    }
+
+    /// Delays the answer to a request that arrived at `began`, and took the log to `log_end`.
+    pub(super) async fn wait(&self, began: Instant, log_end: u64) {
+        let mut limit = self.0.subscribe();
+        let is_within = limit.wait_for(|limit| limit.is_none_or(|limit| log_end < limit));
+        drop(timeout_at(began + DELAY_MAX, is_within).await);
+    }
+}
+
+/// Returns whether a late answer leaves the worker enough of its lease.
+pub(super) fn can_wait(effect: &Effect, now_ms: i64) -> bool {
+    matches!(effect, Effect::Changed { pop_time_ms, invisible_ms }
+        if pop_time_ms + invisible_ms - now_ms >= LEASE_LEFT_MIN_MS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_checkpoint_beyond_the_limit_waits_for_the_next_pass_but_at_most_a_second() {
+        for (limit, next, expected_ms) in [
+            (None, None, 0),
+            (Some(101), None, 0),
+            (Some(100), None, 300),
+            (Some(100), Some(200), 300),
+            (Some(100), Some(100), 1000),
+        ] {
+            let (pace, began) = (CheckpointPace::default(), Instant::now());
+            pace.set_limit(limit);
+            let answer = async {
+                pace.wait(began, 100).await;
+                assert_eq!(began.elapsed().as_millis(), expected_ms, "{limit:?}, then {next:?}");
+            };
+            let pass = async {
+                tokio::time::sleep(Duration::from_millis(300)).await;
+                pace.set_limit(next);
+            };
+            tokio::join!(answer, pass);
+        }
+    }
+}
