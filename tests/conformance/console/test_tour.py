@@ -122,7 +122,7 @@ def check_actions(page) -> None:
     confirm(page, "topic invoices created")
     press(page, "invoices")
     press(page, "Change")
-    page.get_by_label("Retention").fill("12h")
+    page.get_by_label("Retention, such as").fill("12h")
     press(page, "Preview")
     confirm(page, "kept for 12h")
     press(page, "Delete")
