@@ -16,7 +16,7 @@ pub(crate) fn reason_text(reason: &Blocked, group: Option<&str>) -> String {
 /// Returns a reason's remedy, whose command names the group.
 pub(crate) fn remedy_text(reason: &Blocked, group: Option<&str>) -> String {
     match group {
-        // A snooze has this reason too.
+        // A snooze has this reason too. The remedy in JSON is released, and stays as it is.
         _ if matches!(reason, Blocked::RetryDelay { .. }) => format!(
             "A snoozed job runs again at the time that it has chosen. After a failure: {}",
             reason.remedy()
@@ -50,8 +50,8 @@ pub(crate) fn missing_text(topic: &str) -> String {
 /// Names a worker that keeps failing.
 pub(crate) fn failing_text(client: &str, jobs: u32) -> String {
     format!(
-        "{} has failed {} jobs in a row; see its log. Until one of its jobs succeeds, healthy \
-         workers get most of the jobs.",
+        "{} has failed {} jobs in a row; see its log. Until a job succeeds there, it leaves the \
+         others to workers that do not fail.",
         printable(client),
         exact(jobs.into())
     )

@@ -8,8 +8,7 @@ super::row::reasons! {
     NotDue { at_ms: i64 } => {
         label: "not_due",
         sentence: "the delivery time has not come",
-        remedy: "Wait, start the job now with `waybill job run`, or cancel it with `waybill job \
-                 cancel`.",
+        remedy: "Wait, or cancel the message with `waybill message recall`.",
         needs_worker: false,
         until: at_ms,
     }
@@ -23,7 +22,7 @@ super::row::reasons! {
     MessageGroup => {
         label: "message_group",
         sentence: "an earlier message of the same message group or lite topic is unfinished",
-        remedy: "Let the earlier job finish, or find it with `waybill lease list` and cancel it.",
+        remedy: "Let it finish, or find it with `waybill lease list` and cancel it.",
         needs_worker: false,
     }
 
@@ -49,8 +48,7 @@ super::row::reasons! {
     Pulled => {
         label: "pulled",
         sentence: "a consumer that pulls has claimed the queue",
-        remedy: "Let that consumer catch up, or add pull consumers, up to one for each message \
-                 queue.",
+        remedy: "Let it catch up, or add such consumers, up to one for each queue.",
         // Consumers that pull share the queues, so such a group scales with its backlog.
         needs_worker: true,
     }
@@ -64,33 +62,31 @@ super::row::reasons! {
     RetryBacklog { max: u32 } => {
         label: "retry_backlog",
         sentence: "the broker is at its limit on snoozed and retrying jobs ({max})",
-        remedy: "Wait for those jobs, cancel some, or raise the broker's `maxRetryingMessages` \
-                 and its memory.",
+        remedy: "Let them run, cancel some, or raise `maxRetryingMessages` and the memory.",
         needs_worker: false,
         alarm: "has too many snoozed and retrying jobs",
     }
     KeyLeases { max: u32 } => {
         label: "key_leases",
         sentence: "earlier jobs take up the limit on leases of the fairness key ({max})",
-        remedy: "If workers are idle, raise the concurrency limit per tenant: `waybill group \
-                 update GROUP --max-key-leases N`.",
+        remedy: "If workers are idle, raise it: `waybill group update GROUP --max-key-leases N`.",
         needs_worker: false,
     }
     KeyRate => {
         label: "key_rate",
-        sentence: "earlier jobs use up the tenant's rate limit",
+        sentence: "earlier jobs take up the rate of the fairness key",
         remedy: "If workers are idle, raise it: `waybill group update GROUP --max-key-rate N`.",
         needs_worker: false,
     }
     GroupLeases { max: u32 } => {
         label: "group_leases",
-        sentence: "earlier jobs use up the concurrency limit ({max})",
+        sentence: "earlier jobs take up the limit on leases of the group ({max})",
         remedy: "If workers are idle, raise it: `waybill group update GROUP --max-leases N`.",
         needs_worker: false,
     }
     GroupRate { per_s: u32 } => {
         label: "group_rate",
-        sentence: "earlier jobs use up the rate limit ({per_s} a second)",
+        sentence: "earlier jobs take up the rate of the group ({per_s} a second)",
         remedy: "If workers are idle, raise it: `waybill group update GROUP --max-rate N`.",
         needs_worker: false,
     }
@@ -104,9 +100,8 @@ super::row::reasons! {
     }
     Suspect => {
         label: "suspect",
-        sentence: "workers died while running the job, so it may be a poison job and needs a \
-                   worker with few other jobs",
-        remedy: "Start another worker, and see the logs of the workers that died.",
+        sentence: "a message whose holders died needs a consumer with few other jobs",
+        remedy: "Start another worker, and find out why the others died.",
         needs_worker: true,
     }
     NoConsumer => {
@@ -119,15 +114,14 @@ super::row::reasons! {
     NoSubscriber => {
         label: "no_subscriber",
         sentence: "the connected consumers read other topics",
-        remedy: "Start a worker for this topic, or correct the topic of the connected workers.",
+        remedy: "Start a worker for this topic, or correct the topic of the others.",
         needs_worker: true,
         alarm: "has no member for a topic",
     }
     NotReceiving => {
         label: "not_receiving",
-        sentence: "no worker is asking for jobs",
-        remedy: "Start more workers. The connected ones may be busy, shutting down, hung, or \
-                 reserved for a job that crashed other workers.",
+        sentence: "no connected consumer asks for more jobs",
+        remedy: "Start more workers: these are busy, stop, hang or make room for a suspect.",
         needs_worker: true,
     }
     Slots { busy: u32 } => {
@@ -139,8 +133,7 @@ super::row::reasons! {
     }
     FailingWorker => {
         label: "failing_worker",
-        sentence: "one worker gets fewer jobs because it keeps failing, and the other workers \
-                   are busy",
+        sentence: "a worker that fails one job after another backs off, and the others are busy",
         remedy: "Repair or replace the worker that `waybill group describe GROUP` names.",
         needs_worker: true,
     }
