@@ -1,13 +1,17 @@
 """Runs Celery on Waybill. The import adds the broker URL `waybill://`; then call `setup`."""
 
 # mypy: allow-untyped-calls, allow-subclassing-any, disable-error-code="import-untyped"
-from celery import Celery
+from typing import Any
+
+from celery import Celery, signals
 from celery.utils.text import match_case
 from kombu.transport import TRANSPORT_ALIASES
 
 from .._queue import _concurrency
+from .._wire import log
 from . import _caller, _groups, _pools, _routes, _successors
 from ._current import current
+from ._server import is_waybill
 from ._step import Step
 
 __all__ = ["current", "setup"]
@@ -48,3 +52,15 @@ def _configure(sender: Celery, **_: object) -> None:
             sender.conf[match_case(sender.conf.prefix + key, sender.conf.prefix)] = value
     if not sender.conf.worker_concurrency and (stated := _concurrency(None, default=0)):
         sender.conf.worker_concurrency = stated
+
+
+def _check_setup(instance: Any, **_: object) -> None:
+    """The import alone gives a worker that seems to work."""
+    if instance.app not in _routes.apps and is_waybill(instance.app.connection_for_read()):
+        log.warning(
+            "this worker can lose tasks if it dies, and records failed tasks as succeeded jobs; "
+            "call waybill.celery.setup(app) right after Celery()"
+        )
+
+
+signals.celeryd_after_setup.connect(_check_setup)

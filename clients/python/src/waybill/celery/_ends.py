@@ -57,9 +57,10 @@ class Ends:
                 if isinstance(error, Rejected) and error.code != "TOPIC_NOT_FOUND":
                     if not has_warned:
                         log.warning(
-                            "only a waiting get() learns of cancellations and dead letters; "
-                            "let this worker read %s in the group %s: %s",
-                            *(self._topic, GROUP, error),
+                            "if the server fails or cancels a task, no errback runs and its chord "
+                            "waits; create the consumer group %s, and let this worker read %s "
+                            "in it: %s",
+                            *(GROUP, self._topic, error),
                         )
                     has_warned = True
                     await asyncio.sleep(REFUSED_PAUSE_S)
