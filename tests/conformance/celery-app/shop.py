@@ -1,4 +1,4 @@
-"""An ordinary Celery application. Only `create` and the task `resume` know Waybill."""
+"""An ordinary Celery application. Only `create` and the tasks with checkpoints know Waybill."""
 
 import asyncio
 import json
@@ -15,9 +15,9 @@ from kombu import Exchange, Queue
 from kombu.common import Broadcast
 
 
-def create(broker, backend, **settings):
+def create(broker, backend, calls_setup=True, **settings):
     app = Celery("shop", broker=broker, backend=backend)
-    if broker.startswith("waybill"):
+    if broker.startswith("waybill") and calls_setup:
         waybill.celery.setup(app)
     else:
         app.conf.update(task_acks_late=True, worker_prefetch_multiplier=1)
@@ -219,6 +219,20 @@ def resume(name):
     finally:
         write(f"end {name}")
     return [job.attempt, job.checkpoint, job.tenant]
+
+
+@shared_task(bind=True, max_retries=3, default_retry_delay=0)
+def paged(self):
+    if self.request.retries == 1:
+        raise self.retry()  # without a look at its job
+    job = waybill.celery.current()
+    write(f"page {job.checkpoint}")
+    job.save((job.checkpoint or 0) + 1)
+    if job.checkpoint == 2:
+        raise Reject(requeue=True)
+    if job.checkpoint < 4:
+        raise self.retry()
+    return self.replace(resume.s("replacement"))
 
 
 if "SHOP" in os.environ:

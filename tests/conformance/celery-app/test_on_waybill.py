@@ -72,6 +72,35 @@ def test_workflows_outlast_a_crash_of_the_server(site, server, pool):
     assert site.inspect().ping()
 
 
+@pytest.mark.parametrize("pool", [POOLS[0], *map(soak, POOLS[1:])])
+def test_a_retry_keeps_the_checkpoint_and_a_replacement_does_not(site, server, pool):
+    server.admin("queue create celery --retry-delay 1s")
+    site.open("replacement")
+    site.worker(f"-P {pool} -c 1 -Q celery")
+    assert get(shop.paged.delay()) == [1, 1, None]
+    assert site.notes("page ") == ["None", "1", "2", "3"]
+    assert "setup(app)" not in site.log()
+
+
+def test_a_worker_without_setup_warns(site):
+    site.settings["calls_setup"] = False
+    site.worker()
+    assert "call waybill.celery.setup(app)" in site.log()
+
+
+@pytest.mark.soak
+def test_errbacks_run_once_the_missing_group_exists(place, redis):
+    server = Waybill(*place, broker={})
+    server.admin("queue create celery --retries 0")
+    site = Deployment(*place, server.url, redis)
+    site.worker()
+    until("the warning", lambda: "create the consumer group celery-ends" in site.log())
+    server.reaches(dead := shop.rejecting.apply_async(link_error=shop.errback.s()), "failed")
+    server.admin("group create celery-ends")
+    site.worker()  # The first worker asks only once a minute.
+    site.noted(f"errback {dead.id} Error")
+
+
 def test_a_cancellation_frees_a_task_that_waits_for_a_full_queue(place, server, redis):
     server.admin("queue create celery --max-unfinished-bytes 1KiB")
     site = Deployment(*place, server.url, redis)

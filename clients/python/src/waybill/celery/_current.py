@@ -7,6 +7,7 @@ from celery._state import get_current_worker_task
 
 from .. import _depth
 from .._attempt import Attempt
+from .._codec import Checkpoint
 from .._delivery import Delivery
 from .._job import Job
 from .._wire import Fields
@@ -51,6 +52,19 @@ def delivery() -> Fields:
 
 def is_in_task() -> bool:
     return bool(delivery())
+
+
+def checkpoint_for(headers: Fields) -> str | None:
+    """Returns the running task's checkpoint as JSON, if the headers are those of its retry."""
+    # `replace` keeps the task's id too, but counts no retry.
+    if not (headers.get("retries") and (message := delivery())):
+        return None
+    request = get_current_worker_task().request
+    if headers.get("id") != request.id:
+        return None
+    job: Job | None = request.get("_waybill_job")
+    value = (job._checkpoint if job else Checkpoint(message.get("checkpoint"))).value
+    return None if value == "null" else value
 
 
 def inherited() -> Fields:

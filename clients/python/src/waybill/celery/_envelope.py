@@ -12,6 +12,8 @@ from .._wire import Fields, present
 
 # The property of a job whose body is a message of kombu.
 FORMAT = "waybill-format"
+# The property of kombu's message in which a retry, which is a new job, gets its task's checkpoint.
+CHECKPOINT = "waybill_checkpoint"
 NAME_CHARS = 119
 TOP_PRIORITY = 9
 

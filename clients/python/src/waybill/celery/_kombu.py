@@ -20,7 +20,7 @@ from .._transport import block
 from .._wire import Fields
 from . import _current, _groups, _loop, _successors
 from ._consuming import ConsumingChannel
-from ._envelope import to_job
+from ._envelope import CHECKPOINT, to_job
 from ._mailbox import Mailbox, to_transient
 from ._routes import BROADCASTS, REPLIES, UUID, Binding
 from ._server import Server, sender_of, server_of
@@ -162,6 +162,8 @@ class Channel(ConsumingChannel):
         channel = sender_of(self.server.channel(queue))
         arguments = self.server.routes.arguments_of(queue)
         settings = self._persist(lambda: block(channel.repeat(channel.declare, channel.timeout)))
+        if checkpoint := _current.checkpoint_for(message["headers"]):
+            message["properties"][CHECKPOINT] = checkpoint
         job = to_job(message, arguments, self._transport.tenant_header, settings["ordered"])
         job["properties"] |= _current.inherited()
         job |= _successors.identify(message["headers"], channel) or identity
