@@ -1,7 +1,7 @@
 import { readFileSync } from "node:fs";
 import { Connection } from "./connection.js";
 import type { Target } from "./events.js";
-import { rejectUnknown } from "./message.js";
+import { checkOptions } from "./options.js";
 import { globals, TEST_SERVER } from "./test-endpoint.js";
 
 /** How to reach a server. Variables are read at the first call. */
@@ -18,7 +18,7 @@ export interface ClientOptions {
   namespace?: string | undefined;
   /** The time during which a call is repeated; by default 30,000. */
   timeoutMs?: number | undefined;
-  /** Gets failed attempts, outages and the server's warnings; by default `console`. */
+  /** Gets a worker's start and stop, failed attempts and outages; by default `console`. */
   logger?: { warn(message: string): void } | undefined;
 }
 
@@ -29,17 +29,24 @@ export class Client {
   #testServer?: ClientOptions;
 
   constructor(options: ClientOptions = {}) {
+    checkOptions(options, [
+      "endpoint",
+      "accessKey",
+      "secretKey",
+      "tlsCa",
+      "namespace",
+      "timeoutMs",
+      "logger",
+    ]);
     const { timeoutMs = 30_000, logger = console, ...address } = options;
-    const { endpoint, accessKey, secretKey, tlsCa, namespace, ...unknown } = address;
-    rejectUnknown(unknown, "ClientOptions");
     if (!(timeoutMs >= 0)) throw new RangeError("timeoutMs must be 0 or more");
     this.#connect = (testServer) => {
       const target = testServer
         ? targetOf(
-            { ...testServer, namespace },
+            { ...testServer, namespace: address.namespace },
             { WAYBILL_NAMESPACE: process.env.WAYBILL_NAMESPACE },
           )
-        : targetOf({ endpoint, accessKey, secretKey, tlsCa, namespace }, process.env);
+        : targetOf(address, process.env);
       return new Connection(target, timeoutMs, (text) => logger.warn(`waybill: ${text}`));
     };
   }

@@ -94,8 +94,9 @@ export class Job<Checkpoint = unknown> {
   }
 
   #gather(name: string, calls: readonly Call[]): Promise<PromiseSettledResult<unknown>[]> {
+    checkName(name);
     calls.forEach(checkCall);
-    return this.join(checkName(name), calls);
+    return this.join(name, calls);
   }
 
   /** @internal */

@@ -1,11 +1,24 @@
 // Turns a call into a message, and names jobs.
 import { createHash, randomUUID } from "node:crypto";
 import { encode, isObject } from "./json.js";
-import { milliseconds } from "./time.js";
+import { checkOptions } from "./options.js";
+import { milliseconds, timeOf } from "./time.js";
 import type * as wire from "./wire.js";
 
 const ID_BYTES_MAX = 256;
 const PREFIX_BYTES_MAX = 100;
+const PRIORITY_MAX = 9;
+const SEND_OPTIONS = [
+  "id",
+  "priority",
+  "tenant",
+  "delayMs",
+  "runAt",
+  "expireAfterMs",
+  "expireAt",
+  "uniqueKey",
+  "orderKey",
+] as const;
 
 /** The options of one job. */
 export interface SendOptions {
@@ -30,19 +43,13 @@ export interface SendOptions {
 }
 
 export function newMessage(tag: string, args: unknown, options: SendOptions = {}): wire.Message {
-  const {
-    id,
-    priority,
-    tenant,
-    delayMs,
-    runAt,
-    expireAfterMs,
-    expireAt,
-    uniqueKey,
-    orderKey,
-    ...unknown
-  } = options;
-  rejectUnknown(unknown, "SendOptions");
+  checkOptions(options, SEND_OPTIONS);
+  const { id, priority, tenant, delayMs, runAt, expireAfterMs, expireAt, uniqueKey, orderKey } =
+    options;
+  // The server would take it as the most urgent, while other queues mean the opposite by it.
+  if (priority !== undefined && priority > PRIORITY_MAX) {
+    throw new RangeError(`priority must be from 0 to ${PRIORITY_MAX}, and higher ones go first`);
+  }
   const body = encode(args) ?? "{}";
   if (!body.startsWith("{")) throw new TypeError(`the arguments of ${tag} must be one object`);
   return {
@@ -55,18 +62,11 @@ export function newMessage(tag: string, args: unknown, options: SendOptions = {}
     tenant,
     priority,
     delayMs: milliseconds("delayMs", delayMs),
-    deliverAt: milliseconds("runAt", runAt?.getTime()),
+    deliverAt: timeOf("runAt", runAt),
     expireAfterMs: milliseconds("expireAfterMs", expireAfterMs),
-    expireAt: milliseconds("expireAt", expireAt?.getTime()),
+    expireAt: timeOf("expireAt", expireAt),
     properties: undefined,
   };
-}
-
-/** JavaScript has no compiler to notice a misspelt option. */
-export function rejectUnknown(options: object, type: string): void {
-  for (const name in options) {
-    throw new TypeError(`there is no option ${name}; see ${type}, where durations end in Ms`);
-  }
 }
 
 export function checkCall(call: unknown): void {
@@ -77,6 +77,7 @@ export function checkCall(call: unknown): void {
 
 /** Checks the name of a function, a schedule or a join. */
 export function checkName(name: string): string {
+  if (typeof name !== "string") throw new TypeError("a name is missing; give it as a string");
   if (/^[\w.:-]{1,64}$/.test(name) && !name.startsWith("waybill.")) return name;
   throw new TypeError(
     `invalid name "${name}"; use 1 to 64 letters, digits or any of _-.: and no prefix "waybill."`,

@@ -62,10 +62,15 @@ export class Queue {
     readonly name: string,
     options: QueueOptions = {},
   ) {
-    if (!/^[\w-]+$/.test(name)) {
-      throw new TypeError(`invalid queue name "${name}"; use letters, digits, _ and -`);
+    if (typeof name !== "string" || !/^[\w-]+$/.test(name)) {
+      throw new TypeError(
+        `invalid queue name ${JSON.stringify(name)}; use letters, digits, _ and -`,
+      );
     }
     const { client = defaultClient, ...settings } = options;
+    if (!("connection" in Object(client))) {
+      throw new TypeError("client must be a Client; use new Client({ endpoint })");
+    }
     this.#client = client;
     this.#settings = settings;
   }

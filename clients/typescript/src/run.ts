@@ -2,6 +2,7 @@ import { readCheckpoint } from "./checkpoint.js";
 import { fromFailure, hasCode, isQueueMissing, JobNotFound, Unavailable } from "./errors.js";
 import { readEvents } from "./events.js";
 import { childId } from "./message.js";
+import { checkOptions } from "./options.js";
 import type { RemoteQueue } from "./remote-queue.js";
 import { resultOf, type Status, statusOf } from "./status.js";
 import type * as wire from "./wire.js";
@@ -29,8 +30,9 @@ export class Run<Result = unknown> {
   }
 
   /** Waits for the job's end, through outages. Returns its result, or throws `JobFailed`. */
-  async result(options?: WaitOptions): Promise<Result> {
-    return resultOf(this.id, await this.#queue.ends.wait(this.id, options?.signal)) as Result;
+  async result(options: WaitOptions = {}): Promise<Result> {
+    checkOptions(options, ["signal"]);
+    return resultOf(this.id, await this.#queue.ends.wait(this.id, options.signal)) as Result;
   }
 
   /** Returns the job's current status. */
@@ -41,7 +43,9 @@ export class Run<Result = unknown> {
   }
 
   /** Yields the status at once and at each change, through outages. The last one is the end. */
-  async *follow({ signal }: WaitOptions = {}): AsyncGenerator<Status, void> {
+  async *follow(options: WaitOptions = {}): AsyncGenerator<Status, void> {
+    checkOptions(options, ["signal"]);
+    const { signal } = options;
     const { connection } = this.#queue;
     for (let failures = 0; ; failures++) {
       try {

@@ -2,7 +2,8 @@
 import { Cron } from "croner";
 import type { Call } from "./job-function.js";
 import { decode, isObject } from "./json.js";
-import { checkCall, checkName, rejectUnknown } from "./message.js";
+import { checkCall, checkName } from "./message.js";
+import { checkOptions } from "./options.js";
 import type { RemoteQueue } from "./remote-queue.js";
 
 export const TICK_TAG = "waybill.tick";
@@ -37,8 +38,8 @@ export class Schedule {
     private readonly call: Call,
     options: ScheduleOptions,
   ) {
-    const { timezone = "UTC", overlap = "allow", missed = "latest", name, ...unknown } = options;
-    rejectUnknown(unknown, "ScheduleOptions");
+    checkOptions(options, ["timezone", "overlap", "missed", "name"]);
+    const { timezone = "UTC", overlap = "allow", missed = "latest", name } = options;
     checkCall(call);
     if (!["allow", "skip"].includes(overlap) || !["latest", "all", "none"].includes(missed)) {
       throw new TypeError("overlap must be allow or skip, and missed must be latest, all or none");

@@ -19,3 +19,9 @@ export function milliseconds(name: string, value: number | undefined): number | 
   if (!Number.isFinite(value)) throw new RangeError(`${name} must be a finite time, not ${value}`);
   return Math.max(0, Math.ceil(value));
 }
+
+/** Returns a date's time for the server. */
+export function timeOf(name: string, date: Date | undefined): number | undefined {
+  if (date && !date.getTime) throw new TypeError(`${name} must be a Date; use new Date(${name})`);
+  return milliseconds(name, date?.getTime());
+}

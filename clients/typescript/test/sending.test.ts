@@ -5,6 +5,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import {
   Client,
   type ClientOptions,
+  Job,
   JobNotFound,
   Queue,
   Rejected,
@@ -53,6 +54,26 @@ describe("sending", { concurrency: 4 }, () => {
       assert.rejects(echo.send({ n: "x".repeat(4 << 20) }), { code: "MESSAGE_BODY_TOO_LARGE" }),
     ]);
     assert.equal(await queue.drain(), 2);
+  });
+
+  it("explains the mistakes that no compiler has caught", async (t) => {
+    const { queue, endpoint } = await Scene.open(t, server);
+    const echo = echoOf(queue);
+    const send = (options: object) => echo.send({ n: 1 }, options);
+    assert.throws(() => new Queue(undefined as never), /invalid queue name undefined/);
+    assert.throws(() => new Queue("a", { client: { endpoint } as never }), /use new Client/);
+    assert.throws(() => new Client(endpoint as never), /as in { endpoint/);
+    assert.throws(() => queue.job(undefined as never), /name is missing/);
+    assert.throws(() => new Job().gather([] as never, undefined as never), /name is missing/);
+    await assert.rejects(send({ jobId: "a" }), /no option jobId; the options are: id,/);
+    await assert.rejects(send({ priority: 10 }), /from 0 to 9/);
+    await assert.rejects(send({ runAt: "2030-01-01" }), /must be a Date/);
+    const run = await send({});
+    assert.equal(await queue.drain(), 1);
+    for (const options of [{ timeout: 100 }, 100, new AbortController().signal]) {
+      await assert.rejects(run.result(options as never), /options .* signal/);
+      await assert.rejects(run.follow(options as never).next(), /options .* signal/);
+    }
   });
 
   it("applies every option without a switch", async (t) => {

@@ -296,6 +296,17 @@ describe("a worker", { concurrency: 4 }, () => {
     worker.child.kill("SIGINT");
     await worker.stop();
     assert.equal(await run.result(), "shutdown");
+    assert.match(worker.log, /interrupt again to stop them/);
+  });
+
+  it("logs its start, the end of an outage, and a process that outlives it", async (t) => {
+    const scene = await Scene.open(t, server);
+    const worker = scene.spawn("setInterval(() => {}, 1000); await queue.work();");
+    await until(() => worker.log.includes(`works on queue ${scene.name}`));
+    for (const { response } of scene.requests("/sessions")) response.destroy();
+    await until(() => worker.log.includes("is connected again"));
+    worker.child.kill("SIGINT");
+    await until(() => worker.log.includes("process goes on"));
   });
 
   it("acks a job before the next one blocks, and reopens its stream meanwhile", async (t) => {
