@@ -54,6 +54,14 @@ def forking(job, leaves_child):
 
 
 @queue.job
+def delegating(job, name):
+    child = multiprocessing.get_context("fork").Process(target=gated, args=(job, name))
+    child.start()
+    child.join()
+    return child.exitcode
+
+
+@queue.job
 def hung(job):
     note("hung")
     time.sleep(600)

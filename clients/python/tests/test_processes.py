@@ -69,6 +69,14 @@ def test_a_forked_child_keeps_no_job_and_can_be_terminated(site):
     assert run.result(LIMIT_S) == -signal.SIGTERM
 
 
+def test_ctrl_c_spares_the_forked_children_of_a_job(site):
+    run, worker = app.delegating.send("job"), site.start(APP)
+    site.noted("begin job")
+    os.killpg(worker.pid, signal.SIGINT)
+    (site.folder / "job").touch()
+    assert run.result(LIMIT_S) == 0 and worker.wait(LIMIT_S) == 0
+
+
 def test_a_forwarded_signal_counts_once(site):
     run, worker = app.echoed.send(), site.start(APP, stderr=subprocess.PIPE)
     assert worker.wait(LIMIT_S) == 0 and run.result(0) is None

@@ -22,7 +22,7 @@ class Signals:
 
     def __init__(self, threads: Threads) -> None:
         self._threads, self._thread = threads, threading.get_ident()
-        self._count = 0
+        self._count, self._limit = 0, 2
         self._times: dict[int, float] = {}
         self._is_ending = False
 
@@ -37,6 +37,12 @@ class Signals:
         if self._thread in self._threads.busy and signal.getsignal(signal.SIGTERM) == self._handle:
             signal.pthread_kill(self._thread, signal.SIGTERM)
 
+    def spare_child(self) -> None:
+        """Lets a forked child outlast the first Ctrl-C, since its job is to finish."""
+        self._limit = 1
+        self._is_ending, self._interrupt = False, lambda: None
+        replaced[signal.SIGINT] = signal.signal(signal.SIGINT, self._handle)
+
     def _handle(self, number: int, _frame: object) -> None:
         if self._is_ending:
             self._is_ending = False
@@ -45,7 +51,7 @@ class Signals:
         elif time.monotonic() - self._times.get(number, -math.inf) > ECHO_S:
             self._times[number] = time.monotonic()
             self._count += 1
-            if self._count > 2:
+            if self._count > self._limit:
                 restore()
                 signal.raise_signal(number)
             else:
@@ -58,6 +64,13 @@ def restore() -> None:
         signal.signal(number, signal.SIG_DFL if handler is None else handler)
 
 
-# With a handler in Python, a job's child could not be terminated while it runs native code.
+def enter_child() -> None:
+    owner = getattr(signal.getsignal(signal.SIGINT), "__self__", None)
+    # With a handler in Python, a job's child could not be terminated while it runs native code.
+    restore()
+    if isinstance(owner, Signals):
+        owner.spare_child()
+
+
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=restore)
+    os.register_at_fork(after_in_child=enter_child)
