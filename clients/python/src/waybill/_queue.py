@@ -202,6 +202,8 @@ def origin(function: object) -> str:
 
 def _concurrency(given: int | None, default: int = 1) -> int:
     if given is not None:
+        if not isinstance(given, int):
+            raise TypeError(f"concurrency must be an int, not {given!r}")
         return given
     text = os.environ.get("WAYBILL_CONCURRENCY") or str(default)
     if not text.isdecimal():
