@@ -160,6 +160,23 @@ def test_a_cancel_reaches_all_descendants(site, by_library):
     assert leaf.get(f"{run.id}/a/0/b/0").status().state == "cancelled"
 
 
+def test_a_cancel_by_command_stops_a_running_child(site, monkeypatch):
+    monkeypatch.setattr("waybill._attempt.PARENT_CHECK_S", 0.05)
+    queue, begun = site.queue(), []
+
+    @queue.job
+    async def child(job):
+        begun.append(job)
+        await asyncio.Event().wait()
+
+    run = queue.job(name="root")(lambda job: job.gather("a", [child.call()])).send()
+    site.work(queue)
+    until("the child runs", lambda: begun)
+    site.act("cancel", run.id)
+    until("the child stops", lambda: begun[0].stopping == "cancelled")
+    reaches(child.get(begun[0].id), "cancelled")
+
+
 @pytest.mark.parametrize("was_watching", [True, False])
 def test_a_join_outlasts_the_results_of_its_children(stack, tmp_path, was_watching):
     site, begun = Cluster(stack, tmp_path), []

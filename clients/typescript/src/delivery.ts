@@ -15,6 +15,7 @@ import type * as wire from "./wire.js";
 
 const SNOOZE_MS = 10_000;
 const ROLLOUT_MS = 600_000;
+const PARENT_CHECK_MS = 5000;
 const PROGRESS_INTERVAL_MS = 250;
 
 /** What the code has defined for a queue. */
@@ -36,6 +37,7 @@ export class Delivery extends Job {
   #saves?: Promise<unknown>;
   #joins?: Promise<unknown>;
   #progress?: wire.Progress;
+  #parentCheck?: NodeJS.Timeout;
   #openJoins = 0;
   #isReporting = false;
   #hasEnded = false;
@@ -76,7 +78,10 @@ export class Delivery extends Job {
     let outcome: Outcome | undefined;
     try {
       const parent = parentOf(this.#message);
-      if (parent) await this.#followCancel(...parent);
+      if (parent) {
+        await this.#followCancel(...parent);
+        this.#watchParent(...parent);
+      }
       if (this.#stopped) throw this.#stopped;
       const result = await traced(this.#queue.name, this.#message, () =>
         runningJob.run(this.#message, () => target.execute(body, this)),
@@ -89,6 +94,7 @@ export class Delivery extends Job {
       outcome = this.#outcomeOf(error);
     } finally {
       this.#hasEnded = true;
+      clearTimeout(this.#parentCheck);
     }
     // `Promise.all` of two joins rejects while the second is still sending.
     if (this.#joins) await this.#joins;
@@ -186,6 +192,13 @@ export class Delivery extends Job {
     if (!(await isCancelled(this.#queue.neighbour(queue), id))) return;
     await new Run(this.#queue, this.id).cancel();
     this.stop("cancelled");
+  }
+
+  #watchParent(queue: string, id: string): void {
+    if (this.#hasEnded || this.#stopped) return;
+    const again = () => this.#watchParent(queue, id);
+    const check = () => void this.#followCancel(queue, id).then(again, again);
+    this.#parentCheck = setTimeout(check, PARENT_CHECK_MS).unref();
   }
 
   async #fire(schedules: Definitions["schedules"]): Promise<Outcome> {

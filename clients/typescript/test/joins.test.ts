@@ -7,6 +7,21 @@ import { failureOf, reaches, Scene } from "./scene.js";
 const server = await standalone();
 
 describe("a join", { concurrency: 4 }, () => {
+  it("stops a running child after a cancel by a command", async (t) => {
+    const scene = await Scene.open(t, server);
+    let signal: AbortSignal | undefined;
+    const child = scene.queue.job("child", (_, job) => {
+      signal = job.signal;
+      return new Promise<void>((end) => job.signal.addEventListener("abort", () => end()));
+    });
+    const run = await scene.queue.job("root", (_, job) => job.gather("a", [child.call()])).send();
+    scene.work();
+    await until(() => signal !== undefined);
+    await scene.act("cancel", { id: run.id });
+    await until(() => signal?.aborted);
+    await reaches(child.get(`${run.id}/a/0`), "cancelled");
+  });
+
   it("runs children of children with one slot, and uses no attempt", async (t) => {
     const scene = await Scene.open(t, server, { retries: 0 });
     const tree: JobFunction<{ depth: number }, string> = scene.queue.job("tree");

@@ -20,6 +20,7 @@ from ._threads import Threads
 from ._wire import Fields, log
 
 ROLLOUT_S, UNKNOWN_SNOOZE_S = 600, 10
+PARENT_CHECK_S = 5
 # The server hangs up on a far larger request, which would look like an outage.
 RESULT_BYTES = 4 << 20
 
@@ -46,6 +47,7 @@ class Attempt:
         self.awaits_children = self.is_hung = False
         self._tag = self._message.get("tag", "")
         self._cancellable: asyncio.Task[Any] | None = None
+        self._parent_watch: asyncio.Task[None] | None = None
 
     def __str__(self) -> str:
         return f"job {self.job.id} ({self._tag}, attempt {self.job.attempt})"
@@ -76,6 +78,8 @@ class Attempt:
         finally:
             self.is_hung = False
             self.delivery.end()
+            if self._parent_watch:
+                self._parent_watch.cancel()
 
     async def report(self, kind: Report, fields: Fields) -> None:
         """Repeats an outcome until it is answered. One that cannot be stored fails the job."""
@@ -94,8 +98,8 @@ class Attempt:
     async def _call(self, function: Function[..., Any], threads: Threads) -> Outcome:
         job, properties = self.job, self._message["properties"]
         if _join.PARENT in properties:
-            if await _join.cancel_orphan(self.delivery.channel, self._message):
-                self.stop("cancelled")
+            await self._check_parent()
+            self._parent_watch = asyncio.create_task(self._watch_parent())
         if job.stopping:
             raise Stopped(job.stopping)
         if TICK_PROPERTY in properties:
@@ -114,6 +118,16 @@ class Attempt:
                     self._cancellable = None
         log.debug("%s has returned", self)
         return "ack", {} if result is None else {"result": dump_result(function, result)}
+
+    async def _check_parent(self) -> None:
+        """A parent that a command cancels never runs again, so it cannot tell its children."""
+        if await _join.cancel_orphan(self.delivery.channel, self._message):
+            self.stop("cancelled")
+
+    async def _watch_parent(self) -> None:
+        while not self.job.stopping:
+            await asyncio.sleep(PARENT_CHECK_S)
+            await self._check_parent()
 
     async def _tick(self, registry: Registry) -> Outcome:
         tick = decode(self._message["body"])
