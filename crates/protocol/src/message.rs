@@ -3,7 +3,7 @@
 mod batch;
 mod ids;
 pub mod properties;
-mod stored;
+pub(crate) mod stored;
 pub mod sys_flag;
 
 pub use batch::{BatchItem, decode_batch, encode_batch};

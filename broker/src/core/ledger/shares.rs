@@ -7,7 +7,7 @@
 //! Released rows may be a million, so those that fall due or have an unknown key come in steps.
 
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use smallvec::SmallVec;
@@ -40,6 +40,7 @@ pub(super) struct DueRow {
     pub(super) queue: u32,
 }
 
+type HashMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::RandomState>;
 /// The due rows by key and level.
 type DueRows = BTreeSet<(u64, u32, DueRow)>;
 /// Share, turn and arrival: the lowest goes first.
@@ -121,15 +122,15 @@ impl Shares {
     pub(super) fn new(settings: Fairness) -> Self {
         Self {
             settings,
-            keys: HashMap::new(),
+            keys: HashMap::default(),
             leasing: BTreeMap::new(),
-            rows: HashMap::new(),
+            rows: HashMap::default(),
             due: BTreeSet::new(),
             resting: BTreeSet::new(),
             idle: BTreeMap::new(),
             lanes: 0,
             ready: BTreeMap::new(),
-            lane_arrivals: HashMap::new(),
+            lane_arrivals: HashMap::default(),
             arrivals: 0,
             virtual_time: 0,
         }

@@ -1,9 +1,10 @@
 //! Turns the end of a job into a message of its group's result topic.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
+use waybill_protocol::internal::Envelope;
 use waybill_protocol::job::{JobState, results};
 use waybill_protocol::message::{StoredMessage, properties};
 use waybill_protocol::names::validate_topic;
@@ -89,11 +90,11 @@ impl Settler {
     pub(super) fn encode_result(
         &self,
         topic: &str,
-        mut end: JobResult,
+        end: JobResult,
         now: i64,
         shift: i64,
     ) -> Option<EncodedMessage> {
-        let job = StoredMessage::decode(&mut end.payload).ok()?;
+        let job = Envelope::of(&end.payload)?;
         if job.topic == topic {
             return None;
         }
@@ -101,17 +102,17 @@ impl Settler {
         let state = end.state.word();
         let started_ms = end.pop_time_ms.map(|ms| ms + shift);
         let mut raw = String::with_capacity(768);
-        _ = write!(raw, "{topic} {job_id} {state} {started_ms:?}");
+        let (mut number, mut started) = (itoa::Buffer::new(), itoa::Buffer::new());
+        let started = started_ms.map_or("", |ms| started.format(ms));
+        raw.extend([topic, " ", &job_id, " ", state, " ", started]);
         let own_id = result_id(KeyHash::of(&raw), now, end.position);
         raw.clear();
         properties::add(&mut raw, properties::UNIQ_KEY, &own_id);
         properties::add(&mut raw, properties::TAGS, state);
-        properties::add(&mut raw, results::JOB_TOPIC, &job.topic);
-        properties::add(&mut raw, results::ATTEMPTS, &end.attempts.to_string());
-        properties::add(&mut raw, results::STORED_AT, &job.store_timestamp.to_string());
-        if let Some(started_ms) = started_ms {
-            properties::add(&mut raw, results::STARTED_AT, &started_ms.to_string());
-        }
+        properties::add(&mut raw, results::JOB_TOPIC, job.topic);
+        properties::add(&mut raw, results::ATTEMPTS, number.format(end.attempts));
+        properties::add(&mut raw, results::STORED_AT, number.format(job.store_timestamp));
+        add_if_it_fits(&mut raw, results::STARTED_AT, started);
         add_if_it_fits(&mut raw, CANCELLATION, &key_text(&end.cancellation));
         let mut keys = key_of_id(&job_id);
         if let Some(own) = properties::get(&job.properties, properties::KEYS) {
@@ -131,7 +132,8 @@ impl Settler {
                 add_if_it_fits(&mut raw, name, value);
             }
         }
-        let history = serde_json::to_string(&end.note.attempts()).unwrap_or_default();
+        let attempts: SmallVec<[_; 2]> = end.note.history.iter().map(|it| &it.facts).collect();
+        let history = serde_json::to_string(attempts.as_slice()).unwrap_or_default();
         add_if_it_fits(&mut raw, results::HISTORY, &history);
         let host = self.state.store_host();
         let message = StoredMessage {

@@ -9,5 +9,12 @@ pub mod transient;
 pub mod turns;
 pub mod unfinished;
 
+pub use crate::message::stored::Envelope;
+
 /// Ext field of the response that a job is not found: the store time of a dropped job of its key.
 pub const DROPPED_STORED_AT: &str = "droppedStoredAt";
+
+/// Ext field of a pop that wants more messages than `maxMsgNums` allows. Older brokers ignore it.
+pub const POP_BATCH_SIZE: &str = "batchSize";
+/// The highest [`POP_BATCH_SIZE`].
+pub const POP_BATCH_SIZE_MAX: u16 = 256;

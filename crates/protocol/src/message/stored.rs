@@ -1,3 +1,4 @@
+use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -219,6 +220,31 @@ pub fn peek_properties(encoded: &[u8]) -> Result<&str, MessageError> {
     let (start, end) = Layout::of(encoded)?.properties;
     let raw = encoded.get(start..end).unwrap_or_default();
     std::str::from_utf8(raw).map_err(|_| MessageError::NotUtf8("properties"))
+}
+
+/// Fields of an encoded message, read without copying them or verifying the body.
+#[derive(Debug)]
+pub struct Envelope<'a> {
+    /// See [`StoredMessage::topic`].
+    pub topic: &'a str,
+    /// See [`StoredMessage::store_timestamp`].
+    pub store_timestamp: i64,
+    /// See [`StoredMessage::properties`].
+    pub properties: Cow<'a, str>,
+}
+
+impl<'a> Envelope<'a> {
+    /// Returns `None` for a malformed message.
+    pub fn of(encoded: &'a [u8]) -> Option<Self> {
+        let Layout { store_timestamp, topic, properties, .. } = Layout::of(encoded).ok()?;
+        let raw = encoded.get(properties.0..properties.1)?;
+        Some(Self {
+            topic: str::from_utf8(encoded.get(topic.0..topic.1)?).ok()?,
+            store_timestamp: i64::from_be_bytes(*encoded.get(store_timestamp..)?.first_chunk()?),
+            properties: str::from_utf8(raw)
+                .map_or_else(|_| String::from_utf8_lossy(raw), Cow::from),
+        })
+    }
 }
 
 /// Returns the number of earlier deliveries in an encoded message without decoding the rest.

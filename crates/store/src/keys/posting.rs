@@ -79,7 +79,11 @@ pub(crate) fn of_message(topic: u32, position: u64, raw: &str, mut add: impl FnM
     const NAMES: [&str; 3] = [properties::UNIQ_KEY, properties::KEYS, properties::DEDUP_KEY];
     let mut values = [""; NAMES.len()];
     // One pass, because every send pays for it.
-    for property in raw.split(properties::PROPERTY_SEPARATOR) {
+    let mut start = 0;
+    while let Some(rest) = raw.get(start..).filter(|rest| !rest.is_empty()) {
+        let end = memchr::memchr(properties::PROPERTY_SEPARATOR as u8, rest.as_bytes());
+        let property = end.and_then(|end| rest.get(..end)).unwrap_or(rest);
+        start += property.len() + 1;
         for (name, value) in NAMES.iter().zip(&mut values) {
             if property.as_bytes().get(name.len()) == Some(&1) && property.starts_with(name) {
                 *value = property.get(name.len() + 1..).unwrap_or_default();

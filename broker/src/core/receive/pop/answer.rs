@@ -116,7 +116,6 @@ fn encode(
     for (taken, (entry, payload)) in popped.messages.iter().zip(&payloads) {
         let start = body.len();
         body.extend_from_slice(payload);
-        let mut message = body.split_off(start);
         let earlier = match are_copies {
             true => StoredMessage::decode(&mut payload.clone())
                 .map_or(0, |message| message.reconsume_times),
@@ -131,9 +130,8 @@ fn encode(
             store_timestamp: entry.store_time_ms,
             reconsume_times,
         };
-        patch_delivery(&mut message, &delivery)
+        patch_delivery(body.get_mut(start..).unwrap_or_default(), &delivery)
             .map_err(|error| BrokerError::Internal(error.to_string()))?;
-        body.unsplit(message);
         messages.push(DeliveredMessage { queue: taken.queue, offset: taken.offset });
     }
     Ok(PopAnswer {
