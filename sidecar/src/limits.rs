@@ -6,6 +6,9 @@ use std::time::Duration;
 
 /// Maximum messages per SendMessage. The 4 MiB of a batch in Apache's broker cannot have so many.
 pub const SEND_MESSAGES: usize = 32 * 1_024;
+
+/// Messages per pop in RocketMQ's protocol.
+pub const POP_MESSAGES: i32 = 32;
 /// Maximum encoded size of the messages of one request to a broker, which must fit into a frame.
 pub const SEND_BATCH_BYTES: usize = waybill_protocol::remoting::DEFAULT_MAX_FRAME - 4_096;
 /// Longest filter expression.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use waybill_protocol::handle::TopicType;
+use waybill_protocol::internal::POP_BATCH_SIZE;
 use waybill_protocol::internal::pools::FILLS_BUSY_WORKERS;
 use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::lite::IS_LITE_CONSUMER;
@@ -35,6 +36,7 @@ pub(super) async fn pop(broker: &Broker, peer: &Peer, command: &Command) -> Hand
         queue_id: header.queue_id,
         is_lite: canonical(command.code) == own::POP_LITE_TOPICS,
         max: usize::try_from(header.max_msg_nums).unwrap_or(0),
+        batch_size: number(command.ext.get(POP_BATCH_SIZE)).filter(|_| command.is_from_waybill()),
         invisible_ms: header.invisible_time,
         poll_ms: header.poll_time.min(limits::POLL_MS_MAX),
         born_ms: born(broker, header.born_time),
@@ -114,6 +116,7 @@ pub(super) async fn notification(broker: &Broker, peer: &Peer, command: &Command
         queue_id: header.queue_id,
         is_lite,
         max: 1,
+        batch_size: None,
         invisible_ms: 1,
         poll_ms: header.poll_time.min(limits::POLL_MS_MAX),
         born_ms: born(broker, header.born_time),

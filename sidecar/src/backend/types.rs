@@ -126,7 +126,7 @@ pub struct PopRequest {
     pub topic: String,
     /// The broker to pop from. If absent or unknown, readable brokers are used round-robin.
     pub broker_name: Option<String>,
-    /// At most this many messages, 1 to 32.
+    /// At most this many messages, from 1. Only Waybill's brokers deliver more than 32.
     pub max_messages: i32,
     /// The invisible duration.
     pub invisible_ms: i64,

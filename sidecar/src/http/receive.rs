@@ -18,6 +18,7 @@ use super::body::{parse, signed};
 use super::call::{Call, SESSION_MARK, WORKER_SEPARATOR, worker_name};
 use super::errors::{Failure, Reply, json, json_response};
 use super::routes::decode;
+use super::waits::displaceable;
 use super::wire::{self, ReceiveAnswer, ReceivedMessage};
 use crate::messaging::new_message::is_reserved;
 use crate::messaging::{
@@ -46,7 +47,9 @@ pub(super) fn begin(call: &Call<'_>) -> Result<BoxFuture<'static, Reply>, Failur
     let caller = call.holder(worker.as_deref())?;
     let names =
         Names { group, topic, shown_topic: decode(call.target.topic)?.into_owned(), worker };
-    Ok(Box::pin(answer(Arc::clone(call.core), caller, names, request)))
+    let may_wait = request.wait_ms != Some(0);
+    let wait = Box::pin(answer(Arc::clone(call.core), caller, names, request));
+    Ok(displaceable(call, may_wait, wait))
 }
 
 struct Names {
@@ -66,9 +69,12 @@ async fn answer(
     let subscription = Subscription { group: &names.group, topic: &names.topic };
     let is_session = request.session.is_some();
     let permit = core.admit_receive(&caller, subscription).await?;
-    if request.max == Some(0) {
-        return Err(Failure::invalid("max must be 1 or more"));
-    }
+    let max = match (request.max, request.batch_size) {
+        (Some(0), _) => return Err(Failure::invalid("max must be 1 or more")),
+        (_, Some(0)) => return Err(Failure::invalid("batchSize must be 1 or more")),
+        (Some(_), Some(_)) => return Err(Failure::both("max", "batchSize")),
+        (max, batch_size) => max.or(batch_size).unwrap_or(1),
+    };
     let filter = match (&request.filter, &request.sql) {
         (tags, None) => rules::filter(FilterKind::Tag, tags.as_deref().unwrap_or_default())?,
         (None, Some(sql)) => rules::filter(FilterKind::Sql92, sql)?,
@@ -82,7 +88,8 @@ async fn answer(
     };
     let wait_ms = signed("waitMs", request.wait_ms)?.unwrap_or(i64::MAX);
     let receive = Receive {
-        max_messages: request.max.unwrap_or(1).try_into().unwrap_or(i32::MAX),
+        max_messages: max.try_into().unwrap_or(i32::MAX),
+        allows_large_batch: request.batch_size.is_some(),
         wait_ms,
         filter,
         attempt_id: request.attempt_id,
@@ -141,10 +148,13 @@ impl Iterator for AnswerWriter {
     fn next(&mut self) -> Option<Bytes> {
         let rest = self.delivery.as_ref()?.unwritten().get(self.encoded..)?;
         let bytes: usize = rest.iter().map(|it| it.message.body.len() + MESSAGE_BYTES).sum();
-        let mut part = Vec::with_capacity(bytes.min(PART_BYTES));
+        // The last message of a part goes beyond its size.
+        let mut part = Vec::with_capacity(bytes.min(2 * PART_BYTES));
+        let mut token = None;
         for popped in rest {
             part.extend_from_slice(if self.encoded == 0 { START } else { b"," });
-            self.convert(popped).write_json(&mut part);
+            let next = self.token(popped, token.take());
+            self.write(popped, token.insert(next), &mut part);
             self.encoded += 1;
             if part.len() > PART_BYTES {
                 return Some(part.into());
@@ -169,7 +179,7 @@ impl AnswerWriter {
         Body::new(StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>))))
     }
 
-    fn convert(&self, popped: &PoppedMessage) -> ReceivedMessage {
+    fn write(&self, popped: &PoppedMessage, token: &DeliveryToken, out: &mut Vec<u8>) {
         let (stored, handle) = (&popped.message, &popped.handle);
         let delivery =
             (handle.queue_id.cast_unsigned(), handle.offset.cast_unsigned(), handle.pop_time);
@@ -178,7 +188,7 @@ impl AnswerWriter {
             topic: self.names.shown_topic.clone(),
             born_timestamp: stored.born_timestamp,
             store_timestamp: stored.store_timestamp,
-            receipt_handle: self.receipt_handle(popped),
+            receipt_handle: handle_text(token, self.names.worker.as_deref()),
             delivery: self
                 .is_session
                 .then(|| delivery_name(&handle.broker_name, &self.names.topic, delivery)),
@@ -186,14 +196,18 @@ impl AnswerWriter {
             invisible_until: self.invisible_until,
             ..ReceivedMessage::default()
         };
-        add_content(&mut message, stored, self.body_max);
-        message
+        let body = add_all_but_body(&mut message, stored, self.body_max);
+        let text = text_or_add_base64(&mut message, &body);
+        message.write_json(text, out);
     }
 
-    fn receipt_handle(&self, popped: &PoppedMessage) -> String {
-        let (group, topic) = (self.names.group.clone(), self.names.topic.clone());
-        let token = DeliveryToken { group, topic, handle: popped.handle.clone() };
-        handle_text(&token, self.names.worker.as_deref())
+    /// Takes the names from the token of the `previous` message, which saves their copies.
+    fn token(&self, popped: &PoppedMessage, previous: Option<DeliveryToken>) -> DeliveryToken {
+        let (Names { group, topic, .. }, handle) = (&self.names, popped.handle.clone());
+        match previous {
+            Some(previous) => DeliveryToken { handle, ..previous },
+            None => DeliveryToken { group: group.clone(), topic: topic.clone(), handle },
+        }
     }
 }
 
@@ -210,20 +224,28 @@ pub(super) fn handle_text(token: &DeliveryToken, worker: Option<&str>) -> String
 
 /// Fills in what the producer has sent.
 pub(super) fn add_content(message: &mut ReceivedMessage, stored: &StoredMessage, body_max: usize) {
+    let body = add_all_but_body(message, stored, body_max);
+    message.body = text_or_add_base64(message, &body).map(str::to_owned);
+}
+
+/// Returns the decompressed body.
+fn add_all_but_body(message: &mut ReceivedMessage, stored: &StoredMessage, max: usize) -> Bytes {
     for (name, value) in properties::iter(&stored.properties) {
         add_property(message, name, value);
     }
-    let mut body = stored.body.clone();
     if stored.sys_flag & sys_flag::COMPRESSED != 0 {
-        match decompress::restored(&body, body_max) {
-            Ok(plain) => body = plain,
+        match decompress::restored(&stored.body, max) {
+            Ok(plain) => return plain,
             Err(error) => message.body_error = Some(error.to_string()),
         }
     }
-    match str::from_utf8(&body) {
-        Ok(text) => message.body = Some(text.to_owned()),
-        Err(_) => message.body_base64 = Some(BASE64_STANDARD.encode(&body)),
-    }
+    stored.body.clone()
+}
+
+fn text_or_add_base64<'a>(message: &mut ReceivedMessage, body: &'a [u8]) -> Option<&'a str> {
+    let text = str::from_utf8(body).ok();
+    message.body_base64 = text.is_none().then(|| BASE64_STANDARD.encode(body));
+    text
 }
 
 fn add_property(message: &mut ReceivedMessage, name: &str, value: &str) {

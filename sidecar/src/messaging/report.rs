@@ -33,7 +33,6 @@ pub struct Reported {
 type ReportResult = Result<Reported, Problem>;
 
 /// The reports of one request to a broker, for one group and topic.
-#[derive(Default)]
 struct BrokerShare {
     /// The index of each in the call.
     indexes: Vec<usize>,
@@ -60,6 +59,8 @@ impl Messaging {
         }
         let mut results = Vec::with_capacity(reports.len());
         let mut by_ledger: BTreeMap<[String; 3], Vec<BrokerShare>> = BTreeMap::new();
+        // Most calls have one share.
+        let mut capacity = reports.len();
         let mut rest = reports.into_iter().enumerate().peekable();
         while let Some(names) = rest.peek().map(|(_, next)| ledger_of(&next.0).map(String::clone)) {
             let [_, group, topic] = &names;
@@ -73,7 +74,7 @@ impl Messaging {
                     if is_admitted { Ok(()) } else { self.admit_reports(caller, subscription) };
                 is_admitted = admitted.is_ok();
                 match admitted.and_then(|()| self.report_entry(&token, report)) {
-                    Ok(entry) => add_to_last(&mut shares, index, token, entry),
+                    Ok(entry) => add_to_last(&mut shares, &mut capacity, index, token, entry),
                     Err(problem) => results.push((index, Err(problem))),
                 }
             }
@@ -267,19 +268,27 @@ fn ledger_of(token: &DeliveryToken) -> [&String; 3] {
     [&token.handle.broker_name, &token.group, &token.topic]
 }
 
-/// Adds a report to the last share, or to a new one if that is full.
+/// Adds a report to the last share, or to a new one if that is full, which uses up `capacity`.
 fn add_to_last(
     shares: &mut Vec<BrokerShare>,
+    capacity: &mut usize,
     index: usize,
     token: DeliveryToken,
     entry: ReportEntry,
 ) {
     let bytes = entry.report.bytes();
-    let last = shares.pop_if(|last| last.bytes + bytes <= limits::BATCH_BODY_BYTES);
-    let mut share = last.unwrap_or_default();
+    if shares.last().is_none_or(|last| last.bytes + bytes > limits::BATCH_BODY_BYTES) {
+        let capacity = std::mem::take(capacity);
+        shares.push(BrokerShare {
+            indexes: Vec::with_capacity(capacity),
+            tokens: Vec::with_capacity(capacity),
+            batch: ReportBatch { entries: Vec::with_capacity(capacity) },
+            bytes: 0,
+        });
+    }
+    let Some(share) = shares.last_mut() else { return };
     share.indexes.push(index);
     share.tokens.push(token);
     share.batch.entries.push(entry);
     share.bytes += bytes;
-    shares.push(share);
 }

@@ -40,6 +40,32 @@ def test_life(cluster: Cluster) -> None:
     queue.sidecar.call(f"{queue.group}/jobs/unknown", status=404)
 
 
+def test_large_batches(cluster: Cluster) -> None:
+    """Only batchSize gets more than 32 jobs, within the limits of group and sidecar."""
+    queue = Queue(cluster, "large", group="--results on")
+    queue.send_list([{"body": str(number)} for number in range(400)])
+    lost = queue.receive(batchSize=100, attemptId="once")
+    batches = [
+        queue.receive(batchSize=100, attemptId="once"),
+        queue.receive(max=100),
+        queue.receive(batchSize=1000),
+    ]
+    assert {job["body"] for job in lost} == {job["body"] for job in batches[0]}
+    queue.sidecar = cluster.add_sidecar(grpcClientConsumerLongPollingBatchSize=8)
+    batches += [queue.receive(batchSize=100), queue.receive(batchSize=100)]
+    assert [len(batch) for batch in batches] == [100, 32, 256, 8, 4]
+    jobs = [job for batch in batches for job in batch]
+    assert sorted(int(job["body"]) for job in jobs) == list(range(400))
+    entries = [{"receiptHandle": job["receiptHandle"]} for job in jobs]
+    assert codes(queue.sidecar.call("leases/ack", {"entries": entries})["results"]) == ["OK"] * 400
+    for wrong in ({"batchSize": 0}, {"batchSize": 1, "max": 1}):
+        queue.sidecar.call(f"{queue.group}/receive", wrong, 400)
+    for option in ("slots", "max-leases"):
+        limited = Queue(cluster, option, group=f"--{option} 40")
+        limited.send_list([{"body": "x"}] * 100)
+        assert sum(len(limited.receive(batchSize=100, waitMs=0)) for _ in range(3)) == 40
+
+
 def test_ends(cluster: Cluster) -> None:
     """Failure for good, and a cancel."""
     queue = Queue(cluster, "ends")

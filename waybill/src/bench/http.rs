@@ -102,7 +102,8 @@ impl BatchCalls {
         client: &mut Http1Client,
         max: usize,
     ) -> Result<Vec<Delivery>, CallFailure> {
-        let request = format!(r#"{{"max":{max},"waitMs":{WAIT_MS},"invisibleMs":60000}}"#);
+        let field = if max > 32 { "batchSize" } else { "max" };
+        let request = format!(r#"{{"{field}":{max},"waitMs":{WAIT_MS},"invisibleMs":60000}}"#);
         let response = client.post(&self.receive_path, request).await.map_err(failed)?;
         let Messages { messages } = parse(&response)?;
         let checked =

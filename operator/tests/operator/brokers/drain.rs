@@ -94,6 +94,7 @@ impl DrainRig {
             client_leases: None,
             client_slots: None,
             slot_epoch: None,
+            batch_size: None,
             cluster: None,
             named: false,
         };

@@ -6,6 +6,7 @@ use tokio::{
     sync::oneshot,
     time::{Instant, timeout},
 };
+use waybill_protocol::internal::POP_BATCH_SIZE;
 use waybill_protocol::remoting::{
     CLIENT_LEASES, CLIENT_SLOTS, Command, NAMED_BY_CLIENT, PopMessageRequestHeader, SLOT_EPOCH,
     SUBSCRIBED_TOPICS,
@@ -18,6 +19,7 @@ use crate::backend::error::{BackendError, Subject, from_response};
 use crate::backend::routes::TopicRoute;
 use crate::backend::service::{MessageService, NoResponse, millis};
 use crate::backend::types::{PopRequest, PopResult};
+use crate::limits;
 use crate::receipts::Holder;
 
 /// Lets the broker choose among all its queues.
@@ -160,7 +162,7 @@ impl MessageService {
             consumer_group: request.group.clone(),
             topic: request.topic.clone(),
             queue_id: ALL_QUEUES,
-            max_msg_nums: request.max_messages,
+            max_msg_nums: request.max_messages.min(limits::POP_MESSAGES),
             invisible_time: request.invisible_ms,
             poll_time: request.poll_ms,
             born_time: BORN_NOW,
@@ -174,6 +176,9 @@ impl MessageService {
         let code = if request.is_lite { own::POP_LITE_TOPICS } else { request::POP_MESSAGE };
         let mut command = Command::request(code).with_header(&header);
         self.add_uptime(&mut command);
+        if request.max_messages > limits::POP_MESSAGES {
+            command.ext.set_number(POP_BATCH_SIZE, request.max_messages);
+        }
         if request.named {
             command.ext.set(NAMED_BY_CLIENT, "true");
         }

@@ -10,12 +10,12 @@ use super::ReceivedMessage;
 const BLOCK: usize = 32;
 
 impl ReceivedMessage {
-    /// Appends the message as a JSON object.
-    pub(crate) fn write_json(&self, out: &mut Vec<u8>) {
+    /// Appends the message as a JSON object. Its body is passed, so that it needs no copy.
+    pub(crate) fn write_json(&self, body: Option<&str>, out: &mut Vec<u8>) {
         let Self {
             message_id,
             topic,
-            body,
+            body: _,
             body_base64,
             body_error,
             tag,
@@ -37,25 +37,25 @@ impl ReceivedMessage {
         write_text(out, message_id);
         let mut fields = Fields(out);
         fields.text("topic", Some(topic));
-        fields.text("body", body.as_ref());
-        fields.text("bodyBase64", body_base64.as_ref());
-        fields.text("bodyError", body_error.as_ref());
-        fields.text("tag", tag.as_ref());
+        fields.text("body", body);
+        fields.text("bodyBase64", body_base64.as_deref());
+        fields.text("bodyError", body_error.as_deref());
+        fields.text("tag", tag.as_deref());
         fields.value("keys", keys);
         fields.value("properties", properties);
-        fields.text("messageGroup", message_group.as_ref());
+        fields.text("messageGroup", message_group.as_deref());
         if let Some(priority) = priority {
             fields.value("priority", priority);
         }
-        fields.text("liteTopic", lite_topic.as_ref());
-        fields.text("traceparent", traceparent.as_ref());
+        fields.text("liteTopic", lite_topic.as_deref());
+        fields.text("traceparent", traceparent.as_deref());
         fields.value("bornTimestamp", born_timestamp);
         fields.value("storeTimestamp", store_timestamp);
         fields.text("receiptHandle", Some(receipt_handle));
-        fields.text("delivery", delivery.as_ref());
+        fields.text("delivery", delivery.as_deref());
         fields.value("deliveryAttempt", delivery_attempt);
         fields.value("invisibleUntil", invisible_until);
-        fields.text("checkpoint", checkpoint.as_ref());
+        fields.text("checkpoint", checkpoint.as_deref());
         out.push(b'}');
     }
 }
@@ -72,7 +72,7 @@ impl Fields<'_> {
     }
 
     #[inline]
-    fn text(&mut self, name: &str, text: Option<&String>) {
+    fn text(&mut self, name: &str, text: Option<&str>) {
         if let Some(text) = text {
             self.name(name);
             write_text(self.0, text);
@@ -94,17 +94,22 @@ fn needs_escape(byte: u8) -> bool {
 fn write_text(out: &mut Vec<u8>, text: &str) {
     out.reserve(text.len() + 2);
     out.push(b'"');
-    let (blocks, rest) = text.as_bytes().as_chunks::<BLOCK>();
-    for block in blocks {
-        // Without an early exit, this becomes a few vector instructions.
-        if block.iter().fold(0, |found, byte| found | u8::from(needs_escape(*byte))) == 0 {
-            out.extend_from_slice(block);
-        } else {
-            write_escaped(out, block);
+    if is_plain(text.as_bytes()) {
+        out.extend_from_slice(text.as_bytes());
+    } else {
+        let (blocks, rest) = text.as_bytes().as_chunks::<BLOCK>();
+        for block in blocks {
+            if is_plain(block) { out.extend_from_slice(block) } else { write_escaped(out, block) }
         }
+        write_escaped(out, rest);
     }
-    write_escaped(out, rest);
     out.push(b'"');
+}
+
+/// Without an early exit, this becomes vector instructions.
+#[inline]
+fn is_plain(bytes: &[u8]) -> bool {
+    bytes.iter().fold(0, |found, byte| found | u8::from(needs_escape(*byte))) == 0
 }
 
 fn write_escaped(out: &mut Vec<u8>, bytes: &[u8]) {
@@ -132,7 +137,7 @@ mod tests {
 
     fn assert_like_serde(message: &ReceivedMessage) {
         let mut written = Vec::new();
-        message.write_json(&mut written);
+        message.write_json(message.body.as_deref(), &mut written);
         assert_eq!(String::from_utf8(written).unwrap(), serde_json::to_string(message).unwrap());
     }
 

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout_at};
+use waybill_protocol::internal::POP_BATCH_SIZE_MAX;
 use waybill_protocol::internal::sessions::is_session;
 use waybill_protocol::lite::parent_of;
 use waybill_protocol::remoting::{Slots, SubscriptionGroupConfig};
@@ -35,6 +36,7 @@ pub(crate) use self::terms::{max_attempts, renews};
 use super::{Caller, Messaging, Problem, Subscription, WaitPermit, lite, permissions, rules};
 use crate::backend::{BackendError, Filter, PopRequest, PopResult, PopStatus};
 use crate::clients::{ClientKind, GroupRules, MemberTerms, OpenReceive, Profile};
+use crate::limits;
 use crate::slots::{Demand, Intake, hash, stated};
 
 /// The interval at which a waiting receive checks for changed terms.
@@ -55,6 +57,8 @@ pub struct Receive {
     pub profile: Profile,
     /// The most messages; clamped to `grpcClientConsumerLongPollingBatchSize`.
     pub max_messages: i32,
+    /// Allows more than RocketMQ's 32 messages, if that setting has not been lowered.
+    pub allows_large_batch: bool,
     /// The longest wait; cut to the longest poll that the configuration allows.
     pub wait_ms: i64,
     /// The party that chooses the invisible duration.
@@ -84,6 +88,7 @@ impl Receive {
         Self {
             profile,
             max_messages: 1,
+            allows_large_batch: false,
             wait_ms: 0,
             lease,
             outlasts_silence: matches!(lease, LeaseSource::Client(_)),
@@ -154,8 +159,10 @@ impl Messaging {
         let subscription = Subscription { group: &group, topic: &topic };
         let (terms, group_rules) =
             self.read_group(caller, subscription, profile, receive.lease, deadline).await?;
-        let batch_max =
-            i32::try_from(config.grpc_client_consumer_long_polling_batch_size).unwrap_or(1).max(1);
+        let batch_max = match i32::try_from(config.grpc_client_consumer_long_polling_batch_size) {
+            Ok(limits::POP_MESSAGES) if receive.allows_large_batch => POP_BATCH_SIZE_MAX.into(),
+            configured => configured.unwrap_or(1).max(1),
+        };
         // A batch may have several jobs of one message group, which a worker would run at once.
         let is_ordered_queue = group_rules.fifo && self.messages.is_queue_group(&group);
         let batch_max = if is_ordered_queue { 1 } else { batch_max };
@@ -274,8 +281,27 @@ impl Messaging {
                 let unknown = SubscriptionGroupConfig::default();
                 Ok((ReceiveTerms::new(lease, client, &unknown, slots, &config), rules))
             }
-            (Err(error), _) => Err(error.into()),
+            (Err(error), _) => {
+                if matches!(error, BackendError::GroupNotFound(_)) && profile.settings.is_some() {
+                    self.log_missing_group(&caller.client_id, group);
+                }
+                Err(error.into())
+            }
         }
+    }
+
+    /// RocketMQ's push consumers retry such a receive without telling their application.
+    #[cold]
+    fn log_missing_group(&self, client: &str, group: &str) {
+        let due = self.missing_groups.lock().record(std::time::Instant::now());
+        let Some(suppressed) = due else { return };
+        tracing::warn!(
+            client,
+            group,
+            suppressed,
+            "a consumer gets no messages, because its group does not exist; run `waybill group \
+             create`, or set the broker's autoCreateSubscriptionGroup"
+        );
     }
 
     /// Completes when a setting of the sidecar or the group changes the terms of a receive.

@@ -93,20 +93,15 @@ impl MessageSorter<'_> {
 
     /// Separates the deliverable messages. Some brokers compare only tag hashes, or leave
     /// dead-lettering to the sidecar.
-    fn split(&self, messages: Vec<PoppedMessage>) -> (Vec<PoppedMessage>, RejectedMessages) {
-        let mut rejected = RejectedMessages::default();
-        let mut wanted = Vec::with_capacity(messages.len());
-        for message in messages {
-            let tag = properties::get(&message.message.properties, properties::TAGS);
-            if !rules::wants_tag(&self.pop.filter, tag) {
-                rejected.unwanted.push(message);
-            } else if message.message.reconsume_times >= self.max_attempts {
-                rejected.dead.push(message);
-            } else {
-                wanted.push(message);
-            }
-        }
-        (wanted, rejected)
+    fn split(&self, mut messages: Vec<PoppedMessage>) -> (Vec<PoppedMessage>, RejectedMessages) {
+        let is_unwanted = |it: &PoppedMessage| {
+            let tag = properties::get(&it.message.properties, properties::TAGS);
+            !rules::wants_tag(&self.pop.filter, tag)
+        };
+        let is_dead = |it: &PoppedMessage| it.message.reconsume_times >= self.max_attempts;
+        let (unwanted, dead) =
+            messages.extract_if(.., |it| is_unwanted(it) || is_dead(it)).partition(is_unwanted);
+        (messages, RejectedMessages { unwanted, dead })
     }
 
     /// Waits until the client could take such messages, or it would pop them again at once.
@@ -125,7 +120,6 @@ impl MessageSorter<'_> {
 }
 
 /// Popped messages that must not be delivered.
-#[derive(Default)]
 struct RejectedMessages {
     unwanted: Vec<PoppedMessage>,
     dead: Vec<PoppedMessage>,

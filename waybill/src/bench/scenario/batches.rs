@@ -28,7 +28,7 @@ pub(crate) struct Args {
     calls: Calls,
     #[command(flatten)]
     options: Options,
-    /// Messages per call; a receive gets at most 32
+    /// Messages per call; a receive gets at most 256
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=4096))]
     batch: u16,
     /// Number of messages. The measurement ends with the last one, or after --duration. A round

@@ -280,7 +280,7 @@ impl<'a> PopPoll<'a> {
         let mut demand = Demand {
             mode,
             client: pop.client_id.as_deref(),
-            max: pop.max,
+            max: receiver.messages_max(pop),
             bytes_max: receiver.state.payload_bytes_max().min(limits::POP_MAX_BYTES),
             terms: pop.terms(),
             precedence: Precedence {

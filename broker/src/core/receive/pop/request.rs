@@ -1,5 +1,6 @@
 //! A pop or notification as it arrives, and the checks that resolve its names.
 
+use waybill_protocol::internal::POP_BATCH_SIZE_MAX;
 use waybill_protocol::internal::sessions::attempt_hash;
 
 use crate::core::ledger::LeaseTerms;
@@ -25,6 +26,8 @@ pub struct Pop {
     pub queue_id: i32,
     /// Maximum number of messages, 1 to 32.
     pub max: usize,
+    /// A higher maximum, which applies as far as one write can lease that many.
+    pub batch_size: Option<usize>,
     /// Invisible duration in milliseconds.
     pub invisible_ms: i64,
     /// Time to wait for a message, in milliseconds. 0 or less does not wait.
@@ -124,6 +127,12 @@ impl Receiver {
         let filter = Filter::parse(pop.expression_type.as_deref(), pop.expression.as_deref())?;
         let group_topic = self.state.open_group_topic(&group, &topic)?;
         Ok(ResolvedPop { group, topic, queues, filter, group_topic })
+    }
+
+    /// Returns the most messages that a pop gets.
+    pub(super) fn messages_max(&self, pop: &Pop) -> usize {
+        let Some(size) = pop.batch_size else { return pop.max };
+        size.min(POP_BATCH_SIZE_MAX.into()).min(self.state.rows_at_once()).max(pop.max)
     }
 
     /// Returns whether a missing topic looks empty, because a first send may still create it.

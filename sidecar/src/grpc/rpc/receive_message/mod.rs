@@ -88,6 +88,7 @@ async fn read(
     let receive = Receive {
         profile,
         max_messages: request.batch_size,
+        allows_large_batch: false,
         wait_ms,
         lease,
         outlasts_silence: !request.auto_renew && kind != ClientType::PushConsumer,
