@@ -444,8 +444,10 @@ spec:
                           description: How long the application may take to end a job that must stop.
                           maxLength: 32
                           nullable: true
-                          pattern: "^([0-9]{1,9}(\\.[0-9]{1,3})?(ms|s|m|h))+$"
                           type: string
+                          x-kubernetes-validations:
+                            - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                              rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                       required:
                         - port
                       type: object
@@ -491,8 +493,10 @@ spec:
                           description: How long a pod stays without a job. Defaults to 1m.
                           maxLength: 32
                           nullable: true
-                          pattern: "^([0-9]{1,9}(\\.[0-9]{1,3})?(ms|s|m|h))+$"
                           type: string
+                          x-kubernetes-validations:
+                            - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                              rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                         max:
                           description: Pods at most.
                           format: int32

@@ -91,36 +91,40 @@ spec:
                   description: The time in the queue after which no attempt of a job begins.
                   maxLength: 32
                   nullable: true
-                  pattern: "^([0-9]{1,9}(\\.[0-9]{1,3})?(ms|s|m|h))+$"
                   type: string
                   x-kubernetes-validations:
+                    - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                      rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                     - message: must be from 1s to 8760h
                       rule: duration(self) >= duration('1s') && duration(self) <= duration('8760h')
                 jobTimeout:
                   description: "How long one attempt may take. Defaults to the Proxy's limit, normally 3h."
                   maxLength: 32
                   nullable: true
-                  pattern: "^([0-9]{1,9}(\\.[0-9]{1,3})?(ms|s|m|h))+$"
                   type: string
                   x-kubernetes-validations:
+                    - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                      rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                     - message: must be from 1s to 8760h
                       rule: duration(self) >= duration('1s') && duration(self) <= duration('8760h')
                 keepFailed:
                   description: "How long a failed job stays. Defaults to 720h, which is 30 days."
                   maxLength: 32
                   nullable: true
-                  pattern: "^([0-9]{1,9}(\\.[0-9]{1,3})?(ms|s|m|h))+$"
                   type: string
                   x-kubernetes-validations:
+                    - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                      rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                     - message: must be from 1s to 87600h
                       rule: duration(self) >= duration('1s') && duration(self) <= duration('87600h')
                 maxRetryDelay:
                   description: The longest delay of a retry. Defaults to 1h.
                   maxLength: 32
                   nullable: true
-                  pattern: "^([0-9]{1,9}(\\.[0-9]{1,3})?(ms|s|m|h))+$"
                   type: string
                   x-kubernetes-validations:
+                    - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                      rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                     - message: must be from 0s to 168h
                       rule: duration(self) >= duration('0s') && duration(self) <= duration('168h')
                 maxUnfinished:
@@ -176,18 +180,20 @@ spec:
                   description: "The delay of the first retry, which doubles with each further one. Defaults to 5s."
                   maxLength: 32
                   nullable: true
-                  pattern: "^([0-9]{1,9}(\\.[0-9]{1,3})?(ms|s|m|h))+$"
                   type: string
                   x-kubernetes-validations:
+                    - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                      rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                     - message: must be from 0s to 168h
                       rule: duration(self) >= duration('0s') && duration(self) <= duration('168h')
                 stallTimeout:
                   description: How long an attempt may run without a progress or a checkpoint.
                   maxLength: 32
                   nullable: true
-                  pattern: "^([0-9]{1,9}(\\.[0-9]{1,3})?(ms|s|m|h))+$"
                   type: string
                   x-kubernetes-validations:
+                    - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                      rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                     - message: must be from 1s to 8760h
                       rule: duration(self) >= duration('1s') && duration(self) <= duration('8760h')
                 tenantConcurrencyLimit:
@@ -266,8 +272,10 @@ spec:
                           description: How long the application may take to end a job that must stop.
                           maxLength: 32
                           nullable: true
-                          pattern: "^([0-9]{1,9}(\\.[0-9]{1,3})?(ms|s|m|h))+$"
                           type: string
+                          x-kubernetes-validations:
+                            - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                              rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                       required:
                         - port
                       type: object
@@ -313,8 +321,10 @@ spec:
                           description: How long a pod stays without a job. Defaults to 1m.
                           maxLength: 32
                           nullable: true
-                          pattern: "^([0-9]{1,9}(\\.[0-9]{1,3})?(ms|s|m|h))+$"
                           type: string
+                          x-kubernetes-validations:
+                            - message: "must be a duration such as 90s or 1h30m: write a day as 24h"
+                              rule: "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')"
                         max:
                           description: Pods at most.
                           format: int32

@@ -75,7 +75,11 @@ impl JsonSchema for Duration {
         json_schema!({
             "type": "string",
             "maxLength": TEXT_MAX,
-            "pattern": r"^([0-9]{1,9}(\.[0-9]{1,3})?(ms|s|m|h))+$",
+            // Unlike a pattern, a rule can explain itself.
+            "x-kubernetes-validations": [{
+                "rule": "self.matches('^([0-9]{1,9}([.][0-9]{1,3})?(ms|s|m|h))+$')",
+                "message": "must be a duration such as 90s or 1h30m: write a day as 24h",
+            }],
         })
     }
 }

@@ -9,12 +9,12 @@ use k8s_openapi::api::events::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{ObjectMeta, Patch, PostParams};
-use kube::{Api, Client, Resource};
+use kube::{Api, Client, Resource, ResourceExt};
 use parking_lot::Mutex;
 use serde_json::json;
 use tracing::warn;
 
-use crate::api::{FIELD_MANAGER, patching};
+use crate::api::{ConsumerGroup, FIELD_MANAGER, JobQueue, patching};
 
 /// Maximum characters in a note: a quarter of its byte limit.
 const NOTE_MAX: usize = 250;
@@ -66,7 +66,7 @@ impl Events {
         reason: &str,
         note: String,
     ) {
-        self.publish(about, "Normal", reason, &note).await;
+        self.publish(about.object_ref(&()), "Normal", reason, &note).await;
     }
 
     /// Publishes an event that needs attention.
@@ -76,19 +76,33 @@ impl Events {
         reason: &str,
         note: String,
     ) {
-        self.publish(about, "Warning", reason, &note).await;
+        self.publish(about.object_ref(&()), "Warning", reason, &note).await;
     }
 
-    /// A failed write is only logged, because nothing depends on events.
-    async fn publish(
+    /// Publishes an event on the resource that declares a group's workers: its JobQueue, or itself.
+    pub(super) async fn about_workers(
         &self,
-        about: &impl Resource<DynamicType = ()>,
+        group: &ConsumerGroup,
         kind: &str,
         reason: &str,
         note: &str,
     ) {
+        let queue = group.owner_references().iter().find(|it| it.kind == JobQueue::kind(&()));
+        let queue = queue.cloned().map(|owner| ObjectReference {
+            api_version: Some(owner.api_version),
+            kind: Some(owner.kind),
+            name: Some(owner.name),
+            namespace: group.namespace(),
+            uid: Some(owner.uid),
+            ..ObjectReference::default()
+        });
+        self.publish(queue.unwrap_or_else(|| group.object_ref(&())), kind, reason, note).await;
+    }
+
+    /// A failed write is only logged, because nothing depends on events.
+    async fn publish(&self, about: ObjectReference, kind: &str, reason: &str, note: &str) {
         let note: String = note.chars().take(NOTE_MAX).collect();
-        if let Err(error) = self.write(about.object_ref(&()), kind, reason, note).await {
+        if let Err(error) = self.write(about, kind, reason, note).await {
             warn!(%error, reason, "an event could not be written");
         }
     }

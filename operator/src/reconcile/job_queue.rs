@@ -120,10 +120,12 @@ fn problem(part: &Value) -> Option<Outcome> {
 
 /// Restates a problem of the ConsumerGroup with the field that the JobQueue's author wrote.
 fn own_wording(problem: &str) -> String {
-    match problem.strip_prefix("spec.workload") {
-        Some(rest) => format!("spec.workers{rest}"),
-        None => format!("its ConsumerGroup: {problem}"),
-    }
+    let origin = if problem.starts_with("spec.workload") { "" } else { "its ConsumerGroup: " };
+    format!("{origin}{}", own_fields(problem))
+}
+
+fn own_fields(text: &str) -> String {
+    text.replace("spec.workload", "spec.workers")
 }
 
 /// Without the `group`, the counts stay as they were reported.
@@ -149,6 +151,9 @@ async fn update_status(
             warnings: group.warnings,
             ..now
         };
+        for warning in &mut now.warnings {
+            warning.message = own_fields(&warning.message);
+        }
     }
     let (old, generation) = (queue.conditions(), queue.metadata.generation.unwrap_or(0));
     let secondary = secondary.as_ref();

@@ -42,6 +42,7 @@ BAD = [
     ("ConsumerGroup", {**BY_MAIN, "leases": {"renew": "off"}}, "spec.leases.renew"),
     ("ConsumerGroup", {**BY_MAIN, "workload": {}}, "spec.workload.name"),
     ("JobQueue", {**BY_MAIN, "jobTimeout": "2 hours"}, "spec.jobTimeout"),
+    ("JobQueue", {**BY_MAIN, "jobTimeout": "1d"}, "write a day as 24h"),
     ("JobQueue", {**BY_MAIN, "jobTimeout": "5ms"}, "spec.jobTimeout"),
     ("JobQueue", {**BY_MAIN, "retryDelay": "2m", "maxRetryDelay": "90s"}, "at most maxRetryDelay"),
     ("JobQueue", {**BY_MAIN, "ordered": True, "tenantRateLimit": "1/m"}, "no limits for tenants"),

@@ -45,6 +45,6 @@ pub(super) async fn start_if_outdated(
     let patched = api.patch(&key.name, &patching(), &patch).await;
     let name = patched.map_err(cannot("roll out the new settings"))?.name_any();
     let note = format!("rolling out the Deployment {name}, whose pods have older settings");
-    context.events.normal(&**group, "WorkersOutdated", note).await;
+    context.events.about_workers(group, "Normal", "WorkersOutdated", &note).await;
     Ok(true)
 }
