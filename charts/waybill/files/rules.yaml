@@ -45,7 +45,8 @@
 - apiGroups: [apps]
   resources: [deployments/scale]
   verbs: [patch]
-# KEDA's triggers: compare their numbers with a group's slots, and make KEDA read injected keys.
+# KEDA's triggers: compare their numbers with a group's slots, make KEDA read injected keys, and
+# keep it from scaling to zero while a broker is away.
 - apiGroups: [keda.sh]
   resources: [scaledobjects]
   verbs: [list, patch]

@@ -23,7 +23,7 @@ mod usage;
 pub use backlogs::{Backlogs, OlderBacklog};
 pub use brokers::{Cutoff, Step, choose};
 pub use offer::{Age, Head, NO_KEY, OVERTAKING_MS, Offer};
-pub use replicas::WaitingJobs;
+pub use replicas::{KnownSize, WaitingJobs};
 pub use rotation::{LevelOrder, Order, Policy, Rotation, Rotations};
 pub use throttle::{RateLimit, Throttle};
 pub use topics::TopicOrder;

@@ -25,3 +25,24 @@ impl WaitingJobs {
         busy.saturating_add(left.div_ceil(slots.max(1)))
     }
 }
+
+/// The signs of a Deployment's size that a scaler has while the operator is away.
+#[derive(Clone, Copy, Debug)]
+pub struct KnownSize {
+    /// The replicas in the operator's last report, if that was for this autoscaler.
+    pub reported: Option<u64>,
+    /// The replicas that the scaler's last answer asked for.
+    pub answered: Option<u64>,
+    /// The pods that have a worker. Terminating ones are among them, as nobody lists those now.
+    pub connected: u64,
+}
+
+impl KnownSize {
+    /// Returns the replicas that neither shrink the Deployment nor double it in a rollout.
+    #[must_use]
+    pub fn replicas(self) -> u64 {
+        let latest = self.answered.unwrap_or(self.connected);
+        // Without a report, the answers may be for something else, such as a ScaledJob.
+        self.reported.map_or(latest.min(self.connected), |reported| reported.max(latest))
+    }
+}

@@ -6,7 +6,7 @@ use waybill_protocol::blocked::Backlog;
 use waybill_protocol::group_settings as settings;
 use waybill_protocol::internal::pools::{PoolMembers, ReplicaTarget};
 use waybill_protocol::topic::perm;
-use waybill_schedule::WaitingJobs;
+use waybill_schedule::{KnownSize, WaitingJobs};
 
 use crate::backend::{BackendError, JobCount, Jobs, MessageService};
 
@@ -18,8 +18,10 @@ pub(crate) struct Demand {
     jobs: Jobs,
     startable: u64,
     workers: Workers,
-    /// The operator's decision. The default asks for nothing.
-    target: ReplicaTarget,
+    /// The operator's last decision for this autoscaler.
+    target: Option<ReplicaTarget>,
+    /// Whether the group has a Deployment whose busy pods no operator marks now.
+    is_unattended: bool,
     /// The counted topics.
     pub(crate) topics: Vec<String>,
     /// The error of a broker whose jobs are missing.
@@ -40,8 +42,6 @@ struct Workers {
     draining_jobs: u64,
     /// The jobs of each pod that may get new ones. It is empty unless the group has a Deployment.
     pods: BTreeMap<u64, u64>,
-    /// Whether no operator marks the busy ones among them.
-    are_unattended: bool,
     /// The waiting jobs that the workers are able to begin.
     deliverable: u64,
 }
@@ -69,7 +69,6 @@ impl Workers {
             if let Some(pod) = pool.pods.get(id) {
                 let jobs = workers.pods.entry(*pod).or_default();
                 *jobs = jobs.saturating_add(member.leases);
-                workers.are_unattended = pool.is_unattended;
             }
         }
         for jobs in topics.keys().filter_map(|topic| backlog.topics.get(topic)) {
@@ -99,11 +98,12 @@ impl Demand {
             count.backlog.map(|it| Workers::of(&it, &count.topics, &pool)).unwrap_or_default();
         jobs.in_flight = jobs.in_flight.saturating_sub(workers.draining_jobs);
         let topics = count.topics.into_keys().collect();
-        let mut target = pool.target.unwrap_or_default();
-        if pool.is_unattended {
-            (target.replicas, target.is_exact) = (target.replicas.max(target.present), false);
+        let PoolMembers { mut target, is_unattended, .. } = pool;
+        let incomplete = count.incomplete;
+        if let Some(target) = target.as_mut().filter(|_| is_unattended || incomplete.is_some()) {
+            target.replicas = target.replicas.max(target.present);
         }
-        Ok(Self { jobs, startable, workers, target, topics, incomplete: count.incomplete })
+        Ok(Self { jobs, startable, workers, target, is_unattended, topics, incomplete })
     }
 
     /// Returns whether all brokers have answered.
@@ -116,14 +116,15 @@ impl Demand {
         self.cordoned() > 0
             || !self.is_complete()
             || !self.workers.pods.is_empty()
-            || self.target.replicas > 0
+            || self.is_unattended
+            || self.target.as_ref().is_some_and(|target| target.replicas > 0)
     }
 
     /// Returns the number of jobs, in which a replica that takes no more counts as full. It is
     /// changed if an HPA would derive the wrong number of pods from it.
     ///
-    /// `last` is the previous result, below which a partial count never falls. A partial count of
-    /// nothing is an error.
+    /// `last` is the previous result, which keeps its replicas while the operator or a broker is
+    /// away. A partial count of nothing is an error.
     pub(crate) fn total(
         &self,
         jobs_per_worker: u64,
@@ -138,8 +139,16 @@ impl Demand {
         let cordoned = self.cordoned().saturating_mul(jobs_per_worker);
         let seen = running.saturating_add(self.startable).saturating_add(cordoned);
         let mut seen = seen.max(self.least_for_pods(jobs_per_worker));
-        let ReplicaTarget { mut replicas, is_exact, present, .. } = self.target;
-        if is_exact {
+        let ReplicaTarget { mut replicas, is_exact, present, .. } =
+            self.target.clone().unwrap_or_default();
+        if self.is_unattended {
+            let size = KnownSize {
+                reported: self.target.as_ref().map(|target| target.replicas),
+                answered: last.map(|jobs| jobs.div_ceil(jobs_per_worker.max(1))),
+                connected: self.connected_pods(),
+            };
+            replicas = size.replicas();
+        } else if is_exact {
             // A pod may have turned busy since the operator's last round.
             let busy = self.workers.pods.values().filter(|jobs| **jobs > 0).count() as u64;
             (seen, replicas) = (0, replicas.max(busy.min(present)));
@@ -154,16 +163,18 @@ impl Demand {
 
     /// Returns the least number for which an HPA provides the pods that a Deployment needs.
     fn least_for_pods(&self, slots: u64) -> u64 {
-        let Workers { ref pods, are_unattended, deliverable, .. } = self.workers;
+        let Workers { ref pods, deliverable, .. } = self.workers;
         if pods.is_empty() {
             return 0;
         }
         let waiting = WaitingJobs { startable: self.startable, deliverable };
-        let present = pods.len() as u64 + self.cordoned();
         let serving = waiting.pods_needed(slots, pods.values().copied());
         let needed = serving.saturating_add(self.cordoned());
-        let needed = if are_unattended { needed.max(present) } else { needed };
-        least_for_replicas(needed, present, slots)
+        least_for_replicas(needed, self.connected_pods(), slots)
+    }
+
+    fn connected_pods(&self) -> u64 {
+        self.workers.pods.len() as u64 + self.cordoned()
     }
 
     /// An idle one counts only while jobs wait, which would otherwise wait for it.
@@ -179,8 +190,8 @@ impl Demand {
         let is_active = self.jobs.in_flight > 0
             || self.workers.cordoned_busy > 0
             || has_backlog
-            || self.target.replicas.min(self.target.present) > 0
-            || self.workers.are_unattended;
+            || self.target.as_ref().is_some_and(|it| it.replicas.min(it.present) > 0)
+            || (self.is_unattended && !self.workers.pods.is_empty());
         match &self.incomplete {
             // Its members may have jobs of the missing broker.
             Some(_) if self.workers.serving > 0 => Ok(true),

@@ -52,6 +52,9 @@ impl State {
             self.pools.0.write().remove(&group.id);
             return Ok(());
         };
+        if pool.is_pending {
+            return Ok(());
+        }
         if pool.aliases.len() > DrainList::NAMES_MAX {
             let reason = format!("a pool has at most {} aliases", DrainList::NAMES_MAX);
             return Err(BrokerError::InvalidParameter(reason));

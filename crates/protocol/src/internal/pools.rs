@@ -30,11 +30,13 @@ impl JsonBody for WorkloadReport {}
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Pool {
+    /// Whether a new operator has yet to read the autoscalers, so that the last report stands.
+    pub is_pending: bool,
     /// Whether the operator decides its replicas.
     pub is_scaled: bool,
     /// The pod of each client whose id does not begin with that name.
     pub aliases: BTreeMap<String, String>,
-    /// Present if KEDA scales it, and the jobs alone would not give the right replicas.
+    /// Present if KEDA scales it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<ReplicaTarget>,
 }

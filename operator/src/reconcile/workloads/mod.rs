@@ -4,6 +4,7 @@
 //! to the brokers. The API server is written to only for a pod, a number of replicas or a warning
 //! that has changed.
 
+mod activation;
 mod brokers;
 mod claims;
 mod drains;

@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::api::{Patch, PatchParams};
-use kube::core::{DynamicObject, Object};
+use kube::core::Object;
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
 use super::WorkloadKey;
 use super::pods::cannot;
-use super::scalers::scaled_objects;
+use super::scalers::patch_scaled_object;
 use super::template_mistakes::labelled_group;
-use crate::api::{ConsumerGroup, QUEUE_LABEL, patching};
+use crate::api::{ConsumerGroup, QUEUE_LABEL};
 use crate::manifests::injectable::items;
 use crate::manifests::worker::{SECRET, annotated_keys};
 use crate::reconcile::worker_keys;
@@ -91,14 +91,9 @@ impl KeyRequest {
         ];
         let unstated = defaults.into_iter().find(|(field, _)| self.target[*field].is_null());
         let Some((field, value)) = unstated.filter(|_| !self.has_hpa) else { return Ok(()) };
-        let patch = Patch::Merge(json!({ "spec": { "scaleTargetRef": { field: value } } }));
-        let api = Api::<DynamicObject>::namespaced_with(
-            client.clone(),
-            &key.namespace,
-            &scaled_objects(),
-        );
-        let patched = api.patch(&self.scaled_object, &patching(), &patch).await;
-        patched.map(drop).map_err(cannot("make KEDA read the Deployment again"))
+        let patch = json!({ "spec": { "scaleTargetRef": { field: value } } });
+        let patched = patch_scaled_object(client, &key.namespace, &self.scaled_object, patch).await;
+        patched.map_err(cannot("make KEDA read the Deployment again"))
     }
 }
 

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
-use kube::api::ListParams;
-use kube::core::{ApiResource, GroupVersionKind, Object};
+use kube::api::{ListParams, Patch};
+use kube::core::{ApiResource, DynamicObject, GroupVersionKind, Object};
 use kube::{Api, Client, ResourceExt};
 use serde_json::Value;
 use tracing::debug;
 
+use super::activation;
 use super::scaler_keys::KeyRequest;
-use crate::api::{ConsumerGroup, Duration, Replicas};
+use crate::api::{ConsumerGroup, Duration, Replicas, patching};
 use crate::reconcile::BrokerResource;
 
 /// Maximum autoscalers of one kind that are read in a namespace.
@@ -42,6 +43,8 @@ pub(super) struct Scaler {
     /// The settings of a ScaledObject whose replicas are a trigger's number over its target.
     pub(super) bounds: Option<Replicas>,
     pub(super) keys: Option<KeyRequest>,
+    /// The result of [`activation::is_forced`], if it asks an external scaler.
+    pub(super) is_forced: Option<bool>,
 }
 
 /// A trigger for Waybill's scaler.
@@ -100,7 +103,17 @@ impl Scalers {
     }
 }
 
-pub(super) fn scaled_objects() -> ApiResource {
+pub(super) async fn patch_scaled_object(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+    patch: Value,
+) -> kube::Result<()> {
+    let api = Api::<DynamicObject>::namespaced_with(client.clone(), namespace, &scaled_objects());
+    api.patch(name, &patching(), &Patch::Merge(patch)).await.map(drop)
+}
+
+fn scaled_objects() -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk("keda.sh", "v1alpha1", "ScaledObject"))
 }
 
@@ -115,6 +128,7 @@ fn scaler(object: &Object<Value, Value>) -> Option<Scaler> {
     Some(Scaler {
         name: object.name_any(),
         deployment: target["name"].as_str()?.to_owned(),
+        is_forced: activation::is_forced(object).filter(|_| triggers.clone().any(is_external)),
         triggers: triggers.filter_map(trigger).collect(),
         is_failing: ready.is_some_and(|ready| ready["status"] == "False"),
         bounds: bounds(&object.spec),

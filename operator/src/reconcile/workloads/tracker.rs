@@ -10,6 +10,7 @@ use waybill_admin::groups;
 use waybill_protocol::internal::pools::{Pool, WorkloadReport};
 use waybill_protocol::remoting::DrainList;
 
+use super::activation::Activation;
 use super::brokers::ask_all;
 use super::claims::Claim;
 use super::drains::{Announcement, draining};
@@ -20,8 +21,9 @@ use super::plan::{Holder, Policy, Sample, Worker, plan};
 use super::pods::{self, ObservedWorkload};
 use super::residents::Residents;
 use super::scaling::{Facts, Scaling};
-use super::symptoms::{self, Absences, LastJobs};
+use super::symptoms::{self, Absences, LastJobs, Overrides};
 use super::{RECHECK_MS, RETRY_MS, Round, WorkloadKey, depends_on_nodes, report, rollouts, spend};
+use crate::admin::AdminError;
 use crate::api::{ConsumerGroup, GroupWarning, Reason, Replicas, Workload};
 use crate::reconcile::broker_resource::{BrokerResource, BrokerTargets, brokers};
 use crate::reconcile::{group_warnings, status};
@@ -56,6 +58,8 @@ pub(super) struct Tracker {
     /// The busy holders of `groups`, and whether some may be missing.
     own_busy: BTreeSet<Holder>,
     has_gap: bool,
+    /// Whether a broker of `groups` did not answer in this round.
+    is_broker_away: bool,
     /// The busy holders of all namespaces.
     busy: BTreeSet<Holder>,
     policy: Policy,
@@ -82,8 +86,10 @@ pub(super) struct Tracker {
     /// Whether a ScaledObject scales the workload, and its bounds if it follows `scaling`.
     has_keda: bool,
     guided: Option<Replicas>,
+    activation: Activation,
     last_jobs: LastJobs,
     absences: Absences,
+    overrides: Overrides,
     /// The last report to the brokers.
     announcement: Announcement,
     /// The groups whose brokers may have a report.
@@ -111,6 +117,7 @@ impl Tracker {
         Claim {
             busy: self.own_busy.clone(),
             has_gap: self.has_gap,
+            is_broker_away: self.is_broker_away,
             is_protected,
             has_groups: !self.groups.is_empty(),
         }
@@ -176,6 +183,7 @@ impl Tracker {
         self.scale(key, &sample, round).await;
         self.withdraw_reports(round).await;
         self.announce(round).await;
+        self.keep_keda_active(key, round).await;
         let refusal = self.announcement.problem();
         if now_ms - self.checked_ms >= RETRY_MS && !self.has_gap {
             let facts = self.facts(key, &sample, round);
@@ -274,6 +282,7 @@ impl Tracker {
         }
         self.histories.retain(|name, _| self.groups.iter().any(|it| it.name_any() == *name));
         let (mut sample, is_scaled) = (Sample::default(), self.decides_replicas());
+        self.is_broker_away = false;
         for group in &self.groups {
             let broker = &group.broker_ref().name;
             if !self.targets.contains_key(broker)
@@ -291,6 +300,7 @@ impl Tracker {
                 match answer {
                     Ok(view) => views.extend(view),
                     Err(error) => {
+                        self.is_broker_away |= matches!(error, AdminError::Unreachable(_));
                         sample.gap = Some(format!("cannot ask {address} for its jobs: {error}"));
                     }
                 }
@@ -331,8 +341,8 @@ impl Tracker {
         let Some(observed) = &self.observed else { return Ok(()) };
         // A workload at rest needs no connection, unless KEDA may wake it.
         let is_draining = observed.workers.iter().any(|it| it.is_draining(&self.policy.nodes));
-        let is_awake = observed.scale.replicas + observed.workers.len() > 0 || self.has_keda;
-        if (self.decides_replicas() && is_awake) || (self.has_keda && !self.busy.is_empty()) {
+        let is_awake = observed.scale.replicas + observed.workers.len() > 0;
+        if (self.decides_replicas() && is_awake) || self.has_keda {
             self.watch = JoinSet::new();
             self.watch.spawn(observed.next_change(&context.client, &key.namespace, true));
             // No pod changes when the Deployment's status does.
@@ -408,7 +418,12 @@ impl Tracker {
         let (aliases, target) = (self.residents.aliases.clone(), self.scaling.target.clone());
         let report = WorkloadReport {
             drains: DrainList { group: String::new(), workers },
-            pool: Some(Pool { is_scaled, aliases, target }),
+            pool: Some(Pool {
+                is_pending: !self.scaling.knows_scalers,
+                is_scaled,
+                aliases,
+                target,
+            }),
         };
         let last = &self.announcement;
         let is_known = report == last.report && !last.is_incomplete && !self.has_gap;
@@ -441,12 +456,26 @@ impl Tracker {
             is_scaled && heartbeats.has_had_worker(pod) && !load.is_connected && load.jobs == 0
         };
         warnings.extend(self.absences.check(pods, is_absent, now_ms));
+        // The workers of several groups may share one concurrency, and each state all of it.
+        if self.groups.len() == 1 {
+            warnings.extend(self.overrides.check(pods, residents, now_ms));
+        }
         match rollouts::start_if_outdated(key, &self.groups, observed, context).await {
             Ok(true) => self.due_ms = 0,
             Ok(false) => {}
             Err(problem) => warnings.push(GroupWarning::new("WorkersOutdated", problem)),
         }
         warnings
+    }
+
+    async fn keep_keda_active(&mut self, key: &WorkloadKey, round: &Round<'_>) {
+        let (context, now_ms) = (&round.kind.context, round.kind.context.clock.now_ms());
+        self.activation.record(self.is_broker_away || self.foreign.is_broker_away, now_ms);
+        if let (Some(observed), Some(scalers)) = (&self.observed, round.scalers.get(&key.namespace))
+        {
+            let has_workers = observed.scale.replicas > 0 && !self.groups.is_empty();
+            self.activation.apply(key, scalers, has_workers, &context.client, now_ms).await;
+        }
     }
 
     /// Adds the variables that a trigger asks for to the pod template, or returns the obstacle.

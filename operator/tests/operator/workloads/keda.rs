@@ -9,6 +9,10 @@ use waybill_protocol::remoting::{Command, FOR_SCALER, JsonBody};
 
 use super::drains::tainted;
 use super::{COST, Farm};
+use crate::fake_api::Fault;
+use crate::rig::unused_address;
+
+const FORCE: &str = "autoscaling.keda.sh/force-activation";
 
 impl Farm {
     /// Starts with three ready pods, which are the maximum. The idle time is a minute.
@@ -36,9 +40,16 @@ impl Farm {
         count.ext.set(FOR_SCALER, "true");
         let answer = self.brokers[0].broker.handle_boxed(&Peer::local(), count).await;
         let answer = PoolAnswer::from_json(&answer.expect("an answer").body).expect("JSON");
-        let target = answer.pool.expect("a pool").target?;
+        let target = answer.pool.expect("a pool").target.expect("a target");
         assert_eq!((target.scaled_object.as_str(), target.present), ("default/s", 3));
-        Some((target.replicas, target.is_exact))
+        Some((target.replicas, target.is_exact)).filter(|asked| *asked != (0, false))
+    }
+
+    async fn is_forced_after(&mut self, ms: i64) -> bool {
+        self.rig.clock.advance(ms);
+        self.round().await;
+        let scaler = self.rig.api.get("scaledobjects", "s").expect("a ScaledObject");
+        scaler["metadata"]["annotations"][FORCE] == "true"
     }
 }
 
@@ -110,4 +121,39 @@ async fn a_trigger_that_asks_for_the_injected_keys_finds_them_in_the_template() 
         it["status"] = json!({ "hpaName": "keda-hpa-s" });
     });
     farm.assert_rests().await;
+}
+
+#[tokio::test]
+async fn a_new_operator_leaves_the_last_target_until_it_has_read_the_autoscalers() {
+    let mut farm = Farm::under_keda(json!({ "concurrency": 4 })).await;
+    assert!(farm.gets_job(0, "w-0").await);
+    assert_eq!(farm.target().await, Some((1, true)));
+    farm.workloads = Default::default();
+    farm.rig.api.fail(Fault { method: "GET", path: "/scaledobjects", code: 500, times: 9 });
+    assert_eq!(farm.target().await, Some((1, true)));
+}
+
+#[tokio::test]
+async fn keda_is_kept_active_through_an_outage_unless_its_user_does_that_or_no_pod_runs() {
+    let mut farm = Farm::under_keda(json!({})).await;
+    let reachable = std::mem::replace(&mut farm.rig.addresses.lock()[1], unused_address());
+    assert!(!farm.is_forced_after(5_000).await, "it may be one late answer");
+    assert!(farm.is_forced_after(10_000).await);
+    farm.workloads = Default::default();
+    for ms in [0, 10_000, 5_000] {
+        assert!(farm.is_forced_after(ms).await);
+    }
+    farm.rig.addresses.lock()[1] = reachable;
+    assert!(farm.is_forced_after(5_000).await, "KEDA has yet to reconnect");
+    assert!(!farm.is_forced_after(30_000).await);
+
+    farm.rig.api.edit("deployments", "workers", |it| it["spec"]["replicas"] = json!(0));
+    farm.rig.addresses.lock()[1] = unused_address();
+    for _ in 0..2 {
+        assert!(!farm.is_forced_after(30_000).await);
+    }
+    farm.rig.api.annotate("scaledobjects", "s", FORCE, "true");
+    assert!(farm.is_forced_after(30_000).await);
+    let writes = farm.rig.api.writes();
+    assert_eq!(writes.iter().filter(|it| it.contains("scaledobjects")).count(), 2, "{writes:?}");
 }

@@ -7,7 +7,7 @@ use waybill_protocol::remoting::codes::{request, response};
 use super::drains::tainted;
 use super::{COST, Farm, owners, pod};
 use crate::fake_api::Fault;
-use crate::rig::{START_MS, group, unused_address};
+use crate::rig::{GROUPS, START_MS, group, unused_address};
 
 impl Farm {
     /// Starts with these ready pods of four slots. The idle time is a minute.
@@ -328,4 +328,17 @@ async fn a_busy_pod_of_another_deployment_is_named_until_the_selector_matches_it
     farm.rig.api.edit("pods", "gpu-0", |it| it["metadata"]["labels"]["app"] = json!("workers"));
     assert!(!farm.warnings().await.contains(&warning));
     assert_eq!(farm.annotations("gpu-0")[COST], "1000");
+}
+
+#[tokio::test]
+async fn a_job_queue_has_the_events_of_its_workers() {
+    let mut farm = Farm::scaled(0, 5).await;
+    farm.rig.api.edit(GROUPS, "billing", |group| {
+        group["metadata"]["ownerReferences"] = owners("JobQueue", "bills");
+    });
+    farm.send_jobs(1).await;
+    farm.round().await;
+    let events = farm.rig.api.all("events");
+    let about = &events.iter().find(|it| it["reason"] == "ScaledUp").unwrap()["regarding"];
+    assert_eq!((&about["kind"], &about["uid"]), (&json!("JobQueue"), &json!("bills")));
 }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
-use waybill_schedule::WaitingJobs;
+use waybill_schedule::{KnownSize, WaitingJobs};
 
 use super::super::plan::Stage;
 use super::rule::{Bounds, Decision, Pod, Role, Situation, decide};
@@ -123,6 +123,33 @@ impl World {
             }
             self.run_operator();
         }
+    }
+
+    /// Lets the scaler answer alone. It cannot tell terminating pods from others.
+    ///
+    /// Returns the most pods that the jobs have needed.
+    fn run_unattended(&mut self, reported: usize, seconds: i64) -> usize {
+        let mut peak = 0;
+        for _ in 0..seconds {
+            self.now_s += 1;
+            self.work();
+            let size = KnownSize {
+                reported: Some(reported as u64),
+                answered: Some(self.last.replicas as u64),
+                connected: self.count(|pod| pod.seen.stage > Stage::Pending) as u64,
+            };
+            let waiting = WaitingJobs { startable: self.queue.len() as u64, deliverable: 0 };
+            let jobs = self.pods.iter().map(|pod| pod.jobs.len() as u64);
+            let needed = waiting.pods_needed(self.setup.bounds.slots, jobs) as usize;
+            peak = peak.max(needed);
+            self.last.replicas = needed.max(size.replicas() as usize);
+            let before = self.replicas;
+            self.run_hpa();
+            assert!(self.replicas >= before, "scaled down without an operator");
+            self.run_replica_set();
+            self.run_kubelet();
+        }
+        peak
     }
 
     fn free_slots(&self, pod: &ModelPod) -> usize {
@@ -303,6 +330,25 @@ fn the_same_is_true_through_an_hpa() {
         world.setup.bounds.has_hpa = true;
         world.setup.bounds.idle_ms *= 3;
         live_through(world, history, 3 * SETTLE_S);
+    });
+}
+
+#[test]
+fn while_operators_come_and_go_a_pool_grows_only_for_jobs_and_never_shrinks_without_one() {
+    let events = prop_oneof![2 => jobs(), 1 => Just(Event::Rollout)];
+    for_histories(events, |mut world, history| {
+        world.setup.bounds.has_hpa = true;
+        for absence in history.chunks(4) {
+            let reported = world.replicas.max(world.last.replicas);
+            let mut most = reported;
+            for (event, pause_s) in absence {
+                world.happen(*event);
+                most = most.max(world.run_unattended(reported, 2 * pause_s));
+                assert!(world.replicas <= most, "{} replicas instead of {most}", world.replicas);
+            }
+            world.happen(Event::NewOperator);
+            world.run(3 * absence[0].1);
+        }
     });
 }
 

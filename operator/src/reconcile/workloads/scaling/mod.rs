@@ -26,6 +26,8 @@ pub(super) struct Scaling {
     last: Decision,
     /// The replicas that KEDA is to set.
     pub(super) target: Option<ReplicaTarget>,
+    /// Whether the autoscalers had been read when `target` was decided.
+    pub(super) knows_scalers: bool,
     /// The slots of one pod, as its workers last stated them.
     stated_slots: Option<u64>,
     /// The brokers' progress at the last decision.
@@ -65,15 +67,17 @@ impl Scaling {
     ///
     /// Returns whether the Deployment has changed since.
     pub(super) async fn apply(&mut self, facts: &Facts<'_>, context: &Context) -> bool {
+        let knows_scalers = facts.scalers.is_some_and(|scalers| scalers.is_known);
         let settings = match facts.settings() {
             Ok(Some(settings)) => settings,
             other => {
                 // KEDA can go on with the number of jobs.
                 let problem = other.err().filter(|_| facts.guided.is_none());
-                *self = Self { problem, target: floor(facts), ..Self::default() };
+                *self = Self { problem, target: floor(facts), knows_scalers, ..Self::default() };
                 return false;
             }
         };
+        self.knows_scalers = knows_scalers;
         let stated = facts.observed.own_pods().map(|pod| facts.residents.load(pod).slots).max();
         self.stated_slots = stated.filter(|slots| *slots > 0).or(self.stated_slots);
         (self.last, self.progress) = (self.decide(settings, facts), facts.announced.progress);
@@ -125,9 +129,11 @@ impl Scaling {
 }
 
 /// Returns the replicas below which KEDA would remove a busy pod, because that is not ready.
+///
+/// A floor of 0 still passes on the Deployment's size, which the scaler keeps in an outage.
 fn floor(facts: &Facts<'_>) -> Option<ReplicaTarget> {
-    facts.busy_pods().find(|pod| !pod.is_terminating() && pod.stage < Stage::Ready)?;
-    target(facts, fewest_replicas(&facts.situation(false), 0), false)
+    let unready = facts.busy_pods().find(|pod| !pod.is_terminating() && pod.stage < Stage::Ready);
+    target(facts, unready.map_or(0, |_| fewest_replicas(&facts.situation(false), 0)), false)
 }
 
 fn target(facts: &Facts<'_>, replicas: usize, is_exact: bool) -> Option<ReplicaTarget> {
@@ -147,7 +153,7 @@ async fn report_other_writer(facts: &Facts<'_>, context: &Context) {
             "something else set the replicas of the Deployment {name} to {replicas}, which can \
              remove busy pods: leave replicas out of its manifest"
         );
-        context.events.warning(&**group, "ReplicasOverwritten", note).await;
+        context.events.about_workers(group, "Warning", "ReplicasOverwritten", &note).await;
     }
 }
 
@@ -159,6 +165,6 @@ async fn announce(facts: &Facts<'_>, to: usize, context: &Context) {
     info!(namespace, deployment = name, from, to, waiting, "scaled the workers");
     for group in facts.groups {
         let note = format!("scaled the Deployment {name} from {from} to {to}");
-        context.events.normal(&**group, reason, note).await;
+        context.events.about_workers(group, "Normal", reason, &note).await;
     }
 }

@@ -98,3 +98,55 @@ async fn the_operators_target_is_for_one_scaled_object_and_turns_into_a_floor_wi
     clock.advance(20_000);
     assert_eq!(keda.jobs("group=g jobsPerWorker=4").await.unwrap(), 21, "all six pods");
 }
+
+/// Returns a report that leaves the number to the jobs.
+fn pool_of(present: u64) -> Pool {
+    let scaled_object = "default/workers".to_owned();
+    let target = ReplicaTarget { present, scaled_object, ..ReplicaTarget::default() };
+    Pool { target: Some(target), ..Pool::default() }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_an_operator_a_rollout_adds_no_replica_and_the_end_of_jobs_removes_none() {
+    let clock = Arc::new(ManualClock::new(1_800_000_000_000));
+    let rig = BrokerRig::with_clock("127.0.0.1:0", clock.clone(), |_| {}).await;
+    set(&rig, "waybill.topics", "t").await;
+    store(&rig, 2, "").await;
+    rig.report_pool(Some(pool_of(2))).await;
+    let sidecar = rig.sidecar("s", "enableBatchAck: false\n").await;
+    let keda = Keda::at(&sidecar).await;
+    assert_eq!(keda.jobs("group=g").await.unwrap(), 2);
+    clock.advance(20_000);
+    store(&rig, 2, "").await;
+    let mut workers = Vec::new();
+    for id in ["new-a@1", "new-b@1", "old-a@1", "old-b@1"] {
+        let mut worker = Client::new(&sidecar.endpoint, id, "g").await;
+        let handles = worker.receive(1).await;
+        if id.starts_with("new") {
+            worker.ack_all(&handles).await;
+        }
+        workers.push(worker);
+    }
+    assert_eq!(keda.jobs("group=g").await.unwrap(), 2, "two of four pods are terminating");
+
+    store(&rig, 3, "").await;
+    assert_eq!(keda.jobs("group=g").await.unwrap(), 5);
+    let handles = workers[0].receive(3).await;
+    workers[0].ack_all(&handles).await;
+    rig.report_pool(Some(Pool { is_pending: true, ..Pool::default() })).await;
+    assert_eq!(keda.jobs("group=g").await.unwrap(), 5, "the next operator has not decided yet");
+    rig.report_pool(Some(pool_of(5))).await;
+    keda.until_jobs(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sidecar_without_an_earlier_answer_keeps_the_replicas_while_a_broker_is_away() {
+    let (gone, mut rig) = (broker("a").await, broker("b").await);
+    rig.report_pool(Some(pool_of(3))).await;
+    rig.address = format!("{};{}", gone.address, rig.address);
+    let sidecar = rig.sidecar("s", "").await;
+    let keda = Keda::at(&sidecar).await;
+    drop(gone);
+    keda.until_jobs(3).await;
+    assert!(keda.is_active("group=g").await.unwrap());
+}
