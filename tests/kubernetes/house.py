@@ -232,7 +232,7 @@ def keep(name):
         "objects.txt": ["get", "all,pvc,configmap,waybill", "-A", "-o", "wide"], "waybill.yaml": ["get", "waybill", "-A", "-o", "yaml"],
         "events.txt": ["get", "events", "-A", "--sort-by=.lastTimestamp"], "pods.txt": ["describe", "pods", "-A"],
     }.items():
-        with open(folder / file, "w") as out:
+        with open(folder / file, "w") as out, contextlib.suppress(subprocess.TimeoutExpired):
             subprocess.run(["kubectl", *words], stdout=out, stderr=subprocess.STDOUT, timeout=PATIENCE_S)
     with contextlib.suppress(shutil.Error):  # pods of other lanes go meanwhile
         shutil.copytree(STATE / "pod-logs", folder / "pod-logs", dirs_exist_ok=True)

@@ -1,7 +1,8 @@
 """Installs KEDA from its own manifests, and adds a node that only invited pods use."""
 
-from house import CLUSTER, STATE, Cluster, check
+from house import CLUSTER, ROOT, STATE, Cluster, check
 from keda_build import FOLDER
+from killer import NAMESPACE
 from packing import layers
 
 from .studio import CALM, parse
@@ -14,6 +15,9 @@ SPARE = "node2"
 @check("keda", needs=["install"], calm=CALM, soak=True)
 def keda(cluster: Cluster) -> None:
     """KEDA's operator and metrics server run, and the API server reaches them"""
+    # With the chart's request, the operator would get no more CPU than each of fifty workers.
+    helm = ("helm", "upgrade", NAMESPACE, ROOT / "charts/waybill", "-n", NAMESPACE, "--wait")
+    cluster.command(*helm, "--set=operator.resources.requests.cpu=100m", seconds=300)
     layer = layers.Layer()
     layer.file("keda", FOLDER / "bin/operator")
     layer.file("keda-adapter", FOLDER / "bin/adapter")
