@@ -1,25 +1,48 @@
 """Checks that change the operator, so that no other can run beside them."""
 
+import contextlib
+from collections.abc import Iterator
+
 from house import ROOT
 from killer import NAMESPACE
 
-from .studio import LEASE_S, Studio, containerd, images, numbered, opened, scenario
+from .studio import LEASE_S, STEADY_S, Studio, containerd, images, numbered, opened, scenario
+
+
+@contextlib.contextmanager
+def without_operators(studio: Studio) -> Iterator[None]:
+    scale = ("scale", "-n", NAMESPACE, "deployment/waybill-operator")
+    studio.cluster.kubectl(*scale, "--replicas=0")
+    try:
+        studio.wait("no operator", lambda: not studio.api.list("pods", NAMESPACE))
+        yield
+    finally:
+        studio.cluster.kubectl(*scale, "--replicas=2")
 
 
 @scenario("busy-no-operator", lane="")
 def no_operator(studio: Studio) -> None:
     """With the chart's defaults, a worker that wakes while no operator answers gets its sidecar"""
     studio.start()
-    scale = ("scale", "-n", NAMESPACE, "deployment/waybill-operator")
-    studio.cluster.kubectl(*scale, "--replicas=0")
-    try:
-        studio.wait("no operator", lambda: not studio.api.list("pods", NAMESPACE))
+    with without_operators(studio):
         studio.send("job")
         studio.wait("a replica", studio.replicas)
         studio.stays("no pod without a sidecar", lambda: not studio.pods(), 5)
-    finally:
-        studio.cluster.kubectl(*scale, "--replicas=2")
     studio.finish_each_once(1)
+
+
+@scenario("busy-unattended-rollout", shared=True, lane="")
+def unattended_rollout(studio: Studio) -> None:
+    """Without an operator, a rollout of three busy pods neither adds a replica nor removes one"""
+    studio.start()
+    busy = set(studio.begin(*numbered(3)))
+    with without_operators(studio):
+        studio.kubectl("rollout", "restart", f"deployment/{studio.group}")
+        studio.wait("the rollout", lambda: busy <= studio.pods(terminating=True).keys())
+        studio.stays("three replicas", lambda: studio.replicas() == 3, STEADY_S)
+        studio.finish_each_once(3)
+        studio.stays("three idle replicas", lambda: studio.replicas() == 3, STEADY_S)
+    studio.wait("no replica", lambda: studio.replicas() == 0)
 
 
 def wait_upgraded(studio: Studio) -> None:

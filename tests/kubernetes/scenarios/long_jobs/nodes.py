@@ -75,6 +75,16 @@ def spot_notice(studio: Studio) -> None:
         studio.expect_resumed(30)
 
 
+@node_scenario("busy-spot-taint")
+def spot_taint(studio: Studio) -> None:
+    """With moveOnTaints, Karpenter's taint moves a job, with its checkpoint and its attempt"""
+    taint = "karpenter.sh/disrupted"
+    studio.specs["ConsumerGroup"]["workload"]["moveOnTaints"] = [taint]
+    with busy_on_spare(studio):
+        studio.kubectl("taint", "node", SPARE, f"{taint}:NoSchedule")
+        studio.expect_resumed(60)
+
+
 @node_scenario("keda-drain-shared", shared=True)
 @node_scenario("keda-drain")
 def drain(studio: Studio) -> None:

@@ -47,7 +47,8 @@ def unseen_jobs(studio: Studio) -> None:
     studio.wait("the marks", protected)
     with studio.broker_down(1):
         studio.stays("the same marked pods", protected, LEASE_S)
-        studio.expect("KEDA gets a count", studio.condition("scaledobjects", "Active") == "True")
+        states = {studio.condition("scaledobjects", kind) for kind in ("Active", "Ready")}
+        studio.expect("KEDA gets a count", states == {"True"})
     studio.stays("the same pods", lambda: studio.pods().keys() == pods, 30)
     studio.finish_each_once(count)
 
@@ -74,3 +75,22 @@ def broker_evicted(studio: Studio) -> None:
     studio.stays("the jobs go on", studio.undisturbed, STEADY_S)
     studio.finish_each_once(3)
     studio.expect("no dead letter", studio.dead_letters() == 0)
+
+
+@scenario("busy-proxy-restart")
+def proxy_restart(studio: Studio) -> None:
+    """The proxy restarts while the only broker is away: KEDA gets no answer, and keeps the pods"""
+    studio.start()
+    pods = set(studio.begin(*numbered(2)))
+
+    def is_forced() -> bool:
+        annotations = studio.get("scaledobjects")["metadata"].get("annotations", {})
+        return "autoscaling.keda.sh/force-activation" in annotations
+
+    with studio.broker_down(0):
+        studio.wait("the operator keeps KEDA active", is_forced)
+        for proxy in studio.api.list("pods", studio.name, "app.kubernetes.io/name=waybill-proxy"):
+            studio.api.delete("pods", studio.name, proxy["metadata"]["name"], grace_s=1)
+        studio.stays("the same pods", lambda: studio.pods().keys() == pods, STEADY_S)
+    studio.finish_each_once(2)
+    studio.wait("no replica", lambda: not is_forced() and studio.replicas() == 0)
