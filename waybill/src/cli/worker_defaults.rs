@@ -1,4 +1,4 @@
-//! The options of `waybill work` that variables supply, as in the pod of a JobQueue (pure).
+//! The options of `waybill work` that a job queue implies, or that its pod supplies (pure).
 
 use std::ffi::OsString;
 
@@ -9,6 +9,8 @@ use super::queue_option::scan;
 /// Each variable and its option.
 const DEFAULTS: [(&str, &str); 2] =
     [("WAYBILL_QUEUE", "queue"), ("WAYBILL_CONCURRENCY", "concurrency")];
+/// With `--topic` it is no default, because released workers let their jobs outlive them.
+const STOP_ORPHANS: &str = "--stop-orphans";
 
 /// Adds the options that the worker of a job queue lacks.
 pub(super) fn add(
@@ -32,6 +34,10 @@ pub(super) fn add(
         {
             words.insert(end, format!("--{long}={value}").into());
         }
+    }
+    let has_queue = is_given("queue") || variable("WAYBILL_QUEUE").is_some();
+    if has_queue && !words.iter().take(end).any(|word| word == STOP_ORPHANS) {
+        words.insert(end, STOP_ORPHANS.into());
     }
     words
 }

@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::guard::Guard;
 use super::output::{Destination, Relay};
 use super::reaper::Reaper;
 use crate::failure::Failure;
@@ -33,6 +34,7 @@ pub(super) struct Program {
     connection: Variables,
     destination: Destination,
     reaper: Reaper,
+    guard: Guard,
     /// Cancelled when a job's output finds no reader.
     pub(super) output_closed: CancellationToken,
 }
@@ -43,6 +45,7 @@ impl Program {
         command: Vec<OsString>,
         keeps_result: bool,
         reaper: Reaper,
+        guard: Guard,
     ) -> Result<Self, Failure> {
         let mut words = command.into_iter();
         let program = Self {
@@ -51,6 +54,7 @@ impl Program {
             connection: profile::for_children()?,
             destination: if keeps_result { Destination::Result } else { Destination::find() },
             reaper,
+            guard,
             output_closed: CancellationToken::new(),
         };
         let is_executable = |path: &Path| path.is_file() && access(path, Access::EXEC_OK).is_ok();
@@ -95,8 +99,16 @@ impl Program {
         let (stdin, stdout, stderr) =
             (child.stdin.take(), child.stdout.take(), child.stderr.take());
         let group = Pid::from_child(&child);
-        let mut process =
-            Process { group, exit, destination, stdout: None, stderr: None, has_ended: false };
+        self.guard.add(group);
+        let mut process = Process {
+            group,
+            guard: self.guard.clone(),
+            exit,
+            destination,
+            stdout: None,
+            stderr: None,
+            has_ended: false,
+        };
         process.stdout = match stdout {
             Some(stdout) if self.destination == Destination::Result => Some(Relay::result(stdout)?),
             Some(stdout) => Some(Relay::stdout(stdout, self.output_closed.clone())?),
@@ -112,6 +124,7 @@ impl Program {
 /// A started program. Dropping it before [`Process::end`] kills its group.
 pub(super) struct Process {
     group: Pid,
+    guard: Guard,
     exit: oneshot::Receiver<ExitStatus>,
     /// The worker's standard output, unless it had hung up before the start.
     destination: Option<Destination>,
@@ -146,6 +159,7 @@ impl Process {
             let _ended = kill_process_group(self.group, Signal::KILL);
         }
         self.has_ended = true;
+        self.guard.remove(self.group);
         let Some(stderr) = &mut self.stderr else { return String::new() };
         stderr.closed().await;
         stderr.text()
@@ -174,6 +188,7 @@ impl Drop for Process {
     fn drop(&mut self) {
         if !self.has_ended {
             let _ended = kill_process_group(self.group, Signal::KILL);
+            self.guard.remove(self.group);
         }
     }
 }

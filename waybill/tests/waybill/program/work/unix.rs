@@ -184,3 +184,24 @@ fn a_group_shows_the_limit_on_work_of_its_workers_sidecar() {
         shown.contains("2h to consume") && shown.contains("2h, the renewMaxTimeMillis")
     });
 }
+
+#[test]
+fn a_killed_worker_of_a_job_queue_leaves_no_process() {
+    let shop = Shop::open(&[]);
+    // The worker writes the body after it has told the guard. Only SIGKILL ends the child.
+    let script = "exec 2>/dev/null; cat >alive
+(trap '' TERM; echo >ready; while [ -e alive ]; do sleep 0.05; done) & echo $! >child; wait";
+    shop.waybill.client(&["job", "send", "--queue", "naps", "--body", "a"]).ok();
+    let child = Command::new(PROGRAM)
+        .args(["work", "--queue", "naps", "--endpoint", &shop.waybill.endpoint])
+        .args(["--kill-after", "1s", "--", "sh", "-c", script])
+        .current_dir(shop.dir.path())
+        .stderr(std::fs::File::create(shop.dir.path().join("log")).expect("a file"))
+        .spawn()
+        .expect("the program starts");
+    let worker = Worker { child, log: shop.dir.path().join("log") };
+    until("the job runs", || ["ready", "child"].iter().all(|it| shop.read(it).ends_with('\n')));
+    assert!(super::is_running(&shop.read("child")));
+    worker.signal("-KILL");
+    until("the job's child ends", || !super::is_running(&shop.read("child")));
+}
