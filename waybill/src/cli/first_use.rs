@@ -33,6 +33,11 @@ pub(crate) fn explain(arguments: &Arguments, failure: Failure) -> Failure {
         _ if failure.is(&Cause::TypeConflict) => Failure::failed(failure.message()),
         Some(("send" | "receive" | "work", _)) => failure,
         _ if failure.lacks(queue) => commands::queue::missing(queue),
+        Some(("status" | "cancel", command))
+            if failure.is_absence() && command.try_contains_id("key").unwrap_or(false) =>
+        {
+            failure.hint("--id instead of --key, for a job's id; or waybill queue list")
+        }
         // A status is the same for a missing job and a missing topic.
         Some(("status", _)) if failure.is_absence() => {
             failure.hint("waybill queue list, in case the job queue has another name")
