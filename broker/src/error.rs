@@ -4,19 +4,28 @@ use waybill_ops::config::Invalid;
 use waybill_protocol::blocked::Blocked;
 use waybill_protocol::internal::turns::GAVE_WAY;
 use waybill_protocol::internal::unfinished::TOPIC_FULL;
+use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::codes::{own_response, response};
 use waybill_protocol::remoting::{Command, ENDS_TURN, SLOT_EPOCH};
 use waybill_schedule::Shortfall;
 use waybill_store::StoreError;
 
+/// Tools find a group by its retry topic, so a mistyped group shows as a missing topic.
+fn missing_topic(name: &str) -> String {
+    let remedy = match name.starts_with(RETRY_PREFIX) {
+        true => "check the name of its consumer group (waybill group list)".to_owned(),
+        false => {
+            format!("create it first (waybill topic create {name}) or set autoCreateTopicEnable")
+        }
+    };
+    format!("topic[{name}] not exist, {remedy}")
+}
+
 /// The reason why a request was rejected or failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum BrokerError {
     /// The topic does not exist here.
-    #[error(
-        "topic[{0}] not exist, create it first (waybill topic create {0}) or set \
-         autoCreateTopicEnable"
-    )]
+    #[error("{}", missing_topic(.0))]
     TopicNotFound(String),
     /// The consumer group does not exist here.
     #[error(

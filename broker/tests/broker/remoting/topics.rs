@@ -210,7 +210,9 @@ async fn a_topics_flag_and_filter_type_show_in_routes_and_messages() {
 async fn a_retry_topic_has_a_route_once_its_group_exists() {
     let rig = Rig::with(|config| config.auto_create_subscription_group = true);
     let tool = Client::connect(&rig, 1);
-    assert_eq!(tool.call(route("%RETRY%g")).await.code, response::TOPIC_NOT_EXIST);
+    let missing = tool.call(route("%RETRY%g")).await;
+    assert_eq!(missing.code, response::TOPIC_NOT_EXIST);
+    assert!(missing.remark.unwrap().contains("waybill group list"));
     Client::join(&rig, 2).await;
     assert_eq!(write_queues(&tool, "%RETRY%g").await, 1);
 }

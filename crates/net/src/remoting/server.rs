@@ -318,7 +318,8 @@ async fn read_requests<H: Handler>(
                 Ok(None) => break,
                 Err(error) => {
                     handler.on_malformed_frame();
-                    warn!(address = %peer.address, %error, "malformed frame, connection closed");
+                    let hint = other_protocol(&buffer);
+                    warn!(address = %peer.address, %error, hint, "malformed frame, connection closed");
                     peer.closed.cancel();
                     return false;
                 }
@@ -353,6 +354,20 @@ async fn read_requests<H: Handler>(
         if buffer.is_empty() && buffer.capacity() > 4 * READ_CHUNK {
             buffer = BytesMut::new();
         }
+    }
+}
+
+/// Explains a malformed frame that is the beginning of another protocol.
+fn other_protocol(bytes: &[u8]) -> Option<&'static str> {
+    match bytes.get(..4)? {
+        [0x16, 0x03, ..] => Some(
+            "the client uses TLS, which is off on this port; a 5.x (gRPC) client needs the \
+             sidecar's port, 8081 by default",
+        ),
+        b"PRI " | b"GET " | b"PUT " | b"POST" => {
+            Some("a 5.x (gRPC) or HTTP client needs the sidecar's port, 8081 by default")
+        }
+        _ => None,
     }
 }
 
