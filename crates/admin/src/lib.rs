@@ -17,6 +17,7 @@ mod pages;
 pub mod queues;
 mod request;
 pub mod search;
+pub mod status;
 pub mod topics;
 pub mod views;
 

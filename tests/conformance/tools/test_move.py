@@ -4,15 +4,17 @@ import pathlib
 from collections.abc import Iterator
 
 import pytest
+import remoting
 import toolbox
 from harness import ports
-from harness.command import waybill
+from harness.command import WAYBILL, attempt, waybill
 from harness.fixtures import Story
 from harness.waiting import until
 
 pytestmark = [pytest.mark.soak, pytest.mark.xdist_group("move")]
 
 TOPIC, GROUPS, WAVE = "moving", ("billing", "audit"), 50
+SEND_MESSAGE = 10
 RULES = """accounts:
   - accessKey: shopfront
     secretKey: 00420815
@@ -23,7 +25,7 @@ RULES = """accounts:
 """
 # GROUP-COUNT: the group has consumed so many messages, once each.
 STEPS = ["audit-50", "billing-100", "repeated-import", "rules", "audit-200"]
-STEPS += ["billing-300", "audit-350", "billing-450", "audit-450"]
+STEPS += ["billing-300", "audit-350", "billing-450", "audit-450", "new-group", "delayed"]
 
 
 class Team:
@@ -106,6 +108,20 @@ def move(agent: toolbox.Agent, old: toolbox.Server, folder: pathlib.Path) -> Ite
         team.start("audit", old)
         team.produce(old)
         yield from (team.stop(group, old) for group in GROUPS)
+
+        waybill("group", "create", "nightly", "--slots", 4, "--broker", new.broker)
+        assert [bring(new, old), bring(new, old)] == [1, 0]
+        yield "new-group"
+
+        # Apache keeps delay levels and due times apart.
+        for delay in ("DELAY\x0118\x02", "TIMER_DELAY_SEC\x013600\x02"):
+            header = {"producerGroup": "shop", "topic": TOPIC, "properties": delay}
+            header |= {"defaultTopic": "TBW102", "defaultTopicQueueNums": "2"}
+            header |= dict.fromkeys(("queueId", "sysFlag", "bornTimestamp", "flag"), "0")
+            remoting.call(old.broker, SEND_MESSAGE, header, b"later")
+        words = WAYBILL, "import", "--from", old.broker, "--broker", new.broker
+        until("a warning", lambda: "still has 2 delayed" in attempt(*words).stderr, every_s=0.5)
+        yield "delayed"
 
 
 @pytest.fixture(scope="module")

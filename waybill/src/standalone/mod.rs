@@ -116,11 +116,11 @@ pub(crate) struct Args {
     /// Reject unknown consumer groups; by default the first receive creates its group
     #[arg(long)]
     no_auto_create_groups: bool,
-    /// YAML file for the broker's other settings, reloaded when it changes;
+    /// YAML file or broker.conf for the broker's other settings, reloaded when it changes;
     /// docs/configuration-broker.md lists them
     #[arg(long, value_name = "FILE")]
     broker_config: Option<PathBuf>,
-    /// YAML file for the sidecar's other settings, reloaded when it changes;
+    /// YAML file or rmq-proxy.json for the sidecar's other settings, reloaded when it changes;
     /// docs/configuration-sidecar.md lists them
     #[arg(long, value_name = "FILE")]
     sidecar_config: Option<PathBuf>,

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use futures::future::join_all;
-use waybill_admin::Request;
 use waybill_admin::offsets::{self, ByQueue};
+use waybill_admin::{Request, status};
 use waybill_protocol::names::RETRY_PREFIX;
 use waybill_protocol::remoting::codes::response;
 
@@ -47,6 +47,19 @@ pub(super) async fn read_catalog(source: &Broker, found: &mut SourceData) -> Res
         found.groups.extend(groups.into_iter().map(|one| (one.group_name.clone(), one)));
     }
     Ok(())
+}
+
+/// Warns of the messages that are in no queue yet, which a switch-over would leave behind.
+pub(super) async fn delayed_warning(source: &Broker) -> Option<String> {
+    let address = &source.address;
+    match source.ask(status::get()).await.map(|status| status.delayed()) {
+        Ok(0) => None,
+        Ok(count) => Some(format!(
+            "warning: {address} still has {}; keep that broker until all are due, and import again",
+            counted(count, "delayed message or retry", "delayed messages or retries")
+        )),
+        Err(error) => Some(format!("warning: cannot count delayed messages: {}", error.message())),
+    }
 }
 
 pub(super) async fn import(

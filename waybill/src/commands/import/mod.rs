@@ -14,7 +14,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
-use waybill_admin::{groups, topics};
+use waybill_admin::{groups, status, topics};
 use waybill_protocol::remoting::{SubscriptionGroupConfig, TopicConfig};
 use waybill_protocol::topic::{MessageType, changes};
 
@@ -121,8 +121,11 @@ pub(crate) async fn run(args: Args, format: Format) -> Result<(), Failure> {
         args.address.needs_one("--from")?;
     }
     let old = args.from.as_deref().map(|address| args.address.broker_at(address));
+    let mut warning = None;
     if let Some(old) = &old {
         backlog::read_catalog(old, &mut found).await?;
+        // Counted before the copy, so that a message that becomes due is in one of the two.
+        warning = backlog::delayed_warning(old).await;
     }
     let plan = Plan::new(found, args.message_type);
     let mut outcomes = plan.left_out.clone();
@@ -139,7 +142,11 @@ pub(crate) async fn run(args: Args, format: Format) -> Result<(), Failure> {
         Some(old) => outcomes.extend(backlog::import(old, &args, &plan, format).await?),
         None => outcomes.extend(backlog::left_out(&plan)),
     }
-    report(&args, &outcomes, format)
+    let reported = report(&args, &outcomes, format);
+    if let Some(warning) = warning {
+        output::progress(format, &warning);
+    }
+    reported
 }
 
 async fn import_to_brokers(
@@ -182,7 +189,7 @@ async fn import_to_broker(
         outcomes.push(step.take(args, || broker.put_topic(existing, wanted)).await?);
         progress(&outcomes, all, format);
     }
-    for (wanted, remarks) in &plan.groups {
+    for (wanted, remarks) in &groups_for(broker, plan).await? {
         let existing = groups.iter().find(|group| group.group_name == wanted.group_name);
         let attributes =
             merge_attributes(existing.map(|existing| &existing.attributes), &wanted.attributes);
@@ -195,6 +202,26 @@ async fn import_to_broker(
         progress(&outcomes, all, format);
     }
     Ok(outcomes)
+}
+
+/// Returns the groups as `broker` accepts them: Apache rejects the attributes of Waybill.
+async fn groups_for(
+    broker: &Broker,
+    plan: &Plan,
+) -> Result<Vec<(SubscriptionGroupConfig, Vec<String>)>, Failure> {
+    let is_own = |key: &str| key.starts_with("waybill.");
+    let mut groups = plan.groups.clone();
+    let has_own = groups.iter().any(|(group, _)| group.attributes.keys().any(|key| is_own(key)));
+    // Even a rejection shows which program has responded.
+    if has_own && !broker.call(status::get().command()).await?.is_from_waybill() {
+        for (group, remarks) in &mut groups {
+            for (key, value) in group.attributes.iter().filter(|(key, _)| is_own(key)) {
+                remarks.push(format!("without its attribute {key}={value}"));
+            }
+            group.attributes.retain(|key, _| !is_own(key));
+        }
+    }
+    Ok(groups)
 }
 
 /// Sums up a group and names the settings that differ, since the summary may show none of them.

@@ -59,8 +59,10 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<SourceData, Failure> {
         let omitted = wrong.split_off(ERRORS_MAX).len();
         wrong.push(format!("and {omitted} more"));
     }
-    Err(Failure::failed(wrong.join("\n  "))
-        .hint("nothing was changed; topics.json.bak and similar files contain the previous state"))
+    Err(Failure::failed(wrong.join("\n  ")).hint(match paths.iter().all(|path| path.exists()) {
+        true => "nothing was changed; topics.json.bak and similar files contain the previous state",
+        false => "nothing was changed; RocketMQ's files are in `config` under its storePathRootDir",
+    }))
 }
 
 /// Returns `path` itself or, for a directory, the known files in it.

@@ -1,10 +1,12 @@
 //! The files of a RocketMQ cluster: configuration, topics, groups and access rules.
 
+use std::io::Write;
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
 
-use crate::support::process::{Dir, Standalone, run};
+use crate::support::process::{Dir, Standalone, run, until};
 
 const TOPICS: &str = r#"{"topicConfigTable": {
     "PAID": {"topicName": "PAID", "perm": 6, "readQueueNums": 3, "writeQueueNums": 3},
@@ -134,6 +136,34 @@ fn a_backlog_moves_to_another_broker_and_back() {
         "{}",
         diverged.out
     );
+}
+
+#[test]
+fn an_import_keeps_waybills_settings_and_warns_of_delayed_messages() {
+    let dirs = [Dir::new(), Dir::new()];
+    let [old, new] = dirs.each_ref().map(|dir| Standalone::start(dir.path(), &[]));
+    let import = || new.admin(&["import", "--from", &old.broker]).ok().err;
+    old.admin(&["group", "create", "g", "--slots", "4"]).ok();
+    assert!(!import().contains("delayed"));
+    assert!(new.admin(&["group", "describe", "g"]).ok().out.contains("slots: 4"));
+    old.client(&["message", "send", "--topic", "t", "--body", "x", "--delay", "1h"]).ok();
+    until("a warning", || import().contains("still has 1 delayed message"));
+}
+
+#[test]
+fn the_mistakes_of_a_move_are_explained() {
+    let dir = Dir::new();
+    let server = Standalone::start(dir.path(), &["--no-auto-create-groups"]);
+    let missing = dir.path().join("missing").display().to_string();
+    server.admin(&["import", &missing]).fails(1, &["storePathRootDir"]);
+    for (start, hint) in [(b"\x16\x03\x01\x02", "client uses TLS"), (b"PRI ", "or HTTP client")] {
+        let mut client = TcpStream::connect(&server.broker).expect("a connection");
+        client.write_all(start).expect("a write");
+        until(hint, || server.log().contains(hint));
+    }
+    server.admin(&["topic", "create", "t"]).ok();
+    server.client(&["message", "receive", "--topic", "t", "--group", "new"]).fails(1, &["new"]);
+    until("a warning", || server.log().contains("its group does not exist"));
 }
 
 #[test]
