@@ -3,17 +3,14 @@
 use std::error::Error;
 
 use bytes::Bytes;
-use http::{HeaderMap, Request, StatusCode, header};
+use http::{HeaderMap, Request, StatusCode, Version, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
-use waybill_net::tls::{Connector, Stream};
 
 use super::jobs::read_error;
-use super::{CALL_TIMEOUT, CallError, identity};
-use crate::profile;
+use super::{CALL_TIMEOUT, CallError, identity, socket};
 
 /// Larger than any response of a sidecar.
 const RESPONSE_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -64,15 +61,7 @@ impl Http1Client {
 }
 
 async fn connect(endpoint: &str) -> Result<SendRequest<Full<Bytes>>, TransportError> {
-    let socket = TcpStream::connect(endpoint).await?;
-    socket.set_nodelay(true)?;
-    let stream = match profile::trust() {
-        Some(trust) => {
-            let connector = Connector::new(&trust).map_err(std::io::Error::other)?;
-            Stream::from(connector.connect(socket, endpoint).await?)
-        }
-        None => Stream::Plain(socket),
-    };
+    let stream = socket::open(endpoint, Version::HTTP_11).await?;
     let (sender, connection) = handshake(TokioIo::new(stream)).await?;
     // It ends with its sender, which also reports its errors.
     tokio::spawn(connection);
