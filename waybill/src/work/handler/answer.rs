@@ -10,6 +10,8 @@ use crate::work::ending::{Outcome, Trouble};
 const OUTCOME: &str = "waybill-outcome";
 /// Keeps the arithmetic on a delay in range. The server's own limit is lower.
 const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
+/// Only gunicorn's own error page has this markup. It has no `Server` header.
+const GUNICORN_ERROR: &str = "<h1><p>Internal Server Error</p></h1>";
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Verdict {
@@ -54,6 +56,17 @@ pub(super) fn judge(
         _ => {}
     }
     verdict
+}
+
+/// Returns advice for a failure that may be gunicorn's timeout, which is at least a second.
+pub(super) fn timeout_advice(body: &str, took: Duration) -> Option<String> {
+    let seconds = took.as_secs_f64().round();
+    (seconds >= 1.0 && body.contains(GUNICORN_ERROR)).then(|| {
+        format!(
+            "; gunicorn ended the job after {seconds} s: if its log says WORKER TIMEOUT, start it \
+             with --timeout 0, and with as many --threads as jobs run at once"
+        )
+    })
 }
 
 fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {

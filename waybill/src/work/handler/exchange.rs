@@ -119,7 +119,7 @@ impl<'a> Exchange<'a> {
         let read = match reply {
             Reply::Answer(answer) => {
                 let (response, connection) = *answer;
-                self.read(response, connection).await
+                self.read(response, connection, began).await
             }
             Reply::Broken(error) => Err(error),
             Reply::Closed => {
@@ -193,6 +193,7 @@ impl<'a> Exchange<'a> {
         &self,
         response: Response<Incoming>,
         connection: Connection,
+        began: Instant,
     ) -> hyper::Result<Ending> {
         let Self { handler, context, .. } = *self;
         let (head, mut body) = response.into_parts();
@@ -210,8 +211,9 @@ impl<'a> Exchange<'a> {
             if let Outcome::Snoozed(_) = outcome {
                 return Ok(Ending::new(outcome));
             }
-            let reason = format!("HTTP {}{remark}", head.status);
             let text = shorten_error(String::from_utf8_lossy(&bytes).trim(), ending::ERROR_BYTES);
+            let advice = answer::timeout_advice(&text, began.elapsed()).unwrap_or_default();
+            let reason = format!("HTTP {}{remark}{advice}", head.status);
             return Ok(Ending { trouble, ..Ending::with_error(outcome, &text, &reason) });
         }
         if context.keeps_result {
