@@ -211,6 +211,12 @@ impl App {
         self.draining.clone()
     }
 
+    /// Returns the token that asks the workers to finish their jobs and exit.
+    #[must_use]
+    pub fn pod_deleted(&self) -> CancellationToken {
+        self.messaging.pod_deleted.clone()
+    }
+
     /// States that the sidecar normally stops after its clients. If a consumer is still connected
     /// then, only the sidecar restarts, so the leases stay whatever `shutdownPolicy` says.
     pub fn share_pod_with_clients(&mut self) {

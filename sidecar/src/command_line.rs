@@ -141,6 +141,10 @@ pub(crate) async fn start(command_line: &CommandLine) -> Result<(), Failure> {
         let variable = drain_socket::VARIABLE;
         tracing::warn!(%error, "cannot listen on {variable}; deliveries stop only at shutdown");
     }
+    if env::var(drain_socket::ANNOUNCE_VARIABLE).is_ok_and(|value| value == "true") {
+        let (deliveries, deleted) = (app.deliveries(), app.pod_deleted());
+        tokio::spawn(drain_socket::announce_deletion(deliveries, stop.clone(), deleted));
+    }
     // Install the signal handler first: a signal may arrive as soon as the sidecar serves.
     let asked_to_stop = shutdown_requested();
     let running = tokio::spawn(app.run(stop.clone()));

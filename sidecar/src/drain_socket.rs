@@ -13,6 +13,10 @@ use tokio_util::sync::CancellationToken;
 
 /// The environment variable that names the socket. Older sidecars would reject an option.
 pub const VARIABLE: &str = "WAYBILL_DRAIN_SOCKET";
+/// The environment variable that turns on [`announce_deletion`].
+pub const ANNOUNCE_VARIABLE: &str = "WAYBILL_ANNOUNCE_DELETION";
+/// The hook also runs when a failed probe restarts only the sidecar. SIGTERM then follows at once.
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time that the hook waits for the sidecar.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failed accept, as when file descriptors have run out.
@@ -40,6 +44,21 @@ pub fn listen(name: &str, deliveries: CancellationToken) -> io::Result<()> {
         }
     });
     Ok(())
+}
+
+/// Cancels `pod_deleted` once the hook has stopped the `deliveries` of a sidecar that keeps running.
+///
+/// The first process of a container misses a SIGTERM that arrives before it has a handler.
+pub async fn announce_deletion(
+    deliveries: CancellationToken,
+    stop: CancellationToken,
+    pod_deleted: CancellationToken,
+) {
+    deliveries.cancelled().await;
+    if tokio::time::timeout(SIGNAL_TIMEOUT, stop.cancelled()).await.is_err() {
+        tracing::info!("the pod is deleted; asking its workers to finish their jobs and exit");
+        pod_deleted.cancel();
+    }
 }
 
 /// Asks the sidecar that listens on `name` to stop its deliveries, and waits until it has.

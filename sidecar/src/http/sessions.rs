@@ -55,6 +55,7 @@ async fn next_part(
                 json!({"delivery": delivery, "topic": topic, "messageId": id, "reason": reason});
             encode("stop", &data)
         }
+        SessionEvent::Drain => encode("drain", &json!({})),
         SessionEvent::Ending(left) => encode("ending", &json!({ "inMs": left.as_millis() })),
     });
     let text = Some(texts.collect::<String>()).filter(|text| !text.is_empty());

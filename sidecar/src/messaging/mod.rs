@@ -42,7 +42,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
-use waybill_ops::{clock::Clock, config::Live};
+use waybill_ops::{clock::Clock, config::Live, logs::LogLimiter};
 use waybill_protocol::remoting::RetrySchedule;
 
 use self::call_limits::CallLimits;
@@ -109,6 +109,8 @@ pub struct Messaging {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: Metrics,
     pub(crate) draining: CancellationToken,
+    /// Asks the workers to finish their jobs and exit, because their pod is deleted.
+    pub(crate) pod_deleted: CancellationToken,
     pub(crate) stop: CancellationToken,
     pub(crate) call_limits: CallLimits,
     pub(crate) idle_groups: IdleGroups,
@@ -117,6 +119,7 @@ pub struct Messaging {
     backlogs: BacklogTable,
     followed: sessions::FollowedSessions,
     refusal_times: Mutex<RefusalTimes>,
+    missing_groups: Mutex<LogLimiter>,
 }
 
 impl Messaging {
@@ -132,6 +135,7 @@ impl Messaging {
             clock: parts.clock,
             metrics: parts.metrics,
             draining: parts.draining,
+            pod_deleted: CancellationToken::new(),
             stop: parts.stop,
             call_limits: CallLimits::default(),
             idle_groups: IdleGroups::default(),
@@ -140,6 +144,7 @@ impl Messaging {
             backlogs: BacklogTable::default(),
             followed: sessions::FollowedSessions::default(),
             refusal_times: Mutex::default(),
+            missing_groups: Mutex::default(),
         })
     }
 

@@ -16,6 +16,9 @@ const SILENCE_MARK: &str = "+silence-ms.";
 /// few of these are uncounted. A job that never began is released without a delay or a limit.
 pub const INTERRUPTED_DELAY_MS: i64 = 1;
 
+/// The message of the status, on its telemetry stream, that asks such a worker to drain.
+pub const POD_DELETED: &str = "waybill-pod-deleted";
+
 /// Returns the platform of a user agent that runs up to `concurrency` jobs at once.
 #[must_use]
 pub fn platform(concurrency: u16) -> String {

@@ -11,7 +11,9 @@ use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use waybill_protocol::{
-    grpc::v2::{Code, Settings, TelemetryCommand, settings::PubSub, telemetry_command::Command},
+    grpc::v2::{
+        Code, Settings, Status, TelemetryCommand, settings::PubSub, telemetry_command::Command,
+    },
     remoting::SubscriptionGroupConfig,
 };
 
@@ -26,6 +28,7 @@ use crate::grpc::{
 };
 use crate::limits;
 use crate::messaging::{Messaging, Problem};
+use crate::slots::stated;
 
 /// Responds immediately, because some clients wait for the headers before sending anything.
 pub(in crate::grpc) fn answer(
@@ -52,7 +55,9 @@ impl TelemetrySession {
     /// sidecar stops.
     async fn run(self, mut inbound: Requests) {
         let mut known: Option<Arc<Settings>> = None;
+        let mut has_sent_drain = false;
         loop {
+            let can_drain = !has_sent_drain && known.as_deref().is_some_and(is_waybill_work);
             let needs = known.as_ref().map(|own| own.required_permissions()).unwrap_or_default();
             let command = tokio::select! {
                 // Boxed, or every waiting client would hold room for two commands.
@@ -64,6 +69,11 @@ impl TelemetrySession {
                 }
                 () = tokio::time::sleep(limits::TELEMETRY_KEEPALIVE), if known.is_some() => {
                     self.send_keepalive();
+                    continue;
+                }
+                () = self.context.pod_deleted.cancelled(), if can_drain => {
+                    has_sent_drain = true;
+                    self.send_drain();
                     continue;
                 }
                 () = self.sender.closed() => break,
@@ -105,6 +115,13 @@ impl TelemetrySession {
             // A stream with a full queue needs no keepalive.
             let _full = self.sender.try_send(Ok(command.into()));
         }
+    }
+
+    fn send_drain(&self) {
+        let status = Status { code: Code::Ok.into(), message: stated::POD_DELETED.to_owned() };
+        let command = TelemetryCommand { status: Some(status), command: None };
+        // A worker that does not read its stream could not obey either.
+        let _full = self.sender.try_send(Ok(command.into()));
     }
 
     /// Registers the client's settings and returns them with the reply.
@@ -160,6 +177,11 @@ impl TelemetrySession {
             },
         }
     }
+}
+
+/// RocketMQ's own clients do not expect a status without a command.
+fn is_waybill_work(own: &Settings) -> bool {
+    own.user_agent.as_ref().is_some_and(|agent| stated::concurrency(&agent.platform).is_some())
 }
 
 /// Validates settings and returns the consumer's group.

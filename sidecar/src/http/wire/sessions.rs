@@ -3,8 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Opens a stream of the events `ready`, `stop` and `ending`. While one is open, the leases of the
-/// receives that name the session are renewed.
+/// Opens a stream of the events `ready`, `stop`, `drain` and `ending`. While one is open, the
+/// leases of the receives that name the session are renewed.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct OpenSession {

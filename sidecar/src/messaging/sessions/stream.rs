@@ -22,6 +22,8 @@ pub(crate) enum SessionEvent {
     Stop(String, StoppedJob),
     /// The worker's pod is killed after this time.
     Ending(Duration),
+    /// The worker's pod is deleted, so the worker should finish its jobs and exit.
+    Drain,
 }
 
 /// Names a delivery. Unlike its handle, the name never changes.
@@ -43,6 +45,7 @@ pub(crate) struct SessionStream {
     end: Instant,
     sent_stops: HashSet<String>,
     sent_ending: Option<Instant>,
+    has_sent_drain: bool,
 }
 
 impl Messaging {
@@ -76,6 +79,7 @@ impl Messaging {
             end: Instant::now() + length,
             sent_stops: HashSet::new(),
             sent_ending: None,
+            has_sent_drain: false,
         })
     }
 }
@@ -93,6 +97,7 @@ impl SessionStream {
             tokio::select! {
                 () = self.core.stop.cancelled() => return None,
                 _refusal = self.core.access.revoked(&self.identity, needs) => return None,
+                () = self.core.pod_deleted.cancelled(), if !self.has_sent_drain => {}
                 _changed = self.news.changed() => {}
                 () = sleep_until(until) => {}
             }
@@ -118,6 +123,10 @@ impl SessionStream {
         {
             self.sent_ending = Some(end);
             events.push(SessionEvent::Ending(end - now));
+        }
+        if !self.has_sent_drain && self.core.pod_deleted.is_cancelled() {
+            self.has_sent_drain = true;
+            events.push(SessionEvent::Drain);
         }
         (news.closes == self.closes).then_some(events)
     }
