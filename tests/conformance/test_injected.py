@@ -1,8 +1,10 @@
 """The sidecar and the worker as the operator injects them. The checks play the kubelet."""
 
 import json
+import os
 import socket
 import sys
+from pathlib import Path
 
 import pytest
 import remoting
@@ -11,6 +13,15 @@ from harness.command import WAYBILL
 from harness.waiting import until
 
 BROKER = "main-broker-0"
+ROOT = Path(__file__).resolve().parents[2]
+WORKERS = ROOT / "tests/kubernetes/scenarios/pools/workers"
+JOB = "import json, sys, pool_job; pool_job.work(**json.load(sys.stdin), attempt=1)"
+COMMANDS = {
+    "command": [WAYBILL, "work", "--", sys.executable, "-c", JOB],
+    "python": [sys.executable, WORKERS / "pool_worker.py"],
+    "celery": [sys.executable, "-m", "celery", "--app=pool_tasks", "worker", "--concurrency=1"],
+}
+PATHS = {"PYTHONPATH": f"{WORKERS}:{ROOT}/clients/python/src"}
 APPLICATION = """
 import os, pathlib, time, flask
 app = flask.Flask(__name__)
@@ -67,6 +78,16 @@ class Pod:
         job = json.loads(servers.fetch(self.sidecar.address, path)[1])
         assert (job["state"], job["attempts"]) == ("succeeded", 1), job
 
+    def begin(self, key):
+        """Sends a job of `pool_job`, which runs until a file has its name."""
+        job = {"tag": "work", "keys": [key], "body": {"name": key, "seconds": 600}}
+        servers.fetch(self.sidecar.address, "/v1/topics/renders/messages", json.dumps(job))
+        until("the job begins", (self.folder / "events").exists)
+
+    def run_sidecar_hook(self):
+        variables = {"WAYBILL_DRAIN_SOCKET": os.environ["WAYBILL_DRAIN_SOCKET"]}
+        command.run(WAYBILL.with_name("waybill-sidecar"), "--stop-deliveries", env=variables)
+
     def logs(self, text):
         until(text, lambda: text in self.log.read_text())
 
@@ -83,6 +104,8 @@ def fails_with(port, text):
 @pytest.fixture
 def pod(stack, folder, monkeypatch):
     monkeypatch.setenv("WAYBILL_PROXY_SERVICE", "127.0.0.1")
+    monkeypatch.setenv("WAYBILL_DRAIN_SOCKET", f"waybill-test-{os.urandom(8).hex()}")
+    monkeypatch.setenv("WAYBILL_ANNOUNCE_DELETION", "true")
     return Pod(stack, folder)
 
 
@@ -114,6 +137,52 @@ def test_a_job_waits_for_the_application_and_the_hook_for_the_job(pod, folder):
         assert hook.recv(100).startswith(b"HTTP/1.1 200")
     assert worker.wait(LIMIT_S) == 0
     pod.succeeds_at_once("intro")
+
+
+def test_the_hook_waits_until_a_starting_application_can_handle_its_signal(pod):
+    installs.pip("flask==3.1.2")
+    worker, port = pod.inject("/job", is_strict=True)
+    fails_with(port, "cannot connect to the handler")
+    worker.terminate()
+    with socket.create_connection(("127.0.0.1", port), LIMIT_S) as hook:
+        hook.sendall(b"GET /drained HTTP/1.1\r\nHost: pod\r\n\r\n")
+        pod.logs("draining")
+        hook.settimeout(0.5)
+        with pytest.raises(TimeoutError):
+            hook.recv(1)
+        hook.settimeout(LIMIT_S)
+        pod.serve()
+        assert hook.recv(100).startswith(b"HTTP/1.1 200")
+
+
+def test_a_worker_that_starts_in_a_deleted_pod_exits_without_a_signal(pod):
+    pod.run_sidecar_hook()
+    assert pod.start(*COMMANDS["python"], **PATHS).wait(LIMIT_S) == 0
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("kind", COMMANDS)
+def test_the_workers_of_a_deleted_pod_finish_their_jobs_and_exit(pod, folder, kind):
+    busy = pod.start(*COMMANDS[kind], **PATHS)
+    pod.begin("intro")
+    pod.run_sidecar_hook()
+    assert pod.start(*COMMANDS[kind], **PATHS).wait(LIMIT_S) == 0
+    assert busy.poll() is None
+    (folder / "intro").touch()
+    assert busy.wait(LIMIT_S) == 0
+    pod.succeeds_at_once("intro")
+
+
+@pytest.mark.soak
+def test_the_timeout_of_gunicorn_is_explained(pod):
+    options = [f"--bind=127.0.0.1:{pod.port}", "--timeout=5", "--no-control-socket"]
+    pod.start(sys.executable, "-m", "gunicorn", *options, "pool_job", **PATHS)
+    pod.inject("/", has_probe=False)
+    pod.begin("intro")
+    path = "/v1/topics/renders/groups/renders/keys/intro"
+    until(
+        "its error advises", lambda: b"--timeout 0" in servers.fetch(pod.sidecar.address, path)[1]
+    )
 
 
 def test_a_wrong_path_is_found_without_a_job(pod):

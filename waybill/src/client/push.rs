@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use waybill_protocol::grpc::v2::{self, retry_policy::Strategy, telemetry_command::Command};
 use waybill_protocol::grpc::{CheckLeaseResponse, NoteErrorRequest};
@@ -89,6 +90,8 @@ pub(crate) struct PushConsumer {
     topics: Vec<Topic>,
     rules: watch::Receiver<GroupRules>,
     registration: AbortOnDropHandle<()>,
+    /// Cancelled when an injected sidecar reports the deletion of its pod.
+    pub(crate) pod_deleted: CancellationToken,
 }
 
 impl PushConsumer {
@@ -122,11 +125,17 @@ impl PushConsumer {
         }
         let (stream, first) = session::open_stream(&client, settings.clone()).await?;
         let (sender, rules) = watch::channel(GroupRules::default());
-        let registration =
-            Registration { client: client.clone(), group: resource(group), settings, sender };
+        let pod_deleted = CancellationToken::new();
+        let registration = Registration {
+            client: client.clone(),
+            group: resource(group),
+            settings,
+            sender,
+            pod_deleted: pod_deleted.clone(),
+        };
         registration.apply(first);
         let registration = AbortOnDropHandle::new(tokio::spawn(registration.keep(stream)));
-        Ok(Self { client, group: group.into(), topics, rules, registration })
+        Ok(Self { client, group: group.into(), topics, rules, registration, pod_deleted })
     }
 
     pub(crate) fn topic_count(&self) -> usize {
@@ -338,6 +347,7 @@ struct Registration {
     group: Option<v2::Resource>,
     settings: v2::Settings,
     sender: watch::Sender<GroupRules>,
+    pod_deleted: CancellationToken,
 }
 
 impl Registration {
@@ -359,6 +369,9 @@ impl Registration {
     }
 
     fn apply(&self, command: v2::TelemetryCommand) {
+        if command.status.as_ref().is_some_and(|status| status.message == stated::POD_DELETED) {
+            self.pod_deleted.cancel();
+        }
         self.sender.send_modify(|rules| rules.apply(command));
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -26,6 +26,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(2);
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// An idle worker waits this long for the hook, whose failure would be a warning in the events.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The wait for an application that still starts. With a wrong port, it never seems to end.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct KubeletPort {
     context: Arc<JobContext>,
@@ -34,15 +36,16 @@ pub(super) struct KubeletPort {
     connections: TaskTracker,
 }
 
+/// Binds the port. A hook that arrives while the worker starts then waits, instead of failing.
+pub(super) fn listen(address: SocketAddr) -> Result<TcpListener, Failure> {
+    waybill_net::listen::listen(address).map_err(|error| {
+        Failure::failed(error.to_string())
+            .hint("list the port among those of its container, and the worker gets another")
+    })
+}
+
 impl KubeletPort {
-    pub(super) fn open(
-        address: SocketAddr,
-        context: Arc<JobContext>,
-    ) -> Result<Arc<Self>, Failure> {
-        let listener = waybill_net::listen::listen(address).map_err(|error| {
-            Failure::failed(error.to_string())
-                .hint("list the port among those of its container, and the worker gets another")
-        })?;
+    pub(super) fn open(listener: TcpListener, context: Arc<JobContext>) -> Arc<Self> {
         let port = Arc::new(Self {
             context,
             hook_arrived: CancellationToken::new(),
@@ -61,7 +64,14 @@ impl KubeletPort {
         tokio::spawn(
             async move { accept_loop(&listener, CONNECTIONS, Overflow::Wait, serve).await },
         );
-        Ok(port)
+        port
+    }
+
+    /// Waits for a starting application, which as a container's first process would miss SIGTERM.
+    pub(super) async fn wait_for_application(&self) {
+        if let Runner::Handler(handler) = &self.context.runner {
+            let _late = timeout(START_TIMEOUT, handler.started()).await;
+        }
     }
 
     /// Lets the hooks return, and with that the application get its SIGTERM.

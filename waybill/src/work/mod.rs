@@ -6,12 +6,14 @@
 //! - `job`: one delivery, from its `input` to its `ending` and the `report` of that
 //! - `watch`: the reasons to stop a running job
 //! - `command`: a job as a program, with its `process` group, its `output` and the `reaper`
+//! - `guard`: stops those groups if the worker is killed
 //! - `handler`: a job as a request to a web server
 //! - `pod`: the settings of an injected worker, and its port for the `kubelet`
 //! - `signals`: the requests to stop
 
 mod command;
 mod ending;
+mod guard;
 mod handler;
 mod input;
 mod intake;
@@ -37,6 +39,7 @@ use waybill_ops::logs::{self, LogFormat};
 use waybill_protocol::grpc::v2::Code;
 use waybill_protocol::job::results;
 
+use self::guard::Guard;
 use self::handler::Handler;
 use self::job::{JobContext, Runner};
 use self::kubelet::KubeletPort;
@@ -124,6 +127,9 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = quantity::duration)]
     #[arg(conflicts_with = "url")]
     kill_after: Duration,
+    /// Stop the jobs' processes if this worker is killed. --queue implies it
+    #[arg(long)]
+    stop_orphans: bool,
     /// Format of the log on standard error: text or json
     #[arg(long, value_name = "FORMAT", default_value_t)]
     log_format: LogFormat,
@@ -151,10 +157,18 @@ impl Args {
         // A worker with --url has children too, if a script has started its handler before it.
         let reaper = Reaper::start()?;
         let pod = Pod::from_environment()?;
-        let kubelet_address = pod.as_ref().map(|pod| pod.listen);
+        let listener = pod.as_ref().map(|pod| kubelet::listen(pod.listen)).transpose()?;
+        let is_strict = pod.as_ref().is_some_and(|pod| pod.is_strict);
         let runner = match Handler::new(self.handler, pod)? {
             Some(handler) => Runner::Handler(Box::new(handler)),
-            None => Runner::Program(Program::find(self.command, self.result, reaper)?),
+            None => {
+                let guard = if self.stop_orphans {
+                    Guard::start(&reaper, self.kill_after)
+                } else {
+                    Guard::default()
+                };
+                Runner::Program(Program::find(self.command, self.result, reaper, guard)?)
+            }
         };
         let endpoint = &self.endpoint.endpoint;
         // Workers in containers share their process id, and may start in the same millisecond.
@@ -201,12 +215,14 @@ impl Args {
         let max_jobs = self.max_jobs.map(|max| max as usize);
         let quota = Quota::new(Instant::now(), self.topics.len(), max_jobs, self.idle_timeout);
         let context = Arc::new(context);
-        let open = |address| KubeletPort::open(address, Arc::clone(&context));
-        let kubelet = kubelet_address.map(open).transpose()?;
+        let kubelet = listener.map(|listener| KubeletPort::open(listener, Arc::clone(&context)));
         let worker = Worker::new(context, concurrency.into(), self.drain_timeout, quota);
         // On the main thread, each receive and each end of a job would wake another thread.
         let ended = tokio::spawn(worker.run(signals)).await;
         if let Some(kubelet) = kubelet {
+            if is_strict {
+                kubelet.wait_for_application().await;
+            }
             kubelet.close().await;
         }
         ended.unwrap_or_else(|bug| Err(Failure::failed(bug.to_string())))

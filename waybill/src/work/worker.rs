@@ -1,6 +1,7 @@
 //! Receives messages whenever jobs could start, and drains on a signal.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -103,6 +104,7 @@ impl Worker {
             Runner::Program(program) => program.output_closed.clone(),
             Runner::Handler(_) => CancellationToken::new(),
         };
+        let mut pod_deleted = pin!(self.context.consumer.pod_deleted.clone().cancelled_owned());
         loop {
             let next_try = OptionFuture::from(self.begin_receives().map(sleep_until));
             if self.jobs.is_empty() && self.receives.is_empty() {
@@ -120,6 +122,10 @@ impl Worker {
             tokio::select! {
                 biased;
                 request = signals.next() => self.on_signal(request, &mut signals).await,
+                () = &mut pod_deleted, if !self.context.signalled.is_cancelled() => {
+                    self.begin_drain();
+                    tracing::info!(jobs = self.jobs.len(), "the pod is deleted, draining");
+                }
                 Some(()) = drain_end => self.on_drain_timeout(),
                 // Further jobs would be acknowledged although their output is lost.
                 () = output_closed.cancelled(), if !self.is_draining() => {
@@ -152,13 +158,17 @@ impl Worker {
         self.context.signalled.is_cancelled() || self.failure.is_some()
     }
 
+    fn begin_drain(&mut self) {
+        self.context.signalled.cancel();
+        self.drain_deadline = self.drain_timeout.and_then(|it| Instant::now().checked_add(it));
+        if let Some(deadline) = self.drain_deadline {
+            self.context.drain_deadline.get_or_init(|| deadline);
+        }
+    }
+
     async fn on_signal(&mut self, request: StopRequest, signals: &mut Signals) {
         if !self.context.signalled.is_cancelled() {
-            self.context.signalled.cancel();
-            self.drain_deadline = self.drain_timeout.and_then(|it| Instant::now().checked_add(it));
-            if let Some(deadline) = self.drain_deadline {
-                self.context.drain_deadline.get_or_init(|| deadline);
-            }
+            self.begin_drain();
             signals.skip_echo().await;
             tracing::info!(jobs = self.jobs.len(), "draining; a second signal stops the jobs");
         }

@@ -176,6 +176,13 @@ impl Handler {
         tracing::info!(address, "{news}");
     }
 
+    /// Returns when the server accepts connections, or at once if it has ever been ready.
+    pub(super) async fn started(&self) {
+        while self.startup_problem().is_some() && self.connections.open().await.is_err() {
+            sleep(PROBE_PAUSE).await;
+        }
+    }
+
     /// Returns the reason why the handler has never been ready.
     pub(super) fn startup_problem(&self) -> Option<String> {
         self.startup_problem.lock().clone()
